@@ -9,7 +9,7 @@ use crate::envelope::{Body, Envelope};
 use crate::members::Role;
 
 impl Store {
-    /// Founds a cluster: the identity's cluster must be [`members::cluster_id`] of this node and `nonce`.
+    /// Founds a cluster: the identity's cluster must be [`crate::members::cluster_id`] of this node and `nonce`.
     pub fn found(&mut self, now: Now, nonce: [u8; 32], name: &str) -> Arc<Envelope> {
         let stamp = self.tick(now);
         self.say(now, Body::Founding { nonce, name: name.to_owned(), stamp })
