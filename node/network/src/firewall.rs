@@ -11,6 +11,9 @@ use crate::flows::{self, Endpoints};
 use crate::plan::{GATEWAY, Plan};
 use crate::rules::{TABLE, Table};
 
+/// The chain by which packets enter our table. While it has its rules, nobody has flushed the table.
+pub(crate) const ENTRY_CHAIN: &str = "nat-pre";
+
 /// Our table, as it was last written.
 #[derive(Debug, Default)]
 pub struct Firewall {
@@ -69,7 +72,7 @@ impl Firewall {
     pub async fn look_again(&mut self) -> Result<bool, CommandError> {
         let mut missing = false;
         if let Some(table) = &self.written {
-            let arguments = [&["list", "chain"], &*Vec::from_iter(TABLE.split(' ')), &["nat-pre"]].concat();
+            let arguments = [&["list", "chain"], &*Vec::from_iter(TABLE.split(' ')), &[ENTRY_CHAIN]].concat();
             let there = NFT.run(&arguments, "").await.is_ok_and(|chain| chain.contains("jump dispatch"));
             if !there {
                 NFT.run(&["-f", "-"], &table.whole()).await?;

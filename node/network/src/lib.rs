@@ -7,6 +7,7 @@ mod command;
 pub mod firewall;
 mod flows;
 pub mod links;
+pub mod monitor;
 pub mod names;
 mod netlink;
 pub mod plan;

@@ -96,9 +96,7 @@ impl Connection {
         self.0.send(&message.finish(), 0)?;
         loop {
             let (answer, _) = self.0.recv_from_full()?;
-            let mut rest = &answer[..];
-            while let Some((kind, body, next)) = split(rest) {
-                rest = next;
+            for (kind, body) in messages(&answer) {
                 match kind {
                     DONE => return Ok(()),
                     ERROR => {
@@ -110,6 +108,15 @@ impl Connection {
             }
         }
     }
+}
+
+/// The messages in `bytes`, each as its kind and its body, up to the first that is cut short.
+pub(crate) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        let (kind, body, rest) = split(bytes)?;
+        bytes = rest;
+        Some((kind, body))
+    })
 }
 
 /// The first of several messages: its kind, its body, and the rest.

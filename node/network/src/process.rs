@@ -43,7 +43,7 @@ const API: &str = "api.json";
 /// What the process is called in lists: it is started by a path that says nothing. And what it is called in those with its arguments.
 const CALLED: (&CStr, &str) = (c"skein-network", "skein");
 /// What the process complains about, since it was started.
-const LOG: &str = "process.log";
+pub(crate) const LOG: &str = "process.log";
 /// How long a process that has a successor still takes what is under way to it.
 const SETTLE: Duration = Duration::from_secs(1);
 /// How long what has come by then may take.

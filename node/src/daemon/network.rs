@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use hkdf::Hkdf;
 use sha2::Sha256;
 use skein_core::network::action::Action;
@@ -28,6 +29,7 @@ use skein_core::node::Input;
 use skein_crdt_state::ClusterId;
 use skein_gossip::Keypair;
 use skein_network::firewall::Firewall;
+use skein_network::monitor::Monitor;
 use skein_network::plan::SecretKey;
 use skein_network::tunnel::{self, Mesh};
 use skein_network::{links, names, process, requirements};
@@ -199,10 +201,22 @@ impl Network {
         let stop = self.parts.stop.clone();
         let mut tick = interval(LOOK_EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let unwatched = |error: &io::Error| {
+            warn!("a reload of the firewall is noticed only after up to {} s: {error}", LOOK_EVERY.as_secs());
+        };
+        let mut monitor = Monitor::open(&self.place.directory).inspect_err(unwatched).ok();
         loop {
+            let damaged = OptionFuture::from(monitor.as_mut().map(Monitor::damaged));
             let is_look = tokio::select! {
                 () = stop.cancelled() => break,
-                _ = tick.tick() => true,
+                _ = tick.tick() => {
+                    if self.look_around().await.is_break() {
+                        return;
+                    }
+                    true
+                }
+                // Until the network has worked once, looks count as tries and keep their pace.
+                Some(()) = damaged, if self.tries.is_none() => true,
                 Some(request) = self.parts.links.recv() => {
                     self.waiting.push(request);
                     false
@@ -211,9 +225,6 @@ impl Network {
             };
             while let Ok(request) = self.parts.links.try_recv() {
                 self.waiting.push(request);
-            }
-            if is_look && self.look_around().await.is_break() {
-                return;
             }
             if self.make(is_look).await.is_break() {
                 return;

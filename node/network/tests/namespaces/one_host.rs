@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::lab::*;
 use skein_network::firewall::Firewall;
 use skein_network::links;
+use skein_network::monitor::Monitor;
 use skein_network::plan::*;
 
 /// A host with two pods that serve, and a client on the LAN.
@@ -328,6 +329,28 @@ fn rules_that_a_reload_took_away_come_back() {
     host.plan.services = vec![service("default/web", "10.95.0.11", &[A])];
     host.apply();
     assert_eq!(host.netns.ask("10.95.0.11:80").unwrap().0, "a");
+}
+
+#[test]
+fn a_reload_is_noticed_at_once_and_our_own_changes_are_not_taken_for_one() {
+    let (_lan, mut host, _client) = host();
+    let Host { netns, firewall, plan, .. } = &mut host;
+    let directory = tempfile::tempdir().unwrap();
+    netns.run(|| async {
+        let mut monitor = Monitor::open(directory.path()).unwrap();
+        for services in [vec![service("default/web", "10.95.0.10", &[A])], Vec::new()] {
+            plan.services = services;
+            firewall.apply(plan).await.unwrap();
+        }
+        assert!(tokio::time::timeout(Duration::from_millis(300), monitor.damaged()).await.is_err());
+        for reload in ["nft flush table ip skein", "nft flush ruleset", "iptables -P FORWARD DROP", "iptables -F"] {
+            let mut monitor = Monitor::open(directory.path()).unwrap();
+            let words: Vec<&str> = reload.split(' ').collect();
+            netns.output(words[0], &words[1..]);
+            assert!(tokio::time::timeout(PATIENCE, monitor.damaged()).await.is_ok(), "{reload}");
+            assert!(firewall.look_again().await.unwrap(), "{reload}");
+        }
+    });
 }
 
 #[test]
