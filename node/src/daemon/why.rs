@@ -57,8 +57,8 @@ pub(super) fn why(node: &mut Node, now: Now, namespace: &str, named: &str) -> Re
     Ok(said)
 }
 
-/// Whether the node that it is, or is on, has no part of the pod network; of a Service, which ports of this node do not lead to it, and whether
-/// another one has its name on the LAN.
+/// Whether the node that it is, or is on, has no part of the pod network or a blocked tunnel; of a Service, which ports of this node do not
+/// lead to it, and whether another one has its name on the LAN.
 fn of_network(node: &Node, object: &ApiRef) -> Vec<String> {
     if object.kind.as_str() == SERVICE_KIND {
         let is_its = |service: &(Arc<str>, Arc<str>)| (&service.0, &service.1) == (&object.namespace, &object.name);
@@ -83,7 +83,12 @@ fn of_network(node: &Node, object: &ApiRef) -> Vec<String> {
     });
     let subject = if is_node { "It" } else { "Its node" };
     let lacks = lacks.filter(|why| !why.is_empty());
-    lacks.map(|why| format!("{subject} has no part of the pod network: {why}.")).into_iter().collect()
+    let lacks = lacks.map(|why| format!("{subject} has no part of the pod network: {why}."));
+    let status = at.and_then(|at| status_of(node, &at));
+    let blocked = status.into_iter().flat_map(|status| status.network.blocked);
+    let blocked =
+        blocked.map(|what| format!("{what}: open that port in the firewalls of both, and of what is between."));
+    lacks.into_iter().chain(blocked).collect()
 }
 
 fn disputes(node: &Node, object: &ObjectState) -> Vec<String> {
@@ -103,7 +108,12 @@ fn last_write(node: &Node, resource: &Resource, object: &Arc<ObjectState>) -> St
     let Message { manager, user, .. } = Message::parse(&change.message);
     let by = if user.is_empty() { "somebody" } else { user };
     let (at, when) = (name_of(node, &change.envelope.author()), rfc3339(change.stamp.millis()));
-    format!("It was written {} times, last by {by} with {manager} on {at} at {when}.", object.changes().len())
+    let how_often = match object.changes().len() {
+        // Of a Lease only the last write is kept.
+        1 => "last written".to_owned(),
+        count => format!("written {count} times, last"),
+    };
+    format!("It was {how_often} by {by} with {manager} on {at} at {when}.")
 }
 
 fn name_of(node: &Node, id: &NodeId) -> String {

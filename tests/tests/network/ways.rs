@@ -68,7 +68,9 @@ fn a_firewall_is_between(cluster: &mut Cluster) -> Outcome<String> {
     host.netns.filter(&closed)?;
     let found = eventually("what is said of the way", PATIENCE, || {
         let said = why(cluster, &from, &format!("pod/{to}"))?;
-        ensure(said.contains("UDP 7311 from h2 to h3 seems blocked"), || said.clone())
+        let of_node = cluster.api(1).get(&format!("/skein/v1/why?namespace={NAMESPACE}&object=node/h2"))?.to_string();
+        let names_it = |said: &String| ensure(said.contains("UDP 7311 from h2 to h3 seems blocked"), || said.clone());
+        [said, of_node].iter().try_for_each(names_it)
     });
     host.netns.filter(&format!("delete table {TABLE}"))?;
     let (_, took) = found?;
