@@ -3,6 +3,7 @@
 Called with a directory to work in and the kubeconfigs of three peers. Exits with 1 at the first thing that is not as expected.
 
 The chart is the one that Helm makes for beginners, five times below one of its kind: what it renders are more than twenty objects.
+Then comes the one in `chart/`, with the kinds and fields that well-known charts use.
 """
 
 import os
@@ -10,7 +11,7 @@ import sys
 import time
 
 import helm_python as helm
-from kubernetes import client, config
+from kubernetes import client, config, dynamic, stream
 
 NAMESPACE = "shop"
 RELEASE = "store"
@@ -71,6 +72,7 @@ class Peer:
         self.helm = helm.Config(kubeconfig_path=kubeconfig, namespace=NAMESPACE)
         own = config.new_client_from_config(kubeconfig)
         self.core, self.apps = client.CoreV1Api(own), client.AppsV1Api(own)
+        self.any = dynamic.DynamicClient(own)
 
     def secrets(self):
         """Helm's memory: the version and the status of each revision."""
@@ -161,6 +163,32 @@ def expect_nothing(peer):
     eventually("nothing of the release", lambda: left() == [] or left())
 
 
+def named(peer, word):
+    """All objects, of any kind but events, that have a word in their name; and all volumes."""
+    kinds = [kind for kind in peer.any.resources.search() if type(kind) is dynamic.Resource and "list" in kind.verbs]
+    kinds = [kind for kind in kinds if kind.kind != "Event" and kind.group != "metrics.k8s.io"]
+    found = [f"{kind.kind}/{item.metadata.name}" for kind in kinds for item in kind.get().items]
+    return [name for name in found if word in name or name.startswith("PersistentVolume/")]
+
+
+def with_every_kind(peers):
+    begun = time.monotonic()
+    top, waits = os.path.join(os.path.dirname(__file__), "chart"), {"wait": "watcher", "timeout": WITHIN_S}
+    peers[0].helm.install(top, "ledger", {}, **waits)
+    there = named(peers[1], "ledger")
+    expect({"ClusterRole/ledger", "PersistentVolumeClaim/data-ledger-db-0"} <= set(there), there)
+    peers[1].helm.upgrade(top, "ledger", {"greeting": "ahoy"}, **waits)
+    eventually("the upgrade at another peer", lambda: peers[2].helm.history("ledger")[-1]["status"] == "deployed")
+    peers[2].helm.rollback("ledger", version=1, **waits)
+    run = peers[0].core.connect_get_namespaced_pod_exec
+    starts = stream.stream(run, "ledger-db-0", NAMESPACE, command=["cat", "/data/ledger/starts"], stdout=True)
+    expect(starts.split() == ["hello", "ahoy", "hello"], f"the volume has {starts!r}")
+    peers[0].helm.uninstall("ledger", **waits)
+    for peer in peers:
+        eventually("nothing of the release", lambda: named(peer, "ledger") or True, within=30)
+    step("a chart with every kind: install, upgrade, rollback, uninstall", begun)
+
+
 def main():
     directory, *kubeconfigs = sys.argv[1:]
     peers = [Peer(kubeconfig) for kubeconfig in kubeconfigs]
@@ -171,6 +199,7 @@ def main():
     rolled_back(peers)
     failed(peers, top)
     uninstalled(peers)
+    with_every_kind(peers)
 
 
 main()

@@ -1,0 +1,2 @@
+image: bb:1
+greeting: hello
