@@ -2,7 +2,7 @@
 //! Here they are taken away or changed behind skein's back.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -59,13 +59,30 @@ pub fn change_address(host: &Host, old: &str, new: &str) -> Outcome<()> {
     netns::ip(&format!("-n {namespace} address add {new}/24 dev eth0"))
 }
 
+/// Makes the process that serves a host look like one of an older build, which a daemon replaces.
+///
+/// # Errors
+/// When the host has no pod network.
+pub fn mark_outdated(host: &Host) -> Outcome<()> {
+    let directory = directory_of(host.netns.name())?;
+    for lock in ["first.lock", "second.lock"].map(|name| directory.join(name)) {
+        if let Some((pid, _revision)) = std::fs::read_to_string(&lock)?.split_once(' ') {
+            std::fs::write(&lock, format!("{pid} outdated"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Where the pod network of a namespace has its files, in memory.
+fn directory_of(namespace: &str) -> std::io::Result<PathBuf> {
+    let inode = std::fs::metadata(Path::new(netns::DIRECTORY).join(namespace))?.ino();
+    Ok(format!("/run/skein-network-{inode}").into())
+}
+
 /// Takes the files away that the pod network has in memory for a namespace.
 pub fn forget_files(namespace: &str) {
-    let inode = std::fs::metadata(Path::new(netns::DIRECTORY).join(namespace)).map(|found| found.ino());
-    if let Ok(inode) = inode {
-        // Where no daemon was there are none.
-        let _ = std::fs::remove_dir_all(format!("/run/skein-network-{inode}"));
-    }
+    // Where no daemon was there are none.
+    let _ = directory_of(namespace).and_then(std::fs::remove_dir_all);
 }
 
 /// Takes the pod network of a host away whose daemon is gone: all of it is in memory, so a power cut does the same.

@@ -225,10 +225,13 @@ fn the_api_is_reached(cluster: &mut Cluster) -> Outcome<String> {
         Ok(())
     };
     reaches(cluster)?;
-    cluster.lab().cut(2)?;
-    let apart = reaches(cluster);
-    cluster.lab().heal(2)?;
-    apart?;
+    // The pod's node is on the larger side, and then alone.
+    for cut_off in [1, 2] {
+        cluster.lab().cut(cut_off)?;
+        let apart = reaches(cluster);
+        cluster.lab().heal(cut_off)?;
+        apart?;
+    }
     leads_to(cluster, &MEMBERS, "web", 3)?;
     Ok("by its variables and by its name, together and apart".to_owned())
 }

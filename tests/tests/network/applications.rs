@@ -1,14 +1,16 @@
 //! Two applications that everybody tries first, with stand-ins for their images that listen and connect as the real ones do: Kubernetes'
 //! guestbook, by its own manifests, and one with the parts, names and ports of Docker's example voting app.
 
+use std::net::SocketAddr;
 use std::path::Path;
 
 use serde_json::json;
 use skein_tests::cluster::Cluster;
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::image::services;
+use skein_tests::lan_name;
 use skein_tests::manifests::{apps, core};
-use skein_tests::requests::ask;
+use skein_tests::requests::{Client, ask};
 use skein_tests::wait::eventually;
 
 use super::{MEMBERS, OUTSIDE, PATIENCE, Step, client, deployment, service};
@@ -62,6 +64,7 @@ fn guestbook(cluster: &mut Cluster) -> Outcome<String> {
             eventually(&format!("{guest} in the guestbook at h{reader}"), PATIENCE, look)?;
         }
     }
+    answers_every_way(cluster, "guestbook", "frontend", "/cgi-bin/guestbook", "carol")?;
     cluster.api(2).delete("/api/v1/namespaces/guestbook")?;
     Ok("three guests, each read at every node".to_owned())
 }
@@ -100,6 +103,29 @@ fn voting(cluster: &mut Cluster) -> Outcome<String> {
         eventually("a vote", PATIENCE, || ask(&voter, &format!("/cgi-bin/vote?{vote}")))?;
     }
     let (_, took) = eventually("the count", PATIENCE, || counts("a|2\nb|1"))?;
+    answers_every_way(cluster, namespace, "result", "/cgi-bin/result", "a|2\nb|1")?;
     api.delete("/api/v1/namespaces/vote")?;
     Ok(format!("counted after {:.1} s", took.as_secs_f64()))
+}
+
+/// Gives a Service its namespace's name on the LAN. The host that is no member finds all nodes by it, and gets the page from each, at the
+/// Service's own port and at its node port.
+fn answers_every_way(cluster: &Cluster, namespace: &str, name: &str, path: &str, page: &str) -> Outcome<()> {
+    let published =
+        json!({"metadata": {"annotations": {"skein.dev/lan-name": namespace}}, "spec": {"type": "LoadBalancer"}});
+    let service = core(namespace, &format!("services/{name}"));
+    cluster.api(1).patch(&service, &published)?;
+    let port = &cluster.api(1).get(&service)?["spec"]["ports"][0];
+    let ports: [u16; 2] = serde_json::from_value(json!([port["port"], port["nodePort"]]))?;
+    let (outside, lan_name) = (&cluster.lab().host(OUTSIDE).netns, format!("{namespace}.local"));
+    let look = || {
+        let found = lan_name::find(outside, &lan_name)?;
+        ensure(found.len() == MEMBERS.len(), || format!("it is at {found:?}"))?;
+        for to in found.into_iter().flat_map(|address| ports.map(|port| SocketAddr::new(address, port))) {
+            let said = ask(&Client { from: outside.clone(), to }, path)?;
+            ensure(said.trim() == page, || format!("{to} says {said:?}"))?;
+        }
+        Ok(())
+    };
+    eventually(&lan_name, PATIENCE, look).map(drop)
 }

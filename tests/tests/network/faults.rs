@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use serde_json::json;
 use skein_tests::cluster::Cluster;
-use skein_tests::failure::Outcome;
+use skein_tests::daemon::binary;
+use skein_tests::failure::{Outcome, ensure};
 use skein_tests::manifests::apps;
 use skein_tests::pod_network;
 use skein_tests::requests::{Client, during};
 use skein_tests::steps::rounds;
+use skein_tests::wait::eventually;
 
-use super::{MEMBERS, NAMESPACE, OUTSIDE, PORT, client, cluster_address, leads_to};
+use super::{MEMBERS, NAMESPACE, OUTSIDE, PATIENCE, PORT, client, cluster_address, leads_to};
 
 /// The host to which most of it happens. Nobody asks it for anything.
 const VICTIM: usize = 3;
@@ -27,11 +29,12 @@ pub(super) struct Fault {
     is_mended: fn(&mut Cluster) -> Outcome<()>,
 }
 
-pub(super) const ALL: [Fault; 8] = [
+pub(super) const ALL: [Fault; 9] = [
     Fault { name: "a rolling update fails no request", within_s: 0, happens: update, is_mended: nothing },
     Fault { name: "nor do daemons that crash and start again", within_s: 0, happens: restart, is_mended: nothing },
-    Fault { name: "the network's process is killed", within_s: 10, happens: kill_processes, is_mended: nothing },
-    Fault { name: "the firewall is reloaded", within_s: 10, happens: reload, is_mended: nothing },
+    Fault { name: "nor does a new program on every host", within_s: 0, happens: upgrade, is_mended: nothing },
+    Fault { name: "the network's process is killed", within_s: 2, happens: kill_processes, is_mended: nothing },
+    Fault { name: "the firewall is reloaded", within_s: 2, happens: reload, is_mended: nothing },
     Fault { name: "a host gets another address", within_s: 15, happens: move_away, is_mended: move_back },
     Fault { name: "a host is cut off", within_s: 5, happens: cut, is_mended: heal },
     Fault { name: "Docker is restarted", within_s: 60, happens: restart_engine, is_mended: nothing },
@@ -73,6 +76,26 @@ fn restart(cluster: &mut Cluster) -> Outcome<()> {
     for number in MEMBERS {
         cluster.daemon(number).kill9();
         cluster.start_again(number)?;
+    }
+    Ok(())
+}
+
+/// Each daemon starts from another file, and replaces the network's process.
+fn upgrade(cluster: &mut Cluster) -> Outcome<()> {
+    let [new, program] = ["skein.new", "skein"].map(|name| cluster.lab().directory().join(name));
+    std::fs::copy(binary()?, &new)?;
+    std::fs::rename(new, &program)?;
+    for number in MEMBERS {
+        let before = pod_network::processes(cluster.lab().host(number));
+        cluster.daemon(number).stop()?;
+        pod_network::mark_outdated(cluster.lab().host(number))?;
+        let daemon = cluster.daemon(number);
+        daemon.start_again(&daemon.start().clone().of_program(&program))?;
+        daemon.wait_ready()?;
+        eventually("the successor of the network's process", PATIENCE, || {
+            let now = pod_network::processes(cluster.lab().host(number));
+            ensure(now.len() == 1 && now != before, || format!("{before:?} served, and {now:?} do"))
+        })?;
     }
     Ok(())
 }

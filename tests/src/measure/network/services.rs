@@ -103,7 +103,7 @@ fn happenings(cluster: &Cluster, sheet: &mut Sheet) -> Outcome<()> {
     let api = cluster.api(1);
     let path = apps(NAMESPACE, "deployments/web");
     api.create(&apps(NAMESPACE, "deployments"), &deployment())?;
-    let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]});
+    let spec = json!({"type": "LoadBalancer", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]});
     let made = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": spec});
     let to = address_of(&api.create(&core(NAMESPACE, "services"), &made)?)?;
     let serves = |image: &str| {
@@ -117,7 +117,10 @@ fn happenings(cluster: &Cluster, sheet: &mut Sheet) -> Outcome<()> {
         })
     };
     serves(image::NAME)?;
-    let clients = [1, 2].map(|host| Client { from: cluster.lab().host(host).netns.clone(), to });
+    // The last one comes over the LAN to a node's own address, as clients from outside do.
+    let outer = SocketAddr::new(cluster.lab().host(2).address(), to.port());
+    let clients = [(1, to), (2, to), (1, outer)];
+    let clients = clients.map(|(host, to)| Client { from: cluster.lab().host(host).netns.clone(), to });
     let update = || {
         let mut containers = api.get(&path)?["spec"]["template"]["spec"]["containers"].clone();
         containers[0]["image"] = json!(image::SECOND_NAME);
