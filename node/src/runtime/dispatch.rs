@@ -278,6 +278,8 @@ impl<E: Engine> Work<E> {
                 let is_there = policy != PullPolicy::Always && self.engine.has_image(&image).await;
                 let answer = match is_there {
                     true => Ok(()),
+                    // Nor does one that is not to be pulled.
+                    false if policy == PullPolicy::Never => self.engine.ensure_image(&image, policy, &logins).await,
                     false => {
                         let _permit = self.pulls.acquire().await;
                         self.engine.ensure_image(&image, policy, &logins).await

@@ -1,13 +1,17 @@
 //! Images: asks the runtime for each that a container waits for, one request for each image at a time, and waits after
-//! failures on behalf of all containers that want it.
+//! failures on behalf of all containers that want it. During a back-off it checks whether the image has come to the node another way.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use skein_gossip::Instant;
 
 use super::backoff::{Backoff, Pace};
 use crate::cause;
 use crate::runtime::{Login, PullPolicy, RuntimeAction};
+
+/// How often the engine is asked during a back-off whether it has the image by now.
+const CHECK_PERIOD: Duration = Duration::from_secs(10);
 
 /// Why a container has to wait for its image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +42,10 @@ pub(super) struct Images {
     asked: BTreeMap<String, (PullPolicy, Vec<Login>)>,
     /// What fails with some logins may work with others.
     failing: BTreeMap<(String, PullPolicy, Vec<Login>), Failing>,
+    /// Those of `asked` that are only checked for: that one is missing is no failed pull.
+    checking: BTreeSet<String>,
+    /// When to check next for each image that failed.
+    next_check: BTreeMap<String, Instant>,
 }
 
 impl Images {
@@ -63,16 +71,35 @@ impl Images {
         (Wait::Asked, Some(RuntimeAction::EnsureImage { image: image.to_owned(), policy, logins }))
     }
 
+    /// When to check whether the engine has an image that failed; `None`: an answer about it is still to come.
+    pub(super) fn next_check(&self, image: &str) -> Option<Instant> {
+        self.next_check.get(image).copied().filter(|_| !self.asked.contains_key(image))
+    }
+
+    /// Asks whether the engine has an image, without a pull.
+    pub(super) fn check(&mut self, image: &str) -> RuntimeAction {
+        self.asked.insert(image.to_owned(), (PullPolicy::Never, Vec::new()));
+        self.checking.insert(image.to_owned());
+        RuntimeAction::EnsureImage { image: image.to_owned(), policy: PullPolicy::Never, logins: Vec::new() }
+    }
+
     /// The runtime has it. Returns the policy that it was asked with.
     pub(super) fn ready(&mut self, image: &str) -> Option<PullPolicy> {
         let (policy, logins) = self.asked.remove(image)?;
         self.failing.remove(&(image.to_owned(), policy, logins));
+        if self.checking.remove(image) {
+            self.failing.retain(|(failed, wanted, _), _| failed != image || *wanted == PullPolicy::Always);
+        }
         Some(policy)
     }
 
     /// The runtime cannot get it.
     pub(super) fn failed(&mut self, now: Instant, image: &str, message: String, permanent: bool) {
         let Some((policy, logins)) = self.asked.remove(image) else { return };
+        self.next_check.insert(image.to_owned(), now + CHECK_PERIOD);
+        if self.checking.remove(image) {
+            return;
+        }
         let new = || Failing { backoff: Backoff::default(), permanent, message: String::new() };
         let failing = self.failing.entry((image.to_owned(), policy, logins)).or_insert_with(new);
         (failing.permanent, failing.message) = (permanent, message);
@@ -85,6 +112,7 @@ impl Images {
     /// Forgets failures of images that no container names any more.
     pub(super) fn keep(&mut self, used: &BTreeSet<&str>) {
         self.failing.retain(|(image, ..), _| used.contains(image.as_str()));
+        self.next_check.retain(|image, _| used.contains(image.as_str()));
     }
 }
 

@@ -36,6 +36,10 @@ impl Pod {
         match wait {
             Wait::Asked => self.say_pulling(at, &spec.image, ctx),
             Wait::Failed { until, reason, message } => {
+                let may_be_local = policy != PullPolicy::Always && reason != "InvalidImageName";
+                if may_be_local && self.check_image(at, &spec.image, ctx) {
+                    return false;
+                }
                 let container = self.at_mut(at);
                 (container.pulls_since, container.is_pull_told) = (None, false);
                 // Each failure has an end of its own.
@@ -49,6 +53,27 @@ impl Pod {
             }
         }
         false
+    }
+
+    /// Checks during a back-off whether the image was loaded or built on the node: at once for a new container, then periodically.
+    /// Says whether the container awaits its first answer, before which the failure of others is not its own.
+    fn check_image(&mut self, at: At, image: &str, ctx: &mut Context<'_>) -> bool {
+        // An engine without images need not be asked. All pods are stepped when it lists one.
+        if ctx.capacity.images.is_empty() {
+            return false;
+        }
+        let container = self.at_mut(at);
+        let is_first = container.image_failed.is_none();
+        let is_new = is_first && container.pulls_since.is_none();
+        container.pulls_since.get_or_insert(ctx.now.mono);
+        let Some(due) = ctx.images.next_check(image) else { return is_first };
+        if !is_new && due > ctx.now.mono {
+            ctx.wake_at(due);
+            return false;
+        }
+        let check = ctx.images.check(image);
+        ctx.act(check);
+        is_first
     }
 
     /// Says that an image is being pulled, once that takes long.

@@ -5,8 +5,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use skein_crdt_state::{Kind, ObjectKey};
 
-use super::super::SlotFacts;
-use super::super::fake::{World, facts_of, value};
+use super::super::fake::{World, capacity, facts_of, value};
+use super::super::{Input, SlotFacts};
+use crate::runtime::{Capacity, PullPolicy, RuntimeAction, RuntimeEvent};
 
 /// A pod that nothing owns, of a container with this image and of one beside it.
 fn solo(image: &str) -> SlotFacts {
@@ -90,5 +91,50 @@ fn an_image_that_takes_long_is_said_to_be_pulled_and_one_that_is_there_soon_is_n
         world.work();
         let told = world.events.iter().map(|event| &*event.reason).filter(|reason| reason.starts_with("Pull"));
         assert_eq!(told.collect::<Vec<&str>>(), reasons, "after {seconds} s");
+    }
+}
+
+fn with_policy(n: u32, policy: &str) -> SlotFacts {
+    let containers = json!([{"name": "web", "image": "web:1", "imagePullPolicy": policy}]);
+    facts_of(n, vec![value(1, Some(1), None)], &containers)
+}
+
+/// A pod whose pulls failed after 0, 2, 12, 32, 72 and 152 seconds, 175 seconds after the first.
+fn backing_off(policy: &str) -> World {
+    let mut world = World::ready();
+    let images = [("other:1".to_owned(), 1)].into();
+    world.give(Input::Runtime(RuntimeEvent::Capacity(Capacity { images, ..capacity() })));
+    world.runtime.missing.insert("web:1".to_owned());
+    world.learn(with_policy(0, policy));
+    world.pass(175_000);
+    assert_eq!(failed_pulls(&world), 6, "a check is no pull");
+    world
+}
+
+fn failed_pulls(world: &World) -> usize {
+    world.events.iter().filter(|event| event.reason == "BackOff").count()
+}
+
+#[test]
+fn an_image_that_is_loaded_during_the_back_off_is_used_within_ten_seconds_unless_it_is_always_pulled() {
+    for (policy, started) in [("IfNotPresent", 1), ("Never", 1), ("Always", 0)] {
+        let mut world = backing_off(policy);
+        world.runtime.missing.clear();
+        world.pass(10_000);
+        assert_eq!(world.running().len(), started, "{policy}");
+    }
+}
+
+#[test]
+fn a_new_pod_checks_for_its_image_before_it_shares_the_back_off_of_others() {
+    for (is_loaded, started, failed) in [(true, 2, 6), (false, 0, 7)] {
+        let mut world = backing_off("IfNotPresent");
+        if is_loaded {
+            world.runtime.missing.clear();
+        }
+        world.learn(with_policy(1, "IfNotPresent"));
+        assert!(matches!(world.runtime.asked[0], RuntimeAction::EnsureImage { policy: PullPolicy::Never, .. }));
+        world.work();
+        assert_eq!((world.running().len(), failed_pulls(&world)), (started, failed));
     }
 }
