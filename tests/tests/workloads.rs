@@ -40,12 +40,13 @@ struct Story {
 
 type Step = fn(&mut Story) -> Outcome<String>;
 
-const STEPS: [(&str, Step); 10] = [
+const STEPS: [(&str, Step); 11] = [
     ("a StatefulSet comes in order, and its pods are found by name", in_order),
     ("its pods find their data again, also when their daemon was killed", keeps_data),
     ("who drains a node waits for a disruption budget", drains),
     ("a DaemonSet goes on to another image, and back", daemon_set),
     ("an indexed Job runs each index, and a CronJob's Job is made by hand", jobs),
+    ("a Job with a sidecar completes", job_with_sidecar),
     ("an autoscaler has given a busy Deployment a second pod", scales),
     ("a Job ends though a host dies that ran a part of it", host_dies),
     ("a host that is alone after its restart runs its DaemonSet", alone),
@@ -265,6 +266,24 @@ fn jobs(story: &mut Story) -> Outcome<String> {
     let by_hand = completes(cluster, 3, "now")?["metadata"]["ownerReferences"][0]["name"].clone();
     ensure(by_hand == "tick", || format!("the Job that was made by hand is owned by {by_hand}"))?;
     Ok("three indexes, each with its log".to_owned())
+}
+
+fn job_with_sidecar(story: &mut Story) -> Outcome<String> {
+    let cluster = &story.cluster;
+    let serves = "mkdir -p /www; echo hello > /www/word; trap 'echo stopped; exit 0' TERM; \
+                  httpd -f -p 8080 -h /www & while :; do sleep 1 & wait $!; done";
+    let probe = json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1, "failureThreshold": 30});
+    let more = json!({"name": "side", "restartPolicy": "Always", "startupProbe": probe});
+    let sidecars = template("helped", "Never", serves, &more)["spec"]["containers"].clone();
+    let mut helped = job("helped", "wget -q -O - http://127.0.0.1:8080/word", &json!({"backoffLimit": 0}));
+    helped["spec"]["template"]["spec"]["initContainers"] = sidecars;
+    apply(cluster, &[helped])?;
+    completes(cluster, 2, "helped")?;
+    for (container, word) in [("main", "hello"), ("side", "stopped")] {
+        let said = kubectl(cluster, 2, &["logs", "--selector", "job-name=helped", "-c", container])?;
+        ensure(said.contains(word), || format!("{container} said {said:?}"))?;
+    }
+    Ok("the sidecar served the container, and was stopped after it".to_owned())
 }
 
 fn scales(story: &mut Story) -> Outcome<String> {

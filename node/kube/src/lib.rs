@@ -22,6 +22,7 @@ pub mod resource;
 pub mod review;
 pub mod schema;
 pub mod selector;
+mod sidecar;
 pub mod status;
 pub mod structure;
 pub mod table;

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::quantity::Quantity;
 use crate::resource::Resource;
+use crate::sidecar::is_sidecar;
 
 /// Amounts by the names of resources.
 type Amounts = BTreeMap<String, Quantity>;
@@ -107,6 +108,7 @@ fn demands(spec: &Value) -> Vec<Demand> {
             let limits = amounts(&resources["limits"]);
             let mut requests = limits.clone();
             requests.extend(amounts(&resources["requests"]));
+            let is_init = is_init && !is_sidecar(container);
             Demand { name: container["name"].as_str().unwrap_or_default().to_owned(), is_init, requests, limits }
         };
         containers.map(demand).collect::<Vec<Demand>>()
@@ -146,14 +148,18 @@ fn exceeds_itself(demand: &Demand, wrong: &mut Vec<String>) {
 
 /// What all containers of a pod ask for together; those that run before the others only count where they ask for more.
 fn of_pod(demands: &[Demand], amounts: impl Fn(&Demand) -> &Amounts) -> Amounts {
-    let mut sum = Amounts::new();
-    for (resource, amount) in demands.iter().filter(|demand| !demand.is_init).flat_map(&amounts) {
-        sum.entry(resource.clone()).and_modify(|sum| *sum = *sum + *amount).or_insert(*amount);
+    let (mut lasting, mut peak) = (Amounts::new(), Amounts::new());
+    // In the order of their start, so that an init container counts with the sidecars before it.
+    for demand in demands {
+        for (resource, amount) in amounts(demand) {
+            let sum = lasting.get(resource).map_or(*amount, |before| *before + *amount);
+            peak.entry(resource.clone()).and_modify(|peak| *peak = (*peak).max(sum)).or_insert(sum);
+            if !demand.is_init {
+                lasting.insert(resource.clone(), sum);
+            }
+        }
     }
-    for (resource, amount) in demands.iter().filter(|demand| demand.is_init).flat_map(&amounts) {
-        sum.entry(resource.clone()).and_modify(|sum| *sum = (*sum).max(*amount)).or_insert(*amount);
-    }
-    sum
+    peak
 }
 
 /// Whether what something asks for is within an item of a range.
@@ -258,7 +264,10 @@ mod tests {
         let pod = json!({"spec": {"containers": [container("1Gi"), container("512Mi")], "initContainers": [container("1Gi")]}});
         let item = json!({"type": "Pod", "max": {"memory": "1Gi"}});
         let said = "maximum memory usage per Pod is 1Gi, but limit is 1536Mi";
-        assert_eq!(refused(&PODS, item, pod), said);
+        let mut with_sidecar = pod.clone();
+        with_sidecar["spec"]["initContainers"][0]["restartPolicy"] = json!("Always");
+        assert_eq!(refused(&PODS, item.clone(), pod), said);
+        assert_eq!(refused(&PODS, item, with_sidecar), "maximum memory usage per Pod is 1Gi, but limit is 2560Mi");
         let job = json!({"spec": {"jobTemplate": {"spec": {"template": deployment(&json!({}))["spec"]["template"]}}}});
         let item = json!({"type": "Container", "max": {"memory": "1Gi"}});
         assert_eq!(refused(&CRON_JOBS, item, job), "maximum memory usage per Container is 1Gi.  No limit is specified");

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::resource::{NODE_METRICS, POD_METRICS, Resource};
+use crate::sidecar;
 use crate::time::rfc3339;
 
 /// How much of a machine something uses.
@@ -41,14 +42,15 @@ pub fn of_pod(pod: &Value, taken: Taken, usage: &BTreeMap<&str, Usage>) -> Optio
         of.as_array().into_iter().flatten().filter_map(|item| item["name"].as_str().map(str::to_owned)).collect()
     };
     let lists = ["containerStatuses", "ephemeralContainerStatuses"];
-    let statuses = lists.into_iter().filter_map(|list| pod["status"][list].as_array()).flatten();
+    let statuses =
+        lists.into_iter().filter_map(|list| pod["status"][list].as_array()).flatten().chain(sidecar::statuses(pod));
     let running: Vec<&str> =
         statuses.filter(|status| status["state"]["running"].is_object()).filter_map(|s| s["name"].as_str()).collect();
     if running.is_empty() || running.iter().any(|name| !usage.contains_key(name)) {
         return None;
     }
     // In the order in which the pod names them.
-    let order = [names(&pod["spec"]["containers"]), names(&pod["spec"]["ephemeralContainers"])].concat();
+    let order = ["initContainers", "containers", "ephemeralContainers"].map(|list| names(&pod["spec"][list])).concat();
     let row = |name: &String| {
         let usage = usage.get(name.as_str()).filter(|_| running.contains(&name.as_str()))?;
         Some(json!({"name": name, "usage": amounts(*usage)}))
@@ -143,5 +145,16 @@ mod tests {
     #[test]
     fn a_window_is_written_as_go_writes_it() {
         assert_eq!([window(1000), window(15_043), window(500), window(0)], ["1s", "15.043s", "0.5s", "0s"]);
+    }
+
+    #[test]
+    fn what_a_sidecar_uses_is_shown() {
+        let pod = json!({
+            "metadata": {"name": "web"},
+            "spec": {"initContainers": [{"name": "proxy", "restartPolicy": "Always"}]},
+            "status": {"initContainerStatuses": [{"name": "proxy", "state": {"running": {}}}]},
+        });
+        let shown = of_pod(&pod, TAKEN, &BTreeMap::from([("proxy", usage(1, 1024))])).unwrap();
+        assert_eq!(shown["containers"][0]["name"], "proxy");
     }
 }

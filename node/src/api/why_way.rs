@@ -298,7 +298,8 @@ fn with_port(text: &str) -> Result<(&str, Option<u16>), String> {
 
 /// The protocol that a pod says it speaks at a port.
 fn declared(pod: &Value, number: u16) -> Protocol {
-    let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
+    let of = |list: &str| pod["spec"][list].as_array().into_iter().flatten();
+    let containers = of("containers").chain(of("initContainers").filter(|init| init["restartPolicy"] == "Always"));
     let mut ports = containers.flat_map(|container| container["ports"].as_array().into_iter().flatten());
     let protocol = ports.find(|port| port["containerPort"] == number).and_then(|port| port["protocol"].as_str());
     match protocol {

@@ -155,7 +155,14 @@ impl Container {
         if instance.is_running() {
             self.probes = Probes::start(template, instance.since, ready, 0.0);
             instance.hooks = Hooks::found(template);
-        } else if self.again && instance.exit().is_some_and(|exit| !starts_again(exit, policy)) {
+        } else if instance.exit().is_some_and(|exit| !starts_again(exit, policy)) {
+            self.cancel_restart();
+        }
+    }
+
+    /// If it has ended and waits to start again, that end is its last after all.
+    pub(super) fn cancel_restart(&mut self) {
+        if self.again && self.current.as_ref().is_some_and(Instance::has_ended) {
             self.again = false;
             self.crash.clear();
             self.last = self.previous.as_ref().and_then(Instance::terminated);
@@ -251,6 +258,17 @@ impl Container {
     /// Whether it runs, or is about to.
     pub(super) fn is_active(&self) -> bool {
         self.current.as_ref().is_some_and(|instance| !instance.has_ended() && instance.state != State::Created)
+    }
+
+    /// Whether it runs, is to go on, and its `postStart` hook and its startup probe have succeeded.
+    pub(super) fn has_started(&self) -> bool {
+        let runs = |instance: &Instance| instance.is_running() && !instance.hooks.is_starting();
+        self.current.as_ref().is_some_and(runs) && self.probes.started() && self.must_end.is_none()
+    }
+
+    /// The attempt whose network or processes another container can join now.
+    pub(super) fn joinable(&self) -> Option<&Instance> {
+        self.current.as_ref().filter(|instance| instance.is_running() && self.must_end.is_none())
     }
 
     pub(super) fn is_ready(&self) -> bool {

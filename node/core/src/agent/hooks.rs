@@ -15,7 +15,7 @@ use crate::runtime::{ContainerRef, ProbeAction, RuntimeAction};
 /// for so long would be of no use either.
 const POST_START_LIMIT: Duration = Duration::from_secs(600);
 /// What a container has at least to end in, however long the hook before took, as in Kubernetes.
-const LEAST_GRACE: Duration = Duration::from_secs(2);
+pub(super) const LEAST_GRACE: Duration = Duration::from_secs(2);
 
 /// What a hook does.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use skein_gossip::Instant;
 
 use super::Context;
 use super::backoff::{Backoff, Pace};
-use super::hooks::Hooks;
+use super::hooks::{Hooks, LEAST_GRACE};
 use crate::runtime::{ContainerInfo, ContainerRef, ContainerState, Exit, RuntimeAction};
 use crate::status::Terminated;
 
@@ -139,6 +139,24 @@ impl Instance {
         let grace = if is_running { self.hooks.before_stop(&self.id, grace, ctx) } else { Some(grace) };
         let Some(grace) = grace else { return };
         self.end_within(grace, ctx);
+    }
+
+    /// Stops a sidecar as a kubelet does: its `preStop` hook runs at once, and it is asked to end when it has its turn, or at
+    /// `until`, when the pod's `grace` is used up.
+    pub(super) fn stop_in_turn(&mut self, has_turn: bool, grace: Duration, until: Instant, ctx: &mut Context<'_>) {
+        let left = until.since(ctx.now.mono);
+        let given = left.max(LEAST_GRACE.min(grace));
+        if self.state == State::Running {
+            let is_hook_over = self.hooks.before_stop(&self.id, grace, ctx).is_some();
+            let is_due = left.is_zero() || (has_turn && is_hook_over);
+            if !is_due {
+                ctx.wake_at(until);
+            } else if !self.waits(ctx) {
+                self.end_within(given, ctx);
+            }
+        } else if self.state == State::Stopping && ctx.now.mono + given < self.killed_at {
+            self.end_within(given, ctx);
+        }
     }
 
     fn end_within(&mut self, grace: Duration, ctx: &mut Context<'_>) {

@@ -28,6 +28,7 @@ mod image;
 mod init;
 mod network;
 mod report;
+mod sidecars;
 
 use init::Turn;
 
@@ -95,6 +96,8 @@ pub(super) struct Pod {
     /// Attempts that are to be removed.
     leftovers: Vec<Instance>,
     stopping_since_ms: u64,
+    /// When the grace of its sidecars is used up, once they are to end.
+    sidecars_until: Option<Instant>,
     /// When it is stopped unless the state has come to know its slot.
     stray_until: Option<Instant>,
     started_at_ms: u64,
@@ -133,6 +136,7 @@ impl Pod {
             added: [].into(),
             leftovers: Vec::new(),
             stopping_since_ms: 0,
+            sidecars_until: None,
             stray_until: None,
             started_at_ms: ctx.now.wall_ms,
             ready: false,
@@ -179,6 +183,11 @@ impl Pod {
 
     /// Whether all its containers ended for good, so that it takes nothing of its node.
     pub(super) fn has_ended(&self) -> bool {
+        self.is_done() && !self.has_active_sidecar()
+    }
+
+    /// Whether its outcome is settled, though sidecars may still have to stop.
+    fn is_done(&self) -> bool {
         match self.admission {
             Admission::Refused(..) | Admission::Over(_) => true,
             Admission::Open | Admission::Admitted if self.init_failed() => true,
@@ -242,7 +251,8 @@ impl Pod {
             if self.says_farewell(ctx) {
                 return;
             }
-            for container in self.all_mut() {
+            self.stop_sidecars(ctx);
+            for container in self.all_but_active_sidecars() {
                 let instances = container.current.iter_mut().chain(&mut container.previous);
                 instances.for_each(|instance| instance.dispose(grace, ctx));
             }
@@ -253,13 +263,16 @@ impl Pod {
                 self.volumes.remove(&self.identity.uid, ctx);
             }
         } else if self.admission == Admission::Admitted && self.is_overdue(ctx) {
-            self.all_mut().filter_map(|c| c.current.as_mut()).for_each(|instance| instance.stop(grace, ctx));
+            self.stop_sidecars(ctx);
+            let others = self.all_but_active_sidecars().filter_map(|c| c.current.as_mut());
+            others.for_each(|instance| instance.stop(grace, ctx));
             if self.has_ended() {
                 self.network.end(ctx);
             }
         } else if self.admission == Admission::Admitted {
             let has_network = self.prepare_network(ctx);
             let may_start = self.prepare_volumes(ctx) && has_network;
+            self.step_sidecars(may_start, ctx);
             match self.turn() {
                 Turn::Init(n) => self.advance(At::Init(n), may_start, ctx),
                 Turn::Main => (0..self.containers.len()).for_each(|n| self.advance(At::Main(n), may_start, ctx)),
@@ -279,7 +292,7 @@ impl Pod {
         let spec = template.as_ref().and_then(|template| template.spec.container(&info.id.container));
         container.started(info, spec, ctx);
         // The network of an init container goes with it.
-        let is_init = self.is_init(&info.id.container);
+        let is_init = self.is_init(&info.id.container) && !self.is_sidecar_named(&info.id.container);
         if let Some(ip) = info.ip.as_ref().filter(|_| !is_init && !self.network.exists()) {
             self.ip.clone_from(ip);
         }
@@ -400,7 +413,7 @@ impl Pod {
 
     fn look_after(&mut self, at: At, ctx: &mut Context<'_>) {
         let grace = self.grace();
-        let network = self.network_attempt(at);
+        let network = self.network_attempt(at).filter(|_| !self.network_outlives_sidecar(ctx));
         let container = self.at_mut(at);
         let Some(instance) = container.current.as_mut() else { return };
         if network.is_some() && instance.joined.is_some() && instance.joined != network && container.must_end.is_none()
@@ -432,6 +445,9 @@ impl Pod {
         if !ctx.may_start() || self.leftovers.iter().any(another) || !self.has_image(at, ctx) {
             return;
         }
+        if self.process_sidecar(at).is_some_and(|sidecar| sidecar.joinable().is_none()) {
+            return;
+        }
         let pid_of = match self.target_of(at) {
             Ok(target) => target,
             Err(why) => return self.misconfigured(at, why, ctx),
@@ -444,8 +460,7 @@ impl Pod {
             write: &self.identity.write_label,
             container: &spec,
             pid_of,
-            holds_network: network_of.is_none()
-                && (at == At::Main(0) || (!template.spec.host_network && matches!(at, At::Main(_)))),
+            holds_network: network_of.is_none() && self.publishes_ports(at, template.spec.host_network),
             network_of,
         };
         match container_spec(wish, &self.fields(&template, ctx)) {
@@ -466,29 +481,6 @@ impl Pod {
         if self.at(at).waiting != waiting {
             self.event(true, "Failed", cause::not_started(&waiting.0, &waiting.1), ctx);
             self.at_mut(at).waiting = waiting;
-        }
-    }
-
-    /// Whose network a container shares: `None` if it has to wait, `Some(None)` if nobody's.
-    fn network_for(&self, at: At, host_network: bool) -> Option<Option<ContainerRef>> {
-        let n = match at {
-            At::Init(_) => 0,
-            At::Main(n) => n,
-            At::Ephemeral(_) => self.containers.len(),
-        };
-        if self.containers[..n].iter().any(Container::never_ran) {
-            return None;
-        }
-        if let Some(holder) = self.network.holder() {
-            return Some(Some(holder.clone()));
-        }
-        let first = self.containers.first().filter(|_| n > 0 && !host_network);
-        match first {
-            None => Some(None),
-            // Nothing is added to a pod that nobody is in any more.
-            Some(first) if first.finished().is_some() => (!matches!(at, At::Ephemeral(_))).then_some(None),
-            Some(first) if first.must_end.is_some() => None,
-            Some(first) => first.current.as_ref().filter(|one| one.is_running()).map(|one| Some(one.id.clone())),
         }
     }
 

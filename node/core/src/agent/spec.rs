@@ -71,7 +71,8 @@ fn ports(spec: &PodSpec, container: &Container, holds_network: bool) -> Vec<Port
         protocol: port.protocol().to_owned(),
     };
     let own = container.ports.iter().map(|own| port(own, holds_network));
-    let others = spec.containers.iter().filter(|other| holds_network && other.name != container.name);
+    let sidecars = spec.init_containers.iter().filter(|init| init.is_sidecar());
+    let others = sidecars.chain(&spec.containers).filter(|other| holds_network && other.name != container.name);
     let published = others.flat_map(|other| &other.ports).filter(|port| port.host_port > 0);
     own.chain(published.map(|other| port(other, true))).collect()
 }

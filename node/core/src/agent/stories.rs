@@ -6,6 +6,7 @@ mod ephemeral;
 mod found;
 mod image;
 mod network;
+mod sidecars;
 mod tokens;
 
 use serde_json::json;

@@ -90,7 +90,7 @@ pub struct PodMetadata {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodSpec {
-    /// What runs to its end, one after the other, before the others start.
+    /// What runs to its end, one after the other, before the others start; and the sidecars, which go on beside them.
     #[serde(deserialize_with = "or_default")]
     pub init_containers: Vec<Container>,
     /// Its volumes.
@@ -240,6 +240,9 @@ pub struct Container {
     /// When to pull; empty: `Always` for the tag `latest`, else `IfNotPresent`.
     #[serde(deserialize_with = "or_default")]
     pub image_pull_policy: String,
+    /// `Always` makes an init container a sidecar; empty: the pod's policy holds.
+    #[serde(deserialize_with = "or_default")]
+    pub restart_policy: String,
     /// Replaces the image's entry point.
     #[serde(deserialize_with = "or_default")]
     pub command: Vec<String>,
@@ -286,6 +289,12 @@ pub struct Container {
 }
 
 impl Container {
+    /// Whether this init container goes on beside the pod's containers.
+    #[must_use]
+    pub fn is_sidecar(&self) -> bool {
+        self.restart_policy == "Always"
+    }
+
     /// A request by resource name; what has a limit and no request asks for its limit.
     #[must_use]
     pub fn request(&self, resource: &str) -> Option<Quantity> {

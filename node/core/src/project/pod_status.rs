@@ -76,6 +76,11 @@ fn is_named(spec: &Value, list: &str, name: &str) -> bool {
     containers.filter_map(|container| container.get("name")?.as_str()).any(|known| known == name)
 }
 
+fn is_sidecar(spec: &Value, name: &str) -> bool {
+    let mut init = spec["initContainers"].as_array().into_iter().flatten();
+    init.any(|container| container["name"] == name && container["restartPolicy"] == "Always")
+}
+
 fn phase_name(phase: Phase) -> &'static str {
     match phase {
         Phase::Pending => "Pending",
@@ -109,7 +114,7 @@ fn conditions(report: Option<&PodStatus>, about: &Circumstances<'_>) -> Value {
     conditions.into()
 }
 
-/// Whether all init containers ended well; a pod without any is initialized from the start.
+/// Whether all init containers ended well and all sidecars have started; a pod without any is initialized from the start.
 fn initialized(report: &PodStatus, about: &Circumstances<'_>) -> Value {
     let well = |state: &ContainerPhase| matches!(state, ContainerPhase::Terminated(end) if end.exit_code == 0);
     let init = report.containers.iter().filter(|c| is_named(about.spec, "initContainers", &c.name));
@@ -119,7 +124,8 @@ fn initialized(report: &PodStatus, about: &Circumstances<'_>) -> Value {
     }
     // Once the others ran, theirs is done, whatever became of what was left of them.
     let begun = main(report, about.spec).any(|c| c.started || c.restart_count > 0 || !c.runtime_id.is_empty());
-    let undone: Vec<&str> = init.filter(|c| !begun && !well(&c.state)).map(|c| &*c.name).collect();
+    let is_done = |c: &ContainerStatus| well(&c.state) || (c.started && is_sidecar(about.spec, &c.name));
+    let undone: Vec<&str> = init.filter(|c| !begun && !is_done(c)).map(|c| &*c.name).collect();
     let message = format!("containers with incomplete status: [{}]", undone.join(" "));
     condition("Initialized", undone.is_empty(), report.started_at_ms, Some(("ContainersNotInitialized", message)))
 }
@@ -141,7 +147,8 @@ fn why_not_ready(report: &PodStatus, about: &Circumstances<'_>) -> Option<(&'sta
     if about.node_lost {
         return Some(("NodeLost", cause::lost(about.node)));
     }
-    let unready: Vec<&str> = main(report, about.spec).filter(|c| !c.ready).map(|c| &*c.name).collect();
+    let sidecars = report.containers.iter().filter(|c| is_sidecar(about.spec, &c.name));
+    let unready: Vec<&str> = sidecars.chain(main(report, about.spec)).filter(|c| !c.ready).map(|c| &*c.name).collect();
     (!report.ready).then(|| ("ContainersNotReady", format!("containers with unready status: [{}]", unready.join(" "))))
 }
 
@@ -282,5 +289,27 @@ mod tests {
         };
         let first = &render(Some(&report), &about)["conditions"][0];
         assert_eq!((&first["type"], &first["status"]), (&json!("Initialized"), &json!("True")));
+    }
+
+    #[test]
+    fn a_sidecar_counts_as_initialized_once_it_has_started_and_is_named_while_it_is_unready() {
+        let spec = json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}], "containers": [{"name": "a"}]});
+        let about = Circumstances {
+            placed_ms: Some(1),
+            unschedulable: None,
+            node: "n",
+            host_ip: "",
+            node_lost: false,
+            turned_ms: 0,
+            spec: &spec,
+            waits_ms: 1,
+        };
+        for (started, initialized) in [(false, "False"), (true, "True")] {
+            let sidecar = ContainerStatus { name: "s".into(), started, ..ContainerStatus::default() };
+            let main = ContainerStatus { name: "a".into(), ..ContainerStatus::default() };
+            let shown = render(Some(&PodStatus { containers: vec![sidecar, main], ..PodStatus::default() }), &about);
+            assert_eq!(shown["conditions"][0]["status"], initialized);
+            assert_eq!(shown["conditions"][1]["message"], "containers with unready status: [s a]");
+        }
     }
 }

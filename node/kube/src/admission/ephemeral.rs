@@ -4,6 +4,7 @@ use serde_json::{Map, Value};
 
 use crate::defaults;
 use crate::resource::Resource;
+use crate::sidecar;
 use crate::status::{Fault, Problem, Status};
 use crate::structure::{FieldValidation, normalise};
 use crate::validate;
@@ -83,7 +84,8 @@ fn check(pod: &Value, container: &Value, here: &str, problems: &mut Vec<Problem>
         problems.push(Problem::duplicate(format!("{here}.name"), &container["name"]));
     }
     let target = &container["targetContainerName"];
-    if target.as_str().is_some_and(|name| !name.is_empty()) && !main.contains(target) {
+    let is_known = main.contains(target) || sidecar::all(&pod["spec"]).any(|one| one["name"] == *target);
+    if target.as_str().is_some_and(|name| !name.is_empty()) && !is_known {
         problems.push(Problem::not_found(format!("{here}.targetContainerName"), target));
     }
 }

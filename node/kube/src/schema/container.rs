@@ -25,7 +25,7 @@ pub static CONTAINER: TypeSchema = TypeSchema {
         Field::new("env", 7, Ty::List(&Ty::Object(&ENV_VAR))).keyed(&["name"]).repeating(),
         Field::new("resources", 8, Ty::Object(&RESOURCE_REQUIREMENTS)).default("{}"),
         Field::new("resizePolicy", 23, Ty::List(&RESIZE)),
-        Field::new("restartPolicy", 24, Ty::Str).not_yet(),
+        Field::new("restartPolicy", 24, Ty::Str),
         Field::new("restartPolicyRules", 25, LIST).not_yet(),
         Field::new("volumeMounts", 9, Ty::List(&Ty::Object(&VOLUME_MOUNT))).keyed(&["mountPath"]),
         Field::new("volumeDevices", 21, LIST).keyed(&["devicePath"]).not_yet(),

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{AGE, Cells, Column, NAME, count, elements, text_or};
-use crate::time;
+use crate::{sidecar, time};
 
 pub(super) const COLUMNS: &[Column] = &[
     NAME,
@@ -18,15 +18,18 @@ pub(super) const COLUMNS: &[Column] = &[
 ];
 
 fn ready(pod: &Value, _: &Cells) -> Value {
-    let ready = elements(&pod["status"]["containerStatuses"]).filter(|status| status["ready"] == true).count();
-    format!("{ready}/{}", elements(&pod["spec"]["containers"]).count()).into()
+    let statuses = elements(&pod["status"]["containerStatuses"]).chain(sidecar::statuses(pod));
+    let ready = statuses.filter(|status| status["ready"] == true).count();
+    format!("{ready}/{}", elements(&pod["spec"]["containers"]).chain(sidecar::all(&pod["spec"])).count()).into()
 }
 
 fn restarts(pod: &Value, cells: &Cells) -> Value {
-    let list = if initializing(pod).is_some() { "initContainerStatuses" } else { "containerStatuses" };
-    let statuses = || elements(&pod["status"][list]);
-    let total: i64 = statuses().map(|status| count(&status["restartCount"])).sum();
-    let ended = statuses().filter_map(|status| status["lastState"]["terminated"]["finishedAt"].as_str());
+    let statuses: Vec<&Value> = match initializing(pod) {
+        Some(_) => elements(&pod["status"]["initContainerStatuses"]).collect(),
+        None => elements(&pod["status"]["containerStatuses"]).chain(sidecar::statuses(pod)).collect(),
+    };
+    let total: i64 = statuses.iter().map(|status| count(&status["restartCount"])).sum();
+    let ended = statuses.iter().filter_map(|status| status["lastState"]["terminated"]["finishedAt"].as_str());
     match ended.filter_map(time::parse_rfc3339).max() {
         Some(last) if total > 0 => {
             format!("{total} ({} ago)", time::human_duration(cells.now_ms.saturating_sub(last))).into()
@@ -41,6 +44,10 @@ pub(super) fn status(pod: &Value) -> String {
     let mut word = text_of(&status["phase"]).unwrap_or("Unknown").to_owned();
     if let Some(reason) = text_of(&status["reason"]) {
         reason.clone_into(&mut word);
+    }
+    let mut waiting = sidecar::statuses(pod).filter_map(|one| text_of(&one["state"]["waiting"]["reason"]));
+    if let Some(reason) = waiting.find(|reason| *reason != "PodInitializing") {
+        word = format!("Init:{reason}");
     }
     let init = initializing(pod);
     let mut running = false;
@@ -77,7 +84,9 @@ fn initializing(pod: &Value) -> Option<String> {
     let of = elements(&pod["spec"]["initContainers"]).count();
     let undone = |(_, container): &(usize, &Value)| {
         let ended = &container["state"]["terminated"];
-        !ended.is_object() || count(&ended["exitCode"]) != 0
+        let ended_well = ended.is_object() && count(&ended["exitCode"]) == 0;
+        let goes_on = sidecar::statuses(pod).any(|one| one["name"] == container["name"] && one["started"] == true);
+        !ended_well && !goes_on
     };
     let (done, container) = elements(&pod["status"]["initContainerStatuses"]).enumerate().find(undone)?;
     let state = &container["state"];

@@ -156,6 +156,26 @@ fn a_pod_that_initialises_says_how_far_it_is() {
 }
 
 #[test]
+fn sidecars_count_with_the_containers() {
+    let shown = |initialized: &str, init: &Value, main: &Value| {
+        let mut pod =
+            pod(&json!({"phase": "Running", "initContainerStatuses": init, "containerStatuses": [main, main],
+            "conditions": [{"type": "Initialized", "status": initialized}]}));
+        pod["spec"]["initContainers"] = json!([{"name": "s", "restartPolicy": "Always"}, {"name": "i"}]);
+        cells("pods", "", &pod)[1..4].join(" ")
+    };
+    let up = json!({"name": "s", "started": true, "ready": true, "restartCount": 1, "state": {"running": {}}});
+    let down = json!({"name": "s", "restartCount": 2, "state": {"waiting": {"reason": "CrashLoopBackOff"}}});
+    let busy = json!({"name": "i", "started": true, "state": {"running": {}}});
+    let done = json!({"name": "i", "ready": true, "restartCount": 5, "state": {"terminated": {"exitCode": 0}}});
+    let waits = json!({"state": {"waiting": {"reason": "PodInitializing"}}});
+    let runs = json!({"ready": true, "state": {"running": {}}});
+    assert_eq!(shown("False", &json!([up, busy]), &waits), "1/3 Init:1/2 1");
+    assert_eq!(shown("True", &json!([up, done]), &runs), "3/3 Running 1");
+    assert_eq!(shown("True", &json!([down, done]), &runs), "2/3 Init:CrashLoopBackOff 2");
+}
+
+#[test]
 fn a_row_holds_as_much_of_its_object_as_was_asked_for() {
     let resource = resource::find("", "v1", "pods").unwrap();
     let object = pod(&json!({}));

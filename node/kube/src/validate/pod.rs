@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::check;
 use crate::quantity::Quantity;
+use crate::sidecar::is_sidecar;
 use crate::status::Problem;
 
 mod affinity;
@@ -28,6 +29,7 @@ pub(super) fn spec(spec: &Value, labels: &Value, claims: &Value, path: &str, pro
     let mut volumes = volumes::volumes(spec, path, problems);
     volumes.extend(list(claims).filter_map(|claim| text(&claim["metadata"]["name"])));
     init_containers(spec, path, problems);
+    restart_policies(spec, path, problems);
     names(&spec["dnsConfig"], &format!("{path}.dnsConfig"), problems);
     if spec["shareProcessNamespace"] == true && spec["hostPID"] == true {
         let why = "ShareProcessNamespace and HostPID cannot both be enabled";
@@ -38,8 +40,8 @@ pub(super) fn spec(spec: &Value, labels: &Value, claims: &Value, path: &str, pro
         problems.push(Problem::forbidden(format!("{path}.ephemeralContainers"), why));
     }
     for (container, here) in all_containers(spec, path) {
-        // Init containers run one at a time and before the others, so that they keep no port from them.
-        let (mut own, is_init) = (BTreeSet::new(), here.contains("initContainers"));
+        // Init containers run one at a time and before the others, so that they keep no port from them. Sidecars do.
+        let (mut own, is_init) = (BTreeSet::new(), here.contains("initContainers") && !is_sidecar(container));
         ports(container, &here, host_network, if is_init { &mut own } else { &mut host_ports }, problems);
         environment(container, &here, problems);
         environment_sources(container, &here, problems);
@@ -73,7 +75,25 @@ fn all_containers<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String)> {
     lists.flat_map(of).collect()
 }
 
-/// Init containers end before anything could look at them, and share the others' names.
+/// The only policy that a container may have of its own is the one that makes an init container a sidecar.
+fn restart_policies(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
+    for name in ["initContainers", "containers"] {
+        for (i, container) in list(&spec[name]).enumerate() {
+            let Some(policy) = text(&container["restartPolicy"]) else { continue };
+            let here = format!("{path}.{name}[{i}].restartPolicy");
+            match policy {
+                "Always" if name == "initContainers" => {}
+                "Always" | "OnFailure" | "Never" => {
+                    let why = "skein does not support this yet, other than Always for an init container; set the pod's restartPolicy";
+                    problems.push(Problem::not_yet(here, why));
+                }
+                _ => problems.push(Problem::not_supported(here, &container["restartPolicy"], &["Always"])),
+            }
+        }
+    }
+}
+
+/// Init containers other than sidecars end before anything could look at them. All share the others' names.
 fn init_containers(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
     let names: BTreeSet<&str> = list(&spec["containers"]).filter_map(|container| text(&container["name"])).collect();
     for (i, container) in list(&spec["initContainers"]).enumerate() {
@@ -82,7 +102,7 @@ fn init_containers(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
             problems.push(Problem::duplicate(format!("{here}.name"), &container["name"]));
         }
         for field in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {
-            if container[field].is_object() && container["restartPolicy"] != "Always" {
+            if container[field].is_object() && !is_sidecar(container) {
                 let why = "may not be set for init containers without restartPolicy=Always";
                 problems.push(Problem::forbidden(format!("{here}.{field}"), why));
             }

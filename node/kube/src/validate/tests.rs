@@ -9,6 +9,7 @@ use crate::{defaults, resource};
 
 mod pod_change;
 mod service;
+mod sidecars;
 mod stored;
 mod volumes;
 

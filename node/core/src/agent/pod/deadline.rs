@@ -14,7 +14,7 @@ impl Pod {
     /// Whether it was active for longer than it may; once that is so it stays so. Wakes it when it will be.
     pub(super) fn is_overdue(&mut self, ctx: &mut Context<'_>) -> bool {
         let seconds = self.template.as_ref().and_then(|template| template.spec.active_deadline_seconds);
-        let Some(seconds) = seconds.filter(|_| !self.overdue && !self.has_ended()) else { return self.overdue };
+        let Some(seconds) = seconds.filter(|_| !self.overdue && !self.is_done()) else { return self.overdue };
         let until_ms = self.started_at_ms.saturating_add(u64::from(seconds) * 1000);
         match until_ms.saturating_sub(ctx.now.wall_ms) {
             0 => {

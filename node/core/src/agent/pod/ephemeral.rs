@@ -44,7 +44,7 @@ impl Pod {
     }
 
     /// Whether its containers see each other's processes. The first one's come first: when it ends, the kernel ends the others.
-    fn shares_processes(&self) -> bool {
+    pub(super) fn shares_processes(&self) -> bool {
         self.template.as_ref().is_some_and(|template| template.spec.share_process_namespace && !template.spec.host_pid)
     }
 
@@ -53,9 +53,11 @@ impl Pod {
         if !self.shares_processes() {
             return;
         }
-        let Some((first, others)) = self.containers.split_first_mut() else { return };
+        let from = self.sidecars().next().unwrap_or(self.init.len());
+        let mut others = self.init[from..].iter_mut().chain(&mut self.containers);
+        let Some(first) = others.next() else { return };
         if *first.name == *ended && first.finished().is_none() {
-            for other in others.iter_mut().filter(|other| other.is_running()) {
+            for other in others.filter(|other| other.is_running()) {
                 other.must_end.get_or_insert(MustEnd::Rejoin);
             }
         }
@@ -64,12 +66,13 @@ impl Pod {
     /// Whose processes a container sees beside its own; an error if that one does not run.
     pub(super) fn target_of(&self, at: At) -> Result<Option<ContainerRef>, String> {
         let shared = || {
-            let first = self.containers.first().filter(|_| self.shares_processes())?.current.as_ref();
+            let first = self.process_sidecar(at).or(self.containers.first());
+            let first = first.filter(|_| self.shares_processes())?.current.as_ref();
             first.filter(|first| first.is_running()).map(|first| first.id.clone())
         };
         match at {
-            At::Init(_) | At::Main(0) => return Ok(None),
-            At::Main(_) => return Ok(shared()),
+            At::Init(_) | At::Main(0) if self.process_sidecar(at).is_none() => return Ok(None),
+            At::Init(_) | At::Main(_) => return Ok(shared()),
             At::Ephemeral(_) => {}
         }
         let name = &self.at(at).name;
@@ -77,7 +80,7 @@ impl Pod {
         if target.is_empty() {
             return Ok(shared());
         }
-        let running = self.containers.iter().find(|container| *container.name == *target);
+        let running = self.init.iter().chain(&self.containers).find(|container| *container.name == *target);
         let running = running.and_then(|container| container.current.as_ref()).filter(|one| one.is_running());
         running.map(|one| Some(one.id.clone())).ok_or_else(|| format!("unable to find target container {target:?}"))
     }

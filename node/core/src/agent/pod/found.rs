@@ -188,18 +188,20 @@ impl Pod {
     fn note_networks(&mut self) {
         // Which one is the first only the template says.
         let Some(template) = &self.template else { return };
+        let from = self.sidecars().next().unwrap_or(self.init.len());
+        let mut sharing = self.init[from..].iter_mut().chain(&mut self.containers);
         if let Some(holder) = self.network.instance().filter(|holder| holder.is_running()) {
             let (attempt, started_at_ms) = (holder.id.attempt, holder.started_at_ms);
-            for instance in self.containers.iter_mut().filter_map(|container| container.current.as_mut()) {
+            for instance in sharing.filter_map(|container| container.current.as_mut()) {
                 let joined = instance.started_at_ms >= started_at_ms;
                 instance.joined = Some(if joined { attempt } else { attempt.wrapping_sub(1) });
             }
             return;
         }
-        let Some((first, others)) = self.containers.split_first_mut() else { return };
+        let Some(first) = sharing.next() else { return };
         let on_host = template.spec.host_network;
         let Some(first) = first.current.as_ref().filter(|first| first.is_running() && !on_host) else { return };
-        for instance in others.iter_mut().filter_map(|container| container.current.as_mut()) {
+        for instance in sharing.filter_map(|container| container.current.as_mut()) {
             let joined = instance.started_at_ms >= first.started_at_ms;
             instance.joined = Some(if joined { first.id.attempt } else { first.id.attempt.wrapping_sub(1) });
         }

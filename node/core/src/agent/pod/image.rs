@@ -134,6 +134,12 @@ impl Pod {
         let is_changed = |n: usize| changed.spec.containers[n].image != before.spec.containers[n].image;
         let count = self.containers.len().min(changed.spec.containers.len());
         (0..count).filter(|n| is_changed(*n)).for_each(|n| self.containers[n].change_image());
+        let init = changed.spec.init_containers.iter().zip(&before.spec.init_containers);
+        for (container, (new, old)) in self.init.iter_mut().zip(init) {
+            if new.is_sidecar() && new.image != old.image {
+                container.change_image();
+            }
+        }
         self.template = Some(Arc::new(changed));
         true
     }
@@ -141,7 +147,8 @@ impl Pod {
     /// It was found running. Its images may have been changed while nobody looked.
     pub(super) fn compare_images(&mut self) {
         let Some(template) = self.template.clone().filter(|_| self.is_its_own()) else { return };
-        for (container, spec) in self.containers.iter_mut().zip(&template.spec.containers) {
+        let sidecars = self.init.iter_mut().zip(&template.spec.init_containers).filter(|(_, spec)| spec.is_sidecar());
+        for (container, spec) in sidecars.chain(self.containers.iter_mut().zip(&template.spec.containers)) {
             let found = container.current.as_ref().filter(|one| one.is_running()).map(|one| one.image.as_str());
             if found.is_some_and(|found| !found.is_empty() && !is_same(found, &spec.image)) {
                 container.change_image();

@@ -11,7 +11,7 @@ use crate::model::pod::{PodTemplateSpec, RestartPolicy};
 /// Whose turn it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Turn {
-    /// This init container's: all before it ended well.
+    /// This init container's: all before it ended well, or are sidecars that have started.
     Init(usize),
     /// The containers'.
     Main,
@@ -28,11 +28,23 @@ impl Pod {
         if self.init.is_empty() || (ran && !self.anew) || is_over {
             return Turn::Main;
         }
-        match self.init.iter().position(|container| container.finished() != Some(true)) {
+        match (0..self.init.len()).find(|n| !self.is_passed(*n)) {
             None => Turn::Main,
-            Some(n) if self.init[n].finished() == Some(false) => Turn::Nobody,
+            Some(n) if !self.is_sidecar(n) && self.init[n].finished() == Some(false) => Turn::Nobody,
             Some(n) => Turn::Init(n),
         }
+    }
+
+    /// Whether what follows an init container need not wait for it.
+    fn is_passed(&self, n: usize) -> bool {
+        if !self.is_sidecar(n) {
+            return self.init[n].finished() == Some(true);
+        }
+        // A sidecar that is restarted holds up nothing that has begun after it.
+        let has_begun = |later: &Container| later.is_active() || later.ran_since_boot();
+        self.init[n].has_started()
+            || self.init[n + 1..].iter().any(|later| has_begun(later) || later.finished() == Some(false))
+            || self.containers.iter().any(has_begun)
     }
 
     /// The pod was found. If none of its containers ran since the machine was last started, all its init containers run
@@ -58,6 +70,7 @@ impl Pod {
     pub(super) fn policy_of(&self, container: &str) -> RestartPolicy {
         match self.policy() {
             _ if self.is_ephemeral(container) => RestartPolicy::Never,
+            _ if self.is_sidecar_named(container) => self.sidecar_policy(),
             RestartPolicy::Always if self.is_init(container) => RestartPolicy::OnFailure,
             policy => policy,
         }

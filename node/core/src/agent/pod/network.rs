@@ -205,10 +205,48 @@ impl Pod {
         (self.network.is_own, self.network.holder) = (true, Some(holder));
     }
 
+    /// Whose network a container shares: `None` if it has to wait, `Some(None)` if nobody's.
+    pub(super) fn network_for(&self, at: At, host_network: bool) -> Option<Option<ContainerRef>> {
+        let n = match at {
+            At::Init(_) => 0,
+            At::Main(n) => n,
+            At::Ephemeral(_) => self.containers.len(),
+        };
+        if self.containers[..n].iter().any(Container::never_ran) {
+            return None;
+        }
+        if let Some(holder) = self.network.holder() {
+            return Some(Some(holder.clone()));
+        }
+        if let Some(sidecar) = self.network_sidecar(at) {
+            return sidecar.joinable().map(|one| Some(one.id.clone()));
+        }
+        let first = self.containers.first().filter(|_| n > 0 && !host_network);
+        match first {
+            None => Some(None),
+            // Nothing is added to a pod that nobody is in any more.
+            Some(first) if first.finished().is_some() => (!matches!(at, At::Ephemeral(_))).then_some(None),
+            Some(first) if first.must_end.is_some() => None,
+            Some(first) => first.current.as_ref().filter(|one| one.is_running()).map(|one| Some(one.id.clone())),
+        }
+    }
+
+    /// Whether a container that joins nobody's network publishes the ports of the pod.
+    pub(super) fn publishes_ports(&self, at: At, host_network: bool) -> bool {
+        match at {
+            At::Init(n) => !host_network && self.is_sidecar(n),
+            At::Main(n) => n == 0 || !host_network,
+            At::Ephemeral(_) => false,
+        }
+    }
+
     /// The attempt of what a container shares the network of, while that runs.
     pub(super) fn network_attempt(&self, at: At) -> Option<u32> {
         if let Some(holder) = self.network.holder() {
             return Some(holder.attempt).filter(|_| !matches!(at, At::Ephemeral(_)));
+        }
+        if let Some(sidecar) = self.network_sidecar(at) {
+            return sidecar.joinable().map(|one| one.id.attempt).filter(|_| !matches!(at, At::Ephemeral(_)));
         }
         let first = self.containers.first().and_then(|first| first.current.as_ref());
         first.filter(|first| matches!(at, At::Main(1..)) && first.is_running()).map(|first| first.id.attempt)
@@ -230,21 +268,22 @@ impl Pod {
 
     /// The containers that were told an address in their environment which the pod has no more.
     pub(in crate::agent) fn is_misled(&self) -> bool {
-        !self.is_stopping() && (0..self.containers.len()).any(|n| self.is_container_misled(n))
+        !self.is_stopping() && self.long_running().any(|at| self.is_container_misled(at))
     }
 
-    fn is_container_misled(&self, n: usize) -> bool {
-        let told = self.containers[n].current.as_ref().filter(|one| one.state == State::Running);
+    fn is_container_misled(&self, at: At) -> bool {
+        let told = self.at(at).current.as_ref().filter(|one| one.state == State::Running);
         let told = told.and_then(|one| one.told_address);
         told.is_some() && self.network.address.is_some() && told != self.network.address
     }
 
     /// Starts those again that were told an address which the pod has no more.
     pub(in crate::agent) fn tell_address_anew(&mut self, ctx: &mut Context<'_>) {
-        for n in 0..self.containers.len() {
-            if self.is_container_misled(n) {
-                self.containers[n].must_end.get_or_insert(MustEnd::Rejoin);
-                let name = self.containers[n].name.clone();
+        let long_running: Vec<At> = self.long_running().collect();
+        for at in long_running {
+            if self.is_container_misled(at) {
+                self.at_mut(at).must_end.get_or_insert(MustEnd::Rejoin);
+                let name = self.at(at).name.clone();
                 let message =
                     format!("Container {name} was told an address that its pod has no more, will be restarted");
                 self.event(false, "Killing", message, ctx);

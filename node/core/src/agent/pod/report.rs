@@ -39,11 +39,17 @@ impl Pod {
         images.resize(self.init.len() + self.containers.len(), "");
         images.extend(self.ephemeral.iter().map(of_added));
         let image = |n: usize| images.get(n).copied().unwrap_or_default();
-        let init = self.init.iter().map(|container| (container, container.finished() == Some(true)));
+        let init = self.init.iter().enumerate().map(|(n, container)| {
+            (container, if self.is_sidecar(n) { container.is_ready() } else { container.finished() == Some(true) })
+        });
         let all = init.chain(self.containers.iter().map(|container| (container, container.is_ready())));
         // Whether one that was added is ready is asked by nobody.
         let all = all.chain(self.ephemeral.iter().map(|container| (container, false)));
         let on_host = spec.is_some_and(|spec| spec.host_network) && self.containers.iter().any(|c| !c.never_ran());
+        let mut containers: Vec<_> =
+            all.enumerate().map(|(n, (container, ready))| container.status(image(n), ready)).collect();
+        // Clients tell from this how far the pod is initialized.
+        self.sidecars().for_each(|n| containers[n].started = self.init[n].has_started());
         PodStatus {
             slot: self.identity.slot_text.clone(),
             write: self.identity.write.map(|write| write.to_string()).unwrap_or_default(),
@@ -55,12 +61,12 @@ impl Pod {
             ip: if on_host { ctx.config.node_address.clone() } else { self.ip.clone() },
             started_at_ms: self.started_at_ms,
             stopping_since_ms: self.stopping_since_ms,
-            containers: all.enumerate().map(|(n, (container, ready))| container.status(image(n), ready)).collect(),
+            containers,
         }
     }
 
     pub(super) fn serves(&self) -> bool {
-        let all_ready = !self.containers.is_empty() && self.containers.iter().all(Container::is_ready);
+        let all_ready = !self.containers.is_empty() && self.long_running().all(|at| self.at(at).is_ready());
         self.admission == Admission::Admitted && !self.is_stopping() && !self.overdue && all_ready
     }
 
@@ -69,6 +75,10 @@ impl Pod {
             Admission::Refused(..) => return Phase::Failed,
             Admission::Open => return Phase::Pending,
             Admission::Admitted | Admission::Over(_) => {}
+        }
+        // Whoever hears that a pod has ended takes its ports and resources for free.
+        if self.has_active_sidecar() && !self.overdue {
+            return if self.containers.iter().any(Container::never_ran) { Phase::Pending } else { Phase::Running };
         }
         if self.init_failed() || self.overdue {
             return Phase::Failed;

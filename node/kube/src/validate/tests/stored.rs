@@ -182,8 +182,7 @@ fn sets_keep_what_their_pods_are_called_by() {
 fn what_nothing_runs_may_ask_for_what_skein_does_not_do() {
     let term = json!({"labelSelector": {"matchLabels": {"app": "a"}}, "topologyKey": "kubernetes.io/hostname"});
     let beside_db = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
-    let probe = json!({"exec": {"command": ["true"]}});
-    let beside = json!([{"name": "b", "image": "b:1", "restartPolicy": "Always", "livenessProbe": probe}]);
+    let beside = json!([{"name": "b", "image": "b:1", "restartPolicy": "Never"}]);
     let asked = [
         ("/spec/template/spec/affinity", beside_db),
         ("/spec/template/spec/initContainers", beside),

@@ -137,7 +137,7 @@ fn each_rule_of_mounts_and_init_containers_is_checked() {
         ),
         (
             "/spec/template/spec/initContainers",
-            init(json!({"restartPolicy": "Always"})),
+            init(json!({"restartPolicy": "Never"})),
             "initContainers[0].restartPolicy: Forbidden: skein does not support",
         ),
     ]);

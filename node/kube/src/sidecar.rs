@@ -1,0 +1,19 @@
+//! Which init containers of a pod are sidecars, and so count with its containers. How they are run does not live here.
+
+use serde_json::Value;
+
+/// Whether an init container goes on beside the pod's containers.
+pub(crate) fn is_sidecar(container: &Value) -> bool {
+    container["restartPolicy"] == "Always"
+}
+
+/// The sidecars of a pod's spec.
+pub(crate) fn all(spec: &Value) -> impl Iterator<Item = &Value> {
+    spec["initContainers"].as_array().into_iter().flatten().filter(|container| is_sidecar(container))
+}
+
+/// The statuses of a pod's sidecars.
+pub(crate) fn statuses(pod: &Value) -> impl Iterator<Item = &Value> {
+    let init = pod["status"]["initContainerStatuses"].as_array().into_iter().flatten();
+    init.filter(move |status| all(&pod["spec"]).any(|sidecar| sidecar["name"] == status["name"]))
+}
