@@ -90,6 +90,8 @@ pub struct SlotFacts {
     pub sources: Sources,
     /// What was added to its pods while they run.
     pub added: Added,
+    /// The uids of its pods that have readiness gates and pass them all.
+    pub gates_passed: BTreeSet<String>,
     /// How many seconds its pods were given to stop, by uid, where somebody has said so.
     pub grace: BTreeMap<Arc<str>, u32>,
     /// Whether it is a pod of its own that was told to stop and is not gone yet.
@@ -396,7 +398,11 @@ impl Agent {
         }
         for facts in changed.into_iter().filter(|_| !self.has_left) {
             self.judge_next.insert(facts.slot.clone());
-            let is_news = |before: &SlotFacts| before.sources != facts.sources || before.added != facts.added;
+            let is_news = |before: &SlotFacts| {
+                before.sources != facts.sources
+                    || before.added != facts.added
+                    || before.gates_passed != facts.gates_passed
+            };
             if self.facts.get(&facts.slot).is_some_and(is_news) {
                 self.step_next.extend(self.pods_of.get(&facts.slot).into_iter().flatten().cloned());
             }

@@ -32,12 +32,14 @@ use crate::{body, convert, defaults, effect, tolerated, validate};
 
 mod delete;
 mod ephemeral;
+mod readiness;
 mod scale;
 mod service;
 mod status;
 
 pub use delete::{DeleteOptions, Propagation, delete_options, read_delete_options};
 pub use ephemeral::ephemeral_containers;
+pub use readiness::{GateChanges, gate_changes};
 pub use scale::{applied_scale, scale_of, with_scale};
 pub use status::{WrittenStatus, patched_status, replaced_status};
 

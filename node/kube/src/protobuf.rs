@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value, json};
 
 use crate::resource;
-use crate::schema::{Field, Support, Ty, TypeSchema, review, workload};
+use crate::schema::{Field, Support, Ty, TypeSchema, readiness, review, workload};
 use crate::time;
 
 /// What every such body begins with.
@@ -93,7 +93,7 @@ fn read(body: &[u8], with_status: bool) -> Result<Value, ProtobufError> {
     let schema = schema_of(&api_version, &kind)
         .ok_or_else(|| ProtobufError::Kind { api_version: api_version.clone(), kind: kind.clone() })?;
     let mut object = message(schema, raw, None, 0)?;
-    if let Some(status) = schema.field("status").filter(|_| with_status) {
+    if let Some(status) = readiness::for_status(schema).field("status").filter(|_| with_status) {
         for piece in Wire::new(raw) {
             match piece? {
                 (tag, piece) if tag == status.tag => read_field(status, piece, &mut object, 0)?,

@@ -25,6 +25,7 @@ pub mod persistent;
 pub mod pod;
 pub mod policy;
 pub mod rbac;
+pub mod readiness;
 pub mod review;
 pub mod secret;
 pub mod security;

@@ -1,13 +1,15 @@
 //! Writes of `/status`, by which controllers say what became of an object: MetalLB of a Service, ingress-nginx of an Ingress. The status is kept
-//! in the object's document. Of kinds of which skein itself says how they are, nothing is kept.
+//! in the object's document. Of kinds of which skein itself says how they are, nothing is kept but the conditions of a pod's readiness gates.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::{Method, StatusCode};
 use serde_json::{Value, json};
+use skein_core::model::pod::readiness;
 use skein_core::request::WriteOp;
 use skein_crdt_state::WriteId;
-use skein_kube::admission::{WrittenStatus, patched_status, replaced_status};
+use skein_kube::admission::{WrittenStatus, gate_changes, patched_status, replaced_status};
 use skein_kube::apply::{ApplyOptions, is_apply, only_for_apply};
 use skein_kube::effect::derives_status;
 use skein_kube::status::Status;
@@ -70,7 +72,22 @@ async fn keep(
 ) -> Result<Answer, Status> {
     let WrittenStatus { status, mut warnings, .. } = written;
     let mut after = current.clone();
-    if derives_status(target.resource) {
+    if target.resource.kind_name == "Pod" && current.value["spec"]["readinessGates"][0].is_object() {
+        let options = asked.write_options()?;
+        let changes = gate_changes(&current.value, &status, options.field_validation)?;
+        warnings.extend(changes.warnings);
+        if options.dry_run {
+            after.value = Arc::new(with_conditions(&current.value, changes.conditions));
+        } else if let Some(key) = current.key.clone().filter(|_| !changes.conditions.is_empty()) {
+            let uid = current.value["metadata"]["uid"].as_str().unwrap_or_default();
+            let edits = readiness::edits(&authored.leaves, uid, &changes.conditions);
+            let reply = send(shell, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;
+            warnings.extend(reply.warnings);
+            after = read::managed(shell, target).await?.0;
+        } else if current.key.is_none() {
+            warnings.push("status: the pod is being stopped; what clients write of it has no effect".to_owned());
+        }
+    } else if derives_status(target.resource) {
         let kind = target.resource.kind_name;
         warnings.push(format!("status: skein itself says how a {kind} is; what clients write of it has no effect"));
     } else if asked.write_options()?.dry_run {
@@ -92,6 +109,16 @@ async fn keep(
     let mut answer = object_answer(shell, target.resource, StatusCode::OK, &after);
     add_warnings(answer.headers_mut(), &warnings);
     Ok(answer)
+}
+
+/// A pod as it would be with conditions set or removed.
+fn with_conditions(pod: &Value, changes: BTreeMap<String, Option<Value>>) -> Value {
+    let mut pod = pod.clone();
+    if let Some(conditions) = pod["status"]["conditions"].as_array_mut() {
+        conditions.retain(|one| !changes.contains_key(one["type"].as_str().unwrap_or_default()));
+        conditions.extend(changes.into_values().flatten());
+    }
+    pod
 }
 
 /// A status as a part of its object; one that says nothing is none.

@@ -68,3 +68,16 @@ async fn what_skein_itself_says_of_an_object_stays_and_the_client_is_told() {
     assert!(warning.contains("skein itself says how a Deployment is"), "{warning}");
     assert!(world.fake.writes().is_empty());
 }
+
+#[tokio::test]
+async fn of_a_pod_the_conditions_of_its_readiness_gates_are_written() {
+    let world = World::new().await;
+    let spec = json!({"containers": [{"name": "web", "image": "web:1"}], "readinessGates": [{"conditionType": "a"}]});
+    world.fake.put("Pod", "default", "web", &json!({"spec": spec}));
+    for (kind, query, writes) in [("other", "", 0), ("a", "?dryRun=All", 0), ("a", "", 1)] {
+        let path = format!("/api/v1/namespaces/default/pods/web/status{query}");
+        let status = json!({"status": {"conditions": [{"type": kind, "status": "True"}]}});
+        let said = world.request("PATCH", &path).patch("strategic-merge-patch+json", &status).send().await;
+        assert_eq!((said.status.as_u16(), world.fake.writes().len()), (200, writes), "{}", said.text);
+    }
+}

@@ -60,6 +60,7 @@ pub(super) fn facts_of(n: u32, values: Vec<Value>, containers: &serde_json::Valu
         template: PodTemplateSpec::of(&template).map(Arc::new),
         sources: Sources::default(),
         added: Default::default(),
+        gates_passed: Default::default(),
         grace: BTreeMap::new(),
         ends: false,
     }

@@ -101,6 +101,8 @@ pub(super) struct Pod {
     /// When it is stopped unless the state has come to know its slot.
     stray_until: Option<Instant>,
     started_at_ms: u64,
+    /// Whether the conditions of its readiness gates are true, if it has any.
+    pub(super) gates_passed: bool,
     ready: bool,
     ready_changed_ms: u64,
     ip: String,
@@ -139,6 +141,7 @@ impl Pod {
             sidecars_until: None,
             stray_until: None,
             started_at_ms: ctx.now.wall_ms,
+            gates_passed: false,
             ready: false,
             ready_changed_ms: ctx.now.wall_ms,
             ip: String::new(),

@@ -143,6 +143,9 @@ impl Agent {
         let was_ready = pod.is_ready();
         let facts = pod.identity.slot.as_ref().and_then(|slot| self.facts.get(slot));
         let sources = facts.map(|facts| facts.sources.clone()).unwrap_or_default();
+        if let Some(facts) = facts.filter(|facts| facts.template.is_ok()) {
+            pod.gates_passed = facts.gates_passed.contains(uid);
+        }
         if let Some(added) = facts.and_then(|facts| facts.added.get(uid)) {
             pod.learn_added(added);
         }

@@ -17,11 +17,13 @@ pub mod dns;
 pub mod lifecycle;
 mod named;
 mod probe;
+pub mod readiness;
 pub mod security;
 pub mod volume;
 
 use dns::DnsConfig;
 use lifecycle::Lifecycle;
+use readiness::ReadinessGate;
 use security::{HostAlias, PodSecurityContext, SecurityContext};
 use volume::{Volume, VolumeMount};
 
@@ -102,6 +104,9 @@ pub struct PodSpec {
     /// What to do when one ends.
     #[serde(deserialize_with = "or_default")]
     pub restart_policy: RestartPolicy,
+    /// What must be true beside its containers' readiness for it to be ready.
+    #[serde(deserialize_with = "or_default")]
+    pub readiness_gates: Vec<ReadinessGate>,
     /// Whether it uses the host's network.
     #[serde(deserialize_with = "or_default")]
     pub host_network: bool,
@@ -195,6 +200,7 @@ impl Default for PodSpec {
             volumes: Vec::new(),
             containers: Vec::new(),
             restart_policy: RestartPolicy::Always,
+            readiness_gates: Vec::new(),
             host_network: false,
             active_deadline_seconds: None,
             host_pid: false,

@@ -13,7 +13,7 @@ use crate::agent::{self, SlotFacts};
 use crate::controllers::{WorkloadKind, complete_template};
 use crate::ephemeral;
 use crate::model::account::{self, DEFAULT_ACCOUNT};
-use crate::model::pod::{EphemeralContainer, PodSpecError, PodTemplateSpec};
+use crate::model::pod::{EphemeralContainer, PodSpecError, PodTemplateSpec, readiness};
 use crate::model::source::{SourceData, SourceKind, SourceName, Sources};
 use crate::model::volume_claim::{self, VolumeClaim};
 use crate::model::{NAMESPACE_KIND, POD_KIND, ROOT_CA_KEY, ROOT_CA_NAME};
@@ -183,8 +183,9 @@ impl Node {
             }
             uids.insert(uid);
         }
-        self.pods.note(slot, uids);
         let template = self.template_of(&object);
+        let gates_passed = self.gates_passed(&object, &template, &values, &uids);
+        self.pods.note(slot, uids);
         let mut names = template.as_ref().map(|template| template.sources.clone()).unwrap_or_default();
         let added = if ephemeral::has_any(&object) {
             ephemeral::added(&self.store.json_of(&object))
@@ -197,7 +198,27 @@ impl Node {
         let grace = of_pods.filter_map(|uid| Some((uid.clone(), grace::given(&object, uid)?))).collect();
         let ends = slot.kind().as_str() == POD_KIND && object.get("metadata.deletionTimestamp").is_some();
         let slot = slot.clone();
-        Some(SlotFacts { slot, live: true, values, claims, ready, template, sources, added, grace, ends })
+        Some(SlotFacts { slot, live: true, values, claims, ready, template, sources, added, gates_passed, grace, ends })
+    }
+
+    /// The pods of a slot that have readiness gates and pass them. `uids`: those that are placed or claimed.
+    fn gates_passed(
+        &self,
+        slot: &ObjectState,
+        template: &Template,
+        values: &[Value],
+        uids: &BTreeSet<String>,
+    ) -> BTreeSet<String> {
+        let gates = template.as_ref().map(|template| template.spec.readiness_gates.as_slice()).unwrap_or_default();
+        if gates.is_empty() {
+            return BTreeSet::new();
+        }
+        // A displaced pod goes on serving, and is claimed only while it is ready.
+        let displaced = values.iter().filter_map(|value| value.placement.displaces);
+        let displaced = displaced.map(|displaced| pod_uid(&self.config.cluster, slot.key(), &displaced.write));
+        let own = self.agent.pods_of(slot.key()).map(ToString::to_string);
+        let all = uids.iter().cloned().chain(displaced).chain(own);
+        all.filter(|uid| readiness::passes(slot.leaves(), uid, gates)).collect()
     }
 
     pub(super) fn is_reported_ready(&self, node: &NodeId, uid: &str) -> bool {

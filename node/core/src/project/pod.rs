@@ -16,6 +16,7 @@ use super::{ApiRef, Made, Sources, Unit, Whereabouts};
 use crate::controllers::{WorkloadKind, complete_template};
 use crate::ephemeral;
 use crate::model::account;
+use crate::model::pod::readiness;
 use crate::request::grace;
 use crate::slot::past::Past;
 use crate::slot::{self, PLACEMENT_LEAF, SLOT_KIND, pod_name, pod_uid};
@@ -245,9 +246,11 @@ impl Facts {
             spec: &spec,
             waits_ms,
         };
-        let of_all = pod_status::render(status, &about);
+        let written = |kind: &str| live.and_then(|document| readiness::condition(document.leaves(), &uid, kind));
+        let of_all = pod_status::render_gated(status, &about, written);
         let turned_ms = node.as_ref().map_or(0, |facts| facts.turned_ms);
-        let own = (turned_ms > 0).then(|| pod_status::render(status, &Circumstances { turned_ms, ..about }));
+        let own =
+            (turned_ms > 0).then(|| pod_status::render_gated(status, &Circumstances { turned_ms, ..about }, written));
         let given = live.and_then(|document| grace::given(document, &uid));
         ends(&mut metadata, pod, (given, self.sooner.get(&uid).copied()), &spec);
         let mut newest_ms = pod.placed_ms.unwrap_or(0).max(unschedulable.map_or(0, |(_, ms)| ms));

@@ -1,5 +1,7 @@
 //! A pod's status as Kubernetes shows it, from what its node reports.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value, json};
 
 use super::metadata::time;
@@ -45,6 +47,57 @@ pub(super) fn render(report: Option<&PodStatus>, about: &Circumstances<'_>) -> V
         status.insert("message".into(), cause::lost(about.node).into());
     }
     Value::Object(status)
+}
+
+/// The status with the conditions of the pod's readiness gates, which `written` finds by their types.
+pub(super) fn render_gated(
+    report: Option<&PodStatus>,
+    about: &Circumstances<'_>,
+    written: impl Fn(&str) -> Option<Value>,
+) -> Value {
+    let mut status = render(report, about);
+    let gates = about.spec["readinessGates"].as_array().into_iter().flatten();
+    let gates: BTreeSet<&str> = gates.filter_map(|gate| gate["conditionType"].as_str()).collect();
+    if gates.is_empty() {
+        return status;
+    }
+    let mut all = status["conditions"].as_array().cloned().unwrap_or_default();
+    let mut unmet = Vec::new();
+    for gate in gates {
+        let found = written(gate);
+        match found.as_ref().and_then(|found| found["status"].as_str()) {
+            Some("True") => {}
+            Some(other) => {
+                unmet.push(format!("the status of pod readiness gate \"{gate}\" is not \"True\", but {other}"));
+            }
+            None => unmet.push(format!("corresponding condition of pod readiness gate \"{gate}\" does not exist.")),
+        }
+        all.extend(found);
+    }
+    if let Some(report) = report.filter(|report| are_containers_ready(report, about)) {
+        // The node may not have heard of the conditions yet, so both must agree.
+        let is_ready = report.ready && unmet.is_empty();
+        for one in &mut all {
+            if one["type"] == "ContainersReady" && !report.ready {
+                *one = condition("ContainersReady", true, report.ready_changed_ms, None);
+            } else if one["type"] == "Ready" && !is_ready {
+                let why = Some(("ReadinessGatesNotReady", unmet.join(", ")));
+                *one = condition("Ready", false, report.ready_changed_ms, why);
+            }
+        }
+    }
+    status["conditions"] = all.into();
+    status
+}
+
+fn are_containers_ready(report: &PodStatus, about: &Circumstances<'_>) -> bool {
+    let runs = report.phase == Phase::Running && report.stopping_since_ms == 0 && !about.node_lost;
+    runs && long_running(report, about.spec).all(|c| c.ready)
+}
+
+/// The sidecars, then the containers.
+fn long_running<'a>(report: &'a PodStatus, spec: &'a Value) -> impl Iterator<Item = &'a ContainerStatus> {
+    report.containers.iter().filter(move |c| is_sidecar(spec, &c.name)).chain(main(report, spec))
 }
 
 fn of_report(status: &mut Map<String, Value>, report: &PodStatus, spec: &Value) {
@@ -147,8 +200,7 @@ fn why_not_ready(report: &PodStatus, about: &Circumstances<'_>) -> Option<(&'sta
     if about.node_lost {
         return Some(("NodeLost", cause::lost(about.node)));
     }
-    let sidecars = report.containers.iter().filter(|c| is_sidecar(about.spec, &c.name));
-    let unready: Vec<&str> = sidecars.chain(main(report, about.spec)).filter(|c| !c.ready).map(|c| &*c.name).collect();
+    let unready: Vec<&str> = long_running(report, about.spec).filter(|c| !c.ready).map(|c| &*c.name).collect();
     (!report.ready).then(|| ("ContainersNotReady", format!("containers with unready status: [{}]", unready.join(" "))))
 }
 
@@ -310,6 +362,31 @@ mod tests {
             let shown = render(Some(&PodStatus { containers: vec![sidecar, main], ..PodStatus::default() }), &about);
             assert_eq!(shown["conditions"][0]["status"], initialized);
             assert_eq!(shown["conditions"][1]["message"], "containers with unready status: [s a]");
+        }
+    }
+
+    #[test]
+    fn a_pod_with_a_gate_is_ready_when_its_condition_and_its_node_agree() {
+        let spec = json!({"readinessGates": [{"conditionType": "g"}], "containers": [{"name": "a"}]});
+        let about = Circumstances {
+            placed_ms: Some(1),
+            unschedulable: None,
+            node: "n",
+            host_ip: "",
+            node_lost: false,
+            turned_ms: 0,
+            spec: &spec,
+            waits_ms: 1,
+        };
+        for (gate, ready, shown) in
+            [(None, false, "False"), (Some("False"), true, "False"), (Some("True"), true, "True")]
+        {
+            let containers = vec![ContainerStatus { name: "a".into(), ready: true, ..ContainerStatus::default() }];
+            let report = PodStatus { phase: Phase::Running, ready, containers, ..PodStatus::default() };
+            let status = render_gated(Some(&report), &about, |kind| gate.map(|is| json!({"type": kind, "status": is})));
+            let all = &status["conditions"];
+            assert_eq!([1_usize, 2, 4].map(|n| all[n]["status"].as_str()), [Some(shown), Some("True"), gate]);
+            assert_eq!(all[1]["reason"] == "ReadinessGatesNotReady", shown == "False");
         }
     }
 }

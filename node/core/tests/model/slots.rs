@@ -457,6 +457,7 @@ impl Slots {
         SlotFacts {
             sources: Default::default(),
             added: Default::default(),
+            gates_passed: Default::default(),
             grace: Default::default(),
             ends: false,
             slot: self.slot.clone(),

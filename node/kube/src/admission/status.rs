@@ -6,6 +6,7 @@ use super::{WriteOptions, check_type_of, same, text};
 use crate::apply::is_apply;
 use crate::patch::Patch;
 use crate::resource::{self, Resource};
+use crate::schema::readiness::for_status;
 use crate::status::Status;
 use crate::structure::{FieldValidation, normalise_part};
 use crate::{body, convert};
@@ -63,7 +64,7 @@ pub fn patched_status(
         Patch::read_with(content_type, bytes, options.field_validation)?
     };
     let shown = convert::from_stored(resource, old);
-    let new = patch.apply(resource, shown.as_ref().unwrap_or(old))?;
+    let new = patch.apply_to(for_status(resource.schema), shown.as_ref().unwrap_or(old))?;
     let (resource_version, rests_on_old) = (patch.resource_version(), matches!(patch, Patch::Json(_)));
     let written = WrittenStatus { status: json!({}), resource_version, rests_on_old, warnings };
     checked(resource, old, new, written, options.field_validation)

@@ -14,13 +14,25 @@ pub(super) const COLUMNS: &[Column] = &[
     Column::text("IP", |pod, _| text_or(&pod["status"]["podIP"], "<none>")).wide(),
     Column::text("Node", |pod, _| text_or(&pod["spec"]["nodeName"], "<none>")).wide(),
     Column::text("Nominated Node", |_, _| "<none>".into()).wide(),
-    Column::text("Readiness Gates", |_, _| "<none>".into()).wide(),
+    Column::text("Readiness Gates", readiness_gates).wide(),
 ];
 
 fn ready(pod: &Value, _: &Cells) -> Value {
     let statuses = elements(&pod["status"]["containerStatuses"]).chain(sidecar::statuses(pod));
     let ready = statuses.filter(|status| status["ready"] == true).count();
     format!("{ready}/{}", elements(&pod["spec"]["containers"]).chain(sidecar::all(&pod["spec"])).count()).into()
+}
+
+fn readiness_gates(pod: &Value, _: &Cells) -> Value {
+    let gates = || elements(&pod["spec"]["readinessGates"]);
+    let is_true = |gate: &&Value| {
+        elements(&pod["status"]["conditions"])
+            .any(|one| one["type"] == gate["conditionType"] && one["status"] == "True")
+    };
+    match gates().count() {
+        0 => "<none>".into(),
+        all => format!("{}/{all}", gates().filter(is_true).count()).into(),
+    }
 }
 
 fn restarts(pod: &Value, cells: &Cells) -> Value {

@@ -185,3 +185,10 @@ fn a_row_holds_as_much_of_its_object_as_was_asked_for() {
     assert_eq!(row(IncludeObject::Object)["object"], object);
     assert_eq!(IncludeObject::parse("All"), None);
 }
+
+#[test]
+fn readiness_gates_are_counted() {
+    let mut gated = pod(&json!({"conditions": [{"type": "a", "status": "True"}, {"type": "b", "status": "False"}]}));
+    gated["spec"]["readinessGates"] = json!([{"conditionType": "a"}, {"conditionType": "b"}, {"conditionType": "c"}]);
+    assert_eq!(cells("pods", "", &gated)[8], "1/3");
+}

@@ -20,6 +20,10 @@ const SOURCES: &str = "must specify one of: `fieldRef`, `resourceFieldRef`, `con
 /// The most servers that a pod may ask for names, and the most endings that it may complete short names with.
 const MAX_NAME_SERVERS: usize = 3;
 const MAX_SEARCHES: usize = 32;
+/// The most readiness gates of a pod.
+const MAX_READINESS_GATES: usize = 16;
+/// The conditions of a pod that no client writes.
+const BUILT_IN_CONDITIONS: [&str; 4] = ["ContainersReady", "Initialized", "PodScheduled", "Ready"];
 
 /// Checks the spec of a pod with some labels, or a template's. `claims` are templates of claims, which containers mount by
 /// their names.
@@ -30,6 +34,7 @@ pub(super) fn spec(spec: &Value, labels: &Value, claims: &Value, path: &str, pro
     volumes.extend(list(claims).filter_map(|claim| text(&claim["metadata"]["name"])));
     init_containers(spec, path, problems);
     restart_policies(spec, path, problems);
+    readiness_gates(&spec["readinessGates"], &format!("{path}.readinessGates"), problems);
     names(&spec["dnsConfig"], &format!("{path}.dnsConfig"), problems);
     if spec["shareProcessNamespace"] == true && spec["hostPID"] == true {
         let why = "ShareProcessNamespace and HostPID cannot both be enabled";
@@ -73,6 +78,19 @@ fn all_containers<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String)> {
         list(&spec[name]).enumerate().map(move |(i, container)| (container, format!("{path}.{name}[{i}]")))
     };
     lists.flat_map(of).collect()
+}
+
+fn readiness_gates(gates: &Value, path: &str, problems: &mut Vec<Problem>) {
+    let count = list(gates).count();
+    if count > MAX_READINESS_GATES {
+        problems.push(Problem::too_many(path, count, MAX_READINESS_GATES));
+    }
+    for (i, gate) in list(gates).enumerate() {
+        if text(&gate["conditionType"]).is_some_and(|kind| BUILT_IN_CONDITIONS.contains(&kind)) {
+            let why = "a pod's readiness follows from this condition already; name one that a client writes";
+            problems.push(Problem::invalid(format!("{path}[{i}].conditionType"), &gate["conditionType"], why));
+        }
+    }
 }
 
 /// The only policy that a container may have of its own is the one that makes an init container a sidecar.

@@ -468,3 +468,16 @@ fn what_the_agent_honours_is_valid() {
     let pod = json!({"metadata": {"name": "p", "annotations": annotations}, "spec": spec});
     assert_eq!(wrong(&resource::PODS, pod), Vec::<String>::new());
 }
+
+#[test]
+fn readiness_gates_are_few_and_name_conditions_of_clients() {
+    let (here, gate) = ("/spec/template/spec/readinessGates", |kind: &str| json!({"conditionType": kind}));
+    let mut sound = deployment();
+    set(&mut sound, here, json!([gate("example.com/balancer")]));
+    assert_eq!(wrong(&resource::DEPLOYMENTS, sound), Vec::<String>::new());
+    breaks_deployment([
+        (here, json!([gate("a b")]), "readinessGates[0].conditionType: Invalid value"),
+        (here, json!([gate("Ready")]), "readinessGates[0].conditionType: Invalid value"),
+        (here, Value::Array(vec![gate("a"); 17]), "readinessGates: Too many"),
+    ]);
+}

@@ -28,6 +28,7 @@ impl Pod {
             self.started_at_ms = before.started_at_ms;
             self.ready_changed_ms = before.ready_changed_ms;
             self.stopping_since_ms = before.stopping_since_ms;
+            self.gates_passed = before.ready;
             self.ip.clone_from(&before.ip);
             self.overdue = before.reason == super::deadline::DEADLINE_EXCEEDED;
             self.reported = Some(before.clone());

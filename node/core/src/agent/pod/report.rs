@@ -66,6 +66,10 @@ impl Pod {
     }
 
     pub(super) fn serves(&self) -> bool {
+        let has_gates = self.template.as_ref().is_some_and(|template| !template.spec.readiness_gates.is_empty());
+        if has_gates && !self.gates_passed {
+            return false;
+        }
         let all_ready = !self.containers.is_empty() && self.long_running().all(|at| self.at(at).is_ready());
         self.admission == Admission::Admitted && !self.is_stopping() && !self.overdue && all_ready
     }

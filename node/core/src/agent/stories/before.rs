@@ -402,3 +402,22 @@ fn images_are_pulled_with_the_logins_that_the_pod_names_and_without_one_that_is_
     world.work();
     assert!(world.report().ready);
 }
+
+#[test]
+fn a_pod_with_readiness_gates_is_ready_while_it_passes_them() {
+    let spec = json!({"readinessGates": [{"conditionType": "a"}], "containers": [{"name": "web", "image": "web:1"}]});
+    let closed = facts_of(&spec, &[]);
+    let passed = SlotFacts { gates_passed: [id("web", 0).uid.to_string()].into(), ..closed.clone() };
+    let mut world = World::ready();
+    world.learn(closed.clone());
+    world.work();
+    assert!(world.report().containers[0].ready && !world.report().ready);
+    world.learn(passed.clone());
+    let since_ms = world.now.wall_ms;
+    world.pass(1000);
+    world.restart(vec![passed]);
+    world.pass(1000);
+    assert_eq!((world.report().ready, world.report().ready_changed_ms), (true, since_ms));
+    world.learn(closed);
+    assert!(!world.report().ready);
+}

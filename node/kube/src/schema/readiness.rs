@@ -1,0 +1,41 @@
+//! Readiness gates, and the conditions that clients write for them. The rest of a pod's status is not looked into.
+
+use super::meta::OBJECT_META;
+use super::pod::POD;
+use super::{Check, Field, Ty, TypeSchema};
+
+/// A condition that must be true for a pod to be ready.
+pub static POD_READINESS_GATE: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.PodReadinessGate",
+    fields: &[Field::new("conditionType", 1, Ty::Str).required().check(Check::LabelKey)],
+};
+
+pub(crate) static CONDITIONS: Ty = Ty::List(&Ty::Object(&POD_CONDITION));
+
+static POD_CONDITION: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.PodCondition",
+    fields: &[
+        Field::new("type", 1, Ty::Str),
+        Field::new("status", 2, Ty::Str),
+        Field::new("lastProbeTime", 3, Ty::Time),
+        Field::new("lastTransitionTime", 4, Ty::Time),
+        Field::new("reason", 5, Ty::Str),
+        Field::new("message", 6, Ty::Str),
+        Field::new("observedGeneration", 7, Ty::Int64),
+    ],
+};
+
+static POD_STATUS: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.PodStatus",
+    fields: &[Field::new("conditions", 2, Ty::List(&Ty::Object(&POD_CONDITION))).keyed(&["type"])],
+};
+
+static POD_WITH_CONDITIONS: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.Pod",
+    fields: &[Field::new("metadata", 1, Ty::Object(&OBJECT_META)), Field::new("status", 3, Ty::Object(&POD_STATUS))],
+};
+
+/// The type by which a write of `/status` is decoded and merged.
+pub(crate) fn for_status(schema: &'static TypeSchema) -> &'static TypeSchema {
+    if schema.name == POD.name { &POD_WITH_CONDITIONS } else { schema }
+}
