@@ -4,6 +4,7 @@ use super::affinity::{AFFINITY, TOPOLOGY_SPREAD_CONSTRAINT};
 use super::container::{CONTAINER, EPHEMERAL_CONTAINER};
 use super::endpoints::LOCAL_OBJECT_REFERENCE;
 use super::meta::OBJECT_META;
+use super::readiness::POD_READINESS_GATE;
 use super::security::{HOST_ALIAS, POD_SECURITY_CONTEXT};
 use super::volume::VOLUME;
 use super::{Check, Field, Ty, TypeSchema};
@@ -66,7 +67,7 @@ pub static POD_SPEC: TypeSchema = TypeSchema {
         Field::new("priorityClassName", 24, Ty::Str).check(Check::DnsSubdomain),
         Field::new("priority", 25, Ty::Int32).explicit(),
         Field::new("dnsConfig", 26, Ty::Object(&POD_DNS_CONFIG)),
-        Field::new("readinessGates", 28, LIST).not_yet(),
+        Field::new("readinessGates", 28, Ty::List(&Ty::Object(&POD_READINESS_GATE))),
         Field::new("runtimeClassName", 29, Ty::Str).not_yet(),
         Field::new("enableServiceLinks", 30, Ty::Bool).explicit(),
         Field::new("preemptionPolicy", 31, Ty::Str).check(Check::OneOf(&["Never", "PreemptLowerPriority"])),

@@ -149,6 +149,8 @@ fn pods(workload: &WorkloadView) -> impl Iterator<Item = (&ObjectKey, &PodView)>
 fn asks_of(store: &Store, set: &ObjectKey) -> Asks {
     let json = store.object(set).map(|object| object.to_json()).unwrap_or_default();
     let containers = json.pointer("/spec/template/spec/containers").and_then(Value::as_array).into_iter().flatten();
+    let init = json.pointer("/spec/template/spec/initContainers").and_then(Value::as_array).into_iter().flatten();
+    let containers = containers.chain(init.filter(|container| container["restartPolicy"] == "Always"));
     containers.filter_map(|container| Some((container["name"].as_str()?.to_owned(), requests(container)))).collect()
 }
 
