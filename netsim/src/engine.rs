@@ -176,6 +176,11 @@ impl Engine {
         Some(Exit { code: None, oom_killed: false, finished_at_ms: wall_ms, message: "it is gone".into() })
     }
 
+    /// The machine's user removes all containers.
+    pub fn remove_all(&mut self) {
+        self.containers.clear();
+    }
+
     /// A container runs that nobody asked for, with this node's labels: what an earlier daemon left behind.
     pub fn orphan(&mut self, like: &ContainerInfo, uid: &str) {
         let mut info = like.clone();

@@ -10,17 +10,13 @@ use skein_core::status::{Claim, NodeStatus, PodStatus};
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
 
-use crate::host::{Host, Standing};
 use crate::world::World;
 
 /// What runs and should not, or should and does not.
 pub(super) fn check(world: &World) -> Option<String> {
     let store = world.hosts.iter().find_map(|host| host.node.as_ref())?.store();
     let mut by_slot: BTreeMap<String, Vec<(String, ContainerInfo)>> = BTreeMap::new();
-    // Not held yet: a machine whose engine was silent when it left may leave containers running, also without saying so.
-    let is_left_running =
-        |host: &&Host| host.standing == Standing::Out && world.knobs.faults.engine_silent_every_ms > 0;
-    for host in world.hosts.iter().filter(|host| !is_left_running(host)) {
+    for host in &world.hosts {
         for info in host.engine.running() {
             by_slot.entry(info.slot.clone()).or_default().push((host.name.clone(), info.clone()));
         }

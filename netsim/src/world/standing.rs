@@ -435,6 +435,16 @@ impl World {
         if self.hosts[number].standing != Standing::Leaving {
             return;
         }
+        let host = &mut self.hosts[number];
+        // The daemon ends after the pods that it can stop.
+        if host.node.as_ref().is_some_and(|node| !node.stopping_pods().is_empty()) {
+            let start = host.start;
+            return self.after(GONE_AFTER_US, Event::Gone { host: number, start });
+        }
+        // Its user removes containers only when told to.
+        if host.node.as_ref().and_then(Node::left_running).is_some() {
+            host.engine.remove_all();
+        }
         self.kill(number);
         let me = self.hosts[number].keys.node_id();
         let together = self.together();

@@ -365,3 +365,11 @@ fn what_was_on_no_disk_any_more_is_not_asked_for() {
     let faults = Faults { lose_disk_every_ms: 6_000, ..drawn.faults };
     assert_eq!(run(&Knobs { faults, ..drawn }).end, End::Clean);
 }
+
+/// The engine of a machine that waits to leave answers again, and its pods take more than a second to stop.
+#[test]
+fn a_daemon_that_has_left_ends_after_its_pods() {
+    for seed in [14_017_452_086, 14_017_452_198] {
+        holds(seed);
+    }
+}

@@ -365,7 +365,9 @@ impl Agent {
     #[must_use]
     pub fn is_helpless(&self) -> bool {
         let answers = self.capacity.as_ref().is_some_and(|capacity| capacity.ready);
-        !self.engine.listed || (!answers && self.pods.values().any(Pod::has_containers))
+        // Only the list after a departure shows that no container is there of which the agent does not know.
+        let may_run = self.engine.lists == 0 || self.pods.values().any(Pod::has_containers);
+        !self.engine.listed || (!answers && may_run)
     }
 
     /// Whether the engine has said which containers it has, since the start.

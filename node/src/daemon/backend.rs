@@ -225,7 +225,7 @@ impl Backend for Daemon {
             // The answer goes out first.
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_secs(1)).await;
-                departure::pods_stop(&core, departure::LONGEST).await;
+                departure::wait_or_warn(&core).await;
                 stop.cancel();
             });
             let still =

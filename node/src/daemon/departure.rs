@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use tracing::warn;
 
 use crate::core_handle::CoreHandle;
 
@@ -10,7 +11,7 @@ use crate::core_handle::CoreHandle;
 /// that comes before, it is less than a request may take.
 pub(super) const USUAL: Duration = Duration::from_secs(35);
 /// How long pods may take that were given more time.
-pub(super) const LONGEST: Duration = Duration::from_secs(600);
+const LONGEST: Duration = Duration::from_secs(600);
 /// How often it is looked what still runs.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
@@ -22,6 +23,17 @@ pub(super) async fn pods_stop(core: &CoreHandle, limit: Duration) -> Vec<String>
         async move { core.query(|node, _| node.stopping_pods()).await.unwrap_or_default() }
     };
     until_none(left, limit).await
+}
+
+/// Waits for the last pods, and logs what runs on: the engine can fall silent after `skein leave` was answered.
+pub(super) async fn wait_or_warn(core: &CoreHandle) {
+    let pods = pods_stop(core, LONGEST).await;
+    if let Ok(Some(warning)) = core.query(|node, _| node.left_running()).await {
+        warn!("{warning}");
+    } else if !pods.is_empty() {
+        let (minutes, pods) = (LONGEST.as_secs() / 60, pods.join(", "));
+        warn!("these pods have not stopped within {minutes} minutes; remove their containers by hand: {pods}");
+    }
 }
 
 async fn until_none<F: Future<Output = Vec<String>>>(mut left: impl FnMut() -> F, limit: Duration) -> Vec<String> {

@@ -36,8 +36,8 @@ pub(super) struct Listing {
     pub(super) listed: bool,
     /// The input at which a list was asked for that has not come.
     asked: Option<u64>,
-    /// How many lists came.
-    lists: usize,
+    /// How many lists came since the start, or since the node has left.
+    pub(super) lists: usize,
     retry: Backoff,
 }
 

@@ -194,3 +194,14 @@ fn who_leaves_waits_for_a_silent_engine_and_says_what_runs_on_if_that_stays_so()
         assert!(said.iter().all(names), "{said:?}");
     }
 }
+
+#[test]
+fn a_node_without_pods_warns_when_its_engine_cannot_confirm_that_nothing_runs() {
+    let mut host = Host::founder(9, "member");
+    host.engine_answers(true);
+    host.input(Input::Runtime(crate::runtime::RuntimeEvent::Listed(Vec::new())));
+    host.engine_answers(false);
+    host.node.leave(now(0), 1);
+    host.node.depart_or_stay(now(5_000));
+    assert!(host.node.left_running().is_some_and(|said| said.contains("may run on")));
+}
