@@ -78,20 +78,9 @@ impl PodNeeds {
             ..PodNeeds::default()
         };
         let host_network = spec.get("hostNetwork").and_then(Value::as_bool).unwrap_or(false);
-        needs.host_ports = containers.iter().flat_map(|container| host_ports(container, host_network)).collect();
-        let mut asks: BTreeMap<String, u64> = BTreeMap::new();
-        for container in containers {
-            for (name, amount) in requests(container) {
-                let sum = asks.entry(name).or_default();
-                *sum = sum.saturating_add(amount);
-            }
-        }
-        // The init containers run one after the other before the others, so the greatest of them counts.
-        for (name, amount) in init.iter().flat_map(requests) {
-            let sum = asks.entry(name).or_default();
-            *sum = amount.max(*sum);
-        }
-        for (name, amount) in asks {
+        let lasting = containers.iter().chain(init.iter().filter(|container| is_sidecar(container)));
+        needs.host_ports = lasting.flat_map(|container| host_ports(container, host_network)).collect();
+        for (name, amount) in pod_requests(containers, init) {
             match name.as_str() {
                 "cpu" => needs.cpu_millis = amount,
                 "memory" => needs.memory_bytes = amount,
@@ -103,6 +92,28 @@ impl PodNeeds {
         }
         needs
     }
+}
+
+fn is_sidecar(init_container: &Value) -> bool {
+    init_container["restartPolicy"] == "Always"
+}
+
+/// The most that a pod asks for at any time. Init containers run one after the other, each beside the sidecars before it; the
+/// containers run beside all sidecars.
+fn pod_requests(containers: &[Value], init: &[Value]) -> BTreeMap<String, u64> {
+    let (mut running, mut most) = (BTreeMap::<String, u64>::new(), BTreeMap::<String, u64>::new());
+    let in_order = init.iter().map(|one| (one, is_sidecar(one))).chain(containers.iter().map(|one| (one, true)));
+    for (container, stays) in in_order {
+        for (name, amount) in requests(container) {
+            let together = running.get(&name).map_or(amount, |sum| sum.saturating_add(amount));
+            if stays {
+                running.insert(name.clone(), together);
+            }
+            let known = most.entry(name).or_default();
+            *known = together.max(*known);
+        }
+    }
+    most
 }
 
 /// A map of texts; what is no text is passed over.
@@ -161,6 +172,20 @@ mod tests {
         assert_eq!(needs.other.get("vendor.example/gpu"), Some(&1));
         assert_eq!(needs.host_ports.iter().map(|port| port.port).collect::<Vec<_>>(), [8080]);
         assert_eq!(needs.images.len(), 3);
+    }
+
+    #[test]
+    fn a_sidecar_adds_to_the_containers_and_to_the_init_containers_after_it() {
+        let asks =
+            |cpu: &str, port: u16| json!({"resources": {"requests": {"cpu": cpu}}, "ports": [{"hostPort": port}]});
+        let mut sidecar = asks("200m", 2);
+        sidecar["restartPolicy"] = json!("Always");
+        let of = |init: Value| PodNeeds::of(&json!({"containers": [asks("100m", 1)], "initContainers": init}));
+        assert_eq!(of(json!([sidecar])).cpu_millis, 300);
+        assert_eq!(of(json!([asks("1", 3), sidecar])).cpu_millis, 1000);
+        let needs = of(json!([sidecar, asks("1", 3)]));
+        assert_eq!(needs.cpu_millis, 1200);
+        assert_eq!(needs.host_ports.iter().map(|port| port.port).collect::<Vec<_>>(), [1, 2]);
     }
 
     #[test]
