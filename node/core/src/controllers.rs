@@ -21,6 +21,7 @@ mod handover;
 mod history;
 mod job;
 mod kind;
+mod preempted;
 mod quiet;
 mod refill;
 mod replica_set;

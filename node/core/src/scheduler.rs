@@ -2,8 +2,10 @@
 //! each pod that a plan places.
 //!
 //! Which pods need a node is decided by the controllers; filters live in [`filter`], preferences in `score`, what a node's
-//! pods take in [`used`]. The nodes are looked at once for each group of pods that ask for the same, see `order`.
+//! pods take in [`used`]. The nodes are looked at once for each group of pods that ask for the same, see `order`. What other pods
+//! mean for a pod lives in `topology`, which of them go for it in `preemption`.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -11,19 +13,29 @@ use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
 
 use crate::model::needs::PodNeeds;
-use crate::view::{NodeView, PodSetView, PodView, View};
+use crate::view::{NodeView, PodSetView, PodView, SlotView, View};
 
+mod domains;
+mod existing;
 pub mod filter;
 pub mod images;
 mod message;
 mod order;
+mod preemption;
 mod score;
+mod spread;
+mod topology;
 pub mod used;
 
+use domains::Domains;
+use existing::Existing;
 pub use filter::Refusal;
 use images::{Images, Wanted};
 use order::Order;
+use preemption::Preemption;
+pub use preemption::Victim;
 use score::Standing;
+use topology::Topology;
 use used::Used;
 
 /// A pod that needs a node.
@@ -31,6 +43,8 @@ use used::Used;
 pub struct Ask<'a> {
     /// What it fills, as text: breaks ties, so that equal nodes are used evenly and every leader chooses alike.
     pub name: &'a str,
+    /// The number of its slot, which some of its labels may follow from; 0 where it has none.
+    pub index: u32,
     /// What it asks of a node. All pods of a group ask for the same.
     pub needs: &'a PodNeeds,
     /// The ReplicaSet whose pods are spread first; of an ownerless pod its own key.
@@ -49,6 +63,8 @@ pub struct Ask<'a> {
 /// A pod that goes, or in whose place another is put: its room is free.
 #[derive(Debug, Clone)]
 pub struct Leaving<'a> {
+    /// Its slot, or itself if nothing owns it.
+    pub key: &'a ObjectKey,
     /// Where it is.
     pub node: NodeId,
     /// What it asked for.
@@ -57,6 +73,15 @@ pub struct Leaving<'a> {
     pub group: &'a ObjectKey,
     /// Its workload.
     pub workload: &'a ObjectKey,
+}
+
+impl<'a> Leaving<'a> {
+    /// The pod of a slot; `None`: it has none that takes room.
+    #[must_use]
+    pub fn of(slot: &'a SlotView, set: &'a PodSetView, workload: &'a ObjectKey) -> Option<Self> {
+        let pod = slot.pod.as_ref().filter(|pod| takes_room(pod))?;
+        Some(Leaving { key: &slot.key, node: pod.node, needs: &set.spec.template.needs, group: &set.key, workload })
+    }
 }
 
 /// What is free on every node.
@@ -72,14 +97,20 @@ pub struct Room<'a> {
     /// How many pods of a ReplicaSet or a workload each node has, of those that were asked for.
     spread: BTreeMap<ObjectKey, Vec<u32>>,
     /// The nodes as they stand for the group that was asked for last.
-    order: Option<(Order, Wanted)>,
+    order: Option<(Order, Wanted, Topology)>,
     /// Groups for which no node will do, with the reasons once somebody asks.
     refused: BTreeMap<ObjectKey, Option<Arc<str>>>,
+    /// Those of them that the next pod which is placed may help, by their affinity or their spread.
+    refused_for_now: Vec<ObjectKey>,
+    existing: Existing<'a>,
+    /// By topology key, of those that were asked for.
+    domains: RefCell<BTreeMap<String, Arc<Domains>>>,
+    preemption: Preemption<'a>,
 }
 
 /// What is free on one node. What is asked of every node for every group lies here and not behind the node, where looking for
 /// it would take longer than all that is done with it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct NodeRoom<'a> {
     pub(crate) node: &'a NodeView,
     /// Whether the node is here, takes pods and has no taints: then nothing but the pod can be a reason against it.
@@ -119,6 +150,10 @@ impl<'a> Room<'a> {
             spread: BTreeMap::new(),
             order: None,
             refused: BTreeMap::new(),
+            refused_for_now: Vec::new(),
+            existing: Existing::new(view),
+            domains: RefCell::default(),
+            preemption: Preemption::default(),
         };
         for leaving in &room.leaving {
             if let Some(i) = index_of(&room.nodes, &leaving.node) {
@@ -130,36 +165,53 @@ impl<'a> Room<'a> {
 
     /// Places a pod: the node, whose room shrinks. `None`: no node will do; [`Room::why_not`] says why.
     pub fn place(&mut self, ask: &Ask<'_>) -> Option<NodeId> {
+        if (ask.needs.inter_pod.uses_index || self.existing.uses_index) && ask.needs.inter_pod.differs_by_index() {
+            // What was found for another pod of its group need not hold for this one.
+            self.order = None;
+            self.forget_refusal(ask.group);
+        }
         if let Some(node) = ask.only {
             return self.place_on(node, ask);
         }
-        // Room only shrinks, and what a group's pods ask for is the same.
+        // What a group's pods ask for is the same.
         if self.refused.contains_key(ask.group) {
             return None;
         }
-        let (mut order, wanted) = match self.order.take() {
+        let (mut order, wanted, mut topology) = match self.order.take() {
             // Which nodes have data that nobody has taken changes with each pod.
             Some(known) if known.0.group == *ask.group && ask.data_nodes.is_none() => known,
             _ => self.order_for(ask),
         };
         let avoid = ask.avoid.and_then(|avoid| index_of(&self.nodes, &avoid));
         let seed = score::seed(ask.name.as_bytes());
-        let best = order.take_best(avoid, |i| score::tie_break(seed, self.seeds[i]));
+        let tie_break = |i: usize| score::tie_break(seed, self.seeds[i]);
+        let is_plain = topology.is_empty();
+        let best =
+            if is_plain { order.take_best(avoid, tie_break) } else { order.take_best_in(&topology, avoid, tie_break) };
         if let Some(i) = best {
             self.take(i, ask);
+            if !is_plain {
+                topology.count(self, ask.needs.inter_pod.replica(ask.index), i, 1);
+            }
             if filter::refusal(&self.nodes[i], ask.needs).is_none() {
                 order.insert(i, self.standing(&wanted, i, ask));
             }
         } else {
             self.refused.insert(ask.group.clone(), None);
+            if !is_plain {
+                self.refused_for_now.push(ask.group.clone());
+            }
         }
-        self.order = Some((order, wanted));
+        self.order = Some((order, wanted, topology));
         best.map(|i| self.nodes[i].node.id)
     }
 
     /// Places a pod on the node that has its volumes, or nowhere.
     fn place_on(&mut self, node: NodeId, ask: &Ask<'_>) -> Option<NodeId> {
         let i = index_of(&self.nodes, &node).filter(|i| filter::refusal(&self.nodes[*i], ask.needs).is_none())?;
+        if Topology::of(self, ask.needs, ask.index).refusal(i).is_some() {
+            return None;
+        }
         // How the nodes stand for the group that was asked for last is not so any more.
         self.order = None;
         self.take(i, ask);
@@ -170,34 +222,41 @@ impl<'a> Room<'a> {
     /// share what was true for the first of them that asks, unless each has volumes of its own.
     pub fn why_not(&mut self, ask: &Ask<'_>) -> Arc<str> {
         if let Some(node) = ask.only {
-            return self.explain_with_data(ask.needs, &[node].into()).into();
+            return self.explain_with_data(ask.needs, ask.index, &[node].into()).into();
         }
         if let Some(Some(known)) = self.refused.get(ask.group) {
             return known.clone();
         }
         let data_nodes = self.free_data_nodes(ask);
-        let message: Arc<str> = self.explain_with_data(ask.needs, &data_nodes).into();
+        let message: Arc<str> = self.explain_with_data(ask.needs, ask.index, &data_nodes).into();
         self.refused.insert(ask.group.clone(), Some(message.clone()));
         message
     }
 
-    /// Why no node will do, or on which it could go.
+    /// Why no node will do for the pod of a slot with the number `index`, or on which it could go.
     #[must_use]
-    pub fn explain(&self, needs: &PodNeeds) -> String {
-        self.explain_with_data(needs, &BTreeSet::new())
+    pub fn explain(&self, needs: &PodNeeds, index: u32) -> String {
+        self.explain_with_data(needs, index, &BTreeSet::new())
     }
 
     /// The same for a pod whose volumes are on one node.
     #[must_use]
-    pub fn explain_on(&self, node: NodeId, needs: &PodNeeds) -> String {
-        self.explain_with_data(needs, &[node].into())
+    pub fn explain_on(&self, node: NodeId, needs: &PodNeeds, index: u32) -> String {
+        self.explain_with_data(needs, index, &[node].into())
     }
 
     /// The same for a pod that needs the data of one of these nodes, if there are any.
-    fn explain_with_data(&self, needs: &PodNeeds, data_nodes: &BTreeSet<NodeId>) -> String {
+    fn explain_with_data(&self, needs: &PodNeeds, index: u32, data_nodes: &BTreeSet<NodeId>) -> String {
         let lacks_data = |room: &NodeRoom<'_>| !data_nodes.is_empty() && !data_nodes.contains(&room.node.id);
-        let refusal = |room| if lacks_data(room) { Some(Refusal::NoData) } else { filter::refusal(room, needs) };
-        message::explain(self.nodes.iter().map(|room| (room, refusal(room))), needs)
+        let topology = Topology::of(self, needs, index);
+        let refusal =
+            |i, room| if lacks_data(room) { Some(Refusal::NoData) } else { self.refusal(i, needs, &topology) };
+        message::explain(self.nodes.iter().enumerate().map(|(i, room)| (room, refusal(i, room))), needs)
+    }
+
+    /// The first reason why a node will not do, of its own or by other pods.
+    fn refusal<'b>(&'b self, i: usize, needs: &'b PodNeeds, topology: &'b Topology) -> Option<Refusal<'b>> {
+        filter::refusal(&self.nodes[i], needs).or_else(|| topology.refusal(i))
     }
 
     /// The nodes that have data of a pod's workload and no pod of its group yet. None: it may go anywhere.
@@ -213,9 +272,14 @@ impl<'a> Room<'a> {
     }
 
     /// For each node whether it would do, and why not, in words.
-    pub fn verdicts<'b>(&'b self, needs: &'b PodNeeds) -> impl Iterator<Item = (&'b NodeView, Option<String>)> {
-        self.nodes.iter().map(|room| {
-            let refusal = filter::refusal(room, needs);
+    pub fn verdicts<'b>(
+        &'b self,
+        needs: &'b PodNeeds,
+        index: u32,
+    ) -> impl Iterator<Item = (&'b NodeView, Option<String>)> {
+        let topology = Topology::of(self, needs, index);
+        self.nodes.iter().enumerate().map(move |(i, room)| {
+            let refusal = self.refusal(i, needs, &topology);
             (room.node, refusal.map(|refusal| message::detail(room, &refusal, needs)))
         })
     }
@@ -227,7 +291,7 @@ impl<'a> Room<'a> {
     }
 
     /// Looks at all nodes for a group.
-    fn order_for(&mut self, ask: &Ask<'_>) -> (Order, Wanted) {
+    fn order_for(&mut self, ask: &Ask<'_>) -> (Order, Wanted, Topology) {
         let data_nodes = self.free_data_nodes(ask);
         let has_data = |i: usize| data_nodes.is_empty() || data_nodes.contains(&self.nodes[i].node.id);
         let will_do = |i: &usize| has_data(*i) && filter::refusal(&self.nodes[*i], ask.needs).is_none();
@@ -243,7 +307,7 @@ impl<'a> Room<'a> {
             let (of_group, of_workload) = (count(of_group, i), count(of_workload, i));
             order.insert(i, score::standing(&self.nodes[i], ask.needs, &wanted, of_group, of_workload));
         }
-        (order, wanted)
+        (order, wanted, Topology::of(self, ask.needs, ask.index))
     }
 
     /// How a node stands now.
@@ -254,6 +318,10 @@ impl<'a> Room<'a> {
 
     fn take(&mut self, i: usize, ask: &Ask<'_>) {
         self.nodes[i].used.add(ask.needs);
+        self.existing.add(&ask.needs.inter_pod, ask.index, i);
+        while let Some(group) = self.refused_for_now.pop() {
+            self.forget_refusal(&group);
+        }
         let owners = [ask.group, ask.workload];
         // Of an ownerless pod, and of a ReplicaSet that nothing owns, both are the same.
         for owner in &owners[..if ask.group == ask.workload { 1 } else { 2 }] {
@@ -261,6 +329,26 @@ impl<'a> Room<'a> {
                 counts[i] += 1;
             }
         }
+    }
+
+    /// Frees the room of a pod that was to stay.
+    fn release(&mut self, i: usize, pod: Leaving<'a>) {
+        self.nodes[i].used.remove(pod.needs);
+        self.existing.remove(pod.key);
+        for owner in BTreeSet::from([pod.group, pod.workload]) {
+            if let Some(counts) = self.spread.get_mut(owner) {
+                counts[i] = counts[i].saturating_sub(1);
+            }
+        }
+        self.leaving.insert(self.leaving.partition_point(|other| other.workload <= pod.workload), pod);
+        self.order = None;
+        self.refused.clear();
+        self.preemption.futile.clear();
+    }
+
+    fn forget_refusal(&mut self, group: &ObjectKey) {
+        self.refused.remove(group);
+        self.preemption.futile.remove(group);
     }
 
     /// Counts the pods that stay of a group and of its workload, unless they were counted already.

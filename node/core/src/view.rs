@@ -28,10 +28,12 @@ mod changes;
 mod failures;
 mod nodes;
 mod owners;
+mod policies;
 mod volumes;
 mod workloads;
 
 pub use cache::ViewCache;
+pub use policies::Policies;
 pub use volumes::{VolumeClaimView, VolumeClaims};
 
 /// A node that was not heard of for this long is lost, if the pod does not say otherwise.
@@ -92,6 +94,8 @@ pub struct View {
     pub made: BTreeMap<ObjectKey, Vec<Arc<WorkloadView>>>,
     /// The claims of volumes.
     pub volume_claims: VolumeClaims,
+    /// What the scheduler reads beside nodes and pods.
+    pub policies: Policies,
     /// The pods that nothing owns, in the order of their keys.
     pub pods: Vec<Arc<SoloView>>,
     /// Slots (as text) of pods that still run though nothing wants them any more. Known only of workloads that go after their
@@ -208,6 +212,8 @@ pub struct SoloView {
     pub key: ObjectKey,
     /// What it asks of a node.
     pub needs: Arc<PodNeeds>,
+    /// Whether its object is to stay for finalizers once it is deleted.
+    pub has_finalizers: bool,
     /// Where it was placed.
     pub pod: Option<PodView>,
 }

@@ -3,6 +3,7 @@
 //! A plan holds [`MAX_WRITES`] writes. Once that many are certain, no further workload is looked at: what would be found there
 //! comes with the next plan, and to look for it in each would make a plan cost what all of them together do.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +13,17 @@ use skein_gossip::{Instant, NodeId};
 
 use super::announced::unschedulable_bytes;
 use super::volumes::{Home, Volumes};
-use super::{MAX_UNSCHEDULABLE_BYTES, MAX_WRITES, Plan, Step};
+use super::{MAX_UNSCHEDULABLE_BYTES, MAX_WRITES, Plan, Step, preempted};
 use crate::model::needs::PodNeeds;
 use crate::model::owner::OWNERS_LEAF;
 use crate::project::controller;
-use crate::scheduler::{Ask, Leaving, Room, takes_room};
+use crate::scheduler::{Ask, Leaving, Room};
 use crate::slot::{Displaced, Placement, Value};
 use crate::status::Event;
-use crate::view::{PodSetView, PodView, SlotView, View, place};
+use crate::view::{PodSetView, SlotView, View, place};
+
+/// The most pods for which one plan preempts, since each may try all nodes; the rest comes with the next plan, at once.
+const MAX_PREEMPTIONS: usize = 64;
 
 /// What a pod that needs a node fills.
 #[derive(Debug, Clone)]
@@ -111,18 +115,15 @@ impl<'v> Draft<'v> {
     /// Ends a slot; whether it was not to end already.
     pub(super) fn end_slot(&mut self, slot: &'v SlotView, set: &'v PodSetView, workload: &'v ObjectKey) -> bool {
         let is_new = self.ending.insert(slot.key.clone());
-        if let Some(pod) = slot.pod.as_ref().filter(|_| is_new) {
-            self.leaves(pod, set, workload);
+        if is_new {
+            self.leaves(slot, set, workload);
         }
         is_new
     }
 
     /// Says that a pod's room is free for others.
-    pub(super) fn leaves(&mut self, pod: &PodView, set: &'v PodSetView, workload: &'v ObjectKey) {
-        if takes_room(pod) {
-            let needs = &set.spec.template.needs;
-            self.leaving.push(Leaving { node: pod.node, needs, group: &set.key, workload });
-        }
+    pub(super) fn leaves(&mut self, slot: &'v SlotView, set: &'v PodSetView, workload: &'v ObjectKey) {
+        self.leaving.extend(Leaving::of(slot, set, workload));
     }
 
     /// Looks again at `at` or before.
@@ -174,12 +175,14 @@ impl<'v> Draft<'v> {
     }
 
     /// Finds nodes, and puts the steps in order: what owns before what is owned, what is made before what ends.
-    pub(super) fn finish(self) -> Plan {
+    pub(super) fn finish(mut self) -> Plan {
         let mut plan = Plan { items: self.objects, next: self.next, is_cut: self.is_cut };
         let mut unschedulable = Vec::new();
         if !self.wants.is_empty() {
+            // The sort is stable: pods of one priority keep their order.
+            self.wants.sort_by_key(|want| Reverse(self.view.policies.priorities.of_pod(want.needs).value));
             let room = Room::new(self.view, self.leaving);
-            unschedulable = place_all(&mut plan, room, Volumes::new(self.view), &self.wants);
+            unschedulable = place_all(&mut plan, self.view, room, &self.wants, &mut self.events);
         }
         // The children of what ends are over with it, but they are named all the same: each is one write and no more.
         plan.items.extend(self.ending.into_iter().map(|key| Step::Delete { key }));
@@ -197,10 +200,17 @@ impl<'v> Draft<'v> {
 }
 
 /// Places pods while the plan has room for their writes; says of those that no node will do for why not.
-fn place_all(plan: &mut Plan, mut room: Room<'_>, mut volumes: Volumes<'_>, wants: &[Want<'_>]) -> Vec<Step> {
+fn place_all(
+    plan: &mut Plan,
+    view: &View,
+    mut room: Room<'_>,
+    wants: &[Want<'_>],
+    events: &mut Vec<Event>,
+) -> Vec<Step> {
     let (mut unschedulable, mut bytes) = (Vec::new(), 0);
+    let (mut volumes, mut preemptions) = (Volumes::new(view), 0);
     for want in wants {
-        if plan.items.len() >= MAX_WRITES {
+        if plan.items.len() >= MAX_WRITES || preemptions >= MAX_PREEMPTIONS {
             plan.is_cut = true;
             break;
         }
@@ -212,8 +222,26 @@ fn place_all(plan: &mut Plan, mut room: Room<'_>, mut volumes: Volumes<'_>, want
         let claimed = volumes.claimed(workload, place, needs);
         let home = volumes.home(&claimed);
         let only = if let Home::On(node) = &home { Some(*node) } else { None };
-        let ask = Ask { name: &name, needs, group, workload, avoid: want.avoid, only, data_nodes: want.data_nodes };
-        let node = if let Home::Nowhere(_) = &home { None } else { room.place(&ask) };
+        let index = place.parse().unwrap_or(0);
+        let ask =
+            Ask { name: &name, index, needs, group, workload, avoid: want.avoid, only, data_nodes: want.data_nodes };
+        let has_home = !matches!(home, Home::Nowhere(_));
+        let mut node = if has_home { room.place(&ask) } else { None };
+        if has_home
+            && node.is_none()
+            && let Some((freed, victims)) = room.preempt(&ask)
+        {
+            // No pod goes in a plan that has no room to place the one that it goes for.
+            if !plan.items.is_empty() && plan.items.len() + victims.len() + claimed.len() >= MAX_WRITES {
+                plan.is_cut = true;
+                break;
+            }
+            // The victims come first: a node that knows they are stopping lets the pod wait for their room, and does not refuse it.
+            plan.items.extend(victims.iter().map(|victim| preempted::step(view, victim)));
+            events.extend(victims.iter().map(|victim| preempted::event(view, victim, workload)));
+            node = Some(freed);
+            preemptions += 1;
+        }
         plan.items.extend(want.step(node));
         plan.items.extend(node.into_iter().flat_map(|node| volumes.bind(&claimed, node)));
         if let (None, Target::There(slot)) = (node, &want.target)

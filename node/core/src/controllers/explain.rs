@@ -11,7 +11,8 @@ use super::volumes::{self, Home};
 use crate::cause;
 use crate::model::needs::PodNeeds;
 use crate::model::partition::PartitionPolicy;
-use crate::scheduler::Room;
+use crate::model::priority::Priority;
+use crate::scheduler::{Leaving, Room};
 use crate::slot::{PodName, pod_name};
 use crate::status::{Phase, PodStatus};
 use crate::view::{PodSetView, PodView, SlotView, View, WorkloadView};
@@ -37,7 +38,7 @@ pub fn explain(view: &View, key: &ObjectKey) -> Vec<String> {
         Some(pod) => said.extend(of_pod(view, key, pod)),
         None => {
             let home = volumes::home(view, key, key.name(), &solo.needs);
-            said.extend(waits(view, &solo.needs, &home));
+            said.extend(waits(view, &solo.needs, 0, &home));
         }
     }
     said
@@ -61,7 +62,7 @@ fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
     let needs = &set.spec.template.needs;
     let home = workload.map_or(Home::Anywhere, |of| volumes::home(view, &of.key, slot.key.name(), needs));
     let Some(pod) = &slot.pod else {
-        said.extend(waits(view, needs, &home));
+        said.extend(waits(view, needs, slot.number, &home));
         return said;
     };
     said.extend(of_pod(view, &slot.key, pod));
@@ -77,9 +78,11 @@ fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
     }
     let policy = workload.map_or(set.spec.partition, |workload| workload.spec.partition());
     let condition = refill::condition(view, slot, needs);
-    let room = Room::new(view, Vec::new());
     let data_nodes = workload.and_then(|workload| workload.spec.data_nodes());
     let leaves = !matches!(condition, Condition::Held | Condition::HeldUntil(_));
+    // A pod is not in the way of the one that replaces it.
+    let leaving = workload.filter(|_| leaves).and_then(|workload| Leaving::of(slot, set, &workload.key));
+    let room = Room::new(view, leaving.into_iter().collect());
     if let Home::On(node) = &home
         && leaves
     {
@@ -87,8 +90,8 @@ fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
     } else if let Some(nodes) = data_nodes.filter(|nodes| leaves && !nodes.is_empty()) {
         let names: Vec<String> = nodes.iter().map(|node| view.node_name(node)).collect();
         said.push(cause::waits_for_data(&names));
-    } else if leaves && room.verdicts(needs).all(|(_, refusal)| refusal.is_some()) {
-        said.push(format!("It would be replaced, and no other node will do: {}", room.explain(needs)));
+    } else if leaves && room.verdicts(needs, slot.number).all(|(_, refusal)| refusal.is_some()) {
+        said.push(format!("It would be replaced, and no other node will do: {}", room.explain(needs, slot.number)));
     } else {
         said.extend(of_condition(view, policy, &condition));
     }
@@ -152,7 +155,7 @@ pub fn explain_workload(view: &View, key: &ObjectKey) -> Vec<String> {
         let name = pod_name(&view.cluster, &slot.key, &value);
         said.push(match &slot.pod {
             Some(pod) => format!("{name}: {}", of_pod(view, &slot.key, pod).join(" ")),
-            None => format!("{name} waits for a node: {}", room.explain(&set.spec.template.needs)),
+            None => format!("{name} waits for a node: {}", room.explain(&set.spec.template.needs, slot.number)),
         });
     }
     said
@@ -207,14 +210,15 @@ fn of_policy(view: &View, policy: PartitionPolicy) -> String {
 }
 
 /// Why a pod has no node: for each node why not.
-fn waits(view: &View, needs: &PodNeeds, home: &Home) -> Vec<String> {
+fn waits(view: &View, needs: &PodNeeds, index: u32, home: &Home) -> Vec<String> {
     let room = Room::new(view, Vec::new());
     let mut said = vec!["It waits for a node.".to_owned()];
+    said.extend(of_priority(view, needs));
     match home {
         Home::Anywhere => {}
         Home::On(node) => {
             said.push(cause::waits_for_volumes(&view.node_name(node)));
-            said.push(room.explain_on(*node, needs));
+            said.push(room.explain_on(*node, needs, index));
             return said;
         }
         Home::Nowhere(why) => {
@@ -222,13 +226,28 @@ fn waits(view: &View, needs: &PodNeeds, home: &Home) -> Vec<String> {
             return said;
         }
     }
-    for (node, verdict) in room.verdicts(needs) {
+    for (node, verdict) in room.verdicts(needs, index) {
         said.push(match verdict {
             Some(reason) => format!("{}: no, {reason}.", node.name),
             None => format!("{}: it would do; the leader places it there or on another in a moment.", node.name),
         });
     }
     said
+}
+
+/// What its priority means for a pod that waits. `None`: nobody gave it one.
+fn of_priority(view: &View, needs: &PodNeeds) -> Option<String> {
+    let (classes, name) = (&view.policies.priorities, &needs.priority_class);
+    let Priority { value, preempts } = classes.of_pod(needs);
+    if !name.is_empty() && classes.named(name).is_none() {
+        return Some(format!("No PriorityClass with name {name} was found, so its priority is {value}."));
+    }
+    let means = if preempts {
+        "it preempts pods of lower priority only where a node would do without them"
+    } else {
+        "it preempts no pod, due to preemptionPolicy=Never"
+    };
+    (value != 0 || !name.is_empty()).then(|| format!("Its priority is {value}: {means}."))
 }
 
 fn seconds(time: Duration) -> String {

@@ -234,9 +234,7 @@ pub(super) fn fill<'v>(
 ) {
     let pod: Option<&PodView> = slot.pod.as_ref();
     let node: Option<NodeId> = pod.map(|pod| pod.node);
-    if let Some(pod) = pod {
-        draft.leaves(pod, set, workload);
-    }
+    draft.leaves(slot, set, workload);
     let displaces = pod.filter(|_| displaced).map(|pod| Displaced { node: pod.node, write: pod.write });
     draft.wants.push(Want {
         target: Target::There(slot.key.clone()),

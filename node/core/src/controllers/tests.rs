@@ -2,12 +2,14 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod affinity;
 mod closing;
 mod cron_jobs;
 mod daemon_sets;
 mod explained;
 mod jobs;
 mod lost;
+mod preemption;
 mod properties;
 mod rollouts;
 mod snapshots;

@@ -4,25 +4,6 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::selector::LabelSelector;
-
-/// The label that tells hosts apart.
-const HOSTNAME: &str = "kubernetes.io/hostname";
-
-/// Whether pods with these labels and this affinity must be on different hosts: they may be beside none of their like.
-#[must_use]
-pub fn are_apart(affinity: &Value, labels: &BTreeMap<String, String>) -> bool {
-    let terms = &affinity["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
-    let says_nothing = |value: &Value| value.is_null() || value.as_array().is_some_and(Vec::is_empty);
-    let is_about_its_like = |term: &Value| {
-        let selector = &term["labelSelector"];
-        let is_here = ["namespaces", "namespaceSelector", "mismatchLabelKeys"].iter().all(|of| says_nothing(&term[of]));
-        let is_like = selector.is_object() && LabelSelector::of(selector).holds(labels);
-        term["topologyKey"] == HOSTNAME && is_here && is_like
-    };
-    list(terms).any(is_about_its_like)
-}
-
 /// What a pod says about nodes; by default nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeAffinity {
@@ -114,7 +95,7 @@ impl Condition {
     }
 }
 
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
+pub(super) fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
@@ -165,19 +146,6 @@ mod tests {
         assert!(NodeAffinity::of(&Value::Null).admits("h1", &labels(&[])));
         assert!(!required(json!([{}])).admits("h1", &labels(&[])));
         assert!(!required(json!([])).admits("h1", &labels(&[])));
-    }
-
-    #[test]
-    fn pods_are_apart_that_may_be_beside_none_of_their_like_on_one_host() {
-        let apart = |selector: Value, key: &str| {
-            let term = json!({"labelSelector": selector, "topologyKey": key});
-            let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{}, term]}});
-            are_apart(&affinity, &labels(&[("app", "db")]))
-        };
-        assert!(apart(json!({"matchLabels": {"app": "db"}}), HOSTNAME));
-        assert!(!apart(json!({"matchLabels": {"app": "web"}}), HOSTNAME) && !apart(Value::Null, HOSTNAME));
-        assert!(!apart(json!({"matchLabels": {"app": "db"}}), "topology.kubernetes.io/zone"));
-        assert!(!are_apart(&Value::Null, &labels(&[])));
     }
 
     #[test]

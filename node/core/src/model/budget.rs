@@ -1,5 +1,5 @@
-//! PodDisruptionBudgets: how many of some pods must serve while people take machines out of use. Whoever evicts a pod asks them; nothing else
-//! does, as in Kubernetes.
+//! PodDisruptionBudgets: how many of some pods must serve while people take machines out of use. Whoever evicts a pod asks them, and
+//! preemption keeps them where it can, as in Kubernetes.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use skein_crdt_state::layout::NOTE_PREFIX;
 use skein_crdt_state::path::{self, Step};
 use skein_crdt_state::{Edit, Leaf, LeafPath, ObjectState, Scalar};
 
+use super::inter_pod::{INDEX_LABELS, InterPod, Replica};
 use super::selector::LabelSelector;
 use super::workload::IntOrPercent;
 
@@ -66,6 +67,17 @@ impl Budget {
     #[must_use]
     pub fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
         self.selector.as_ref().is_some_and(|selector| selector.holds(labels))
+    }
+
+    /// Whether it is about a pod of its namespace.
+    pub(crate) fn selects_pod(&self, pod: Replica<'_>) -> bool {
+        self.selector.as_ref().is_some_and(|selector| selector.holds_by(|key| pod.label(key)))
+    }
+
+    /// Whether it may be about any pod of a template in its namespace.
+    pub(crate) fn may_select(&self, template: &InterPod) -> bool {
+        let uses_index = |selector: &LabelSelector| INDEX_LABELS.iter().any(|key| selector.mentions(key));
+        self.selects_pod(template.replica(0)) || self.selector.as_ref().is_some_and(uses_index)
     }
 
     /// What it allows when its pods do so.

@@ -19,6 +19,12 @@ pub fn closing(object: &ObjectState) -> Option<Vec<String>> {
     (finalizers.len() < all).then_some(finalizers)
 }
 
+/// Whether an object has finalizers.
+#[must_use]
+pub fn has_finalizers(object: &ObjectState) -> bool {
+    matches!(object.get(FINALIZERS), Some(Scalar::Json(text)) if &**text != "[]")
+}
+
 /// The edit that leaves an object with these finalizers.
 #[must_use]
 pub fn set_finalizers(finalizers: &[String]) -> Edit {

@@ -1,12 +1,14 @@
 //! What a pod asks of a node: the part of its spec that placing it looks at.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::affinity::NodeAffinity;
 use super::data::keeps_data;
+use super::inter_pod::InterPod;
 use super::quantity::Quantity;
 use super::taint::Toleration;
 use super::volume_claim;
@@ -57,11 +59,29 @@ pub struct PodNeeds {
     pub keeps_data: bool,
     /// The claims whose volumes it uses.
     pub volume_claims: Vec<String>,
-    /// The workload of which no node may run two pods; empty: any may.
-    pub apart: String,
+    /// What it says of other pods, and is to them. Only [`PodNeeds::of_pod`] reads it.
+    pub inter_pod: Arc<InterPod>,
+    /// The name of its PriorityClass; empty: the default.
+    pub priority_class: String,
+    /// Whether no pod is evicted for it, whatever its class says.
+    pub never_preempts: bool,
 }
 
 impl PodNeeds {
+    /// Reads a whole pod, or a template of pods, in a namespace.
+    #[must_use]
+    pub fn of_pod(pod: &Value, namespace: &str) -> Self {
+        let mut needs = PodNeeds { inter_pod: InterPod::of(pod, namespace).into(), ..PodNeeds::of(&pod["spec"]) };
+        // One that only waits for its finalizers will never run.
+        needs.never_preempts |= pod["metadata"]["deletionTimestamp"].is_string();
+        needs
+    }
+
+    /// Adds a label that pods get from their controller.
+    pub(crate) fn add_label(&mut self, key: &str, value: &str) {
+        Arc::make_mut(&mut self.inter_pod).labels.insert(key.to_owned(), value.to_owned());
+    }
+
     /// Reads a pod's spec. What is missing or makes no sense asks for nothing.
     #[must_use]
     pub fn of(spec: &Value) -> Self {
@@ -75,6 +95,8 @@ impl PodNeeds {
             images: containers.iter().chain(init).filter_map(image).collect(),
             keeps_data: keeps_data(spec),
             volume_claims: volume_claim::named_by(spec),
+            priority_class: spec["priorityClassName"].as_str().unwrap_or_default().to_owned(),
+            never_preempts: spec["preemptionPolicy"] == "Never",
             ..PodNeeds::default()
         };
         let host_network = spec.get("hostNetwork").and_then(Value::as_bool).unwrap_or(false);

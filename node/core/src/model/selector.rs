@@ -1,5 +1,6 @@
 //! Selectors by labels, as policies and workloads have them.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
@@ -28,8 +29,18 @@ impl LabelSelector {
     /// Whether it selects what has these labels.
     #[must_use]
     pub fn holds(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
-            && self.conditions.iter().all(|condition| condition.holds(labels.get(&condition.key).map(String::as_str)))
+        self.holds_by(|key| labels.get(key).map(Cow::from))
+    }
+
+    /// The same for labels that are looked up one by one.
+    pub(super) fn holds_by<'a>(&self, label: impl Fn(&str) -> Option<Cow<'a, str>>) -> bool {
+        self.labels.iter().all(|(key, value)| label(key).as_deref() == Some(value))
+            && self.conditions.iter().all(|condition| condition.holds(label(&condition.key).as_deref()))
+    }
+
+    /// Whether it looks at a label.
+    pub(super) fn mentions(&self, key: &str) -> bool {
+        self.labels.contains_key(key) || self.conditions.iter().any(|condition| condition.key == key)
     }
 }
 

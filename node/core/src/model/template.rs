@@ -6,12 +6,15 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use skein_crdt_state::ObjectKey;
 
-use super::affinity::are_apart;
+use super::inter_pod::{INDEX_MARK, POD_INDEX_LABEL, POD_NAME_LABEL};
 use super::needs::{PodNeeds, text_map};
+use super::{REVISION_KIND, STATEFUL_SET_KIND};
 use crate::controllers::LINKS;
 
 /// The label that ties pods and ReplicaSets to one template of a Deployment.
 pub const TEMPLATE_HASH_LABEL: &str = "pod-template-hash";
+/// The label that ties pods to one template of a StatefulSet or a DaemonSet.
+pub(crate) const REVISION_LABEL: &str = "controller-revision-hash";
 
 /// A pod template, or the same part of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -29,12 +32,21 @@ impl PodTemplate {
     #[must_use]
     pub fn of(template: &Value, owner: &ObjectKey) -> Self {
         let metadata = |field: &str| text_map(template.get("metadata").and_then(|metadata| metadata.get(field)));
-        let labels = metadata("labels");
-        let mut needs = template.get("spec").map(PodNeeds::of).unwrap_or_default();
-        if template.pointer("/spec/affinity").is_some_and(|affinity| are_apart(affinity, &labels)) {
-            needs.apart = owner.outermost(LINKS).map(|workload| workload.to_string()).unwrap_or_default();
+        let needs = PodNeeds::of_pod(template, owner.namespace().unwrap_or_default());
+        let mut read = PodTemplate { labels: metadata("labels"), annotations: metadata("annotations"), needs };
+        if let Some(workload) = owner.outermost(LINKS).filter(|_| owner.kind().as_str() == REVISION_KIND) {
+            read.add_revision_labels(&workload, owner.name());
         }
-        PodTemplate { labels, annotations: metadata("annotations"), needs }
+        read
+    }
+
+    /// Lets the scheduler see the labels that the pods of a StatefulSet's or a DaemonSet's revision are given.
+    pub(super) fn add_revision_labels(&mut self, workload: &ObjectKey, revision: &str) {
+        self.needs.add_label(REVISION_LABEL, revision);
+        if workload.kind().as_str() == STATEFUL_SET_KIND {
+            self.needs.add_label(POD_NAME_LABEL, &format!("{}-{INDEX_MARK}", workload.name()));
+            self.needs.add_label(POD_INDEX_LABEL, INDEX_MARK);
+        }
     }
 }
 

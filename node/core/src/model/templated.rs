@@ -49,12 +49,15 @@ impl Templated {
     pub fn of(state: &ObjectState, unnamed: PartitionPolicy) -> Self {
         let json = state.to_json();
         let template_json = json.pointer("/spec/template").unwrap_or(&Value::Null);
-        let template = PodTemplate::of(template_json, state.key());
+        let mut template = PodTemplate::of(template_json, state.key());
+        let template_hash = template_hash(template_json);
+        // The first pods of a template are placed in the plan that makes its revision.
+        template.add_revision_labels(state.key(), &format!("{}-{template_hash}", state.key().name()));
         let annotations = text_map(json.pointer("/metadata/annotations"));
         let of_template = state.leaves().iter().filter(|(path, _)| path.starts_with("spec.template"));
         Templated {
             selector: json.pointer("/spec/selector").map(Selector::of).unwrap_or_default(),
-            template_hash: template_hash(template_json),
+            template_hash,
             copied: of_template.map(|(path, leaf)| (path.clone(), leaf.value.clone())).collect(),
             min_ready_seconds: min_ready_seconds(state),
             revision_history_limit: revision_history_limit(state),

@@ -11,7 +11,7 @@ use super::data::nodes_with_data;
 use super::needs::text_map;
 use super::partition::{PARTITION_ANNOTATION, PartitionPolicy};
 use super::spec::WorkloadSpec;
-use super::template::{PodTemplate, template_hash};
+use super::template::{PodTemplate, TEMPLATE_HASH_LABEL, template_hash};
 
 /// The most replicas that one workload may have; a greater number, which only a merge can make, counts as this.
 pub const MAX_REPLICAS: u32 = 10_000;
@@ -174,7 +174,10 @@ impl DeploymentSpec {
         let json = state.to_json();
         let spec = json.get("spec").unwrap_or(&Value::Null);
         let template_json = spec.get("template").unwrap_or(&Value::Null);
-        let template = PodTemplate::of(template_json, state.key());
+        let mut template = PodTemplate::of(template_json, state.key());
+        let template_hash = template_hash(template_json);
+        // The first pods of a template are placed in the plan that makes its ReplicaSet.
+        template.needs.add_label(TEMPLATE_HASH_LABEL, &template_hash);
         let annotations = text_map(json.pointer("/metadata/annotations"));
         let copied = |path: &str| path.starts_with("spec.template") || path.starts_with("spec.selector");
         let of_template = state.leaves().iter().filter(|(path, _)| path.starts_with("spec.template"));
@@ -185,7 +188,7 @@ impl DeploymentSpec {
             revision_history_limit: revision_history_limit(state),
             paused: matches!(state.get("spec.paused"), Some(Scalar::Bool(true))),
             selector: spec.get("selector").map(Selector::of).unwrap_or_default(),
-            template_hash: template_hash(template_json),
+            template_hash,
             partition: policy(&annotations, &template),
             data_nodes: data_nodes(state, &annotations, &template),
             template,

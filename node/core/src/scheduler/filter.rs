@@ -1,7 +1,8 @@
-//! Whether a node will do for a pod at all, and if not, the first reason.
+//! Whether a node will do for a pod at all, and if not, the first reason. Reasons that lie in other pods' labels are found in `topology`.
 
 use crate::model::needs::PodNeeds;
 use crate::model::taint::{Effect, Taint};
+use crate::view::NodeView;
 
 use super::NodeRoom;
 
@@ -26,8 +27,6 @@ pub enum Refusal<'a> {
     Taint(&'a Taint),
     /// The pod's data is on other nodes.
     NoData,
-    /// It runs a pod that this one must be apart from.
-    Like,
     /// A port is taken.
     HostPort(u16),
     /// It runs as many pods as it takes.
@@ -38,6 +37,24 @@ pub enum Refusal<'a> {
     Memory,
     /// It has none, or not enough, of another resource.
     Resource(&'a str),
+    /// It lacks this label, over which the pod must be spread.
+    SpreadLabel(&'a str),
+    /// Its domain of this topology key would have too many pods more than another.
+    Skew(&'a str),
+    /// Its domain of this topology key has no pod that this one must be beside.
+    PodAffinity(&'a str),
+    /// Its domain of this topology key has a pod that this one must be apart from.
+    PodAntiAffinity(&'a str),
+    /// Its domain of this topology key has a pod that must be apart from this one.
+    ExistingAntiAffinity(&'a str),
+}
+
+impl Refusal<'_> {
+    /// Whether the node might do if other pods went.
+    pub(super) fn is_for_other_pods(&self) -> bool {
+        matches!(self, Self::HostPort(_) | Self::TooManyPods | Self::Cpu | Self::Memory)
+            || matches!(self, Self::Skew(_) | Self::PodAntiAffinity(_) | Self::ExistingAntiAffinity(_))
+    }
 }
 
 /// The first reason why a node will not do, in the order in which they are cheap to find and useful to know.
@@ -59,17 +76,11 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
     if !room.is_open && node.unschedulable {
         return Some(Refusal::Unschedulable);
     }
-    if needs.node_selector.iter().any(|(key, value)| node.labels.get(key) != Some(value)) {
-        return Some(Refusal::NodeSelector);
-    }
-    if !needs.node_affinity.admits(&node.name, &node.labels) {
-        return Some(Refusal::NodeAffinity);
+    if let Some(refusal) = unselected(node, needs) {
+        return Some(refusal);
     }
     if let Some(taint) = untolerated(room, needs) {
         return Some(Refusal::Taint(taint));
-    }
-    if room.used.has_like(needs) {
-        return Some(Refusal::Like);
     }
     if let Some(port) = needs.host_ports.iter().find(|port| room.used.ports().any(|taken| taken.collides(port))) {
         return Some(Refusal::HostPort(port.port));
@@ -80,7 +91,15 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
     resources(room, needs)
 }
 
-fn untolerated<'a>(room: &NodeRoom<'a>, needs: &PodNeeds) -> Option<&'a Taint> {
+/// Why a node is not among those that the pod selects.
+pub(super) fn unselected(node: &NodeView, needs: &PodNeeds) -> Option<Refusal<'static>> {
+    if needs.node_selector.iter().any(|(key, value)| node.labels.get(key) != Some(value)) {
+        return Some(Refusal::NodeSelector);
+    }
+    (!needs.node_affinity.admits(&node.name, &node.labels)).then_some(Refusal::NodeAffinity)
+}
+
+pub(super) fn untolerated<'a>(room: &NodeRoom<'a>, needs: &PodNeeds) -> Option<&'a Taint> {
     let repels = |taint: &&Taint| {
         taint.effect != Effect::PreferNoSchedule
             && !needs.tolerations.iter().any(|toleration| toleration.covers(&taint.key, &taint.value, taint.effect))

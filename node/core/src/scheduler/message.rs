@@ -45,6 +45,7 @@ pub(super) fn explain<'a>(
 /// Why a node will not do, with the numbers.
 pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeeds) -> String {
     let capacity = &room.node.capacity;
+    let domain = |key: &str| format!("{key}={}", room.node.labels.get(key).map_or("", String::as_str));
     match refusal {
         Refusal::Unreachable if room.node.alive => "it was not heard of for a moment".to_owned(),
         Refusal::Unreachable => "it is unreachable".to_owned(),
@@ -61,7 +62,13 @@ pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeed
         Refusal::NodeAffinity => "it does not match the pod's node affinity".to_owned(),
         Refusal::Taint(taint) => format!("the pod does not tolerate its taint {taint}"),
         Refusal::NoData => "the pod's data is on another node".to_owned(),
-        Refusal::Like => "it runs a pod that this one must be apart from".to_owned(),
+        Refusal::PodAffinity(key) if room.node.labels.contains_key(*key) => {
+            format!("{} has no pod that this one must be beside", domain(key))
+        }
+        Refusal::PodAffinity(key) | Refusal::SpreadLabel(key) => format!("it lacks the label {key}"),
+        Refusal::Skew(key) => format!("{} would have more pods than maxSkew allows", domain(key)),
+        Refusal::PodAntiAffinity(key) => format!("{} has a pod that this one must be apart from", domain(key)),
+        Refusal::ExistingAntiAffinity(key) => format!("{} has a pod that must be apart from this one", domain(key)),
         Refusal::HostPort(port) => format!("host port {port} is taken"),
         Refusal::TooManyPods => format!("it runs {} of at most {} pods", room.used.pods(), capacity.max_pods),
         Refusal::Cpu => {
@@ -89,7 +96,13 @@ fn reason(refusal: &Refusal<'_>) -> String {
         Refusal::NodeSelector | Refusal::NodeAffinity => "node(s) didn't match Pod's node affinity/selector".to_owned(),
         Refusal::Taint(taint) => format!("node(s) had untolerated taint {taint}"),
         Refusal::NoData => "node(s) had volume node affinity conflict".to_owned(),
-        Refusal::Like => "node(s) didn't match pod anti-affinity rules".to_owned(),
+        Refusal::SpreadLabel(_) => {
+            "node(s) didn't match pod topology spread constraints (missing required label)".to_owned()
+        }
+        Refusal::Skew(_) => "node(s) didn't match pod topology spread constraints".to_owned(),
+        Refusal::PodAffinity(_) => "node(s) didn't match pod affinity rules".to_owned(),
+        Refusal::ExistingAntiAffinity(_) => "node(s) didn't satisfy existing pods anti-affinity rules".to_owned(),
+        Refusal::PodAntiAffinity(_) => "node(s) didn't match pod anti-affinity rules".to_owned(),
         Refusal::HostPort(_) => NO_FREE_PORTS.to_owned(),
         Refusal::TooManyPods => "Too many pods".to_owned(),
         Refusal::Cpu => "Insufficient cpu".to_owned(),

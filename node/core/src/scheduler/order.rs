@@ -3,11 +3,13 @@
 //!
 //! What makes a node better than another lives in `score`.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use skein_crdt_state::ObjectKey;
 
 use super::score::Standing;
+use super::topology::Topology;
 
 /// The nodes that will do for one group, by number.
 #[derive(Debug)]
@@ -36,6 +38,28 @@ impl Order {
         };
         let first = |avoid| self.tiers.iter().find_map(|(standing, tier)| Some((*standing, best_of(tier, avoid)?)));
         let (standing, at) = first(avoid).or_else(|| first(None))?;
+        self.take(standing, at)
+    }
+
+    /// The same for a pod on which other pods bear. One that is placed changes whole domains, so all nodes are compared.
+    pub(super) fn take_best_in(
+        &mut self,
+        topology: &Topology,
+        avoid: Option<usize>,
+        tie_break: impl Fn(usize) -> u64,
+    ) -> Option<usize> {
+        let all = self
+            .tiers
+            .iter()
+            .flat_map(|(standing, tier)| tier.iter().enumerate().map(move |(at, node)| (standing, at, *node)));
+        let (standing, at, _) =
+            all.filter(|(.., node)| topology.refusal(*node).is_none()).min_by_key(|(standing, _, node)| {
+                (Some(*node) == avoid, standing.with(topology.preference(*node)), Reverse((tie_break(*node), *node)))
+            })?;
+        self.take(*standing, at)
+    }
+
+    fn take(&mut self, standing: Standing, at: usize) -> Option<usize> {
         let tier = self.tiers.get_mut(&standing)?;
         let node = tier.swap_remove(at);
         if tier.is_empty() {

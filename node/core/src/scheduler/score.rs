@@ -7,6 +7,7 @@ use crate::model::taint::{Effect, Taint};
 
 use super::NodeRoom;
 use super::images::Wanted;
+use super::topology::Preference;
 
 /// Images of this size or more, present on a node, count fully.
 const LARGE_IMAGES_BYTES: u64 = 1 << 30;
@@ -23,6 +24,15 @@ pub(super) struct Standing {
     /// What would be left, of 10, and how much of the images is there, of 10. Coarse, so that small differences leave
     /// the choice to the tie-break, which spreads.
     room_and_images: Reverse<u64>,
+}
+
+impl Standing {
+    /// With what other pods mean; the least is best. What a pod asks for goes before the spreading that all pods get. What other
+    /// pods would like comes after it, or one of them would draw all replicas of a workload to its node.
+    pub(super) fn with(self, by_pods: Preference) -> impl Ord {
+        let Preference { affinity, spread, of_others } = by_pods;
+        (self.repelling_taints, affinity, spread, self.of_group, self.preference, of_others, self)
+    }
 }
 
 /// How a node stands for pods that ask for `needs` and run the images in `wanted`, when so many of their group and of their

@@ -15,8 +15,9 @@ use super::{Ask, Room};
 use crate::model::needs::PodNeeds;
 use crate::model::taint::Taint;
 use crate::runtime::Capacity;
-use crate::view::{NodeView, Release, View};
+use crate::view::{NodeView, Policies, Release, View};
 
+mod inter_pod;
 mod plain;
 
 fn node(n: u16) -> NodeView {
@@ -71,6 +72,7 @@ fn view(nodes: impl IntoIterator<Item = NodeView>) -> View {
         next_orphan: None,
         made: BTreeMap::new(),
         volume_claims: Arc::default(),
+        policies: Policies::default(),
     }
 }
 
@@ -107,8 +109,16 @@ fn place_in(
     (0..count)
         .map(|n| {
             let name = format!("{group}/Slot:{n}");
-            let ask =
-                Ask { name: &name, needs, group: &group, workload: &group, avoid: None, only: None, data_nodes: None };
+            let ask = Ask {
+                name: &name,
+                index: 0,
+                needs,
+                group: &group,
+                workload: &group,
+                avoid: None,
+                only: None,
+                data_nodes: None,
+            };
             room.place(&ask).map(|id| view.node_name(&id)).ok_or_else(|| room.why_not(&ask))
         })
         .collect()
@@ -260,7 +270,7 @@ fn an_observer_gets_no_pod_whatever_the_pod_asks_for() {
     for asked in [json!({"nodeName": "n1"}), json!({"nodeSelector": {"disk": "ssd"}})] {
         let asked = pod(asked);
         assert!(place(&view, &asked, 1).is_err());
-        assert!(Room::new(&view, Vec::new()).explain(&asked).contains("1 node(s) were observers"));
+        assert!(Room::new(&view, Vec::new()).explain(&asked, 0).contains("1 node(s) were observers"));
     }
 }
 
@@ -290,25 +300,13 @@ fn two_pods_that_want_one_host_port_never_share_a_node() {
 }
 
 #[test]
-fn pods_that_must_be_apart_never_share_a_node() {
-    let needs = PodNeeds { apart: "db".into(), ..pod(json!({})) };
-    let view = view([node(0), node(1)]);
-    assert_eq!(place(&view, &needs, 2).unwrap_or_default().iter().collect::<BTreeSet<_>>().len(), 2);
-    let text = place(&view, &needs, 3).unwrap_err();
-    assert!(text.contains("2 node(s) didn't match pod anti-affinity rules"), "{text}");
-    let mut room = Room::new(&view, Vec::new());
-    assert!(place_in(&mut room, &view, "db", &needs, 2).is_ok());
-    let others = PodNeeds { apart: "cache".into(), ..pod(json!({})) };
-    assert!(place_in(&mut room, &view, "cache", &others, 2).is_ok());
-}
-
-#[test]
 fn a_pod_that_failed_on_a_node_goes_back_there_only_if_no_other_will_do() {
     let view = view([node(0), node(1)]);
     let (group, needs) = (group("web"), pod(json!({})));
     let avoid = |room: &mut Room<'_>, avoid| {
         let ask = Ask {
             name: "x",
+            index: 0,
             needs: &needs,
             group: &group,
             workload: &group,

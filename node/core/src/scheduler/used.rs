@@ -19,8 +19,6 @@ pub struct Used {
     assumed: Sums,
     /// Host ports, each with how many pods want it: more than one only after a merge.
     ports: BTreeMap<HostPort, u32>,
-    /// The workloads of which there is to be one pod at most, each with how many there are.
-    apart: BTreeMap<String, u32>,
 }
 
 /// Sums that no number of pods makes too great.
@@ -39,9 +37,6 @@ impl Used {
         for port in &needs.host_ports {
             *self.ports.entry(port.clone()).or_default() += 1;
         }
-        if !needs.apart.is_empty() {
-            *self.apart.entry(needs.apart.clone()).or_default() += 1;
-        }
     }
 
     /// Takes off a pod that was counted.
@@ -54,12 +49,6 @@ impl Used {
             *count -= 1;
             if *count == 0 {
                 self.ports.remove(port);
-            }
-        }
-        if let Some(count) = self.apart.get_mut(&needs.apart) {
-            *count -= 1;
-            if *count == 0 {
-                self.apart.remove(&needs.apart);
             }
         }
     }
@@ -85,12 +74,6 @@ impl Used {
     /// The ports of the host that they have.
     pub fn ports(&self) -> impl Iterator<Item = &HostPort> {
         self.ports.keys()
-    }
-
-    /// Whether there is a pod of the workload that this one must be apart from.
-    #[must_use]
-    pub fn has_like(&self, needs: &PodNeeds) -> bool {
-        self.apart.contains_key(&needs.apart)
     }
 
     /// How much of a node with so much would be left after one more pod, of 100.
@@ -141,8 +124,8 @@ mod tests {
     use super::*;
 
     fn needs(cpu_millis: u64, memory_bytes: u64, port: u16) -> PodNeeds {
-        let (port, apart) = (HostPort { protocol: "TCP".into(), port, ip: String::new() }, "db".to_owned());
-        PodNeeds { cpu_millis, memory_bytes, host_ports: [port].into(), apart, ..PodNeeds::default() }
+        let port = HostPort { protocol: "TCP".into(), port, ip: String::new() };
+        PodNeeds { cpu_millis, memory_bytes, host_ports: [port].into(), ..PodNeeds::default() }
     }
 
     #[test]

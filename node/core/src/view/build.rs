@@ -26,6 +26,7 @@ impl View {
         seen.retain(|id| !store.members().is_observer(id));
         let here = seen.iter().filter(|id| nodes.get(*id).is_some_and(|node| !node.lost)).count();
         volumes::refresh(store, cache, &changes);
+        cache.policies.refresh(store, &changes);
         let workloads = cache.workloads.views();
         let mut view = View {
             now,
@@ -41,6 +42,7 @@ impl View {
             made: made(store, cache, &workloads),
             workloads,
             volume_claims: cache.volume_claims.clone(),
+            policies: cache.policies.clone(),
             pods: cache.pods.views(),
             lingering: BTreeSet::new(),
             orphans: Vec::new(),

@@ -14,7 +14,7 @@ use super::changes::Changes;
 use super::failures::Failures;
 use super::nodes::NodeSpec;
 use super::owners::Dependents;
-use super::{NodeView, SoloView, VolumeClaims, WorkloadView};
+use super::{NodeView, Policies, SoloView, VolumeClaims, WorkloadView};
 use crate::controllers::WorkloadKind;
 use crate::model::needs::PodNeeds;
 use crate::model::spec::Spec;
@@ -47,6 +47,7 @@ pub struct ViewCache {
     pub(super) workloads: Kept<WorkloadView>,
     pub(super) pods: Kept<SoloView>,
     pub(super) volume_claims: VolumeClaims,
+    pub(super) policies: Policies,
     /// What the pods on each node take together, whether it is known as a member or not.
     pub(super) used: BTreeMap<NodeId, Used>,
     /// Sections in which nodes speak of pods, with the pod's workload.

@@ -11,9 +11,11 @@ use super::cache::{Kept, Memories, ObjectMemory, Parsed, PodMemory};
 use super::changes::Changes;
 use super::failures::Failures;
 use super::{PodSetView, PodView, SlotView, SoloView, ViewCache, WorkloadView};
-use crate::controllers::{LINKS, WorkloadKind};
+use crate::controllers::{LINKS, WorkloadKind, complete_template};
 use crate::model::POD_KIND;
-use crate::model::needs::PodNeeds;
+use crate::model::closing::has_finalizers;
+use crate::model::inter_pod::INDEX_MARK;
+use crate::model::needs::{PodNeeds, text_map};
 use crate::model::workload::PodSetSpec;
 use crate::scheduler::takes_room;
 use crate::slot::past::Past;
@@ -117,6 +119,16 @@ fn account<T: Workload>(cache: &mut ViewCache, old: Option<&T>, new: Option<&T>)
     }
 }
 
+/// What a workload wants whose slots are its own, with the labels that its kind gives to pods.
+fn own_set(store: &Store, workload: &ObjectState) -> PodSetSpec {
+    let (mut spec, mut given) = (PodSetSpec::of(workload), serde_json::Value::Null);
+    complete_template(store, &workload.key().child(&Kind::new(SLOT_KIND), INDEX_MARK, 1), &mut given);
+    for (key, value) in text_map(given.pointer("/metadata/labels")) {
+        spec.template.needs.add_label(&key, &value);
+    }
+    spec
+}
+
 /// One workload being looked at.
 struct Look<'a> {
     store: &'a Store,
@@ -133,8 +145,9 @@ struct Look<'a> {
 
 impl Look<'_> {
     fn workload(&mut self, kind: &'static WorkloadKind, object: &ObjectState) -> Option<WorkloadView> {
+        let store = self.store;
         let parse = |state: &ObjectState| {
-            let own = kind.set_kind.is_none().then(|| PodSetSpec::of(state).into());
+            let own = kind.set_kind.is_none().then(|| own_set(store, state).into());
             Parsed::Workload((kind.read)(state), own)
         };
         let Parsed::Workload(spec, own) = self.parsed(object, parse) else { return None };
@@ -185,12 +198,12 @@ impl Look<'_> {
 
     fn solo(&mut self, object: &ObjectState) -> Option<SoloView> {
         let parse = |state: &ObjectState| {
-            let needs = state.to_json().get("spec").map(PodNeeds::of).unwrap_or_default();
+            let needs = PodNeeds::of_pod(&state.to_json(), state.key().namespace().unwrap_or_default());
             Parsed::Pod(needs.into(), slot::values(state).into())
         };
         let Parsed::Pod(needs, values) = self.parsed(object, parse) else { return None };
         let pod = self.pod(object.key(), &values);
-        Some(SoloView { key: object.key().clone(), needs, pod })
+        Some(SoloView { key: object.key().clone(), needs, has_finalizers: has_finalizers(object), pod })
     }
 
     /// What an object parses to.

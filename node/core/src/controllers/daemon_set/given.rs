@@ -3,10 +3,11 @@
 use serde_json::Value;
 
 use crate::controllers::kind::{Origin, map_at};
+use crate::model::template::REVISION_LABEL;
 
 pub(super) fn give(of: &Origin<'_>, template: &mut Value) {
     let revision = of.slot.owner().map(|revision| revision.name().to_owned());
     if let Some(labels) = map_at(template, &["metadata", "labels"]) {
-        labels.insert("controller-revision-hash".into(), revision.into());
+        labels.insert(REVISION_LABEL.into(), revision.into());
     }
 }

@@ -4,9 +4,8 @@ use serde_json::{Value, json};
 use skein_crdt_state::Scalar;
 
 use crate::controllers::kind::{Origin, map_at};
+use crate::model::inter_pod::JOB_INDEX_LABEL;
 
-/// The label and the annotation with a pod's index.
-const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 /// The variable with a pod's index.
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
@@ -24,14 +23,14 @@ pub(super) fn give(of: &Origin<'_>, template: &mut Value) {
             }
         }
         if is_indexed {
-            labels.insert(INDEX.into(), index.into());
+            labels.insert(JOB_INDEX_LABEL.into(), index.into());
         }
     }
     if !is_indexed {
         return;
     }
     if let Some(annotations) = map_at(template, &["metadata", "annotations"]) {
-        annotations.insert(INDEX.into(), index.into());
+        annotations.insert(JOB_INDEX_LABEL.into(), index.into());
     }
     let Some(spec) = map_at(template, &["spec"]) else { return };
     spec.insert("hostname".into(), format!("{}-{index}", job.name()).into());

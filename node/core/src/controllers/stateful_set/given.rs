@@ -5,16 +5,18 @@ use serde_json::{Value, json};
 use skein_crdt_state::Scalar;
 
 use crate::controllers::kind::{Origin, map_at};
+use crate::model::inter_pod::{POD_INDEX_LABEL, POD_NAME_LABEL};
 use crate::model::stateful::ClaimTemplate;
+use crate::model::template::REVISION_LABEL;
 
 pub(super) fn give(of: &Origin<'_>, template: &mut Value) {
     let number = of.slot.name();
     let name = format!("{}-{number}", of.workload.key().name());
     if let Some(labels) = map_at(template, &["metadata", "labels"]) {
-        labels.insert("statefulset.kubernetes.io/pod-name".into(), name.as_str().into());
-        labels.insert("apps.kubernetes.io/pod-index".into(), number.into());
+        labels.insert(POD_NAME_LABEL.into(), name.as_str().into());
+        labels.insert(POD_INDEX_LABEL.into(), number.into());
         let revision = of.slot.owner().map(|revision| revision.name().to_owned());
-        labels.insert("controller-revision-hash".into(), revision.into());
+        labels.insert(REVISION_LABEL.into(), revision.into());
     }
     let Some(spec) = map_at(template, &["spec"]) else { return };
     spec.insert("hostname".into(), name.into());

@@ -84,7 +84,7 @@ fn keys(set: usize) -> (ObjectKey, ObjectKey) {
     (owner.child(&Kind::new("ReplicaSet.apps"), &format!("s{}", set % 2), 1), owner)
 }
 
-fn pod_view(n: usize, node: NodeId, ended: bool) -> PodView {
+pub(super) fn pod_view(n: usize, node: NodeId, ended: bool) -> PodView {
     let status = PodStatus { phase: Phase::Failed, ..PodStatus::default() };
     PodView {
         node,
@@ -178,6 +178,7 @@ proptest! {
         let (all_needs, all_keys): (Vec<PodNeeds>, Vec<_>) = (0..SETS).map(|set| (needs(set), keys(set))).unzip();
         let taking = there.iter().filter(|there| !there.ended);
         let leaving = taking.clone().filter(|there| there.leaves).map(|there| Leaving {
+            key: &all_keys[there.set].0,
             node: *there.node.get(&ids),
             needs: &all_needs[there.set],
             group: &all_keys[there.set].0,
@@ -191,7 +192,8 @@ proptest! {
             let (name, avoid) = (format!("pod-{n}"), avoid.map(|avoid| *avoid.get(&ids)));
             let (group, workload) = &all_keys[set];
             let needs = &all_needs[set];
-            let found = room.place(&Ask { name: &name, needs, group, workload, avoid, only: None, data_nodes: None });
+            let ask = Ask { name: &name, index: 0, needs, group, workload, avoid, only: None, data_nodes: None };
+            let found = room.place(&ask);
             let plain = plainly(&view, &placed, set, &name, avoid);
             prop_assert_eq!(found, plain);
             prop_assert!(!refused.contains(&set) || found.is_none(), "room only shrinks");

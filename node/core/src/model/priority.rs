@@ -1,0 +1,67 @@
+//! PriorityClasses, and the priority that a pod has by them. It is looked up whenever it is needed: pods follow from templates, so
+//! there is no moment of admission at which it could be written into one.
+
+use std::collections::BTreeMap;
+
+use skein_crdt_state::{ObjectState, Scalar};
+
+use super::needs::PodNeeds;
+
+/// The kind of a PriorityClass.
+pub const PRIORITY_CLASS_KIND: &str = "PriorityClass.scheduling.k8s.io";
+/// The classes that every cluster has, with Kubernetes' values.
+const SYSTEM_CLASSES: [(&str, i64); 2] =
+    [("system-cluster-critical", 2_000_000_000), ("system-node-critical", 2_000_001_000)];
+
+/// How important a pod is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Priority {
+    /// The higher goes first.
+    pub value: i64,
+    /// Whether pods of lower priority are evicted for it.
+    pub preempts: bool,
+}
+
+/// The PriorityClasses of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct PriorityClasses {
+    by_name: BTreeMap<String, Priority>,
+    global_default: Option<Priority>,
+}
+
+impl PriorityClasses {
+    /// Reads those that are stored.
+    pub fn of<'a>(classes: impl Iterator<Item = &'a ObjectState>) -> Self {
+        let mut read = PriorityClasses::default();
+        for class in classes {
+            let priority = Priority {
+                value: class.get("value").and_then(Scalar::as_int).unwrap_or(0),
+                preempts: class.get("preemptionPolicy").and_then(Scalar::as_str) != Some("Never"),
+            };
+            read.by_name.insert(class.key().name().to_owned(), priority);
+            // Two peers may each take a default. The lowest counts, as in Kubernetes.
+            let is_default = matches!(class.get("globalDefault"), Some(Scalar::Bool(true)));
+            if is_default && read.global_default.is_none_or(|known| priority.value < known.value) {
+                read.global_default = Some(priority);
+            }
+        }
+        read
+    }
+
+    /// The class of a name; `None`: there is none.
+    #[must_use]
+    pub fn named(&self, name: &str) -> Option<Priority> {
+        let system = || SYSTEM_CLASSES.into_iter().find(|(known, _)| *known == name);
+        self.by_name.get(name).copied().or_else(|| system().map(|(_, value)| Priority { value, preempts: true }))
+    }
+
+    /// A pod's priority. One whose class is missing is as one that names none.
+    #[must_use]
+    pub fn of_pod(&self, needs: &PodNeeds) -> Priority {
+        let class = self.named(&needs.priority_class).or(self.global_default);
+        Priority {
+            value: class.map_or(0, |class| class.value),
+            preempts: !needs.never_preempts && class.is_none_or(|class| class.preempts),
+        }
+    }
+}

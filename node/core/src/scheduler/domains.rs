@@ -1,0 +1,68 @@
+//! Topology domains: the nodes that have the same value of a label, and a number for each such set. What is counted lives in
+//! `topology` and `spread`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Room;
+
+/// The domains of one topology key, numbered, so that judging a node compares no texts.
+#[derive(Debug)]
+pub(super) struct Domains {
+    key: String,
+    /// By the number of the node; `None`: it lacks the label.
+    pub(super) of_node: Vec<Option<usize>>,
+    pub(super) count: usize,
+}
+
+impl Room<'_> {
+    /// The domains of a topology key, found once for a plan.
+    pub(super) fn domains(&self, key: &str) -> Arc<Domains> {
+        let find = || {
+            let mut numbers: BTreeMap<&str, usize> = BTreeMap::new();
+            let of_node = self.nodes.iter().map(|room| {
+                let next = numbers.len();
+                Some(*numbers.entry(room.node.labels.get(key)?).or_insert(next))
+            });
+            Arc::new(Domains { key: key.to_owned(), of_node: of_node.collect(), count: numbers.len() })
+        };
+        self.domains.borrow_mut().entry(key.to_owned()).or_insert_with(find).clone()
+    }
+}
+
+/// A number for each domain of a topology key.
+#[derive(Debug)]
+pub(super) struct Counts {
+    domains: Arc<Domains>,
+    by_domain: Vec<i64>,
+    total: i64,
+}
+
+impl Counts {
+    /// All zero.
+    pub(super) fn new(room: &Room<'_>, key: &str) -> Self {
+        let domains = room.domains(key);
+        Counts { by_domain: vec![0; domains.count], domains, total: 0 }
+    }
+
+    pub(super) fn key(&self) -> &str {
+        &self.domains.key
+    }
+
+    pub(super) fn total(&self) -> i64 {
+        self.total
+    }
+
+    /// That of a node's domain; `None`: it is in none.
+    pub(super) fn at(&self, node: usize) -> Option<i64> {
+        self.domains.of_node[node].map(|domain| self.by_domain[domain])
+    }
+
+    /// Adds to that of a node's domain, if it is in one.
+    pub(super) fn add(&mut self, node: usize, amount: i64) {
+        if let Some(domain) = self.domains.of_node[node] {
+            self.by_domain[domain] += amount;
+            self.total += amount;
+        }
+    }
+}
