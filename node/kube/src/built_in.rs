@@ -1,14 +1,32 @@
-//! The objects in no namespace that every cluster has without anybody writing them: the roles of `authorize`, and the class of volumes
-//! that claims get which name none.
+//! The objects in no namespace that every cluster has without anybody writing them: the roles of `authorize`, the class of volumes
+//! that claims get which name none, and the system's PriorityClasses.
 
 use serde_json::{Value, json};
 
 use crate::authorize;
 
+/// The system's PriorityClasses with Kubernetes' values, which the scheduler knows too.
+pub(crate) const SYSTEM_PRIORITIES: [(&str, i64); 2] =
+    [("system-cluster-critical", 2_000_000_000), ("system-node-critical", 2_000_001_000)];
+
 /// All of them.
 #[must_use]
 pub fn all() -> Vec<Value> {
-    authorize::built_in::all().into_iter().chain([storage_class()]).collect()
+    authorize::built_in::all()
+        .into_iter()
+        .chain([storage_class()])
+        .chain(SYSTEM_PRIORITIES.map(priority_class))
+        .collect()
+}
+
+fn priority_class((name, value): (&str, i64)) -> Value {
+    json!({
+        "apiVersion": "scheduling.k8s.io/v1",
+        "kind": "PriorityClass",
+        "metadata": {"name": name},
+        "value": value,
+        "preemptionPolicy": "PreemptLowerPriority",
+    })
 }
 
 fn storage_class() -> Value {
@@ -27,8 +45,16 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::admission::check_new;
-    use crate::resource::STORAGE_CLASSES;
+    use crate::resource::{PRIORITY_CLASSES, STORAGE_CLASSES};
     use crate::structure::FieldValidation;
+
+    #[test]
+    fn the_priorities_of_the_system_are_valid_under_their_own_names_alone() {
+        let is_valid = |class| check_new(&PRIORITY_CLASSES, priority_class(class), FieldValidation::Strict).is_ok();
+        for (name, value) in SYSTEM_PRIORITIES {
+            assert_eq!([(name, value), ("mine", value), (name, value + 1)].map(is_valid), [true, false, false]);
+        }
+    }
 
     #[test]
     fn the_class_of_volumes_is_valid_and_has_its_defaults() {

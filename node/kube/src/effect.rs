@@ -18,7 +18,6 @@ pub fn warning_of_create(resource: &Resource) -> Option<String> {
         "Ingress" => "does not route to it yet",
         "IngressClass" => "has nothing that serves it yet",
         "ResourceQuota" => "does not enforce it yet; nothing is limited",
-        "PriorityClass" => "does not heed it yet; no pod goes before another",
         _ => return None,
     };
     Some(format!("skein stores this {kind} but {nothing}"))

@@ -58,6 +58,7 @@ fn stored_only(resource: &Resource, object: &Value, problems: &mut Vec<Problem>)
         "HorizontalPodAutoscaler.autoscaling" => policy::autoscaler(object, problems),
         "PodDisruptionBudget.policy" => policy::disruption_budget(object, problems),
         "ResourceQuota" => policy::resource_quota(object, problems),
+        "PriorityClass.scheduling.k8s.io" => policy::priority_class(object, problems),
         "LimitRange" => policy::limit_range(object, problems),
         "PersistentVolumeClaim" => objects::claim(&object["spec"], "spec", problems),
         "ReplicationController" => workload::replication_controller(object, problems),

@@ -8,8 +8,8 @@ use skein_core::request::WriteOp;
 use skein_crdt_state::{Edit, NameKey, Operation};
 use skein_kube::admission::Prepared;
 use skein_kube::resource::{
-    CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, CONFIG_MAPS, ENDPOINT_SLICES, ENDPOINTS, PERSISTENT_VOLUMES, Resource,
-    SERVICE_ACCOUNTS, SERVICES, STORAGE_CLASSES,
+    CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, CONFIG_MAPS, ENDPOINT_SLICES, ENDPOINTS, PERSISTENT_VOLUMES,
+    PRIORITY_CLASSES, Resource, SERVICE_ACCOUNTS, SERVICES, STORAGE_CLASSES,
 };
 use skein_kube::status::Status;
 
@@ -19,7 +19,7 @@ use super::shell::Shell;
 use super::write::{After, dry_update, edits, owner, send_as};
 
 /// The kinds of such objects.
-const DERIVED: [&Resource; 9] = [
+const DERIVED: [&Resource; 10] = [
     &SERVICE_ACCOUNTS,
     &CONFIG_MAPS,
     &CLUSTER_ROLES,
@@ -28,6 +28,7 @@ const DERIVED: [&Resource; 9] = [
     &ENDPOINTS,
     &ENDPOINT_SLICES,
     &STORAGE_CLASSES,
+    &PRIORITY_CLASSES,
     &PERSISTENT_VOLUMES,
 ];
 /// What is said of a volume that a claim was given.

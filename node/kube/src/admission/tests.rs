@@ -133,20 +133,32 @@ fn a_typo_is_dropped_with_a_warning_or_refused_if_the_client_asks_for_that() {
 }
 
 #[test]
+fn rules_about_other_pods_are_kept_and_only_a_daemon_set_is_warned() {
+    let term = json!({"labelSelector": {}, "namespaceSelector": {}, "topologyKey": "zone"});
+    let affinity = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    let spread = json!([{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}]);
+    let mut template = web()["spec"]["template"].take();
+    template["spec"]["affinity"] = affinity.clone();
+    template["spec"]["topologySpreadConstraints"] = spread;
+    let spec = json!({"selector": web()["spec"]["selector"], "template": template});
+    for (resource, warnings) in [(&resource::DEPLOYMENTS, 0), (&resource::DAEMON_SETS, 2)] {
+        let made = create(resource, &json!({"metadata": {"name": "a"}, "spec": spec})).unwrap();
+        assert_eq!(made.warnings.len(), warnings, "{:?}", made.warnings);
+        assert_eq!(made.object["spec"]["template"]["spec"]["affinity"], affinity);
+    }
+}
+
+#[test]
 fn what_skein_does_not_heed_yet_is_taken_with_a_warning() {
     let mut body = web();
-    let other = json!({"labelSelector": {"matchLabels": {"app": "db"}}, "topologyKey": "kubernetes.io/hostname"});
-    let beside = json!([{"weight": 1, "podAffinityTerm": other}]);
     let spec = &mut body["spec"]["template"]["spec"];
     spec["volumes"] = json!([{"name": "cache", "emptyDir": {"sizeLimit": "500Mi"}}]);
     spec["containers"][0]["resources"]["requests"] = json!({"ephemeral-storage": "50Mi", "vendor.example/gpu": 1});
-    spec["affinity"] = json!({"podAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": beside}});
     let made = create(&resource::DEPLOYMENTS, &body).unwrap();
     let fields = [
         "volumes[0].emptyDir.sizeLimit",
         "containers[0].resources.requests[ephemeral-storage]",
         "containers[0].resources.requests[vendor.example/gpu]",
-        "affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].podAffinityTerm",
     ];
     for field in fields {
         let start = format!("spec.template.spec.{field}: ");

@@ -1,4 +1,4 @@
-//! Where pods would rather be, or must be: on nodes with some labels, and apart from pods like themselves.
+//! Where pods would rather be, or must be: on nodes with some labels, and beside or apart from other pods.
 
 use super::meta::LABEL_SELECTOR;
 use super::{Check, Field, Ty, TypeSchema};
@@ -69,7 +69,7 @@ static WEIGHTED: Ty = Ty::Object(&WEIGHTED_POD_AFFINITY_TERM);
 
 /// Which pods a pod must be beside, and which it would rather be beside.
 pub static POD_AFFINITY: TypeSchema =
-    TypeSchema { name: "io.k8s.api.core.v1.PodAffinity", fields: &[REQUIRED.not_yet(), PREFERRED] };
+    TypeSchema { name: "io.k8s.api.core.v1.PodAffinity", fields: &[REQUIRED, PREFERRED] };
 
 /// Which pods a pod must not be beside, and which it would rather not be beside.
 pub static POD_ANTI_AFFINITY: TypeSchema =
@@ -94,10 +94,10 @@ pub static TOPOLOGY_SPREAD_CONSTRAINT: TypeSchema = TypeSchema {
             .required()
             .check(Check::OneOf(&["DoNotSchedule", "ScheduleAnyway"])),
         Field::new("labelSelector", 4, Ty::Object(&LABEL_SELECTOR)),
-        Field::new("minDomains", 5, Ty::Int32).explicit(),
+        Field::new("minDomains", 5, Ty::Int32).explicit().check(Check::Range(1, i32::MAX as i64)),
         Field::new("nodeAffinityPolicy", 6, Ty::Str).explicit().check(Check::OneOf(&["Honor", "Ignore"])),
         Field::new("nodeTaintsPolicy", 7, Ty::Str).explicit().check(Check::OneOf(&["Honor", "Ignore"])),
-        Field::new("matchLabelKeys", 8, Ty::List(&Ty::Str)),
+        Field::new("matchLabelKeys", 8, Ty::List(&Ty::Str)).check(Check::LabelKey),
     ],
 };
 
@@ -106,10 +106,10 @@ pub static POD_AFFINITY_TERM: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PodAffinityTerm",
     fields: &[
         Field::new("labelSelector", 1, Ty::Object(&LABEL_SELECTOR)),
-        Field::new("namespaces", 2, Ty::List(&Ty::Str)),
+        Field::new("namespaces", 2, Ty::List(&Ty::Str)).check(Check::DnsLabel),
         Field::new("topologyKey", 3, Ty::Str).required().check(Check::LabelKey),
         Field::new("namespaceSelector", 4, Ty::Object(&LABEL_SELECTOR)),
-        Field::new("matchLabelKeys", 5, Ty::List(&Ty::Str)),
-        Field::new("mismatchLabelKeys", 6, Ty::List(&Ty::Str)),
+        Field::new("matchLabelKeys", 5, Ty::List(&Ty::Str)).check(Check::LabelKey),
+        Field::new("mismatchLabelKeys", 6, Ty::List(&Ty::Str)).check(Check::LabelKey),
     ],
 };

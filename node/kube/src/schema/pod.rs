@@ -72,6 +72,7 @@ pub static POD_SPEC: TypeSchema = TypeSchema {
         Field::new("enableServiceLinks", 30, Ty::Bool).explicit(),
         Field::new("preemptionPolicy", 31, Ty::Str).check(Check::OneOf(&["Never", "PreemptLowerPriority"])),
         Field::new("overhead", 32, Ty::Any).not_yet(),
+        // Stored as a whole: how objects are laid out must be the same in all releases.
         Field::new("topologySpreadConstraints", 33, Ty::List(&Ty::Object(&TOPOLOGY_SPREAD_CONSTRAINT)))
             .keyed(&["topologyKey", "whenUnsatisfiable"])
             .partly(),

@@ -15,8 +15,6 @@ const SCOPES: &[&str] = &[
 ];
 const OPERATORS: &[&str] = &["DoesNotExist", "Exists", "In", "NotIn"];
 const AMOUNTS: Ty = Ty::Map(&Ty::Quantity);
-/// The highest priority that is not the system's own.
-const MAX_PRIORITY: i64 = 1_000_000_000;
 
 /// A disruption budget.
 pub static POD_DISRUPTION_BUDGET: TypeSchema = TypeSchema {
@@ -120,7 +118,7 @@ pub static PRIORITY_CLASS: TypeSchema = TypeSchema {
     name: "io.k8s.api.scheduling.v1.PriorityClass",
     fields: &[
         Field::new("metadata", 1, Ty::Object(&OBJECT_META)),
-        Field::new("value", 2, Ty::Int32).default("0").check(Check::Range(i32::MIN as i64, MAX_PRIORITY)),
+        Field::new("value", 2, Ty::Int32).default("0"),
         Field::new("globalDefault", 3, Ty::Bool),
         Field::new("description", 4, Ty::Str),
         Field::new("preemptionPolicy", 5, Ty::Str)

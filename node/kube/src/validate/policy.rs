@@ -1,13 +1,16 @@
-//! Autoscalers, disruption budgets, quotas and ranges of limits.
+//! Autoscalers, disruption budgets, priorities, quotas and ranges of limits.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
 use super::{elements, is_empty, workload};
+use crate::built_in::SYSTEM_PRIORITIES;
 use crate::quantity::Quantity;
 use crate::status::Problem;
 
+/// The highest priority that is not the system's own.
+const MAX_PRIORITY: i64 = 1_000_000_000;
 /// Where each type of metric says what it is about.
 const SOURCES: [(&str, &str); 5] = [
     ("ContainerResource", "containerResource"),
@@ -150,5 +153,14 @@ fn ordered(item: &Value, less: &str, more: &str, path: &str, problems: &mut Vec<
             let why = format!("{less} value {low} is greater than {more} value {high}");
             problems.push(Problem::invalid(format!("{path}.{less}[{resource}]"), value, &why));
         }
+    }
+}
+
+pub(super) fn priority_class(object: &Value, problems: &mut Vec<Problem>) {
+    let (name, value) =
+        (object["metadata"]["name"].as_str().unwrap_or_default(), object["value"].as_i64().unwrap_or(0));
+    if value > MAX_PRIORITY && !SYSTEM_PRIORITIES.contains(&(name, value)) {
+        let why = format!("maximum allowed value of a user defined priority is {MAX_PRIORITY}");
+        problems.push(Problem::invalid("value", &object["value"], &why));
     }
 }

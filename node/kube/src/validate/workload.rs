@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::{metadata, objects, pod};
+use super::{is_empty, metadata, objects, pod};
 use crate::quantity::CountOrPercent;
 use crate::selector::LabelSelector;
 use crate::status::Problem;
@@ -76,8 +76,23 @@ pub(super) fn stateful_set_change(old: &Map<String, Value>, new: &Map<String, Va
     }
 }
 
+/// Warns of what a DaemonSet's pods require of other pods.
+fn unscheduled(pod: &Value, problems: &mut Vec<Problem>) {
+    let why = "each node starts its pod of a DaemonSet by itself, whatever other pods there are";
+    for kind in ["podAffinity", "podAntiAffinity"] {
+        if !is_empty(&pod["affinity"][kind]["requiredDuringSchedulingIgnoredDuringExecution"]) {
+            problems.push(Problem::unheeded(format!("spec.template.spec.affinity.{kind}"), why));
+        }
+    }
+    let mut constraints = pod["topologySpreadConstraints"].as_array().into_iter().flatten();
+    if constraints.any(|constraint| constraint["whenUnsatisfiable"] == "DoNotSchedule") {
+        problems.push(Problem::unheeded("spec.template.spec.topologySpreadConstraints", why));
+    }
+}
+
 pub(super) fn daemon_set(object: &Value, problems: &mut Vec<Problem>) {
     workload(object, problems);
+    unscheduled(&object["spec"]["template"]["spec"], problems);
     let rolling = &object["spec"]["updateStrategy"]["rollingUpdate"];
     let (unavailable, surge) =
         (CountOrPercent::of(&rolling["maxUnavailable"]), CountOrPercent::of(&rolling["maxSurge"]));

@@ -1,30 +1,22 @@
-//! Affinity: what its conditions must hold together, and what of it the scheduler knows.
+//! Affinity and topology spread: what their fields must hold together.
+
+use std::collections::BTreeSet;
 
 use serde_json::Value;
 
 use super::{list, text};
-use crate::selector::LabelSelector;
 use crate::status::Problem;
 use crate::validate::{is_empty, workload};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
-/// The label that tells hosts apart.
-const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The one field of a node that can be asked for.
 const NAME: &str = "metadata.name";
-/// What whoever wishes for more is told.
-const OTHER_WISH: &str =
-    "skein puts the pods of one workload on different hosts as far as that goes, and heeds no other such wish yet";
+/// How many terms or constraints of one list the scheduler reads.
+const MAX_TERMS: usize = 64;
 
-/// What whoever insists on more is told.
-const OTHER_DEMAND: &str =
-    "skein keeps pods of one workload apart, each on a host of its own, and heeds no other such rule yet";
-/// What whoever would rather have a pod wait than spread badly is told.
-const SPREADS: &str = "skein spreads pods as far as that goes, as with ScheduleAnyway: none waits for it";
-
-/// Checks the affinity of a pod with some labels.
-pub(super) fn affinity(affinity: &Value, labels: &Value, path: &str, problems: &mut Vec<Problem>) {
+/// Checks the affinity of a pod.
+pub(super) fn affinity(affinity: &Value, _labels: &Value, path: &str, problems: &mut Vec<Problem>) {
     let (nodes, here) = (&affinity["nodeAffinity"], format!("{path}.nodeAffinity"));
     for (i, found) in list(&nodes[REQUIRED]["nodeSelectorTerms"]).enumerate() {
         term(found, &format!("{here}.{REQUIRED}.nodeSelectorTerms[{i}]"), problems);
@@ -33,43 +25,56 @@ pub(super) fn affinity(affinity: &Value, labels: &Value, path: &str, problems: &
         term(&found["preference"], &format!("{here}.{PREFERRED}[{i}].preference"), problems);
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
-        for (i, found) in list(&affinity[kind][PREFERRED]).enumerate() {
-            let (term, here) = (&found["podAffinityTerm"], format!("{path}.{kind}.{PREFERRED}[{i}].podAffinityTerm"));
-            workload::selector_expressions(&term["labelSelector"], &format!("{here}.labelSelector"), problems);
-            if kind == "podAffinity" || !is_of_its_like_and_hosts(term, labels) {
-                problems.push(Problem::unheeded(here, OTHER_WISH));
+        for when in [REQUIRED, PREFERRED] {
+            let (terms, here) = (&affinity[kind][when], format!("{path}.{kind}.{when}"));
+            bound(terms, &here, problems);
+            for (i, found) in list(terms).enumerate() {
+                if when == REQUIRED {
+                    pod_selector(found, &format!("{here}[{i}]"), problems);
+                } else {
+                    pod_selector(&found["podAffinityTerm"], &format!("{here}[{i}].podAffinityTerm"), problems);
+                }
             }
         }
     }
-    for (i, term) in list(&affinity["podAntiAffinity"][REQUIRED]).enumerate() {
-        let here = format!("{path}.podAntiAffinity.{REQUIRED}[{i}]");
-        workload::selector_expressions(&term["labelSelector"], &format!("{here}.labelSelector"), problems);
-        if !is_of_its_like_and_hosts(term, labels) {
-            problems.push(Problem::unheeded(here, OTHER_DEMAND));
-        }
-    }
 }
 
-/// Pods of one workload are spread over hosts in any case, as far as that goes; nothing more can be asked for.
-pub(super) fn spread(constraints: &Value, labels: &Value, path: &str, problems: &mut Vec<Problem>) {
+/// Checks the topology spread constraints of a pod.
+pub(super) fn spread(constraints: &Value, _labels: &Value, path: &str, problems: &mut Vec<Problem>) {
+    bound(constraints, path, problems);
     for (i, constraint) in list(constraints).enumerate() {
-        let here = format!("{path}[{i}]");
-        workload::selector_expressions(&constraint["labelSelector"], &format!("{here}.labelSelector"), problems);
-        if !is_of_its_like_and_hosts(constraint, labels) {
-            problems.push(Problem::unheeded(here, OTHER_WISH));
-        } else if constraint["whenUnsatisfiable"] == "DoNotSchedule" {
-            problems.push(Problem::unheeded(format!("{here}.whenUnsatisfiable"), SPREADS));
+        pod_selector(constraint, &format!("{path}[{i}]"), problems);
+        if constraint["minDomains"].is_number() && constraint["whenUnsatisfiable"] == "ScheduleAnyway" {
+            let why = "can only use minDomains if whenUnsatisfiable=DoNotSchedule, not ScheduleAnyway";
+            problems.push(Problem::invalid(format!("{path}[{i}].minDomains"), &constraint["minDomains"], why));
         }
     }
 }
 
-/// Whether a wish is about hosts, and about pods like the one that has it: those the scheduler keeps apart in any case.
-fn is_of_its_like_and_hosts(wish: &Value, labels: &Value) -> bool {
-    let selector = &wish["labelSelector"];
-    wish["topologyKey"] == HOSTNAME
-        && selector.is_object()
-        && LabelSelector::of(selector).is_ok_and(|selector| selector.matches(labels))
-        && ["namespaces", "namespaceSelector", "mismatchLabelKeys"].into_iter().all(|field| is_empty(&wish[field]))
+fn bound(terms: &Value, path: &str, problems: &mut Vec<Problem>) {
+    if list(terms).count() > MAX_TERMS {
+        problems.push(Problem::unheeded(path, &format!("skein heeds the first {MAX_TERMS} entries and no more")));
+    }
+}
+
+/// Checks how a term or a constraint says which pods it is about.
+fn pod_selector(term: &Value, path: &str, problems: &mut Vec<Problem>) {
+    for field in ["labelSelector", "namespaceSelector"] {
+        workload::selector_expressions(&term[field], &format!("{path}.{field}"), problems);
+    }
+    for field in ["matchLabelKeys", "mismatchLabelKeys"] {
+        if !is_empty(&term[field]) && !term["labelSelector"].is_object() {
+            let why = "must not be specified when labelSelector is not set";
+            problems.push(Problem::forbidden(format!("{path}.{field}"), why));
+        }
+    }
+    let mismatched: BTreeSet<&str> = list(&term["mismatchLabelKeys"]).filter_map(text).collect();
+    for (i, key) in list(&term["matchLabelKeys"]).enumerate() {
+        if text(key).is_some_and(|key| mismatched.contains(key)) {
+            let why = "exists in both matchLabelKeys and mismatchLabelKeys";
+            problems.push(Problem::invalid(format!("{path}.matchLabelKeys[{i}]"), key, why));
+        }
+    }
 }
 
 fn term(term: &Value, path: &str, problems: &mut Vec<Problem>) {
@@ -123,59 +128,37 @@ mod tests {
         problems.iter().map(|problem| problem.field.to_string()).collect()
     }
 
-    fn wish(kind: &str, selector: &Value, key: &str) -> Value {
-        let term = json!({"labelSelector": selector, "topologyKey": key});
-        json!({kind: {PREFERRED: [{"weight": 100, "podAffinityTerm": term}]}})
-    }
-
     #[test]
-    fn pods_may_wish_to_be_on_other_hosts_than_their_like_and_more_is_not_heeded() {
-        let apart = "podAntiAffinity";
-        let like = json!({"matchExpressions": [{"key": "app", "operator": "In", "values": ["web"]}]});
-        assert!(wrong(&wish(apart, &like, HOSTNAME)).is_empty());
-        let other = json!({"matchLabels": {"app": "db"}});
-        let mut elsewhere = wish(apart, &like, HOSTNAME);
-        elsewhere[apart][PREFERRED][0]["podAffinityTerm"]["namespaces"] = json!(["shop"]);
-        for given in [
-            wish(apart, &other, HOSTNAME),
-            wish(apart, &Value::Null, HOSTNAME),
-            wish(apart, &like, "topology.kubernetes.io/zone"),
-            elsewhere,
-            wish("podAffinity", &like, HOSTNAME),
+    fn a_term_may_be_about_any_pods_if_its_selectors_make_sense() {
+        let no_values = json!({"matchExpressions": [{"key": "a", "operator": "In"}]});
+        let both = json!({"labelSelector": {}, "matchLabelKeys": ["a", "b"], "mismatchLabelKeys": ["b"]});
+        for (term, field) in [
+            (json!({"labelSelector": {}, "topologyKey": "zone", "namespaces": ["a"], "matchLabelKeys": ["b"]}), None),
+            (json!({"labelSelector": no_values}), Some("labelSelector.matchExpressions[0].values")),
+            (json!({"namespaceSelector": no_values}), Some("namespaceSelector.matchExpressions[0].values")),
+            (json!({"mismatchLabelKeys": ["a"]}), Some("mismatchLabelKeys")),
+            (both, Some("matchLabelKeys[1]")),
         ] {
-            let mut problems = Vec::new();
-            affinity(&given, &json!({"app": "web"}), "affinity", &mut problems);
-            assert!(problems.len() == 1 && problems[0].fault == Fault::Unheeded, "{given}: {problems:?}");
+            for kind in ["podAffinity", "podAntiAffinity"] {
+                let places = [format!("{REQUIRED}[0]"), format!("{PREFERRED}[0].podAffinityTerm")];
+                let named: Vec<String> =
+                    places.iter().filter_map(|place| Some(format!("affinity.{kind}.{place}.{}", field?))).collect();
+                assert_eq!(wrong(&json!({kind: {REQUIRED: [term], PREFERRED: [{"podAffinityTerm": term}]}})), named);
+            }
         }
     }
 
     #[test]
-    fn pods_may_insist_on_a_host_without_their_like_and_more_is_not_heeded() {
-        let insist = |kind: &str, app: &str, key: &str| {
-            let term = json!({"labelSelector": {"matchLabels": {"app": app}}, "topologyKey": key});
-            let mut problems = Vec::new();
-            affinity(&json!({ kind: {REQUIRED: [term]} }), &json!({"app": "web"}), "affinity", &mut problems);
-            problems.iter().map(|problem| problem.fault).collect::<Vec<_>>()
-        };
-        assert!(insist("podAntiAffinity", "web", HOSTNAME).is_empty());
-        assert_eq!(insist("podAntiAffinity", "db", HOSTNAME), [Fault::Unheeded]);
-        assert_eq!(insist("podAntiAffinity", "web", "topology.kubernetes.io/zone"), [Fault::Unheeded]);
-    }
-
-    #[test]
-    fn pods_may_wish_to_be_spread_and_none_waits_for_it() {
-        let wrong = |constraint: Value| {
-            let mut problems = Vec::new();
-            spread(&json!([constraint]), &json!({"app": "web"}), "c", &mut problems);
+    fn only_a_required_spread_has_min_domains_and_too_many_constraints_get_a_warning() {
+        let wrong = |when: &str, count: usize| {
+            let (constraints, mut problems) =
+                (vec![json!({"whenUnsatisfiable": when, "minDomains": 2}); count], Vec::new());
+            spread(&constraints.into(), &Value::Null, "c", &mut problems);
             problems.iter().map(|problem| (problem.fault, problem.field.clone())).collect::<Vec<_>>()
         };
-        let of = |when: &str, app: &str| {
-            let selector = json!({"matchLabels": {"app": app}});
-            json!({"maxSkew": 1, "topologyKey": HOSTNAME, "whenUnsatisfiable": when, "labelSelector": selector})
-        };
-        assert!(wrong(of("ScheduleAnyway", "web")).is_empty());
-        assert_eq!(wrong(of("ScheduleAnyway", "db")), [(Fault::Unheeded, "c[0]".to_owned())]);
-        assert_eq!(wrong(of("DoNotSchedule", "web")), [(Fault::Unheeded, "c[0].whenUnsatisfiable".to_owned())]);
+        assert_eq!(wrong("DoNotSchedule", MAX_TERMS), []);
+        assert_eq!(wrong("DoNotSchedule", MAX_TERMS + 1), [(Fault::Unheeded, "c".to_owned())]);
+        assert_eq!(wrong("ScheduleAnyway", 1), [(Fault::Invalid, "c[0].minDomains".to_owned())]);
     }
 
     #[test]

@@ -180,11 +180,8 @@ fn sets_keep_what_their_pods_are_called_by() {
 
 #[test]
 fn what_nothing_runs_may_ask_for_what_skein_does_not_do() {
-    let term = json!({"labelSelector": {"matchLabels": {"app": "a"}}, "topologyKey": "kubernetes.io/hostname"});
-    let beside_db = json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
     let beside = json!([{"name": "b", "image": "b:1", "restartPolicy": "Never"}]);
     let asked = [
-        ("/spec/template/spec/affinity", beside_db),
         ("/spec/template/spec/initContainers", beside),
         ("/spec/template/spec/volumes", json!([{"name": "v", "nfs": {"server": "s", "path": "/"}}])),
     ];
@@ -301,6 +298,8 @@ fn limits_must_be_consistent() {
     breaks(&resource::PRIORITY_CLASSES, &priority, [("/value", json!(1_000_000_001), "value: Invalid value")]);
     let found = change(&resource::PRIORITY_CLASSES, &priority, "/value", json!(6));
     assert_eq!(found, ["value: Forbidden: may not be changed in an update."]);
+    let found = change(&resource::PRIORITY_CLASSES, &priority, "/preemptionPolicy", json!("Never"));
+    assert!(found.is_empty(), "the first release took it: {found:?}");
 }
 
 #[test]
