@@ -1,20 +1,26 @@
-//! What becomes of workloads of other kinds than Deployments while nodes do not hear each other.
+//! What becomes of workloads of other kinds than Deployments while nodes do not hear each other, and of pods that are placed by
+//! other pods.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 
-use skein_core::model::{CRON_JOB_KIND, DAEMON_SET_KIND, JOB_KIND};
+use serde_json::{Value, json};
+use skein_core::model::{CRON_JOB_KIND, DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND};
 use skein_core::request::WriteOp;
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
 use skein_netsim::Script;
-use skein_netsim::workload::{current, deployment, kinds};
+use skein_netsim::workload::{current, deployment, kinds, manifest};
 use skein_netsim::world::World;
 
 /// A user at the first host creates a workload in the namespace "default"; its key.
 fn create(script: &mut Script, kind: &str, name: &str) -> ObjectKey {
+    apply(script, kind, name, &kinds::manifest(kind, 0, 1))
+}
+
+fn apply(script: &mut Script, kind: &str, name: &str, manifest: &Value) -> ObjectKey {
     let namespace = NameKey::root(&Kind::new("Namespace"), "default").life(1);
     let name = namespace.name_of_child(&Kind::new(kind), name);
-    let op = deployment(&script.world, 0, name.clone(), &kinds::manifest(kind, 0, 1));
+    let op = deployment(&script.world, 0, name.clone(), manifest);
     script.write(0, op);
     current(&script.world, 0, &name).unwrap()
 }
@@ -62,4 +68,87 @@ fn both_sides_of_a_cut_make_the_same_job_for_a_time_and_each_of_its_indexes_coun
     // That each has one Job for a time, and one success for an index, is among what must hold in the end.
     script.settles();
     assert!(!jobs(&script.world, 0).is_empty());
+}
+
+/// A cluster with a host in each of these zones, and a Deployment whose pods have one more field.
+fn in_zones(zones: &[&str], replicas: i64, field: &str, value: Value) -> (Script, ObjectKey) {
+    let mut script = Script::new(zones.len());
+    for (host, zone) in zones.iter().enumerate() {
+        let key = NameKey::root(&Kind::new("Node"), &script.world.hosts[host].name).life(1);
+        let edits = vec![Edit::set("metadata.labels.zone", Scalar::str(zone))];
+        script.write(0, WriteOp::Edit { key, edits, if_heads: None });
+    }
+    script.pass(1_000);
+    let mut web = manifest(replicas, 1, "alive");
+    web["spec"]["template"]["spec"][field] = value;
+    let web = apply(&mut script, DEPLOYMENT_KIND, "web", &web);
+    (script, web)
+}
+
+#[test]
+fn pods_that_must_be_spread_are_replaced_when_a_whole_zone_dies() {
+    let own = json!({"matchLabels": {"app": "a"}});
+    let spread =
+        json!({"labelSelector": own, "topologyKey": "zone", "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"});
+    let (mut script, web) = in_zones(&["a", "a", "b", "c"], 6, "topologySpreadConstraints", json!([spread]));
+    assert_eq!(script.runs(&web, 6), [0, 1, 2, 2, 3, 3]);
+    script.world.power_off(3);
+    script.runs(&web, 6);
+    assert_eq!(runs(&script.world, 2, &web), 3);
+    script.settles();
+}
+
+#[test]
+fn a_pod_that_must_have_a_zone_to_itself_is_replaced_in_that_zone() {
+    let term = json!({"labelSelector": {"matchLabels": {"app": "a"}}, "topologyKey": "zone"});
+    let apart = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    let (mut script, web) = in_zones(&["a", "a", "a", "b", "b"], 2, "affinity", apart);
+    let before = script.runs(&web, 2);
+    assert!(before[0] < 3 && before[1] >= 3, "{before:?}");
+    script.world.power_off(before[1]);
+    assert_eq!(script.runs(&web, 2), [before[0], 7 - before[1]]);
+    script.settles();
+}
+
+/// A Deployment of three pods of which a host has room for one.
+fn large() -> Value {
+    let mut large = manifest(3, 1, "alive");
+    large["spec"]["template"]["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!("4");
+    large
+}
+
+/// Runs one such pod of a PriorityClass on each of three hosts. Nothing owns them, so they are placed once, and a node that refused one
+/// would show.
+fn on_each_host(script: &mut Script, class: &str) -> Vec<ObjectKey> {
+    let mut pod = json!({"spec": large()["spec"]["template"]["spec"]});
+    pod["spec"]["priorityClassName"] = json!(class);
+    let pods = (0..3).map(|n| apply(script, "Pod", &format!("{class}-{n}"), &pod)).collect();
+    script.until("each host runs one", 20_000, |world| {
+        world.hosts.iter().all(|host| host.engine.running().any(|info| info.slot.contains(class)))
+    });
+    pods
+}
+
+/// That no host runs more than it has room for is among what must hold at all times.
+#[test]
+fn pods_that_preempt_wait_on_their_nodes_for_the_victims_to_end() {
+    let mut script = Script::new(3);
+    let batch = apply(&mut script, DEPLOYMENT_KIND, "batch", &large());
+    script.runs(&batch, 3);
+    let urgent = on_each_host(&mut script, "system-cluster-critical");
+    assert!(script.places(&batch).is_empty());
+    for key in urgent {
+        script.write(0, WriteOp::Delete { key, if_heads: None });
+    }
+    assert_eq!(script.runs(&batch, 3), [0, 1, 2]);
+    script.settles();
+}
+
+/// The checks of a settled cluster are not asked: to them only users delete.
+#[test]
+fn victims_that_nothing_owns_are_deleted_at_all_peers() {
+    let mut script = Script::new(3);
+    let victims = on_each_host(&mut script, "system-cluster-critical");
+    on_each_host(&mut script, "system-node-critical");
+    assert!((0..3).all(|host| victims.iter().all(|key| !script.node(host).store().is_live(key))));
 }
