@@ -1,5 +1,6 @@
 //! The scheduler and the controllers alone, at any size: one store with many members, Deployments for them, and plan after
-//! plan until none writes anything; then nodes are lost, and a template changes. No network, no election, no disk.
+//! plan until none writes anything; then nodes are lost, a template changes, and pods come with affinity, spread and priority.
+//! No network, no election, no disk.
 //!
 //! Time is virtual here but for a stopwatch that whoever calls hands in: what it shows is reported and decides nothing. What
 //! the nodes and Deployments are like lives in `fleet`, how a plan is carried out in `cluster`, what must hold in `checks`.
@@ -10,14 +11,18 @@ use skein_core::controllers::Plan;
 
 mod checks;
 mod cluster;
+mod constrained;
 mod fleet;
 
 use cluster::Cluster;
+use constrained::Constraint;
 
 /// The most plans that a phase may take for each thousand pods, and how many at least.
 const PATIENCE: (usize, usize) = (50, 200);
 /// How many plans in a row are looked at while nothing changes.
 const IDLE_PLANS: usize = 20;
+/// The fewest nodes on which pods that must be apart find places: with fewer, the phases that have such pods are left out.
+const MIN_NODES_FOR_CONSTRAINTS: usize = 50;
 
 /// What is tried.
 #[derive(Debug, Clone, Copy)]
@@ -87,6 +92,15 @@ pub fn run(size: Size, clock: &dyn Fn() -> Duration, lap: &mut dyn FnMut(Lap)) -
     lap(run.settle("a tenth lost")?);
     run.cluster.change_image();
     lap(run.settle("a rollout")?);
+    if size.nodes >= MIN_NODES_FOR_CONSTRAINTS {
+        let each_tenth = (0..run.cluster.deployments.len()).step_by(10);
+        run.cluster.deploy_constrained(each_tenth.clone().map(Constraint::Affinity));
+        lap(run.settle("pod affinity")?);
+        run.cluster.deploy_constrained(each_tenth.map(|_| Constraint::Spread));
+        lap(run.settle("topology spread")?);
+        run.cluster.deploy_constrained((0..size.nodes / 50).map(|_| Constraint::Preemption));
+        lap(run.settle("preemption")?);
+    }
     lap(run.idle()?);
     Ok(())
 }
@@ -168,5 +182,7 @@ mod tests {
         let placed = |name: &str| laps.iter().filter(|lap| lap.name == name).map(|lap| lap.placed).sum::<usize>();
         assert_eq!((placed("deploy"), placed("a rollout"), placed("nothing changes")), (600, fleet::REPLICAS, 0));
         assert!(placed("a tenth lost") > 0);
+        assert_eq!((placed("pod affinity"), placed("topology spread")), (40, 40));
+        assert!(placed("preemption") > 1, "the victims are placed anew");
     }
 }

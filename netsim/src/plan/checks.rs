@@ -7,6 +7,7 @@ use skein_crdt_state::{Kind, ObjectKey};
 use skein_gossip::NodeId;
 
 use super::cluster::Cluster;
+use super::constrained;
 use super::fleet::{self, Wish};
 
 /// What runs on one node.
@@ -23,10 +24,20 @@ pub(super) fn all(cluster: &Cluster) -> Result<(), String> {
     let numbers: BTreeMap<&ObjectKey, usize> =
         cluster.deployments.iter().enumerate().map(|(number, key)| (key, number)).collect();
     let lost = cluster.lost();
-    let mut loads: BTreeMap<NodeId, Load> = BTreeMap::new();
+    let mut loads: BTreeMap<usize, Load> = BTreeMap::new();
+    for (key, constraint) in &cluster.constrained {
+        for node in constrained::hosts(cluster, key) {
+            let load = loads.entry(node).or_default();
+            load.pods += 1;
+            load.cpu_millis += constraint.cpu_millis();
+        }
+    }
     let mut slots: Vec<BTreeSet<(Option<ObjectKey>, String)>> = vec![BTreeSet::new(); cluster.deployments.len()];
     for object in cluster.store.live(&Kind::new(SLOT_KIND)) {
         let key = object.key();
+        if key.lineage().any(|owner| cluster.constrained.contains_key(&owner)) {
+            continue;
+        }
         let number = key.lineage().find_map(|owner| numbers.get(&owner).copied());
         let number = number.ok_or_else(|| format!("{key} belongs to nothing"))?;
         let values = slot::values(object);
@@ -36,16 +47,24 @@ pub(super) fn all(cluster: &Cluster) -> Result<(), String> {
             return Err(format!("{key} is left on a node that is lost"));
         }
         slots[number].insert((key.owner(), key.name().to_owned()));
-        take(cluster, loads.entry(node).or_default(), key, number, node)?;
+        take(cluster, &mut loads, key, number, node)?;
     }
-    filled(&slots)
+    filled(&slots)?;
+    constrained::check(cluster)
 }
 
 /// Counts one pod on its node, which must do for it and have room.
-fn take(cluster: &Cluster, load: &mut Load, key: &ObjectKey, number: usize, node: NodeId) -> Result<(), String> {
+fn take(
+    cluster: &Cluster,
+    loads: &mut BTreeMap<usize, Load>,
+    key: &ObjectKey,
+    number: usize,
+    node: NodeId,
+) -> Result<(), String> {
     let place = cluster.numbers.get(&node).copied().ok_or_else(|| format!("{key} is on a node that nobody knows"))?;
     let (name, wish, offers) = (fleet::name(place), fleet::wish(number), fleet::node(place).capacity);
     let (cpu_millis, memory_bytes) = fleet::request(number);
+    let load = loads.entry(place).or_default();
     load.pods += 1;
     load.cpu_millis += cpu_millis;
     load.memory_bytes += memory_bytes;

@@ -19,6 +19,7 @@ use skein_crdt_state::{
 };
 use skein_gossip::{Instant, Keypair, NodeId, Now};
 
+use super::constrained::Constraint;
 use super::fleet;
 
 /// How much virtual time passes from plan to plan.
@@ -41,6 +42,8 @@ pub(super) struct Cluster {
     pub(super) numbers: BTreeMap<NodeId, usize>,
     /// The Deployments, by number.
     pub(super) deployments: Vec<ObjectKey>,
+    /// The Deployments whose pods are placed by other pods.
+    pub(super) constrained: BTreeMap<ObjectKey, Constraint>,
     last_contact: BTreeMap<NodeId, Instant>,
     peers: Vec<Peer>,
     cache: ViewCache,
@@ -66,6 +69,7 @@ impl Cluster {
             here: numbers.clone(),
             numbers,
             deployments: Vec::new(),
+            constrained: BTreeMap::new(),
             last_contact: BTreeMap::new(),
             peers: keys.into_iter().map(|keys| Peer { keys, said: 0 }).collect(),
             cache: ViewCache::default(),
@@ -117,6 +121,16 @@ impl Cluster {
         for number in 0..pods.div_ceil(fleet::REPLICAS) {
             let key = self.write(&deployment_name(number), &fleet::deployment(number, 1));
             self.deployments.push(key);
+        }
+        self.settle_store();
+    }
+
+    /// People create a Deployment for each constraint.
+    pub(super) fn deploy_constrained(&mut self, constraints: impl Iterator<Item = Constraint>) {
+        for constraint in constraints {
+            let name = deployment_name(self.deployments.len() + self.constrained.len());
+            let key = self.write(&name, &constraint.deployment(name.name()));
+            self.constrained.insert(key, constraint);
         }
         self.settle_store();
     }

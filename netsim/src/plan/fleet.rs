@@ -11,6 +11,12 @@ use skein_core::status::NodeStatus;
 pub(super) const REPLICAS: usize = 50;
 /// The label of nodes with a fast disk.
 pub(super) const DISK: &str = "disk";
+/// The label that tells nodes apart.
+pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
+/// The label with a node's zone.
+pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
+/// How many zones there are; nodes take them in turn.
+pub(super) const ZONES: usize = 3;
 /// The taint of nodes that are kept for batches.
 pub(super) const DEDICATED: &str = "dedicated";
 /// The first of the host ports that are asked for.
@@ -23,7 +29,11 @@ pub(super) fn node(number: usize) -> NodeStatus {
     let (cpu_millis, memory_bytes) = if number % 7 == 3 { (4_000, 8 << 30) } else { (16_000, 64 << 30) };
     let images: BTreeMap<String, u64> = (0..5).map(|image| (format!("image-{image}:1"), 300 << 20)).collect();
     let capacity = Capacity { ready: true, cpu_millis, memory_bytes, max_pods: 110, images, ..Capacity::default() };
-    let labels = [("kubernetes.io/hostname".to_owned(), name(number)), ("kubernetes.io/os".to_owned(), "linux".into())];
+    let labels = [
+        (HOSTNAME.to_owned(), name(number)),
+        (ZONE.to_owned(), (number % ZONES).to_string()),
+        ("kubernetes.io/os".to_owned(), "linux".into()),
+    ];
     NodeStatus { name: name(number), capacity, labels: labels.into(), ..NodeStatus::default() }
 }
 
