@@ -78,6 +78,8 @@ struct Waiting {
     /// How the keys of its slots begin.
     prefix: String,
     is_one_at_a_time: bool,
+    /// Whether it is deleted in the foreground, and so waits until its pods are not even listed.
+    is_closing: bool,
 }
 
 /// The slots of pods that still run though nothing wants them any more, for workloads that wait for that.
@@ -87,6 +89,7 @@ fn lingering(store: &Store, view: &View) -> BTreeSet<String> {
         prefix: format!("{}/", workload.key),
         // Who deletes it does not wait for a node that may never come back.
         is_one_at_a_time: workload.kind.is_one_at_a_time && !workload.spec.is_closing(),
+        is_closing: workload.spec.is_closing(),
     });
     let waiting: Vec<Waiting> = waiting.collect();
     if waiting.is_empty() {
@@ -100,7 +103,7 @@ fn lingering(store: &Store, view: &View) -> BTreeSet<String> {
             return false;
         };
         match wanted.get(&status.slot) {
-            _ if status.has_ended() => false,
+            _ if status.has_ended() && !waiting.is_closing => false,
             None if waiting.is_one_at_a_time => !view.is_gone(node),
             None => !view.is_lost(node),
             Some(write) => waiting.is_one_at_a_time && write.as_ref() != Some(&status.write) && !view.is_gone(node),

@@ -42,8 +42,10 @@ fn a_workload_goes_after_its_pods_have_stopped() {
         close(&mut world, &key, &[]);
         world.settle();
         assert_eq!((world.counts(), world.store.is_live(&key)), ((0, 0), true), "its pods are being stopped");
-        for (_, pod) in &pods {
-            assert!(world.store.is_live(&key));
+        for (slot, pod) in &pods {
+            world.say_pod(slot, pod, Phase::Succeeded, false);
+            world.settle();
+            assert!(world.store.is_live(&key), "a pod that has ended is listed until its node has removed it");
             world.retract_pod(pod);
             world.settle();
         }
