@@ -109,11 +109,25 @@ fn reload(cluster: &mut Cluster) -> Outcome<()> {
 }
 
 fn move_away(cluster: &mut Cluster) -> Outcome<()> {
-    pod_network::change_address(cluster.lab().host(VICTIM), ADDRESSES[0], ADDRESSES[1])
+    pod_network::change_address(cluster.lab().host(VICTIM), ADDRESSES[0], ADDRESSES[1])?;
+    has_moved(cluster, ADDRESSES[1])
 }
 
 fn move_back(cluster: &mut Cluster) -> Outcome<()> {
-    pod_network::change_address(cluster.lab().host(VICTIM), ADDRESSES[1], ADDRESSES[0])
+    pod_network::change_address(cluster.lab().host(VICTIM), ADDRESSES[1], ADDRESSES[0])?;
+    has_moved(cluster, ADDRESSES[0])
+}
+
+/// Waits until all members show the host at an address, so that nothing of its move is taken for the next fault.
+fn has_moved(cluster: &Cluster, address: &str) -> Outcome<()> {
+    for number in MEMBERS.into_iter().filter(|number| *number != VICTIM) {
+        eventually(&format!("h{VICTIM} at {address}"), PATIENCE, || {
+            let shown = &cluster.api(number).get(&format!("/api/v1/nodes/h{VICTIM}"))?["status"]["addresses"];
+            let mut all = shown.as_array().into_iter().flatten();
+            ensure(all.any(|one| one["address"] == address), || format!("h{number} shows {shown}"))
+        })?;
+    }
+    Ok(())
 }
 
 fn cut(cluster: &mut Cluster) -> Outcome<()> {
