@@ -42,6 +42,8 @@ const NAMES: &str = "names.json";
 const API: &str = "api.json";
 /// What the process is called in lists: it is started by a path that says nothing. And what it is called in those with its arguments.
 const CALLED: (&CStr, &str) = (c"skein-network", "skein");
+/// Settings of the program's allocator. With huge pages, and with freed memory kept, the process's threads hold some 40 MB.
+const ALLOCATOR: [(&str, &str); 2] = [("MIMALLOC_ALLOW_THP", "0"), ("MIMALLOC_PURGE_DELAY", "0")];
 /// What the process complains about, since it was started.
 pub(crate) const LOG: &str = "process.log";
 /// How long a process that has a successor still takes what is under way to it.
@@ -101,6 +103,7 @@ pub fn ensure(directory: &Path, command: &[&str]) -> io::Result<()> {
         .arg0(CALLED.1)
         .args(arguments)
         .arg(directory)
+        .envs(ALLOCATOR)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(File::create(&log)?)
