@@ -18,6 +18,7 @@ use rtnetlink::{Handle, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use tokio::sync::oneshot;
 
 use crate::plan::{DEVICE, GATEWAY, Name, POD_LINK_PREFIX, Plan, Pod};
+use crate::tunnel::packets_per_batch;
 
 use super::{Link, LinkError, While as _, add_addresses, connect, device};
 
@@ -89,7 +90,9 @@ async fn delete(handle: &Handle, name: &str, index: u32) -> Result<(), LinkError
 async fn attach(handle: &Handle, plan: &Plan, pod: &Pod, name: &str, note: String) -> Result<u32, LinkError> {
     let doing = || format!("attach pod {}", pod.name);
     let netns = File::open(&pod.netns).while_doing(doing)?;
-    let inside = LinkUnspec::new_with_name(INSIDE).mtu(plan.node.mtu).setns_by_fd(netns.as_raw_fd()).build();
+    let inside = LinkUnspec::new_with_name(INSIDE).mtu(plan.node.mtu).setns_by_fd(netns.as_raw_fd());
+    // What the pod hands over at once then crosses the tunnel as one batch, and not as one and a small rest.
+    let inside = inside.append_extra_attribute(LinkAttribute::GsoMaxSegs(packets_per_batch(plan.node.mtu))).build();
     let pair = LinkVeth::new(name, INSIDE).set_info_data(InfoData::Veth(InfoVeth::Peer(inside)));
     handle.link().add(pair.mtu(plan.node.mtu).up().build()).execute().await.while_doing(doing)?;
     let found = handle.link().get().match_name(name.to_owned()).execute().try_next().await.while_doing(doing)?;

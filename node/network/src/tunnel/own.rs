@@ -406,8 +406,7 @@ impl Inbox {
 struct Outbox<'a> {
     shared: &'a Shared,
     room: Vec<u8>,
-    /// What is to be sent lies between these.
-    begin: usize,
+    /// What is to be sent lies before this.
     end: usize,
     count: usize,
     packet: usize,
@@ -416,15 +415,7 @@ struct Outbox<'a> {
 
 impl<'a> Outbox<'a> {
     fn new(shared: &'a Shared) -> Self {
-        Self {
-            shared,
-            room: vec![0; BATCH_BYTES + 2 * PACKET_BYTES],
-            begin: 0,
-            end: 0,
-            count: 0,
-            packet: 0,
-            goal: None,
-        }
+        Self { shared, room: vec![0; BATCH_BYTES + 2 * PACKET_BYTES], end: 0, count: 0, packet: 0, goal: None }
     }
 
     /// Seals a packet of this node for the peer that it goes to.
@@ -445,33 +436,33 @@ impl<'a> Outbox<'a> {
         }
         if self.count > 0 && length > self.packet {
             self.send();
+            // It begins the next batch.
+            self.room.copy_within(self.end..self.end + length, 0);
+            self.end = 0;
         }
         if self.count == 0 {
             self.packet = length;
         }
         self.end += length;
         self.count += 1;
-        if length < self.packet || self.count == BATCH_PACKETS || self.end - self.begin + self.packet > BATCH_BYTES {
+        if length < self.packet || self.count == BATCH_PACKETS || self.end + self.packet > BATCH_BYTES {
             self.send();
-        }
-        if self.end > BATCH_BYTES {
-            self.send();
-            (self.begin, self.end) = (0, 0);
+            self.end = 0;
         }
     }
 
-    /// Sends what lies there, and goes on after it.
+    /// Sends what lies there.
     fn send(&mut self) {
         if let (Some((_, goal)), 1..) = (&self.goal, self.count) {
-            self.shared.wire.send(&self.room[self.begin..self.end], self.packet, *goal);
+            self.shared.wire.send(&self.room[..self.end], self.packet, *goal);
         }
-        (self.begin, self.count) = (self.end, 0);
+        self.count = 0;
     }
 
     /// Sends what lies there, and begins anew.
     fn flush(&mut self) {
         self.send();
-        (self.begin, self.end, self.goal) = (0, 0, None);
+        (self.end, self.goal) = (0, None);
     }
 }
 

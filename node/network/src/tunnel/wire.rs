@@ -21,6 +21,14 @@ const BUFFER_BYTES: usize = 4 << 20;
 /// A port from which nothing comes.
 const DISCARD: u16 = 9;
 
+/// What WireGuard adds to a packet, in bytes.
+const SEAL_BYTES: usize = 32;
+
+/// How many packets of `mtu` bytes are sent in one call.
+pub(crate) fn packets_per_batch(mtu: u32) -> u32 {
+    (BATCH_BYTES / (mtu as usize + SEAL_BYTES)).clamp(1, BATCH_PACKETS) as u32
+}
+
 /// The socket.
 pub(super) struct Wire {
     socket: UdpSocket,
