@@ -140,6 +140,14 @@ pub fn resident_bytes(pid: Pid) -> io::Result<u64> {
     number_in(&format!("/proc/{pid}/status"), "VmRSS:").map(|kib| kib * 1024)
 }
 
+/// How much of that is its own, without the pages of programs and libraries, which it shares with others.
+///
+/// # Errors
+/// When there is no such process.
+pub fn private_bytes(pid: Pid) -> io::Result<u64> {
+    number_in(&format!("/proc/{pid}/status"), "RssAnon:").map(|kib| kib * 1024)
+}
+
 /// How many bytes a process has caused to be written to disks so far.
 ///
 /// # Errors

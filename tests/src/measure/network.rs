@@ -50,12 +50,13 @@ mod rows {
     pub(super) const NODE_LOST: &str = "a node is cut off: the last request that goes there, s";
     pub(super) const UPDATE: &str = "rolling update: failed requests";
     pub(super) const MEMORY: &str = "memory of the network's process, MB";
+    pub(super) const PRIVATE_MEMORY: &str = "of that not shared with the daemon, MB";
 }
 
 /// What goes from container to container, with both sides.
 const FLOWS: [&str; 6] = [rows::TCP, rows::MACHINE, rows::PROCESSES, rows::UDP, rows::ROUND_TRIP, rows::LATE];
 /// What skein does by itself.
-const ALONE: [&str; 10] = [
+const ALONE: [&str; 11] = [
     rows::OPENED,
     rows::OPENED_TO_POD,
     rows::FIRST_BYTE,
@@ -66,6 +67,7 @@ const ALONE: [&str; 10] = [
     rows::NODE_LOST,
     rows::UPDATE,
     rows::MEMORY,
+    rows::PRIVATE_MEMORY,
 ];
 
 /// What is wanted of skein: a row, which of its figures counts, the limit, and whether that is the least or the most.

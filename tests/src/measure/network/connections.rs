@@ -19,6 +19,8 @@ const SERVERS: usize = 4;
 const CLIENTS: usize = 8;
 /// How long one may take.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// How long one may take to open: a first packet that is lost is sent again after a second, which shows in the figures.
+const OPENING: Duration = Duration::from_secs(5);
 /// How many ask for names, and how many questions each has under way.
 const ASKERS: usize = 4;
 const UNDER_WAY: u16 = 16;
@@ -112,7 +114,7 @@ fn until(end: Instant, to: SocketAddr) -> io::Result<Vec<f64>> {
 
 /// Opens a connection, which is there still, and reads the letter.
 fn letter(to: SocketAddr) -> io::Result<(TcpStream, u8)> {
-    let (mut tcp, mut letter) = (TcpStream::connect_timeout(&to, PATIENCE)?, [0]);
+    let (mut tcp, mut letter) = (TcpStream::connect_timeout(&to, OPENING)?, [0]);
     tcp.set_read_timeout(Some(PATIENCE))?;
     tcp.read_exact(&mut letter)?;
     Ok((tcp, letter[0]))

@@ -20,8 +20,9 @@ use crate::process;
 use crate::requests::{Client, Failures, failures};
 use crate::wait::eventually;
 
-/// The port of the servers in the two containers.
-const PORT: u16 = 9000;
+/// The ports of the servers: asked directly, through a Service, and through the one that changes. A server that is asked at two
+/// addresses in turn drops connections whose port it still has in TIME_WAIT.
+const PORTS: [u16; 3] = [9000, 9001, 9002];
 /// Where pods ask for names.
 const NAMES: (Ipv4Addr, u16) = (Ipv4Addr::new(169, 254, 1, 1), 53);
 /// How many Services there are when one of them changes, and how often one does.
@@ -40,12 +41,14 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub fn measure(cluster: &Cluster, ends: &Ends, sheet: &mut Sheet) -> Outcome<()> {
     let api = cluster.api(1);
     let first = pod_address(cluster, 1)?;
-    let (near, far) = (SocketAddr::new(first, PORT), SocketAddr::new(ends.address, PORT));
-    let _servers = [Server::start(&ends.from, PORT, b'a')?, Server::start(&ends.to, PORT, b'b')?];
-    let one = service(&api, "one", far)?;
+    let [direct, behind, far] = PORTS.map(|port| SocketAddr::new(ends.address, port));
+    let near = SocketAddr::new(first, far.port());
+    let _near = Server::start(&ends.from, near.port(), b'a')?;
+    let _far = PORTS.iter().map(|port| Server::start(&ends.to, *port, b'b')).collect::<Outcome<Vec<_>>>()?;
+    let one = service(&api, "one", behind)?;
     changes_to(&ends.from, one, b'b', PATIENCE)?;
     for (to, [rate, latency]) in
-        [(far, [rows::OPENED_TO_POD, rows::FIRST_BYTE_OF_POD]), (one, [rows::OPENED, rows::FIRST_BYTE])]
+        [(direct, [rows::OPENED_TO_POD, rows::FIRST_BYTE_OF_POD]), (one, [rows::OPENED, rows::FIRST_BYTE])]
     {
         let Opened { first_byte_ms, .. } = open(&ends.from, to, LASTS, false)?;
         add(sheet, latency, first_byte_ms.median());
@@ -56,6 +59,7 @@ pub fn measure(cluster: &Cluster, ends: &Ends, sheet: &mut Sheet) -> Outcome<()>
     change_one(&api, ends, [near, far], sheet)?;
     for process in pod_network::processes(cluster.lab().host(1)) {
         add(sheet, rows::MEMORY, process::resident_bytes(process)? as f64 / 1e6);
+        add(sheet, rows::PRIVATE_MEMORY, process::private_bytes(process)? as f64 / 1e6);
     }
     happenings(cluster, sheet)
 }
