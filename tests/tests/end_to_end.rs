@@ -10,6 +10,7 @@ mod cable;
 mod canaries;
 mod caught;
 mod clients;
+mod cloned_disk;
 mod cuts;
 mod demo;
 mod disk_full;

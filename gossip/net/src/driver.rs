@@ -34,8 +34,8 @@ use crate::neighbours::Neighbours;
 use crate::refusal::Refusal;
 use crate::shared::Shared;
 use crate::{
-    AdmissionError, DUPLICATE_LIFE, FLUSH_LIMIT, Lane, NetConfig, NetError, NetEvent, OpenError, STALL_LIMIT, Stream,
-    addresses, ids,
+    AdmissionError, DUPLICATE_LIFE, DUPLICATE_LIMIT, FLUSH_LIMIT, Lane, NetConfig, NetError, NetEvent, OpenError,
+    STALL_LIMIT, Stream, addresses, ids,
 };
 
 /// How often links are looked at.
@@ -527,10 +527,9 @@ impl Driver {
             if entry.link().is_some_and(|link| link.is_doubted(now_ms)) {
                 doubted.push(*peer);
             }
-            // One of the two closes duplicates, so that they do not close one each.
-            if me < *peer {
-                surplus.extend(entry.surplus(now_ms, DUPLICATE_LIFE).map(|id| (*peer, id)));
-            }
+            // One of the two closes duplicates first, so that they do not close one each.
+            let life = if me < *peer { DUPLICATE_LIFE } else { DUPLICATE_LIMIT };
+            surplus.extend(entry.surplus(now_ms, life).map(|id| (*peer, id)));
         }
         for (peer, id) in silent {
             tracing::info!(%peer, "nothing was heard for too long, the link is given up");
