@@ -87,8 +87,7 @@ fn job_spec(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
         let here = format!("{path}.template");
         metadata::annotations(&template["metadata"], &format!("{here}.metadata"), problems);
         metadata::partition_policy(&template["metadata"], &format!("{here}.metadata"), problems);
-        let labels = &template["metadata"]["labels"];
-        pod::spec(&template["spec"], labels, &Value::Null, &format!("{here}.spec"), problems);
+        pod::spec(&template["spec"], &Value::Null, &format!("{here}.spec"), problems);
         if template["spec"]["restartPolicy"] == "Always" {
             let why = "valid values: \"OnFailure\", \"Never\"";
             problems.push(Problem::required(format!("{here}.spec.restartPolicy"), why));

@@ -25,9 +25,9 @@ const MAX_READINESS_GATES: usize = 16;
 /// The conditions of a pod that no client writes.
 const BUILT_IN_CONDITIONS: [&str; 4] = ["ContainersReady", "Initialized", "PodScheduled", "Ready"];
 
-/// Checks the spec of a pod with some labels, or a template's. `claims` are templates of claims, which containers mount by
+/// Checks the spec of a pod, or a template's. `claims` are templates of claims, which containers mount by
 /// their names.
-pub(super) fn spec(spec: &Value, labels: &Value, claims: &Value, path: &str, problems: &mut Vec<Problem>) {
+pub(super) fn spec(spec: &Value, claims: &Value, path: &str, problems: &mut Vec<Problem>) {
     let host_network = spec["hostNetwork"] == true;
     let mut host_ports = BTreeSet::new();
     let mut volumes = volumes::volumes(spec, path, problems);
@@ -63,9 +63,9 @@ pub(super) fn spec(spec: &Value, labels: &Value, claims: &Value, path: &str, pro
             problems.push(Problem::invalid(format!("{here}.image"), &image.into(), why));
         }
     }
-    affinity::affinity(&spec["affinity"], labels, &format!("{path}.affinity"), problems);
+    affinity::affinity(&spec["affinity"], &format!("{path}.affinity"), problems);
     let constraints = &spec["topologySpreadConstraints"];
-    affinity::spread(constraints, labels, &format!("{path}.topologySpreadConstraints"), problems);
+    affinity::spread(constraints, &format!("{path}.topologySpreadConstraints"), problems);
     for (i, toleration) in list(&spec["tolerations"]).enumerate() {
         check_toleration(toleration, &format!("{path}.tolerations[{i}]"), problems);
     }

@@ -123,8 +123,7 @@ fn pods(object: &Value, problems: &mut Vec<Problem>) {
     metadata::partition_policy(&template["metadata"], "spec.template.metadata", problems);
     metadata::annotations(&template["metadata"], "spec.template.metadata", problems);
     if template["spec"].is_object() {
-        let (labels, claims) = (&template["metadata"]["labels"], &spec["volumeClaimTemplates"]);
-        pod::spec(&template["spec"], labels, claims, "spec.template.spec", problems);
+        pod::spec(&template["spec"], &spec["volumeClaimTemplates"], "spec.template.spec", problems);
         if template["spec"]["activeDeadlineSeconds"].is_i64() {
             let why = "activeDeadlineSeconds in ReplicaSet is not Supported";
             problems.push(Problem::forbidden("spec.template.spec.activeDeadlineSeconds", why));

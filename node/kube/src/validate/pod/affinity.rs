@@ -16,7 +16,7 @@ const NAME: &str = "metadata.name";
 const MAX_TERMS: usize = 64;
 
 /// Checks the affinity of a pod.
-pub(super) fn affinity(affinity: &Value, _labels: &Value, path: &str, problems: &mut Vec<Problem>) {
+pub(super) fn affinity(affinity: &Value, path: &str, problems: &mut Vec<Problem>) {
     let (nodes, here) = (&affinity["nodeAffinity"], format!("{path}.nodeAffinity"));
     for (i, found) in list(&nodes[REQUIRED]["nodeSelectorTerms"]).enumerate() {
         term(found, &format!("{here}.{REQUIRED}.nodeSelectorTerms[{i}]"), problems);
@@ -40,7 +40,7 @@ pub(super) fn affinity(affinity: &Value, _labels: &Value, path: &str, problems: 
 }
 
 /// Checks the topology spread constraints of a pod.
-pub(super) fn spread(constraints: &Value, _labels: &Value, path: &str, problems: &mut Vec<Problem>) {
+pub(super) fn spread(constraints: &Value, path: &str, problems: &mut Vec<Problem>) {
     bound(constraints, path, problems);
     for (i, constraint) in list(constraints).enumerate() {
         pod_selector(constraint, &format!("{path}[{i}]"), problems);
@@ -124,7 +124,7 @@ mod tests {
 
     fn wrong(given: &Value) -> Vec<String> {
         let mut problems = Vec::new();
-        affinity(given, &json!({"app": "web"}), "affinity", &mut problems);
+        affinity(given, "affinity", &mut problems);
         problems.iter().map(|problem| problem.field.to_string()).collect()
     }
 
@@ -153,7 +153,7 @@ mod tests {
         let wrong = |when: &str, count: usize| {
             let (constraints, mut problems) =
                 (vec![json!({"whenUnsatisfiable": when, "minDomains": 2}); count], Vec::new());
-            spread(&constraints.into(), &Value::Null, "c", &mut problems);
+            spread(&constraints.into(), "c", &mut problems);
             problems.iter().map(|problem| (problem.fault, problem.field.clone())).collect::<Vec<_>>()
         };
         assert_eq!(wrong("DoNotSchedule", MAX_TERMS), []);
