@@ -6,6 +6,7 @@ use skein_tests::turn;
 
 const DOCUMENT: &str = include_str!("../../SECURITY.md");
 const NETWORK: &str = include_str!("../../docs/network.md");
+const CONFORMANCE: &str = include_str!("../../docs/conformance.md");
 
 /// The tests that a text names, as `file::test` between backticks.
 fn named(text: &str) -> Vec<(&str, &str)> {
@@ -17,7 +18,7 @@ fn named(text: &str) -> Vec<(&str, &str)> {
 fn each_claim_names_a_test_that_is_there() {
     let _turn = turn::of(module_path!());
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let missing: Vec<String> = [DOCUMENT, NETWORK]
+    let missing: Vec<String> = [DOCUMENT, NETWORK, CONFORMANCE]
         .into_iter()
         .flat_map(named)
         .filter(|(file, test)| {
@@ -26,7 +27,7 @@ fn each_claim_names_a_test_that_is_there() {
         })
         .map(|(file, test)| format!("{file}.rs::{test}"))
         .collect();
-    assert!(missing.is_empty(), "SECURITY.md or docs/network.md names tests that are not there: {missing:#?}");
+    assert!(missing.is_empty(), "a page names tests that are not there: {missing:#?}");
 }
 
 #[test]

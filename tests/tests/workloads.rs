@@ -40,13 +40,15 @@ struct Story {
 
 type Step = fn(&mut Story) -> Outcome<String>;
 
-const STEPS: [(&str, Step); 11] = [
+const STEPS: [(&str, Step); 13] = [
     ("a StatefulSet comes in order, and its pods are found by name", in_order),
     ("its pods find their data again, also when their daemon was killed", keeps_data),
     ("who drains a node waits for a disruption budget", drains),
     ("a DaemonSet goes on to another image, and back", daemon_set),
     ("an indexed Job runs each index, and a CronJob's Job is made by hand", jobs),
     ("a Job with a sidecar completes", job_with_sidecar),
+    ("a Job's container is restarted in place, and its pod goes with the Job", restarted_in_place),
+    ("a critical pod preempts one whose anti-affinity is in its way", preempts),
     ("an autoscaler has given a busy Deployment a second pod", scales),
     ("a Job ends though a host dies that ran a part of it", host_dies),
     ("a host that is alone after its restart runs its DaemonSet", alone),
@@ -284,6 +286,43 @@ fn job_with_sidecar(story: &mut Story) -> Outcome<String> {
         ensure(said.contains(word), || format!("{container} said {said:?}"))?;
     }
     Ok("the sidecar served the container, and was stopped after it".to_owned())
+}
+
+fn restarted_in_place(story: &mut Story) -> Outcome<String> {
+    let cluster = &story.cluster;
+    let mounts = json!({"volumeMounts": [{"name": "data", "mountPath": "/data"}]});
+    let mut template = template("flaky", "OnFailure", "[ -e /data/ran ] || { touch /data/ran; exit 1; }", &mounts);
+    template["spec"]["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
+    apply(cluster, &[job("flaky", "", &json!({"template": template}))])?;
+    kubectl(cluster, 1, &["wait", "--for=condition=Complete", "job/flaky", TIMEOUT])?;
+    let restarts =
+        ["get", "pods", "-l", "app=flaky", "-o", "jsonpath={.items[*].status.containerStatuses[0].restartCount}"];
+    let said = kubectl(cluster, 1, &restarts)?;
+    ensure(said.trim() == "1", || format!("its pods were restarted {said:?} times"))?;
+    kubectl(cluster, 1, &["delete", "job/flaky", "--cascade=foreground", TIMEOUT])?;
+    ensure(kubectl(cluster, 1, &restarts)?.trim().is_empty(), || "its pod is still listed".to_owned())?;
+    Ok(String::new())
+}
+
+fn preempts(story: &mut Story) -> Outcome<String> {
+    let cluster = &story.cluster;
+    kubectl(cluster, 1, &["create", "priorityclass", "low", "--value=1"])?;
+    for (name, class) in [("minor", "low"), ("major", "system-cluster-critical")] {
+        kubectl(cluster, 1, &["get", "priorityclass", class])?;
+        let mut template = template(name, "Always", IDLE, &json!({}));
+        let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "major"}}});
+        template["spec"]["affinity"] =
+            json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+        template["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "h2"});
+        template["spec"]["priorityClassName"] = json!(class);
+        apply(cluster, &[workload("StatefulSet", name, &template, &json!({"serviceName": name}))])?;
+        kubectl(cluster, 1, &["rollout", "status", "statefulset", name, TIMEOUT])?;
+    }
+    eventually("the victim's end", PATIENCE, || cluster.exactly(0, &ALL, NAMESPACE, "minor"))?;
+    kubectl(cluster, 1, &["scale", "statefulset/major", "--replicas=0"])?;
+    eventually("the victim's return", PATIENCE, || cluster.exactly(1, &ALL, NAMESPACE, "minor"))?;
+    kubectl(cluster, 1, &["delete", "statefulset/minor", "statefulset/major", "priorityclass/low"])
+        .map(|_| String::new())
 }
 
 fn scales(story: &mut Story) -> Outcome<String> {

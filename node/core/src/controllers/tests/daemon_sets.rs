@@ -109,3 +109,16 @@ fn people_are_told_which_nodes_do_not_match() {
     assert_eq!(said[0], "0 of 0 nodes that match run a pod of it that is ready.");
     assert!(said[1].starts_with("Not for n"), "{said:?}");
 }
+
+#[test]
+fn a_rollback_leaves_the_pods_alone_that_a_stuck_update_has_not_reached() {
+    let (mut world, key) = running(3, json!({}));
+    let (before, first) = (world.pods(), world.view().workloads[0].current.clone());
+    world.apply(&key, &agent("agent:broken", json!({})));
+    world.live(|slot| slot.is_within(&first));
+    assert_eq!(updated(&mut world), 1);
+    world.apply(&key, &agent("agent:1", json!({})));
+    world.live(|slot| slot.is_within(&first));
+    let kept = world.pods().iter().filter(|(_, pod)| before.iter().any(|(_, old)| old.uid == pod.uid)).count();
+    assert_eq!((updated(&mut world), kept), (3, 2));
+}

@@ -8,6 +8,7 @@ use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
 use super::world::{World, deployment};
 use crate::controllers::explain_workload;
 use crate::slot::Placement;
+use crate::status::Phase;
 use crate::view::place;
 
 fn database(image: &str, more: Value) -> Value {
@@ -117,4 +118,39 @@ fn fewer_pods_are_wanted_and_the_highest_go_one_after_the_other() {
     assert_eq!(world.names(), ["db-0", "db-1"], "db-1 waits for the end of db-2");
     let lingering = world.view().lingering;
     assert!(lingering.len() == 1 && lingering.iter().all(|slot| slot.ends_with(":2@1")), "{lingering:?}");
+}
+
+#[test]
+fn a_rollback_returns_all_pods_to_the_earlier_revision() {
+    let (mut world, key) = running(json!({}));
+    let first = world.view().workloads[0].current.clone();
+    for image in ["db:2", "db:1"] {
+        world.apply(&key, &database(image, json!({})));
+        world.live(|_| true);
+        let of_first = world.pods().iter().filter(|(slot, _)| slot.is_within(&first)).count();
+        assert_eq!(of_first, if image == "db:1" { 3 } else { 0 });
+    }
+}
+
+#[test]
+fn scaling_down_waits_while_a_pod_that_stays_is_not_ready_unless_pods_are_parallel() {
+    for (policy, count) in [("OrderedReady", 3), ("Parallel", 1)] {
+        let (mut world, key) = running(json!({"spec": {"podManagementPolicy": policy}}));
+        let is_ready = |slot: &ObjectKey| slot.name() != "0";
+        let (slot, first) = world.pods().into_iter().find(|(slot, _)| !is_ready(slot)).unwrap();
+        world.say_pod(&slot, &first, Phase::Running, false);
+        world.edit(&key, &[Edit::set("spec.replicas", Scalar::Int(1))]);
+        world.live(is_ready);
+        assert_eq!(world.names().len(), count, "{policy}");
+    }
+}
+
+#[test]
+fn a_pod_that_has_failed_is_made_again_under_its_name() {
+    let (mut world, _) = running(json!({}));
+    let (slot, failed) = world.pods().remove(0);
+    world.say_pod(&slot, &failed, Phase::Failed, false);
+    world.settle();
+    assert_eq!(world.names(), ["db-0", "db-1", "db-2"]);
+    assert!(world.pods().iter().all(|(_, pod)| pod.uid != failed.uid));
 }
