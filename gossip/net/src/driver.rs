@@ -192,6 +192,7 @@ impl Driver {
         }
         if self.shared.is_member(&peer) {
             addrs.iter().for_each(|addr| self.shared.guard.learn(addr.ip()));
+            self.remember_announced(peer);
         }
         let entry = self.entry(peer);
         entry.remember(addrs);

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -38,6 +38,14 @@ pub(crate) struct Mdns {
 impl Mdns {
     pub(crate) fn new(me: PeerId, asked: BTreeSet<IpAddr>, shared: Arc<Shared>) -> std::io::Result<Self> {
         Ok(Self { inner: begin(me)?, asked, me, shared, listens: BTreeMap::new() })
+    }
+
+    /// Where a peer has announced itself.
+    pub(crate) fn addresses_of(&mut self, peer: PeerId) -> Vec<SocketAddr> {
+        // libp2p tells them only as candidates for a dial, whose id it does not look at.
+        let dial = ConnectionId::new_unchecked(0);
+        let known = self.inner.handle_pending_outbound_connection(dial, Some(peer), &[], Endpoint::Dialer);
+        known.iter().flatten().filter_map(socket_addr).collect()
     }
 
     /// Forgets everybody and begins anew: whoever is really there is found again by the next question.

@@ -59,6 +59,14 @@ impl Driver {
         }
     }
 
+    /// Takes up where a member has announced itself. Each address is reported once, which at a start can be before the members are known.
+    pub(super) fn remember_announced(&mut self, peer: NodeId) {
+        if let Some(mdns) = self.swarm.behaviour_mut().mdns.as_mut() {
+            let addrs = mdns.addresses_of(ids::peer_id(&peer));
+            self.entry(peer).remember(&addrs);
+        }
+    }
+
     /// Of interest are members alone.
     async fn found(&mut self, peer: NodeId, addr: SocketAddr) {
         if peer == self.shared.me || !self.shared.is_member(&peer) {
