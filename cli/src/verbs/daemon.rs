@@ -27,7 +27,7 @@ pub(crate) async fn run(settings: Settings, join: Option<Joining>) -> Result<(),
         config.join = Some(token);
         config.discard = joining.discard;
     }
-    daemon::run(config).await.map_err(|error| settings::failure(&error))
+    Box::pin(daemon::run(config)).await.map_err(|error| settings::failure(&error))
 }
 
 #[cfg(test)]
