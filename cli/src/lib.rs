@@ -37,6 +37,11 @@ pub fn main() -> ExitCode {
         let Some(dir) = words.next() else { return ExitCode::from(failure::USAGE) };
         std::process::exit(skein_node::runtime::shim_main(Path::new(&dir)));
     }
+    if verb.as_ref().is_some_and(|verb| verb == skein_node::runtime::WATCHDOG_VERB) {
+        let Some(lock) = words.next() else { return ExitCode::from(failure::USAGE) };
+        let outcome = skein_node::runtime::watchdog_main(Path::new(&lock));
+        return outcome.map_or_else(|error| Failure::new(error.to_string()).tell(), |()| ExitCode::SUCCESS);
+    }
     // This one is to stay small for as long as the machine runs.
     if verb.is_some_and(|verb| verb == PROCESS_COMMAND) {
         return serve_network(words.next().as_deref().map(Path::new));

@@ -65,11 +65,17 @@ pub enum Bug {
     JobsForAnyTime,
     /// A DaemonSet has a slot more than there are nodes.
     SlotWithoutNode,
+    /// A new leader grants leases without waiting for those of earlier leaders to end.
+    NewLeaderGrantsAtOnce,
+    /// A leader grants leases without asking whether the voters still back it.
+    GrantWithoutVoters,
+    /// Only the daemon kills containers whose lease has ended.
+    NoWatchdog,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 27] = [
+    pub const ALL: [Bug; 30] = [
         Bug::VoteBeforeDisk,
         Bug::DeletionForgotten,
         Bug::PromiseBeforeDisk,
@@ -97,6 +103,9 @@ impl Bug {
         Bug::LastPodFirst,
         Bug::JobsForAnyTime,
         Bug::SlotWithoutNode,
+        Bug::NewLeaderGrantsAtOnce,
+        Bug::GrantWithoutVoters,
+        Bug::NoWatchdog,
     ];
 }
 

@@ -32,6 +32,7 @@ mod locks;
 mod observers;
 mod policy;
 pub mod quiet;
+pub(crate) mod quorum;
 mod removed;
 mod replicas;
 mod rising;
@@ -177,7 +178,7 @@ pub fn look(world: &mut World) -> Option<Violation> {
 /// What must hold in the end and does not hold yet: a run goes on until there is none of it, or its deadline has come.
 #[must_use]
 pub fn unsettled(world: &World) -> Option<Violation> {
-    let checks: [(&'static str, Check); 10] = [
+    let checks: [(&'static str, Check); 11] = [
         ("agreement", agreement::check),
         ("sealed", sealed::check),
         ("leader", leader::check),
@@ -186,6 +187,7 @@ pub fn unsettled(world: &World) -> Option<Violation> {
         ("bounds", bounds::check_quiet),
         ("addresses", addresses::check),
         ("cron_jobs", cron_jobs::check),
+        ("stateful_sets", stateful_sets::check),
         ("jobs", jobs::check),
         ("daemon_sets", daemon_sets::check),
     ];

@@ -17,6 +17,7 @@ use crate::knobs::Faults;
 pub struct Engine {
     containers: BTreeMap<ContainerRef, Container>,
     images: BTreeSet<String>,
+    orphans: BTreeSet<ContainerRef>,
     started: u64,
     /// Whether it does not answer. What runs goes on.
     is_silent: bool,
@@ -186,7 +187,14 @@ impl Engine {
         let mut info = like.clone();
         info.id.uid = uid.into();
         info.runtime_id = format!("netsim://{uid}");
+        self.orphans.insert(info.id.clone());
         self.containers.insert(info.id.clone(), Container { info, cpu_millis: 0 });
+    }
+
+    /// Whether a container is one that nobody asked for.
+    #[must_use]
+    pub fn is_orphan(&self, id: &ContainerRef) -> bool {
+        self.orphans.contains(id)
     }
 
     /// What runs beyond what is offered, if anything does, these pods aside.

@@ -9,6 +9,8 @@ use crate::world::{Event, World};
 mod machine;
 mod network;
 
+pub(crate) use machine::outlast_lease;
+
 pub(crate) use machine::MIN_MEMBERS;
 pub(crate) use network::Cuts;
 
@@ -136,6 +138,10 @@ pub fn mend(world: &mut World) {
         }
         world.hosts[number].disk.fail(None);
         world.engine_answers(number, true);
+        // Most kinds run only once all are upgraded.
+        if world.is_outdated(number) && world.knobs.kinds != crate::workload::kinds::Kinds::Nothing {
+            world.kill(number);
+        }
         world.boot(number);
     }
 }

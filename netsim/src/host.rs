@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use skein_core::lease::Fence;
 use skein_core::node::{Lane, Node};
 use skein_crdt_state::{DataKey, EpochId, Keyring};
 use skein_gossip::{Instant, Keypair, NodeId, Now};
@@ -52,6 +53,8 @@ pub struct Host {
     pub disk: Disk,
     /// Its engine.
     pub engine: Engine,
+    /// What its watchdog enforces, each with its end in true microseconds.
+    pub fences: Vec<(u64, Fence)>,
     /// Its clocks.
     pub clock: Clock,
     /// How far away it is.
@@ -101,6 +104,7 @@ impl Host {
             name: format!("h{number}"),
             disk: Disk::default(),
             engine: Engine::default(),
+            fences: Vec::new(),
             clock,
             distance,
             node: None,

@@ -137,9 +137,6 @@ const FIRST_WITH_UPGRADES: u64 = 30_000_000;
 /// The first seed whose machines may have a pod network.
 const FIRST_WITH_NETWORKS: u64 = 40_000_000;
 
-/// The first seed whose users may run workloads of all kinds.
-const FIRST_WITH_KINDS: u64 = 50_000_000;
-
 /// How many kinds of faults there are.
 pub const FAULTS: usize = 22;
 
@@ -213,6 +210,12 @@ impl Knobs {
     /// The knobs of a seed. Each seed turns on another subset of the faults.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
+        Knobs::without_kinds(seed).with_kinds()
+    }
+
+    /// The knobs of a seed whose users run Deployments and single pods alone.
+    #[must_use]
+    pub fn without_kinds(seed: u64) -> Self {
         Knobs::without_removals(seed)
             .with_removals()
             .with_config_deletes()
@@ -220,7 +223,6 @@ impl Knobs {
             .with_upgrades()
             .with_silent_engines()
             .with_networks()
-            .with_kinds()
     }
 
     /// The knobs that a seed had before there were stories of removals.
@@ -328,10 +330,9 @@ impl Knobs {
         Knobs { networks: is_on && self.seed >= FIRST_WITH_NETWORKS, ..self }
     }
 
-    /// Drawn apart as well, since it was added later. What the first release does not know nobody runs before all are upgraded.
+    /// Users run workloads of all kinds. A leader must outlast the wait for earlier leases, or it could grant none.
     fn with_kinds(self) -> Self {
-        let is_on = random::from_seed(self.seed ^ 0x6b69_6e64).random_bool(0.5) && self.seed >= FIRST_WITH_KINDS;
-        if is_on { Knobs { kinds: Kinds::All, upgrades: false, ..self } } else { self }
+        Knobs { kinds: Kinds::All, tenure_ms: self.tenure_ms.max(20_000), ..self }
     }
 
     /// How many hosts stay outside until a story lets them in.
@@ -444,11 +445,8 @@ mod tests {
     }
 
     #[test]
-    fn users_run_workloads_of_all_kinds_in_some_later_seeds_and_in_none_of_the_earlier_ones() {
-        let has_kinds = |seed: &u64| Knobs::draw(*seed).kinds != Kinds::Nothing;
-        assert!(!(0..2_000).any(|seed| has_kinds(&seed)));
-        let some = (FIRST_WITH_KINDS..FIRST_WITH_KINDS + 200).filter(has_kinds).count();
-        assert!((60..140).contains(&some), "{some}");
+    fn users_run_workloads_of_all_kinds_in_all_seeds() {
+        assert!((0..2_000).all(|seed| Knobs::draw(seed).kinds == Kinds::All));
     }
 
     #[test]

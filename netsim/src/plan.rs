@@ -31,6 +31,8 @@ pub struct Size {
     pub nodes: usize,
     /// How many pods, at least; a multiple of what one Deployment has.
     pub pods: usize,
+    /// Whether StatefulSets, Jobs, CronJobs and a DaemonSet stand in for some of the Deployments.
+    pub is_mixed: bool,
 }
 
 /// How long something took, over all rounds of a phase and in the longest one.
@@ -84,7 +86,8 @@ pub fn run(size: Size, clock: &dyn Fn() -> Duration, lap: &mut dyn FnMut(Lap)) -
     let mut run = Run { cluster: Cluster::new(size.nodes), clock };
     lap(run.settle("nodes")?);
     run.cluster.mark_nodes();
-    run.cluster.deploy(size.pods);
+    let daemons = if size.is_mixed { run.cluster.deploy_daemon_set() } else { 0 };
+    run.cluster.deploy(size.pods.saturating_sub(daemons).max(1), size.is_mixed);
     lap(run.settle("deploy")?);
     lap(run.idle()?);
     lap(run.new_leader()?);
@@ -176,8 +179,13 @@ mod tests {
     /// The same code and the same checks as at full size, where they are run by hand.
     #[test]
     fn a_small_cluster_is_filled_loses_nodes_and_rolls_out() {
+        goes_through(Size { nodes: 60, pods: 600, is_mixed: false });
+        goes_through(Size { nodes: 60, pods: 660, is_mixed: true });
+    }
+
+    fn goes_through(size: Size) {
         let mut laps = Vec::new();
-        let done = run(Size { nodes: 60, pods: 600 }, &|| Duration::ZERO, &mut |lap| laps.push(lap));
+        let done = run(size, &|| Duration::ZERO, &mut |lap| laps.push(lap));
         assert_eq!(done, Ok(()));
         let placed = |name: &str| laps.iter().filter(|lap| lap.name == name).map(|lap| lap.placed).sum::<usize>();
         assert_eq!((placed("deploy"), placed("a rollout"), placed("nothing changes")), (600, fleet::REPLICAS, 0));

@@ -33,6 +33,7 @@ mod keys;
 mod network;
 mod pods;
 mod standing;
+mod watchdog;
 
 /// How often it is looked whether all that must hold does, in microseconds.
 const LOOK_US: u64 = 250_000;
@@ -61,6 +62,8 @@ pub enum Event {
     Performed { host: usize, start: u64, power: u64, action: Box<RuntimeAction> },
     /// A pod's network is made, or has another address.
     Attached { host: usize, start: u64, power: u64, network: Box<PodNetwork> },
+    /// A lease may have ended.
+    Watchdog { host: usize },
     /// A paused machine goes on.
     Resume { host: usize },
     /// A host asks to be let in, once more if nobody answered.
@@ -339,6 +342,7 @@ impl World {
                 self.attached(host, start, *network);
             }
             Event::Hear { host, start, input } if self.hosts[host].start == start => self.hear(host, *input),
+            Event::Watchdog { host } => self.run_watchdog(host),
             Event::Resume { host } => self.resume(host),
             Event::Join { host } => self.join(host),
             Event::Admitted { host, statements } => self.let_in(host, &statements),
@@ -384,6 +388,7 @@ impl World {
     /// Lets a paused machine go on, with all that happened meanwhile.
     pub fn resume(&mut self, number: usize) {
         self.hosts[number].paused = false;
+        self.check_quorum(number);
         for event in std::mem::take(&mut self.hosts[number].backlog) {
             self.happen(event);
         }
@@ -401,6 +406,7 @@ impl Event {
             | Event::Attached { host, .. }
             | Event::Hear { host, .. }
             | Event::Admitted { host, .. }
+            | Event::Watchdog { host }
             | Event::Leave { host }
             | Event::Gone { host, .. } => Some(*host),
             _ => None,

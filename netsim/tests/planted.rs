@@ -26,7 +26,7 @@ const REMOVALS: [&str; 5] =
 const REMOVALS_APART: [&str; 5] =
     ["removal_every_ms=14000", "busy_ms=50000", "nodes=8", "partition_every_ms=0", "one_way_every_ms=0"];
 
-const PLANTED: [Planted; 27] = [
+const PLANTED: [Planted; 30] = [
     Planted {
         bug: Bug::VoteBeforeDisk,
         knobs: &["crash_every_ms=900", "tenure_ms=1500", "disk_us=300000", "busy_ms=20000"],
@@ -163,7 +163,20 @@ const PLANTED: [Planted; 27] = [
         checks: &["daemon_sets"],
         within: 5,
     },
+    Planted { bug: Bug::NewLeaderGrantsAtOnce, knobs: &LEASES, checks: &["quorum"], within: 30 },
+    Planted { bug: Bug::GrantWithoutVoters, knobs: &LEASES, checks: &["quorum"], within: 60 },
+    Planted { bug: Bug::NoWatchdog, knobs: &LEASES, checks: &["quorum"], within: 60 },
 ];
+
+/// Pods that hold leases, and leaders that stay.
+const LEASES: [&str; 5] = ["kinds=stateful-sets", "user_every_ms=0", "nodes=3", "busy_ms=90000", "tenure_ms=600000"];
+
+/// The knobs of a seed as a row sets them.
+fn knobs(seed: u64, planted: &Planted) -> Knobs {
+    let mut knobs = Knobs::without_kinds(seed);
+    SHORT.iter().chain(planted.knobs).for_each(|pair| overrides::set(&mut knobs, pair).unwrap());
+    knobs
+}
 
 /// Who does not mind what others have decided also keeps a subnet that is another node's. Far from each other many take one at once.
 const SUBNETS: Planted = Planted {
@@ -185,10 +198,7 @@ const INDEXES: Planted = Planted {
 fn found(planted: &Planted) -> (u64, &'static str) {
     let mut others = Vec::new();
     for seed in 0..planted.within {
-        let name = format!("planted={}", planted.bug);
-        let pairs = SHORT.iter().chain(planted.knobs).copied().chain([name.as_str()]).map(str::to_owned);
-        let knobs = overrides::drawn(seed, &pairs.collect::<Vec<_>>()).unwrap();
-        let end = run(&knobs).end;
+        let end = run(&Knobs { planted: Some(planted.bug), ..knobs(seed, planted) }).end;
         let Some(violation) = end.violation() else { continue };
         if planted.checks.contains(&violation.check) {
             return (seed, violation.check);
@@ -227,8 +237,7 @@ fn without_a_bug_the_same_runs_hold() {
         if planted.bug == Bug::VoteBeforeDisk {
             continue;
         }
-        let pairs: Vec<String> = SHORT.iter().chain(planted.knobs).map(|pair| (*pair).to_owned()).collect();
-        let knobs = overrides::drawn(0, &pairs).unwrap();
+        let knobs = knobs(0, planted);
         assert_eq!(run(&Knobs { settle_ms: 180_000, ..knobs }).end, End::Clean, "{}", planted.bug);
     }
 }

@@ -348,6 +348,7 @@ async fn assemble(
         info!(peers = %config.listen, api = %api.address(), runtime = runtime.description(), name = %entry.file.name, "skein is up");
         stop.cancelled().await;
         info!("stopping; containers keep running");
+        departure::resign_vote(&handle).await;
     }
     let result = match api {
         Ok(api) => {

@@ -19,12 +19,14 @@ mod timestamp;
 mod tokens;
 pub mod usage;
 mod volumes;
+mod watchdog;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skein_core::lease::Fence;
 use skein_core::network::plan::Protocol;
 use skein_core::runtime::network::PodNetwork;
 use skein_core::runtime::{ContainerRef, RuntimeAction, RuntimeEvent};
@@ -35,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use self::attached::{Attached, Input, Output, Resizer, SessionError, Size, Wires};
+pub(crate) use self::boot::since_boot;
 pub use self::dispatch::ACTION_QUEUE_LIMIT;
 pub use self::docker::{DockerClient, DockerHostError, ListedContainer};
 pub use self::executable_image::image_from_executable;
@@ -42,6 +45,7 @@ pub use self::links::LinkRequest;
 pub use self::logs::{LogError, LogOptions, LogStream};
 pub use self::process::shim::shim_main;
 pub use self::tokens::TokenSigner;
+pub use self::watchdog::{WATCHDOG_VERB, watchdog_main};
 
 use self::dispatch::ActionQueue;
 use self::docker::DockerEngine;
@@ -50,6 +54,7 @@ use self::ledger::Ledger;
 use self::process::ProcessEngine;
 use self::usage::Counters;
 use self::volumes::VolumeStore;
+use self::watchdog::{Target, Watchdog};
 
 /// The label that names the cluster a container belongs to.
 pub const LABEL_CLUSTER: &str = "skein.dev/cluster";
@@ -147,6 +152,8 @@ pub enum RuntimeError {
 pub struct RuntimeHandle {
     queue: ActionQueue,
     backend: Backend,
+    ledger: Arc<Ledger>,
+    watchdog: Arc<Watchdog>,
     description: Arc<str>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -173,11 +180,11 @@ pub async fn start(config: RuntimeConfig, events: mpsc::Sender<RuntimeEvent>) ->
         let volumes = Arc::new(VolumeStore::new(&config.data_dir, &config.node).signed_by(config.tokens.clone()));
         let engine = Arc::new(DockerEngine::new(&config, Arc::clone(&volumes))?);
         let description = format!("Docker at {}", engine.address());
-        Ok(assemble(Arc::clone(&engine), Backend::Docker(engine), Some(volumes), config.links, description, events))
+        Ok(assemble(Arc::clone(&engine), Backend::Docker(engine), Some(volumes), &config, description, events))
     } else {
         let engine = Arc::new(ProcessEngine::open(&config, events.clone())?);
         let description = format!("host processes without isolation{why}");
-        Ok(assemble(Arc::clone(&engine), Backend::Process(engine), None, None, description, events))
+        Ok(assemble(Arc::clone(&engine), Backend::Process(engine), None, &config, description, events))
     }
 }
 
@@ -186,6 +193,17 @@ impl RuntimeHandle {
     /// is not carried out and is answered at once by its failure event, which says so.
     pub fn act(&self, action: RuntimeAction) {
         self.queue.push(action);
+    }
+
+    /// Has the watchdog enforce these fences and no others; their instants count from the machine's boot. Where that fails, the
+    /// containers of their pods are not started.
+    pub fn fence(&self, fences: &[Fence]) {
+        self.ledger.fence(fences, self.watchdog.enforce(fences).err().map(|error| error.to_string()));
+    }
+
+    /// The fences that the watchdog was given last, also by an earlier daemon.
+    pub fn fences(&self) -> Vec<Fence> {
+        self.watchdog.fences()
     }
 
     /// Queues the making of a pod's network, or a change of its address. It is answered as [`RuntimeAction::Start`] is.
@@ -318,7 +336,7 @@ fn assemble<E: Engine>(
     engine: Arc<E>,
     backend: Backend,
     volumes: Option<Arc<VolumeStore>>,
-    links: Option<mpsc::Sender<LinkRequest>>,
+    config: &RuntimeConfig,
     description: String,
     events: mpsc::Sender<RuntimeEvent>,
 ) -> RuntimeHandle {
@@ -326,17 +344,22 @@ fn assemble<E: Engine>(
     let stop = CancellationToken::new();
     let tasks = TaskTracker::new();
     let ledger = Arc::new(Ledger::default());
+    let (target, links) = match &backend {
+        Backend::Docker(engine) => (Target::Docker(engine.address()), config.links.clone()),
+        Backend::Process(engine) => (Target::Process(engine.root.clone()), None),
+    };
+    let watchdog = Arc::new(Watchdog::new(config, target));
     let (queue, dispatcher) =
         dispatch::dispatcher(Arc::clone(&engine), Arc::clone(&ledger), volumes, links, events.clone(), stop.clone());
     tasks.spawn(dispatcher.run());
-    let watching = stop.clone();
+    let (watching, watched) = (stop.clone(), Arc::clone(&ledger));
     tasks.spawn(async move {
         tokio::select! {
             () = watching.cancelled() => {}
-            () = engine.watch(&ledger, &events) => {}
+            () = engine.watch(&watched, &events) => {}
         }
     });
-    RuntimeHandle { queue, backend, description: description.into(), stop, tasks }
+    RuntimeHandle { queue, backend, ledger, watchdog, description: description.into(), stop, tasks }
 }
 
 /// Kubernetes' name for a processor architecture, from Linux's or Rust's.

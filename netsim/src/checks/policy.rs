@@ -1,5 +1,4 @@
-//! Pods whose workload says that nothing moves are not replaced because their node was lost (DESIGN section 7, the policies
-//! `hold` and `quorum`).
+//! Pods whose workload says that nothing moves are not replaced because their node was lost (the policy `hold`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,5 +88,5 @@ fn policy_path() -> String {
 }
 
 fn moves(policy: &str) -> bool {
-    matches!(PartitionPolicy::parse(policy), PartitionPolicy::Alive | PartitionPolicy::Full)
+    PartitionPolicy::parse(policy) != PartitionPolicy::Hold
 }

@@ -1,10 +1,27 @@
 //! The pods of a StatefulSet come in the order of their numbers: none starts before the one with the number below has been started.
+//! In the end it has a slot for each number, all of one template.
 
 use std::collections::BTreeSet;
 
 use skein_core::model::STATEFUL_SET_KIND;
 use skein_core::runtime::ContainerInfo;
-use skein_crdt_state::ObjectKey;
+use skein_core::slot::SLOT_KIND;
+use skein_crdt_state::{Kind, ObjectKey, Scalar};
+
+use crate::world::World;
+
+/// A StatefulSet whose slots are not those that it asks for.
+pub(super) fn check(world: &World) -> Option<String> {
+    let store = world.hosts.iter().find_map(|host| host.node.as_ref())?.store();
+    store.live(&Kind::new(STATEFUL_SET_KIND)).find_map(|set| {
+        let keys = store.children(set.key()).map(|child| child.key());
+        let slots: Vec<&ObjectKey> = keys.filter(|key| key.kind().as_str() == SLOT_KIND).collect();
+        let numbers: BTreeSet<i64> = slots.iter().filter_map(|slot| slot.name().parse().ok()).collect();
+        let wanted = set.get("spec.replicas").and_then(Scalar::as_int).unwrap_or(1);
+        let holds = numbers.iter().copied().eq(0..wanted) && slots.iter().all(|slot| slot.owner() == slots[0].owner());
+        (!holds).then(|| format!("{} asks for {wanted} pods of one template and has {slots:?}", set.key()))
+    })
+}
 
 /// The pods that were ever started, by their StatefulSet and number.
 #[derive(Debug, Default)]

@@ -20,6 +20,25 @@ pub(super) fn crash(world: &mut World) {
     start_later(world, host, 200..6_000);
 }
 
+/// A host that holds a lease is cut off, loses its daemon or sleeps, for about as long as a lease lasts or for twice that: other faults
+/// are over too soon for anybody to take one over.
+pub(crate) fn outlast_lease(world: &mut World) {
+    let holds = |host: &&Host| host.answers() && host.fences.iter().any(|(until_us, _)| *until_us > world.now_us);
+    let holders: Vec<usize> = world.hosts.iter().filter(holds).map(|host| host.number).collect();
+    let Some(&host) = holders.choose(&mut world.chance.workers) else { return };
+    let (ms, faults) = (world.chance.workers.random_range(8_000..24_000), world.knobs.faults);
+    match world.chance.workers.random_range(0..3) {
+        0 if faults.crash_every_ms > 0 => {
+            world.trace.line(world.now_us, format_args!("h{host} is killed"));
+            world.kill(host);
+            world.after(ms * MS, Event::Fault(Fault::Start(host)));
+        }
+        1 if faults.pause_every_ms > 0 => stand_still(world, host, ms),
+        _ if faults.partition_every_ms > 0 => super::network::isolate(world, host, ms),
+        _ => {}
+    }
+}
+
 pub(super) fn power(world: &mut World) {
     let host = any_host(world);
     if world.hosts[host].node.is_some() {
@@ -35,6 +54,10 @@ pub(super) fn pause(world: &mut World) {
         return;
     }
     let ms = world.chance.faults.random_range(500..12_000);
+    stand_still(world, host, ms);
+}
+
+fn stand_still(world: &mut World, host: usize, ms: u64) {
     world.trace.line(world.now_us, format_args!("h{host} stands still for {ms} ms"));
     world.pause(host);
     world.after(ms * MS, Event::Resume { host });

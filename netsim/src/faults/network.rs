@@ -32,6 +32,15 @@ pub(super) fn partition(world: &mut World) {
     apart(world, cuts);
 }
 
+/// One host is cut off for so many milliseconds.
+pub(super) fn isolate(world: &mut World, host: usize, ms: u64) {
+    let others = (0..world.hosts.len()).filter(|other| *other != host);
+    let cuts: Cuts = others.flat_map(|other| [(host, other), (other, host)]).collect();
+    world.trace.line(world.now_us, format_args!("partition (one alone) cuts {}", said(&cuts)));
+    cuts.iter().for_each(|(from, to)| world.cut(*from, *to));
+    world.after(ms * MS, Event::Fault(Fault::Heal(cuts)));
+}
+
 pub(super) fn one_way(world: &mut World) {
     let (from, to) = (any_host(world), any_host(world));
     if from != to {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skein_core::model::DAEMON_SET_KIND;
 use skein_core::slot::{self, SLOT_KIND};
 use skein_crdt_state::{Kind, ObjectKey};
 use skein_gossip::NodeId;
@@ -35,7 +36,10 @@ pub(super) fn all(cluster: &Cluster) -> Result<(), String> {
     let mut slots: Vec<BTreeSet<(Option<ObjectKey>, String)>> = vec![BTreeSet::new(); cluster.deployments.len()];
     for object in cluster.store.live(&Kind::new(SLOT_KIND)) {
         let key = object.key();
-        if key.lineage().any(|owner| cluster.constrained.contains_key(&owner)) {
+        if key
+            .lineage()
+            .any(|owner| cluster.constrained.contains_key(&owner) || owner.kind().as_str() == DAEMON_SET_KIND)
+        {
             continue;
         }
         let number = key.lineage().find_map(|owner| numbers.get(&owner).copied());

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skein_core::controllers::{Notes, Plan, Step, reconcile};
-use skein_core::model::{DEPLOYMENT_KIND, NAMESPACE_KIND, NODE_KIND};
+use skein_core::model::{CRON_JOB_KIND, DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND, NAMESPACE_KIND, NODE_KIND};
 use skein_core::node::SPEAKS;
-use skein_core::slot::{self, PLACEMENT_LEAF};
+use skein_core::slot::{self, PLACEMENT_LEAF, Placement, SLOT_KIND};
 use skein_core::status::{Phase, PodStatus};
-use skein_core::view::{Component, LOST_AFTER, Release, View, ViewCache};
+use skein_core::view::{Component, LOST_AFTER, Release, View, ViewCache, place};
 use skein_crdt_state::keyring::{DataKey, EpochId, Keyring};
 use skein_crdt_state::memo::MemoLimits;
 use skein_crdt_state::{
@@ -116,13 +116,35 @@ impl Cluster {
         self.settle_store();
     }
 
-    /// People create Deployments of so many pods together.
-    pub(super) fn deploy(&mut self, pods: usize) {
+    /// People create workloads of so many pods together.
+    pub(super) fn deploy(&mut self, pods: usize, is_mixed: bool) {
         for number in 0..pods.div_ceil(fleet::REPLICAS) {
-            let key = self.write(&deployment_name(number), &fleet::deployment(number, 1));
+            let (kind, manifest) =
+                if is_mixed { fleet::of_any_kind(number) } else { (DEPLOYMENT_KIND, fleet::deployment(number, 1)) };
+            let key = self.write(&workload_name(kind, number), &manifest);
             self.deployments.push(key);
+            if kind == JOB_KIND {
+                self.write(
+                    &workload_name(CRON_JOB_KIND, number),
+                    &json!({"spec": {"schedule": "@daily", "jobTemplate": manifest}}),
+                );
+            }
         }
         self.settle_store();
+    }
+
+    /// People create a DaemonSet, and each node its own slot, which is no work of the leader's; how many pods that are.
+    pub(super) fn deploy_daemon_set(&mut self) -> usize {
+        let key = self.write(&workload_name(DAEMON_SET_KIND, 0), &fleet::daemon_set());
+        self.settle_store();
+        let view = self.view(&self.component());
+        let mut plan = self.plan(&view);
+        let revision = view.workload(&key).map_or(&key, |workload| &workload.current);
+        plan.items.extend(self.here.keys().map(|node| Step::Create {
+            name: revision.name_of_child(&Kind::new(SLOT_KIND), &node.to_string()),
+            edits: vec![place(&Placement { node: Some(*node), ..Placement::default() })],
+        }));
+        self.carry_out(plan)
     }
 
     /// People create a Deployment for each constraint.
@@ -287,6 +309,10 @@ fn key(number: usize) -> Keypair {
 }
 
 fn deployment_name(number: usize) -> NameKey {
+    workload_name(DEPLOYMENT_KIND, number)
+}
+
+fn workload_name(kind: &str, number: usize) -> NameKey {
     let namespace = ObjectKey::root(&Kind::new(NAMESPACE_KIND), "default", 1);
-    namespace.name_of_child(&Kind::new(DEPLOYMENT_KIND), &format!("app-{number}"))
+    namespace.name_of_child(&Kind::new(kind), &format!("app-{number}"))
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use skein_core::model::{DEPLOYMENT_KIND, JOB_KIND, STATEFUL_SET_KIND};
 use skein_core::runtime::Capacity;
 use skein_core::status::NodeStatus;
 
@@ -109,4 +110,28 @@ pub(super) fn deployment(number: usize, version: usize) -> Value {
         "selector": {"matchLabels": {"app": format!("app-{number}")}},
         "template": {"metadata": {"labels": {"app": format!("app-{number}")}}, "spec": spec},
     }})
+}
+
+/// A workload with the pods of that Deployment, and its kind: of ten, two are StatefulSets and one is a Job.
+pub(super) fn of_any_kind(number: usize) -> (&'static str, Value) {
+    let mut manifest = deployment(number, 1);
+    match number % 10 {
+        1 | 5 => {
+            manifest["spec"]["podManagementPolicy"] = json!("Parallel");
+            (STATEFUL_SET_KIND, manifest)
+        }
+        4 => {
+            let mut template = manifest["spec"]["template"].take();
+            template["spec"]["restartPolicy"] = json!("Never");
+            (JOB_KIND, json!({"spec": {"completions": REPLICAS, "parallelism": REPLICAS, "template": template}}))
+        }
+        _ => (DEPLOYMENT_KIND, manifest),
+    }
+}
+
+/// A DaemonSet for all nodes that requests nothing.
+pub(super) fn daemon_set() -> Value {
+    let spec = json!({"tolerations": [{"operator": "Exists"}], "containers": [{"name": "main", "image": "image-0:1"}]});
+    let labels = json!({"app": "agent"});
+    json!({"spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": spec}}})
 }

@@ -19,24 +19,30 @@ pub(super) struct Size {
     pods: usize,
 }
 
-/// Runs it and prints a line for each phase as it ends.
+/// Runs it with Deployments alone and with all kinds, and prints a line for each phase as it ends, then the ratio of both.
 pub(super) fn plan(size: &Size) -> Result<u8, Failure> {
-    let size = plan::Size { nodes: size.nodes.max(1), pods: size.pods };
-    say(&format!(
-        "{} nodes, {} pods; seconds in all, and in brackets milliseconds in the longest round",
-        size.nodes, size.pods
-    ));
-    say(
-        "phase            rounds   placed   leader       looking       planning        writing    (reports)  pods/s  memory MB",
-    );
-    let done = plan::run(size, &processor_time, &mut |lap| say(&row(&lap)));
-    Ok(match done {
-        Ok(()) => HELD,
-        Err(what) => {
+    let (nodes, pods) = (size.nodes.max(1), size.pods);
+    say(&format!("{nodes} nodes, {pods} pods; seconds in all, and in brackets milliseconds in the longest round"));
+    let mut totals = [Duration::ZERO; 2];
+    for (is_mixed, total) in [false, true].into_iter().zip(&mut totals) {
+        say(if is_mixed { "\nall kinds" } else { "\nDeployments alone" });
+        say(
+            "phase            rounds   placed   leader       looking       planning        writing    (reports)  pods/s  memory MB",
+        );
+        let done = plan::run(plan::Size { nodes, pods, is_mixed }, &processor_time, &mut |lap| {
+            *total += lap.leader();
+            say(&row(&lap));
+        });
+        if let Err(what) = done {
             complain(&what);
-            BROKEN
+            return Ok(BROKEN);
         }
-    })
+    }
+    say(&format!(
+        "\nthe leader's time with all kinds is {:.2} of that with Deployments alone",
+        totals[1].div_duration_f64(totals[0])
+    ));
+    Ok(HELD)
 }
 
 /// How long this thread has had a processor, so that what else the machine does is not counted. A system without that clock

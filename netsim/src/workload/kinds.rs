@@ -1,5 +1,5 @@
 //! The users of all kinds of workloads but Deployments: at random peers they make, change and delete Jobs, CronJobs, DaemonSets and
-//! StatefulSets.
+//! StatefulSets; and one Deployment whose policy is always `quorum`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,7 +7,7 @@ use std::fmt;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use skein_core::model::{CRON_JOB_KIND, DAEMON_SET_KIND, JOB_KIND, STATEFUL_SET_KIND};
+use skein_core::model::{CRON_JOB_KIND, DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND, STATEFUL_SET_KIND};
 use skein_core::request::WriteOp;
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
 
@@ -18,8 +18,12 @@ use crate::world::{Event, World};
 const EVERY_MS: u64 = 800;
 /// How often they look, once all is mended, for what would begin again by itself, in milliseconds.
 const STOP_EVERY_MS: u64 = 5_000;
+/// Beside one of so many things that they do, a host with a lease has a long outage.
+const OUTAGE_EVERY: u32 = 8;
 /// The most pods of a StatefulSet.
 const MAX_PODS: i64 = 3;
+/// The name of the Deployment whose policy is always `quorum`.
+pub const SINGLETON: &str = "singleton";
 /// The field by which a CronJob makes no further Job.
 const SUSPEND: &str = "spec.suspend";
 
@@ -63,7 +67,11 @@ pub fn work(world: &mut World) {
     }
     let delay = world.chance.workers.random_range(EVERY_MS / 2..=EVERY_MS * 3 / 2);
     world.after(delay * MS, Event::Worker);
-    let any = [JOB_KIND, CRON_JOB_KIND, DAEMON_SET_KIND, STATEFUL_SET_KIND][world.chance.workers.random_range(0..4)];
+    if world.chance.workers.random_ratio(1, OUTAGE_EVERY) {
+        crate::faults::outlast_lease(world);
+    }
+    let any = [JOB_KIND, CRON_JOB_KIND, DAEMON_SET_KIND, STATEFUL_SET_KIND, DEPLOYMENT_KIND]
+        [world.chance.workers.random_range(0..5)];
     let kind = match world.knobs.kinds {
         Kinds::Nothing => return,
         Kinds::All => any,
@@ -75,7 +83,11 @@ pub fn work(world: &mut World) {
     let (number, choice) = (world.chance.workers.random_range(0..4), world.chance.workers.random_range(0..100_i64));
     let Some(peer) = any_peer(world) else { return };
     let Some(namespace) = current(world, peer, &NameKey::root(&Kind::new("Namespace"), "default")) else { return };
-    let name = if kind == JOB_KIND { format!("sum-{number}") } else { "one".to_owned() };
+    let name = match kind {
+        JOB_KIND => format!("sum-{number}"),
+        DEPLOYMENT_KIND => SINGLETON.to_owned(),
+        _ => "one".to_owned(),
+    };
     let name = namespace.name_of_child(&Kind::new(kind), &name);
     let op = match current(world, peer, &name) {
         Some(key) if choice < 15 => WriteOp::Delete { key, if_heads: None },
@@ -108,6 +120,7 @@ pub fn manifest(kind: &str, version: u32, pods: i64) -> Value {
         "template": template,
     });
     let spec = match kind {
+        DEPLOYMENT_KIND => return super::manifest(1, version, "quorum"),
         JOB_KIND => job,
         CRON_JOB_KIND => json!({"schedule": "* * * * *", "suspend": false, "jobTemplate": {"spec": job}}),
         DAEMON_SET_KIND => json!({"selector": {"matchLabels": {"app": "a"}}, "template": template}),

@@ -8,6 +8,7 @@ use skein_core::model::partition::PARTITION_ANNOTATION;
 use skein_core::request::WriteOp;
 use skein_crdt_state::{Edit, NameKey, ObjectState, layout};
 
+use super::kinds::Kinds;
 use super::{MAX_REPLICAS, any, current};
 use crate::world::World;
 
@@ -15,7 +16,8 @@ use crate::world::World;
 pub(super) fn apply(world: &mut World, peer: usize, name: NameKey) -> WriteOp {
     let replicas = world.chance.users.random_range(1..=MAX_REPLICAS);
     let version = world.chance.users.random_range(0..5);
-    let policy = any(world, &["alive", "alive", "alive", "full", "hold", "quorum"]);
+    let strict = if world.knobs.kinds == Kinds::All { "quorum" } else { "hold" };
+    let policy = any(world, &["alive", "alive", "alive", "full", "hold", strict]);
     deployment(world, peer, name, &manifest(replicas, version, policy))
 }
 

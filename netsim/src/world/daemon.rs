@@ -17,6 +17,7 @@ use crate::disk::RowKey;
 use crate::engine::Engine;
 use crate::host::{HeldFrame, Host, Standing};
 use crate::workload::LOCK_KIND;
+use crate::workload::kinds::Kinds;
 
 /// How long after a daemon's start its engine says what it offers, in microseconds.
 pub(super) const ENGINE_AFTER_US: u64 = 1_000;
@@ -61,6 +62,7 @@ impl World {
             }
             Err(error) => return self.violate("boot", format!("h{number} does not start: {error}")),
         }
+        self.restore_fences(number);
         self.bring_network(number);
         let capacity = RuntimeEvent::Capacity(self.hosts[number].engine.capacity());
         self.after(ENGINE_AFTER_US, hears(number, start, capacity));
@@ -84,7 +86,11 @@ impl World {
             peer_addresses: vec![format!("10.0.0.{number}:7311")],
             api_address: format!("10.0.0.{number}:7443"),
             version: "netsim".into(),
-            speaks: if self.knobs.upgrades && host.start <= 1 { 1 } else { SPEAKS },
+            speaks: if self.is_outdated(number) && (self.busy || self.knobs.kinds == Kinds::Nothing) {
+                1
+            } else {
+                SPEAKS
+            },
             labels: BTreeMap::new(),
             seed,
             layout: layout(),
@@ -94,6 +100,12 @@ impl World {
             tenure: Duration::from_millis(self.knobs.tenure_ms),
             planted: self.knobs.planted,
         }
+    }
+
+    /// Whether a daemon is in its first start in a run with upgrades, and so of the first release.
+    #[must_use]
+    pub fn is_outdated(&self, number: usize) -> bool {
+        self.knobs.upgrades && self.hosts[number].start <= 1
     }
 
     /// The engine of a host answers from now on, or does not; its daemon notices.
@@ -122,6 +134,7 @@ impl World {
         let wall_ms = self.hosts[number].wall_ms(self.now_us);
         self.hosts[number].engine.power_loss(wall_ms);
         self.hosts[number].power += 1;
+        self.hosts[number].fences.clear();
         self.switch_off(number);
         for peer in self.links.of(number) {
             self.doubt(number, peer);
@@ -159,12 +172,15 @@ impl World {
         }
         host.disk.crash();
         host.held.clear();
-        host.paused = false;
+        let was_paused = std::mem::take(&mut host.paused);
         // What the engine was at goes on without the daemon; all else was for the daemon alone.
         for event in std::mem::take(&mut host.backlog) {
             if matches!(event, Event::Performed { .. } | Event::Attached { .. }) {
                 self.after(0, event);
             }
+        }
+        if was_paused {
+            self.check_quorum(number);
         }
         true
     }
@@ -252,6 +268,9 @@ impl World {
         if let Some(what) = self.watch.started(info).filter(|_| self.hosts[number].standing == Standing::Member) {
             self.violate("stateful_sets", what);
         }
+        if self.is_watched {
+            self.check_quorum(number);
+        }
         if info.slot.contains(JOB_KIND) {
             let (delay, power) = (self.chance.workers.random_range(200_000..3_000_000), self.hosts[number].power);
             self.after(delay, Event::Done { host: number, power, id: info.id.clone() });
@@ -319,6 +338,7 @@ impl World {
                 let power = self.hosts[number].power;
                 self.after(delay, Event::Performed { host: number, start, power, action: Box::new(action) });
             }
+            Effect::Fences(fences) => self.set_fences(number, fences),
             Effect::Written(id, result) => self.written(number, id, result),
             Effect::Admitted(id, answer) => self.admitted(number, id, answer),
             Effect::Introduce { to, said } => self.introduce(number, &to, said),

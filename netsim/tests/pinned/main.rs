@@ -5,6 +5,8 @@ mod apart;
 mod comings_and_goings;
 mod damage;
 mod lost_disks;
+mod quorum;
+mod rebalancing;
 mod removals;
 mod restarts;
 mod rotations;

@@ -2,18 +2,20 @@
 
 use skein_netsim::knobs::Faults;
 use skein_netsim::run::End;
-use skein_netsim::{Knobs, run};
+use skein_netsim::{Knobs, overrides, run};
+
+fn is_clean(knobs: &Knobs) {
+    let sets = overrides::differences(&Knobs::draw(knobs.seed), knobs);
+    assert_eq!(run(knobs).end, End::Clean, "replay: netsim run --seed {} --trace, with --set for {sets:?}", knobs.seed);
+}
 
 fn holds(seed: u64) {
-    let outcome = run(&Knobs::draw(seed));
-    assert_eq!(outcome.end, End::Clean, "replay: cargo run -p skein-netsim -- run --seed {seed} --trace");
+    is_clean(&Knobs::without_kinds(seed));
 }
 
 /// A seed from before users deleted ConfigMaps.
 fn holds_without_deleted_configs(seed: u64) {
-    let outcome = run(&Knobs { config_deletes_permille: 0, ..Knobs::draw(seed) });
-    let replay = format!("cargo run -p skein-netsim -- run --seed {seed} --set config_deletes_permille=0 --trace");
-    assert_eq!(outcome.end, End::Clean, "replay: {replay}");
+    is_clean(&Knobs { config_deletes_permille: 0, ..Knobs::without_kinds(seed) });
 }
 
 /// A restarted node said nothing of its pods again, though its new boot ended what it had said: a displaced pod that had
@@ -185,7 +187,7 @@ fn whoever_hears_of_a_removal_hears_what_makes_its_author_a_member() {
 #[test]
 fn what_the_removed_do_among_themselves_counts_for_nobody() {
     holds(7_100_989);
-    let drawn = Knobs::draw(3_202_501_234);
+    let drawn = Knobs::without_kinds(3_202_501_234);
     let (nodes, busy_ms) = (drawn.nodes.max(6), drawn.busy_ms + 20_000);
     let knobs = Knobs { removal_every_ms: 28_078, config_deletes_permille: 0, observers: 0, nodes, busy_ms, ..drawn };
     assert_eq!(run(&knobs).end, End::Clean);
@@ -249,9 +251,9 @@ fn only_what_somebody_has_heard_is_asked_of_the_others() {
 /// A Deployment under which pods move was made otherwise before the check of policies had looked at it once.
 #[test]
 fn what_moved_before_it_was_to_stay_has_broken_no_policy() {
-    let faults = Faults { partition_every_ms: 3_000, ..Knobs::draw(80).faults };
+    let faults = Faults { partition_every_ms: 3_000, ..Knobs::without_kinds(80).faults };
     let (nodes, busy_ms, user_every_ms, config_deletes_permille) = (4, 15_000, 50, 300);
-    let knobs = Knobs { faults, nodes, busy_ms, user_every_ms, config_deletes_permille, ..Knobs::draw(80) };
+    let knobs = Knobs { faults, nodes, busy_ms, user_every_ms, config_deletes_permille, ..Knobs::without_kinds(80) };
     assert_eq!(run(&knobs).end, End::Clean);
 }
 
@@ -309,7 +311,7 @@ fn who_begins_anew_twice_and_hears_as_little_of_itself_says_nothing_twice() {
 #[test]
 fn sides_of_which_nobody_knows_both_find_each_other() {
     for seed in [10, 39, 77, 99, 129, 247, 261, 335] {
-        let drawn = Knobs::draw(seed);
+        let drawn = Knobs::without_kinds(seed);
         let faults = Faults { partition_every_ms: 0, one_way_every_ms: 0, ..drawn.faults };
         let knobs = Knobs { faults, nodes: 8, busy_ms: 50_000, settle_ms: 180_000, removal_every_ms: 4_000, ..drawn };
         assert_eq!(run(&knobs).end, End::Clean, "seed {seed}");
@@ -327,7 +329,7 @@ fn what_is_over_by_a_disk_is_over_though_its_machine_is_off() {
 #[test]
 fn a_node_that_lost_its_state_writes_nothing_and_does_not_leave() {
     for seed in [20_000_078, 20_000_010, 20_001_372, 20_001_582] {
-        let drawn = Knobs::draw(seed);
+        let drawn = Knobs::without_kinds(seed);
         holds(seed);
         let faults = Faults { lose_disk_every_ms: 12_000, ..drawn.faults };
         assert_eq!(run(&Knobs { faults, ..drawn }).end, End::Clean, "seed {seed} with lose_disk_every_ms=12000");
@@ -343,7 +345,7 @@ fn a_disk_that_is_lost_since_it_had_a_write_had_it() {
 }
 
 fn dense_with_lost_disks(seed: u64) -> Knobs {
-    let drawn = Knobs::draw(seed);
+    let drawn = Knobs::without_kinds(seed);
     let faults = Faults { lose_disk_every_ms: 2_000, partition_every_ms: 1_500, ..drawn.faults };
     Knobs { faults, nodes: 3, candidate_every_ms: 20, busy_ms: 30_000, ..drawn }
 }
@@ -361,7 +363,7 @@ fn what_was_on_no_disk_any_more_is_not_asked_for() {
     for seed in [117, 126, 194, 217, 237, 251, 379] {
         assert_eq!(run(&dense_with_lost_disks(seed)).end, End::Clean, "seed {seed}");
     }
-    let drawn = Knobs::draw(20_020_228);
+    let drawn = Knobs::without_kinds(20_020_228);
     let faults = Faults { lose_disk_every_ms: 6_000, ..drawn.faults };
     assert_eq!(run(&Knobs { faults, ..drawn }).end, End::Clean);
 }
@@ -369,7 +371,6 @@ fn what_was_on_no_disk_any_more_is_not_asked_for() {
 /// The engine of a machine that waits to leave answers again, and its pods take more than a second to stop.
 #[test]
 fn a_daemon_that_has_left_ends_after_its_pods() {
-    for seed in [14_017_452_086, 14_017_452_198] {
-        holds(seed);
-    }
+    holds(14_017_452_086);
+    is_clean(&Knobs { upgrades: false, ..Knobs::draw(14_017_452_198) });
 }

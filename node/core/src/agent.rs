@@ -12,17 +12,19 @@ use std::time::Duration;
 use skein_crdt_state::{ClusterId, ObjectKey, WriteId};
 use skein_gossip::{Instant, NodeId, Now, Rng, Timers};
 
-use self::images::{Images, Wait};
+use self::context::Context;
+use self::images::Images;
 use self::network::{Addresses, NetworkMode};
 use self::pod::{Identity, Pod};
 use crate::ephemeral::Added;
+use crate::lease::{self, Fence, Grant, Holder};
 use crate::model::pod::{PodSpecError, PodTemplateSpec};
 use crate::model::source::{SourceName, Sources};
 use crate::network::endpoints::NameIn;
 use crate::network::hold::Attached;
 use crate::network::service::ServiceSpec;
 use crate::runtime::network::PodNetwork;
-use crate::runtime::{Capacity, Login, PullPolicy, RuntimeAction, RuntimeEvent};
+use crate::runtime::{Capacity, RuntimeAction, RuntimeEvent};
 use crate::slot::{SLOT_KIND, Value, pod_name, pod_uid};
 use crate::status::{Claim, Event, PodStatus};
 
@@ -31,12 +33,15 @@ pub mod judge;
 mod admission;
 mod backoff;
 mod container;
+mod context;
 mod engine;
 mod environment;
 mod hooks;
 mod images;
 mod instance;
+mod leases;
 mod logins;
+mod moves;
 pub mod network;
 mod pod;
 mod probe;
@@ -96,6 +101,8 @@ pub struct SlotFacts {
     pub grace: BTreeMap<Arc<str>, u32>,
     /// Whether it is a pod of its own that was told to stop and is not gone yet.
     pub ends: bool,
+    /// Whether its pods may run only with a lease. It means nothing while `template` is an error.
+    pub needs_lease: bool,
 }
 
 /// What happens to the agent.
@@ -125,6 +132,10 @@ pub enum Input {
     Runtime(RuntimeEvent),
     /// Pods have a network of their own here from now on, or have it no more, or another part of it.
     Network(NetworkMode),
+    /// The fences that an earlier run of the daemon left with the watchdog.
+    Fences(Vec<Fence>),
+    /// The leader grants leases.
+    Granted(Grant),
     /// What signs tokens is another one now: all that pods have are signed anew.
     SignAnew,
     /// Somebody who ended a pod before wants it to end sooner.
@@ -155,6 +166,10 @@ pub enum Output {
         /// How it is.
         status: Option<PodStatus>,
     },
+    /// Ask the leader for leases.
+    LeaseRequest(lease::Request),
+    /// All that the watchdog must enforce from now on.
+    Fences(Vec<Fence>),
     /// All claims that this node makes from now on.
     Claims(BTreeSet<Claim>),
     /// Something worth a Kubernetes event.
@@ -183,6 +198,8 @@ enum Deadline {
     Silence,
     /// To let the next pod tell its containers its new address.
     Renewal,
+    /// To give up the move of this slot's pod.
+    Move(ObjectKey),
     /// Something of this pod.
     Pod(Arc<str>),
 }
@@ -204,6 +221,9 @@ pub struct Agent {
     strays: BTreeMap<String, BTreeSet<Arc<str>>>,
     claims: BTreeMap<ObjectKey, BTreeSet<Claim>>,
     said_claims: BTreeSet<Claim>,
+    leases: Holder,
+    /// The slots whose pods are being moved away, and until when each waits for its successor.
+    moves: BTreeMap<ObjectKey, Instant>,
     images: Images,
     addresses: Addresses,
     /// The pod whose containers start again since they were told an address that it has no more, and until when the next one waits.
@@ -238,6 +258,8 @@ impl Agent {
             strays: BTreeMap::new(),
             claims: BTreeMap::new(),
             said_claims: BTreeSet::new(),
+            leases: Holder::default(),
+            moves: BTreeMap::new(),
             images: Images::default(),
             addresses: Addresses::default(),
             renewed: None,
@@ -269,6 +291,8 @@ impl Agent {
                 self.addresses.mode = mode;
                 self.step_next.extend(self.pods.keys().cloned());
             }
+            Input::Fences(fences) => self.leases.restore(now.mono, fences, &mut self.rng),
+            Input::Granted(grant) => self.step_next.extend(self.leases.granted(now.mono, &grant)),
             Input::SignAnew => {
                 self.signing_round += 1;
                 self.step_next.extend(self.pods.keys().cloned());
@@ -278,6 +302,7 @@ impl Agent {
             Input::Timeout => self.timeout(now),
         }
         self.settle(now);
+        self.settle_leases(now);
     }
 
     /// The next thing that it asks for.
@@ -288,7 +313,7 @@ impl Agent {
     /// When to give it [`Input::Timeout`] at the latest.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.timers.next()
+        self.timers.next().into_iter().chain(self.leases.poll_timeout()).min()
     }
 
     /// Whether it has facts about a slot or runs a pod of it: then it must hear whatever becomes of it.
@@ -403,6 +428,7 @@ impl Agent {
             let is_news = |before: &SlotFacts| {
                 before.sources != facts.sources
                     || before.added != facts.added
+                    || before.needs_lease != facts.needs_lease
                     || before.gates_passed != facts.gates_passed
             };
             if self.facts.get(&facts.slot).is_some_and(is_news) {
@@ -431,6 +457,7 @@ impl Agent {
                 Deadline::Silence => self.step_next.extend(self.pods.keys().cloned()),
                 // What is due follows by itself.
                 Deadline::Renewal => {}
+                Deadline::Move(slot) => drop(self.judge_next.insert(slot)),
                 Deadline::Pod(uid) => drop(self.step_next.insert(uid)),
             }
         }
@@ -500,63 +527,8 @@ impl Agent {
             signing_round: self.signing_round,
             outputs: &mut self.outputs,
             sources: Sources::default(),
+            lease_until: None,
             wake: None,
         }
-    }
-}
-
-/// What a pod needs while it does its next step.
-struct Context<'a> {
-    now: Now,
-    config: &'a AgentConfig,
-    /// Which input this is.
-    seq: u64,
-    capacity: &'a Capacity,
-    /// Whether the engine has been silent for so long that nobody can say how a pod is.
-    engine_is_lost: bool,
-    /// Whether this node knows what its peers know: before, nothing is started.
-    caught_up: bool,
-    rng: &'a mut Rng,
-    images: &'a mut Images,
-    addresses: &'a mut Addresses,
-    tokens: &'a mut u64,
-    /// How often it was asked to sign all tokens anew.
-    signing_round: u64,
-    outputs: &'a mut VecDeque<Output>,
-    /// The ConfigMaps and Secrets that the pod names.
-    sources: Sources,
-    /// When the pod is to do its next step although nothing happens.
-    wake: Option<Instant>,
-}
-
-impl Context<'_> {
-    fn act(&mut self, action: RuntimeAction) {
-        self.outputs.push_back(Output::Act(action));
-    }
-
-    fn event(&mut self, event: Event) {
-        self.outputs.push_back(Output::Event(event));
-    }
-
-    fn wake_at(&mut self, at: Instant) {
-        self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
-    }
-
-    /// Names a probe.
-    fn token(&mut self) -> u64 {
-        *self.tokens += 1;
-        *self.tokens
-    }
-
-    fn may_start(&self) -> bool {
-        self.caught_up && self.capacity.ready
-    }
-
-    /// Why a container has to wait for its image, and whether the runtime was asked for it only now.
-    fn want_image(&mut self, image: &str, policy: PullPolicy, logins: Vec<Login>) -> (Wait, bool) {
-        let (wait, action) = self.images.want(self.now.mono, image, policy, logins);
-        let is_news = action.is_some();
-        action.into_iter().for_each(|action| self.act(action));
-        (wait, is_news)
     }
 }

@@ -140,7 +140,7 @@ pub(crate) fn waits_for_volumes(node: &str) -> String {
 pub(crate) fn held_by(policy: PartitionPolicy) -> Option<String> {
     let why = match policy {
         PartitionPolicy::Alive | PartitionPolicy::Full => return None,
-        PartitionPolicy::Quorum => "nothing proves that the lost pod has stopped, so it is not replaced",
+        PartitionPolicy::Quorum => "it is replaced only where more than half of the voters are",
         PartitionPolicy::Hold => "it is not replaced",
     };
     Some(format!("Its partition policy is `{}`: {why}.", policy.as_str()))

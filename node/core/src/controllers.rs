@@ -6,8 +6,10 @@
 use skein_crdt_state::{Edit, NameKey, ObjectKey};
 use skein_gossip::Instant;
 
+use crate::lease;
+use crate::model::partition::PartitionPolicy;
 use crate::status::Event;
-use crate::view::{LOST_AFTER, View};
+use crate::view::{LOST_AFTER, View, WorkloadView};
 
 mod announced;
 mod autoscaler;
@@ -23,6 +25,7 @@ mod job;
 mod kind;
 mod preempted;
 mod quiet;
+mod rebalance;
 mod refill;
 mod replica_set;
 mod revision;
@@ -40,6 +43,7 @@ pub use handover::{HANDOVER_PATIENCE, may_stop};
 pub use kind::WorkloadKind;
 pub(crate) use kind::{LINKS, complete_template};
 use quiet::Quiet;
+use rebalance::Rebalancer;
 pub(crate) use replica_set::status as replica_set_status;
 
 /// The most objects that one plan writes; the rest comes with the next, at once.
@@ -65,6 +69,7 @@ pub struct Notes {
     announced: Announced,
     quiet: Quiet,
     scalers: Scalers,
+    rebalancer: Rebalancer,
 }
 
 /// One step of a plan.
@@ -124,6 +129,20 @@ pub fn reconcile(view: &View, notes: &mut Notes) -> Plan {
     plan
 }
 
+/// Adds to a plan the move of one pod to a node that has none of its workload, if that is due. Unlike [`reconcile`] it depends on what
+/// this leader has seen before.
+pub fn rebalance(view: &View, notes: &mut Notes, plan: &mut Plan) {
+    notes.rebalancer.plan(view, plan);
+}
+
+/// Whether a workload is planned here. Pods that a leader places which can grant no leases would never start, and after a merge they
+/// could take the slots of those that run.
+fn is_planned(view: &View, workload: &WorkloadView) -> bool {
+    let needs_leases = workload.spec.partition() == PartitionPolicy::Quorum && !workload.spec.is_closing();
+    workload.kind.since <= view.release.number
+        && (!needs_leases || (view.quorate && view.release.number >= lease::SINCE))
+}
+
 /// Plans all workloads.
 fn workloads(draft: &mut Draft<'_>, notes: &mut Notes) {
     let Notes { announced, quiet, .. } = notes;
@@ -131,8 +150,7 @@ fn workloads(draft: &mut Draft<'_>, notes: &mut Notes) {
         if draft.is_full() {
             return draft.cut_off();
         }
-        let is_known = workload.kind.since <= draft.view.release.number;
-        if is_known && !draft.ending.contains(&workload.key) {
+        if is_planned(draft.view, workload) && !draft.ending.contains(&workload.key) {
             quiet
                 .workloads
                 .unless_quiet(draft, workload, |draft| (workload.kind.reconcile)(draft, announced, workload));

@@ -8,6 +8,7 @@ pub mod conflicts;
 pub mod controllers;
 pub mod election;
 pub mod ephemeral;
+pub mod lease;
 pub mod model;
 pub mod network;
 pub mod node;

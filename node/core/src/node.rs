@@ -8,18 +8,17 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-use skein_crdt_state::exchange::Exchange;
 use skein_crdt_state::keyring::{EpochId, Keyring};
 use skein_crdt_state::rotations::Rotation;
 use skein_crdt_state::store::Damaged;
-use skein_crdt_state::{ClusterId, Envelope, Layout, Memo, NameKey, Record, Store, WriteId};
+use skein_crdt_state::{ClusterId, Envelope, Layout, Memo, Record, Store};
 use skein_gossip::membership::Membership;
 use skein_gossip::{Instant, Keypair, NodeId, Now, Offence, Rng, Timers, planted, random};
 
 use crate::agent::Agent;
 use crate::controllers::Notes;
-use crate::election::{Election, Leadership, SetVersion};
+use crate::election::{Election, Leadership};
+use crate::lease::{Fence, Grantor};
 use crate::network::hold::Host;
 use crate::project::{ProjectedChange, Projection};
 use crate::request::{
@@ -40,11 +39,13 @@ mod departure;
 mod desk;
 mod disk;
 mod durability;
+mod frame;
 mod handover;
 mod inspect;
 mod introduction;
 mod keys;
 mod lead;
+mod leases;
 mod meta;
 mod network;
 mod own;
@@ -61,6 +62,7 @@ mod twin;
 pub use admission::check_name;
 pub use credentials::{MAX_CREDENTIALS_BYTES, MAX_INTRODUCTION, MAX_REMOVALS_BYTES, credentials, removals};
 pub use durability::MAX_PENDING_WRITES;
+pub(crate) use frame::Frame;
 pub use inspect::{Inspected, inspect, push_frame, question_frame};
 pub use meta::{founding_record, founding_row, is_founding_row, read_vote};
 pub use release::SPEAKS;
@@ -189,6 +191,10 @@ pub enum Input {
     TunnelsBlocked(BTreeSet<Ipv4Addr>),
     /// What signs the tokens of accounts is another one now: all that this node's pods have are signed anew.
     SignAnew,
+    /// The last [`Effect::Fences`] of an earlier run of the daemon, by this run's clock. Given right after the start.
+    Fences(Vec<Fence>),
+    /// The daemon is about to stop: the voters are asked to go on without this node until it is back.
+    Stopping,
     /// All records up to this batch are on disk.
     Persisted(u64),
     /// The disk refused this batch, and refuses all that follow until one asks again.
@@ -224,6 +230,9 @@ pub enum Effect {
     },
     /// Ask the container runtime for something.
     Act(RuntimeAction),
+    /// Have something outside the daemon kill the containers of these pods when their leases end, and no others. It must be in force
+    /// before the next effect is carried out.
+    Fences(Vec<Fence>),
     /// A write was done or not.
     Written(RequestId, Result<WriteReply, WriteError>),
     /// A stranger was admitted or not: the statements by which it can prove it.
@@ -262,119 +271,6 @@ pub enum Effect {
     },
     /// Something an operator should know; logged once.
     Notice(String),
-}
-
-/// What peers say to each other.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Frame {
-    /// For the failure detector.
-    Membership(Vec<u8>),
-    /// For the election.
-    Election(Vec<u8>),
-    /// For anti-entropy.
-    Exchange(Exchange),
-    /// News, sent at once.
-    Push {
-        /// What was said.
-        envelopes: Vec<Arc<Envelope>>,
-        /// Asks to be told under this token when all of it is on the receiver's disk.
-        token: Option<u64>,
-        /// Peers to pass it on to.
-        pass_to: Vec<spread::ShortId>,
-    },
-    /// "What you pushed under this token is on my disk."
-    Stored {
-        /// The token.
-        token: u64,
-    },
-    /// "Decide this write."
-    Decide(Box<decision::Ask>),
-    /// "So", and what the other may lack of the object.
-    Decided {
-        /// Which question.
-        token: u64,
-        /// What became of it.
-        verdict: decision::Verdict,
-        /// Changes of the object, and the deletion of its earlier lives.
-        news: Vec<Arc<Envelope>>,
-    },
-    /// "I decided this: uphold it."
-    Uphold(Box<decision::Uphold>),
-    /// "It is on my disk, and I know of no decision that was made without it."
-    Upheld {
-        /// Which decision.
-        token: u64,
-    },
-    /// "I know of another decision, or of a later term."
-    Overtaken {
-        /// Which decision.
-        token: u64,
-    },
-    /// "I lead in this term: what do you know of this name?"
-    Recall {
-        /// Names the question.
-        token: u64,
-        /// The term.
-        term: u64,
-        /// The name.
-        name: NameKey,
-        /// What the leader has of its present life.
-        heads: Vec<WriteId>,
-    },
-    /// "This, and I take part in no earlier term."
-    Recalled {
-        /// Which question.
-        token: u64,
-        /// What the leader lacks.
-        known: Vec<Arc<Envelope>>,
-    },
-    /// "I lead, and am about to change these voters. Do you know of Leases what I know, and nothing else?"
-    Compare {
-        /// The set.
-        at: SetVersion,
-        /// A hash of what the leader knows.
-        known: [u8; 32],
-    },
-    /// "I do, it is on my disk, and I take part in no earlier term."
-    Alike {
-        /// The set.
-        at: SetVersion,
-        /// Whether this disk has damaged nothing of it that has not come again.
-        whole: bool,
-    },
-    /// "How are you and your pods now?"
-    AskReports,
-    /// "So": all reports of the sender's own, in one frame or several.
-    Reports {
-        /// What it says.
-        envelopes: Vec<Arc<Envelope>>,
-        /// Whether that is all.
-        last: bool,
-    },
-}
-
-impl Frame {
-    /// Whether it may hold what this node has said: its words are ordered by the number of its start.
-    fn holds_words(&self) -> bool {
-        match self {
-            Frame::Push { .. }
-            | Frame::Exchange(_)
-            | Frame::Decided { .. }
-            | Frame::Uphold(_)
-            | Frame::Recalled { .. }
-            | Frame::Reports { .. } => true,
-            Frame::Membership(_)
-            | Frame::Election(_)
-            | Frame::Stored { .. }
-            | Frame::Decide(_)
-            | Frame::Upheld { .. }
-            | Frame::Overtaken { .. }
-            | Frame::Recall { .. }
-            | Frame::Compare { .. }
-            | Frame::Alike { .. }
-            | Frame::AskReports => false,
-        }
-    }
 }
 
 /// What a node waits for besides what its parts wait for.
@@ -439,6 +335,9 @@ pub struct Node {
     membership: Membership,
     election: Election,
     agent: Agent,
+    /// While it leads, from when most voters first backed it.
+    grantor: Option<Grantor>,
+    is_stopping: bool,
     projection: Projection,
     view_cache: ViewCache,
     notes: Notes,

@@ -5,6 +5,7 @@
 //! that all nodes come to the same answer without talking.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::{ClusterId, Hlc, ObjectKey, ObjectState, Scalar, WriteId};
@@ -21,6 +22,8 @@ pub const SLOT_KIND: &str = "Slot.skein.dev";
 const MAX_NAME: usize = 63;
 /// The leaf that holds a slot's (or an ownerless pod's) placement.
 pub const PLACEMENT_LEAF: &str = "placement";
+/// How long a pod that is moved waits for its successor to be ready.
+pub const MOVE_PATIENCE: Duration = Duration::from_secs(300);
 
 /// What the placement leaf holds, as canonical JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -36,6 +39,17 @@ pub struct Placement {
     /// Whether it is not to be filled for now, where `node` names none: what it is for is done, or others go first.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rests: bool,
+    /// Whether the displaced pod is moved rather than lost: it claims the slot only after [`MOVE_PATIENCE`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub moves: bool,
+}
+
+impl Placement {
+    /// The pod that is moved, and serves until this one is ready.
+    #[must_use]
+    pub fn moved(&self) -> Option<Displaced> {
+        self.displaces.filter(|_| self.moves)
+    }
 }
 
 /// What the pods of a workload are called by, after its own name.
@@ -225,6 +239,7 @@ mod tests {
                 node: node.map(|n| NodeId([n; 32])),
                 again: false,
                 rests: false,
+                moves: false,
                 displaces: displaces
                     .map(|(node, write)| Displaced { node: NodeId([node; 32]), write: WriteId([write; 32]) }),
             },

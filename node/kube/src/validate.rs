@@ -32,6 +32,10 @@ pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> 
     match resource.stored_kind {
         "Pod" => {
             metadata::partition_policy(&object["metadata"], "metadata", &mut problems);
+            // The pod of a workload shows the annotations of its template.
+            if object["metadata"]["ownerReferences"].is_null() {
+                metadata::no_quorum(&object["metadata"], "metadata", &mut problems);
+            }
             pod::spec(&object["spec"], &Value::Null, "spec", &mut problems);
         }
         "Deployment.apps" => workload::deployment(&object, &mut problems),

@@ -3,8 +3,10 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use nix::time::{ClockId, clock_gettime};
+use skein_core::lease::Fence;
 use skein_gossip::{Instant, Now};
+
+use crate::runtime::since_boot;
 
 /// How long is waited at most before the clock is asked again: what the runtime waits by stands still in sleep.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
@@ -33,15 +35,20 @@ impl Clock {
         tokio::time::Instant::now() + at.since(self.mono()).min(LOOK_AGAIN)
     }
 
+    /// Fences by this clock, counted from the machine's boot instead.
+    pub(crate) fn export(&self, fences: Vec<Fence>) -> Vec<Fence> {
+        fences.into_iter().map(|fence| Fence { until: fence.until + self.origin, ..fence }).collect()
+    }
+
+    /// The other way round. What ended before this clock's zero ends at zero.
+    pub(crate) fn import(&self, fences: Vec<Fence>) -> Vec<Fence> {
+        fences.into_iter().map(|fence| Fence { until: fence.until - self.origin, ..fence }).collect()
+    }
+
     fn mono(&self) -> Instant {
         let since_start = since_boot().saturating_sub(self.origin);
         Instant(u64::try_from(since_start.as_micros()).unwrap_or(u64::MAX))
     }
-}
-
-/// How long the machine has been up, its sleep included.
-fn since_boot() -> Duration {
-    clock_gettime(ClockId::CLOCK_BOOTTIME).expect("Linux has had this clock since 2.6.39").into()
 }
 
 #[cfg(test)]

@@ -49,6 +49,7 @@ pub(crate) struct Shell {
 
 /// Runs the core until it is told to stop or all handles are gone.
 pub(crate) async fn run(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, shell: Shell) {
+    node.handle(shell.clock.now(), Input::Fences(shell.clock.import(shell.runtime.fences())));
     let mut held = Held::default();
     let mut inputs = Vec::with_capacity(INPUTS_AT_ONCE);
     loop {
@@ -113,6 +114,7 @@ fn carry_out(shell: &Shell, node: &Node, held: &mut Held, effect: Effect) {
             shell.disk.persist(batch, records, again);
         }
         Effect::Act(action) => shell.runtime.act(action),
+        Effect::Fences(fences) => shell.runtime.fence(&shell.clock.export(fences)),
         Effect::Written(id, result) => {
             if let Some(Waiter::Write(waiter)) = shell.handle.answer(id) {
                 // The client may have gone away; the write stands all the same.

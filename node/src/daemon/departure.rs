@@ -1,7 +1,9 @@
 //! How long the daemon of a node goes on that has left its cluster: its pods are stopped first, each in the time that it has for it.
+//! And of one that only stops: the voters go on without it first.
 
 use std::time::Duration;
 
+use skein_core::node::Input;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
@@ -14,6 +16,21 @@ pub(super) const USUAL: Duration = Duration::from_secs(35);
 const LONGEST: Duration = Duration::from_secs(600);
 /// How often it is looked what still runs.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// How long a daemon that stops waits to be out of the voters; then it stays one.
+const RESIGN_LIMIT: Duration = Duration::from_secs(3);
+
+/// Leaves the voters until the next start, so that machines which are switched off cost the others no majority.
+pub(super) async fn resign_vote(core: &CoreHandle) {
+    if !core.query(|node, _| node.leadership().quorate).await.unwrap_or(false) {
+        return;
+    }
+    let begun = Instant::now();
+    // A core that has ended is no voter to wait for.
+    let _ = core.input(Input::Stopping).await;
+    while begun.elapsed() < RESIGN_LIMIT && core.query(|node, _| node.is_spare_voter()).await.unwrap_or(false) {
+        sleep(LOOK_EVERY / 4).await;
+    }
+}
 
 /// Waits until the pods of a node that has left are stopped; those that are not by then.
 pub(super) async fn pods_stop(core: &CoreHandle, limit: Duration) -> Vec<String> {

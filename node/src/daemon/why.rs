@@ -38,6 +38,7 @@ pub(super) fn why(node: &mut Node, now: Now, namespace: &str, named: &str) -> Re
         let view = node.view(now);
         said.extend(skein_core::controllers::explain_workload(&view, &key));
     }
+    said.extend(node.explain_quorum(&key));
     said.extend(of_network(node, &object));
     let stored = |key: &ObjectKey| node.store().object(key).cloned();
     let disputes: Vec<String> = stored(&key).map(|object| disputes(node, &object)).unwrap_or_default();

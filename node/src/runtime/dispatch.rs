@@ -413,7 +413,11 @@ impl<E: Engine> Work<E> {
 
     async fn start(&self, spec: &ContainerSpec) {
         self.ledger.busy(&spec.id);
-        let answer = match timeout(START_LIMIT, self.engine.start(spec)).await {
+        let start = async {
+            self.ledger.check_lease(&spec.id).map_err(StartError::create)?;
+            self.engine.start(spec).await
+        };
+        let answer = match timeout(START_LIMIT, start).await {
             Ok(answer) => answer,
             Err(_) => {
                 // Nothing may be left of a start that failed; should this fail too, the next start adopts it.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
+use skein_core::lease::{Fence, START_MARGIN};
 use skein_core::runtime::{ContainerInfo, ContainerRef, ContainerState};
 use tokio::sync::Notify;
 
@@ -21,6 +22,8 @@ enum Phase {
 /// The record. Entries go when a container is removed or could not be started, so there are as many as containers.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
+    /// The pods that need a lease, and why no watchdog enforces that, if none does.
+    fences: Mutex<(Vec<Fence>, Option<String>)>,
     phases: Mutex<BTreeMap<ContainerRef, Phase>>,
     /// Those of them whose probes' warning was told.
     warned: Mutex<BTreeSet<ContainerRef>>,
@@ -28,6 +31,31 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
+    /// Notes until when pods may run, and why the watchdog could not be told, if so.
+    pub(super) fn fence(&self, fences: &[Fence], failure: Option<String>) {
+        let mut known = self.fences.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(why) = failure.as_ref().filter(|_| known.1 != failure) {
+            tracing::error!(
+                "pods under the partition policy quorum cannot run here, since their watchdog cannot: {why}"
+            );
+        }
+        *known = (fences.to_vec(), failure);
+    }
+
+    /// Whether a container may start now: it can have waited in the queue for longer than its lease.
+    pub(super) fn check_lease(&self, id: &ContainerRef) -> Result<(), String> {
+        let known = self.fences.lock().unwrap_or_else(PoisonError::into_inner);
+        match (known.0.iter().find(|fence| fence.uid == id.uid), &known.1) {
+            (Some(_), Some(why)) => {
+                Err(format!("the partition policy quorum needs a watchdog, which cannot run: {why}"))
+            }
+            (Some(fence), None) if fence.until.since(super::boot::now()) < START_MARGIN => {
+                Err("its lease was not renewed while it waited to be started".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// An action on it begins.
     pub(super) fn busy(&self, id: &ContainerRef) {
         self.set(id, Phase::Busy);

@@ -12,7 +12,7 @@ mod log_writer;
 mod session;
 pub(super) mod shim;
 mod state;
-mod whole;
+pub(super) mod whole;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -31,6 +31,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use self::log_reader::LogReader;
+pub(super) use self::state::kill_pods;
 use self::state::{Found, Record, StateDir};
 use super::engine::{Engine, ImageError, StartError};
 use super::ledger::Ledger;
@@ -39,7 +40,7 @@ use super::usage::{Counters, Processes};
 use super::{RuntimeConfig, RuntimeError, ShimCommand, probe, timestamp};
 
 /// What the daemon may have been told in its environment that opens its data directory or lets somebody in.
-const SECRET_VARIABLES: [&str; 2] = ["SKEIN_PASSPHRASE", "SKEIN_TOKEN"];
+pub(super) const SECRET_VARIABLES: [&str; 2] = ["SKEIN_PASSPHRASE", "SKEIN_TOKEN"];
 /// How long a shim may take to start its process.
 const SHIM_LIMIT: Duration = Duration::from_secs(10);
 /// How long after the grace a container may take to be gone.
@@ -54,7 +55,7 @@ const PROBE_OUTPUT_BYTES: u64 = 4096;
 /// The `process` runtime.
 #[derive(Debug)]
 pub(super) struct ProcessEngine {
-    root: PathBuf,
+    pub(super) root: PathBuf,
     cluster: String,
     node: String,
     shim: ShimCommand,

@@ -42,6 +42,8 @@ pub(super) enum MustEnd {
     Rejoin,
     /// It is to be made from another image: likewise.
     Changed,
+    /// Its pod's lease has ended: it starts again with the next, without a back-off.
+    Fenced,
 }
 
 /// A container.
@@ -210,7 +212,7 @@ impl Container {
         if !instance.ended(exit, ctx) {
             return None;
         }
-        let rejoins = matches!(self.must_end.take(), Some(MustEnd::Rejoin | MustEnd::Changed));
+        let rejoins = matches!(self.must_end.take(), Some(MustEnd::Rejoin | MustEnd::Changed | MustEnd::Fenced));
         self.probes = Probes::default();
         self.again = rejoins || instance.exit().is_none_or(|exit| starts_again(exit, policy));
         if !self.again {

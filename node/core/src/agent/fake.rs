@@ -63,6 +63,7 @@ pub(super) fn facts_of(n: u32, values: Vec<Value>, containers: &serde_json::Valu
         gates_passed: Default::default(),
         grace: BTreeMap::new(),
         ends: false,
+        needs_lease: false,
     }
 }
 
@@ -93,6 +94,7 @@ pub(super) fn with_context(at_ms: u64, actions: &mut Vec<RuntimeAction>, f: impl
         signing_round: 0,
         outputs: &mut outputs,
         sources: Sources::default(),
+        lease_until: None,
         wake: None,
     });
     actions.extend(outputs.into_iter().filter_map(|output| match output {
@@ -342,7 +344,7 @@ impl World {
                 Output::PodReport { uid, status: None } => drop(self.reports.remove(&*uid)),
                 Output::Claims(claims) => self.claims = claims,
                 Output::Event(event) => self.events.push(event),
-                Output::Capacity(_) => {}
+                Output::Capacity(_) | Output::LeaseRequest(_) | Output::Fences(_) => {}
             }
         }
     }

@@ -93,14 +93,16 @@ impl Bench<'_> {
         }
         let named = self.facts.values.iter().filter_map(|value| {
             let displaced = value.placement.displaces.filter(|displaced| self.is(pod, displaced))?;
-            Some(Claim { slot: self.facts.slot.clone(), against: value.write, kept: displaced.write })
+            let claim = Claim { slot: self.facts.slot.clone(), against: value.write, kept: displaced.write };
+            ((pod.ready && !value.placement.moves) || before.contains(&claim)).then_some(claim)
         });
-        named.filter(|claim| pod.ready || before.contains(claim)).collect()
+        named.collect()
     }
 
     /// Whether a pod that is not wanted goes on until the one that is wanted is ready.
     fn lingers(&self, pod: &Ours, claims: &BTreeSet<Claim>) -> bool {
-        if pod.stopping || !pod.started {
+        // It would keep the lease from the one that it waits for.
+        if pod.stopping || !pod.started || self.facts.needs_lease {
             return false;
         }
         if self.is_current(pod) {

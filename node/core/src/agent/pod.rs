@@ -26,6 +26,7 @@ mod ephemeral;
 mod found;
 mod image;
 mod init;
+mod lease;
 mod network;
 mod report;
 mod sidecars;
@@ -445,7 +446,7 @@ impl Pod {
         let another = |instance: &Instance| {
             instance.id.container == name && (!instance.has_ended() || instance.id.attempt == attempt)
         };
-        if !ctx.may_start() || self.leftovers.iter().any(another) || !self.has_image(at, ctx) {
+        if !ctx.may_start() || self.leftovers.iter().any(another) || !self.has_image(at, ctx) || !ctx.has_lease() {
             return;
         }
         if self.process_sidecar(at).is_some_and(|sidecar| sidecar.joinable().is_none()) {

@@ -86,7 +86,8 @@ impl Agent {
                 self.step_next.insert(uid);
             }
         }
-        let ours: Vec<Ours> = uids.iter().filter_map(|uid| self.pods.get(uid)).map(ours).collect();
+        let ours: Vec<Ours> = uids.iter().filter_map(|uid| self.pods.get(uid)).map(|pod| self.ours(now, pod)).collect();
+        self.time_move(now, slot);
         let before = self.claims.remove(slot).unwrap_or_default();
         if self.facts.get(slot).is_some_and(|facts| facts.ends) {
             for uid in &uids {
@@ -149,11 +150,14 @@ impl Agent {
         if let Some(added) = facts.and_then(|facts| facts.added.get(uid)) {
             pod.learn_added(added);
         }
+        let lease_until = self.lease_of(now, &pod);
         let mut ctx = self.context(now);
-        ctx.sources = sources;
+        (ctx.sources, ctx.lease_until) = (sources, lease_until);
+        pod.enforce_lease(&mut ctx);
         pod.step(&mut ctx);
         let wake = ctx.wake;
-        let status = pod.status(&ctx);
+        let mut status = pod.status(&ctx);
+        pod.report_lease(&mut status, &ctx);
         let deadline = Deadline::Pod(pod.identity.uid.clone());
         match wake {
             Some(at) => self.timers.set(deadline, at),
@@ -234,13 +238,15 @@ impl Agent {
             self.outputs.push_back(Output::Claims(claims));
         }
     }
-}
 
-fn ours(pod: &Pod) -> Ours {
-    Ours {
-        uid: pod.identity.uid.clone(),
-        started: pod.has_containers(),
-        ready: pod.is_ready(),
-        stopping: pod.is_stopping(),
+    fn ours(&self, now: Now, pod: &Pod) -> Ours {
+        // One whose lease has ended was interrupted, and has no more right to its slot than one that never ran.
+        let may_run = self.leases.until(&pod.identity.uid).is_none_or(|until| until > now.mono);
+        Ours {
+            uid: pod.identity.uid.clone(),
+            started: pod.has_containers() && may_run,
+            ready: pod.is_ready(),
+            stopping: pod.is_stopping(),
+        }
     }
 }

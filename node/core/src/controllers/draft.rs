@@ -3,6 +3,7 @@
 //! A plan holds [`MAX_WRITES`] writes. Once that many are certain, no further workload is looked at: what would be found there
 //! comes with the next plan, and to look for it in each would make a plan cost what all of them together do.
 
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,6 +68,8 @@ pub(super) struct Draft<'v> {
     new_slots: usize,
     /// Whether there is more to do than was looked at.
     is_cut: bool,
+    /// Whether all nodes that are here have reported, once a workload has asked.
+    pub(super) are_all_heard: OnceCell<bool>,
     /// Events.
     pub(super) events: Vec<Event>,
     /// When to look again.
@@ -83,6 +86,7 @@ impl<'v> Draft<'v> {
             leaving: Vec::new(),
             new_slots: 0,
             is_cut: false,
+            are_all_heard: OnceCell::new(),
             events: Vec::new(),
             next: None,
         }
@@ -270,7 +274,7 @@ impl Want<'_> {
                 // one may claim, and the pod that is there goes on until another serves.
                 let same = |sole: &Value| (sole.placement.node, sole.placement.displaces) == (node, self.displaces);
                 let again = self.sole.filter(same).is_some_and(|sole| !sole.placement.again);
-                let placement = Placement { node, displaces: self.displaces, again, rests: false };
+                let placement = Placement { node, displaces: self.displaces, again, ..Placement::default() };
                 Some(Step::Edit { key: key.clone(), edits: vec![place(&placement)] })
             }
             Target::There(key) if self.evicted => {

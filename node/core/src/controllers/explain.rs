@@ -66,7 +66,14 @@ fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
         return said;
     };
     said.extend(of_pod(view, &slot.key, pod));
-    if pod.claimed {
+    if let Some(from) = slot.sole.and_then(|sole| sole.placement.moved()) {
+        said.push(match pod.claimed {
+            true => {
+                "It was to move to a node with none of these pods, and stays because no pod got ready there.".to_owned()
+            }
+            false => format!("It takes over from a pod on {}, which had several of them.", view.node_name(&from.node)),
+        });
+    } else if pod.claimed {
         let node = view.node_name(&pod.node);
         said.push(format!(
             "{node} was lost for a while; its pod was never interrupted, so {node} claimed the slot back."
@@ -76,7 +83,7 @@ fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
         let node = view.node_name(&displaced.node);
         said.push(format!("It replaces a pod on {node}, which was lost. If that one still serves when {node} is back, it stays instead."));
     }
-    let policy = workload.map_or(set.spec.partition, |workload| workload.spec.partition());
+    let policy = workload.map_or(set.spec.partition, |workload| workload.spec.refill_policy());
     let condition = refill::condition(view, slot, needs);
     let data_nodes = workload.and_then(|workload| workload.spec.data_nodes());
     let leaves = !matches!(condition, Condition::Held | Condition::HeldUntil(_));
@@ -199,6 +206,11 @@ fn of_policy(view: &View, policy: PartitionPolicy) -> String {
     let count = format!("{here} of the {seen} nodes seen within 24 hours are here, {many}");
     match (refill::allowed(view, policy), policy) {
         (Allowed::All, PartitionPolicy::Full) => format!("Its partition policy is `{name}`: it is replaced now."),
+        (Allowed::All, PartitionPolicy::Quorum) => {
+            format!(
+                "Its partition policy is `{name}`: it is replaced now, and the new pod starts once the lease has ended."
+            )
+        }
         (Allowed::All, _) => format!("Its partition policy is `{name}`, and {count}: it is replaced now."),
         (Allowed::One, _) => {
             format!(

@@ -14,7 +14,7 @@ use super::kind::WorkloadKind;
 use super::refill;
 use crate::model::JOB_KIND;
 use crate::model::job::{JobEnd, JobSpec, write_indexes};
-use crate::model::spec::Spec;
+use crate::model::spec::{Spec, WorkloadSpec};
 use crate::slot::PodName;
 use crate::slot::past::{Ended, Meaning};
 use crate::view::{PodSetView, SlotView, WorkloadView};
@@ -178,7 +178,7 @@ fn run<'v>(draft: &mut Draft<'v>, job: Job<'v>, tally: &Tally) {
     let data_nodes = spec.data_nodes.as_ref();
     refill::note_data(draft, job.key, data_nodes, &[set]);
     let slots = holding.iter().map(|slot| (set, *slot));
-    refill::slots(draft, job.key, spec.partition, data_nodes, slots, false);
+    refill::slots(draft, job.key, spec.refill_policy(), data_nodes, slots, false);
     let free = seats - holding.len();
     for slot in spare.iter().copied().take(free) {
         refill::fill(draft, job.key, set, slot, false, data_nodes);

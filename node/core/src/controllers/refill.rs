@@ -1,6 +1,6 @@
 //! When a slot is filled anew: its pod's node is lost, its pod failed, its node repels it, or nothing is there.
 //!
-//! A pod is never moved without one of these reasons, and a node that was lost and is back in time keeps its pods.
+//! Apart from `rebalance` a pod is never moved without one of these reasons, and a node that was lost and is back in time keeps its pods.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -137,6 +137,8 @@ pub(super) fn allowed(view: &View, policy: PartitionPolicy) -> Allowed {
         PartitionPolicy::Full => Allowed::All,
         PartitionPolicy::Alive if view.has_half() => Allowed::All,
         PartitionPolicy::Alive => Allowed::One,
+        // The new pod waits for the lease, and has its image by then.
+        PartitionPolicy::Quorum if view.quorate => Allowed::All,
         PartitionPolicy::Quorum | PartitionPolicy::Hold => Allowed::None,
     }
 }
@@ -188,7 +190,8 @@ pub(super) fn slots<'v>(
             condition => {
                 here = true;
                 let evicted = matches!(condition, Condition::Repelled(_));
-                fill(draft, set, slot, false);
+                // A pod that was being moved here serves on only while the slot displaces one.
+                fill(draft, set, slot, !evicted && slot.sole.is_some_and(|sole| sole.placement.moves));
                 if let Some(want) = draft.wants.last_mut() {
                     want.evicted = evicted;
                 }

@@ -57,6 +57,8 @@ struct StatefulSet<'v> {
     places: BTreeMap<u32, Place<'v>>,
     /// The numbers of pods that still run though nothing wants them any more.
     lingering: BTreeSet<u32>,
+    /// Whether all nodes that are here have reported what they run.
+    are_all_heard: bool,
 }
 
 /// Whether a pod is to be started or is one too many: then it matters what is left of others.
@@ -80,7 +82,9 @@ fn reconcile<'v>(draft: &mut Draft<'v>, announced: &mut Announced, workload: &'v
     if places.is_empty() && spec.replicas > 0 {
         draft.begins(&workload.key, spec.common.born);
     }
-    let all = StatefulSet { key: &workload.key, spec, latest, before, places, lingering };
+    let are_all_heard =
+        *draft.are_all_heard.get_or_init(|| draft.view.nodes.values().all(|node| node.reported || !node.alive));
+    let all = StatefulSet { key: &workload.key, spec, latest, before, places, lingering, are_all_heard };
     let sets: Vec<&PodSetView> = workload.sets.iter().collect();
     refill::note_data(draft, all.key, spec.common.data_nodes.as_ref(), &sets);
     let all_serve = all.fill(draft);
@@ -137,7 +141,7 @@ impl<'v> StatefulSet<'v> {
     /// Whether the pod of a number serves. If not, what can be done about it is asked for.
     fn serves_or_starts(&self, draft: &mut Draft<'v>, ordinal: u32) -> bool {
         let template = self.before.filter(|_| !self.spec.is_updated(ordinal)).unwrap_or(self.latest);
-        let may_start = !self.lingering.contains(&ordinal) && self.may_start(draft.view);
+        let may_start = !self.lingering.contains(&ordinal) && self.are_all_heard;
         let data_nodes = self.spec.common.data_nodes.as_ref();
         let Some((set, slot)) = self.places.get(&ordinal).copied() else {
             if may_start && self.has_claims(draft, ordinal) && draft.claim_new_slots(1) == 1 {
@@ -165,13 +169,6 @@ impl<'v> StatefulSet<'v> {
         self.is_available(draft, slot)
     }
 
-    /// Whether a pod may be started here: what may run once only starts where most voters are, and once all who are here have said what
-    /// they run.
-    fn may_start(&self, view: &View) -> bool {
-        let is_heard = view.nodes.values().all(|node| node.reported || !node.alive);
-        is_heard && (self.spec.common.partition != PartitionPolicy::Quorum || view.quorate)
-    }
-
     fn is_available(&self, draft: &mut Draft<'v>, slot: &SlotView) -> bool {
         match draft.view.availability(slot.pod.as_ref(), self.spec.common.min_ready_seconds) {
             Availability::Yes => true,
@@ -185,8 +182,8 @@ impl<'v> StatefulSet<'v> {
 
     /// Whether the pod of a slot may run where nobody can be told to stop it: then its name is not free.
     fn is_out_of_reach(&self, view: &View, slot: &SlotView) -> bool {
-        let moves = matches!(self.spec.common.partition, PartitionPolicy::Alive | PartitionPolicy::Full);
-        !moves && slot.pod.as_ref().is_some_and(|pod| view.is_lost(&pod.node) && !view.is_gone(&pod.node))
+        self.spec.common.partition == PartitionPolicy::Hold
+            && slot.pod.as_ref().is_some_and(|pod| view.is_lost(&pod.node) && !view.is_gone(&pod.node))
     }
 
     /// Lets go of pods beyond those that are wanted, the highest first; where they go in order, one after the other.

@@ -215,6 +215,11 @@ impl WorkloadSpec for JobSpec {
         self.partition
     }
 
+    /// The end of a lease does not tell whether a lost pod had done its work by then.
+    fn refill_policy(&self) -> PartitionPolicy {
+        if self.partition == PartitionPolicy::Quorum { PartitionPolicy::Hold } else { self.partition }
+    }
+
     fn data_nodes(&self) -> Option<&BTreeSet<NodeId>> {
         self.data_nodes.as_ref()
     }

@@ -57,6 +57,8 @@ pub struct PodNeeds {
     pub images: BTreeSet<String>,
     /// Whether it writes to a folder of its machine.
     pub keeps_data: bool,
+    /// Whether it has an `emptyDir`, whose data a move would lose.
+    pub has_empty_dir: bool,
     /// The claims whose volumes it uses.
     pub volume_claims: Vec<String>,
     /// What it says of other pods, and is to them. Only [`PodNeeds::of_pod`] reads it.
@@ -94,6 +96,11 @@ impl PodNeeds {
             tolerations: spec.get("tolerations").map(Toleration::list).unwrap_or_default(),
             images: containers.iter().chain(init).filter_map(image).collect(),
             keeps_data: keeps_data(spec),
+            has_empty_dir: spec["volumes"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .any(|volume| volume.get("emptyDir").is_some()),
             volume_claims: volume_claim::named_by(spec),
             priority_class: spec["priorityClassName"].as_str().unwrap_or_default().to_owned(),
             never_preempts: spec["preemptionPolicy"] == "Never",

@@ -11,7 +11,7 @@ pub enum PartitionPolicy {
     Alive,
     /// All are replaced in every component.
     Full,
-    /// At most one runs at any time. Without a lease nothing tells when the others must have stopped, so nothing moves.
+    /// At most one pod of a slot runs at any time, where most voters are; see [`crate::lease`].
     Quorum,
     /// Nothing moves. Also what an unknown word means: it may have been meant to hold something back.
     Hold,

@@ -22,8 +22,18 @@ pub trait WorkloadSpec: Comparable + fmt::Debug + Send + Sync {
         false
     }
 
+    /// Whether its pods are interchangeable and one more may run for a while, so that one can be moved without a gap.
+    fn may_surge(&self) -> bool {
+        false
+    }
+
     /// What it wants when nodes are lost.
     fn partition(&self) -> PartitionPolicy;
+
+    /// The policy by which the pods of lost nodes are replaced.
+    fn refill_policy(&self) -> PartitionPolicy {
+        self.partition()
+    }
 
     /// The nodes that have its data; `None`: its pods can run anywhere.
     fn data_nodes(&self) -> Option<&BTreeSet<NodeId>> {

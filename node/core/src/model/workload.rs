@@ -181,15 +181,17 @@ impl DeploymentSpec {
         let annotations = text_map(json.pointer("/metadata/annotations"));
         let copied = |path: &str| path.starts_with("spec.template") || path.starts_with("spec.selector");
         let of_template = state.leaves().iter().filter(|(path, _)| path.starts_with("spec.template"));
+        let partition = policy(&annotations, &template);
         DeploymentSpec {
             replicas: replicas(state),
-            strategy: strategy(state),
+            // A new pod needs the lease of the old one with its number.
+            strategy: if partition == PartitionPolicy::Quorum { Strategy::Recreate } else { strategy(state) },
             min_ready_seconds: min_ready_seconds(state),
             revision_history_limit: revision_history_limit(state),
             paused: matches!(state.get("spec.paused"), Some(Scalar::Bool(true))),
             selector: spec.get("selector").map(Selector::of).unwrap_or_default(),
             template_hash,
-            partition: policy(&annotations, &template),
+            partition,
             data_nodes: data_nodes(state, &annotations, &template),
             template,
             copied: state
@@ -262,6 +264,10 @@ impl WorkloadSpec for DeploymentSpec {
         self.replicas > unavailable
     }
 
+    fn may_surge(&self) -> bool {
+        !self.paused && self.strategy.bounds(self.replicas).0 > 0
+    }
+
     fn partition(&self) -> PartitionPolicy {
         self.partition
     }
@@ -286,7 +292,11 @@ impl WorkloadSpec for PodSetSpec {
     }
 
     fn must_serve(&self) -> bool {
-        self.replicas > 0
+        self.replicas > 0 && self.partition != PartitionPolicy::Quorum
+    }
+
+    fn may_surge(&self) -> bool {
+        true
     }
 
     fn partition(&self) -> PartitionPolicy {

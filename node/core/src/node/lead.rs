@@ -9,7 +9,7 @@ use skein_gossip::{Instant, NodeId, Now};
 
 use super::spread::batches;
 use super::{Node, Wait};
-use crate::controllers::{Notes, Plan, Step, Uses, autoscale, nodes_to_measure, reconcile};
+use crate::controllers::{Notes, Plan, Step, Uses, autoscale, nodes_to_measure, rebalance, reconcile};
 use crate::model::autoscaler::{AUTOSCALER_KIND, AUTOSCALING};
 use crate::slot::{self, PLACEMENT_LEAF, SLOT_KIND, pod_name, pod_uid};
 use crate::status::Event;
@@ -127,7 +127,8 @@ impl Node {
         self.agree_on_release(now);
         self.lead_network(now);
         let view = self.view(now);
-        let plan = reconcile(&view, &mut self.notes);
+        let mut plan = reconcile(&view, &mut self.notes);
+        rebalance(&view, &mut self.notes, &mut plan);
         let next = plan.next.unwrap_or(Instant(u64::MAX)).min(now.mono + RECONCILE_EVERY);
         let is_cut = plan.is_cut;
         self.carry_out(now, plan);

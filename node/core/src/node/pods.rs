@@ -10,9 +10,10 @@ use skein_gossip::{NodeId, Now};
 use super::Node;
 use super::start::has_api;
 use crate::agent::{self, SlotFacts};
-use crate::controllers::{WorkloadKind, complete_template};
+use crate::controllers::{LINKS, WorkloadKind, complete_template};
 use crate::ephemeral;
 use crate::model::account::{self, DEFAULT_ACCOUNT};
+use crate::model::partition::PartitionPolicy;
 use crate::model::pod::{EphemeralContainer, PodSpecError, PodTemplateSpec, readiness};
 use crate::model::source::{SourceData, SourceKind, SourceName, Sources};
 use crate::model::volume_claim::{self, VolumeClaim};
@@ -48,6 +49,8 @@ pub(crate) struct PodIndex {
     pods_of: BTreeMap<ObjectKey, BTreeSet<String>>,
     /// Parsed templates by object and version.
     templates: BTreeMap<(ObjectKey, u64), Parsed>,
+    /// The partition policies of workloads, by object and version; at most [`MAX_TEMPLATES`].
+    policies: BTreeMap<(ObjectKey, u64), PartitionPolicy>,
     /// ConfigMaps, Secrets and accounts that pods of this node use, by their version.
     sources: BTreeMap<ObjectKey, (u64, Arc<SourceData>)>,
 }
@@ -70,7 +73,7 @@ impl Node {
         for change in changes {
             match change {
                 StoreChange::Object(key) if is_slot(key) => drop(slots.insert(key.clone())),
-                StoreChange::Object(key) if WorkloadKind::has_slots(key.kind()) => {
+                StoreChange::Object(key) if WorkloadKind::has_slots(key.kind()) || WorkloadKind::of(key).is_some() => {
                     slots.extend(self.agent.slots().filter(|slot| slot.is_within(key)).cloned());
                 }
                 StoreChange::Object(key) if key.kind().as_str() == SOONER_KIND => self.end_sooner(now, key),
@@ -183,7 +186,9 @@ impl Node {
             }
             uids.insert(uid);
         }
-        let template = self.template_of(&object);
+        let policy = self.policy_of(slot);
+        let needs_lease = policy == Ok(PartitionPolicy::Quorum);
+        let template = self.template_of(&object).and_then(|template| policy.map(|_| template));
         let gates_passed = self.gates_passed(&object, &template, &values, &uids);
         self.pods.note(slot, uids);
         let mut names = template.as_ref().map(|template| template.sources.clone()).unwrap_or_default();
@@ -198,7 +203,32 @@ impl Node {
         let grace = of_pods.filter_map(|uid| Some((uid.clone(), grace::given(&object, uid)?))).collect();
         let ends = slot.kind().as_str() == POD_KIND && object.get("metadata.deletionTimestamp").is_some();
         let slot = slot.clone();
-        Some(SlotFacts { slot, live: true, values, claims, ready, template, sources, added, gates_passed, grace, ends })
+        Some(SlotFacts {
+            slot,
+            live: true,
+            values,
+            claims,
+            ready,
+            template,
+            sources,
+            added,
+            gates_passed,
+            grace,
+            ends,
+            needs_lease,
+        })
+    }
+
+    /// The partition policy of a slot. Until it is known no pod starts, since it may need a lease.
+    pub(super) fn policy_of(&mut self, slot: &ObjectKey) -> Result<PartitionPolicy, PodSpecError> {
+        let Some(kind) = WorkloadKind::owning(slot) else { return Ok(PartitionPolicy::Hold) };
+        let workload = slot.outermost(LINKS).and_then(|key| self.store.object(&key));
+        let workload = workload.ok_or_else(|| PodSpecError(format!("its {} is not here yet", kind.short_name())))?;
+        if self.pods.policies.len() >= MAX_TEMPLATES {
+            self.pods.policies.clear();
+        }
+        let known = self.pods.policies.entry((workload.key().clone(), workload.version()));
+        Ok(*known.or_insert_with(|| (kind.read)(workload).partition()))
     }
 
     /// The pods of a slot that have readiness gates and pass them. `uids`: those that are placed or claimed.

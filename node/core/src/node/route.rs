@@ -63,6 +63,11 @@ impl Node {
             Input::Network(host) => self.host_network(now, host),
             Input::TunnelsBlocked(addresses) => self.tunnels_blocked(now, &addresses),
             Input::SignAnew => self.agent.handle(now, agent::Input::SignAnew),
+            Input::Fences(fences) => self.agent.handle(now, agent::Input::Fences(fences)),
+            Input::Stopping => {
+                self.is_stopping = true;
+                self.resign_vote(now);
+            }
             Input::Persisted(batch) => self.persisted(now, batch),
             Input::PersistFailed(batch, reason) => self.persist_failed(now, batch, &reason),
             Input::Timeout => self.timeout(now),
@@ -100,6 +105,7 @@ impl Node {
                 self.say_events(now);
                 quiet = false;
             }
+            quiet &= !self.grant_leases(now);
             quiet &= !self.depart_when_ready(now);
             if quiet {
                 break;
@@ -152,6 +158,8 @@ impl Node {
             Frame::Recalled { token, known } => self.recalled(now, from, token, &known),
             Frame::Compare { at, known } => self.asked_to_compare(from, at, &known),
             Frame::Alike { at, whole } => self.election.handle(now, ToElection::Alike { peer: from, at, whole }),
+            Frame::LeaseRequest(request) => self.leases_requested(now, from, &request),
+            Frame::LeaseGrant(grant) => self.agent.handle(now, agent::Input::Granted(grant)),
             Frame::AskReports => self.tell_reports(from),
             Frame::Reports { envelopes, last } => self.told_reports(now, from, envelopes, last),
         }
@@ -278,6 +286,7 @@ impl Node {
                 self.effects.push_back(Effect::Leadership(leadership));
                 self.leadership_changed(now);
                 self.leadership_lost(now);
+                self.resign_vote(now);
                 self.deciders_changed(now);
             }
         }
@@ -291,6 +300,8 @@ impl Node {
                 let body = status.map(|status| postcard::to_stdvec(&status).unwrap_or_default()).unwrap_or_default();
                 self.say(now, &format!("pod/{uid}"), &body);
             }
+            agent::Output::LeaseRequest(request) => self.request_leases(now, request),
+            agent::Output::Fences(fences) => self.effects.push_back(Effect::Fences(fences)),
             agent::Output::Claims(claims) => {
                 self.status.claims = claims;
                 self.say_status(now);
@@ -385,7 +396,12 @@ impl Node {
     fn is_heard_after_leaving(&self, input: &Input) -> bool {
         matches!(
             input,
-            Input::Persisted(_) | Input::PersistFailed(..) | Input::Runtime(_) | Input::Timeout | Input::Frame { .. }
+            Input::Persisted(_)
+                | Input::PersistFailed(..)
+                | Input::Runtime(_)
+                | Input::Fences(_)
+                | Input::Timeout
+                | Input::Frame { .. }
         )
     }
 

@@ -194,13 +194,15 @@ impl Facts {
             if known || self.nodes.get(node).is_some_and(|facts| facts.left) || (is_solo(slot) && !pods.is_empty()) {
                 continue;
             }
+            let is_moved =
+                values.iter().filter_map(|value| value.placement.moved()).any(|of| of.write == reported.write);
             let placed_ms = Some(reported.status.started_at_ms);
             pods.push(Pod {
                 node: Some(*node),
                 write: reported.write,
                 placed_ms,
                 reported: Some(reported),
-                over: true,
+                over: !is_moved,
                 wanted: false,
             });
         }

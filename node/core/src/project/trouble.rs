@@ -137,7 +137,7 @@ impl Facts {
         let spec = (kind.read)(workload);
         let names = spec.data_nodes().into_iter().flatten().map(|node| self.node_name(node).to_string());
         let names: Vec<String> = names.collect();
-        if names.is_empty() { cause::held_by(spec.partition()) } else { Some(cause::waits_for_data(&names)) }
+        if names.is_empty() { cause::held_by(spec.refill_policy()) } else { Some(cause::waits_for_data(&names)) }
     }
 
     /// Learns what is wrong with the pod of a slot, or that nothing is; its workload tells it.

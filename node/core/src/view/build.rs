@@ -8,6 +8,7 @@ use skein_crdt_state::{ObjectKey, Store};
 use skein_gossip::{NodeId, Now};
 
 use super::{Component, SlotView, View, ViewCache, WorkloadView, nodes, owners, volumes, workloads};
+use crate::model::partition::PartitionPolicy;
 use crate::status::PodStatus;
 
 impl View {
@@ -87,8 +88,10 @@ fn lingering(store: &Store, view: &View) -> BTreeSet<String> {
     let waits = |workload: &&Arc<WorkloadView>| workload.spec.is_closing() || (workload.kind.awaits_ends)(workload);
     let waiting = view.workloads.iter().filter(waits).map(|workload| Waiting {
         prefix: format!("{}/", workload.key),
-        // Who deletes it does not wait for a node that may never come back.
-        is_one_at_a_time: workload.kind.is_one_at_a_time && !workload.spec.is_closing(),
+        // Who deletes it does not wait for a node that may never come back, and neither do pods that wait for a lease.
+        is_one_at_a_time: workload.kind.is_one_at_a_time
+            && !workload.spec.is_closing()
+            && workload.spec.partition() != PartitionPolicy::Quorum,
         is_closing: workload.spec.is_closing(),
     });
     let waiting: Vec<Waiting> = waiting.collect();

@@ -1,5 +1,5 @@
-//! The leases: at most one container of a slot under the policy `quorum`, by clocks that drift. The product does not do this
-//! yet; the rules are those that it is to follow.
+//! The leases: at most one container of a slot under the policy `quorum`, by clocks that drift. `skein_core::lease`
+//! follows these rules.
 //!
 //! Time goes by in ticks of true time. Of four ticks a slow clock misses one and a fast clock counts one twice. The voters
 //! are three nodes that stay; how their set changes is the model of the voters. Two of the nodes want to run the slot.

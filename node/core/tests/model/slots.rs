@@ -460,6 +460,7 @@ impl Slots {
             gates_passed: Default::default(),
             grace: Default::default(),
             ends: false,
+            needs_lease: false,
             slot: self.slot.clone(),
             live: true,
             values: values.collect(),

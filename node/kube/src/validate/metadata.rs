@@ -38,15 +38,18 @@ pub(super) fn annotations(metadata: &Value, path: &str, problems: &mut Vec<Probl
 
 /// The partition policy, where a workload or its template names one.
 pub(super) fn partition_policy(metadata: &Value, path: &str, problems: &mut Vec<Problem>) {
+    const POLICIES: [&str; 4] = ["alive", "full", "hold", "quorum"];
     let policy = &metadata["annotations"][PARTITION_ANNOTATION];
-    let field = format!("{path}.annotations[{PARTITION_ANNOTATION}]");
-    match policy.as_str() {
-        None | Some("alive" | "full" | "hold") => {}
-        Some("quorum") => {
-            let why = "skein does not support the partition policy quorum yet; use alive, full or hold";
-            problems.push(Problem::forbidden(field, why));
-        }
-        Some(_) => problems.push(Problem::not_supported(field, policy, &["alive", "full", "hold"])),
+    if policy.as_str().is_some_and(|policy| !POLICIES.contains(&policy)) {
+        problems.push(Problem::not_supported(format!("{path}.annotations[{PARTITION_ANNOTATION}]"), policy, &POLICIES));
+    }
+}
+
+/// Refuses the policy `quorum` where pods get no leases, so that nobody relies on it.
+pub(super) fn no_quorum(metadata: &Value, path: &str, problems: &mut Vec<Problem>) {
+    if metadata["annotations"][PARTITION_ANNOTATION] == "quorum" {
+        let why = "the partition policy quorum needs a StatefulSet, Deployment, ReplicaSet or Job; use one, or remove the annotation";
+        problems.push(Problem::forbidden(format!("{path}.annotations[{PARTITION_ANNOTATION}]"), why));
     }
 }
 

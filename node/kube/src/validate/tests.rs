@@ -37,6 +37,17 @@ fn deployment() -> Value {
 }
 
 #[test]
+fn the_policy_quorum_is_refused_where_pods_get_no_leases() {
+    let mut workload = deployment();
+    workload["metadata"]["annotations"] = json!({"skein.dev/partition": "quorum"});
+    assert_eq!(wrong(&resource::DEPLOYMENTS, workload.clone()), Vec::<String>::new());
+    let pod = json!({"metadata": workload["metadata"], "spec": workload["spec"]["template"]["spec"]});
+    for said in [wrong(&resource::PODS, pod), wrong(&resource::DAEMON_SETS, workload)] {
+        assert!(said.concat().contains("quorum needs a StatefulSet"), "{said:?}");
+    }
+}
+
+#[test]
 fn a_plain_deployment_is_valid() {
     assert_eq!(wrong(&resource::DEPLOYMENTS, deployment()), Vec::<String>::new());
 }
@@ -47,11 +58,6 @@ fn each_rule_of_a_deployment_is_checked() {
         ("/metadata/name", json!("Web!"), "metadata.name: Invalid value"),
         ("/metadata/labels", json!({"a b": "c"}), "metadata.labels: Invalid value"),
         ("/metadata/labels", json!({"a": "-"}), "metadata.labels: Invalid value"),
-        (
-            "/metadata/annotations",
-            json!({"skein.dev/partition": "quorum"}),
-            "metadata.annotations[skein.dev/partition]: Forbidden: skein does not support",
-        ),
         (
             "/metadata/annotations",
             json!({"skein.dev/partition": "ful"}),

@@ -92,6 +92,8 @@ fn unscheduled(pod: &Value, problems: &mut Vec<Problem>) {
 
 pub(super) fn daemon_set(object: &Value, problems: &mut Vec<Problem>) {
     workload(object, problems);
+    metadata::no_quorum(&object["metadata"], "metadata", problems);
+    metadata::no_quorum(&object["spec"]["template"]["metadata"], "spec.template.metadata", problems);
     unscheduled(&object["spec"]["template"]["spec"], problems);
     let rolling = &object["spec"]["updateStrategy"]["rollingUpdate"];
     let (unavailable, surge) =

@@ -7,10 +7,12 @@
 //! A directory has `spec.json` (daemon), then `lock` (held by the shim as long as it lives), `control` and `alive` (fifos),
 //! `log` and its rotated files, `started.json`, and at last `exit.json` (all shim).
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
@@ -47,6 +49,16 @@ pub(crate) struct Started {
     pub(crate) started_at_ms: u64,
 }
 
+impl Started {
+    /// Kills its process group, if the process still is this one.
+    fn kill(&self) {
+        if identify(self.pid).is_some_and(|(ticks, boot)| ticks == self.start_ticks && boot == self.boot) {
+            // It may end between the two lines, which is as good.
+            let _ = nix::sys::signal::killpg(nix::unistd::Pid::from_raw(self.pid), nix::sys::signal::Signal::SIGKILL);
+        }
+    }
+}
+
 /// How it ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ended {
@@ -69,6 +81,19 @@ pub(crate) enum Found {
     Unstarted,
     /// There is no such directory.
     Absent,
+}
+
+/// Kills the containers of the pods that `doomed` names once it is known what runs; how many that were.
+pub(crate) fn kill_pods(root: &Path, doomed: impl FnOnce() -> BTreeSet<Arc<str>>) -> io::Result<usize> {
+    let running = |dir: &StateDir| match dir.look() {
+        Ok(Found::Running(record, started)) => Some((record.spec.id.uid, started)),
+        _ => None,
+    };
+    let mut running: Vec<_> = StateDir::all(root)?.iter().filter_map(running).collect();
+    let doomed = doomed();
+    running.retain(|(uid, _)| doomed.contains(uid));
+    running.iter().for_each(|(_, started)| started.kill());
+    Ok(running.len())
 }
 
 /// The directory of one container.
@@ -218,11 +243,7 @@ impl StateDir {
 
     /// The shim is gone without a word: killed, or the machine was restarted. What it held must not go on unseen.
     fn abandoned(&self, started: &Started) -> io::Result<Ended> {
-        if identify(started.pid).is_some_and(|(ticks, boot)| ticks == started.start_ticks && boot == started.boot) {
-            let group = nix::unistd::Pid::from_raw(started.pid);
-            // It may end between the two lines, which is as good.
-            let _ = nix::sys::signal::killpg(group, nix::sys::signal::Signal::SIGKILL);
-        }
+        started.kill();
         let message = "the process that held it is gone, so nobody saw how it ended".to_owned();
         let ended = Ended { code: None, finished_at_ms: super::super::timestamp::now_ms(), message };
         self.write_ended(&ended)?;

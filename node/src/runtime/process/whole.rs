@@ -1,6 +1,6 @@
 //! What a container of the `process` runtime was given, whole: in memory, since it may hold values of Secrets, which are on
 //! no disk in clear. The daemon writes it, the shim and later daemons read it; a restart of the machine ends it, and the
-//! container as well. What else is known of a container is in `state`.
+//! container as well. What else is known of a container is in `state`. The watchdog's orders are kept the same way.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
@@ -27,7 +27,7 @@ pub(super) fn place(dir: &Path) -> PathBuf {
 ///
 /// # Errors
 /// When there is no memory to write it to that is this user's: it is not written to a disk instead.
-pub(super) fn write<T: Serialize>(dir: &Path, value: &T) -> io::Result<()> {
+pub(in crate::runtime) fn write<T: Serialize>(dir: &Path, value: &T) -> io::Result<()> {
     let place = place(dir);
     let kind = nix::sys::statfs::statfs(MEMORY_ROOT)?;
     if kind.filesystem_type() != nix::sys::statfs::TMPFS_MAGIC {
@@ -51,7 +51,7 @@ pub(super) fn write<T: Serialize>(dir: &Path, value: &T) -> io::Result<()> {
 }
 
 /// Reads it; `None` when it is not there any more.
-pub(super) fn read<T: DeserializeOwned>(dir: &Path) -> Option<T> {
+pub(in crate::runtime) fn read<T: DeserializeOwned>(dir: &Path) -> Option<T> {
     let file = fs::File::open(place(dir)).ok()?;
     // Everybody may write beside the directory in memory, and nobody else may have written this.
     let own = file.metadata().ok()?.uid() == nix::unistd::geteuid().as_raw();

@@ -1,0 +1,54 @@
+//! The watchdog of a machine: it outlives the daemon, and kills containers whose lease has ended.
+
+use skein_core::lease::Fence;
+use skein_core::node::Input;
+use skein_core::runtime::{ContainerRef, RuntimeEvent};
+
+use super::daemon::ENGINE_AFTER_US;
+use super::{Event, World, hears};
+
+/// How long a kill takes, in microseconds.
+const KILL_US: u64 = 1_000_000;
+
+impl World {
+    /// A daemon tells its watchdog what to enforce.
+    pub(super) fn set_fences(&mut self, number: usize, fences: Vec<Fence>) {
+        let host = &mut self.hosts[number];
+        host.fences = fences.into_iter().map(|fence| (host.true_us(fence.until), fence)).collect();
+        let mut ends: Vec<u64> = host.fences.iter().map(|(until_us, _)| *until_us).collect();
+        ends.dedup();
+        ends.into_iter().for_each(|until_us| self.at(until_us + KILL_US, Event::Watchdog { host: number }));
+    }
+
+    /// A daemon that has just started reads what its watchdog was told.
+    pub(super) fn restore_fences(&mut self, number: usize) {
+        let host = &self.hosts[number];
+        let restored = |(until_us, fence): &(u64, Fence)| Fence { until: host.now(*until_us).mono, ..fence.clone() };
+        if !host.fences.is_empty() {
+            self.input(number, Input::Fences(host.fences.iter().map(restored).collect()));
+        }
+    }
+
+    /// A container has started, or its machine has woken: the watchdog acts first, as the guarantee assumes.
+    pub(super) fn check_quorum(&mut self, number: usize) {
+        self.run_watchdog(number);
+        if let Some(what) = crate::checks::quorum::check(self) {
+            self.violate("quorum", what);
+        }
+    }
+
+    /// Kills what has no lease.
+    pub(super) fn run_watchdog(&mut self, number: usize) {
+        let (now_us, host) = (self.now_us, &self.hosts[number]);
+        let is_due = |id: &ContainerRef| {
+            host.fences.iter().any(|(until_us, fence)| fence.uid == id.uid && until_us + KILL_US <= now_us)
+        };
+        let due: Vec<ContainerRef> = host.engine.running().map(|info| info.id.clone()).filter(is_due).collect();
+        let (wall_ms, start) = (host.wall_ms(now_us), host.start);
+        for id in due {
+            self.trace.line(now_us, format_args!("the watchdog of h{number} kills {}", id.uid));
+            let exit = self.hosts[number].engine.end(wall_ms, &id, Some(137)).unwrap_or_default();
+            self.after(ENGINE_AFTER_US, hears(number, start, RuntimeEvent::Exited { id, exit }));
+        }
+    }
+}

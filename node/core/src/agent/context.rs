@@ -1,0 +1,76 @@
+//! What the agent lends to a pod for one step.
+
+use std::collections::VecDeque;
+
+use skein_gossip::{Instant, Now, Rng};
+
+use super::images::{Images, Wait};
+use super::network::Addresses;
+use super::{AgentConfig, Output};
+use crate::lease::START_MARGIN;
+use crate::model::source::Sources;
+use crate::runtime::{Capacity, Login, PullPolicy, RuntimeAction};
+use crate::status::Event;
+
+/// What a pod needs while it does its next step.
+pub(super) struct Context<'a> {
+    pub(super) now: Now,
+    pub(super) config: &'a AgentConfig,
+    /// Which input this is.
+    pub(super) seq: u64,
+    pub(super) capacity: &'a Capacity,
+    /// Whether the engine has been silent for so long that nobody can say how a pod is.
+    pub(super) engine_is_lost: bool,
+    /// Whether this node knows what its peers know: before, nothing is started.
+    pub(super) caught_up: bool,
+    pub(super) rng: &'a mut Rng,
+    pub(super) images: &'a mut Images,
+    pub(super) addresses: &'a mut Addresses,
+    pub(super) tokens: &'a mut u64,
+    /// How often it was asked to sign all tokens anew.
+    pub(super) signing_round: u64,
+    pub(super) outputs: &'a mut VecDeque<Output>,
+    /// The ConfigMaps and Secrets that the pod names.
+    pub(super) sources: Sources,
+    /// Until when the pod may run; `None`: it needs no lease.
+    pub(super) lease_until: Option<Instant>,
+    /// When the pod is to do its next step although nothing happens.
+    pub(super) wake: Option<Instant>,
+}
+
+impl Context<'_> {
+    pub(super) fn act(&mut self, action: RuntimeAction) {
+        self.outputs.push_back(Output::Act(action));
+    }
+
+    pub(super) fn event(&mut self, event: Event) {
+        self.outputs.push_back(Output::Event(event));
+    }
+
+    pub(super) fn wake_at(&mut self, at: Instant) {
+        self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
+    }
+
+    /// Names a probe.
+    pub(super) fn token(&mut self) -> u64 {
+        *self.tokens += 1;
+        *self.tokens
+    }
+
+    pub(super) fn may_start(&self) -> bool {
+        self.caught_up && self.capacity.ready
+    }
+
+    /// Whether enough of the pod's lease is left to start a container, or it needs none.
+    pub(super) fn has_lease(&self) -> bool {
+        self.lease_until.is_none_or(|until| until.since(self.now.mono) >= START_MARGIN)
+    }
+
+    /// Why a container has to wait for its image, and whether the runtime was asked for it only now.
+    pub(super) fn want_image(&mut self, image: &str, policy: PullPolicy, logins: Vec<Login>) -> (Wait, bool) {
+        let (wait, action) = self.images.want(self.now.mono, image, policy, logins);
+        let is_news = action.is_some();
+        action.into_iter().for_each(|action| self.act(action));
+        (wait, is_news)
+    }
+}

@@ -1,0 +1,93 @@
+//! The leases of the partition policy `quorum`: a pod runs only while it holds the lease of its slot, so at most one does.
+//!
+//! A node asks for them in [`Holder`], the leader grants them in [`Grantor`], and a watchdog outside the daemon kills what has none.
+//! `docs/model.md` shows for each rule how two pods run without it. Objects of the kind `Lease` have nothing to do with these.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use skein_crdt_state::ObjectKey;
+use skein_gossip::Instant;
+
+mod grantor;
+mod holder;
+#[cfg(test)]
+mod tests;
+
+pub use grantor::Grantor;
+pub use holder::Holder;
+
+/// The release from which nodes understand leases.
+pub const SINCE: u32 = 2;
+/// How long a lease lasts from when its request was sent, by the holder's clock.
+pub const DURATION: Duration = Duration::from_secs(10);
+/// How long after a request the leader grants the lease to nobody else: [`DURATION`], the time to kill, and the drift of clocks.
+pub const TAKEOVER: Duration = Duration::from_secs(12);
+/// How much of a lease must be left to start a container, so that a slow start does not outlast it.
+pub const START_MARGIN: Duration = Duration::from_secs(5);
+/// How long after its lease a container may still appear whose start a dead daemon had asked for.
+pub const LATE_START: Duration = Duration::from_secs(70);
+/// The most leases in one request. A node admits far fewer pods; a leader ignores the rest.
+pub const MAX_LEASES: usize = 1024;
+
+/// What a lease is for. It outlasts templates and a deletion: `db-0` is one name for whoever uses it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LeaseName([u8; 16]);
+
+impl LeaseName {
+    /// That of a slot: a hash of its namespace, its workload's kind and name, and its number.
+    #[must_use]
+    pub fn of(slot: &ObjectKey) -> Self {
+        let mut hasher = Sha256::new();
+        for owner in slot.segments().iter().take(2) {
+            hasher.update(format!("{}:{}/", owner.kind, owner.name));
+        }
+        let mut name = [0; 16];
+        name.copy_from_slice(&hasher.chain_update(slot.name()).finalize()[..16]);
+        LeaseName(name)
+    }
+}
+
+/// One pod's interest in a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Ticket {
+    /// The lease.
+    pub name: LeaseName,
+    /// Drawn at random and never used after a release, so that a release which arrives late frees nothing that is held.
+    pub nonce: u64,
+}
+
+/// Until when a pod's containers may run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fence {
+    /// The pod.
+    pub uid: Arc<str>,
+    /// What it holds or waits for.
+    pub ticket: Ticket,
+    /// When its lease ends or has ended; when it began to wait, if it never had one.
+    pub until: Instant,
+}
+
+/// What a node asks of the leader, for all its pods at once.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    /// Names it in the answer.
+    pub id: u64,
+    /// The leases that it wants, each with whether it held it when it sent this.
+    pub wanted: Vec<(Ticket, bool)>,
+    /// Those of pods whose containers have all ended.
+    pub released: Vec<Ticket>,
+}
+
+/// The leader's answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// To which request.
+    pub id: u64,
+    /// What is granted.
+    pub tickets: Vec<Ticket>,
+    /// Whether it counts only for leases that have not ended when it arrives: a new leader does not know what earlier ones granted.
+    pub renews_only: bool,
+}

@@ -1,0 +1,95 @@
+//! The leader's side of leases. It keeps nothing on disk: a new leader waits until all that earlier ones granted has ended.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use skein_gossip::planted::{self, Bug};
+use skein_gossip::{Instant, NodeId};
+
+use super::{Grant, LeaseName, MAX_LEASES, Request, TAKEOVER, Ticket};
+
+/// The most grants that wait for the voters. Beyond it the oldest is dropped, and its node asks again.
+const MAX_UNCONFIRMED: usize = 4096;
+/// The most leases that are reserved at a time. Beyond it none is granted that is not reserved already.
+const MAX_RESERVED: usize = 1 << 18;
+
+/// Grants leases for one term.
+#[derive(Debug)]
+pub struct Grantor {
+    term: u64,
+    /// When the leases of earlier terms have all ended.
+    clear_at: Instant,
+    reserved: BTreeMap<LeaseName, Reservation>,
+    swept_at: Instant,
+    /// Each with when its request arrived, the oldest first.
+    unconfirmed: VecDeque<(Instant, NodeId, Grant)>,
+}
+
+#[derive(Debug)]
+struct Reservation {
+    holder: (NodeId, u64),
+    until: Instant,
+}
+
+impl Grantor {
+    /// For a leader that a majority of the voters has backed in `term` by `now`, so that no earlier leader can be confirmed any more.
+    #[must_use]
+    pub fn new(term: u64, now: Instant) -> Self {
+        let clear_at = if planted::is(Bug::NewLeaderGrantsAtOnce) { now } else { now + TAKEOVER };
+        Grantor { term, clear_at, reserved: BTreeMap::new(), swept_at: now, unconfirmed: VecDeque::new() }
+    }
+
+    /// Its term.
+    #[must_use]
+    pub fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Decides a request when it arrives. Deciding later would rest on a confirmation from before a later leader's renewals.
+    pub fn request(&mut self, now: Instant, from: NodeId, request: &Request) {
+        if now.since(self.swept_at) >= TAKEOVER {
+            self.reserved.retain(|_, reservation| reservation.until > now);
+            self.swept_at = now;
+        }
+        for ticket in request.released.iter().take(MAX_LEASES) {
+            if self.reserved.get(&ticket.name).is_some_and(|reservation| reservation.holder == (from, ticket.nonce)) {
+                self.reserved.remove(&ticket.name);
+            }
+        }
+        let renews_only = now < self.clear_at;
+        let eligible = request.wanted.iter().take(MAX_LEASES).filter(|(_, is_held)| *is_held || !renews_only);
+        let tickets: Vec<Ticket> =
+            eligible.map(|(ticket, _)| *ticket).filter(|ticket| self.reserve(now, from, ticket)).collect();
+        if tickets.is_empty() {
+            return;
+        }
+        if self.unconfirmed.len() >= MAX_UNCONFIRMED {
+            self.unconfirmed.pop_front();
+        }
+        self.unconfirmed.push_back((now, from, Grant { id: request.id, tickets, renews_only }));
+    }
+
+    /// Whether a grant waits for the voters.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        !self.unconfirmed.is_empty()
+    }
+
+    /// The next grant to send, given the latest moment at which a majority of the voters is known to have backed this leader.
+    pub fn poll_grant(&mut self, confirmed_at: Instant) -> Option<(NodeId, Grant)> {
+        let is_unchecked = planted::is(Bug::GrantWithoutVoters);
+        let (_, to, grant) = self.unconfirmed.pop_front_if(|(arrived, ..)| *arrived <= confirmed_at || is_unchecked)?;
+        Some((to, grant))
+    }
+
+    fn reserve(&mut self, now: Instant, from: NodeId, ticket: &Ticket) -> bool {
+        let holder = (from, ticket.nonce);
+        let is_free = match self.reserved.get(&ticket.name) {
+            Some(reservation) => reservation.holder == holder || reservation.until <= now,
+            None => self.reserved.len() < MAX_RESERVED,
+        };
+        if is_free {
+            self.reserved.insert(ticket.name, Reservation { holder, until: now + TAKEOVER });
+        }
+        is_free
+    }
+}

@@ -1,0 +1,126 @@
+//! A node's side of leases: which of its pods want one, until when they have it, and when to ask again.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::RngExt;
+use skein_gossip::{Instant, Rng};
+
+use super::{DURATION, Fence, Grant, LATE_START, LeaseName, Request, Ticket};
+
+/// How often leases are renewed. What is left of one is what a daemon has for a restart.
+const RENEW_EVERY: Duration = Duration::from_secs(1);
+/// How often a node asks while one of its pods has no lease.
+const RETRY_EVERY: Duration = Duration::from_millis(250);
+
+/// The leases of one node's pods.
+#[derive(Debug, Default)]
+pub struct Holder {
+    /// By the pod's uid.
+    wanted: BTreeMap<Arc<str>, Fence>,
+    /// Fences of an earlier run of the daemon, kept for [`LATE_START`] in case a start of that run is still under way.
+    inherited: BTreeMap<Arc<str>, Fence>,
+    released: Vec<Ticket>,
+    /// The requests of the last [`DURATION`], each with when it was sent.
+    sent: VecDeque<(u64, Instant)>,
+    ask_at: Option<Instant>,
+    has_changed: bool,
+}
+
+impl Holder {
+    /// Goes on with what an earlier run of the daemon held. That extends nothing.
+    pub fn restore(&mut self, now: Instant, fences: Vec<Fence>, rng: &mut Rng) {
+        for mut fence in fences {
+            if fence.until <= now {
+                // It may have been released.
+                fence.ticket.nonce = rng.random();
+            }
+            self.inherited.insert(fence.uid.clone(), Fence { until: now, ..fence.clone() });
+            self.wanted.insert(fence.uid.clone(), fence);
+            self.changed(now);
+        }
+    }
+
+    /// A pod needs a lease from now on, if it did not already.
+    pub fn acquire(&mut self, now: Instant, uid: &Arc<str>, name: LeaseName, rng: &mut Rng) {
+        if !self.wanted.contains_key(uid) {
+            let fence = Fence { uid: uid.clone(), ticket: Ticket { name, nonce: rng.random() }, until: now };
+            self.wanted.insert(uid.clone(), fence);
+            self.changed(now);
+        }
+    }
+
+    /// No container of a pod runs or will, so that the next pod need not wait.
+    pub fn release(&mut self, now: Instant, uid: &str) {
+        if let Some(fence) = self.wanted.remove(uid) {
+            self.released.push(fence.ticket);
+            self.changed(now);
+        }
+    }
+
+    /// A pod may run without a lease from now on.
+    pub fn exempt(&mut self, now: Instant, uid: &str) {
+        self.has_changed |= self.inherited.remove(uid).is_some();
+        self.release(now, uid);
+    }
+
+    /// The pods that need a lease.
+    pub fn pods(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.wanted.keys()
+    }
+
+    /// Until when a pod may run. `None`: it needs no lease.
+    #[must_use]
+    pub fn until(&self, uid: &str) -> Option<Instant> {
+        self.wanted.get(uid).map(|fence| fence.until)
+    }
+
+    /// Takes the leader's answer; the pods whose leases it extends.
+    pub fn granted(&mut self, now: Instant, grant: &Grant) -> Vec<Arc<str>> {
+        let Some((_, sent)) = self.sent.iter().find(|(id, _)| *id == grant.id) else { return Vec::new() };
+        let (until, tickets) = (*sent + DURATION, grant.tickets.iter().collect::<BTreeSet<_>>());
+        let mut extended = Vec::new();
+        for fence in self.wanted.values_mut().filter(|fence| tickets.contains(&fence.ticket)) {
+            if until > fence.until && (fence.until > now || !grant.renews_only) {
+                fence.until = until;
+                extended.push(fence.uid.clone());
+            }
+        }
+        self.has_changed |= !extended.is_empty();
+        extended
+    }
+
+    /// The request to send now, if one is due.
+    pub fn poll_request(&mut self, now: Instant, rng: &mut Rng) -> Option<Request> {
+        self.ask_at.take_if(|at| *at <= now)?;
+        let wanted: Vec<_> = self.wanted.values().map(|fence| (fence.ticket, fence.until > now)).collect();
+        let pause = if wanted.iter().all(|(_, is_held)| *is_held) { RENEW_EVERY } else { RETRY_EVERY };
+        self.ask_at = (!wanted.is_empty()).then_some(now + pause);
+        // At random, so that an answer to an earlier run of the daemon matches nothing.
+        let id = rng.random();
+        self.sent.retain(|(_, sent)| now.since(*sent) < DURATION);
+        self.sent.push_back((id, now));
+        Some(Request { id, wanted, released: std::mem::take(&mut self.released) })
+    }
+
+    /// All that the watchdog must enforce, if that has changed.
+    pub fn poll_fences(&mut self, now: Instant) -> Option<Vec<Fence>> {
+        if !std::mem::take(&mut self.has_changed) {
+            return None;
+        }
+        self.inherited.retain(|_, fence| now.since(fence.until) < LATE_START);
+        let inherited = self.inherited.values().filter(|fence| !self.wanted.contains_key(&fence.uid));
+        Some(self.wanted.values().chain(inherited).cloned().collect())
+    }
+
+    /// When the next request is due.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        self.ask_at
+    }
+
+    fn changed(&mut self, now: Instant) {
+        (self.ask_at, self.has_changed) = (Some(now), true);
+    }
+}

@@ -1,0 +1,96 @@
+//! What the policy `quorum` needs of a node: requests for leases go to the leader and grants come back, and a daemon that stops takes
+//! its vote out of the count. The rules of leases are in [`crate::lease`].
+
+use skein_crdt_state::ObjectKey;
+use skein_gossip::{NodeId, Now};
+
+use super::{Frame, Node};
+use crate::lease::{self, Grantor, Request};
+use crate::model::partition::PartitionPolicy;
+use crate::{agent, election};
+
+/// A daemon that stops stays a voter where there are no more than these: fewer could not bear the loss of one.
+const MIN_VOTERS: usize = 3;
+
+impl Node {
+    /// Sends this node's request to the leader. Without one it is lost, and the next follows.
+    pub(super) fn request_leases(&mut self, now: Now, request: Request) {
+        match self.leadership().leader.filter(|_| self.release() >= lease::SINCE && !self.left) {
+            Some(leader) if leader == self.me => self.leases_requested(now, leader, &request),
+            Some(leader) => self.send(leader, &Frame::LeaseRequest(request), None),
+            None => {}
+        }
+    }
+
+    pub(super) fn leases_requested(&mut self, now: Now, from: NodeId, request: &Request) {
+        // An observer runs nothing, so it can keep nothing from running.
+        if let Some(grantor) = self.grantor.as_mut().filter(|_| !self.store.members().is_observer(&from)) {
+            grantor.request(now.mono, from, request);
+        }
+    }
+
+    /// Sends the grants that the voters have confirmed by now; whether there were any.
+    pub(super) fn grant_leases(&mut self, now: Now) -> bool {
+        let leadership = self.election.leadership();
+        self.grantor.take_if(|grantor| !leadership.mine || grantor.term() != leadership.term);
+        if leadership.mine && leadership.quorate {
+            self.grantor.get_or_insert_with(|| Grantor::new(leadership.term, now.mono));
+        }
+        let Some(grantor) = self.grantor.as_mut().filter(|grantor| grantor.is_waiting()) else { return false };
+        let Some(confirmed_at) = self.election.confirmed_at(now) else { return false };
+        let grants: Vec<_> = std::iter::from_fn(|| grantor.poll_grant(confirmed_at)).collect();
+        let has_granted = !grants.is_empty();
+        for (to, grant) in grants {
+            if to == self.me {
+                self.agent.handle(now, agent::Input::Granted(grant));
+            } else {
+                self.send(to, &Frame::LeaseGrant(grant), None);
+            }
+        }
+        has_granted
+    }
+
+    /// Whether the voters can go on without this node and do not yet. A daemon that stops waits for that, see [`super::Input::Stopping`].
+    #[must_use]
+    pub fn is_spare_voter(&self) -> bool {
+        let voters = self.leadership().voters;
+        voters.me && voters.count > MIN_VOTERS && !self.left
+    }
+
+    /// A daemon that stops asks to leave the voters, and takes that back when others have left first.
+    pub(super) fn resign_vote(&mut self, now: Now) {
+        if !self.is_stopping || self.retiring.is_some() {
+            return;
+        }
+        let stays = self.leadership().voters.me && !self.is_spare_voter();
+        self.election.handle(now, if stays { election::Input::Stay } else { election::Input::Retire });
+    }
+
+    /// Which machines a workload or a slot needs, as a sentence for a person. `None`: its policy is not `quorum`.
+    pub fn explain_quorum(&mut self, key: &ObjectKey) -> Option<String> {
+        (self.policy_of(key) == Ok(PartitionPolicy::Quorum)).then(|| self.describe_voters())
+    }
+
+    fn describe_voters(&self) -> String {
+        if self.release() < lease::SINCE {
+            return "Under the policy `quorum` nothing starts until all machines are upgraded.".to_owned();
+        }
+        let name = |id: &NodeId| self.store.members().get(id).map_or_else(|| id.short(), |member| member.name.clone());
+        let voters = &self.election.record().voters;
+        if let [(one, of_one), (other, of_other)] = voters.weights.iter().collect::<Vec<_>>()[..]
+            && of_one != of_other
+        {
+            let (heavy, light) = if of_one > of_other { (name(one), name(other)) } else { (name(other), name(one)) };
+            return format!(
+                "Under the policy `quorum` it goes on if {light} is lost, and stops if {heavy} is. With a third machine any one may be lost."
+            );
+        }
+        let missing: Vec<String> =
+            voters.weights.keys().filter(|id| !self.peers.alive.contains(id)).map(name).collect();
+        let (here, all) = (voters.weight_of(&self.peers.alive), voters.total());
+        let missing = if missing.is_empty() { String::new() } else { format!("; unreachable: {}", missing.join(", ")) };
+        format!(
+            "Under the policy `quorum` it runs only where more than half of the votes are. Here are {here} of {all}{missing}."
+        )
+    }
+}

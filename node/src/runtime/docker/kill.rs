@@ -1,0 +1,67 @@
+//! What the watchdog needs of an engine: which containers of some pods run, and their end at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bollard::query_parameters::{InspectContainerOptions, KillContainerOptions, ListContainersOptions};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::container::Owner;
+use super::{DockerClient, holder, words};
+
+/// A container that runs.
+#[derive(Debug, Clone)]
+pub(in crate::runtime) struct Running {
+    /// Its pod.
+    pub(in crate::runtime) uid: Arc<str>,
+    engine_id: String,
+    /// Its first process, as the engine numbers it.
+    pid: Option<i32>,
+}
+
+impl Running {
+    /// Kills it without the engine, if this user may.
+    pub(in crate::runtime) fn kill(&self) {
+        // The number may be that of another machine's process, or have been given out again.
+        let is_its = |pid: &i32| {
+            std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|groups| groups.contains(&self.engine_id))
+        };
+        if let Some(pid) = self.pid.filter(is_its) {
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+        }
+    }
+}
+
+impl DockerClient {
+    /// The running containers of some pods of a node by the engine's id, but for those that hold a network. `known`: the last answer.
+    pub(in crate::runtime) async fn running(
+        &self,
+        (cluster, node): (&str, &str),
+        pods: &BTreeSet<Arc<str>>,
+        known: &BTreeMap<String, Running>,
+    ) -> Result<BTreeMap<String, Running>, String> {
+        let docker = self.0.docker().await?;
+        let owner = Owner { cluster: cluster.to_owned(), node: node.to_owned(), boot: String::new() };
+        let options = ListContainersOptions { filters: Some(owner.filter(None)), ..ListContainersOptions::default() };
+        let mut running = BTreeMap::new();
+        for summary in docker.list_containers(Some(options)).await.map_err(|error| words::of(&error))? {
+            let id =
+                owner.container(summary.labels.as_ref()).filter(|id| pods.contains(&id.uid) && !holder::is_holder(id));
+            let (Some(id), Some(engine_id)) = (id, summary.id.filter(|id| !id.is_empty())) else { continue };
+            let mut pid = known.get(&engine_id).and_then(|known| known.pid);
+            if pid.is_none() {
+                let found = docker.inspect_container(&engine_id, None::<InspectContainerOptions>).await.ok();
+                pid = found.and_then(|found| i32::try_from(found.state?.pid?).ok()).filter(|pid| *pid > 0);
+            }
+            running.insert(engine_id.clone(), Running { uid: id.uid, engine_id, pid });
+        }
+        Ok(running)
+    }
+
+    /// Has the engine kill a container.
+    pub(in crate::runtime) async fn kill(&self, engine_id: &str) -> Result<(), String> {
+        let docker = self.0.docker().await?;
+        docker.kill_container(engine_id, None::<KillContainerOptions>).await.map_err(|error| words::of(&error))
+    }
+}

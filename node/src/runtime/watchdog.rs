@@ -1,0 +1,89 @@
+//! The daemon's side of the watchdog: a process of its own that kills containers whose lease has ended, also when the daemon is dead.
+//!
+//! Both share one file in memory, so a full disk stops no renewal and a reboot ends all leases. The process is in `process`.
+
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use serde::{Deserialize, Serialize};
+use skein_core::lease::Fence;
+
+use super::RuntimeConfig;
+use super::process::{SECRET_VARIABLES, whole};
+
+mod process;
+
+pub use process::watchdog_main;
+
+/// The hidden verb that runs [`watchdog_main`] with the path that follows it.
+pub const WATCHDOG_VERB: &str = "__watchdog";
+
+/// What the watchdog is told. It may be of another version than the daemon: fields are only ever added, with defaults.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Orders {
+    cluster: String,
+    node: String,
+    engine: Target,
+    /// Their instants count from the machine's boot.
+    fences: Vec<Fence>,
+}
+
+/// What runs the containers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Target {
+    /// A Docker engine at this address.
+    Docker(String),
+    /// The `process` runtime with this state directory.
+    Process(PathBuf),
+}
+
+/// The watchdog of one node.
+#[derive(Debug)]
+pub(super) struct Watchdog {
+    program: PathBuf,
+    /// Locked while the process runs. The orders are found by its path.
+    lock: PathBuf,
+    orders: Orders,
+}
+
+impl Watchdog {
+    /// Starts nothing yet.
+    pub(super) fn new(config: &RuntimeConfig, engine: Target) -> Self {
+        // The next daemon must find the orders however its directory is spelled.
+        let directory = config.data_dir.canonicalize().unwrap_or_else(|_| config.data_dir.clone());
+        let orders = Orders { cluster: config.cluster.clone(), node: config.node.clone(), engine, fences: Vec::new() };
+        Watchdog { program: config.shim.program.clone(), lock: directory.join("watchdog.lock"), orders }
+    }
+
+    /// What it was told last, by this daemon or an earlier one.
+    pub(super) fn fences(&self) -> Vec<Fence> {
+        let is_ours = |orders: &Orders| (&orders.cluster, &orders.node) == (&self.orders.cluster, &self.orders.node);
+        whole::read(&self.lock).filter(is_ours).map(|orders| orders.fences).unwrap_or_default()
+    }
+
+    /// Tells it all that it must enforce, and starts it if it does not run.
+    pub(super) fn enforce(&self, fences: &[Fence]) -> io::Result<()> {
+        whole::write(&self.lock, &Orders { fences: fences.to_vec(), ..self.orders.clone() })?;
+        if fences.is_empty() || try_lock(&self.lock)?.is_none() {
+            return Ok(());
+        }
+        let mut command = tokio::process::Command::new(&self.program);
+        for secret in SECRET_VARIABLES {
+            command.env_remove(secret);
+        }
+        command.arg0("skein").arg(WATCHDOG_VERB).arg(&self.lock).process_group(0);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(drop)
+    }
+}
+
+/// The lock; `None`: a watchdog holds it.
+fn try_lock(path: &Path) -> io::Result<Option<File>> {
+    let file = OpenOptions::new().create(true).append(true).open(path)?;
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
