@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use serde_json::Value;
+use skein_core::model::needs::is_sidecar;
 use skein_core::network::address::API_SERVICE;
 use skein_core::network::endpoints::{Endpoints, NameIn, PodFacts};
 use skein_core::network::plan::Protocol;
@@ -299,7 +300,7 @@ fn with_port(text: &str) -> Result<(&str, Option<u16>), String> {
 /// The protocol that a pod says it speaks at a port.
 fn declared(pod: &Value, number: u16) -> Protocol {
     let of = |list: &str| pod["spec"][list].as_array().into_iter().flatten();
-    let containers = of("containers").chain(of("initContainers").filter(|init| init["restartPolicy"] == "Always"));
+    let containers = of("containers").chain(of("initContainers").filter(|init| is_sidecar(init)));
     let mut ports = containers.flat_map(|container| container["ports"].as_array().into_iter().flatten());
     let protocol = ports.find(|port| port["containerPort"] == number).and_then(|port| port["protocol"].as_str());
     match protocol {

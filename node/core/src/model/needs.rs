@@ -116,7 +116,9 @@ impl PodNeeds {
     }
 }
 
-fn is_sidecar(init_container: &Value) -> bool {
+/// Whether an init container goes on beside the pod's containers.
+#[must_use]
+pub fn is_sidecar(init_container: &Value) -> bool {
     init_container["restartPolicy"] == "Always"
 }
 

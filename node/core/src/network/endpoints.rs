@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::plan::Protocol;
 use super::service::{Port, ServiceSpec, Target, list, number, protocol};
-use crate::model::needs::text_map;
+use crate::model::needs::{is_sidecar, text_map};
 
 /// The label of a hand-written slice that says whose endpoints it has.
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -109,7 +109,7 @@ impl PodFacts {
         }
         let own = list(&status["conditions"]).find(|condition| condition["type"] == "Ready");
         // Those that run beside the others have ports too.
-        let beside = list(&spec["initContainers"]).filter(|container| container["restartPolicy"] == "Always");
+        let beside = list(&spec["initContainers"]).filter(|container| is_sidecar(container));
         let ports = list(&spec["containers"]).chain(beside).flat_map(|container| list(&container["ports"]));
         let named = ports.filter_map(|port| {
             let name = port["name"].as_str().filter(|name| !name.is_empty())?;

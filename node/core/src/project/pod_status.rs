@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::metadata::time;
 use crate::cause;
+use crate::model::needs::is_sidecar;
 use crate::status::{ContainerPhase, ContainerStatus, Phase, PodStatus, Terminated};
 
 /// What the status is made from besides the node's report.
@@ -97,7 +98,7 @@ fn are_containers_ready(report: &PodStatus, about: &Circumstances<'_>) -> bool {
 
 /// The sidecars, then the containers.
 fn long_running<'a>(report: &'a PodStatus, spec: &'a Value) -> impl Iterator<Item = &'a ContainerStatus> {
-    report.containers.iter().filter(move |c| is_sidecar(spec, &c.name)).chain(main(report, spec))
+    report.containers.iter().filter(move |c| is_sidecar_named(spec, &c.name)).chain(main(report, spec))
 }
 
 fn of_report(status: &mut Map<String, Value>, report: &PodStatus, spec: &Value) {
@@ -129,9 +130,9 @@ fn is_named(spec: &Value, list: &str, name: &str) -> bool {
     containers.filter_map(|container| container.get("name")?.as_str()).any(|known| known == name)
 }
 
-fn is_sidecar(spec: &Value, name: &str) -> bool {
+fn is_sidecar_named(spec: &Value, name: &str) -> bool {
     let mut init = spec["initContainers"].as_array().into_iter().flatten();
-    init.any(|container| container["name"] == name && container["restartPolicy"] == "Always")
+    init.any(|container| container["name"] == name && is_sidecar(container))
 }
 
 fn phase_name(phase: Phase) -> &'static str {
@@ -177,7 +178,7 @@ fn initialized(report: &PodStatus, about: &Circumstances<'_>) -> Value {
     }
     // Once the others ran, theirs is done, whatever became of what was left of them.
     let begun = main(report, about.spec).any(|c| c.started || c.restart_count > 0 || !c.runtime_id.is_empty());
-    let is_done = |c: &ContainerStatus| well(&c.state) || (c.started && is_sidecar(about.spec, &c.name));
+    let is_done = |c: &ContainerStatus| well(&c.state) || (c.started && is_sidecar_named(about.spec, &c.name));
     let undone: Vec<&str> = init.filter(|c| !begun && !is_done(c)).map(|c| &*c.name).collect();
     let message = format!("containers with incomplete status: [{}]", undone.join(" "));
     condition("Initialized", undone.is_empty(), report.started_at_ms, Some(("ContainersNotInitialized", message)))

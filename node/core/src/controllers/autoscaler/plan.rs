@@ -10,7 +10,7 @@ use skein_gossip::NodeId;
 use super::{Asks, Past, Pod, Uses, decide};
 use crate::controllers::Notes;
 use crate::model::autoscaler::{AUTOSCALER_KIND, Autoscaler};
-use crate::model::needs::requests;
+use crate::model::needs::{is_sidecar, requests};
 use crate::model::{DEPLOYMENT_KIND, REPLICA_SET_KIND, STATEFUL_SET_KIND};
 use crate::status::Event;
 use crate::view::{PodView, View, WorkloadView};
@@ -150,7 +150,7 @@ fn asks_of(store: &Store, set: &ObjectKey) -> Asks {
     let json = store.object(set).map(|object| object.to_json()).unwrap_or_default();
     let containers = json.pointer("/spec/template/spec/containers").and_then(Value::as_array).into_iter().flatten();
     let init = json.pointer("/spec/template/spec/initContainers").and_then(Value::as_array).into_iter().flatten();
-    let containers = containers.chain(init.filter(|container| container["restartPolicy"] == "Always"));
+    let containers = containers.chain(init.filter(|container| is_sidecar(container)));
     containers.filter_map(|container| Some((container["name"].as_str()?.to_owned(), requests(container)))).collect()
 }
 
