@@ -39,6 +39,9 @@ pub use volumes::{VolumeClaimView, VolumeClaims};
 /// A node that was not heard of for this long is lost, if the pod does not say otherwise.
 pub const LOST_AFTER: Duration = Duration::from_millis(1500);
 
+/// The release that brought sidecars, readiness gates, persistent volumes and ephemeral storage.
+pub(crate) const SECOND_RELEASE: u32 = 2;
+
 /// Who is here, as this node's failure detector says.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Component {
@@ -134,6 +137,8 @@ pub struct NodeView {
     pub unschedulable: bool,
     /// Whether it only observes: it runs nothing, whatever people want of it.
     pub observes: bool,
+    /// Whether it runs the first release, which lacks some features of pods.
+    pub is_first_release: bool,
     /// What its engine offers.
     pub capacity: Arc<Capacity>,
     /// The images that it has, once more, for asking all nodes for one.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::affinity::NodeAffinity;
+use super::affinity::{self, NodeAffinity};
 use super::data::keeps_data;
 use super::inter_pod::InterPod;
 use super::quantity::Quantity;
@@ -65,6 +65,8 @@ pub struct PodNeeds {
     pub priority_class: String,
     /// Whether no pod is evicted for it, whatever its class says.
     pub never_preempts: bool,
+    /// What it has that nodes of the first release cannot run, in words.
+    pub newer_feature: Option<&'static str>,
 }
 
 impl PodNeeds {
@@ -97,6 +99,7 @@ impl PodNeeds {
             volume_claims: volume_claim::named_by(spec),
             priority_class: spec["priorityClassName"].as_str().unwrap_or_default().to_owned(),
             never_preempts: spec["preemptionPolicy"] == "Never",
+            newer_feature: newer_feature(spec),
             ..PodNeeds::default()
         };
         let host_network = spec.get("hostNetwork").and_then(Value::as_bool).unwrap_or(false);
@@ -114,6 +117,18 @@ impl PodNeeds {
         }
         needs
     }
+}
+
+/// The first release passes over fields that it does not know: it would wait for a sidecar to end, and mount empty folders.
+fn newer_feature(spec: &Value) -> Option<&'static str> {
+    let has_volume = |kind: &str| affinity::list(&spec["volumes"]).any(|volume| volume[kind].is_object());
+    let features = [
+        ("sidecars", affinity::list(&spec["initContainers"]).any(is_sidecar)),
+        ("readiness gates", spec["readinessGates"][0].is_object()),
+        ("persistent volumes", has_volume("persistentVolumeClaim")),
+        ("NFS volumes", has_volume("nfs")),
+    ];
+    features.into_iter().find_map(|(feature, is_used)| is_used.then_some(feature))
 }
 
 /// Whether an init container goes on beside the pod's containers.

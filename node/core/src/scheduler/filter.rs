@@ -15,6 +15,8 @@ pub enum Refusal<'a> {
     NotReady,
     /// It is an observer: it runs nothing.
     Observes,
+    /// Its release lacks this feature of the pod.
+    Outdated(&'a str),
     /// The pod names another node.
     NodeName,
     /// People want no new pods there.
@@ -68,6 +70,9 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
     }
     if !room.is_open && !node.is_ready() {
         return Some(Refusal::NotReady);
+    }
+    if let Some(feature) = needs.newer_feature.filter(|_| node.is_first_release) {
+        return Some(Refusal::Outdated(feature));
     }
     if !needs.node_name.is_empty() {
         // As in Kubernetes: who names a node has scheduled the pod already. The node itself still admits what fits.

@@ -52,6 +52,7 @@ pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeed
         Refusal::NotReady if !room.node.reported => "it has not said yet what it offers".to_owned(),
         Refusal::NotReady => format!("its engine does not answer ({})", capacity.message),
         Refusal::Observes => "it is an observer, which runs no pods".to_owned(),
+        Refusal::Outdated(feature) => format!("its release of skein has no {feature}; upgrade it"),
         Refusal::NodeName => format!("the pod asks for node {}", needs.node_name),
         Refusal::Unschedulable => "it is cordoned".to_owned(),
         Refusal::NodeSelector => {
@@ -91,6 +92,7 @@ fn reason(refusal: &Refusal<'_>) -> String {
         Refusal::Unreachable => format!("node(s) had untolerated taint {{{UNREACHABLE}: }}"),
         Refusal::NotReady => format!("node(s) had untolerated taint {{{NOT_READY}: }}"),
         Refusal::Observes => "node(s) were observers".to_owned(),
+        Refusal::Outdated(_) => "node(s) ran an earlier release of skein".to_owned(),
         Refusal::NodeName => "node(s) didn't match the requested node name".to_owned(),
         Refusal::Unschedulable => "node(s) were unschedulable".to_owned(),
         Refusal::NodeSelector | Refusal::NodeAffinity => "node(s) didn't match Pod's node affinity/selector".to_owned(),

@@ -34,6 +34,7 @@ fn node(n: u16) -> NodeView {
         taints: Arc::default(),
         unschedulable: false,
         observes: false,
+        is_first_release: false,
         capacity: Capacity {
             ready: true,
             cpu_millis: 4000,
@@ -327,4 +328,23 @@ fn a_thousand_pods_find_their_places_on_five_hundred_nodes() {
     let mut counts: BTreeMap<&String, usize> = BTreeMap::new();
     placed.iter().for_each(|node| *counts.entry(node).or_default() += 1);
     assert!(counts.len() == 500 && counts.values().all(|count| *count == 2));
+}
+
+#[test]
+fn a_node_of_the_first_release_gets_no_pod_that_it_would_run_wrongly() {
+    let view = view([NodeView { is_first_release: true, ..node(1) }, node(2)]);
+    let room = Room::new(&view, Vec::new());
+    for (feature, spec) in [
+        ("sidecars", json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}]})),
+        ("readiness gates", json!({"readinessGates": [{"conditionType": "a"}]})),
+        ("NFS volumes", json!({"volumes": [{"name": "v", "nfs": {"server": "s", "path": "/"}}]})),
+        ("persistent volumes", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]})),
+    ] {
+        let said = room.explain(&pod(spec), 0);
+        assert!(
+            said.starts_with("1/2") && said.contains(&format!("n1: its release of skein has no {feature}")),
+            "{said}"
+        );
+    }
+    assert_eq!(room.explain(&pod(json!({})), 0), "2/2 nodes are available.");
 }

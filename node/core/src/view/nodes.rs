@@ -8,7 +8,7 @@ use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::{NodeId, Now};
 
 use super::changes::Changes;
-use super::{Component, LOST_AFTER, NodeView, ViewCache};
+use super::{Component, LOST_AFTER, NodeView, SECOND_RELEASE, ViewCache};
 use crate::model::needs::text_map;
 use crate::model::taint::Taint;
 use crate::model::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
@@ -145,6 +145,7 @@ fn look(store: &Store, component: &Component, now: Now, cache: &mut ViewCache, i
         taints: cache.taints(id, &spec.taints, now.mono),
         unschedulable: spec.unschedulable,
         observes: store.members().is_observer(&id),
+        is_first_release: status.as_ref().is_some_and(|status| status.speaks < SECOND_RELEASE),
         images: Images::of(&capacity.images),
         capacity: capacity.into(),
         used: Used::default(),

@@ -144,7 +144,13 @@ impl World {
             Capacity { ready: true, max_pods: 110, cpu_millis: 4000, memory_bytes: 4 << 30, ..Capacity::default() };
         change(&mut capacity);
         let labels = [("kubernetes.io/hostname".to_owned(), format!("n{n}"))].into();
-        let status = NodeStatus { name: format!("n{n}"), capacity, labels, ..NodeStatus::default() };
+        let status = NodeStatus {
+            name: format!("n{n}"),
+            capacity,
+            labels,
+            speaks: crate::node::SPEAKS,
+            ..NodeStatus::default()
+        };
         self.say(n, "node", &postcard::to_stdvec(&status).unwrap());
     }
 
@@ -152,7 +158,13 @@ impl World {
     pub(crate) fn claim(&mut self, n: usize, claim: Claim) {
         let capacity =
             Capacity { ready: true, max_pods: 110, cpu_millis: 4000, memory_bytes: 4 << 30, ..Capacity::default() };
-        let status = NodeStatus { name: format!("n{n}"), capacity, claims: [claim].into(), ..NodeStatus::default() };
+        let status = NodeStatus {
+            name: format!("n{n}"),
+            capacity,
+            claims: [claim].into(),
+            speaks: crate::node::SPEAKS,
+            ..NodeStatus::default()
+        };
         self.say(n, "node", &postcard::to_stdvec(&status).unwrap());
     }
 
