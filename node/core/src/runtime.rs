@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 pub mod garbage;
 pub mod logins;
 pub mod network;
+pub mod storage;
 
 /// Names one container: the pod's uid, the container's name in the pod, and which start of it this is.
 ///
@@ -335,6 +336,13 @@ pub enum RuntimeAction {
         /// The pod.
         uid: Arc<str>,
     },
+    /// Measure a pod's ephemeral storage. Answered by `StorageMeasured`.
+    MeasureStorage {
+        /// The pod.
+        uid: Arc<str>,
+        /// What of it.
+        query: storage::StorageQuery,
+    },
     /// Create and start. Answered by `Started` or `StartFailed`. Creating a [`ContainerRef`] that exists adopts it.
     Start(Box<ContainerSpec>),
     /// Ask to end, and kill after the grace. Answered by `Exited` (or `StopFailed`); stopping what is gone answers `Exited` with code `None`.
@@ -469,6 +477,13 @@ pub enum RuntimeEvent {
         uid: Arc<str>,
         /// Why, in words for a person.
         message: String,
+    },
+    /// A pod's ephemeral storage was measured, as far as it could be.
+    StorageMeasured {
+        /// The pod.
+        uid: Arc<str>,
+        /// What it takes.
+        used: storage::StorageUse,
     },
     /// It runs.
     Started(ContainerInfo),

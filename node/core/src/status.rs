@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Deserializer, Serialize};
-use skein_crdt_state::{ObjectKey, WriteId};
+use skein_crdt_state::{ObjectKey, Store, WriteId};
+use skein_gossip::NodeId;
 
 use crate::cause::FAILED_SCHEDULING;
 use crate::network::plan::PublicKey;
@@ -41,6 +42,15 @@ pub struct NodeStatus {
     /// What others must know of it to share a pod network. Nothing, while there may be members that do not understand it.
     #[serde(deserialize_with = "appended")]
     pub network: NetworkStatus,
+}
+
+/// The section of a node's reports with its ephemeral storage, in bytes.
+pub const STORAGE: &str = "storage";
+
+/// How many bytes of ephemeral storage a node has; `None`: it does not say.
+#[must_use]
+pub fn storage_of(store: &Store, node: &NodeId) -> Option<u64> {
+    postcard::from_bytes(&store.report(node, STORAGE)?.body).ok()
 }
 
 /// What a node says of its place in the pod network.

@@ -141,6 +141,8 @@ pub struct NodeView {
     pub is_first_release: bool,
     /// What its engine offers.
     pub capacity: Arc<Capacity>,
+    /// Its ephemeral storage; `None`: it does not say, and any request fits.
+    pub storage_bytes: Option<u64>,
     /// The images that it has, once more, for asking all nodes for one.
     pub images: Images,
     /// What the pods that are placed there take together, those that have ended left out.

@@ -67,8 +67,7 @@ pub fn value(check: Check, value: &Value, path: &str, problems: &mut Vec<Problem
 fn resource_fault(name: &str, path: &str) -> Option<Problem> {
     let named = || Value::from(name);
     match name {
-        "cpu" | "memory" => None,
-        "ephemeral-storage" => Some(Problem::unheeded(path, "skein neither counts nor limits it yet")),
+        "cpu" | "memory" | "ephemeral-storage" => None,
         _ if !name.contains('/') && !name.starts_with("hugepages-") => {
             Some(Problem::invalid(path, &named(), "must be a standard resource type or fully qualified"))
         }

@@ -1,4 +1,5 @@
 //! The folders of claims in the data directory: those of claims that were deleted go. Which may go is the core's word.
+//! The size of that directory's disk is reported from here too.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -12,8 +13,25 @@ use crate::core_handle::CoreHandle;
 /// How often it is looked for folders whose claims were deleted.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
+/// How soon the size of the disk is offered again while the node may not report it yet.
+const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(2);
+
+/// Looks after the storage of pods until the node stops.
+pub(super) async fn run(data_dir: PathBuf, core: CoreHandle) {
+    tokio::join!(report_capacity(data_dir.clone(), core.clone()), remove_deleted(data_dir, core));
+}
+
+/// Reports the node's ephemeral storage once: as with a kubelet it is the size of the disk that has the pods' volumes.
+async fn report_capacity(data_dir: PathBuf, core: CoreHandle) {
+    let size = nix::sys::statvfs::statvfs(&data_dir).map(|disk| disk.blocks().saturating_mul(disk.fragment_size()));
+    let Ok(bytes @ 1..) = size else { return };
+    while matches!(core.query(move |node, now| node.report_storage(now, bytes)).await, Ok(false)) {
+        tokio::time::sleep(REPORT_AGAIN_AFTER).await;
+    }
+}
+
 /// Removes the folders of claims that were deleted, once no pod uses them.
-pub(super) async fn remove_deleted(data_dir: PathBuf, core: CoreHandle) {
+async fn remove_deleted(data_dir: PathBuf, core: CoreHandle) {
     let dir = data_dir.join(VOLUMES_FOLDER);
     // What cannot be removed is said once.
     let mut stays: BTreeSet<String> = BTreeSet::new();

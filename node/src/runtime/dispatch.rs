@@ -21,6 +21,7 @@ use super::links::LinkRequest;
 use super::volumes::VolumeStore;
 
 mod network;
+mod storage;
 
 /// How many actions may wait or be carried out at once. One more is refused by its own failure event.
 pub const ACTION_QUEUE_LIMIT: usize = 4096;
@@ -128,6 +129,7 @@ pub(super) fn dispatcher<E: Engine>(
         stops: Semaphore::new(STOPS_LIMIT),
         probes: Semaphore::new(PROBES_LIMIT),
         hooks: Semaphore::new(HOOKS_LIMIT),
+        measurements: Semaphore::new(storage::MEASUREMENTS_LIMIT),
     };
     let dispatcher = Dispatcher {
         actions,
@@ -150,6 +152,7 @@ enum Lane {
     Image(String),
     Container(ContainerRef),
     Volumes(Arc<str>),
+    Storage(Arc<str>),
     /// A probe waits for nothing but itself: a slow stop must not keep a container from being seen as unready.
     Probe(ContainerRef, u64),
 }
@@ -166,6 +169,7 @@ impl Lane {
             RuntimeAction::WriteVolumes { uid, .. } | RuntimeAction::RemoveVolumes { uid } => {
                 Lane::Volumes(uid.clone())
             }
+            RuntimeAction::MeasureStorage { uid, .. } => Lane::Storage(uid.clone()),
             RuntimeAction::Start(spec) => Lane::Container(spec.id.clone()),
             RuntimeAction::Stop { id, .. } | RuntimeAction::Remove { id } => Lane::Container(id.clone()),
             RuntimeAction::Probe { id, token, .. } => Lane::Probe(id.clone(), *token),
@@ -267,6 +271,7 @@ struct Work<E> {
     stops: Semaphore,
     probes: Semaphore,
     hooks: Semaphore,
+    measurements: Semaphore,
 }
 
 impl<E: Engine> Work<E> {
@@ -305,19 +310,8 @@ impl<E: Engine> Work<E> {
                 })
                 .await;
             }
-            RuntimeAction::RemoveVolumes { uid } => {
-                let pod = uid.clone();
-                // Where none can be made there are none to remove.
-                let removed = match self.volumes {
-                    Some(_) => self.with_volumes(move |store| store.remove(&pod)).await,
-                    None => Ok(()),
-                };
-                self.send(match removed {
-                    Ok(()) => RuntimeEvent::VolumesRemoved { uid },
-                    Err(message) => RuntimeEvent::VolumesNotRemoved { uid, message },
-                })
-                .await;
-            }
+            RuntimeAction::RemoveVolumes { uid } => self.remove_volumes(uid).await,
+            RuntimeAction::MeasureStorage { uid, query } => self.measure(uid, query).await,
             RuntimeAction::Start(spec) => {
                 let _permit = self.starts.acquire().await;
                 self.start(&spec).await;
@@ -346,6 +340,20 @@ impl<E: Engine> Work<E> {
                 self.send(RuntimeEvent::Probed { id, token, result: result.map(drop) }).await;
             }
         }
+    }
+
+    async fn remove_volumes(&self, uid: Arc<str>) {
+        let pod = uid.clone();
+        // Where none can be made there are none to remove.
+        let removed = match self.volumes {
+            Some(_) => self.with_volumes(move |store| store.remove(&pod)).await,
+            None => Ok(()),
+        };
+        self.send(match removed {
+            Ok(()) => RuntimeEvent::VolumesRemoved { uid },
+            Err(message) => RuntimeEvent::VolumesNotRemoved { uid, message },
+        })
+        .await;
     }
 
     async fn probe(&self, id: &ContainerRef, action: &ProbeAction, limit: Duration) -> Result<Option<String>, String> {
@@ -493,6 +501,9 @@ fn failure(order: &Order, message: String) -> RuntimeEvent {
         }
         RuntimeAction::WriteVolumes { uid, .. } => RuntimeEvent::VolumesFailed { uid: uid.clone(), message },
         RuntimeAction::RemoveVolumes { uid } => RuntimeEvent::VolumesNotRemoved { uid: uid.clone(), message },
+        RuntimeAction::MeasureStorage { uid, .. } => {
+            RuntimeEvent::StorageMeasured { uid: uid.clone(), used: Default::default() }
+        }
         RuntimeAction::Start(spec) => not_created(&spec.id, message),
         RuntimeAction::Stop { id, .. } => RuntimeEvent::StopFailed { id: id.clone(), message },
         RuntimeAction::Remove { id } => RuntimeEvent::RemoveFailed { id: id.clone(), message },

@@ -515,6 +515,13 @@ impl Engine for DockerEngine {
         }
     }
 
+    async fn written_bytes(&self, id: &ContainerRef) -> Option<u64> {
+        let engine_id = self.find(id).await.ok()??.id?;
+        let docker = self.connection.docker().await.ok()?;
+        let found = docker.inspect_container(&engine_id, Some(InspectContainerOptions { size: true })).await.ok()?;
+        u64::try_from(found.size_rw?).ok()
+    }
+
     async fn logs(&self, id: &ContainerRef, options: LogOptions) -> Result<LogStream, LogError> {
         let docker = self.connection.docker().await.map_err(|message| LogError::engine(id, message))?;
         let found = self.find(id).await.map_err(|message| LogError::engine(id, message))?;

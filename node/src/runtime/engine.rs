@@ -78,6 +78,10 @@ pub(super) trait Engine: Send + Sync + 'static {
         action: &ProbeAction,
         timeout: Duration,
     ) -> impl Future<Output = Result<Option<String>, String>> + Send;
+    /// How many bytes a container has written beside its volumes; `None`: that cannot be told.
+    fn written_bytes(&self, _id: &ContainerRef) -> impl Future<Output = Option<u64>> + Send {
+        std::future::ready(None)
+    }
     /// Reads logs.
     fn logs(&self, id: &ContainerRef, options: LogOptions) -> impl Future<Output = Result<LogStream, LogError>> + Send;
     /// Reports capacity, and the exits of containers that `ledger` has as running, for ever.

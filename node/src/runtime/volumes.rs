@@ -4,6 +4,7 @@
 
 mod beneath;
 mod files;
+mod size;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +76,15 @@ impl VolumeStore {
         }
         self.touched().remove(uid);
         Ok(())
+    }
+
+    /// How many bytes some volumes of a pod take, by their names.
+    pub(super) fn sizes(&self, uid: &str, volumes: &[String]) -> BTreeMap<String, u64> {
+        let measure = |name: &String| {
+            let below = Path::new(sound(uid).ok()?).join(sound(name).ok()?);
+            Some((name.clone(), size::of(&self.disk.join(&below)).max(size::of(&self.memory.join(&below)))))
+        };
+        volumes.iter().filter_map(measure).collect()
     }
 
     /// Removes what earlier lives of the daemon left of pods that have no container any more.

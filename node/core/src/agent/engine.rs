@@ -100,6 +100,9 @@ impl Agent {
             RuntimeEvent::VolumesNotRemoved { uid, .. } => {
                 self.with_pod(now, &uid, |pod, ctx| pod.volumes.removed(false, ctx));
             }
+            RuntimeEvent::StorageMeasured { uid, used } => {
+                self.with_pod(now, &uid, |pod, ctx| pod.storage_measured(&used, ctx));
+            }
             RuntimeEvent::Started(info) => {
                 self.with_pod(now, &info.id.uid, |pod, ctx| pod.started(&info, ctx));
             }

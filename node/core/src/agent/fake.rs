@@ -153,6 +153,9 @@ impl FakeRuntime {
                 RuntimeEvent::VolumesWritten { uid }
             }
             RuntimeAction::WriteVolumes { uid, .. } => RuntimeEvent::VolumesFailed { uid, message: message() },
+            RuntimeAction::MeasureStorage { uid, .. } => {
+                RuntimeEvent::StorageMeasured { uid, used: Default::default() }
+            }
             RuntimeAction::RemoveVolumes { uid } if works => {
                 let known = self.containers.keys().filter(|id| !self.unseen.contains(id));
                 assert!(known.into_iter().all(|id| id.uid != uid), "containers outlive their volumes");
@@ -291,6 +294,7 @@ fn container_of(action: &RuntimeAction) -> Option<&ContainerRef> {
         RuntimeAction::List
         | RuntimeAction::EnsureImage { .. }
         | RuntimeAction::Probe { .. }
+        | RuntimeAction::MeasureStorage { .. }
         | RuntimeAction::WriteVolumes { .. }
         | RuntimeAction::RemoveVolumes { .. } => None,
     }

@@ -29,6 +29,7 @@ mod init;
 mod network;
 mod report;
 mod sidecars;
+mod storage;
 
 use init::Turn;
 
@@ -86,6 +87,7 @@ pub(super) struct Pod {
     pub(super) reported: Option<PodStatus>,
     pub(super) volumes: Volumes,
     network: network::Own,
+    storage: storage::Storage,
     template: Option<Arc<PodTemplateSpec>>,
     init: Vec<Container>,
     containers: Vec<Container>,
@@ -108,7 +110,7 @@ pub(super) struct Pod {
     ip: String,
     /// Why it cannot be started yet, for people.
     complaint: String,
-    /// Whether it was active for longer than it may.
+    /// Whether it was active for longer than it may, or took more storage: it fails for that.
     overdue: bool,
     /// Whether none of its containers has run since the machine was last started, as far as was found.
     anew: bool,
@@ -130,6 +132,7 @@ impl Pod {
             containers: made(|spec| &spec.containers),
             volumes: Volumes::default(),
             network: network::Own::default(),
+            storage: storage::Storage::default(),
             identity,
             admission: Admission::Open,
             reported: None,
@@ -282,6 +285,7 @@ impl Pod {
                 Turn::Nobody => {}
             }
             self.step_added(may_start, ctx);
+            self.measure_storage(ctx);
         }
     }
 

@@ -7,6 +7,7 @@ mod found;
 mod image;
 mod network;
 mod sidecars;
+mod storage;
 mod tokens;
 
 use serde_json::json;

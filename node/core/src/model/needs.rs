@@ -13,6 +13,9 @@ use super::quantity::Quantity;
 use super::taint::Toleration;
 use super::volume_claim;
 
+/// The resource that stands for a node's disk: writable layers and `emptyDir` volumes.
+pub const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
+
 /// A port of the host that a container wants for itself.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
@@ -41,6 +44,10 @@ pub struct PodNeeds {
     pub cpu_millis: u64,
     /// Bytes.
     pub memory_bytes: u64,
+    /// Bytes of ephemeral storage.
+    pub storage_bytes: u64,
+    /// What it may use at most, by resource; of `cpu` in thousandths.
+    pub limits: BTreeMap<String, u64>,
     /// Other resources by name. No node of ours offers any, so a pod that asks for one waits and says so.
     pub other: BTreeMap<String, u64>,
     /// Ports of the host.
@@ -99,18 +106,18 @@ impl PodNeeds {
             volume_claims: volume_claim::named_by(spec),
             priority_class: spec["priorityClassName"].as_str().unwrap_or_default().to_owned(),
             never_preempts: spec["preemptionPolicy"] == "Never",
+            limits: pod_total(containers, init, limits),
             newer_feature: newer_feature(spec),
             ..PodNeeds::default()
         };
         let host_network = spec.get("hostNetwork").and_then(Value::as_bool).unwrap_or(false);
         let lasting = containers.iter().chain(init.iter().filter(|container| is_sidecar(container)));
         needs.host_ports = lasting.flat_map(|container| host_ports(container, host_network)).collect();
-        for (name, amount) in pod_requests(containers, init) {
+        for (name, amount) in pod_total(containers, init, requests) {
             match name.as_str() {
                 "cpu" => needs.cpu_millis = amount,
                 "memory" => needs.memory_bytes = amount,
-                // Local disk is not accounted for: images and logs share it with everything else on the host.
-                "ephemeral-storage" => {}
+                EPHEMERAL_STORAGE => needs.storage_bytes = amount,
                 _ if amount == 0 => {}
                 _ => drop(needs.other.insert(name, amount)),
             }
@@ -139,11 +146,11 @@ pub fn is_sidecar(init_container: &Value) -> bool {
 
 /// The most that a pod asks for at any time. Init containers run one after the other, each beside the sidecars before it; the
 /// containers run beside all sidecars.
-fn pod_requests(containers: &[Value], init: &[Value]) -> BTreeMap<String, u64> {
+fn pod_total(containers: &[Value], init: &[Value], of: fn(&Value) -> BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     let (mut running, mut most) = (BTreeMap::<String, u64>::new(), BTreeMap::<String, u64>::new());
     let in_order = init.iter().map(|one| (one, is_sidecar(one))).chain(containers.iter().map(|one| (one, true)));
     for (container, stays) in in_order {
-        for (name, amount) in requests(container) {
+        for (name, amount) in of(container) {
             let together = running.get(&name).map_or(amount, |sum| sum.saturating_add(amount));
             if stays {
                 running.insert(name.clone(), together);
@@ -181,16 +188,20 @@ fn host_ports(container: &Value, host_network: bool) -> Vec<HostPort> {
 
 /// A container's requests, of `cpu` in thousandths; what has a limit and no request asks for its limit.
 pub(crate) fn requests(container: &Value) -> BTreeMap<String, u64> {
-    let resources = |field: &str| {
-        let map = container.get("resources").and_then(|resources| resources.get(field)).and_then(Value::as_object);
-        map.into_iter().flatten().filter_map(|(name, amount)| {
-            let quantity = Quantity::deserialize(amount).ok()?;
-            Some((name.clone(), if name == "cpu" { quantity.millis() } else { quantity.units() }))
-        })
-    };
-    let mut asks: BTreeMap<String, u64> = resources("limits").collect();
-    asks.extend(resources("requests"));
+    let mut asks = limits(container);
+    asks.extend(amounts(&container["resources"]["requests"]));
     asks
+}
+
+fn limits(container: &Value) -> BTreeMap<String, u64> {
+    amounts(&container["resources"]["limits"]).collect()
+}
+
+fn amounts(resources: &Value) -> impl Iterator<Item = (String, u64)> {
+    resources.as_object().into_iter().flatten().filter_map(|(name, amount)| {
+        let quantity = Quantity::deserialize(amount).ok()?;
+        Some((name.clone(), if name == "cpu" { quantity.millis() } else { quantity.units() }))
+    })
 }
 
 #[cfg(test)]

@@ -24,6 +24,17 @@ impl Quantity {
     }
 }
 
+/// Bytes with the greatest suffix that loses nothing: `64Mi`, `5G`.
+#[must_use]
+pub fn format_bytes(bytes: u128) -> String {
+    let suffixes = ["Ei", "E", "Pi", "P", "Ti", "T", "Gi", "G", "Mi", "M", "Ki", "k"];
+    let exact = suffixes.into_iter().find_map(|suffix| {
+        let unit = parse(&format!("1{suffix}"))? / 1000;
+        (bytes > 0 && bytes.is_multiple_of(unit)).then(|| format!("{}{suffix}", bytes / unit))
+    });
+    exact.unwrap_or_else(|| bytes.to_string())
+}
+
 /// A text that is no quantity, or a negative one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{0}\" is not a quantity (expected a number such as 500m, 1.5 or 64Mi)")]

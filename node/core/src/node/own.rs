@@ -5,12 +5,23 @@ use skein_gossip::{NodeId, Now};
 
 use super::Node;
 use super::start::has_api;
-use crate::status::{Event, MAX_EVENTS, NodeStatus};
+use crate::status::{Event, MAX_EVENTS, NodeStatus, STORAGE};
+use crate::view::SECOND_RELEASE;
 
 impl Node {
     pub(super) fn say_status(&mut self, now: Now) {
         let body = postcard::to_stdvec(&self.status).unwrap_or_default();
         self.say(now, "node", &body);
+    }
+
+    /// Reports this node's ephemeral storage. `false`: it is too early, as while not all members understand that.
+    pub fn report_storage(&mut self, now: Now, bytes: u64) -> bool {
+        let may_say = self.catch_up.done && !self.left && self.release() >= SECOND_RELEASE;
+        if may_say {
+            self.say(now, STORAGE, &postcard::to_stdvec(&bytes).unwrap_or_default());
+            self.settle(now);
+        }
+        may_say
     }
 
     /// The machine has other addresses: peers, users and the pods that start from now on are told.

@@ -30,7 +30,7 @@ use crate::network::objects::{RANGE_KIND, range_of};
 use crate::network::service::SERVICE_KIND;
 use crate::request::grace::{self, SOONER_KIND};
 use crate::slot::{Claims, SLOT_KIND, pod_uid};
-use crate::status::{Claim, Events, NodeStatus, PodStatus};
+use crate::status::{Claim, Events, NodeStatus, PodStatus, STORAGE, storage_of};
 
 /// What a Node object's `spec.providerID` starts with; the node's id follows.
 const PROVIDER_PREFIX: &str = "skein://";
@@ -124,7 +124,7 @@ impl Facts {
                 }
                 StoreChange::Object(key) => self.object(sources, key, &mut open),
                 StoreChange::Report(node, section) => match &**section {
-                    "node" => {
+                    "node" | STORAGE => {
                         nodes.insert(*node);
                         self.claimed(sources, *node, &mut open);
                     }
@@ -191,6 +191,7 @@ impl Facts {
             object: object.map(|object| &**object),
             status: status.as_ref(),
             reported_ms,
+            storage_bytes: storage_of(store, id),
             alive: facts.alive,
             observes: store.members().is_observer(id),
         };

@@ -5,6 +5,7 @@ use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState};
 use skein_gossip::NodeId;
 
 use super::metadata::{self, time};
+use crate::model::needs::EPHEMERAL_STORAGE;
 use crate::runtime::Capacity;
 use crate::status::NodeStatus;
 
@@ -19,6 +20,7 @@ pub(super) struct About<'a> {
     pub(super) status: Option<&'a NodeStatus>,
     /// When its report was made, in milliseconds since the Unix epoch; 0: there is none.
     pub(super) reported_ms: u64,
+    pub(super) storage_bytes: Option<u64>,
     pub(super) alive: bool,
     /// Whether it is an observer: it takes no pods, which is shown as if it were cordoned for good.
     pub(super) observes: bool,
@@ -88,8 +90,8 @@ fn status(node: &About<'_>) -> Value {
     let images: Vec<Value> =
         capacity.images.iter().map(|(name, bytes)| json!({"names": [name], "sizeBytes": bytes})).collect();
     json!({
-        "capacity": resources(capacity),
-        "allocatable": resources(capacity),
+        "capacity": resources(capacity, node.storage_bytes),
+        "allocatable": resources(capacity, node.storage_bytes),
         "conditions": conditions(node),
         "addresses": addresses,
         "nodeInfo": {
@@ -108,7 +110,7 @@ fn status(node: &About<'_>) -> Value {
     })
 }
 
-fn resources(capacity: &Capacity) -> Value {
+fn resources(capacity: &Capacity, storage_bytes: Option<u64>) -> Value {
     let cpu = match capacity.cpu_millis {
         millis if millis.is_multiple_of(1000) => (millis / 1000).to_string(),
         millis => format!("{millis}m"),
@@ -117,7 +119,11 @@ fn resources(capacity: &Capacity) -> Value {
         bytes if bytes.is_multiple_of(1024) => format!("{}Ki", bytes / 1024),
         bytes => bytes.to_string(),
     };
-    json!({"cpu": cpu, "memory": memory, "pods": capacity.max_pods.to_string()})
+    let mut all = json!({"cpu": cpu, "memory": memory, "pods": capacity.max_pods.to_string()});
+    if let Some(bytes) = storage_bytes {
+        all[EPHEMERAL_STORAGE] = format!("{}Ki", bytes / 1024).into();
+    }
+    all
 }
 
 /// A rendered node with the moments since which its conditions hold, as far as this peer knows them. `before` is the node as this peer

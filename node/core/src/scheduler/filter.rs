@@ -37,6 +37,8 @@ pub enum Refusal<'a> {
     Cpu,
     /// Not enough memory is left.
     Memory,
+    /// Not enough ephemeral storage is left.
+    Storage,
     /// It has none, or not enough, of another resource.
     Resource(&'a str),
     /// It lacks this label, over which the pod must be spread.
@@ -54,7 +56,7 @@ pub enum Refusal<'a> {
 impl Refusal<'_> {
     /// Whether the node might do if other pods went.
     pub(super) fn is_for_other_pods(&self) -> bool {
-        matches!(self, Self::HostPort(_) | Self::TooManyPods | Self::Cpu | Self::Memory)
+        matches!(self, Self::HostPort(_) | Self::TooManyPods | Self::Cpu | Self::Memory | Self::Storage)
             || matches!(self, Self::Skew(_) | Self::PodAntiAffinity(_) | Self::ExistingAntiAffinity(_))
     }
 }
@@ -118,6 +120,11 @@ fn resources<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Refusal<'a>
     }
     if needs.memory_bytes > 0 && needs.memory_bytes > room.memory_bytes.saturating_sub(room.used.memory_bytes()) {
         return Some(Refusal::Memory);
+    }
+    if needs.storage_bytes > 0
+        && room.node.storage_bytes.is_some_and(|all| needs.storage_bytes > room.used.storage_left(all))
+    {
+        return Some(Refusal::Storage);
     }
     needs.other.keys().next().map(|name| Refusal::Resource(name))
 }

@@ -82,6 +82,11 @@ pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeed
             let (asked, all) = (mib(needs.memory_bytes), capacity.memory_bytes >> 20);
             format!("{asked}Mi memory asked for, {}Mi of {all}Mi free", free >> 20)
         }
+        Refusal::Storage => {
+            let all = room.node.storage_bytes.unwrap_or(0);
+            let (asked, free) = (needs.storage_bytes.div_ceil(1 << 20), room.used.storage_left(all) >> 20);
+            format!("{asked}Mi ephemeral-storage asked for, {free}Mi of {}Mi free", all >> 20)
+        }
         Refusal::Resource(name) => format!("it has no {name}"),
     }
 }
@@ -109,6 +114,7 @@ fn reason(refusal: &Refusal<'_>) -> String {
         Refusal::TooManyPods => "Too many pods".to_owned(),
         Refusal::Cpu => "Insufficient cpu".to_owned(),
         Refusal::Memory => "Insufficient memory".to_owned(),
+        Refusal::Storage => "Insufficient ephemeral-storage".to_owned(),
         Refusal::Resource(name) => format!("Insufficient {name}"),
     }
 }

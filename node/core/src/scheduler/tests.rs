@@ -43,6 +43,7 @@ fn node(n: u16) -> NodeView {
             ..Capacity::default()
         }
         .into(),
+        storage_bytes: None,
         images: Images::default(),
         used: Used::default(),
         engine_down_since: None,
@@ -347,4 +348,15 @@ fn a_node_of_the_first_release_gets_no_pod_that_it_would_run_wrongly() {
         );
     }
     assert_eq!(room.explain(&pod(json!({})), 0), "2/2 nodes are available.");
+}
+
+#[test]
+fn ephemeral_storage_counts_on_nodes_that_report_it() {
+    let needs = pod(json!({"containers": [{"name": "a", "resources": {"limits": {"ephemeral-storage": "2Gi"}}}]}));
+    let [mut taken, free] = [1, 2].map(|n| NodeView { storage_bytes: Some(3 << 30), ..node(n) });
+    taken.used.add(&needs);
+    let view = view([taken, free, node(3)]);
+    let said = Room::new(&view, Vec::new()).explain(&needs, 0);
+    assert!(said.starts_with("2/3 nodes are available: 1 Insufficient ephemeral-storage."), "{said}");
+    assert!(said.contains("n1: 2048Mi ephemeral-storage asked for, 1024Mi of 3072Mi free"), "{said}");
 }

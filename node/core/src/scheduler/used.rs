@@ -15,6 +15,7 @@ const ASSUMED_MEMORY_BYTES: u64 = 200 << 20;
 pub struct Used {
     pods: u32,
     asked: Sums,
+    storage_bytes: u128,
     /// With Kubernetes' assumptions for pods that ask for nothing: for preferences alone.
     assumed: Sums,
     /// Host ports, each with how many pods want it: more than one only after a merge.
@@ -32,6 +33,7 @@ impl Used {
     /// Counts one more pod.
     pub fn add(&mut self, needs: &PodNeeds) {
         self.pods += 1;
+        self.storage_bytes += u128::from(needs.storage_bytes);
         self.asked.add(Sums::asked(needs));
         self.assumed.add(Sums::assumed(needs));
         for port in &needs.host_ports {
@@ -42,6 +44,7 @@ impl Used {
     /// Takes off a pod that was counted.
     pub fn remove(&mut self, needs: &PodNeeds) {
         self.pods = self.pods.saturating_sub(1);
+        self.storage_bytes = self.storage_bytes.saturating_sub(needs.storage_bytes.into());
         self.asked.remove(Sums::asked(needs));
         self.assumed.remove(Sums::assumed(needs));
         for port in &needs.host_ports {
@@ -69,6 +72,11 @@ impl Used {
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         u64::try_from(self.asked.memory_bytes).unwrap_or(u64::MAX)
+    }
+
+    /// What they leave of so many bytes of ephemeral storage.
+    pub(super) fn storage_left(&self, bytes: u64) -> u64 {
+        bytes.saturating_sub(u64::try_from(self.storage_bytes).unwrap_or(u64::MAX))
     }
 
     /// The ports of the host that they have.

@@ -7,6 +7,7 @@ use skein_crdt_state::{ObjectKey, StoreChange};
 use skein_gossip::NodeId;
 
 use crate::model::NODE_KIND;
+use crate::status::STORAGE;
 
 /// The most changes that are noted one by one; with more, all is looked at.
 const MAX_NOTED: usize = 100_000;
@@ -42,7 +43,9 @@ impl Changes {
                     self.node_objects |= key.kind().as_str() == NODE_KIND;
                     self.objects.insert(key.clone());
                 }
-                StoreChange::Report(node, section) if &**section == "node" => drop(self.nodes.insert(*node)),
+                StoreChange::Report(node, section) if matches!(&**section, "node" | STORAGE) => {
+                    self.nodes.insert(*node);
+                }
                 StoreChange::Report(_, section) if section.starts_with("pod/") => {
                     self.pods.insert(section.clone());
                 }

@@ -15,7 +15,7 @@ use crate::model::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
 use crate::scheduler::images::Images;
 use crate::scheduler::used::Used;
 use crate::slot::Claims;
-use crate::status::Claim;
+use crate::status::{Claim, storage_of};
 
 /// What people want of a node.
 #[derive(Debug, Clone, Default)]
@@ -148,6 +148,7 @@ fn look(store: &Store, component: &Component, now: Now, cache: &mut ViewCache, i
         is_first_release: status.as_ref().is_some_and(|status| status.speaks < SECOND_RELEASE),
         images: Images::of(&capacity.images),
         capacity: capacity.into(),
+        storage_bytes: storage_of(store, &id),
         used: Used::default(),
         engine_down_since: cache.engine_down_since(id, down, now.mono),
         alive: id == component.me,

@@ -155,11 +155,7 @@ fn what_skein_does_not_heed_yet_is_taken_with_a_warning() {
     spec["volumes"] = json!([{"name": "cache", "emptyDir": {"sizeLimit": "500Mi"}}]);
     spec["containers"][0]["resources"]["requests"] = json!({"ephemeral-storage": "50Mi", "vendor.example/gpu": 1});
     let made = create(&resource::DEPLOYMENTS, &body).unwrap();
-    let fields = [
-        "volumes[0].emptyDir.sizeLimit",
-        "containers[0].resources.requests[ephemeral-storage]",
-        "containers[0].resources.requests[vendor.example/gpu]",
-    ];
+    let fields = ["containers[0].resources.requests[vendor.example/gpu]"];
     for field in fields {
         let start = format!("spec.template.spec.{field}: ");
         assert!(made.warnings.iter().any(|warning| warning.starts_with(&start)), "{field}: {:?}", made.warnings);

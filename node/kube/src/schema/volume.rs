@@ -85,9 +85,7 @@ pub static EMPTY_DIR: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.EmptyDirVolumeSource",
     fields: &[
         Field::new("medium", 1, Ty::Str).check(Check::OneOf(&["", "Memory"])),
-        Field::new("sizeLimit", 2, Ty::Quantity)
-            .check(Check::AmountFromZero)
-            .unheeded("skein does not limit the size of a volume yet"),
+        Field::new("sizeLimit", 2, Ty::Quantity).check(Check::AmountFromZero),
     ],
 };
 

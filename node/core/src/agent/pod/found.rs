@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rand::RngExt;
 
+use super::storage::{EVICTED, Storage};
 use super::{Admission, At, Pod};
 use crate::agent::Context;
 use crate::agent::container::Container;
@@ -31,6 +32,9 @@ impl Pod {
             self.gates_passed = before.ready;
             self.ip.clone_from(&before.ip);
             self.overdue = before.reason == super::deadline::DEADLINE_EXCEEDED;
+            if before.reason == EVICTED {
+                (self.overdue, self.storage) = (true, Storage::Exceeded(before.message.clone()));
+            }
             self.reported = Some(before.clone());
             if found.is_empty() && matches!(before.phase, Phase::Failed | Phase::Succeeded) {
                 self.admission = Admission::Over(Box::new(before.clone()));

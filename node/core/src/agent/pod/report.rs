@@ -1,6 +1,7 @@
 //! What a pod's node says of it.
 
 use super::deadline::{DEADLINE_EXCEEDED, DEADLINE_MESSAGE};
+use super::storage::{EVICTED, Storage};
 use super::{Admission, Pod};
 use crate::agent::Context;
 use crate::agent::container::Container;
@@ -25,7 +26,10 @@ impl Pod {
         }
         let (reason, message) = match &self.admission {
             Admission::Refused(reason, message) => (reason.clone(), message.clone()),
-            Admission::Admitted if self.overdue => (DEADLINE_EXCEEDED.to_owned(), DEADLINE_MESSAGE.to_owned()),
+            Admission::Admitted if self.overdue => match &self.storage {
+                Storage::Exceeded(message) => (EVICTED.to_owned(), message.clone()),
+                _ => (DEADLINE_EXCEEDED.to_owned(), DEADLINE_MESSAGE.to_owned()),
+            },
             Admission::Open if !self.complaint.is_empty() => ("InvalidSpec".to_owned(), self.complaint.clone()),
             Admission::Open | Admission::Admitted | Admission::Over(_) => Default::default(),
         };

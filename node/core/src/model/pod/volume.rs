@@ -3,6 +3,7 @@
 use serde::Deserialize;
 
 use super::{ObjectFieldSelector, ResourceFieldSelector, or_default};
+use crate::model::quantity::Quantity;
 
 /// The permissions of files for which none are given.
 pub const DEFAULT_MODE: u32 = 0o644;
@@ -65,6 +66,16 @@ pub struct EmptyDir {
     /// `Memory`, or empty for the disk.
     #[serde(deserialize_with = "or_default")]
     pub medium: String,
+    /// With more in it than this its pod is evicted.
+    pub size_limit: Option<Quantity>,
+}
+
+impl EmptyDir {
+    /// Its limit; one of zero is none.
+    #[must_use]
+    pub fn limit_bytes(&self) -> Option<u64> {
+        self.size_limit.map(Quantity::units).filter(|bytes| *bytes > 0)
+    }
 }
 
 /// The keys of a ConfigMap as files.

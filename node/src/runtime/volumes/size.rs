@@ -1,0 +1,51 @@
+//! How much room a tree of files takes, as `du -x` counts it.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+/// The most entries that are looked at; what they take counts for the whole.
+const MAX_ENTRIES: usize = 1_000_000;
+/// The unit in which Linux counts blocks.
+const BLOCK_BYTES: u64 = 512;
+
+/// The bytes below a directory. Links are not followed, and what cannot be read takes nothing.
+pub(super) fn of(root: &Path) -> u64 {
+    let Ok(device) = root.symlink_metadata().map(|found| found.dev()) else { return 0 };
+    let (mut open, mut linked) = (vec![root.to_path_buf()], BTreeSet::new());
+    let (mut bytes, mut entries) = (0_u64, 0);
+    while let Some(dir) = open.pop() {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            entries += 1;
+            if entries > MAX_ENTRIES {
+                return bytes;
+            }
+            let Ok(found) = entry.metadata() else { continue };
+            if found.is_dir() && found.dev() == device {
+                open.push(entry.path());
+            }
+            if found.nlink() == 1 || linked.insert(found.ino()) {
+                bytes = bytes.saturating_add(found.blocks().saturating_mul(BLOCK_BYTES));
+            }
+        }
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_file_counts_once_however_many_links_lead_to_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        fs::create_dir(at("sub")).unwrap();
+        fs::write(at("sub/file"), vec![7_u8; 1 << 20]).unwrap();
+        fs::hard_link(at("sub/file"), at("sub/again")).unwrap();
+        std::os::unix::fs::symlink(dir.path(), at("loop")).unwrap();
+        assert_eq!((of(dir.path()) >> 20, of(&at("missing"))), (1, 0));
+    }
+}
