@@ -16,6 +16,7 @@ pub mod job;
 pub mod needs;
 pub mod owner;
 pub mod partition;
+pub mod persistent_volume;
 pub mod pod;
 pub mod priority;
 pub mod quantity;

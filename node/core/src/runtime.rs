@@ -64,6 +64,8 @@ pub enum VolumeKind {
         /// What must be there or is made there, in Kubernetes' words; empty: nothing is looked at.
         kind: String,
     },
+    /// A directory of a server: the engine mounts it with each container.
+    Nfs,
     /// Files. Asked for again with others, all of them change at once.
     Files {
         /// The files by their paths below the volume.
@@ -151,6 +153,8 @@ pub enum Place {
     Memory,
     /// At this path of the host.
     Host(String),
+    /// On a server.
+    Nfs(storage::NfsExport),
 }
 
 /// Everything a runtime needs to create a container.

@@ -206,6 +206,18 @@ impl<'a> Room<'a> {
         best.map(|i| self.nodes[i].node.id)
     }
 
+    /// The best of some nodes for a pod; if none will do, one where other pods are all that is in the way, else the first.
+    pub fn best_among(&mut self, nodes: &BTreeSet<NodeId>, ask: &Ask<'_>) -> Option<NodeId> {
+        self.count_spread(ask);
+        let topology = Topology::of(self, ask.needs, ask.index);
+        let best = nodes.iter().filter_map(|node| index_of(&self.nodes, node)).min_by_key(|i| {
+            let is_hopeless = self.refusal(*i, ask.needs, &topology).map(|refusal| !refusal.is_for_other_pods());
+            let (room, of_group) = (&self.nodes[*i], self.spread.get(ask.group).map(|counts| counts[*i]));
+            (is_hopeless, ask.avoid == Some(room.node.id), of_group, room.used.pods())
+        });
+        best.map(|i| self.nodes[i].node.id)
+    }
+
     /// Places a pod on the node that has its volumes, or nowhere.
     fn place_on(&mut self, node: NodeId, ask: &Ask<'_>) -> Option<NodeId> {
         let i = index_of(&self.nodes, &node).filter(|i| filter::refusal(&self.nodes[*i], ask.needs).is_none())?;
@@ -246,7 +258,7 @@ impl<'a> Room<'a> {
     }
 
     /// The same for a pod that needs the data of one of these nodes, if there are any.
-    fn explain_with_data(&self, needs: &PodNeeds, index: u32, data_nodes: &BTreeSet<NodeId>) -> String {
+    pub(crate) fn explain_with_data(&self, needs: &PodNeeds, index: u32, data_nodes: &BTreeSet<NodeId>) -> String {
         let lacks_data = |room: &NodeRoom<'_>| !data_nodes.is_empty() && !data_nodes.contains(&room.node.id);
         let topology = Topology::of(self, needs, index);
         let refusal =

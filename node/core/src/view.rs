@@ -178,6 +178,8 @@ pub struct WorkloadView {
     pub current: ObjectKey,
     /// Its sets, in the order of their keys: the ReplicaSets of a Deployment, or one that is the workload itself.
     pub sets: Vec<PodSetView>,
+    /// Whether it is noted that its claims tie its pods to no node.
+    pub has_network_claims: bool,
 }
 
 /// Slots whose pods are made from one template, such as those of a ReplicaSet.

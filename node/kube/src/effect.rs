@@ -9,8 +9,8 @@ pub fn warning_of_create(resource: &Resource) -> Option<String> {
     let kind = resource.kind_name;
     let nothing = match kind {
         "ReplicationController" => "has no controller for it yet; nothing is run",
-        "PersistentVolume" | "CSIDriver" | "CSIStorageCapacity" => "gives claims volumes of its own alone",
-        "StorageClass" => "has volumes of the class local alone",
+        "CSIDriver" | "CSIStorageCapacity" => "has no CSI drivers",
+        "StorageClass" => "makes volumes of the class local alone; write PersistentVolumes for this one",
         "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" => {
             "does not ask webhooks; what they would refuse or change is written as it is"
         }
@@ -39,7 +39,7 @@ pub fn warning_without_network(resource: &Resource) -> Option<String> {
 /// Whether skein itself says how objects of a resource are, whatever clients write of it.
 #[must_use]
 pub fn derives_status(resource: &Resource) -> bool {
-    const DERIVED: [&str; 12] = [
+    const DERIVED: [&str; 13] = [
         "CronJob.batch",
         "DaemonSet.apps",
         "Deployment.apps",
@@ -47,6 +47,7 @@ pub fn derives_status(resource: &Resource) -> bool {
         "Job.batch",
         "Namespace",
         "Node",
+        "PersistentVolume",
         "PersistentVolumeClaim",
         "Pod",
         "PodDisruptionBudget.policy",

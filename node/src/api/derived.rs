@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use serde_json::json;
+use serde_json::{Value, json};
+use skein_core::model::persistent_volume::PersistentVolume;
 use skein_core::request::WriteOp;
 use skein_crdt_state::{Edit, NameKey, Operation};
 use skein_kube::admission::Prepared;
@@ -76,6 +77,20 @@ pub(super) fn why_back(resource: &Resource) -> &'static str {
     } else {
         "every namespace is given it"
     }
+}
+
+/// The edit that makes a released PersistentVolume available, if a client removes its `claimRef` or the uid in it. That field is derived,
+/// so what the client leaves of it is taken out of `old`, and thereby written.
+pub(super) fn unbind_volume(resource: &Resource, current: &Rendered, old: &mut Value, new: &Value) -> Option<Edit> {
+    let is_released = *resource == PERSISTENT_VOLUMES && current.value["status"]["phase"] == "Released";
+    let reference = &new["spec"]["claimRef"];
+    if !is_released || reference["uid"] == current.value["spec"]["claimRef"]["uid"] {
+        return None;
+    }
+    if reference["name"].is_string() {
+        old.get_mut("spec")?.as_object_mut()?.remove("claimRef");
+    }
+    Some(PersistentVolume::unbind())
 }
 
 /// Writes an object for the first time that was there without being written.

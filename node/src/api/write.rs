@@ -288,7 +288,9 @@ pub async fn update(
     }
     let finished = current.value["metadata"]["deletionTimestamp"].is_string()
         && new["metadata"]["finalizers"].as_array().is_none_or(Vec::is_empty);
+    let unbound = derived::unbind_volume(resource, current, &mut old, &new);
     let mut edits = edits(shell, target, Some(key.clone()), resource.kind(), old, new).await?;
+    edits.extend(unbound);
     drop_derived(&key, &mut edits, &mut warnings);
     let changed: BTreeSet<LeafPath> = edits.iter().map(|edit| edit.path.clone()).collect();
     edits.extend(notes.into_iter().filter(|note| !changed.contains(&note.path)));

@@ -31,7 +31,7 @@ pub(super) fn why(node: &mut Node, now: Now, namespace: &str, named: &str) -> Re
     let key =
         key.ok_or_else(|| format!("the {} \"{name}\" is reported by a node and not stored", resource.singular))?;
     let mut said = Vec::new();
-    if *resource == PODS {
+    if [&PODS, &resource::PERSISTENT_VOLUME_CLAIMS, &resource::PERSISTENT_VOLUMES].contains(&resource) {
         let view = node.view(now);
         said.extend(skein_core::controllers::explain(&view, &key));
     } else if WorkloadKind::of(&key).is_some() {

@@ -13,6 +13,7 @@ mod holder;
 mod image;
 mod installed;
 mod logs;
+mod nfs;
 mod pause;
 mod published;
 mod session;
@@ -41,8 +42,8 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use skein_core::runtime::network::PodNetwork;
 use skein_core::runtime::{
-    ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Exit, Login, ProbeAction, Propagation, PullPolicy,
-    RuntimeEvent,
+    ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Exit, Login, Place, ProbeAction, Propagation,
+    PullPolicy, RuntimeEvent,
 };
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -325,9 +326,13 @@ impl DockerEngine {
         let sources = sources.await.map_err(|error| StartError::create(error.to_string()))?;
         let mount = |(mount, source): (&skein_core::runtime::Mount, PathBuf)| {
             let source = source.into_os_string().into_string();
+            let source = source.map_err(|_| StartError::create("a volume's path is no text"))?;
+            if let Place::Nfs(export) = &mount.place {
+                return nfs::mount(export, &source, &mount.path, mount.read_only).map_err(StartError::configure);
+            }
             Ok(Mount {
                 typ: Some(MountType::BIND),
-                source: Some(source.map_err(|_| StartError::create("a volume's path is no text"))?),
+                source: Some(source),
                 target: Some(mount.path.clone()),
                 read_only: Some(mount.read_only),
                 bind_options: propagation(mount.propagation),

@@ -103,7 +103,7 @@ impl VolumeStore {
         }
     }
 
-    /// The path of the host that a container mounts. A directory that a `subPath` names is made.
+    /// The path that a container mounts, of the host or of an NFS server. On the host a directory that a `subPath` names is made.
     ///
     /// # Errors
     /// When the path leads out of its volume, or cannot be made; in words for a person.
@@ -111,6 +111,9 @@ impl VolumeStore {
         let base = match &mount.place {
             // The folder of a claim has a path below the data directory; any other path stays what it is.
             Place::Host(path) => self.data.join(path),
+            Place::Nfs(export) => {
+                return Ok(Path::new(&export.path).join(within(&mount.sub_path)?).components().collect());
+            }
             Place::Disk => self.disk.join(sound(uid)?).join(sound(&mount.volume)?),
             Place::Memory => self.memory.join(sound(uid)?).join(sound(&mount.volume)?),
         };
@@ -136,6 +139,7 @@ impl VolumeStore {
                 directory(&dir, volume.group)
             }
             VolumeKind::Host { path, kind } => host(Path::new(path), kind),
+            VolumeKind::Nfs => Ok(()),
             VolumeKind::Empty { memory } => directory(&at(*memory)?, volume.group),
             VolumeKind::Files { files, memory } => {
                 // Before anything is made: a token belongs in memory alone.

@@ -12,7 +12,7 @@ use skein_crdt_state::{ClusterId, Edit, Hlc, NameKey, ObjectKey};
 use skein_gossip::{Instant, NodeId};
 
 use super::announced::unschedulable_bytes;
-use super::volumes::{Home, Volumes};
+use super::volumes::{Home, Volumes, WRITES_PER_CLAIM};
 use super::{MAX_UNSCHEDULABLE_BYTES, MAX_WRITES, Plan, Step, preempted};
 use crate::model::needs::PodNeeds;
 use crate::model::owner::OWNERS_LEAF;
@@ -178,11 +178,13 @@ impl<'v> Draft<'v> {
     pub(super) fn finish(mut self) -> Plan {
         let mut plan = Plan { items: self.objects, next: self.next, is_cut: self.is_cut };
         let mut unschedulable = Vec::new();
+        let mut volumes = Volumes::new(self.view);
+        plan.items.extend(volumes.reconcile());
         if !self.wants.is_empty() {
             // The sort is stable: pods of one priority keep their order.
             self.wants.sort_by_key(|want| Reverse(self.view.policies.priorities.of_pod(want.needs).value));
             let room = Room::new(self.view, self.leaving);
-            unschedulable = place_all(&mut plan, self.view, room, &self.wants, &mut self.events);
+            unschedulable = place_all(&mut plan, self.view, room, volumes, &self.wants, &mut self.events);
         }
         // The children of what ends are over with it, but they are named all the same: each is one write and no more.
         plan.items.extend(self.ending.into_iter().map(|key| Step::Delete { key }));
@@ -204,27 +206,42 @@ fn place_all(
     plan: &mut Plan,
     view: &View,
     mut room: Room<'_>,
+    mut volumes: Volumes<'_>,
     wants: &[Want<'_>],
     events: &mut Vec<Event>,
 ) -> Vec<Step> {
     let (mut unschedulable, mut bytes) = (Vec::new(), 0);
-    let (mut volumes, mut preemptions) = (Volumes::new(view), 0);
+    let mut preemptions = 0;
     for want in wants {
         if plan.items.len() >= MAX_WRITES || preemptions >= MAX_PREEMPTIONS {
             plan.is_cut = true;
             break;
         }
-        let (name, place) = match &want.target {
-            Target::NewSlot(name) => (name.to_string(), name.name()),
-            Target::There(key) => (key.name_key().to_string(), key.name()),
+        let (name, place, slot) = match &want.target {
+            Target::NewSlot(name) => (name.to_string(), name.name(), None),
+            Target::There(key) => (key.name_key().to_string(), key.name(), Some(key)),
         };
         let (needs, group, workload) = (want.needs, &want.group, want.workload);
         let claimed = volumes.claimed(workload, place, needs);
-        let home = volumes.home(&claimed);
-        let only = if let Home::On(node) = &home { Some(*node) } else { None };
+        // A pod whose claims were cut off from its plan would wait for them for ever.
+        let notes = claimed.len() * WRITES_PER_CLAIM;
+        if !plan.items.is_empty() && plan.items.len() + notes >= MAX_WRITES {
+            plan.is_cut = true;
+            break;
+        }
+        let home = volumes.home(&claimed, slot);
         let index = place.parse().unwrap_or(0);
-        let ask =
-            Ask { name: &name, index, needs, group, workload, avoid: want.avoid, only, data_nodes: want.data_nodes };
+        let mut ask = Ask {
+            name: &name,
+            index,
+            needs,
+            group,
+            workload,
+            avoid: want.avoid,
+            only: None,
+            data_nodes: want.data_nodes,
+        };
+        ask.only = home.node_for(&mut room, &ask);
         let has_home = !matches!(home, Home::Nowhere(_));
         let mut node = if has_home { room.place(&ask) } else { None };
         if has_home
@@ -232,7 +249,7 @@ fn place_all(
             && let Some((freed, victims)) = room.preempt(&ask)
         {
             // No pod goes in a plan that has no room to place the one that it goes for.
-            if !plan.items.is_empty() && plan.items.len() + victims.len() + claimed.len() >= MAX_WRITES {
+            if !plan.items.is_empty() && plan.items.len() + victims.len() + notes >= MAX_WRITES {
                 plan.is_cut = true;
                 break;
             }
@@ -247,7 +264,7 @@ fn place_all(
         if let (None, Target::There(slot)) = (node, &want.target)
             && bytes <= MAX_UNSCHEDULABLE_BYTES
         {
-            let message: Arc<str> = if let Home::Nowhere(why) = home { why.into() } else { room.why_not(&ask) };
+            let message: Arc<str> = home.why_not(&room, needs, index).map_or_else(|| room.why_not(&ask), Arc::from);
             bytes += unschedulable_bytes(slot, &message);
             if bytes <= MAX_UNSCHEDULABLE_BYTES {
                 unschedulable.push(Step::Unschedulable { slot: slot.clone(), message: message.to_string() });

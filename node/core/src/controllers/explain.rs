@@ -7,7 +7,7 @@ use skein_gossip::Instant;
 
 use super::kind::{LINKS, short_name};
 use super::refill::{self, Allowed, Condition};
-use super::volumes::{self, Home};
+use super::volumes::{self, Home, Volumes};
 use crate::cause;
 use crate::model::needs::PodNeeds;
 use crate::model::partition::PartitionPolicy;
@@ -21,9 +21,13 @@ use crate::view::{PodSetView, PodView, SlotView, View, WorkloadView};
 const MAX_PODS_EXPLAINED: usize = 5;
 
 /// Why the pod of a slot, or an ownerless pod, is where it is; for each node why not, if it is nowhere. At least one
-/// sentence.
+/// sentence. Of a claim or a PersistentVolume: why it is bound as it is.
 #[must_use]
 pub fn explain(view: &View, key: &ObjectKey) -> Vec<String> {
+    let of_storage = Volumes::new(view).explain(key);
+    if !of_storage.is_empty() {
+        return of_storage;
+    }
     if let Some((set, slot)) = view.slots().find(|(_, slot)| slot.key == *key) {
         return of_slot(view, set, slot);
     }
@@ -37,7 +41,7 @@ pub fn explain(view: &View, key: &ObjectKey) -> Vec<String> {
     match &solo.pod {
         Some(pod) => said.extend(of_pod(view, key, pod)),
         None => {
-            let home = volumes::home(view, key, key.name(), &solo.needs);
+            let home = volumes::home(view, key, key, &solo.needs);
             said.extend(waits(view, &solo.needs, 0, &home));
         }
     }
@@ -60,7 +64,7 @@ fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
         said.push(format!("Its template is not the {owner}'s latest: it goes when enough pods of that serve."));
     }
     let needs = &set.spec.template.needs;
-    let home = workload.map_or(Home::Anywhere, |of| volumes::home(view, &of.key, slot.key.name(), needs));
+    let home = workload.map_or(Home::Anywhere, |of| volumes::home(view, &of.key, &slot.key, needs));
     let Some(pod) = &slot.pod else {
         said.extend(waits(view, needs, slot.number, &home));
         return said;
@@ -155,7 +159,11 @@ pub fn explain_workload(view: &View, key: &ObjectKey) -> Vec<String> {
         let name = pod_name(&view.cluster, &slot.key, &value);
         said.push(match &slot.pod {
             Some(pod) => format!("{name}: {}", of_pod(view, &slot.key, pod).join(" ")),
-            None => format!("{name} waits for a node: {}", room.explain(&set.spec.template.needs, slot.number)),
+            None => {
+                let needs = &set.spec.template.needs;
+                let why = volumes::home(view, key, &slot.key, needs).why_not(&room, needs, slot.number);
+                format!("{name} waits for a node: {}", why.unwrap_or_else(|| room.explain(needs, slot.number)))
+            }
         });
     }
     said
@@ -219,6 +227,10 @@ fn waits(view: &View, needs: &PodNeeds, index: u32, home: &Home) -> Vec<String> 
         Home::On(node) => {
             said.push(cause::waits_for_volumes(&view.node_name(node)));
             said.push(room.explain_on(*node, needs, index));
+            return said;
+        }
+        Home::Among(nodes) => {
+            said.push(room.explain_with_data(needs, index, nodes));
             return said;
         }
         Home::Nowhere(why) => {

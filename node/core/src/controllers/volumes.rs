@@ -1,6 +1,7 @@
 //! Where pods can run by the volumes that they claim: a volume is a folder of one machine, that on which the first pod that uses it is
-//! placed.
+//! placed, or a directory of a server. Which claim gets which PersistentVolume lives in `binding`.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skein_crdt_state::{Kind, NameKey, ObjectKey};
@@ -8,8 +9,15 @@ use skein_gossip::NodeId;
 
 use super::Step;
 use crate::model::needs::PodNeeds;
+use crate::model::persistent_volume::PersistentVolume;
 use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VolumeClaim};
-use crate::view::View;
+use crate::scheduler::{Ask, Room, takes_room};
+use crate::view::{NodeView, SlotView, View, VolumeClaimView, WorkloadView};
+
+mod binding;
+
+/// The most writes for each claim of a pod that is placed: the two notes of a binding, and the node.
+pub(super) const WRITES_PER_CLAIM: usize = 3;
 
 /// Where a pod can run by its claims.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,26 +26,64 @@ pub(super) enum Home {
     Anywhere,
     /// On the node that has its data alone.
     On(NodeId),
+    /// On these nodes, which can reach its PersistentVolumes.
+    Among(BTreeSet<NodeId>),
     /// Nowhere for now; why, in words for a person.
     Nowhere(String),
+}
+
+impl Home {
+    /// The one node to try for a pod, if its volumes limit the choice.
+    pub(super) fn node_for(&self, room: &mut Room<'_>, ask: &Ask<'_>) -> Option<NodeId> {
+        match self {
+            Home::On(node) => Some(*node),
+            Home::Among(nodes) => room.best_among(nodes, ask),
+            Home::Anywhere | Home::Nowhere(_) => None,
+        }
+    }
+
+    /// Why a pod has no node; `None`: its volumes have no part in that.
+    pub(super) fn why_not(&self, room: &Room<'_>, needs: &PodNeeds, index: u32) -> Option<String> {
+        match self {
+            Home::Anywhere => None,
+            Home::On(node) => Some(room.explain_on(*node, needs, index)),
+            Home::Among(nodes) => Some(room.explain_with_data(needs, index, nodes)),
+            Home::Nowhere(why) => Some(why.clone()),
+        }
+    }
 }
 
 /// Which nodes have the data of claims, with what a plan adds to that.
 #[derive(Debug)]
 pub(super) struct Volumes<'v> {
     view: &'v View,
+    /// By claim or PersistentVolume.
     bound: BTreeMap<ObjectKey, NodeId>,
+    /// The PersistentVolumes that this plan binds, by claim, and their keys.
+    given: BTreeMap<ObjectKey, &'v PersistentVolume>,
+    taken: BTreeSet<&'v ObjectKey>,
+    /// The claims of the pods that this plan places.
+    used: BTreeSet<NameKey>,
+    /// The slots and ownerless pods that use each claim; found once a claim is for one pod.
+    users: OnceCell<BTreeMap<NameKey, Vec<&'v ObjectKey>>>,
 }
 
-/// Where the pod in a place of a workload can run. `workload`: of a pod that nothing owns the pod itself.
-pub(super) fn home(view: &View, workload: &ObjectKey, place: &str, needs: &PodNeeds) -> Home {
+/// Where the pod in a slot of a workload can run. `workload`: of a pod that nothing owns the pod itself.
+pub(super) fn home(view: &View, workload: &ObjectKey, slot: &ObjectKey, needs: &PodNeeds) -> Home {
     let volumes = Volumes::new(view);
-    volumes.home(&volumes.claimed(workload, place, needs))
+    volumes.home(&volumes.claimed(workload, slot.name(), needs), Some(slot))
 }
 
 impl<'v> Volumes<'v> {
     pub(super) fn new(view: &'v View) -> Self {
-        Volumes { view, bound: BTreeMap::new() }
+        Volumes {
+            view,
+            bound: BTreeMap::new(),
+            given: BTreeMap::new(),
+            taken: BTreeSet::new(),
+            used: BTreeSet::new(),
+            users: OnceCell::new(),
+        }
     }
 
     /// The names of what the pod in a place of a workload claims.
@@ -48,45 +94,125 @@ impl<'v> Volumes<'v> {
         let own = self.view.workload(workload).map(|known| known.spec.own_claims(workload, place)).unwrap_or_default();
         let Some(namespace) = workload.outermost(1) else { return Vec::new() };
         let kind = Kind::new(VOLUME_CLAIM_KIND);
-        needs.volume_claims.iter().chain(&own).map(|name| namespace.name_of_child(&kind, name)).collect()
+        let own = own.iter().filter(|name| !needs.volume_claims.contains(name));
+        needs.volume_claims.iter().chain(own).map(|name| namespace.name_of_child(&kind, name)).collect()
     }
 
-    /// Where a pod can run that claims these.
-    pub(super) fn home(&self, claimed: &[NameKey]) -> Home {
-        let mut nodes = BTreeSet::new();
+    /// Where a pod can run that claims these. `slot`: what it fills, if that is there yet.
+    pub(super) fn home(&self, claimed: &[NameKey], slot: Option<&ObjectKey>) -> Home {
+        let (mut nodes, mut choices) = (BTreeSet::new(), Vec::new());
         for name in claimed {
-            let Some(known) = self.view.volume_claims.get(name) else {
-                return Home::Nowhere(format!("persistentvolumeclaim \"{}\" not found", name.name()));
-            };
-            if !known.claim.refusal.is_empty() {
-                let why = &known.claim.refusal;
-                return Home::Nowhere(format!("persistentvolumeclaim \"{}\" gets no volume: {why}", name.name()));
+            let nowhere = |why: &str| Home::Nowhere(format!("persistentvolumeclaim \"{}\" {why}", name.name()));
+            let Some(known) = self.view.volume_claims.get(name) else { return nowhere("not found") };
+            if known.claim.request.is_for_one_pod() && self.is_in_use(name, slot) {
+                return nowhere("has the access mode ReadWriteOncePod, and another pod uses it");
             }
-            nodes.extend(self.node_of(&known.key, &known.claim));
+            match self.choices(known) {
+                Err(why) => return nowhere(&format!("gets no volume: {why}")),
+                Ok(volumes) if volumes.is_empty() => nodes.extend(self.node_of(&known.key, known.claim.node)),
+                Ok(volumes) => {
+                    if let [volume] = volumes.as_slice() {
+                        nodes.extend(self.node_of(&volume.key, volume.node));
+                    }
+                    choices.push(volumes);
+                }
+            }
         }
-        let names: Vec<String> = nodes.iter().map(|node| self.view.node_name(node)).collect();
-        match nodes.len() {
-            0 => Home::Anywhere,
-            1 => nodes.first().copied().map_or(Home::Anywhere, Home::On),
-            _ => Home::Nowhere(format!("its volumes are on different nodes: {}", names.join(", "))),
+        if nodes.len() > 1 {
+            let names: Vec<String> = nodes.iter().map(|node| self.view.node_name(node)).collect();
+            return Home::Nowhere(format!("its volumes are on different nodes: {}", names.join(", ")));
         }
+        let only = nodes.first().copied();
+        if choices.is_empty() {
+            return only.map_or(Home::Anywhere, Home::On);
+        }
+        let will_do =
+            |node: &&NodeView| only.is_none_or(|only| only == node.id) && self.has_one_of_each(node, &choices);
+        let among: BTreeSet<NodeId> = self.view.nodes.values().filter(will_do).map(|node| node.id).collect();
+        match only {
+            _ if among.is_empty() => Home::Nowhere("no node matches the node affinity of its volumes".to_owned()),
+            Some(node) => Home::On(node),
+            None if among.len() == self.view.nodes.len() => Home::Anywhere,
+            None => Home::Among(among),
+        }
+    }
+
+    /// Whether a node reaches a different volume for each claim.
+    fn has_one_of_each(&self, node: &NodeView, choices: &[Vec<&'v PersistentVolume>]) -> bool {
+        let mut chosen = BTreeSet::new();
+        choices
+            .iter()
+            .all(|volumes| volumes.iter().any(|volume| self.reaches(node, volume) && chosen.insert(&volume.key)))
+    }
+
+    fn reaches(&self, node: &NodeView, volume: &PersistentVolume) -> bool {
+        volume.affinity.admits(&node.name, &node.labels)
+            && self.node_of(&volume.key, volume.node).is_none_or(|home| home == node.id)
     }
 
     /// What was on a node that left is gone with it.
-    fn node_of(&self, key: &ObjectKey, claim: &VolumeClaim) -> Option<NodeId> {
-        let node = self.bound.get(key).copied().or(claim.node);
-        node.filter(|node| !self.view.left.contains(node))
+    fn node_of(&self, key: &ObjectKey, noted: Option<NodeId>) -> Option<NodeId> {
+        self.bound.get(key).copied().or(noted).filter(|node| !self.view.left.contains(node))
+    }
+
+    /// Whether the pod of another slot uses a claim.
+    fn is_in_use(&self, claim: &NameKey, slot: Option<&ObjectKey>) -> bool {
+        let mut users = self.users.get_or_init(|| self.find_users()).get(claim).into_iter().flatten();
+        self.used.contains(claim) || users.any(|user| Some(*user) != slot)
+    }
+
+    fn find_users(&self) -> BTreeMap<NameKey, Vec<&'v ObjectKey>> {
+        let view = self.view;
+        let mut users: BTreeMap<NameKey, Vec<&'v ObjectKey>> = BTreeMap::new();
+        for (slot, claims) in view.workloads.iter().flat_map(|workload| self.claims_of(workload)) {
+            if slot.pod.as_ref().is_some_and(takes_room) {
+                claims.into_iter().for_each(|claim| users.entry(claim).or_default().push(&slot.key));
+            }
+        }
+        for solo in view.pods.iter().filter(|solo| solo.pod.as_ref().is_some_and(takes_room)) {
+            let claims = self.claimed(&solo.key, solo.key.name(), &solo.needs);
+            claims.into_iter().for_each(|claim| users.entry(claim).or_default().push(&solo.key));
+        }
+        users
+    }
+
+    /// The slots of a workload that claim something, each with its claims.
+    fn claims_of(&self, workload: &'v WorkloadView) -> Vec<(&'v SlotView, Vec<NameKey>)> {
+        let mut found = Vec::new();
+        for set in &workload.sets {
+            let needs = &set.spec.template.needs;
+            let all = set.slots.iter().map(|slot| (slot, self.claimed(&workload.key, slot.key.name(), needs)));
+            // If one slot of a set claims nothing, none does.
+            found.extend(all.take_while(|(_, claims)| !claims.is_empty()));
+        }
+        found
     }
 
     /// A pod that claims these was placed: what has no data yet has it there from now on.
     pub(super) fn bind(&mut self, claimed: &[NameKey], node: NodeId) -> Vec<Step> {
-        let mut steps = Vec::new();
-        for known in claimed.iter().filter_map(|name| self.view.volume_claims.get(name)) {
-            if self.node_of(&known.key, &known.claim).is_none() {
-                self.bound.insert(known.key.clone(), node);
-                steps.push(Step::Edit { key: known.key.clone(), edits: vec![VolumeClaim::bind(&node)] });
+        let (view, mut steps) = (self.view, Vec::new());
+        self.used.extend(claimed.iter().cloned());
+        for known in claimed.iter().filter_map(|name| view.volume_claims.get(name)) {
+            let (key, noted) = match self.choice_on(known, node) {
+                Some(volume) => {
+                    steps.extend(self.give(known, volume));
+                    if volume.is_on_network() {
+                        continue;
+                    }
+                    (&volume.key, volume.node)
+                }
+                None => (&known.key, known.claim.node),
+            };
+            if self.node_of(key, noted).is_none() {
+                self.bound.insert(key.clone(), node);
+                steps.push(Step::Edit { key: key.clone(), edits: vec![VolumeClaim::bind(&node)] });
             }
         }
         steps
+    }
+
+    fn choice_on(&self, known: &VolumeClaimView, node: NodeId) -> Option<&'v PersistentVolume> {
+        let node = self.view.nodes.get(&node)?;
+        self.choices(known).ok()?.into_iter().find(|volume| self.reaches(node, volume))
     }
 }

@@ -43,6 +43,13 @@ impl NodeAffinity {
         }
     }
 
+    /// Reads `spec.nodeAffinity` of a PersistentVolume.
+    pub(super) fn of_volume(affinity: &Value) -> Self {
+        let required =
+            affinity.get("required").map(|required| list(&required["nodeSelectorTerms"]).map(Term::of).collect());
+        NodeAffinity { required, preferred: Vec::new() }
+    }
+
     /// Whether a node with that name and those labels will do.
     #[must_use]
     pub fn admits(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {

@@ -190,7 +190,7 @@ impl JobSpec {
             restarts_in_place: text("spec.template.spec.restartPolicy") == "OnFailure",
             is_foreign: !matches!(manager, "" | OWN_CONTROLLER),
             end: JobEnd::of(state),
-            partition: policy(&annotations, &template),
+            partition: policy(state, &annotations, &template),
             data_nodes: data_nodes(state, &annotations, &template),
             maker: OwnerReference::controller(state),
             closing: closing(state).is_some(),

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
 
 use super::account::{ACCOUNT_KIND, Account};
+use super::persistent_volume::VolumeSource;
 use super::volume_claim::VOLUME_CLAIM_KIND;
 
 /// Which kind of object a pod's values come from.
@@ -77,8 +78,8 @@ pub struct SourceData {
     pub binary: BTreeMap<String, Vec<u8>>,
     /// What an account says; nothing of other kinds.
     pub account: Option<Account>,
-    /// The folder of a claim's data, below the daemon's data directory; empty: it has none on this node.
-    pub folder: String,
+    /// Where a claim's data is; `None`: this node cannot reach it.
+    pub volume: Option<VolumeSource>,
 }
 
 impl SourceData {

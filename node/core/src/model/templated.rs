@@ -62,7 +62,7 @@ impl Templated {
             min_ready_seconds: min_ready_seconds(state),
             revision_history_limit: revision_history_limit(state),
             is_on_delete: state.get("spec.updateStrategy.type").and_then(Scalar::as_str) == Some("OnDelete"),
-            partition: policy_or(&annotations, &template, unnamed),
+            partition: policy_or(state, &annotations, &template, unnamed),
             data_nodes: data_nodes(state, &annotations, &template),
             template,
             change_cause: annotations.get(CHANGE_CAUSE_ANNOTATION).cloned().unwrap_or_default(),

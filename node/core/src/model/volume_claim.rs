@@ -1,12 +1,13 @@
 //! PersistentVolumeClaims: folders of one machine that outlive the pods which use them. A claim gets its folder where the first of
-//! these pods is placed, and its pods go there from then on.
+//! these pods is placed, and its pods go there from then on. Or it is bound to a volume that somebody wrote, see `persistent_volume`.
 
 use serde_json::Value;
 use skein_crdt_state::layout::NOTE_PREFIX;
-use skein_crdt_state::{ClusterId, Edit, ObjectKey, ObjectState, Scalar};
+use skein_crdt_state::{ClusterId, Edit, Hlc, ObjectKey, ObjectState, Scalar};
 use skein_gossip::NodeId;
 
 use super::owner::OwnerReference;
+use super::persistent_volume::{PersistentVolume, VolumeRequest};
 
 /// The kind of a claim.
 pub const VOLUME_CLAIM_KIND: &str = "PersistentVolumeClaim";
@@ -22,13 +23,23 @@ pub const VOLUMES_FOLDER: &str = "claims";
 pub const VOLUME_PREFIX: &str = "pvc-";
 /// The name of the note that says which node has a claim's data, without [`NOTE_PREFIX`].
 const NODE_NOTE: &str = "node";
+/// The note that names the PersistentVolume to which a claim is bound.
+const VOLUME_NOTE: &str = "volume";
+/// The note of a workload that says that all its claims are on the network.
+const NETWORK_NOTE: &str = "networkClaims";
 
 /// A claim.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VolumeClaim {
     /// The node that has its data; `None`: it has none yet.
     pub node: Option<NodeId>,
-    /// Why it gets no volume; empty: it does.
+    /// The name of the PersistentVolume that it is bound to instead.
+    pub volume: Option<String>,
+    /// What it asks of such a volume.
+    pub request: VolumeRequest,
+    /// When it was made.
+    pub born: Hlc,
+    /// Why no folder is made for it; empty: one is.
     pub refusal: String,
     /// The uid of who looks after it, if somebody does.
     pub owner: Option<String>,
@@ -40,24 +51,84 @@ impl VolumeClaim {
     pub fn of(state: &ObjectState) -> Self {
         VolumeClaim {
             node: node(state),
+            volume: volume_of(state).map(str::to_owned),
+            request: VolumeRequest::of(&state.to_json()["spec"]),
+            born: state.born(),
             refusal: refusal(state).unwrap_or_default(),
             owner: OwnerReference::controller(state).map(|owner| owner.uid),
         }
     }
 
-    /// The edit that says which node has its data.
+    /// The volume that it is bound to, given the one of that name; `None`: it is not bound, or the volume does not say so yet.
+    ///
+    /// # Errors
+    /// Why it has lost its volume, in words for a person.
+    pub fn bound<'a>(
+        &self,
+        key: &ObjectKey,
+        named: Option<&'a PersistentVolume>,
+    ) -> Result<Option<&'a PersistentVolume>, String> {
+        let Some(name) = &self.volume else { return Ok(None) };
+        let volume = named.ok_or_else(|| format!("its PersistentVolume \"{name}\" is gone; create that again"))?;
+        match &volume.claim {
+            Some(other) if other != key => {
+                Err(format!("its PersistentVolume \"{name}\" was bound to another claim first; create the claim anew"))
+            }
+            claim => Ok(claim.as_ref().map(|_| volume)),
+        }
+    }
+
+    /// Why it has no volume while no PersistentVolume is bound to it; `None`: a folder is made with its first pod.
+    #[must_use]
+    pub fn why_pending(&self) -> Option<String> {
+        match &self.volume {
+            Some(name) => Some(format!("its PersistentVolume \"{name}\" is not bound to it yet")),
+            None if self.refusal.is_empty() => None,
+            None => Some(format!("no available PersistentVolume matches it, and {}", self.refusal)),
+        }
+    }
+
+    /// The edit that binds it to a PersistentVolume.
+    #[must_use]
+    pub fn bind_volume(name: &str) -> Edit {
+        Edit::set(&format!("{NOTE_PREFIX}{VOLUME_NOTE}"), Scalar::str(name))
+    }
+
+    /// The edit that says which node has its data, or that of a PersistentVolume.
     #[must_use]
     pub fn bind(node: &NodeId) -> Edit {
         Edit::set(&format!("{NOTE_PREFIX}{NODE_NOTE}"), Scalar::str(&node.to_string()))
     }
 }
 
-/// Of two nodes to which two sides bound it apart the earlier one counts, as of two pods in one place.
-fn node(state: &ObjectState) -> Option<NodeId> {
-    let leaf = state.leaf(&format!("{NOTE_PREFIX}{NODE_NOTE}"))?;
+/// Whether a workload's claims tie its pods to no node. The leader notes that in the workload, so that its partition policy follows from
+/// that one object, for whoever reads it.
+#[must_use]
+pub fn has_network_claims(workload: &ObjectState) -> bool {
+    matches!(workload.get(&format!("{NOTE_PREFIX}{NETWORK_NOTE}")), Some(Scalar::Bool(true)))
+}
+
+/// The edit that notes it.
+#[must_use]
+pub fn note_network_claims(is_so: bool) -> Edit {
+    Edit::set(&format!("{NOTE_PREFIX}{NETWORK_NOTE}"), Scalar::Bool(is_so))
+}
+
+/// The name of a claim's PersistentVolume. If the other side of a partition made a folder for it, that counts: a pod has used it.
+pub(crate) fn volume_of(claim: &ObjectState) -> Option<&str> {
+    earliest(claim, VOLUME_NOTE).filter(|_| node(claim).is_none())
+}
+
+pub(super) fn node(state: &ObjectState) -> Option<NodeId> {
+    earliest(state, NODE_NOTE)?.parse().ok()
+}
+
+/// Of two values that two sides noted apart the earlier one counts, as of two pods in one place.
+pub(super) fn earliest<'a>(state: &'a ObjectState, note: &str) -> Option<&'a str> {
+    let leaf = state.leaf(&format!("{NOTE_PREFIX}{note}"))?;
     let others = leaf.others.iter().map(|other| (other.stamp, &other.value));
     let (_, value) = std::iter::once((leaf.stamp, &leaf.value)).chain(others).min_by_key(|(stamp, _)| *stamp)?;
-    value.as_str()?.parse().ok()
+    value.as_str()
 }
 
 fn refusal(state: &ObjectState) -> Option<String> {
@@ -65,11 +136,11 @@ fn refusal(state: &ObjectState) -> Option<String> {
     match text("spec.storageClassName") {
         None => {}
         Some(class) if class == LOCAL_CLASS || SAME_CLASS.contains(&class) => {}
-        Some("") => return Some("it asks for a volume that somebody made; leave out storageClassName".to_owned()),
+        Some("") => {
+            return Some("none is made for the empty class; write one, or leave out storageClassName".to_owned());
+        }
         Some(class) => {
-            return Some(format!(
-                "there is no storage class \"{class}\"; name {LOCAL_CLASS}, or leave out storageClassName"
-            ));
+            return Some(format!("none is made for the class \"{class}\"; write one, or name the class {LOCAL_CLASS}"));
         }
     }
     if text("spec.volumeMode") == Some("Block") {
@@ -80,7 +151,7 @@ fn refusal(state: &ObjectState) -> Option<String> {
     let is_foreign = text("spec.volumeName").is_some_and(|name| !name.starts_with(VOLUME_PREFIX));
     let asked = ["selector", "dataSource"].into_iter().find(|field| is_set(&format!("spec.{field}")));
     let asked = asked.or(is_foreign.then_some("volumeName"));
-    asked.map(|field| format!("volumes begin empty and are made for their claim; leave out {field}"))
+    asked.map(|field| format!("none is made for a claim with {field}"))
 }
 
 /// The folder of a claim, below a daemon's data directory. Another life of its name, and another cluster, has another one.

@@ -24,7 +24,7 @@ use crate::model::budget::BUDGET_KIND;
 use crate::model::daemon::runs_on;
 use crate::model::needs::{PodNeeds, text_map};
 use crate::model::taint::Taint;
-use crate::model::volume_claim::VOLUME_CLAIM_KIND;
+use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 use crate::model::{DAEMON_SET_KIND, NAMESPACE_KIND};
 use crate::network::objects::{RANGE_KIND, range_of};
 use crate::network::service::SERVICE_KIND;
@@ -387,7 +387,7 @@ impl Facts {
             SERVICE_KIND => self.service(sources, key, open),
             DAEMON_SET_KIND => self.daemon_set(sources, key, open),
             RANGE_KIND => self.network_begins(sources, open),
-            VOLUME_CLAIM_KIND => drop(open.insert(self.learn_home(sources, key))),
+            VOLUME_CLAIM_KIND | VOLUME_KIND => open.extend(self.learn_storage(sources, key)),
             BUDGET_KIND => drop(open.insert(self.budgets.learn(sources, key))),
             _ if WorkloadKind::has_slots(key.kind()) => self.pod_set(sources, key, open),
             _ => drop(open.insert(Unit::Object(key.clone()))),

@@ -22,7 +22,7 @@ pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &Obj
         "Namespace" => json!({"phase": "Active"}),
         NODE_KIND => json!({}),
         "Service" | "Ingress.networking.k8s.io" => json!({"loadBalancer": {}}),
-        "PersistentVolumeClaim" | "PersistentVolume" => json!({"phase": "Pending"}),
+        "PersistentVolumeClaim" => json!({"phase": "Pending"}),
         "ResourceQuota" => json!({}),
         "ReplicationController" => json!({"replicas": 0, "conditions": [unserved()]}),
         "APIService.apiregistration.k8s.io" => json!({"conditions": [{

@@ -1,4 +1,4 @@
-//! Claims of volumes, and the volumes that they were given: these follow from the claims and are stored nowhere.
+//! Claims of volumes, and their volumes: those that people wrote, and those that follow from the claims and are stored nowhere.
 
 use serde_json::{Value, json};
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
@@ -7,6 +7,7 @@ use skein_gossip::NodeId;
 use super::facts::Facts;
 use super::metadata::time;
 use super::{ApiRef, Made, Sources, Unit, trouble};
+use crate::model::persistent_volume::{PersistentVolume, UNSUPPORTED, claim_of, claims_of};
 use crate::model::volume_claim::{LOCAL_CLASS, VOLUME_KIND, VOLUME_PREFIX, VolumeClaim, folder};
 
 /// The node that has a claim's data: what was on one that left is gone with it.
@@ -17,27 +18,42 @@ fn home(store: &Store, claim: &ObjectKey) -> Option<NodeId> {
 }
 
 impl Facts {
-    /// Learns which node has a claim's data: the volume shows the node's name.
-    pub(super) fn learn_home(&mut self, sources: &Sources<'_>, claim: &ObjectKey) -> Unit {
-        match home(sources.store, claim) {
-            Some(home) => drop(self.homes.insert(claim.clone(), home)),
-            None => drop(self.homes.remove(claim)),
+    /// A claim or a PersistentVolume has changed: what shows that. Learns which node has a claim's data, whose name its volume shows.
+    pub(super) fn learn_storage(&mut self, sources: &Sources<'_>, key: &ObjectKey) -> Vec<Unit> {
+        let (store, kind) = (sources.store, Kind::new(VOLUME_KIND));
+        let others = if *key.kind() == kind {
+            claims_of(store, key)
+        } else {
+            match home(store, key) {
+                Some(home) => drop(self.homes.insert(key.clone(), home)),
+                None => drop(self.homes.remove(key)),
+            }
+            let bound = store.live(&kind).filter(|volume| claim_of(volume).as_ref() == Some(key));
+            bound.map(|volume| volume.key().clone()).collect()
+        };
+        others.into_iter().chain([key.clone()]).map(Unit::Object).collect()
+    }
+
+    /// A volume that somebody wrote, with its phase and its claim.
+    pub(super) fn persistent_volume(&self, sources: &Sources<'_>, object: &ObjectState) -> Made {
+        let mut made = self.render_plain(sources, object);
+        let volume = PersistentVolume::of(sources.store, object);
+        made.value["status"] = match &volume.claim {
+            Some(_) if volume.is_released => json!({"phase": "Released"}),
+            Some(_) => json!({"phase": "Bound"}),
+            None if volume.source.is_some() => json!({"phase": "Available"}),
+            None => json!({"phase": "Pending", "reason": "Unsupported", "message": UNSUPPORTED}),
+        };
+        if let (Some(claim), Some(Value::Object(spec))) = (&volume.claim, made.value.get_mut("spec")) {
+            spec.insert("claimRef".into(), reference(sources.store, claim));
         }
-        Unit::Object(claim.clone())
+        made
     }
 
     /// A claim with its volume, or with why it has none.
     pub(super) fn volume_claim(&self, sources: &Sources<'_>, object: &ObjectState) -> Vec<Made> {
         let mut made = self.render_plain(sources, object);
-        let Some(node) = home(sources.store, object.key()) else {
-            let refusal = VolumeClaim::of(object).refusal;
-            let (reason, message) = if refusal.is_empty() {
-                ("WaitForFirstConsumer", "waiting for first consumer to be created before binding".to_owned())
-            } else {
-                ("ProvisioningFailed", refusal.clone())
-            };
-            return vec![made, trouble::standing(sources, object, !refusal.is_empty(), reason, message)];
-        };
+        let Some(node) = home(sources.store, object.key()) else { return without_folder(sources, object, made) };
         let name = format!("{VOLUME_PREFIX}{}", object.key().uid(&sources.store.cluster()));
         let of_spec = |path: &str| made.value.pointer(path).cloned().unwrap_or_default();
         let (size, modes) = (of_spec("/spec/resources/requests/storage"), of_spec("/spec/accessModes"));
@@ -74,13 +90,7 @@ impl Facts {
             "spec": {
                 "accessModes": modes,
                 "capacity": {"storage": size},
-                "claimRef": {
-                    "apiVersion": "v1",
-                    "kind": "PersistentVolumeClaim",
-                    "namespace": key.namespace(),
-                    "name": key.name(),
-                    "uid": key.uid(&cluster).to_string(),
-                },
+                "claimRef": reference(sources.store, key),
                 "local": {"path": folder(key, &cluster)},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [host]}]}},
                 "persistentVolumeReclaimPolicy": "Delete",
@@ -100,4 +110,43 @@ impl Facts {
             common: None,
         }
     }
+}
+
+fn reference(store: &Store, claim: &ObjectKey) -> Value {
+    json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "namespace": claim.namespace(),
+        "name": claim.name(),
+        "uid": claim.uid(&store.cluster()).to_string(),
+    })
+}
+
+/// A claim that has no folder of its own: with the PersistentVolume that it is bound to, or with an event that says why it has none.
+fn without_folder(sources: &Sources<'_>, object: &ObjectState, mut made: Made) -> Vec<Made> {
+    let claim = VolumeClaim::of(object);
+    let named = PersistentVolume::named_by(sources.store, &claim);
+    if let (Some(name), Some(Value::Object(spec))) = (&claim.volume, made.value.get_mut("spec")) {
+        spec.insert("volumeName".into(), name.as_str().into());
+    }
+    let (is_warning, reason, message) = match claim.bound(object.key(), named.as_ref()) {
+        Ok(Some(volume)) => {
+            let json = sources.store.object(&volume.key).map(|volume| volume.to_json()).unwrap_or_default();
+            let spec = &json["spec"];
+            made.value["status"] =
+                json!({"phase": "Bound", "accessModes": spec["accessModes"], "capacity": spec["capacity"]});
+            return vec![made];
+        }
+        Ok(None) if claim.refusal.is_empty() => {
+            (false, "WaitForFirstConsumer", "waiting for first consumer to be created before binding".to_owned())
+        }
+        Ok(None) => {
+            (true, "ProvisioningFailed", format!("no PersistentVolume is bound to it yet, and {}", claim.refusal))
+        }
+        Err(why) => {
+            made.value["status"] = json!({"phase": "Lost"});
+            (true, "ClaimLost", why)
+        }
+    };
+    vec![made, trouble::standing(sources, object, is_warning, reason, message)]
 }

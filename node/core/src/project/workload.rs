@@ -14,7 +14,7 @@ use crate::controllers::{LINKS, WorkloadKind, replica_set_status};
 use crate::model::autoscaler::AUTOSCALER_KIND;
 use crate::model::budget::BUDGET_KIND;
 use crate::model::needs::PodNeeds;
-use crate::model::volume_claim::VOLUME_CLAIM_KIND;
+use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 use crate::model::workload::PodSetSpec;
 use crate::model::{REPLICA_SET_KIND, REVISION_KIND};
 use crate::slot::past::Past;
@@ -231,6 +231,7 @@ impl Facts {
             REPLICA_SET_KIND => self.replica_set_of_deployment(sources, object),
             REVISION_KIND if key.segments().len() > LINKS => (vec![self.revision(sources, object)], None),
             VOLUME_CLAIM_KIND => (self.volume_claim(sources, object), None),
+            VOLUME_KIND => (vec![self.persistent_volume(sources, object)], None),
             BUDGET_KIND => self.budget(sources, object),
             AUTOSCALER_KIND => (vec![self.autoscaler(sources, object)], None),
             NODE_KIND if !self.stands_alone(sources, key) => (Vec::new(), None),

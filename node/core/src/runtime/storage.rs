@@ -23,3 +23,17 @@ pub struct StorageUse {
     /// Volumes, by their names.
     pub volumes: BTreeMap<String, u64>,
 }
+
+/// A directory that an NFS server exports.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NfsExport {
+    /// The server's name or address.
+    pub server: String,
+    /// The directory on the server.
+    pub path: String,
+    /// Whether nobody may write there.
+    pub read_only: bool,
+    /// Options of the mount. Only PersistentVolumes have any.
+    pub options: Vec<String>,
+}

@@ -1,6 +1,6 @@
-//! What the scheduler reads beside nodes and pods: the labels of namespaces, PriorityClasses and disruption budgets.
+//! What the scheduler reads beside nodes and pods: the labels of namespaces, PriorityClasses, disruption budgets, PersistentVolumes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skein_crdt_state::{Kind, ObjectState, Store};
@@ -10,7 +10,9 @@ use crate::model::NAMESPACE_KIND;
 use crate::model::budget::{BUDGET_KIND, Budget};
 use crate::model::inter_pod::Labels;
 use crate::model::needs::text_map;
+use crate::model::persistent_volume::{PersistentVolume, STORAGE_CLASS_KIND, waits_for_consumer};
 use crate::model::priority::{PRIORITY_CLASS_KIND, PriorityClasses};
+use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 
 /// What the scheduler reads beside nodes and pods.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -21,6 +23,10 @@ pub struct Policies {
     pub priorities: Arc<PriorityClasses>,
     /// The disruption budgets, each with its namespace.
     pub budgets: Arc<[(String, Budget)]>,
+    /// The PersistentVolumes that people wrote, by their names.
+    pub volumes: Arc<BTreeMap<String, PersistentVolume>>,
+    /// The storage classes whose claims are bound only when their first pod is placed.
+    pub waiting_classes: Arc<BTreeSet<String>>,
 }
 
 impl Policies {
@@ -36,6 +42,16 @@ impl Policies {
         }
         if changed(PRIORITY_CLASS_KIND) {
             self.priorities = PriorityClasses::of(store.live(&Kind::new(PRIORITY_CLASS_KIND)).map(Arc::as_ref)).into();
+        }
+        if changed(STORAGE_CLASS_KIND) {
+            let read = |class: &Arc<ObjectState>| waits_for_consumer(class).then(|| class.key().name().to_owned());
+            self.waiting_classes = Arc::new(store.live(&Kind::new(STORAGE_CLASS_KIND)).filter_map(read).collect());
+        }
+        // Whether a volume is released follows from its claim.
+        if namespaces_changed || changed(VOLUME_KIND) || (!self.volumes.is_empty() && changed(VOLUME_CLAIM_KIND)) {
+            let read =
+                |object: &Arc<ObjectState>| (object.key().name().to_owned(), PersistentVolume::of(store, object));
+            self.volumes = Arc::new(store.live(&Kind::new(VOLUME_KIND)).map(read).collect());
         }
         // With a namespace all that is in it ends.
         if namespaces_changed || changed(BUDGET_KIND) {

@@ -16,6 +16,7 @@ use crate::model::POD_KIND;
 use crate::model::closing::has_finalizers;
 use crate::model::inter_pod::INDEX_MARK;
 use crate::model::needs::{PodNeeds, text_map};
+use crate::model::volume_claim::has_network_claims;
 use crate::model::workload::PodSetSpec;
 use crate::scheduler::takes_room;
 use crate::slot::past::Past;
@@ -169,7 +170,7 @@ impl Look<'_> {
             }
         }
         sets.iter_mut().for_each(|set| set.slots.sort_by_key(|slot| slot.number));
-        Some(WorkloadView { key, kind, spec, current, sets })
+        Some(WorkloadView { key, kind, spec, current, sets, has_network_claims: has_network_claims(object) })
     }
 
     fn pod_set(&mut self, object: &ObjectState) -> Option<PodSetView> {

@@ -8,6 +8,7 @@ use super::volume::HOST_PATH;
 use super::{Check, Field, Ty, TypeSchema};
 
 const ACCESS_MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
+const FIXED_SOURCE: &str = "spec.persistentvolumesource is immutable after creation";
 /// What a reference to a Secret holds.
 static SECRET: Ty = Ty::Object(&SECRET_REFERENCE);
 
@@ -31,9 +32,9 @@ pub static PERSISTENT_VOLUME_SPEC: TypeSchema = TypeSchema {
             .check(Check::AmountFromZero),
         Field::new("gcePersistentDisk", 1, Ty::Any).within(2).not_yet(),
         Field::new("awsElasticBlockStore", 2, Ty::Any).within(2).not_yet(),
-        Field::new("hostPath", 3, Ty::Object(&HOST_PATH)).within(2),
+        Field::new("hostPath", 3, Ty::Object(&HOST_PATH)).within(2).immutable(FIXED_SOURCE),
         Field::new("glusterfs", 4, Ty::Any).within(2).not_yet(),
-        Field::new("nfs", 5, Ty::Object(&NFS)).within(2),
+        Field::new("nfs", 5, Ty::Object(&NFS)).within(2).immutable(FIXED_SOURCE),
         Field::new("rbd", 6, Ty::Any).within(2).not_yet(),
         Field::new("iscsi", 7, Ty::Any).within(2).not_yet(),
         Field::new("cinder", 8, Ty::Any).within(2).not_yet(),
@@ -48,9 +49,11 @@ pub static PERSISTENT_VOLUME_SPEC: TypeSchema = TypeSchema {
         Field::new("photonPersistentDisk", 17, Ty::Any).within(2).not_yet(),
         Field::new("portworxVolume", 18, Ty::Any).within(2).not_yet(),
         Field::new("scaleIO", 19, Ty::Any).within(2).not_yet(),
-        Field::new("local", 20, Ty::Object(&LOCAL)).within(2),
+        Field::new("local", 20, Ty::Object(&LOCAL)).within(2).immutable(FIXED_SOURCE),
         Field::new("storageos", 21, Ty::Any).within(2).not_yet(),
-        Field::new("csi", 22, Ty::Object(&CSI)).within(2),
+        Field::new("csi", 22, Ty::Object(&CSI))
+            .within(2)
+            .unheeded("skein has no CSI drivers, so no claim is bound to it"),
         Field::new("accessModes", 3, Ty::List(&Ty::Str)).required().check(Check::OneOf(ACCESS_MODES)),
         Field::new("claimRef", 4, Ty::Object(&OBJECT_REFERENCE)),
         Field::new("persistentVolumeReclaimPolicy", 5, Ty::Str)

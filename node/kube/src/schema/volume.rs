@@ -1,6 +1,7 @@
 //! Volumes of a pod: where they come from, and where containers see them.
 
 use super::container::RESOURCE_FIELD_SELECTOR;
+use super::persistent::NFS;
 use super::{Check, Field, Ty, TypeSchema};
 
 const HOST_PATH_TYPES: &[&str] =
@@ -38,7 +39,7 @@ pub static VOLUME: TypeSchema = TypeSchema {
         Field::new("awsElasticBlockStore", 4, Ty::Any).within(2).not_yet(),
         Field::new("gitRepo", 5, Ty::Any).within(2).not_yet(),
         Field::new("secret", 6, Ty::Object(&SECRET)).within(2),
-        Field::new("nfs", 7, Ty::Any).within(2).not_yet(),
+        Field::new("nfs", 7, Ty::Object(&NFS)).within(2),
         Field::new("iscsi", 8, Ty::Any).within(2).not_yet(),
         Field::new("glusterfs", 9, Ty::Any).within(2).not_yet(),
         Field::new("persistentVolumeClaim", 10, Ty::Object(&CLAIMED)).within(2),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::agent::environment::{PodFields, expand, field_value, resource_value};
+use crate::model::persistent_volume::VolumeSource;
 use crate::model::pod::volume::{
     ClaimedVolume, ConfigMapVolume, DEFAULT_MODE, DownwardApi, DownwardApiFile, KeyToPath, TokenProjection, Volume,
     VolumeMount,
@@ -49,15 +50,21 @@ pub(in crate::agent) fn mounts(
             volume.ok_or_else(|| format!("it mounts a volume \"{}\" that the pod does not have", mount.name))?;
         let is_files = is_files(volume);
         let claimed = volume.persistent_volume_claim.as_ref().filter(|_| volume.host_path.is_none());
-        let folder = claimed.map(|claimed| folder(claimed, sources)).transpose()?;
+        let place = match claimed.map(|claimed| source_of(claimed, sources)).transpose()? {
+            Some(VolumeSource::Folder(folder)) => Place::Host(folder.path),
+            Some(VolumeSource::Nfs(export)) => Place::Nfs(export),
+            None => place(volume),
+        };
+        let is_read_only = claimed.is_some_and(|claimed| claimed.read_only)
+            || matches!(&place, Place::Nfs(export) if export.read_only);
         Ok(Mount {
             volume: mount.name.clone(),
-            place: folder.map_or_else(|| place(volume), Place::Host),
+            place,
             // Engines take none that is relative, and Kubernetes does.
             path: format!("/{}", mount.mount_path.trim_start_matches('/')),
             sub_path: sub_path(mount, env)?,
             // What the system writes it may write anew at any time.
-            read_only: mount.read_only || is_files || claimed.is_some_and(|claimed| claimed.read_only),
+            read_only: mount.read_only || is_files || is_read_only,
             propagation: match mount.mount_propagation.as_str() {
                 "HostToContainer" => Propagation::FromHost,
                 "Bidirectional" => Propagation::BothWays,
@@ -81,21 +88,17 @@ fn sub_path(mount: &VolumeMount, env: &[(String, String)]) -> Result<String, Str
     }
 }
 
-/// The folder of a claim, below the daemon's data directory.
-fn folder(claimed: &ClaimedVolume, sources: &Sources) -> Result<String, String> {
+/// Where a claim's data is.
+fn source_of(claimed: &ClaimedVolume, sources: &Sources) -> Result<VolumeSource, String> {
     let name = SourceName::new(SourceKind::VolumeClaim, &claimed.claim_name);
-    match sources.get(&name).map(|source| source.folder.clone()) {
-        None => Err(name.not_found()),
-        Some(folder) if folder.is_empty() => {
-            Err(format!("persistentvolumeclaim \"{}\" has no data on this node", claimed.claim_name))
-        }
-        Some(folder) => Ok(folder),
-    }
+    let volume = sources.get(&name).ok_or_else(|| name.not_found())?.volume.clone();
+    volume.ok_or_else(|| format!("persistentvolumeclaim \"{}\" has no data on this node", claimed.claim_name))
 }
 
 fn is_files(volume: &Volume) -> bool {
     volume.host_path.is_none()
         && volume.persistent_volume_claim.is_none()
+        && volume.nfs.is_none()
         && (volume.config_map.is_some()
             || volume.secret.is_some()
             || volume.downward_api.is_some()
@@ -105,6 +108,9 @@ fn is_files(volume: &Volume) -> bool {
 fn place(volume: &Volume) -> Place {
     if let Some(host) = &volume.host_path {
         return Place::Host(host.path.clone());
+    }
+    if let Some(export) = &volume.nfs {
+        return Place::Nfs(export.clone());
     }
     let secret = |volume: &Volume| {
         let mut sources = volume.projected.iter().flat_map(|projected| &projected.sources);
@@ -127,7 +133,13 @@ fn kind(volume: &Volume, pod: &PodFields<'_>) -> Result<VolumeKind, String> {
         return Ok(VolumeKind::Host { path: host.path.clone(), kind: host.kind.clone() });
     }
     if let Some(claimed) = &volume.persistent_volume_claim {
-        return Ok(VolumeKind::Host { path: folder(claimed, pod.sources)?, kind: "DirectoryOrCreate".to_owned() });
+        return Ok(match source_of(claimed, pod.sources)? {
+            VolumeSource::Folder(folder) => VolumeKind::Host { path: folder.path, kind: folder.kind },
+            VolumeSource::Nfs(_) => VolumeKind::Nfs,
+        });
+    }
+    if volume.nfs.is_some() {
+        return Ok(VolumeKind::Nfs);
     }
     let memory = place(volume) == Place::Memory;
     let mut files = Files::new();
@@ -357,5 +369,7 @@ mod tests {
         assert_eq!(place_of(json!({"name": "v", "emptyDir": {"medium": "Memory"}})), (Place::Memory, false));
         assert_eq!(place_of(json!({"name": "v", "emptyDir": {}})), (Place::Disk, false));
         assert_eq!(place_of(json!({"name": "v", "hostPath": {"path": "/h"}})), (Place::Host("/h".into()), false));
+        let nfs = place_of(json!({"name": "v", "nfs": {"server": "nas", "path": "/a", "readOnly": true}}));
+        assert!(matches!(nfs, (Place::Nfs(export), true) if export.server == "nas"));
     }
 }

@@ -60,7 +60,7 @@ fn good_for(life: Duration) -> Duration {
 fn shortest_life(volumes: &[VolumeSpec]) -> Option<Duration> {
     let files = volumes.iter().filter_map(|volume| match &volume.kind {
         VolumeKind::Files { files, .. } => Some(files),
-        VolumeKind::Empty { .. } | VolumeKind::Host { .. } => None,
+        VolumeKind::Empty { .. } | VolumeKind::Host { .. } | VolumeKind::Nfs => None,
     });
     let tokens = files.flat_map(|files| files.values()).filter_map(|file| file.token.as_ref());
     tokens.map(|token| Duration::from_secs(token.seconds)).min()

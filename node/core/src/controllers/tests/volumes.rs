@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein_crdt_state::{Kind, ObjectKey};
+use skein_crdt_state::{Kind, NameKey, ObjectKey};
 use skein_gossip::NodeId;
 
 use super::world::{World, deployment};
 use crate::controllers::explain;
+use crate::model::partition::PartitionPolicy;
+use crate::model::persistent_volume::{PersistentVolume, STORAGE_CLASS_KIND};
 
 /// A workload whose pods use the claim `data`.
 fn with_claim(replicas: u32) -> Value {
@@ -74,7 +76,7 @@ fn a_pod_whose_claim_is_missing_or_gets_no_volume_waits_and_says_so() {
     assert_eq!(why(&world), "persistentvolumeclaim \"data\" not found");
     let key = claim(&mut world, "data", &json!({"storageClassName": "nfs"}));
     world.settle();
-    assert!(why(&world).contains("there is no storage class \"nfs\"; name local"), "{}", why(&world));
+    assert!(why(&world).contains("none is made for the class \"nfs\""), "{}", why(&world));
     world.delete(&key);
     claim(&mut world, "data", &json!({"storageClassName": "standard"}));
     world.settle();
@@ -117,4 +119,139 @@ fn claims_go_with_their_pods_or_their_stateful_set_if_that_is_asked_for() {
     world.delete(&key);
     world.settle();
     assert_eq!(world.store.live(&Kind::new("PersistentVolumeClaim")).count(), 0);
+}
+
+/// A PersistentVolume of the class `manual`: a folder of 1Gi, unless `more` says otherwise.
+fn volume(world: &mut World, name: &str, more: &Value) -> ObjectKey {
+    let mut spec = json!({"storageClassName": "manual", "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/srv"}});
+    spec.as_object_mut().unwrap().extend(more.as_object().cloned().unwrap());
+    let object = json!({"metadata": {"labels": {"name": name}}, "spec": spec});
+    world.create(&NameKey::root(&Kind::new("PersistentVolume"), name), &object)
+}
+
+fn manual() -> Value {
+    json!({"storageClassName": "manual"})
+}
+
+fn why(world: &mut World, key: &ObjectKey) -> String {
+    world.settle();
+    explain(&world.view(), key).join(" ")
+}
+
+#[test]
+fn a_claim_is_bound_to_the_smallest_volume_that_matches() {
+    for (field, value, expected) in [
+        ("volumeMode", json!("Filesystem"), "PersistentVolume small."),
+        ("resources", json!({"requests": {"storage": "2Gi"}}), "PersistentVolume big."),
+        ("resources", json!({"requests": {"storage": "9Gi"}}), "big: no, it is too small"),
+        ("accessModes", json!(["ReadWriteMany"]), "PersistentVolume shared."),
+        ("selector", json!({"matchLabels": {"name": "big"}}), "PersistentVolume big."),
+        ("volumeName", json!("big"), "PersistentVolume big."),
+        ("volumeName", json!("kept"), "kept: no, its claimRef names another claim"),
+        ("volumeName", json!("relative"), "relative: no, skein mounts only"),
+        ("storageClassName", json!(""), "small: no, its storageClassName differs"),
+    ] {
+        let mut world = World::new(1);
+        volume(&mut world, "big", &json!({"capacity": {"storage": "5Gi"}}));
+        volume(&mut world, "kept", &json!({"claimRef": {"namespace": "other", "name": "data"}}));
+        volume(&mut world, "relative", &json!({"hostPath": {"path": "claims"}}));
+        volume(&mut world, "shared", &json!({"accessModes": ["ReadWriteMany"]}));
+        volume(&mut world, "small", &json!({}));
+        let mut spec = manual();
+        spec[field] = value;
+        let key = claim(&mut world, "data", &spec);
+        let said = why(&mut world, &key);
+        assert!(said.contains(expected), "{spec}: {said}");
+    }
+}
+
+#[test]
+fn of_two_claims_that_were_bound_to_one_volume_apart_the_earlier_keeps_it() {
+    let mut one = World::new(2);
+    volume(&mut one, "disk", &json!({}));
+    one.settle();
+    let mut other = one.fork(1);
+    let early = claim(&mut one, "early", &manual());
+    one.settle();
+    other.pass(Duration::from_secs(1));
+    let late = claim(&mut other, "late", &manual());
+    other.settle();
+    one.learn(&other);
+    other.learn(&one);
+    for world in [&mut one, &mut other] {
+        assert!(why(world, &early).contains("bound to the PersistentVolume disk"));
+        assert!(why(world, &late).contains("was bound to another claim first"));
+    }
+}
+
+#[test]
+fn a_released_volume_is_kept_from_other_claims_and_remembers_its_node() {
+    let mut world = World::new(3);
+    let disk = volume(&mut world, "disk", &json!({}));
+    let first = claim(&mut world, "data", &manual());
+    let workload = world.create_in("Deployment.apps", "db", &with_claim(3));
+    world.settle_running();
+    let home = nodes(&mut world);
+    assert_eq!(home.len(), 1);
+    world.delete(&workload);
+    world.delete(&first);
+    let second = claim(&mut world, "data", &manual());
+    assert!(why(&mut world, &second).contains("disk: no, it is released"));
+    let policy =
+        skein_crdt_state::Edit::set("spec.persistentVolumeReclaimPolicy", skein_crdt_state::Scalar::str("Delete"));
+    world.edit(&disk, &[PersistentVolume::unbind(), policy]);
+    world.create_in("Deployment.apps", "next", &with_claim(3));
+    world.settle();
+    assert_eq!(nodes(&mut world), home);
+    world.delete(&second);
+    world.settle();
+    assert!(!world.store.is_live(&disk));
+}
+
+#[test]
+fn a_class_that_waits_for_the_first_consumer_binds_a_volume_where_the_pod_fits() {
+    let mut world = World::new(3);
+    world.say_node(1, |capacity| capacity.max_pods = 0);
+    let class = NameKey::root(&Kind::new(STORAGE_CLASS_KIND), "manual");
+    world.create(&class, &json!({"volumeBindingMode": "WaitForFirstConsumer"}));
+    for node in ["n1", "n2"] {
+        let host = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
+        let affinity = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [host]}]}});
+        volume(&mut world, node, &json!({"local": {"path": "/mnt"}, "nodeAffinity": affinity}));
+    }
+    let key = claim(&mut world, "data", &manual());
+    assert!(why(&mut world, &key).contains("waits for its first pod"));
+    world.create_in("Deployment.apps", "db", &with_claim(2));
+    assert!(why(&mut world, &key).contains("PersistentVolume n2."));
+    assert_eq!(world.spread(), [0, 0, 2]);
+}
+
+#[test]
+fn claims_on_nfs_tie_pods_to_no_node() {
+    let mut world = World::new(3);
+    for name in ["a", "b"] {
+        volume(&mut world, name, &json!({"nfs": {"server": "nas", "path": "/"}}));
+    }
+    claim(&mut world, "data", &manual());
+    world.create_in("Deployment.apps", "web", &with_claim(3));
+    world.settle_running();
+    assert_eq!(nodes(&mut world).len(), 3);
+    world.lose(&[2]);
+    world.pass(Duration::from_secs(5));
+    world.settle();
+    assert_eq!((world.pods().len(), nodes(&mut world).len()), (3, 2));
+    let templates = json!({"volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": manual()}]});
+    let key = world.create_in("StatefulSet.apps", "db", &database(1, &templates));
+    world.settle();
+    assert_eq!(world.view().workload(&key).unwrap().spec.partition(), PartitionPolicy::Quorum);
+}
+
+#[test]
+fn a_claim_for_one_pod_is_given_to_one_pod() {
+    let mut world = World::new(2);
+    claim(&mut world, "data", &json!({"accessModes": ["ReadWriteOncePod"]}));
+    world.create_in("Deployment.apps", "db", &with_claim(2));
+    world.settle();
+    assert_eq!(world.pods().len(), 1);
+    assert!(world.unschedulable.values().any(|why| why.contains("ReadWriteOncePod")));
 }

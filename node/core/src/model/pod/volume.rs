@@ -4,6 +4,7 @@ use serde::Deserialize;
 
 use super::{ObjectFieldSelector, ResourceFieldSelector, or_default};
 use crate::model::quantity::Quantity;
+use crate::runtime::storage::NfsExport;
 
 /// The permissions of files for which none are given.
 pub const DEFAULT_MODE: u32 = 0o644;
@@ -22,6 +23,8 @@ pub struct Volume {
     pub host_path: Option<HostPath>,
     /// What a claim was given.
     pub persistent_volume_claim: Option<ClaimedVolume>,
+    /// A directory of a server.
+    pub nfs: Option<NfsExport>,
     /// The keys of a ConfigMap.
     pub config_map: Option<ConfigMapVolume>,
     /// The keys of a Secret.

@@ -1,16 +1,35 @@
-//! The folders of claims on this node's disk: which of them may go.
+//! The folders of claims on this node's disk: where the data of a claim is, and which folders may go.
 
-use skein_crdt_state::{Kind, NameKey, ObjectKey, Store};
+use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, Store};
 
 use super::super::Node;
 use crate::model::NAMESPACE_KIND;
+use crate::model::persistent_volume::{PersistentVolume, VolumeSource, claims_of};
+use crate::model::pod::volume::HostPath;
 use crate::model::source::{SourceKind, SourceName};
-use crate::model::volume_claim::{VOLUME_CLAIM_KIND, claim_of};
+use crate::model::volume_claim::{self, VOLUME_CLAIM_KIND, VolumeClaim, claim_of};
 
 /// How many past lives of a name are looked at; what is of an older one stays.
 const PAST_LIVES: u32 = 64;
 
 impl Node {
+    /// Where a claim's data is; `None`: this node cannot reach it.
+    pub(super) fn claimed_volume(&self, object: &ObjectState) -> Option<VolumeSource> {
+        let claim = VolumeClaim::of(object);
+        if claim.node == Some(self.me) && claim.refusal.is_empty() {
+            let path = volume_claim::folder(object.key(), &self.config.cluster);
+            return Some(VolumeSource::Folder(HostPath { path, kind: "DirectoryOrCreate".to_owned() }));
+        }
+        let named = PersistentVolume::named_by(&self.store, &claim);
+        let volume = claim.bound(object.key(), named.as_ref()).ok()??;
+        volume.source.clone().filter(|_| volume.is_on_network() || volume.node == Some(self.me))
+    }
+
+    /// The slots whose pods here use a PersistentVolume.
+    pub(super) fn users_of_volume(&self, volume: &ObjectKey) -> Vec<ObjectKey> {
+        claims_of(&self.store, volume).iter().flat_map(|claim| self.users_of(claim)).collect()
+    }
+
     /// Whether a folder of a claim, by the folder's own name, may be removed: its claim was deleted, and no pod here uses it. What is not
     /// known here was not deleted: it may be on its way.
     #[must_use]

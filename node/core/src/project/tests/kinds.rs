@@ -9,6 +9,7 @@ use super::rig::{Rig, api, id, namespace, slot, template};
 use super::{at, condition};
 use crate::model::budget::{self, BUDGET_KIND};
 use crate::model::job::JobEnd;
+use crate::model::persistent_volume::PersistentVolume;
 use crate::model::template::template_hash;
 use crate::model::volume_claim::VolumeClaim;
 use crate::project::ApiRef;
@@ -166,4 +167,28 @@ fn a_claim_shows_its_volume_once_a_node_has_its_data() {
     assert_eq!((at(&shown, term), at(&shown, "/spec/claimRef/name")), (&json!("host-1"), &json!("data")));
     rig.delete(0, &claim);
     assert_eq!(rig.see(&volume), None);
+}
+
+#[test]
+fn a_persistent_volume_and_its_claim_show_their_phases() {
+    for (deletes_claim, last) in [(true, json!(["Released", null])), (false, json!([null, "Lost"]))] {
+        let mut rig = Rig::new(1);
+        let volume = skein_crdt_state::ObjectKey::root(&Kind::new("PersistentVolume"), "disk", 1);
+        let claim = namespace().child(&Kind::new("PersistentVolumeClaim"), "data", 1);
+        rig.put(&volume, &json!({"spec": {"hostPath": {"path": "/srv"}, "capacity": {"storage": "2Gi"}}}));
+        rig.put(&claim, &json!({"spec": {"storageClassName": ""}}));
+        let both = [&volume, &claim].map(crate::project::api_ref);
+        let phases = |rig: &mut Rig| -> serde_json::Value {
+            both.iter().map(|object| rig.see(object).unwrap_or_default()["status"]["phase"].clone()).collect()
+        };
+        assert_eq!(phases(&mut rig), json!(["Available", "Pending"]));
+        rig.edit(0, &claim, &[VolumeClaim::bind_volume("disk")]);
+        assert_eq!(phases(&mut rig), json!(["Available", "Pending"]));
+        rig.edit(0, &volume, &[PersistentVolume::bind(&claim)]);
+        assert_eq!(phases(&mut rig), json!(["Bound", "Bound"]));
+        assert_eq!(rig.see(&both[0]).unwrap()["spec"]["claimRef"]["name"], "data");
+        assert_eq!(rig.see(&both[1]).unwrap()["status"]["capacity"]["storage"], "2Gi");
+        rig.delete(0, if deletes_claim { &claim } else { &volume });
+        assert_eq!(phases(&mut rig), last);
+    }
 }

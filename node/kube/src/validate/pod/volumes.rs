@@ -8,8 +8,8 @@ use super::{list, text};
 use crate::status::Problem;
 
 /// What a volume can be, in the order in which they are looked for.
-const KINDS: [&str; 7] =
-    ["emptyDir", "hostPath", "secret", "persistentVolumeClaim", "configMap", "downwardAPI", "projected"];
+const KINDS: [&str; 8] =
+    ["emptyDir", "hostPath", "secret", "nfs", "persistentVolumeClaim", "configMap", "downwardAPI", "projected"];
 const PROJECTIONS: [&str; 4] = ["secret", "downwardAPI", "configMap", "serviceAccountToken"];
 /// How long a token may be valid, in seconds.
 const MIN_TOKEN_SECONDS: i64 = 600;

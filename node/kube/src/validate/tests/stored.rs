@@ -183,7 +183,7 @@ fn what_nothing_runs_may_ask_for_what_skein_does_not_do() {
     let beside = json!([{"name": "b", "image": "b:1", "restartPolicy": "Never"}]);
     let asked = [
         ("/spec/template/spec/initContainers", beside),
-        ("/spec/template/spec/volumes", json!([{"name": "v", "nfs": {"server": "s", "path": "/"}}])),
+        ("/spec/template/spec/volumes", json!([{"name": "v", "iscsi": {"iqn": "s"}}])),
     ];
     let controller = json!({"metadata": {"name": "a"}, "spec": {"template": template("Always")}});
     for (pointer, value) in asked {

@@ -21,8 +21,8 @@ fn each_rule_of_volumes_is_checked() {
         ),
         (
             "/spec/template/spec/volumes",
-            json!([{"name": "a", "nfs": {"server": "b", "path": "/"}}]),
-            "volumes[0].nfs: Forbidden: skein does not support",
+            json!([{"name": "a", "iscsi": {"iqn": "b"}}]),
+            "volumes[0].iscsi: Forbidden: skein does not support",
         ),
         (
             "/spec/template/spec/volumes",

@@ -1,0 +1,231 @@
+//! PersistentVolumes that people write, and which claims they match. Who binds them does not live here.
+//!
+//! A volume and a claim are bound when each has a note that names the other. Of notes that were written apart the earlier counts, so
+//! all peers agree after a partition, and a claim that loses its volume is never given another behind its pods' backs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+use serde_json::Value;
+use skein_crdt_state::layout::NOTE_PREFIX;
+use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, ObjectState, Scalar, Store};
+use skein_gossip::NodeId;
+
+use super::affinity::{NodeAffinity, list};
+use super::needs::text_map;
+use super::pod::volume::HostPath;
+use super::quantity::Quantity;
+use super::selector::LabelSelector;
+use super::volume_claim::{self, LOCAL_CLASS, VOLUME_CLAIM_KIND, VOLUME_KIND, VolumeClaim};
+use crate::runtime::storage::NfsExport;
+
+/// The kind of a class of volumes.
+pub const STORAGE_CLASS_KIND: &str = "StorageClass.storage.k8s.io";
+/// The note with the key of the claim that a volume is bound to, without [`NOTE_PREFIX`].
+const CLAIM_NOTE: &str = "claim";
+
+/// Where a volume's data is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum VolumeSource {
+    /// On one node. A relative path is below the daemon's data directory.
+    Folder(HostPath),
+    /// On a server.
+    Nfs(NfsExport),
+}
+
+/// What a claim asks of a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct VolumeRequest {
+    /// `None`: the default class.
+    pub class: Option<String>,
+    /// The least size.
+    pub bytes: u64,
+    /// The one volume that will do.
+    pub volume_name: Option<String>,
+    modes: BTreeSet<String>,
+    selector: Option<LabelSelector>,
+    is_block: bool,
+}
+
+impl VolumeRequest {
+    /// Reads a claim's spec.
+    #[must_use]
+    pub fn of(spec: &Value) -> Self {
+        VolumeRequest {
+            class: spec["storageClassName"].as_str().map(str::to_owned),
+            bytes: bytes(&spec["resources"]["requests"]),
+            volume_name: spec["volumeName"].as_str().filter(|name| !name.is_empty()).map(str::to_owned),
+            modes: texts(&spec["accessModes"]).collect(),
+            selector: spec.get("selector").map(LabelSelector::of),
+            is_block: spec["volumeMode"] == "Block",
+        }
+    }
+
+    /// Whether only one pod may use it at a time.
+    #[must_use]
+    pub fn is_for_one_pod(&self) -> bool {
+        self.modes.contains("ReadWriteOncePod")
+    }
+}
+
+/// A volume that somebody wrote.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PersistentVolume {
+    /// Its key.
+    pub key: ObjectKey,
+    /// `None`: it is of a type that skein cannot mount.
+    pub source: Option<VolumeSource>,
+    /// The nodes that can reach it.
+    pub affinity: NodeAffinity,
+    /// The claim that it is bound to, or was.
+    pub claim: Option<ObjectKey>,
+    /// Whether that claim was deleted, or has another volume.
+    pub is_released: bool,
+    /// Whether the object is deleted then. Its data never is.
+    pub goes_with_claim: bool,
+    /// Of a folder: the node on which it was first used.
+    pub node: Option<NodeId>,
+    class: String,
+    bytes: u64,
+    modes: BTreeSet<String>,
+    labels: BTreeMap<String, String>,
+    /// The namespace and the name in `claimRef`.
+    reserved_for: Option<(String, String)>,
+}
+
+impl PersistentVolume {
+    /// Reads a volume.
+    #[must_use]
+    pub fn of(store: &Store, state: &ObjectState) -> Self {
+        let (json, claim) = (state.to_json(), claim_of(state));
+        let spec = &json["spec"];
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let has_other = |claim: &ObjectState| {
+            volume_claim::node(claim).is_some()
+                || volume_claim::volume_of(claim).is_some_and(|name| name != state.key().name())
+        };
+        let has_left = |claim: &ObjectKey| store.is_over(claim) || store.object(claim).is_some_and(|of| has_other(of));
+        let reference = spec.get("claimRef").filter(|reference| reference["name"].is_string());
+        PersistentVolume {
+            key: state.key().clone(),
+            source: source(spec),
+            affinity: NodeAffinity::of_volume(&spec["nodeAffinity"]),
+            is_released: claim.as_ref().is_some_and(has_left),
+            claim,
+            goes_with_claim: spec["persistentVolumeReclaimPolicy"] == "Delete",
+            node: volume_claim::node(state),
+            class: text(&spec["storageClassName"]),
+            bytes: bytes(&spec["capacity"]),
+            modes: texts(&spec["accessModes"]).collect(),
+            labels: text_map(json.pointer("/metadata/labels")),
+            reserved_for: reference.map(|reference| (text(&reference["namespace"]), text(&reference["name"]))),
+        }
+    }
+
+    /// The volume that a claim says it is bound to.
+    #[must_use]
+    pub fn named_by(store: &Store, claim: &VolumeClaim) -> Option<Self> {
+        let key = store.current_life(&NameKey::root(&Kind::new(VOLUME_KIND), claim.volume.as_ref()?))?;
+        Some(Self::of(store, store.object(&key)?))
+    }
+
+    /// Whether it ties pods to no node.
+    #[must_use]
+    pub fn is_on_network(&self) -> bool {
+        matches!(self.source, Some(VolumeSource::Nfs(_)))
+    }
+
+    /// Why it cannot be bound to a claim; `None`: it can.
+    #[must_use]
+    pub fn mismatch(&self, key: &ObjectKey, claim: &VolumeClaim) -> Option<&'static str> {
+        let request = &claim.request;
+        let named = claim.volume.as_deref().or(request.volume_name.as_deref());
+        let is_other =
+            |(namespace, name): &(String, String)| key.namespace() != Some(namespace.as_str()) || key.name() != name;
+        let is_chosen = named.is_some() || self.reserved_for.is_some();
+        // Manifests from clusters without a default class name none on either side.
+        let has_class = self.class == request.class.as_deref().unwrap_or(LOCAL_CLASS)
+            || (request.class.is_none() && (is_chosen || request.selector.is_some()));
+        let is_selected = is_chosen || request.selector.as_ref().is_none_or(|selector| selector.holds(&self.labels));
+        let reasons = [
+            (named.is_some_and(|name| name != self.key.name()), "the claim names another volume"),
+            (self.is_released, "it is released; remove its claimRef to use it again"),
+            (self.claim.as_ref().is_some_and(|bound| bound != key), "it is bound to another claim"),
+            (self.reserved_for.as_ref().is_some_and(is_other), "its claimRef names another claim"),
+            (self.source.is_none() || request.is_block, UNSUPPORTED),
+            (!has_class, "its storageClassName differs"),
+            (!is_selected, "its labels do not match the claim's selector"),
+            (self.bytes < request.bytes, "it is too small"),
+            (!request.modes.is_subset(&self.modes), "it lacks an access mode of the claim"),
+        ];
+        reasons.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
+    }
+
+    /// Whether it is meant for one claim already.
+    #[must_use]
+    pub fn is_reserved(&self) -> bool {
+        self.claim.is_some() || self.reserved_for.is_some()
+    }
+
+    /// Of the volumes that match a claim the least is taken: the one that is meant for it, else the one that wastes least.
+    #[must_use]
+    pub fn rank(&self) -> (bool, bool, usize, u64) {
+        (self.claim.is_none(), self.reserved_for.is_none(), self.modes.len(), self.bytes)
+    }
+
+    /// The edit that binds a volume to a claim.
+    #[must_use]
+    pub fn bind(claim: &ObjectKey) -> Edit {
+        Edit::set(&format!("{NOTE_PREFIX}{CLAIM_NOTE}"), Scalar::str(&claim.to_string()))
+    }
+
+    /// The edit that makes a released volume available.
+    #[must_use]
+    pub fn unbind() -> Edit {
+        Edit::unset(&format!("{NOTE_PREFIX}{CLAIM_NOTE}"))
+    }
+}
+
+/// Why a volume without a [`VolumeSource`] is never bound.
+pub(crate) const UNSUPPORTED: &str =
+    "skein mounts only file systems of the types hostPath, local and nfs, by absolute paths";
+
+/// Whether the claims of a StorageClass are bound only when their first pod is placed.
+pub(crate) fn waits_for_consumer(class: &ObjectState) -> bool {
+    class.get("volumeBindingMode").and_then(Scalar::as_str) == Some("WaitForFirstConsumer")
+}
+
+/// The claim that a volume says it is bound to.
+pub(crate) fn claim_of(volume: &ObjectState) -> Option<ObjectKey> {
+    volume_claim::earliest(volume, CLAIM_NOTE)?.parse().ok()
+}
+
+/// The claims that say they are bound to a volume.
+pub(crate) fn claims_of(store: &Store, volume: &ObjectKey) -> Vec<ObjectKey> {
+    let kind = Kind::new(VOLUME_CLAIM_KIND);
+    let bound = store.live(&kind).filter(|claim| volume_claim::volume_of(claim) == Some(volume.name()));
+    bound.map(|claim| claim.key().clone()).collect()
+}
+
+fn source(spec: &Value) -> Option<VolumeSource> {
+    if spec["volumeMode"] == "Block" {
+        return None;
+    }
+    if let Ok(export) = NfsExport::deserialize(&spec["nfs"]) {
+        return Some(VolumeSource::Nfs(NfsExport { options: texts(&spec["mountOptions"]).collect(), ..export }));
+    }
+    let folder = match spec["local"]["path"].as_str() {
+        // It must be there: a disk that is not mounted is no empty volume.
+        Some(path) => HostPath { path: path.to_owned(), kind: "Directory".to_owned() },
+        None => HostPath::deserialize(&spec["hostPath"]).ok()?,
+    };
+    folder.path.starts_with('/').then_some(VolumeSource::Folder(folder))
+}
+
+fn bytes(resources: &Value) -> u64 {
+    Quantity::deserialize(&resources["storage"]).map_or(0, Quantity::units)
+}
+
+fn texts(value: &Value) -> impl Iterator<Item = String> {
+    list(value).filter_map(Value::as_str).map(str::to_owned)
+}
