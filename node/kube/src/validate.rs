@@ -46,7 +46,8 @@ pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> 
         _ => stored_only(resource, &object, &mut problems),
     }
     // Where nothing is done at all, nothing of it is missed.
-    if !effect::is_acted_on(resource) {
+    // A volume of a type that skein lacks is kept too, and its status says that no claim gets it.
+    if !effect::is_acted_on(resource) || resource.stored_kind == "PersistentVolume" {
         problems.retain(|problem| !matches!(problem.fault, Fault::NotYet | Fault::Unheeded));
     }
     problems

@@ -51,9 +51,7 @@ pub static PERSISTENT_VOLUME_SPEC: TypeSchema = TypeSchema {
         Field::new("scaleIO", 19, Ty::Any).within(2).not_yet(),
         Field::new("local", 20, Ty::Object(&LOCAL)).within(2).immutable(FIXED_SOURCE),
         Field::new("storageos", 21, Ty::Any).within(2).not_yet(),
-        Field::new("csi", 22, Ty::Object(&CSI))
-            .within(2)
-            .unheeded("skein has no CSI drivers, so no claim is bound to it"),
+        Field::new("csi", 22, Ty::Object(&CSI)).within(2),
         Field::new("accessModes", 3, Ty::List(&Ty::Str)).required().check(Check::OneOf(ACCESS_MODES)),
         Field::new("claimRef", 4, Ty::Object(&OBJECT_REFERENCE)),
         Field::new("persistentVolumeReclaimPolicy", 5, Ty::Str)
