@@ -21,6 +21,7 @@ mod limits;
 pub mod logs;
 pub mod paths;
 pub mod query;
+mod quotas;
 pub mod read;
 pub mod remote_logs;
 pub mod remove;

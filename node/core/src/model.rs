@@ -20,6 +20,7 @@ pub mod persistent_volume;
 pub mod pod;
 pub mod priority;
 pub mod quantity;
+pub mod quota;
 pub mod schedule;
 pub mod selector;
 pub mod source;

@@ -13,6 +13,7 @@ use serde_json::Value;
 use skein_crdt_state::{Kind, ObjectKey, Store, StoreChange, WriteId};
 use skein_gossip::NodeId;
 
+use crate::model::quota::Quota;
 use crate::network::endpoints::NameIn;
 
 mod autoscaling;
@@ -27,6 +28,7 @@ mod network;
 mod node;
 mod pod;
 mod pod_status;
+mod quotas;
 mod stored;
 mod trouble;
 mod volumes;
@@ -133,6 +135,8 @@ pub struct Projection {
     built_in: Vec<Value>,
     /// What the pod network needs to know, if the cluster has one.
     network: Option<Seen>,
+    /// The quotas with what is counted against them, by namespace.
+    quotas: BTreeMap<Arc<str>, BTreeMap<ObjectKey, Quota>>,
 }
 
 /// What makes objects of the API. The order is that in which units are rendered: workloads count the pods before them.
@@ -267,6 +271,7 @@ impl Projection {
             self.put(unit, made, &mut before);
         }
         self.show_network(sources, &mut before);
+        self.show_quotas(sources, &mut before);
         self.changes_since(before)
     }
 

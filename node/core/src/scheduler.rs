@@ -22,6 +22,7 @@ pub mod images;
 mod message;
 mod order;
 mod preemption;
+pub(crate) mod quotas;
 mod score;
 mod spread;
 mod topology;

@@ -17,7 +17,6 @@ pub fn warning_of_create(resource: &Resource) -> Option<String> {
         "APIService" => "serves its own groups alone; nothing is asked of that server",
         "Ingress" => "does not route to it yet",
         "IngressClass" => "has nothing that serves it yet",
-        "ResourceQuota" => "does not enforce it yet; nothing is limited",
         _ => return None,
     };
     Some(format!("skein stores this {kind} but {nothing}"))
@@ -39,7 +38,7 @@ pub fn warning_without_network(resource: &Resource) -> Option<String> {
 /// Whether skein itself says how objects of a resource are, whatever clients write of it.
 #[must_use]
 pub fn derives_status(resource: &Resource) -> bool {
-    const DERIVED: [&str; 13] = [
+    const DERIVED: [&str; 14] = [
         "CronJob.batch",
         "DaemonSet.apps",
         "Deployment.apps",
@@ -52,6 +51,7 @@ pub fn derives_status(resource: &Resource) -> bool {
         "Pod",
         "PodDisruptionBudget.policy",
         "ReplicaSet.apps",
+        "ResourceQuota",
         "StatefulSet.apps",
     ];
     DERIVED.contains(&resource.stored_kind)

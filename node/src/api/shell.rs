@@ -33,6 +33,7 @@ use super::backend::Backend;
 use super::guests::Guest;
 use super::hub::{Hub, random_tag};
 use super::logs::{LOGS_LIMIT, LOGS_OF_USER_LIMIT};
+use super::quotas::Turns;
 use super::shares::{Share, Shares};
 use super::streams::CLIENTS_LIMIT;
 use super::watch::{WATCHES_LIMIT, WATCHES_OF_USER_LIMIT};
@@ -96,6 +97,7 @@ pub struct Shell {
     pub said: Mutex<Once<(String, &'static str)>>,
     /// Cancelled when the daemon stops.
     pub stop: CancellationToken,
+    pub(super) quota_turns: Turns,
     started: Instant,
 }
 
@@ -180,6 +182,7 @@ impl Shell {
         Shell {
             backend,
             hub,
+            quota_turns: Turns::default(),
             known,
             audit: OnceLock::new(),
             metrics,

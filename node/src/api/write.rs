@@ -32,7 +32,7 @@ use super::hub::stamp_of;
 use super::read::{self, object_answer};
 use super::routes::{Asked, Target};
 use super::shell::{Call, Shell, now_ms};
-use super::{apply, derived, events, limits, selected, services};
+use super::{apply, derived, events, limits, quotas, selected, services};
 
 /// What changes for clients, as it is told.
 type Changes = broadcast::Receiver<Arc<Vec<ProjectedChange>>>;
@@ -108,6 +108,7 @@ pub async fn create_prepared(
     escalate::may_store(shell, &asked.call.caller.user, &target, None, &prepared.object).await?;
     pod_account::is_there(shell, &target, &prepared.object).await?;
     limits::admit(shell, &target, None, &mut prepared.object).await?;
+    let _turn = quotas::admit(shell, &target, None, &prepared.object).await?;
     prepared.warnings.extend(services::admit(shell, &target, None, &mut prepared.object).await?);
     prepared.warnings.extend(services::without_network(shell, resource).await?);
     if prepared.dry_run {
@@ -277,6 +278,7 @@ pub async fn update(
         return Err(Status::method_not_allowed(&format!("{} are reported, not written", resource.plural)));
     };
     limits::admit(shell, target, Some(current), &mut new).await?;
+    let _turn = quotas::admit(shell, target, Some(current), &new).await?;
     warnings.extend(services::admit(shell, target, Some(current), &mut new).await?);
     let mut old = storable(resource, &current.value);
     if key.kind().as_str() == SLOT_KIND {

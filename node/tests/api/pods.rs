@@ -126,3 +126,19 @@ async fn containers_get_what_a_limit_range_gives_and_may_not_have_more_than_it_a
     let why = "is forbidden: maximum memory usage per Container is 128Mi, but limit is 1Gi";
     assert!(refused.status.as_u16() == 403 && refused.text.contains(why), "{}", refused.text);
 }
+
+#[tokio::test]
+async fn a_pod_that_a_quota_has_no_room_for_is_forbidden() {
+    let world = World::new().await;
+    let quota = world.fake.put("ResourceQuota", "default", "q", &json!({"spec": {"hard": {"pods": "1"}}}));
+    let create = |name: &str| {
+        let pod = json!({"metadata": {"name": name}, "spec": spec(None)});
+        world.request("POST", "/api/v1/namespaces/default/pods").json(&pod).send()
+    };
+    let made = create("one").await;
+    assert_eq!(made.status.as_u16(), 201, "{}", made.text);
+    world.fake.report(&quota, &json!({"used": {"pods": "1"}}));
+    let refused = create("two").await;
+    let why = "is forbidden: exceeded quota: q, requested: pods=1, used: pods=1, limited: pods=1";
+    assert!(refused.status.as_u16() == 403 && refused.text.contains(why), "{}", refused.text);
+}

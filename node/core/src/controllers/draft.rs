@@ -12,11 +12,12 @@ use skein_crdt_state::{ClusterId, Edit, Hlc, NameKey, ObjectKey};
 use skein_gossip::{Instant, NodeId};
 
 use super::announced::unschedulable_bytes;
-use super::volumes::{Home, Volumes, WRITES_PER_CLAIM};
+use super::volumes::{Home, Volumes, WRITES_PER_CLAIM, is_charged};
 use super::{MAX_UNSCHEDULABLE_BYTES, MAX_WRITES, Plan, Step, preempted};
 use crate::model::needs::PodNeeds;
 use crate::model::owner::OWNERS_LEAF;
 use crate::project::controller;
+use crate::scheduler::quotas::Quotas;
 use crate::scheduler::{Ask, Leaving, Room};
 use crate::slot::{Displaced, Placement, Value};
 use crate::status::Event;
@@ -211,36 +212,24 @@ fn place_all(
     events: &mut Vec<Event>,
 ) -> Vec<Step> {
     let (mut unschedulable, mut bytes) = (Vec::new(), 0);
-    let mut preemptions = 0;
+    let (mut quotas, mut preemptions) = (Quotas::new(view), 0);
     for want in wants {
-        if plan.items.len() >= MAX_WRITES || preemptions >= MAX_PREEMPTIONS {
-            plan.is_cut = true;
-            break;
-        }
         let (name, place, slot) = match &want.target {
             Target::NewSlot(name) => (name.to_string(), name.name(), None),
             Target::There(key) => (key.name_key().to_string(), key.name(), Some(key)),
         };
-        let (needs, group, workload) = (want.needs, &want.group, want.workload);
+        let (needs, workload) = (want.needs, want.workload);
         let claimed = volumes.claimed(workload, place, needs);
         // A pod whose claims were cut off from its plan would wait for them for ever.
         let notes = claimed.len() * WRITES_PER_CLAIM;
-        if !plan.items.is_empty() && plan.items.len() + notes >= MAX_WRITES {
+        if (!plan.items.is_empty() && plan.items.len() + notes >= MAX_WRITES) || preemptions >= MAX_PREEMPTIONS {
             plan.is_cut = true;
             break;
         }
-        let home = volumes.home(&claimed, slot);
-        let index = place.parse().unwrap_or(0);
-        let mut ask = Ask {
-            name: &name,
-            index,
-            needs,
-            group,
-            workload,
-            avoid: want.avoid,
-            only: None,
-            data_nodes: want.data_nodes,
-        };
+        let is_charged = is_charged(view, slot.filter(|_| want.avoid.is_some()));
+        let refusal = if is_charged { quotas.refusal(workload, needs) } else { None };
+        let home = refusal.map_or_else(|| volumes.home(workload, &claimed, slot), Home::Nowhere);
+        let mut ask = want.ask(&name, place);
         ask.only = home.node_for(&mut room, &ask);
         let has_home = !matches!(home, Home::Nowhere(_));
         let mut node = if has_home { room.place(&ask) } else { None };
@@ -259,12 +248,15 @@ fn place_all(
             node = Some(freed);
             preemptions += 1;
         }
+        if is_charged && node.is_some() {
+            quotas.add(workload, needs);
+        }
         plan.items.extend(want.step(node));
         plan.items.extend(node.into_iter().flat_map(|node| volumes.bind(&claimed, node)));
         if let (None, Target::There(slot)) = (node, &want.target)
             && bytes <= MAX_UNSCHEDULABLE_BYTES
         {
-            let message: Arc<str> = home.why_not(&room, needs, index).map_or_else(|| room.why_not(&ask), Arc::from);
+            let message = home.why_not(&room, needs, ask.index).map_or_else(|| room.why_not(&ask), Arc::from);
             bytes += unschedulable_bytes(slot, &message);
             if bytes <= MAX_UNSCHEDULABLE_BYTES {
                 unschedulable.push(Step::Unschedulable { slot: slot.clone(), message: message.to_string() });
@@ -275,6 +267,13 @@ fn place_all(
 }
 
 impl Want<'_> {
+    /// What the scheduler is asked, its volumes aside. `place`: the name of its slot.
+    fn ask<'a>(&'a self, name: &'a str, place: &str) -> Ask<'a> {
+        let Want { needs, workload, avoid, data_nodes, .. } = *self;
+        let index = place.parse().unwrap_or(0);
+        Ask { name, index, needs, group: &self.group, workload, avoid, only: None, data_nodes }
+    }
+
     /// What to write when this node was found, or none.
     fn step(&self, node: Option<NodeId>) -> Option<Step> {
         match &self.target {

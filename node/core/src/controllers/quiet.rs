@@ -11,6 +11,7 @@ use skein_crdt_state::ObjectKey;
 use skein_gossip::{Instant, NodeId};
 
 use super::draft::Draft;
+use crate::model::quota::Quota;
 use crate::model::taint::Taint;
 use crate::view::{NodeView, Release, View, VolumeClaims, WorkloadView};
 
@@ -24,6 +25,7 @@ pub(super) struct Quiet {
     release: Option<Release>,
     lingering: BTreeSet<String>,
     volume_claims: VolumeClaims,
+    quotas: Arc<BTreeMap<String, Vec<Quota>>>,
     pub(super) workloads: Resting,
 }
 
@@ -71,6 +73,7 @@ impl Quiet {
             && self.left == view.left
             && self.lingering == view.lingering
             && self.volume_claims == view.volume_claims
+            && self.quotas == view.policies.quotas
             && self.nodes.len() == view.nodes.len()
             && self.nodes.iter().zip(facts()).all(|(before, now)| *before == now);
         if !same {
@@ -82,6 +85,7 @@ impl Quiet {
                 release: Some(view.release),
                 lingering: view.lingering.clone(),
                 volume_claims: view.volume_claims.clone(),
+                quotas: view.policies.quotas.clone(),
                 ..Quiet::default()
             };
         }

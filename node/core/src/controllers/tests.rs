@@ -11,6 +11,7 @@ mod jobs;
 mod lost;
 mod preemption;
 mod properties;
+mod quotas;
 mod rollouts;
 mod snapshots;
 mod stateful_sets;

@@ -10,7 +10,9 @@ use skein_gossip::NodeId;
 use super::Step;
 use crate::model::needs::PodNeeds;
 use crate::model::persistent_volume::PersistentVolume;
+use crate::model::stateful::StatefulSetSpec;
 use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VolumeClaim};
+use crate::scheduler::quotas::{Quotas, claim_refusal};
 use crate::scheduler::{Ask, Room, takes_room};
 use crate::view::{NodeView, SlotView, View, VolumeClaimView, WorkloadView};
 
@@ -19,7 +21,7 @@ mod binding;
 /// The most writes for each claim of a pod that is placed: the two notes of a binding, and the node.
 pub(super) const WRITES_PER_CLAIM: usize = 3;
 
-/// Where a pod can run by its claims.
+/// Where a pod can run by its claims, and whether its quotas let it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Home {
     /// Anywhere: it has none, or they have no data yet.
@@ -71,7 +73,18 @@ pub(super) struct Volumes<'v> {
 /// Where the pod in a slot of a workload can run. `workload`: of a pod that nothing owns the pod itself.
 pub(super) fn home(view: &View, workload: &ObjectKey, slot: &ObjectKey, needs: &PodNeeds) -> Home {
     let volumes = Volumes::new(view);
-    volumes.home(&volumes.claimed(workload, slot.name(), needs), Some(slot))
+    let refusal = if is_charged(view, Some(slot)) { Quotas::new(view).refusal(workload, needs) } else { None };
+    refusal.map_or_else(
+        || volumes.home(workload, &volumes.claimed(workload, slot.name(), needs), Some(slot)),
+        Home::Nowhere,
+    )
+}
+
+/// Whether a pod for a slot must fit the quotas. One that takes the place of a pod which still counts need not: a lost node's pods are
+/// replaced in a full namespace too.
+pub(super) fn is_charged(view: &View, slot: Option<&ObjectKey>) -> bool {
+    !view.policies.quotas.is_empty()
+        && slot.and_then(|slot| view.slot(slot)).is_none_or(|slot| slot.pod.is_none() || slot.has_ended())
 }
 
 impl<'v> Volumes<'v> {
@@ -88,7 +101,9 @@ impl<'v> Volumes<'v> {
 
     /// The names of what the pod in a place of a workload claims.
     pub(super) fn claimed(&self, workload: &ObjectKey, place: &str, needs: &PodNeeds) -> Vec<NameKey> {
-        if needs.volume_claims.is_empty() && self.view.volume_claims.is_empty() {
+        // Without quotas no pod of a StatefulSet comes before its claims.
+        if needs.volume_claims.is_empty() && self.view.volume_claims.is_empty() && self.view.policies.quotas.is_empty()
+        {
             return Vec::new();
         }
         let own = self.view.workload(workload).map(|known| known.spec.own_claims(workload, place)).unwrap_or_default();
@@ -99,11 +114,13 @@ impl<'v> Volumes<'v> {
     }
 
     /// Where a pod can run that claims these. `slot`: what it fills, if that is there yet.
-    pub(super) fn home(&self, claimed: &[NameKey], slot: Option<&ObjectKey>) -> Home {
+    pub(super) fn home(&self, workload: &ObjectKey, claimed: &[NameKey], slot: Option<&ObjectKey>) -> Home {
         let (mut nodes, mut choices) = (BTreeSet::new(), Vec::new());
         for name in claimed {
             let nowhere = |why: &str| Home::Nowhere(format!("persistentvolumeclaim \"{}\" {why}", name.name()));
-            let Some(known) = self.view.volume_claims.get(name) else { return nowhere("not found") };
+            let Some(known) = self.view.volume_claims.get(name) else {
+                return nowhere(&self.why_missing(workload, name));
+            };
             if known.claim.request.is_for_one_pod() && self.is_in_use(name, slot) {
                 return nowhere("has the access mode ReadWriteOncePod, and another pod uses it");
             }
@@ -135,6 +152,15 @@ impl<'v> Volumes<'v> {
             None if among.len() == self.view.nodes.len() => Home::Anywhere,
             None => Home::Among(among),
         }
+    }
+
+    fn why_missing(&self, workload: &ObjectKey, claim: &NameKey) -> String {
+        let spec = self.view.workload(workload).and_then(|known| known.spec.of_kind::<StatefulSetSpec>());
+        let mut templates = spec.into_iter().flat_map(|spec| &spec.claims);
+        let template = templates.find(|template| claim.name().starts_with(&template.claim(workload.name(), "")));
+        let refusal =
+            template.and_then(|template| claim_refusal(self.view, workload, &template.edits, std::iter::empty()));
+        refusal.map_or_else(|| "not found".to_owned(), |why| format!("is forbidden: {why}"))
     }
 
     /// Whether a node reaches a different volume for each claim.

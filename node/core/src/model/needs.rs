@@ -10,6 +10,7 @@ use super::affinity::{self, NodeAffinity};
 use super::data::keeps_data;
 use super::inter_pod::InterPod;
 use super::quantity::Quantity;
+use super::quota::PodTraits;
 use super::taint::Toleration;
 use super::volume_claim;
 
@@ -48,6 +49,8 @@ pub struct PodNeeds {
     pub storage_bytes: u64,
     /// What it may use at most, by resource; of `cpu` in thousandths.
     pub limits: BTreeMap<String, u64>,
+    /// What else quotas ask about.
+    pub traits: PodTraits,
     /// Other resources by name. No node of ours offers any, so a pod that asks for one waits and says so.
     pub other: BTreeMap<String, u64>,
     /// Ports of the host.
@@ -107,6 +110,7 @@ impl PodNeeds {
             priority_class: spec["priorityClassName"].as_str().unwrap_or_default().to_owned(),
             never_preempts: spec["preemptionPolicy"] == "Never",
             limits: pod_total(containers, init, limits),
+            traits: PodTraits::of(spec),
             newer_feature: newer_feature(spec),
             ..PodNeeds::default()
         };

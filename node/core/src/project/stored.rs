@@ -23,7 +23,6 @@ pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &Obj
         NODE_KIND => json!({}),
         "Service" | "Ingress.networking.k8s.io" => json!({"loadBalancer": {}}),
         "PersistentVolumeClaim" => json!({"phase": "Pending"}),
-        "ResourceQuota" => json!({}),
         "ReplicationController" => json!({"replicas": 0, "conditions": [unserved()]}),
         "APIService.apiregistration.k8s.io" => json!({"conditions": [{
             "type": "Available", "status": "False", "reason": NOT_IMPLEMENTED,

@@ -1,4 +1,4 @@
-//! What the scheduler reads beside nodes and pods: the labels of namespaces, PriorityClasses, disruption budgets, PersistentVolumes.
+//! What the scheduler reads beside nodes and pods: the labels of namespaces, PriorityClasses, disruption budgets, PersistentVolumes and quotas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use crate::model::inter_pod::Labels;
 use crate::model::needs::text_map;
 use crate::model::persistent_volume::{PersistentVolume, STORAGE_CLASS_KIND, waits_for_consumer};
 use crate::model::priority::{PRIORITY_CLASS_KIND, PriorityClasses};
+use crate::model::quota::{QUOTA_KIND, Quota};
 use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 
 /// What the scheduler reads beside nodes and pods.
@@ -23,6 +24,8 @@ pub struct Policies {
     pub priorities: Arc<PriorityClasses>,
     /// The disruption budgets, each with its namespace.
     pub budgets: Arc<[(String, Budget)]>,
+    /// The quotas by namespace, with nothing counted.
+    pub quotas: Arc<BTreeMap<String, Vec<Quota>>>,
     /// The PersistentVolumes that people wrote, by their names.
     pub volumes: Arc<BTreeMap<String, PersistentVolume>>,
     /// The storage classes whose claims are bound only when their first pod is placed.
@@ -54,6 +57,14 @@ impl Policies {
             self.volumes = Arc::new(store.live(&Kind::new(VOLUME_KIND)).map(read).collect());
         }
         // With a namespace all that is in it ends.
+        if namespaces_changed || changed(QUOTA_KIND) {
+            let mut quotas: BTreeMap<String, Vec<Quota>> = BTreeMap::new();
+            for object in store.live(&Kind::new(QUOTA_KIND)) {
+                let quota = Quota::of(object.key().name(), &object.to_json()["spec"]);
+                quotas.entry(object.key().namespace().unwrap_or_default().to_owned()).or_default().push(quota);
+            }
+            self.quotas = Arc::new(quotas);
+        }
         if namespaces_changed || changed(BUDGET_KIND) {
             let read = |object: &Arc<ObjectState>| Some((object.key().namespace()?.to_owned(), Budget::of(object)));
             self.budgets = store.live(&Kind::new(BUDGET_KIND)).filter_map(read).collect();

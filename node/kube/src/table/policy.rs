@@ -177,12 +177,14 @@ fn limit(value: &Value) -> Value {
     }
 }
 
-/// What a quota allows, of requests and counts or of limits. How much is used nothing counts yet.
+/// What is used of a quota and what it allows, of requests and counts or of limits.
 fn hard(quota: &Value, limits: bool) -> Value {
     let hard = quota["spec"]["hard"].as_object().into_iter().flatten();
     let of_kind = hard.filter(|(resource, _)| resource.starts_with("limits.") == limits);
-    let pairs =
-        of_kind.map(|(resource, amount)| format!("{resource}: <unknown>/{}", amount.as_str().unwrap_or_default()));
+    let pairs = of_kind.map(|(resource, amount)| {
+        let used = quota["status"]["used"][resource].as_str().unwrap_or("0");
+        format!("{resource}: {used}/{}", amount.as_str().unwrap_or_default())
+    });
     pairs.collect::<Vec<_>>().join(", ").into()
 }
 

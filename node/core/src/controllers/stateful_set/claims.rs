@@ -6,9 +6,11 @@ use super::StatefulSet;
 use crate::controllers::Step;
 use crate::controllers::draft::{Draft, made_by};
 use crate::model::volume_claim::VOLUME_CLAIM_KIND;
+use crate::scheduler::quotas::claim_refusal;
 
 impl StatefulSet<'_> {
-    /// Whether all is there that the pod of a number claims. What is missing is made.
+    /// Whether all is there that the pod of a number claims. What is missing is made. What a quota refuses counts as there, so
+    /// that there is a pod which waits for it and says why.
     pub(super) fn has_claims(&self, draft: &mut Draft<'_>, ordinal: u32) -> bool {
         let Some(namespace) = self.key.owner() else { return false };
         let mut has_all = true;
@@ -16,6 +18,15 @@ impl StatefulSet<'_> {
             let claim = template.claim(self.key.name(), &ordinal.to_string());
             let name = namespace.name_of_child(&Kind::new(VOLUME_CLAIM_KIND), &claim);
             if draft.view.volume_claims.contains_key(&name) {
+                continue;
+            }
+            let planned = draft.objects.iter().filter_map(|step| match step {
+                Step::Create { name: other, edits } if (other.kind(), other.owner()) == (name.kind(), name.owner()) => {
+                    Some(edits.as_slice())
+                }
+                _ => None,
+            });
+            if claim_refusal(draft.view, self.key, &template.edits, planned).is_some() {
                 continue;
             }
             has_all = false;

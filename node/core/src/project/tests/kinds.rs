@@ -192,3 +192,23 @@ fn a_persistent_volume_and_its_claim_show_their_phases() {
         assert_eq!(phases(&mut rig), last);
     }
 }
+
+#[test]
+fn a_quota_shows_what_is_used_of_it() {
+    let mut rig = Rig::new(1);
+    rig.report_node(0);
+    let set = rig.deployment("web:1", 2);
+    let hard = json!({"pods": "5", "count/deployments.apps": "2"});
+    rig.put(&namespace().child(&Kind::new("ResourceQuota"), "q", 1), &json!({"spec": {"hard": hard}}));
+    let expect = |rig: &mut Rig, pods: &str| {
+        let shown = rig.see(&api("ResourceQuota", "q")).unwrap();
+        assert_eq!(shown["status"], json!({"hard": hard, "used": {"pods": pods, "count/deployments.apps": "1"}}));
+        assert_eq!(*rig.rebuilt(0).get(&api("ResourceQuota", "q")).unwrap().value, shown);
+    };
+    expect(&mut rig, "0");
+    rig.place(0, &slot(&set, 0), Some(0));
+    rig.place(0, &slot(&set, 1), None);
+    expect(&mut rig, "1");
+    rig.delete(0, &slot(&set, 0));
+    expect(&mut rig, "0");
+}

@@ -1,0 +1,350 @@
+//! ResourceQuotas: what objects are charged, and whether a charge fits. The words are Kubernetes'. The API asks here for what clients
+//! write, the leader for the pods of workloads, and the projection for a quota's status; who adds up what does not live here.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::POD_KIND;
+use super::affinity::{Condition, list};
+use super::needs::{EPHEMERAL_STORAGE, PodNeeds};
+use super::persistent_volume::VolumeRequest;
+use super::quantity::{Quantity, format_bytes};
+use super::volume_claim::{LOCAL_CLASS, VOLUME_CLAIM_KIND};
+use crate::network::service::SERVICE_KIND;
+
+/// The kind of a quota.
+pub const QUOTA_KIND: &str = "ResourceQuota";
+/// What every container must specify if a quota limits it.
+const MANDATORY: [(&str, &str); 4] =
+    [("limits", "cpu"), ("limits", "memory"), ("requests", "cpu"), ("requests", "memory")];
+/// What is counted without `count/` before it, too.
+const COUNTED: [&str; 7] =
+    ["configmaps", "persistentvolumeclaims", "pods", "replicationcontrollers", "resourcequotas", "secrets", "services"];
+
+/// What quotas ask of a pod beside amounts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct PodTraits {
+    /// For each of [`MANDATORY`], whether all containers specify it.
+    specifies: [bool; 4],
+    has_deadline: bool,
+    crosses_namespaces: bool,
+}
+
+impl PodTraits {
+    pub(super) fn of(spec: &Value) -> Self {
+        let specifies = MANDATORY.map(|(field, name)| {
+            // A limit stands in for a request.
+            let has = |resources: &Value| !(resources[field][name].is_null() && resources["limits"][name].is_null());
+            list(&spec["containers"]).chain(list(&spec["initContainers"])).all(|one| has(&one["resources"]))
+        });
+        let kinds =
+            ["podAffinity", "podAntiAffinity"].into_iter().filter_map(|kind| spec["affinity"][kind].as_object());
+        let mut terms =
+            kinds.flat_map(Map::values).flat_map(list).map(|term| term.get("podAffinityTerm").unwrap_or(term));
+        PodTraits {
+            specifies,
+            has_deadline: spec["activeDeadlineSeconds"].is_number(),
+            crosses_namespaces: terms
+                .any(|term| term["namespaces"][0].is_string() || term["namespaceSelector"].is_object()),
+        }
+    }
+}
+
+/// What one object takes of the quotas of its namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Charge {
+    /// By the long names of resources; processor time in thousandths.
+    amounts: BTreeMap<String, u64>,
+    /// Of a pod: the scopes that it is in, each with its value.
+    scopes: Option<BTreeMap<&'static str, String>>,
+    /// What it would have to specify.
+    unspecified: Vec<String>,
+}
+
+impl Charge {
+    /// That of an object of a stored kind, such as `Job.batch`.
+    #[must_use]
+    pub fn of(kind: &str, object: &Value) -> Self {
+        let spec = &object["spec"];
+        let amounts = match kind {
+            POD_KIND if matches!(object["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) => BTreeMap::new(),
+            POD_KIND => return Charge::of_pod(&PodNeeds::of(spec)),
+            VOLUME_CLAIM_KIND => {
+                let request = VolumeRequest::of(spec);
+                return Charge::of_claim(request.class.as_deref(), request.bytes);
+            }
+            SERVICE_KIND => of_service(spec),
+            "Event" => BTreeMap::new(),
+            _ => BTreeMap::from([(count_name(kind), 1)]),
+        };
+        Charge { amounts, ..Charge::default() }
+    }
+
+    /// That of a pod which has not ended.
+    #[must_use]
+    pub fn of_pod(needs: &PodNeeds) -> Self {
+        let usual =
+            [("cpu", needs.cpu_millis), ("memory", needs.memory_bytes), (EPHEMERAL_STORAGE, needs.storage_bytes)];
+        let requests = usual.into_iter().chain(needs.other.iter().map(|(name, amount)| (name.as_str(), *amount)));
+        let mut amounts = BTreeMap::from([(count_name(POD_KIND), 1)]);
+        amounts.extend(requests.map(|(name, amount)| (format!("requests.{name}"), amount)));
+        amounts.extend(needs.limits.iter().map(|(name, amount)| (format!("limits.{name}"), *amount)));
+        let mandatory = MANDATORY.map(|(field, name)| format!("{field}.{name}"));
+        let is_best_effort = mandatory.iter().all(|name| amounts.get(name).is_none_or(|amount| *amount == 0));
+        let PodTraits { specifies, has_deadline, crosses_namespaces } = needs.traits;
+        let mut scopes = BTreeMap::from([
+            (if is_best_effort { "BestEffort" } else { "NotBestEffort" }, String::new()),
+            (if has_deadline { "Terminating" } else { "NotTerminating" }, String::new()),
+        ]);
+        if crosses_namespaces {
+            scopes.insert("CrossNamespacePodAffinity", String::new());
+        }
+        if !needs.priority_class.is_empty() {
+            scopes.insert("PriorityClass", needs.priority_class.clone());
+        }
+        let unspecified = mandatory.into_iter().zip(specifies).filter(|(_, is_there)| !is_there).map(|(name, _)| name);
+        Charge { amounts, scopes: Some(scopes), unspecified: unspecified.collect() }
+    }
+
+    /// That of a claim. `class`: `None` for the default one.
+    #[must_use]
+    pub fn of_claim(class: Option<&str>, bytes: u64) -> Self {
+        let of_class = |name: &str| format!("{}.storageclass.storage.k8s.io/{name}", class.unwrap_or(LOCAL_CLASS));
+        let amounts = BTreeMap::from([
+            (count_name(VOLUME_CLAIM_KIND), 1),
+            ("requests.storage".to_owned(), bytes),
+            (of_class("persistentvolumeclaims"), 1),
+            (of_class("requests.storage"), bytes),
+        ]);
+        Charge { amounts, ..Charge::default() }
+    }
+
+    /// What it takes more than it did.
+    #[must_use]
+    pub fn beyond(mut self, before: &Charge) -> Self {
+        for (name, amount) in &mut self.amounts {
+            *amount = amount.saturating_sub(before.amount(name));
+        }
+        self.unspecified.clear();
+        self
+    }
+
+    /// Whether it takes nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.amounts.values().all(|amount| *amount == 0)
+    }
+
+    fn amount(&self, resource: &str) -> u64 {
+        self.amounts.get(resource).copied().unwrap_or(0)
+    }
+}
+
+fn of_service(spec: &Value) -> BTreeMap<String, u64> {
+    let is_balancer = spec["type"] == "LoadBalancer";
+    let allocates = spec["type"] == "NodePort" || (is_balancer && spec["allocateLoadBalancerNodePorts"] != false);
+    let has_own = |port: &Value| is_balancer && port["nodePort"].as_u64().is_some_and(|number| number > 0);
+    let ports = list(&spec["ports"]).filter(|port| allocates || has_own(port)).count();
+    BTreeMap::from([
+        (count_name(SERVICE_KIND), 1),
+        ("services.loadbalancers".to_owned(), u64::from(is_balancer)),
+        ("services.nodeports".to_owned(), ports as u64),
+    ])
+}
+
+/// What counts the objects of a stored kind: `count/jobs.batch`.
+#[must_use]
+pub fn count_name(kind: &str) -> String {
+    let kind = kind.to_ascii_lowercase();
+    let (name, group) = kind.split_at(kind.find('.').unwrap_or(kind.len()));
+    match name.strip_suffix('y') {
+        Some(stem) => format!("count/{stem}ies{group}"),
+        None if name.ends_with("ss") => format!("count/{name}es{group}"),
+        None => format!("count/{}s{group}", name.trim_end_matches('s')),
+    }
+}
+
+/// A quota, with what has been counted against it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Quota {
+    name: String,
+    limits: Vec<Limit>,
+    /// What must hold of a pod's scopes. With any, nothing but pods counts.
+    scopes: Vec<Condition>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Limit {
+    /// As it was written, and as charges have it.
+    name: String,
+    resource: String,
+    hard: u128,
+    /// Exact, so that what was added can be taken off again.
+    used: u128,
+}
+
+impl Limit {
+    fn of(name: &str, hard: &Value) -> Option<Self> {
+        let resource = match name {
+            "cpu" | "memory" | EPHEMERAL_STORAGE => format!("requests.{name}"),
+            _ if COUNTED.contains(&name) => format!("count/{name}"),
+            _ => name.to_owned(),
+        };
+        let mut limit = Limit { name: name.to_owned(), resource, hard: 0, used: 0 };
+        limit.hard = limit.read(hard)?;
+        Some(limit)
+    }
+
+    fn is_cpu(&self) -> bool {
+        matches!(self.resource.as_str(), "requests.cpu" | "limits.cpu")
+    }
+
+    fn read(&self, amount: &Value) -> Option<u128> {
+        let quantity = Quantity::deserialize(amount).ok()?;
+        Some(u128::from(if self.is_cpu() { quantity.millis() } else { quantity.units() }))
+    }
+
+    fn show(&self, amount: u128) -> String {
+        match self.is_cpu() {
+            true if amount.is_multiple_of(1000) => (amount / 1000).to_string(),
+            true => format!("{amount}m"),
+            false if self.resource.ends_with("memory") || self.resource.ends_with("storage") => format_bytes(amount),
+            false => amount.to_string(),
+        }
+    }
+}
+
+impl Quota {
+    /// Reads a quota's spec; nothing is counted yet.
+    #[must_use]
+    pub fn of(name: &str, spec: &Value) -> Self {
+        let hard = spec["hard"].as_object().into_iter().flatten();
+        let plain = list(&spec["scopes"]).map(|scope| json!({"key": scope, "operator": "Exists"}));
+        let selected = list(&spec["scopeSelector"]["matchExpressions"])
+            .map(|one| json!({"key": one["scopeName"], "operator": one["operator"], "values": one["values"]}));
+        Quota {
+            name: name.to_owned(),
+            limits: hard.filter_map(|(name, amount)| Limit::of(name, amount)).collect(),
+            scopes: plain.chain(selected).map(|scope| Condition::of(&scope)).collect(),
+        }
+    }
+
+    /// Reads a quota as clients see it, with what its status says is used.
+    #[must_use]
+    pub fn shown(object: &Value) -> Self {
+        let mut quota = Quota::of(object["metadata"]["name"].as_str().unwrap_or_default(), &object["spec"]);
+        for limit in &mut quota.limits {
+            limit.used = limit.read(&object["status"]["used"][&limit.name]).unwrap_or(0);
+        }
+        quota
+    }
+
+    /// Whether a charge counts against it.
+    #[must_use]
+    pub fn covers(&self, charge: &Charge) -> bool {
+        let is_in = |scope: &Condition| {
+            charge.scopes.as_ref().is_some_and(|scopes| scope.holds(scopes.get(scope.key.as_str()).map(String::as_str)))
+        };
+        let is_charged =
+            |limit: &Limit| charge.amount(&limit.resource) > 0 || charge.unspecified.contains(&limit.resource);
+        self.scopes.iter().all(is_in) && self.limits.iter().any(is_charged)
+    }
+
+    /// Counts so many objects more, or fewer.
+    pub fn count(&mut self, charge: &Charge, objects: i64) {
+        if !self.covers(charge) {
+            return;
+        }
+        for limit in &mut self.limits {
+            limit.used =
+                limit.used.saturating_add_signed(i128::from(charge.amount(&limit.resource)) * i128::from(objects));
+        }
+    }
+
+    /// Why a charge does not fit; `None`: it does.
+    #[must_use]
+    pub fn refusal(&self, charge: &Charge) -> Option<String> {
+        if !self.covers(charge) {
+            return None;
+        }
+        let missing = self.limits.iter().filter(|limit| charge.unspecified.contains(&limit.resource));
+        let missing: Vec<&str> = missing.map(|limit| limit.name.as_str()).collect();
+        if !missing.is_empty() {
+            return Some(format!("failed quota: {}: must specify {}", self.name, missing.join(",")));
+        }
+        let mut columns: [Vec<String>; 3] = Default::default();
+        for limit in &self.limits {
+            let asked = u128::from(charge.amount(&limit.resource));
+            if asked > 0 && limit.used.saturating_add(asked) > limit.hard {
+                for (column, amount) in columns.iter_mut().zip([asked, limit.used, limit.hard]) {
+                    column.push(format!("{}={}", limit.name, limit.show(amount)));
+                }
+            }
+        }
+        let [asked, used, hard] = columns.map(|column| column.join(","));
+        (!asked.is_empty())
+            .then(|| format!("exceeded quota: {}, requested: {asked}, used: {used}, limited: {hard}", self.name))
+    }
+
+    /// Its `status.used`.
+    #[must_use]
+    pub fn used(&self) -> Map<String, Value> {
+        self.limits.iter().map(|limit| (limit.name.clone(), Value::from(limit.show(limit.used)))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod(resources: &Value) -> Charge {
+        Charge::of(POD_KIND, &json!({"spec": {"containers": [{"resources": resources}]}}))
+    }
+
+    #[test]
+    fn a_refusal_is_in_kubernetes_words() {
+        let mut quota = Quota::of("q", &json!({"hard": {"cpu": "1", "limits.memory": "1Gi", "pods": "9"}}));
+        let charge = pod(&json!({"limits": {"cpu": "400m", "memory": "64Mi"}}));
+        quota.count(&charge, 2);
+        assert_eq!(json!(quota.used()), json!({"cpu": "800m", "limits.memory": "128Mi", "pods": "2"}));
+        let exceeded = "exceeded quota: q, requested: cpu=400m, used: cpu=800m, limited: cpu=1";
+        assert_eq!(quota.refusal(&charge).as_deref(), Some(exceeded));
+        quota.count(&charge, -1);
+        assert_eq!(quota.refusal(&charge), None);
+        assert_eq!(quota.refusal(&pod(&json!({}))).as_deref(), Some("failed quota: q: must specify cpu,limits.memory"));
+    }
+
+    #[test]
+    fn scopes_choose_the_pods_that_count() {
+        let affinity =
+            json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"namespaces": ["a"]}]}});
+        let spec = json!({"activeDeadlineSeconds": 5, "priorityClassName": "high", "affinity": affinity});
+        let pods = [Charge::of(POD_KIND, &json!({ "spec": spec })), pod(&json!({"requests": {"cpu": "1"}}))];
+        let covered = |spec: &Value| pods.each_ref().map(|pod| Quota::of("q", spec).covers(pod));
+        for scope in ["BestEffort", "NotBestEffort", "Terminating", "NotTerminating", "CrossNamespacePodAffinity"] {
+            let is_not = scope.starts_with("Not");
+            assert_eq!(covered(&json!({"hard": {"pods": "1"}, "scopes": [scope]})), [!is_not, is_not], "{scope}");
+        }
+        let high = json!({"matchExpressions": [{"scopeName": "PriorityClass", "operator": "In", "values": ["high"]}]});
+        assert_eq!(covered(&json!({"hard": {"pods": "1"}, "scopeSelector": high})), [true, false]);
+    }
+
+    #[test]
+    fn services_claims_and_other_objects_are_counted() {
+        let hard = json!({
+            "services": "1", "services.loadbalancers": "1", "services.nodeports": "2", "requests.storage": "5G",
+            "local.storageclass.storage.k8s.io/persistentvolumeclaims": "1", "count/jobs.batch": "1", "secrets": "0",
+        });
+        let mut quota = Quota::of("q", &json!({ "hard": hard }));
+        for (kind, spec) in [
+            (SERVICE_KIND, json!({"type": "LoadBalancer", "ports": [{"port": 1}, {"port": 2}]})),
+            (VOLUME_CLAIM_KIND, json!({"resources": {"requests": {"storage": "5G"}}})),
+            ("Job.batch", json!({})),
+        ] {
+            quota.count(&Charge::of(kind, &json!({ "spec": spec })), 1);
+        }
+        assert_eq!(json!(quota.used()), hard);
+    }
+}

@@ -1,0 +1,72 @@
+//! The ResourceQuotas of a namespace, which are asked when an object is created or grows. What they say does not live here.
+
+use std::hash::{BuildHasher as _, RandomState};
+
+use serde_json::Value;
+use skein_core::model::quota::{Charge, Quota};
+use skein_kube::resource::RESOURCE_QUOTAS;
+use skein_kube::status::Status;
+use tokio::sync::{Mutex, MutexGuard};
+
+use super::backend::Rendered;
+use super::routes::Target;
+use super::shell::Shell;
+
+/// How many locks all namespaces share. Two that have the same one wait for each other's writes.
+const LOCKS: usize = 32;
+
+/// Lets the writes that a quota covers take turns, so that two at this peer do not both get the last of its room.
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    hasher: RandomState,
+    locks: [Mutex<()>; LOCKS],
+}
+
+/// Checks what an object takes more than `current` did. The caller keeps the result until the object is written.
+///
+/// # Errors
+/// 403 when a quota has no room for it.
+pub(super) async fn admit<'s>(
+    shell: &'s Shell,
+    target: &Target,
+    current: Option<&Rendered>,
+    new: &Value,
+) -> Result<Option<MutexGuard<'s, ()>>, Status> {
+    let kind = target.resource.stored_kind;
+    let charge = match current {
+        None => Charge::of(kind, new),
+        // Only these can grow.
+        Some(old) if matches!(kind, "Service" | "PersistentVolumeClaim") => {
+            Charge::of(kind, new).beyond(&Charge::of(kind, &old.value))
+        }
+        Some(_) => return Ok(None),
+    };
+    if !target.resource.namespaced || charge.is_empty() || covering(shell, target, &charge).await?.is_empty() {
+        return Ok(None);
+    }
+    let Turns { hasher, locks } = &shell.quota_turns;
+    let turn = locks[hasher.hash_one(&target.object.namespace) as usize % LOCKS].lock().await;
+    match covering(shell, target, &charge).await?.iter().find_map(|quota| quota.refusal(&charge)) {
+        Some(why) => Err(Status::forbidden(target.resource, target.name(), &why)),
+        None => Ok(Some(turn)),
+    }
+}
+
+async fn covering(shell: &Shell, target: &Target, charge: &Charge) -> Result<Vec<Quota>, Status> {
+    let quotas = shell.backend.list(RESOURCE_QUOTAS.kind(), Some(target.object.namespace.clone())).await?;
+    Ok(quotas.iter().map(|quota| Quota::shown(&quota.value)).filter(|quota| quota.covers(charge)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_core::model::quota::count_name;
+    use skein_kube::resource;
+
+    #[test]
+    fn every_stored_resource_is_counted_by_its_own_name() {
+        let stored = resource::all().filter(|of| of.namespaced && of.allows("delete") && of.kind_name != "Event");
+        for of in stored {
+            assert_eq!(count_name(of.stored_kind), format!("count/{}", of.qualified()));
+        }
+    }
+}
