@@ -6,7 +6,9 @@ The chart is the one that Helm makes for beginners, five times below one of its 
 Then comes the one in `chart/`, with the kinds and fields that well-known charts use.
 """
 
+import contextlib
 import os
+import subprocess
 import sys
 import time
 
@@ -171,13 +173,39 @@ def named(peer, word):
     return [name for name in found if word in name or name.startswith("PersistentVolume/")]
 
 
-def with_every_kind(peers):
+@contextlib.contextmanager
+def shared_mount(folder):
+    """Engines propagate mounts only below one that is shared, which this machine's root need not be."""
+    os.makedirs(folder)
+    subprocess.run(["mount", "--make-shared", "-t", "tmpfs", "tmpfs", folder], check=True)
+    try:
+        yield folder
+    finally:
+        subprocess.run(["umount", "--lazy", folder], check=True)
+
+
+def expect_storage(peer, folder):
+    """The claim on NFS is bound, the quota counts, and a pod sees what is mounted in its volume while it runs."""
+    claim = peer.core.read_namespaced_persistent_volume_claim("ledger-archive", NAMESPACE)
+    expect(claim.status.phase == "Bound", claim.status)
+    used = peer.core.read_namespaced_resource_quota("ledger", NAMESPACE).status.used
+    expect((used["requests.storage"], used["services.loadbalancers"]) == ("4Mi", "1"), used)
+    web = peer.core.list_namespaced_pod(NAMESPACE, label_selector="app=ledger-web").items[0].metadata.name
+    with shared_mount(os.path.join(folder, "reports", "later")) as later:
+        os.mkdir(os.path.join(later, "seen"))
+        run = peer.core.connect_get_namespaced_pod_exec
+        listed = stream.stream(run, web, NAMESPACE, command=["ls", "/reports/later"], stdout=True)
+        expect(listed.split() == ["seen"], f"the pod sees {listed!r} of a later mount")
+
+
+def with_every_kind(peers, folder):
     begun = time.monotonic()
     top, waits = os.path.join(os.path.dirname(__file__), "chart"), {"wait": "watcher", "timeout": WITHIN_S}
-    peers[0].helm.install(top, "ledger", {}, **waits)
+    peers[0].helm.install(top, "ledger", {"hostFolder": folder}, **waits)
+    expect_storage(peers[0], folder)
     there = named(peers[1], "ledger")
-    expect({"ClusterRole/ledger", "PersistentVolumeClaim/data-ledger-db-0"} <= set(there), there)
-    peers[1].helm.upgrade(top, "ledger", {"greeting": "ahoy"}, **waits)
+    expect({"ClusterRole/ledger", "APIService/v1.ledger.example.com", "PersistentVolumeClaim/data-ledger-db-0"} <= set(there), there)
+    peers[1].helm.upgrade(top, "ledger", {"greeting": "ahoy", "hostFolder": folder}, **waits)
     eventually("the upgrade at another peer", lambda: peers[2].helm.history("ledger")[-1]["status"] == "deployed")
     peers[2].helm.rollback("ledger", version=1, **waits)
     run = peers[0].core.connect_get_namespaced_pod_exec
@@ -186,6 +214,7 @@ def with_every_kind(peers):
     peers[0].helm.uninstall("ledger", **waits)
     for peer in peers:
         eventually("nothing of the release", lambda: named(peer, "ledger") or True, within=30)
+    expect(os.path.isdir(os.path.join(folder, "reports", "later")), "the files of a PersistentVolume are gone")
     step("a chart with every kind: install, upgrade, rollback, uninstall", begun)
 
 
@@ -199,7 +228,8 @@ def main():
     rolled_back(peers)
     failed(peers, top)
     uninstalled(peers)
-    with_every_kind(peers)
+    with shared_mount(os.path.join(directory, "host")) as folder:
+        with_every_kind(peers, folder)
 
 
 main()

@@ -7,8 +7,15 @@ spec:
     metadata: {labels: {app: ledger-web}}
     spec:
       terminationGracePeriodSeconds: 1
-      containers: [{name: main, image: {{ .Values.image | quote }}, volumeMounts: [{name: uploads, mountPath: /uploads}]}]
-      volumes: [{name: uploads, persistentVolumeClaim: {claimName: ledger-uploads}}]
+      containers:
+        - name: main
+          image: {{ .Values.image | quote }}
+          volumeMounts:
+            - {name: uploads, mountPath: /uploads}
+            - {name: reports, mountPath: /reports, mountPropagation: HostToContainer}
+      volumes:
+        - {name: uploads, persistentVolumeClaim: {claimName: ledger-uploads}}
+        - {name: reports, persistentVolumeClaim: {claimName: ledger-reports}}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
