@@ -59,7 +59,7 @@ impl Engine {
     /// How long an action takes, in microseconds.
     pub fn duration_us(rng: &mut Rng, pull_ms: u64, action: &RuntimeAction) -> u64 {
         match action {
-            RuntimeAction::List => rng.random_range(1_000..20_000),
+            RuntimeAction::List | RuntimeAction::MeasureStorage { .. } => rng.random_range(1_000..20_000),
             RuntimeAction::EnsureImage { .. } => rng.random_range(1_000..=pull_ms.max(2) * 1_000),
             RuntimeAction::Start(_) => rng.random_range(50_000..800_000),
             RuntimeAction::Stop { .. } => rng.random_range(5_000..500_000),
@@ -88,6 +88,9 @@ impl Engine {
             }
             RuntimeAction::WriteVolumes { uid, .. } => RuntimeEvent::VolumesWritten { uid },
             RuntimeAction::RemoveVolumes { uid } => RuntimeEvent::VolumesRemoved { uid },
+            RuntimeAction::MeasureStorage { uid, .. } => {
+                RuntimeEvent::StorageMeasured { uid, used: Default::default() }
+            }
             RuntimeAction::Start(spec) => {
                 if rng.random_range(0..1000) < faults.start_failure_permille {
                     let (reason, message) = ("RunContainerError".to_owned(), "the simulator says no".to_owned());
@@ -262,6 +265,7 @@ fn refused(action: RuntimeAction) -> RuntimeEvent {
         // These are the daemon's own work.
         RuntimeAction::WriteVolumes { uid, .. } => RuntimeEvent::VolumesWritten { uid },
         RuntimeAction::RemoveVolumes { uid } => RuntimeEvent::VolumesRemoved { uid },
+        RuntimeAction::MeasureStorage { uid, .. } => RuntimeEvent::StorageMeasured { uid, used: Default::default() },
         RuntimeAction::Start(spec) => {
             RuntimeEvent::StartFailed { id: spec.id, reason: "RunContainerError".to_owned(), message }
         }

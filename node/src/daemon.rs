@@ -341,7 +341,7 @@ async fn assemble(
     let names_task = tokio::spawn(lan_names::run(handle.clone(), book.clone()));
     let remember_task = tokio::spawn(remember(config.data_dir.clone(), handle.clone(), book));
     let follow_task = tokio::spawn(follow_addresses(addresses, handle.clone()));
-    let claims_task = tokio::spawn(claims::remove_deleted(config.data_dir.clone(), handle.clone()));
+    let claims_task = tokio::spawn(claims::run(config.data_dir.clone(), handle.clone()));
     let scaling_task = tokio::spawn(autoscaling::run(daemon.clone()));
     let api = backend::start_api(&config, keeper.identity(), daemon, metrics, &opened).await;
     if let Ok(api) = &api {

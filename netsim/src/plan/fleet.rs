@@ -34,7 +34,13 @@ pub(super) fn node(number: usize) -> NodeStatus {
         (ZONE.to_owned(), (number % ZONES).to_string()),
         ("kubernetes.io/os".to_owned(), "linux".into()),
     ];
-    NodeStatus { name: name(number), capacity, labels: labels.into(), ..NodeStatus::default() }
+    NodeStatus {
+        name: name(number),
+        capacity,
+        labels: labels.into(),
+        speaks: skein_core::node::SPEAKS,
+        ..NodeStatus::default()
+    }
 }
 
 /// A node's name.

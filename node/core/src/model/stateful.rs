@@ -11,7 +11,7 @@ use super::needs::text_map;
 use super::partition::PartitionPolicy;
 use super::spec::WorkloadSpec;
 use super::templated::{Templated, bound};
-use super::volume_claim::VOLUME_CLAIM_KIND;
+use super::volume_claim::{VOLUME_CLAIM_KIND, has_network_claims};
 use super::workload::{IntOrPercent, number, replicas};
 
 /// A StatefulSet.
@@ -84,8 +84,12 @@ impl StatefulSetSpec {
         let claims = ClaimTemplate::list(state);
         let retained = "spec.persistentVolumeClaimRetentionPolicy";
         let deletes = |when: &str| state.get(&format!("{retained}.{when}")).and_then(Scalar::as_str) == Some("Delete");
-        // At most one of a name is to run, which the lost node's may still do. Volumes do not move, so neither do their pods.
-        let unnamed = if claims.is_empty() { PartitionPolicy::Quorum } else { PartitionPolicy::Hold };
+        // At most one of a name is to run, which the lost node's may still do. Folders do not move, so neither do their pods.
+        let unnamed = if claims.is_empty() || has_network_claims(state) {
+            PartitionPolicy::Quorum
+        } else {
+            PartitionPolicy::Hold
+        };
         StatefulSetSpec {
             common: Templated::of(state, unnamed),
             replicas,

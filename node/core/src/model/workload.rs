@@ -12,6 +12,7 @@ use super::needs::text_map;
 use super::partition::{PARTITION_ANNOTATION, PartitionPolicy};
 use super::spec::WorkloadSpec;
 use super::template::{PodTemplate, TEMPLATE_HASH_LABEL, template_hash};
+use super::volume_claim::has_network_claims;
 
 /// The most replicas that one workload may have; a greater number, which only a merge can make, counts as this.
 pub const MAX_REPLICAS: u32 = 10_000;
@@ -189,7 +190,7 @@ impl DeploymentSpec {
             paused: matches!(state.get("spec.paused"), Some(Scalar::Bool(true))),
             selector: spec.get("selector").map(Selector::of).unwrap_or_default(),
             template_hash,
-            partition: policy(&annotations, &template),
+            partition: policy(state, &annotations, &template),
             data_nodes: data_nodes(state, &annotations, &template),
             template,
             copied: state
@@ -243,7 +244,7 @@ impl PodSetSpec {
             selector: json.pointer("/spec/selector").map(Selector::of).unwrap_or_default(),
             revision: annotations.get(REVISION_ANNOTATION).and_then(|text| text.parse().ok()).unwrap_or(0),
             born: state.born(),
-            partition: policy(&annotations, &template),
+            partition: policy(state, &annotations, &template),
             data_nodes: data_nodes(state, &annotations, &template),
             template,
             change_cause: annotations.get(CHANGE_CAUSE_ANNOTATION).cloned().unwrap_or_default(),
@@ -333,18 +334,23 @@ fn strategy(state: &ObjectState) -> Strategy {
 }
 
 /// What is named; pods that keep data on their machine stay there if nothing is.
-pub(super) fn policy(annotations: &BTreeMap<String, String>, template: &PodTemplate) -> PartitionPolicy {
-    policy_or(annotations, template, PartitionPolicy::default())
+pub(super) fn policy(
+    state: &ObjectState,
+    annotations: &BTreeMap<String, String>,
+    template: &PodTemplate,
+) -> PartitionPolicy {
+    policy_or(state, annotations, template, PartitionPolicy::default())
 }
 
 /// The same where another one holds if nothing is named.
 pub(super) fn policy_or(
+    state: &ObjectState,
     annotations: &BTreeMap<String, String>,
     template: &PodTemplate,
     unnamed: PartitionPolicy,
 ) -> PartitionPolicy {
     let named = annotations.get(PARTITION_ANNOTATION).or_else(|| template.annotations.get(PARTITION_ANNOTATION));
-    let stays = template.needs.keeps_data || !template.needs.volume_claims.is_empty();
+    let stays = template.needs.keeps_data || !(template.needs.volume_claims.is_empty() || has_network_claims(state));
     let unnamed = if stays { PartitionPolicy::Hold } else { unnamed };
     named.map_or(unnamed, |text| PartitionPolicy::parse(text))
 }
@@ -355,7 +361,7 @@ pub(super) fn data_nodes(
     annotations: &BTreeMap<String, String>,
     template: &PodTemplate,
 ) -> Option<BTreeSet<NodeId>> {
-    let stays = template.needs.keeps_data && policy(annotations, template) == PartitionPolicy::Hold;
+    let stays = template.needs.keeps_data && policy(state, annotations, template) == PartitionPolicy::Hold;
     stays.then(|| nodes_with_data(state))
 }
 

@@ -15,7 +15,7 @@ use crate::ephemeral;
 use crate::model::account::{self, DEFAULT_ACCOUNT};
 use crate::model::pod::{EphemeralContainer, PodSpecError, PodTemplateSpec, readiness};
 use crate::model::source::{SourceData, SourceKind, SourceName, Sources};
-use crate::model::volume_claim::{self, VolumeClaim};
+use crate::model::volume_claim::VOLUME_KIND;
 use crate::model::{NAMESPACE_KIND, POD_KIND, ROOT_CA_KEY, ROOT_CA_NAME};
 use crate::project::given_uid;
 use crate::request::grace::{self, SOONER_KIND};
@@ -76,6 +76,9 @@ impl Node {
                 StoreChange::Object(key) if key.kind().as_str() == SOONER_KIND => self.end_sooner(now, key),
                 StoreChange::Object(key) if SourceKind::of(key.kind().as_str()).is_some() => {
                     slots.extend(self.users_of(key));
+                }
+                StoreChange::Object(key) if key.kind().as_str() == VOLUME_KIND => {
+                    slots.extend(self.users_of_volume(key));
                 }
                 StoreChange::Report(_, section) => {
                     let uid = section.strip_prefix("pod/");
@@ -248,10 +251,7 @@ impl Node {
         // What has not arrived as a whole is not there yet; its arrival is a change.
         let object = self.store.object(&key).filter(|object| self.store.is_complete(object))?;
         if name.kind == SourceKind::VolumeClaim {
-            let claim = VolumeClaim::of(object);
-            let is_here = claim.node == Some(self.me) && claim.refusal.is_empty();
-            let folder = if is_here { volume_claim::folder(&key, &self.config.cluster) } else { String::new() };
-            return Some(Arc::new(SourceData { folder, ..SourceData::default() }));
+            return Some(Arc::new(SourceData { volume: self.claimed_volume(object), ..SourceData::default() }));
         }
         if let Some((_, data)) = self.pods.sources.get(&key).filter(|(version, _)| *version == object.version()) {
             return Some(data.clone());
