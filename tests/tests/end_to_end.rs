@@ -37,6 +37,7 @@ mod removal;
 mod removal_apart;
 mod rotation;
 mod security_claims;
+mod storage;
 mod story_page;
 mod stranger;
 mod two_versions;

@@ -39,6 +39,9 @@ pub use volumes::{VolumeClaimView, VolumeClaims};
 /// A node that was not heard of for this long is lost, if the pod does not say otherwise.
 pub const LOST_AFTER: Duration = Duration::from_millis(1500);
 
+/// The release that brought sidecars, readiness gates, persistent volumes and ephemeral storage.
+pub(crate) const SECOND_RELEASE: u32 = 2;
+
 /// Who is here, as this node's failure detector says.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Component {
@@ -134,8 +137,12 @@ pub struct NodeView {
     pub unschedulable: bool,
     /// Whether it only observes: it runs nothing, whatever people want of it.
     pub observes: bool,
+    /// Whether it runs the first release, which lacks some features of pods.
+    pub is_first_release: bool,
     /// What its engine offers.
     pub capacity: Arc<Capacity>,
+    /// Its ephemeral storage; `None`: it does not say, and any request fits.
+    pub storage_bytes: Option<u64>,
     /// The images that it has, once more, for asking all nodes for one.
     pub images: Images,
     /// What the pods that are placed there take together, those that have ended left out.
@@ -171,6 +178,8 @@ pub struct WorkloadView {
     pub current: ObjectKey,
     /// Its sets, in the order of their keys: the ReplicaSets of a Deployment, or one that is the workload itself.
     pub sets: Vec<PodSetView>,
+    /// Whether it is noted that its claims tie its pods to no node.
+    pub has_network_claims: bool,
 }
 
 /// Slots whose pods are made from one template, such as those of a ReplicaSet.

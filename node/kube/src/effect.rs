@@ -9,15 +9,14 @@ pub fn warning_of_create(resource: &Resource) -> Option<String> {
     let kind = resource.kind_name;
     let nothing = match kind {
         "ReplicationController" => "has no controller for it yet; nothing is run",
-        "PersistentVolume" | "CSIDriver" | "CSIStorageCapacity" => "gives claims volumes of its own alone",
-        "StorageClass" => "has volumes of the class local alone",
+        "CSIDriver" | "CSIStorageCapacity" => "has no CSI drivers",
+        "StorageClass" => "makes volumes of the class local alone; write PersistentVolumes for this one",
         "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" => {
             "does not ask webhooks; what they would refuse or change is written as it is"
         }
         "APIService" => "serves its own groups alone; nothing is asked of that server",
         "Ingress" => "does not route to it yet",
         "IngressClass" => "has nothing that serves it yet",
-        "ResourceQuota" => "does not enforce it yet; nothing is limited",
         _ => return None,
     };
     Some(format!("skein stores this {kind} but {nothing}"))
@@ -39,7 +38,7 @@ pub fn warning_without_network(resource: &Resource) -> Option<String> {
 /// Whether skein itself says how objects of a resource are, whatever clients write of it.
 #[must_use]
 pub fn derives_status(resource: &Resource) -> bool {
-    const DERIVED: [&str; 12] = [
+    const DERIVED: [&str; 14] = [
         "CronJob.batch",
         "DaemonSet.apps",
         "Deployment.apps",
@@ -47,10 +46,12 @@ pub fn derives_status(resource: &Resource) -> bool {
         "Job.batch",
         "Namespace",
         "Node",
+        "PersistentVolume",
         "PersistentVolumeClaim",
         "Pod",
         "PodDisruptionBudget.policy",
         "ReplicaSet.apps",
+        "ResourceQuota",
         "StatefulSet.apps",
     ];
     DERIVED.contains(&resource.stored_kind)

@@ -30,6 +30,7 @@ mod lease;
 mod network;
 mod report;
 mod sidecars;
+mod storage;
 
 use init::Turn;
 
@@ -87,6 +88,7 @@ pub(super) struct Pod {
     pub(super) reported: Option<PodStatus>,
     pub(super) volumes: Volumes,
     network: network::Own,
+    storage: storage::Storage,
     template: Option<Arc<PodTemplateSpec>>,
     init: Vec<Container>,
     containers: Vec<Container>,
@@ -109,7 +111,7 @@ pub(super) struct Pod {
     ip: String,
     /// Why it cannot be started yet, for people.
     complaint: String,
-    /// Whether it was active for longer than it may.
+    /// Whether it was active for longer than it may, or took more storage: it fails for that.
     overdue: bool,
     /// Whether none of its containers has run since the machine was last started, as far as was found.
     anew: bool,
@@ -131,6 +133,7 @@ impl Pod {
             containers: made(|spec| &spec.containers),
             volumes: Volumes::default(),
             network: network::Own::default(),
+            storage: storage::Storage::default(),
             identity,
             admission: Admission::Open,
             reported: None,
@@ -283,6 +286,7 @@ impl Pod {
                 Turn::Nobody => {}
             }
             self.step_added(may_start, ctx);
+            self.measure_storage(ctx);
         }
     }
 

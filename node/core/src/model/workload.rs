@@ -12,6 +12,7 @@ use super::needs::text_map;
 use super::partition::{PARTITION_ANNOTATION, PartitionPolicy};
 use super::spec::WorkloadSpec;
 use super::template::{PodTemplate, TEMPLATE_HASH_LABEL, template_hash};
+use super::volume_claim::has_network_claims;
 
 /// The most replicas that one workload may have; a greater number, which only a merge can make, counts as this.
 pub const MAX_REPLICAS: u32 = 10_000;
@@ -181,7 +182,7 @@ impl DeploymentSpec {
         let annotations = text_map(json.pointer("/metadata/annotations"));
         let copied = |path: &str| path.starts_with("spec.template") || path.starts_with("spec.selector");
         let of_template = state.leaves().iter().filter(|(path, _)| path.starts_with("spec.template"));
-        let partition = policy(&annotations, &template);
+        let partition = policy(state, &annotations, &template);
         DeploymentSpec {
             replicas: replicas(state),
             // A new pod needs the lease of the old one with its number.
@@ -245,7 +246,7 @@ impl PodSetSpec {
             selector: json.pointer("/spec/selector").map(Selector::of).unwrap_or_default(),
             revision: annotations.get(REVISION_ANNOTATION).and_then(|text| text.parse().ok()).unwrap_or(0),
             born: state.born(),
-            partition: policy(&annotations, &template),
+            partition: policy(state, &annotations, &template),
             data_nodes: data_nodes(state, &annotations, &template),
             template,
             change_cause: annotations.get(CHANGE_CAUSE_ANNOTATION).cloned().unwrap_or_default(),
@@ -343,18 +344,23 @@ fn strategy(state: &ObjectState) -> Strategy {
 }
 
 /// What is named; pods that keep data on their machine stay there if nothing is.
-pub(super) fn policy(annotations: &BTreeMap<String, String>, template: &PodTemplate) -> PartitionPolicy {
-    policy_or(annotations, template, PartitionPolicy::default())
+pub(super) fn policy(
+    state: &ObjectState,
+    annotations: &BTreeMap<String, String>,
+    template: &PodTemplate,
+) -> PartitionPolicy {
+    policy_or(state, annotations, template, PartitionPolicy::default())
 }
 
 /// The same where another one holds if nothing is named.
 pub(super) fn policy_or(
+    state: &ObjectState,
     annotations: &BTreeMap<String, String>,
     template: &PodTemplate,
     unnamed: PartitionPolicy,
 ) -> PartitionPolicy {
     let named = annotations.get(PARTITION_ANNOTATION).or_else(|| template.annotations.get(PARTITION_ANNOTATION));
-    let stays = template.needs.keeps_data || !template.needs.volume_claims.is_empty();
+    let stays = template.needs.keeps_data || !(template.needs.volume_claims.is_empty() || has_network_claims(state));
     let unnamed = if stays { PartitionPolicy::Hold } else { unnamed };
     named.map_or(unnamed, |text| PartitionPolicy::parse(text))
 }
@@ -365,7 +371,7 @@ pub(super) fn data_nodes(
     annotations: &BTreeMap<String, String>,
     template: &PodTemplate,
 ) -> Option<BTreeSet<NodeId>> {
-    let stays = template.needs.keeps_data && policy(annotations, template) == PartitionPolicy::Hold;
+    let stays = template.needs.keeps_data && policy(state, annotations, template) == PartitionPolicy::Hold;
     stays.then(|| nodes_with_data(state))
 }
 

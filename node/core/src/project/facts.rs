@@ -24,13 +24,13 @@ use crate::model::budget::BUDGET_KIND;
 use crate::model::daemon::runs_on;
 use crate::model::needs::{PodNeeds, text_map};
 use crate::model::taint::Taint;
-use crate::model::volume_claim::VOLUME_CLAIM_KIND;
+use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 use crate::model::{DAEMON_SET_KIND, NAMESPACE_KIND};
 use crate::network::objects::{RANGE_KIND, range_of};
 use crate::network::service::SERVICE_KIND;
 use crate::request::grace::{self, SOONER_KIND};
 use crate::slot::{Claims, SLOT_KIND, pod_uid};
-use crate::status::{Claim, Events, NodeStatus, PodStatus};
+use crate::status::{Claim, Events, NodeStatus, PodStatus, STORAGE, storage_of};
 
 /// What a Node object's `spec.providerID` starts with; the node's id follows.
 const PROVIDER_PREFIX: &str = "skein://";
@@ -124,7 +124,7 @@ impl Facts {
                 }
                 StoreChange::Object(key) => self.object(sources, key, &mut open),
                 StoreChange::Report(node, section) => match &**section {
-                    "node" => {
+                    "node" | STORAGE => {
                         nodes.insert(*node);
                         self.claimed(sources, *node, &mut open);
                     }
@@ -191,6 +191,7 @@ impl Facts {
             object: object.map(|object| &**object),
             status: status.as_ref(),
             reported_ms,
+            storage_bytes: storage_of(store, id),
             alive: facts.alive,
             observes: store.members().is_observer(id),
         };
@@ -386,7 +387,7 @@ impl Facts {
             SERVICE_KIND => self.service(sources, key, open),
             DAEMON_SET_KIND => self.daemon_set(sources, key, open),
             RANGE_KIND => self.network_begins(sources, open),
-            VOLUME_CLAIM_KIND => drop(open.insert(self.learn_home(sources, key))),
+            VOLUME_CLAIM_KIND | VOLUME_KIND => open.extend(self.learn_storage(sources, key)),
             BUDGET_KIND => drop(open.insert(self.budgets.learn(sources, key))),
             _ if WorkloadKind::has_slots(key.kind()) => self.pod_set(sources, key, open),
             _ => drop(open.insert(Unit::Object(key.clone()))),

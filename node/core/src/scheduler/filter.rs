@@ -15,6 +15,8 @@ pub enum Refusal<'a> {
     NotReady,
     /// It is an observer: it runs nothing.
     Observes,
+    /// Its release lacks this feature of the pod.
+    Outdated(&'a str),
     /// The pod names another node.
     NodeName,
     /// People want no new pods there.
@@ -35,6 +37,8 @@ pub enum Refusal<'a> {
     Cpu,
     /// Not enough memory is left.
     Memory,
+    /// Not enough ephemeral storage is left.
+    Storage,
     /// It has none, or not enough, of another resource.
     Resource(&'a str),
     /// It lacks this label, over which the pod must be spread.
@@ -52,7 +56,7 @@ pub enum Refusal<'a> {
 impl Refusal<'_> {
     /// Whether the node might do if other pods went.
     pub(super) fn is_for_other_pods(&self) -> bool {
-        matches!(self, Self::HostPort(_) | Self::TooManyPods | Self::Cpu | Self::Memory)
+        matches!(self, Self::HostPort(_) | Self::TooManyPods | Self::Cpu | Self::Memory | Self::Storage)
             || matches!(self, Self::Skew(_) | Self::PodAntiAffinity(_) | Self::ExistingAntiAffinity(_))
     }
 }
@@ -68,6 +72,9 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
     }
     if !room.is_open && !node.is_ready() {
         return Some(Refusal::NotReady);
+    }
+    if let Some(feature) = needs.newer_feature.filter(|_| node.is_first_release) {
+        return Some(Refusal::Outdated(feature));
     }
     if !needs.node_name.is_empty() {
         // As in Kubernetes: who names a node has scheduled the pod already. The node itself still admits what fits.
@@ -113,6 +120,11 @@ fn resources<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Refusal<'a>
     }
     if needs.memory_bytes > 0 && needs.memory_bytes > room.memory_bytes.saturating_sub(room.used.memory_bytes()) {
         return Some(Refusal::Memory);
+    }
+    if needs.storage_bytes > 0
+        && room.node.storage_bytes.is_some_and(|all| needs.storage_bytes > room.used.storage_left(all))
+    {
+        return Some(Refusal::Storage);
     }
     needs.other.keys().next().map(|name| Refusal::Resource(name))
 }

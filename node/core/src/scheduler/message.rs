@@ -52,6 +52,7 @@ pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeed
         Refusal::NotReady if !room.node.reported => "it has not said yet what it offers".to_owned(),
         Refusal::NotReady => format!("its engine does not answer ({})", capacity.message),
         Refusal::Observes => "it is an observer, which runs no pods".to_owned(),
+        Refusal::Outdated(feature) => format!("its release of skein has no {feature}; upgrade it"),
         Refusal::NodeName => format!("the pod asks for node {}", needs.node_name),
         Refusal::Unschedulable => "it is cordoned".to_owned(),
         Refusal::NodeSelector => {
@@ -81,6 +82,11 @@ pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeed
             let (asked, all) = (mib(needs.memory_bytes), capacity.memory_bytes >> 20);
             format!("{asked}Mi memory asked for, {}Mi of {all}Mi free", free >> 20)
         }
+        Refusal::Storage => {
+            let all = room.node.storage_bytes.unwrap_or(0);
+            let (asked, free) = (needs.storage_bytes.div_ceil(1 << 20), room.used.storage_left(all) >> 20);
+            format!("{asked}Mi ephemeral-storage asked for, {free}Mi of {}Mi free", all >> 20)
+        }
         Refusal::Resource(name) => format!("it has no {name}"),
     }
 }
@@ -91,6 +97,7 @@ fn reason(refusal: &Refusal<'_>) -> String {
         Refusal::Unreachable => format!("node(s) had untolerated taint {{{UNREACHABLE}: }}"),
         Refusal::NotReady => format!("node(s) had untolerated taint {{{NOT_READY}: }}"),
         Refusal::Observes => "node(s) were observers".to_owned(),
+        Refusal::Outdated(_) => "node(s) ran an earlier release of skein".to_owned(),
         Refusal::NodeName => "node(s) didn't match the requested node name".to_owned(),
         Refusal::Unschedulable => "node(s) were unschedulable".to_owned(),
         Refusal::NodeSelector | Refusal::NodeAffinity => "node(s) didn't match Pod's node affinity/selector".to_owned(),
@@ -107,6 +114,7 @@ fn reason(refusal: &Refusal<'_>) -> String {
         Refusal::TooManyPods => "Too many pods".to_owned(),
         Refusal::Cpu => "Insufficient cpu".to_owned(),
         Refusal::Memory => "Insufficient memory".to_owned(),
+        Refusal::Storage => "Insufficient ephemeral-storage".to_owned(),
         Refusal::Resource(name) => format!("Insufficient {name}"),
     }
 }

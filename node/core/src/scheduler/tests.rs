@@ -34,6 +34,7 @@ fn node(n: u16) -> NodeView {
         taints: Arc::default(),
         unschedulable: false,
         observes: false,
+        is_first_release: false,
         capacity: Capacity {
             ready: true,
             cpu_millis: 4000,
@@ -42,6 +43,7 @@ fn node(n: u16) -> NodeView {
             ..Capacity::default()
         }
         .into(),
+        storage_bytes: None,
         images: Images::default(),
         used: Used::default(),
         engine_down_since: None,
@@ -327,4 +329,34 @@ fn a_thousand_pods_find_their_places_on_five_hundred_nodes() {
     let mut counts: BTreeMap<&String, usize> = BTreeMap::new();
     placed.iter().for_each(|node| *counts.entry(node).or_default() += 1);
     assert!(counts.len() == 500 && counts.values().all(|count| *count == 2));
+}
+
+#[test]
+fn a_node_of_the_first_release_gets_no_pod_that_it_would_run_wrongly() {
+    let view = view([NodeView { is_first_release: true, ..node(1) }, node(2)]);
+    let room = Room::new(&view, Vec::new());
+    for (feature, spec) in [
+        ("sidecars", json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}]})),
+        ("readiness gates", json!({"readinessGates": [{"conditionType": "a"}]})),
+        ("NFS volumes", json!({"volumes": [{"name": "v", "nfs": {"server": "s", "path": "/"}}]})),
+        ("persistent volumes", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]})),
+    ] {
+        let said = room.explain(&pod(spec), 0);
+        assert!(
+            said.starts_with("1/2") && said.contains(&format!("n1: its release of skein has no {feature}")),
+            "{said}"
+        );
+    }
+    assert_eq!(room.explain(&pod(json!({})), 0), "2/2 nodes are available.");
+}
+
+#[test]
+fn ephemeral_storage_counts_on_nodes_that_report_it() {
+    let needs = pod(json!({"containers": [{"name": "a", "resources": {"limits": {"ephemeral-storage": "2Gi"}}}]}));
+    let [mut taken, free] = [1, 2].map(|n| NodeView { storage_bytes: Some(3 << 30), ..node(n) });
+    taken.used.add(&needs);
+    let view = view([taken, free, node(3)]);
+    let said = Room::new(&view, Vec::new()).explain(&needs, 0);
+    assert!(said.starts_with("2/3 nodes are available: 1 Insufficient ephemeral-storage."), "{said}");
+    assert!(said.contains("n1: 2048Mi ephemeral-storage asked for, 1024Mi of 3072Mi free"), "{said}");
 }

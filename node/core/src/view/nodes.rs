@@ -8,14 +8,14 @@ use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::{NodeId, Now};
 
 use super::changes::Changes;
-use super::{Component, LOST_AFTER, NodeView, ViewCache};
+use super::{Component, LOST_AFTER, NodeView, SECOND_RELEASE, ViewCache};
 use crate::model::needs::text_map;
 use crate::model::taint::Taint;
 use crate::model::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
 use crate::scheduler::images::Images;
 use crate::scheduler::used::Used;
 use crate::slot::Claims;
-use crate::status::Claim;
+use crate::status::{Claim, storage_of};
 
 /// What people want of a node.
 #[derive(Debug, Clone, Default)]
@@ -145,8 +145,10 @@ fn look(store: &Store, component: &Component, now: Now, cache: &mut ViewCache, i
         taints: cache.taints(id, &spec.taints, now.mono),
         unschedulable: spec.unschedulable,
         observes: store.members().is_observer(&id),
+        is_first_release: status.as_ref().is_some_and(|status| status.speaks < SECOND_RELEASE),
         images: Images::of(&capacity.images),
         capacity: capacity.into(),
+        storage_bytes: storage_of(store, &id),
         used: Used::default(),
         engine_down_since: cache.engine_down_since(id, down, now.mono),
         alive: id == component.me,

@@ -3,6 +3,8 @@
 use serde::Deserialize;
 
 use super::{ObjectFieldSelector, ResourceFieldSelector, or_default};
+use crate::model::quantity::Quantity;
+use crate::runtime::storage::NfsExport;
 
 /// The permissions of files for which none are given.
 pub const DEFAULT_MODE: u32 = 0o644;
@@ -21,6 +23,8 @@ pub struct Volume {
     pub host_path: Option<HostPath>,
     /// What a claim was given.
     pub persistent_volume_claim: Option<ClaimedVolume>,
+    /// A directory of a server.
+    pub nfs: Option<NfsExport>,
     /// The keys of a ConfigMap.
     pub config_map: Option<ConfigMapVolume>,
     /// The keys of a Secret.
@@ -65,6 +69,16 @@ pub struct EmptyDir {
     /// `Memory`, or empty for the disk.
     #[serde(deserialize_with = "or_default")]
     pub medium: String,
+    /// With more in it than this its pod is evicted.
+    pub size_limit: Option<Quantity>,
+}
+
+impl EmptyDir {
+    /// Its limit; one of zero is none.
+    #[must_use]
+    pub fn limit_bytes(&self) -> Option<u64> {
+        self.size_limit.map(Quantity::units).filter(|bytes| *bytes > 0)
+    }
 }
 
 /// The keys of a ConfigMap as files.

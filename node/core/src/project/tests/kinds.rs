@@ -9,6 +9,7 @@ use super::rig::{Rig, api, id, namespace, slot, template};
 use super::{at, condition};
 use crate::model::budget::{self, BUDGET_KIND};
 use crate::model::job::JobEnd;
+use crate::model::persistent_volume::PersistentVolume;
 use crate::model::template::template_hash;
 use crate::model::volume_claim::VolumeClaim;
 use crate::project::ApiRef;
@@ -166,4 +167,48 @@ fn a_claim_shows_its_volume_once_a_node_has_its_data() {
     assert_eq!((at(&shown, term), at(&shown, "/spec/claimRef/name")), (&json!("host-1"), &json!("data")));
     rig.delete(0, &claim);
     assert_eq!(rig.see(&volume), None);
+}
+
+#[test]
+fn a_persistent_volume_and_its_claim_show_their_phases() {
+    for (deletes_claim, last) in [(true, json!(["Released", null])), (false, json!([null, "Lost"]))] {
+        let mut rig = Rig::new(1);
+        let volume = skein_crdt_state::ObjectKey::root(&Kind::new("PersistentVolume"), "disk", 1);
+        let claim = namespace().child(&Kind::new("PersistentVolumeClaim"), "data", 1);
+        rig.put(&volume, &json!({"spec": {"hostPath": {"path": "/srv"}, "capacity": {"storage": "2Gi"}}}));
+        rig.put(&claim, &json!({"spec": {"storageClassName": ""}}));
+        let both = [&volume, &claim].map(crate::project::api_ref);
+        let phases = |rig: &mut Rig| -> serde_json::Value {
+            both.iter().map(|object| rig.see(object).unwrap_or_default()["status"]["phase"].clone()).collect()
+        };
+        assert_eq!(phases(&mut rig), json!(["Available", "Pending"]));
+        rig.edit(0, &claim, &[VolumeClaim::bind_volume("disk")]);
+        assert_eq!(phases(&mut rig), json!(["Available", "Pending"]));
+        rig.edit(0, &volume, &[PersistentVolume::bind(&claim)]);
+        assert_eq!(phases(&mut rig), json!(["Bound", "Bound"]));
+        assert_eq!(rig.see(&both[0]).unwrap()["spec"]["claimRef"]["name"], "data");
+        assert_eq!(rig.see(&both[1]).unwrap()["status"]["capacity"]["storage"], "2Gi");
+        rig.delete(0, if deletes_claim { &claim } else { &volume });
+        assert_eq!(phases(&mut rig), last);
+    }
+}
+
+#[test]
+fn a_quota_shows_what_is_used_of_it() {
+    let mut rig = Rig::new(1);
+    rig.report_node(0);
+    let set = rig.deployment("web:1", 2);
+    let hard = json!({"pods": "5", "count/deployments.apps": "2"});
+    rig.put(&namespace().child(&Kind::new("ResourceQuota"), "q", 1), &json!({"spec": {"hard": hard}}));
+    let expect = |rig: &mut Rig, pods: &str| {
+        let shown = rig.see(&api("ResourceQuota", "q")).unwrap();
+        assert_eq!(shown["status"], json!({"hard": hard, "used": {"pods": pods, "count/deployments.apps": "1"}}));
+        assert_eq!(*rig.rebuilt(0).get(&api("ResourceQuota", "q")).unwrap().value, shown);
+    };
+    expect(&mut rig, "0");
+    rig.place(0, &slot(&set, 0), Some(0));
+    rig.place(0, &slot(&set, 1), None);
+    expect(&mut rig, "1");
+    rig.delete(0, &slot(&set, 0));
+    expect(&mut rig, "0");
 }

@@ -1,0 +1,39 @@
+//! What the agent and a runtime tell each other of storage. Limits and evictions are the agent's.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::ContainerRef;
+
+/// What is to be measured of a pod.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct StorageQuery {
+    /// The containers whose writable layers count.
+    pub containers: Vec<ContainerRef>,
+    /// The names of `emptyDir` volumes.
+    pub volumes: Vec<String>,
+}
+
+/// What a pod takes, in bytes. What could not be measured is left out.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct StorageUse {
+    /// Writable layers, by the names of their containers.
+    pub containers: BTreeMap<String, u64>,
+    /// Volumes, by their names.
+    pub volumes: BTreeMap<String, u64>,
+}
+
+/// A directory that an NFS server exports.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NfsExport {
+    /// The server's name or address.
+    pub server: String,
+    /// The directory on the server.
+    pub path: String,
+    /// Whether nobody may write there.
+    pub read_only: bool,
+    /// Options of the mount. Only PersistentVolumes have any.
+    pub options: Vec<String>,
+}
