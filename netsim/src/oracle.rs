@@ -36,6 +36,8 @@ pub struct Asked {
     pub held_by: Vec<(usize, u32)>,
     /// How the peer had stamped the write when the user was told, if it still had it.
     pub stamp: Option<Hlc>,
+    /// The host that wrote it: the peer, or the one that decided it.
+    pub author: usize,
 }
 
 /// All writes of all users.
@@ -81,7 +83,13 @@ impl Oracle {
     /// A user asks.
     pub fn asked(&mut self, id: RequestId, peer: usize, op: WriteOp, now_us: u64) {
         let (answer, held_by) = (Answer::Unknown, Vec::new());
-        self.asked.insert(id, Asked { peer, op, answer, asked_us: now_us, told_us: 0, held_by, stamp: None });
+        self.asked
+            .insert(id, Asked { peer, op, answer, asked_us: now_us, told_us: 0, held_by, stamp: None, author: peer });
+    }
+
+    /// A write was made by this host.
+    pub fn written_by(&mut self, id: RequestId, host: usize) {
+        self.asked.entry(id).and_modify(|asked| asked.author = host);
     }
 
     /// A user is told.
@@ -146,12 +154,12 @@ impl Oracle {
         self.out.contains(&host)
     }
 
-    /// Whether a write may be gone: the peer that took it was removed, or left all to one that was; or it was on one disk alone, as the user was told or
+    /// Whether a write may be gone: the peer that took or decided it was removed, or left all to one that was; or it was on one disk alone, as the user was told or
     /// since the other's host has left or was removed, and that disk was damaged; or no disk has it any more since disks were lost.
     #[must_use]
     pub fn may_be_lost(&self, asked: &Asked) -> bool {
         let (reply, was_on_one) = match &asked.answer {
-            _ if self.out.contains(&asked.peer) => return true,
+            _ if self.out.contains(&asked.peer) || self.out.contains(&asked.author) => return true,
             _ if self.heirs.get(&asked.peer).is_some_and(|heirs| !heirs.is_disjoint(&self.out)) => return true,
             Answer::DoneWithWarning(reply) => (reply, true),
             Answer::Done(reply) => (reply, self.has_left || !self.out.is_empty()),

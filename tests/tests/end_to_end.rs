@@ -32,6 +32,7 @@ mod merge_conflict;
 mod network;
 mod pod_accounts;
 mod pure_crates;
+mod quorum;
 mod released;
 mod removal;
 mod removal_apart;

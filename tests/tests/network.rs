@@ -54,7 +54,7 @@ fn applications_find_each_other_and_outlive_what_happens_to_machines() -> Outcom
         // So that a host can get another address.
         Start::on(host).without("listen").without("api")
     })?;
-    give_image(&cluster)?;
+    services::give(cluster.lab(), &MEMBERS)?;
     cluster.namespace(NAMESPACE)?;
     let shared = RefCell::new(cluster);
     let mut run = |name: &str, step: &dyn Fn(&mut Cluster) -> Outcome<String>| {
@@ -67,17 +67,6 @@ fn applications_find_each_other_and_outlive_what_happens_to_machines() -> Outcom
         run(fault.name, &|cluster: &mut Cluster| fault.run(cluster));
     }
     steps.end()
-}
-
-/// Gives every engine the image with PostgreSQL and Redis.
-fn give_image(cluster: &Cluster) -> Outcome<()> {
-    let path = cluster.lab().directory().join("services.tar");
-    services::write_tar(&path)?;
-    let tar = std::fs::read(&path)?;
-    for number in MEMBERS {
-        cluster.lab().host(number).engine()?.import(services::NAME, &tar, &[services::ENTRYPOINT])?;
-    }
-    Ok(std::fs::remove_file(path)?)
 }
 
 /// A Deployment of a program of the image, the web server if none is named, whose pods listen on a port. `more` goes into the pods' spec.

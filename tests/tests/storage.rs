@@ -98,7 +98,8 @@ fn bound(cluster: &Cluster) -> Outcome<()> {
     spec["nodeSelector"] = json!({"kubernetes.io/os": "linux"});
     spec["tolerations"] = json!([{"key": "example.com/gpu", "operator": "Exists", "effect": "NoSchedule"}]);
     spec["containers"][0]["resources"] = json!({"requests": {"cpu": "0.1"}, "limits": {"cpu": "2000m"}});
-    spec["containers"][0]["readinessProbe"] = json!({"exec": {"command": ["ls", "/data/written"]}, "initialDelaySeconds": 1, "periodSeconds": 1});
+    spec["containers"][0]["readinessProbe"] =
+        json!({"exec": {"command": ["ls", "/data/written"]}, "initialDelaySeconds": 1, "periodSeconds": 1});
     let deployment = json!({
         "strategy": {"type": "Recreate"}, "minReadySeconds": 1, "progressDeadlineSeconds": 60,
         "selector": {"matchLabels": {"app": "db"}},

@@ -14,7 +14,7 @@ use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::image;
 use skein_tests::lab::{Lab, output};
 use skein_tests::manifests::{apps, core};
-use skein_tests::steps::Steps;
+use skein_tests::steps::{Steps, rounds};
 use skein_tests::turn;
 use skein_tests::wait::eventually;
 
@@ -333,18 +333,30 @@ fn scales(story: &mut Story) -> Outcome<String> {
     Ok(said.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
+/// In a long series the Job has 20 pods for each round, and the leader's host dies again and again.
 fn host_dies(story: &mut Story) -> Outcome<String> {
     let cluster = &mut story.cluster;
-    let (leader, _) = cluster.agreed_leader(&ALL, PATIENCE)?;
-    apply(cluster, &[job("sum", "sleep 4", &json!({"completions": 6, "parallelism": 3}))])?;
-    let look = || ensure(!cluster.running(&[leader], NAMESPACE, "sum")?.is_empty(), || "none runs there".to_owned());
-    eventually(&format!("a pod of the Job on h{leader}"), PATIENCE, look)?;
-    cluster.power_off(leader)?;
-    story.away = (leader, minute());
-    let other = ALL.into_iter().find(|number| *number != leader).unwrap_or(1);
-    let status = completes(cluster, other, "sum")?["status"].clone();
-    ensure(status["succeeded"] == 6, || format!("it ended as {status}"))?;
-    Ok(format!("without h{leader}, which led"))
+    let (pods, parallelism, deaths) = if rounds() > 1 { (20 * rounds(), 6, rounds() / 2) } else { (6, 3, 1) };
+    // A pod that its host finds ended after a power cut has failed.
+    let spec = json!({"completions": pods, "parallelism": parallelism, "backoffLimit": parallelism * deaths});
+    apply(cluster, &[job("sum", "sleep 4", &spec)])?;
+    for death in 0..deaths {
+        if death > 0 {
+            std::thread::sleep(Duration::from_secs(5));
+            cluster.power_on(story.away.0)?;
+        }
+        let (leader, _) = cluster.agreed_leader(&ALL, PATIENCE)?;
+        let look =
+            || ensure(!cluster.running(&[leader], NAMESPACE, "sum")?.is_empty(), || "none runs there".to_owned());
+        eventually(&format!("a pod of the Job on h{leader}"), PATIENCE, look)?;
+        cluster.power_off(leader)?;
+        story.away = (leader, minute());
+    }
+    let other = ALL.into_iter().find(|number| *number != story.away.0).unwrap_or(1);
+    let patience = PATIENCE * u32::try_from(rounds()).unwrap();
+    let status = eventually("the Job's end", patience, || completes(cluster, other, "sum"))?.0["status"].clone();
+    ensure(status["succeeded"] == pods, || format!("it ended as {status}"))?;
+    Ok(format!("{pods} successes, {deaths} deaths of the leader's host"))
 }
 
 fn alone(story: &mut Story) -> Outcome<String> {

@@ -3,6 +3,7 @@
 use skein_core::model::DAEMON_SET_KIND;
 use skein_crdt_state::Kind;
 
+use super::quorum::is_stranded;
 use crate::host::{Host, Standing};
 use crate::world::World;
 
@@ -11,7 +12,7 @@ pub(super) fn check(world: &World) -> Option<String> {
     let store = world.hosts.iter().find_map(|host| host.node.as_ref())?.store();
     let runs_pods = |host: &&Host| host.standing == Standing::Member && !world.observes(host.number);
     let hosts: Vec<&Host> = world.hosts.iter().filter(runs_pods).collect();
-    store.live(&Kind::new(DAEMON_SET_KIND)).find_map(|set| {
+    store.live(&Kind::new(DAEMON_SET_KIND)).filter(|one| !is_stranded(world, one.key())).find_map(|set| {
         let prefix = format!("{}/", set.key());
         hosts.iter().find_map(|host| {
             let pods = host.engine.running().filter(|info| info.slot.starts_with(&prefix)).count();

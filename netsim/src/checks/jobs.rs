@@ -7,12 +7,13 @@ use skein_core::model::job::JobSpec;
 use skein_core::slot::past::Past;
 use skein_crdt_state::{Kind, ObjectState, Store};
 
+use super::quorum::is_stranded;
 use crate::world::World;
 
 /// A Job that has not ended, or whose indexes have not done what was asked for.
 pub(super) fn check(world: &World) -> Option<String> {
     let store = world.hosts.iter().find_map(|host| host.node.as_ref())?.store();
-    store.live(&Kind::new(JOB_KIND)).find_map(|job| amiss(store, job))
+    store.live(&Kind::new(JOB_KIND)).filter(|one| !is_stranded(world, one.key())).find_map(|job| amiss(store, job))
 }
 
 fn amiss(store: &Store, job: &ObjectState) -> Option<String> {

@@ -3,9 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use skein_core::controllers::WorkloadKind;
 use skein_core::model::STATEFUL_SET_KIND;
-use skein_crdt_state::ObjectKey;
+use skein_core::model::partition::PARTITION_ANNOTATION;
+use skein_core::node::Node;
+use skein_crdt_state::{ObjectKey, Scalar};
 
+use crate::host::Standing;
 use crate::workload::kinds::SINGLETON;
 use crate::world::World;
 
@@ -31,4 +35,24 @@ pub(crate) fn check(world: &World) -> Option<String> {
 /// Other workloads have the policy at times, and nothing is promised while it changes.
 fn is_always_quorum(slot: &str) -> bool {
     slot.contains(STATEFUL_SET_KIND) || slot.contains(SINGLETON)
+}
+
+/// Whether a workload, or a part of one, waits for a majority that cannot come: half of the voters or more have left, were removed or have lost
+/// their vote with their disk. Then there is no lease, and no agreement on a release.
+pub(super) fn is_stranded(world: &World, key: &ObjectKey) -> bool {
+    let members =
+        || world.hosts.iter().filter(|host| host.standing == Standing::Member).filter_map(|host| host.node.as_ref());
+    let Some(node) = members().find(|node| node.leadership().mine).or_else(|| members().next()) else { return false };
+    let has_vote = |voter: &&_| members().any(|other: &Node| other.me() == **voter && !other.has_lost_vote());
+    // The voter that weighs two may be among the missing.
+    if node.leadership().quorate
+        || 2 * node.voters().filter(has_vote).count() > node.leadership().voters.weight as usize
+    {
+        return false;
+    }
+    let workload = key.outermost(2).and_then(|key| node.store().object(&key));
+    let policy =
+        workload.and_then(|workload| workload.get(&format!("metadata.annotations[\"{PARTITION_ANNOTATION}\"]")));
+    policy.and_then(Scalar::as_str) == Some("quorum")
+        || WorkloadKind::owning(key).is_some_and(|kind| kind.name == STATEFUL_SET_KIND || kind.since > node.release())
 }

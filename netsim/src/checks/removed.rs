@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_core::node::Node;
 use skein_core::slot::SLOT_KIND;
-use skein_crdt_state::{Kind, ObjectKey};
+use skein_crdt_state::Kind;
 use skein_gossip::NodeId;
 
+use super::quorum::is_stranded;
 use super::replicas::claims_on;
 use crate::host::{Host, Standing};
 use crate::world::World;
@@ -103,7 +104,7 @@ pub(super) fn lingers(world: &World) -> Option<String> {
             };
             return Some(format!("{} takes {id}, which was removed, for {what}", host.name));
         }
-        if let Some(slot) = counted(node, &removed) {
+        if let Some(slot) = counted(world, node, &removed) {
             return Some(format!("{} counts on a removed node for {slot}", host.name));
         }
     }
@@ -122,14 +123,9 @@ fn may_lack_votes(world: &World, node: &Node, removed: &BTreeSet<NodeId>) -> boo
 }
 
 /// A slot whose pod is wanted where a removed node is.
-fn counted(node: &Node, removed: &BTreeSet<NodeId>) -> Option<String> {
+fn counted(world: &World, node: &Node, removed: &BTreeSet<NodeId>) -> Option<String> {
     let (store, kind) = (node.store(), Kind::new(SLOT_KIND));
-    // A StatefulSet's pod starts again only behind a quorate leader, which those who are left may never have.
-    let may_wait = |slot: &ObjectKey| {
-        let of_set = slot.outermost(2).is_some_and(|workload| workload.kind().as_str() == "StatefulSet.apps");
-        of_set && !node.leadership().quorate
-    };
-    for slot in store.live(&kind).filter(|slot| !may_wait(slot.key())) {
+    for slot in store.live(&kind).filter(|slot| !is_stranded(world, slot.key())) {
         let values = skein_core::slot::values(slot);
         if values.iter().all(|value| value.placement.node.is_none_or(|node| !removed.contains(&node))) {
             continue;

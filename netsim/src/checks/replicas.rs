@@ -10,6 +10,7 @@ use skein_core::status::{Claim, NodeStatus, PodStatus};
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
 
+use super::quorum::is_stranded;
 use crate::world::World;
 
 /// What runs and should not, or should and does not.
@@ -25,6 +26,7 @@ pub(super) fn check(world: &World) -> Option<String> {
     for slot in store.live(&Kind::new(SLOT_KIND)).filter(|slot| !is_of_job(slot.key())) {
         match by_slot.remove(&slot.key().to_string()).as_deref() {
             Some([_]) => {}
+            None if is_stranded(world, slot.key()) => {}
             None | Some([]) => return Some(format!("nothing runs for {}: {}", slot.key(), why(store, slot))),
             Some(many) => {
                 let places: Vec<(&String, &str)> = many.iter().map(|(host, info)| (host, &info.write[..8])).collect();
@@ -81,7 +83,7 @@ pub(super) fn claims_on(store: &Store, slot: &ObjectKey) -> Vec<(NodeId, Claim)>
 /// Deployments whose slots are not what they ask for.
 pub(super) fn check_rollouts(world: &World) -> Option<String> {
     let store = world.hosts.iter().find_map(|host| host.node.as_ref())?.store();
-    for deployment in store.live(&Kind::new("Deployment.apps")) {
+    for deployment in store.live(&Kind::new("Deployment.apps")).filter(|one| !is_stranded(world, one.key())) {
         let wanted = deployment.get("spec.replicas").and_then(Scalar::as_int).unwrap_or(1);
         let slots = store.children(deployment.key()).filter(|child| child.key().kind().as_str() == SLOT_KIND);
         let slots: Vec<&ObjectKey> = slots.map(|slot| slot.key()).collect();

@@ -8,12 +8,13 @@ use skein_core::runtime::ContainerInfo;
 use skein_core::slot::SLOT_KIND;
 use skein_crdt_state::{Kind, ObjectKey, Scalar};
 
+use super::quorum::is_stranded;
 use crate::world::World;
 
 /// A StatefulSet whose slots are not those that it asks for.
 pub(super) fn check(world: &World) -> Option<String> {
     let store = world.hosts.iter().find_map(|host| host.node.as_ref())?.store();
-    store.live(&Kind::new(STATEFUL_SET_KIND)).find_map(|set| {
+    store.live(&Kind::new(STATEFUL_SET_KIND)).filter(|one| !is_stranded(world, one.key())).find_map(|set| {
         let keys = store.children(set.key()).map(|child| child.key());
         let slots: Vec<&ObjectKey> = keys.filter(|key| key.kind().as_str() == SLOT_KIND).collect();
         let numbers: BTreeSet<i64> = slots.iter().filter_map(|slot| slot.name().parse().ok()).collect();

@@ -388,6 +388,8 @@ impl World {
                 self.oracle.stamped(id, self.stamp_of(number, reply));
                 if reply.key.kind().as_str() == LOCK_KIND {
                     self.oracle.held_by(id, self.holders(reply));
+                } else if let Some(author) = self.author_of(reply).filter(|_| warned) {
+                    self.oracle.written_by(id, author);
                 }
             }
             Err(error) => self.trace.line(self.now_us, format_args!("h{number} request {id} refused: {error}")),
@@ -399,6 +401,12 @@ impl World {
     fn stamp_of(&self, host: usize, reply: &WriteReply) -> Option<Hlc> {
         let object = self.hosts[host].node.as_ref()?.store().object(&reply.key)?;
         reply.heads.iter().filter_map(|head| object.changes().get(head)).map(|change| change.stamp).max()
+    }
+
+    /// The host that signed what a write has made.
+    fn author_of(&self, reply: &WriteReply) -> Option<usize> {
+        let mut objects = self.hosts.iter().filter_map(|host| host.node.as_ref()?.store().object(&reply.key));
+        objects.find_map(|object| self.host_of(&object.changes().get(reply.heads.first()?)?.envelope.author()))
     }
 
     /// The hosts whose daemons hold what a write has made, each with how often it was let in.

@@ -98,3 +98,15 @@ pub fn write_tar(path: &Path) -> Outcome<()> {
     ensure(unpacked.is_dir(), || format!("{UNPACKED} is missing; `tests/run` installs it"))?;
     super::write(path, Some(unpacked), &FILES, &[])
 }
+
+/// Gives the image to the engines of some hosts.
+///
+/// # Errors
+/// As [`write_tar`], or when an engine refuses it.
+pub fn give(lab: &crate::lab::Lab, hosts: &[usize]) -> Outcome<()> {
+    let path = lab.directory().join("services.tar");
+    write_tar(&path)?;
+    let tar = std::fs::read(&path)?;
+    hosts.iter().try_for_each(|number| lab.host(*number).engine()?.import(NAME, &tar, &[ENTRYPOINT]))?;
+    Ok(std::fs::remove_file(path)?)
+}

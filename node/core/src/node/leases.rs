@@ -77,6 +77,9 @@ impl Node {
         }
         let name = |id: &NodeId| self.store.members().get(id).map_or_else(|| id.short(), |member| member.name.clone());
         let voters = &self.election.record().voters;
+        if !self.leadership().quorate && voters.is_majority(voters.weight_of(&self.peers.alive)) {
+            return "Under the policy `quorum` it waits for an election. If that lasts, voters have lost their disks: `skein remove` them.".to_owned();
+        }
         if let [(one, of_one), (other, of_other)] = voters.weights.iter().collect::<Vec<_>>()[..]
             && of_one != of_other
         {

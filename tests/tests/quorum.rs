@@ -1,0 +1,124 @@
+//! PostgreSQL as a StatefulSet under the policy `quorum`, on a folder that all hosts share as they would a NAS. Its host is cut off, every
+//! other time with its daemon killed, while the engines are asked every 100 ms what runs.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use skein_tests::cluster::Cluster;
+use skein_tests::engine::{Container, Engine};
+use skein_tests::failure::{Failure, Outcome, ensure};
+use skein_tests::image::services;
+use skein_tests::lab::Lab;
+use skein_tests::manifests::apps;
+use skein_tests::steps::{rounds, say};
+use skein_tests::turn;
+use skein_tests::wait::{eventually, median_and_worst};
+
+const ALL: [usize; 3] = [1, 2, 3];
+const PATIENCE: Duration = Duration::from_secs(60);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+#[test]
+fn a_database_whose_host_is_cut_off_moves_with_its_rows_and_is_never_up_twice() -> Outcome<()> {
+    let _turn = turn::of(module_path!());
+    let mut cluster = Cluster::form(Lab::with_engines(3)?, 3)?;
+    deploy(&cluster)?;
+    let engine = |number| Engine::find(cluster.lab().host(number).engine().ok()?.socket().parent()?);
+    let engines: Vec<Engine> = ALL.into_iter().filter_map(engine).collect();
+    ensure(engines.len() == ALL.len(), || "an engine was not found".to_owned())?;
+    let is_over = AtomicBool::new(false);
+    let (looks, times) = std::thread::scope(|scope| {
+        let watcher = scope.spawn(|| watch(&engines, &is_over));
+        let times =
+            restart(&mut cluster).and_then(|()| (0..2 * rounds()).map(|round| cut(&mut cluster, round)).collect());
+        is_over.store(true, Ordering::Relaxed);
+        (watcher.join().unwrap_or_else(|_| Err(Failure::new("the watcher panicked"))), times)
+    });
+    let (looks, (median, worst)) = (looks?, median_and_worst(times.inspect_err(|_| say(&cluster.evidence()))?));
+    say(&format!("quorum: {} cuts, {looks} looks; elsewhere after {median:.1} s, at worst {worst:.1} s", 2 * rounds()));
+    Ok(())
+}
+
+fn deploy(cluster: &Cluster) -> Outcome<()> {
+    services::give(cluster.lab(), &ALL)?;
+    let container = json!({
+        "name": "main", "image": services::NAME, "imagePullPolicy": "IfNotPresent", "command": ["database"],
+        "env": [{"name": "TABLES", "value": "create table cuts (round int primary key);"}],
+        "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+    });
+    let shared = json!({"path": cluster.lab().directory().join("shared"), "type": "DirectoryOrCreate"});
+    let pod = json!({"containers": [container], "volumes": [{"name": "data", "hostPath": shared}]});
+    let template = json!({"metadata": {"labels": {"app": "db"}}, "spec": pod});
+    let set = json!({
+        "apiVersion": "apps/v1", "kind": "StatefulSet",
+        "metadata": {"name": "db", "annotations": {"skein.dev/partition": "quorum"}},
+        "spec": {"serviceName": "db", "selector": {"matchLabels": {"app": "db"}}, "template": template},
+    });
+    cluster.api(1).create(&apps("default", "statefulsets"), &set)?;
+    sql(cluster, 1, "select * from cuts").map(drop)
+}
+
+/// How often it looked.
+fn watch(engines: &[Engine], is_over: &AtomicBool) -> Outcome<usize> {
+    let mut looks = 0;
+    while !is_over.load(Ordering::Relaxed) {
+        let (begun, mut running) = (Instant::now(), Vec::new());
+        for engine in engines {
+            running.extend(engine.containers("io.kubernetes.pod.name=db-0")?.into_iter().filter(Container::is_running));
+        }
+        ensure(running.len() <= 1, || format!("it is up twice: {running:?}"))?;
+        looks += 1;
+        std::thread::sleep(LOOK_EVERY.saturating_sub(begun.elapsed()));
+    }
+    Ok(looks)
+}
+
+fn sql(cluster: &Cluster, at: usize, statement: &str) -> Outcome<String> {
+    let psql = ["exec", "db-0", "--", "psql", "-h", "127.0.0.1", "-U", "postgres", "-tAc", statement];
+    eventually(statement, PATIENCE, || cluster.kubectl_says(at, &psql, "")).map(|(said, _)| said.trim().to_owned())
+}
+
+fn host(cluster: &Cluster) -> Outcome<usize> {
+    cluster
+        .running(&ALL, "default", "db")?
+        .first()
+        .map(|(host, _)| *host)
+        .ok_or_else(|| Failure::new("it does not run"))
+}
+
+/// A daemon that is back within the lease goes on with it.
+fn restart(cluster: &mut Cluster) -> Outcome<()> {
+    let (host, before) = (host(cluster)?, cluster.identities(&ALL, "default", "db")?);
+    cluster.daemon(host).kill9();
+    cluster.start_again(host)?;
+    std::thread::sleep(Duration::from_secs(11));
+    let after = cluster.identities(&ALL, "default", "db")?;
+    ensure(before == after, || format!("the restart of its daemon interrupted it: {before:?}, then {after:?}"))
+}
+
+/// How long it took until it ran elsewhere.
+fn cut(cluster: &mut Cluster, round: usize) -> Outcome<Duration> {
+    let (host, is_killed) = (host(cluster)?, round.is_multiple_of(2));
+    let others: Vec<usize> = ALL.into_iter().filter(|other| *other != host).collect();
+    sql(cluster, host, &format!("insert into cuts values ({round}) on conflict do nothing"))?;
+    cluster.lab().cut(host)?;
+    if is_killed {
+        cluster.daemon(host).kill9();
+    }
+    let (_, took) = eventually("the database elsewhere", PATIENCE, || cluster.exactly(1, &others, "default", "db"))?;
+    let rows = sql(cluster, others[0], "select count(*) from cuts")?;
+    ensure(rows == (round + 1).to_string(), || format!("it has {rows} rows after cut {round}"))?;
+    let moved = cluster.identities(&ALL, "default", "db")?;
+    cluster.lab().heal(host)?;
+    if is_killed {
+        cluster.start_again(host)?;
+    }
+    cluster.agreed_leader(&ALL, PATIENCE)?;
+    eventually("the end of the old pod", PATIENCE, || {
+        let left = cluster.lab().host(host).engine()?.containers("io.kubernetes.pod.name=db-0")?;
+        ensure(left.is_empty(), || format!("h{host} has {left:?}"))
+    })?;
+    ensure(moved == cluster.identities(&ALL, "default", "db")?, || "the heal interrupted it".to_owned())?;
+    Ok(took)
+}
