@@ -1,5 +1,4 @@
-//! The checks can fail: for each deliberate bug this shows which check finds it, and within how many seeds. The table in
-//! `docs/netsim-checks.md` is written from here.
+//! The checks can fail: for each deliberate bug this shows which check finds it, and within how many seeds.
 #![cfg(feature = "planted-bugs")]
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,5 @@
 //! The judge can fail: for each promise that is broken on purpose in real daemons it says which one, from what real clients were
-//! answered under real faults. The table in `docs/lab.md` is written from here.
+//! answered under real faults.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};

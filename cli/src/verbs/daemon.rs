@@ -38,7 +38,7 @@ mod tests {
     /// Otherwise systemd gives up after five quick failures, as while Docker starts.
     #[test]
     fn the_documented_service_is_started_again_however_often_it_fails() {
-        let page = include_str!("../../../docs/service.md");
+        let page = include_str!("../../../docs/operating.md");
         let file = page.split("```").nth(1).unwrap_or_default();
         let (unit, service) = file.split_once("[Service]").unwrap_or_default();
         assert!(unit.lines().any(|line| line == "StartLimitIntervalSec=0"), "{unit}");

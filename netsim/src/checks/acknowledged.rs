@@ -1,5 +1,5 @@
 //! Every acknowledged write is there, was overwritten by somebody who saw it, is listed beside the value that won, or is gone
-//! with an object that somebody deleted (INVARIANTS I5, I11).
+//! with an object that somebody deleted (ARCHITECTURE.md, invariants 5 and 11).
 
 use std::collections::BTreeSet;
 

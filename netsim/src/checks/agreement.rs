@@ -1,4 +1,4 @@
-//! In the end all peers see all others alive, and hold the same state (INVARIANTS I1).
+//! In the end all peers see all others alive, and hold the same state (ARCHITECTURE.md, invariant 1).
 
 use std::collections::BTreeSet;
 

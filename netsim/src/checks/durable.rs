@@ -1,5 +1,5 @@
-//! A write that was acknowledged without a warning is on the disks of two members, or of the only one (promise P2,
-//! INVARIANTS I11).
+//! A write that was acknowledged without a warning is on the disks of two members, or of the only one (ARCHITECTURE.md,
+//! invariant 11).
 
 use skein_core::node::Node;
 use skein_core::request::{WriteOp, WriteReply};

@@ -1,4 +1,4 @@
-//! Peers that reach each other have a leader soon after the last one was lost (promise P4).
+//! Peers that reach each other have a leader soon after the last one was lost (docs/guarantees.md).
 
 use std::collections::BTreeSet;
 

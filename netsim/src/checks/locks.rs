@@ -1,6 +1,6 @@
 //! What depends on what its author saw is taken once. Of a Lease this holds everywhere and always: what was acknowledged is one
 //! chain, each write made with knowledge of all that were acknowledged before it was asked for, and the last one stands. Of other
-//! objects it holds where nothing ever broke (INVARIANTS I10). What only such nodes held as were removed since went with them.
+//! objects it holds where nothing ever broke (ARCHITECTURE.md, invariant 10). What only such nodes held as were removed since went with them.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Once all is settled nobody writes any more, so no two controllers fight; and the traffic is what it costs to stay
-//! together (INVARIANTS I2).
+//! together (ARCHITECTURE.md, invariant 2).
 
 use crate::world::World;
 

@@ -1,5 +1,5 @@
-//! A node that was removed never belongs to the cluster again, nor does whoever it alone admitted since (P8 of DESIGN
-//! section 1). Whoever knows of it sends it nothing more, and once all is mended it has no vote, leads nobody and counts for no
+//! A node that was removed never belongs to the cluster again, nor does whoever it alone admitted since (ARCHITECTURE.md,
+//! invariant 14). Whoever knows of it sends it nothing more, and once all is mended it has no vote, leads nobody and counts for no
 //! slot, however it knocks.
 
 use std::collections::{BTreeMap, BTreeSet};

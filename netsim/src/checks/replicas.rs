@@ -1,5 +1,5 @@
 //! In the end exactly the asked-for replicas run, one container for each wanted slot and none besides, and rollouts are
-//! complete (INVARIANTS I2).
+//! complete (ARCHITECTURE.md, invariant 2).
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Numbers only rise, as each node sees them: terms, deletion numbers, the sequences of reports. And nothing that a user was
-//! told is deleted returns at a node that knew (INVARIANTS I4).
+//! told is deleted returns at a node that knew (ARCHITECTURE.md, invariant 4).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
 //! A slot that a container serves once everything is mended, and all have heard of it, is served from then on, until nobody
-//! wants it any more (INVARIANTS I9). Before they have, a node may let go of a pod for another's that was lost meanwhile; and a pod
+//! wants it any more (ARCHITECTURE.md, invariant 9). Before they have, a node may let go of a pod for another's that was lost meanwhile; and a pod
 //! that was displaced before it served is no pod that serves, though its container runs until it is stopped.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,5 @@
 //! A report has one writer, and no author says two things under one number: what it says is ordered by its boot and its
-//! sequence, which nobody uses twice (DESIGN section 4).
+//! sequence, which nobody uses twice (ARCHITECTURE.md, invariant 13).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! How far away hosts are: what each kind of access adds to the way of a frame. `docs/netsim-world.md` states the figures.
+//! How far away hosts are: what each kind of access adds to the way of a frame.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
 //! `netsim detect`: how good the failure detector is, measured: one case by its arguments, or the table of all that is
-//! stated in `docs/detection.md`.
+//! summarised in `docs/performance.md`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

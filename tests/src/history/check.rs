@@ -1,6 +1,6 @@
 //! The judge: decides from the lines of a history whether each promise held, and names the operations that show it did not.
 //! It knows nothing of how skein works: the lines, the standard library and JSON are all that it uses. Each promise has a file:
-//! `served` (P1 and P4), `kept` (P2), `equal` (P3), `exact` (P5).
+//! `served` (P1 and P4), `kept` (P2), `equal` (P3), `exact` (P5). The numbers are those of docs/guarantees.md.
 
 mod equal;
 pub(super) mod exact;

@@ -372,7 +372,7 @@ impl World {
         found
     }
 
-    /// I7: at most one leader is able to confirm a majority of its own voters. A disk holds one vote, so this looks at
+    /// Invariant 7: at most one leader is able to confirm a majority of its own voters. A disk holds one vote, so this looks at
     /// the disks.
     fn check_one_can_confirm(&self) {
         if !self.disks_are_sane {
