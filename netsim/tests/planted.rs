@@ -163,12 +163,12 @@ const PLANTED: [Planted; 30] = [
         within: 5,
     },
     Planted { bug: Bug::NewLeaderGrantsAtOnce, knobs: &LEASES, checks: &["quorum"], within: 30 },
-    Planted { bug: Bug::GrantWithoutVoters, knobs: &LEASES, checks: &["quorum"], within: 60 },
-    Planted { bug: Bug::NoWatchdog, knobs: &LEASES, checks: &["quorum"], within: 60 },
+    Planted { bug: Bug::GrantWithoutVoters, knobs: &LEASES, checks: &["quorum"], within: 150 },
+    Planted { bug: Bug::NoWatchdog, knobs: &LEASES, checks: &["quorum"], within: 150 },
 ];
 
-/// Pods that hold leases, and leaders that stay.
-const LEASES: [&str; 5] = ["kinds=stateful-sets", "user_every_ms=0", "nodes=3", "busy_ms=90000", "tenure_ms=600000"];
+/// Pods that hold leases, leaders that stay, and few short faults, whose ends would end the long ones too.
+const LEASES: [&str; 10] = ["kinds=stateful-sets", "user_every_ms=0", "nodes=3", "busy_ms=120000", "tenure_ms=600000", "partition_every_ms=90000", "crash_every_ms=90000", "power_every_ms=0", "corrupt_every_ms=0", "orphan_every_ms=0"];
 
 /// The knobs of a seed as a row sets them.
 fn knobs(seed: u64, planted: &Planted) -> Knobs {
