@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::envelope::Envelope;
 use crate::key::Named;
-use crate::{NameKey, ObjectKey};
+use crate::{Kind, NameKey, ObjectKey};
 
 /// What is known of one name.
 #[derive(Debug, Clone, Default)]
@@ -87,7 +87,9 @@ impl LifeTable {
                     .get(depth)
                     .is_some_and(|link| link.kind == ended.kind && link.name == ended.name && link.incarnation <= over)
         };
-        let gone: Vec<NameKey> = self.names.keys().filter(|name| within(name)).cloned().collect();
+        // Names are sorted by their owners, so these stand together.
+        let from_first = self.names.range(first.name_of_child(&Kind::new(""), "")..).map(|(name, _)| name);
+        let gone: Vec<NameKey> = from_first.take_while(|name| within(name)).cloned().collect();
         gone.into_iter().filter(|name| self.names.remove(name).is_some_and(|lives| lives.deleted > 0)).collect()
     }
 
@@ -107,7 +109,7 @@ impl LifeTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ClusterId, Kind, envelope};
+    use crate::{ClusterId, envelope};
     use skein_gossip::Keypair;
 
     fn namespace() -> NameKey {
@@ -140,6 +142,18 @@ mod tests {
         assert_eq!(lives.learn(&namespace().life(2).child(&Kind::new("Pod"), "b", 1)), [namespace()]);
         assert!(!lives.is_live(&old));
         assert!(!lives.is_live(&namespace().life(1)));
+    }
+
+    #[test]
+    fn the_names_within_lives_that_are_over_are_forgotten_and_no_others() {
+        let (mut lives, pod) = (LifeTable::default(), Kind::new("Pod"));
+        let other = |name| ObjectKey::root(&Kind::new("Namespace"), name, 1);
+        let deep = namespace().life(1).child(&pod, "b", 1);
+        let owners = [other("a"), namespace().life(1), deep, namespace().life(2), namespace().life(3), other("z")];
+        let names = owners.map(|owner| owner.name_of_child(&pod, "a"));
+        assert!(names.iter().all(|name| lives.delete(name, 1, &statement())));
+        lives.delete(&namespace(), 2, &statement());
+        assert_eq!(lives.forget_within(&namespace()), names[1..4]);
     }
 
     #[test]
