@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use skein_gossip::{Keypair, NodeId, Signature};
 
+use crate::checkpoint::{Checkpoint, MAX_CHECKPOINT_BYTES};
 use crate::keyring::EpochId;
 use crate::sealed::Sealed;
 use crate::{ClusterId, Hlc, NameKey, ObjectKey, WriteId};
@@ -23,6 +24,8 @@ pub const MAX_REMOVAL_BODY_BYTES: usize = 512 * 1024;
 const REMOVAL_TAG: u8 = 6;
 /// How the body of a blob begins: its place in [`Body`].
 const BLOB_TAG: u8 = 7;
+/// How the body of a checkpoint begins: its place in [`Body`].
+const CHECKPOINT_TAG: u8 = 9;
 
 /// An author's place in its own sequence: which start of the daemon, then a number that rises by one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -129,6 +132,8 @@ pub enum Body {
         /// What earlier epochs gave out counts until then, milliseconds since the Unix epoch by the wall clock.
         lapse_ms: u64,
     },
+    /// A state of an object, in place of history that the author has dropped.
+    Checkpoint(Checkpoint),
 }
 
 /// Why an envelope was not opened; nothing of it was used.
@@ -146,7 +151,7 @@ pub enum EnvelopeError {
     /// The body is too long.
     #[error(
         "a body of {0} bytes; at most {MAX_BODY_BYTES} are taken, of a value beside a document {MAX_BLOB_BODY_BYTES}, of a \
-         removal {MAX_REMOVAL_BODY_BYTES}"
+         removal {MAX_REMOVAL_BODY_BYTES}, of a checkpoint {MAX_CHECKPOINT_BYTES}"
     )]
     TooLong(usize),
 }
@@ -186,6 +191,7 @@ impl Envelope {
         let limit = match self.body.first() {
             Some(&BLOB_TAG) => MAX_BLOB_BODY_BYTES,
             Some(&REMOVAL_TAG) => MAX_REMOVAL_BODY_BYTES,
+            Some(&CHECKPOINT_TAG) => MAX_CHECKPOINT_BYTES,
             _ => MAX_BODY_BYTES,
         };
         if self.body.len() > limit {

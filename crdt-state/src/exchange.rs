@@ -5,7 +5,7 @@
 //! this exchange alone is enough for convergence.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,8 @@ use skein_gossip::planted::{self, Bug};
 use skein_gossip::{NodeId, Now, Offence};
 
 use crate::digest::{BUCKETS, DigestTable, Item};
-use crate::{Envelope, ObjectKey, Received, Store, WriteId};
+use crate::opened::Opened;
+use crate::{Body, Envelope, ObjectKey, Received, Store, WriteId};
 
 /// The most items named in one message; a table with more is walked through in several messages.
 pub const MAX_ITEMS: usize = 2000;
@@ -77,6 +78,11 @@ pub enum Exchange {
         /// Whether it answers a comparison: then what is still missing waits for the next exchange.
         answer: bool,
     },
+    /// "Your changes may be built on history that I have dropped: give me your state." Only who has a checkpoint says so.
+    WantState {
+        /// Of which objects.
+        objects: Vec<ObjectKey>,
+    },
 }
 
 /// What a message led to.
@@ -131,6 +137,7 @@ impl Store {
                 Outcome { replies: self.give(&objects, &items, last), ..Outcome::default() }
             }
             Exchange::Give { envelopes, answer } => self.take(now, &envelopes, answer),
+            Exchange::WantState { objects } => Outcome { replies: self.give_states(&objects), ..Outcome::default() },
         }
     }
 
@@ -237,7 +244,7 @@ impl Store {
 
     fn changes_since(&self, key: &ObjectKey, heads: &[WriteId]) -> Vec<Arc<Envelope>> {
         let object = self.object(key).filter(|_| self.could_live(key));
-        object.map(|object| object.changes_since(heads)).into_iter().flatten().map(|c| c.envelope.clone()).collect()
+        object.map(|object| object.envelopes_since(heads)).unwrap_or_default()
     }
 
     /// The changes of an object that somebody lacks, and before them the texts that they mention.
@@ -246,7 +253,20 @@ impl Store {
         let changes = object.changes_since(heads);
         let ids = changes.iter().map(|change| change.id).collect();
         let texts = self.blobs_of_changes(object, &ids).into_iter();
-        texts.chain(changes.into_iter().map(|change| change.envelope.clone())).collect()
+        texts.chain(object.envelopes_since(heads)).collect()
+    }
+
+    fn give_states(&mut self, objects: &[ObjectKey]) -> Vec<Exchange> {
+        let mut envelopes = Vec::new();
+        for key in objects.iter().take(MAX_ITEMS).collect::<BTreeSet<_>>() {
+            self.compact_object(key);
+            let mut state = self.news_since(key, &[]);
+            // Also where nothing was dropped here: it is the peer that cannot follow the history.
+            let checkpoint = self.object(key).and_then(|object| object.checkpoint());
+            state.extend(checkpoint.filter(|said| !state.contains(said)).cloned());
+            envelopes.append(&mut state);
+        }
+        Store::gives(envelopes, true)
     }
 
     fn give(&self, objects: &[(ObjectKey, Vec<WriteId>)], items: &[Item], last: bool) -> Vec<Exchange> {
@@ -254,7 +274,7 @@ impl Store {
         let mut back = Vec::new();
         for (key, heads) in objects.iter().take(2 * MAX_ITEMS) {
             envelopes.extend(self.news_since(key, heads));
-            let unknown = |head: &WriteId| self.object(key).is_none_or(|object| !object.changes().contains_key(head));
+            let unknown = |head: &WriteId| self.object(key).is_none_or(|object| !object.knows(head));
             if !last && heads.iter().any(unknown) && !self.is_over(key) {
                 back.push((key.clone(), self.heads_for_want(key)));
             }
@@ -269,7 +289,6 @@ impl Store {
 
     fn take(&mut self, now: Now, envelopes: &[Arc<Envelope>], answer: bool) -> Outcome {
         let mut outcome = Outcome::default();
-        let mut missing: BTreeMap<ObjectKey, Vec<WriteId>> = BTreeMap::new();
         let mut waiting = Vec::with_capacity(envelopes.len());
         for envelope in envelopes {
             match self.open(envelope) {
@@ -280,11 +299,36 @@ impl Store {
                 }
             }
         }
+        let mut missing = self.take_all(now, waiting, &mut outcome);
+        let checkpoints: Vec<Opened> = missing.keys().filter_map(|key| self.take_waiting_checkpoint(key)).collect();
+        missing.extend(self.take_all(now, checkpoints, &mut outcome));
+        self.settle_members();
+        if answer {
+            let objects: Vec<_> =
+                missing.into_keys().filter(|key| self.asks_for_state(now, key)).take(MAX_ITEMS).collect();
+            outcome.replies.extend((!objects.is_empty()).then_some(Exchange::WantState { objects }));
+        } else if !missing.is_empty() {
+            let objects = missing.into_iter().collect();
+            outcome.replies.push(Exchange::Want { objects, items: Vec::new(), last: false });
+        }
+        outcome
+    }
+
+    /// Takes in what can be. Returns the objects of which something is missing, with the heads that are here.
+    fn take_all(
+        &mut self,
+        now: Now,
+        mut waiting: Vec<Opened>,
+        outcome: &mut Outcome,
+    ) -> BTreeMap<ObjectKey, Vec<WriteId>> {
+        let mut missing = BTreeMap::new();
         // Within one message what others were built on may come later.
         for _ in 0..MAX_ROUNDS {
             let before = waiting.len();
             missing.clear();
             waiting.retain(|said| match self.take_in(now, said) {
+                // It is not for passing on: each node tells of its state in its own.
+                Received::Applied | Received::Known if matches!(said.body(), Body::Checkpoint(_)) => false,
                 Received::Applied => {
                     outcome.applied.push(said.envelope().clone());
                     false
@@ -316,15 +360,7 @@ impl Store {
             // What comes in the very opposite order is there after two rounds too.
             waiting.reverse();
         }
-        self.settle_members();
-        if !missing.is_empty() && !answer {
-            outcome.replies.push(Exchange::Want {
-                objects: missing.into_iter().collect(),
-                items: Vec::new(),
-                last: false,
-            });
-        }
-        outcome
+        missing
     }
 
     /// Whether this node holds everything that was said in `envelopes`, or knows that it is over: what an acknowledgement

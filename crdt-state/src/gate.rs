@@ -6,7 +6,7 @@
 //! that was there stays untouched by whatever is refused.
 //!
 //! A change that was built on all that the object has, and is byte for byte what Automerge would have written, needs no
-//! trial: see `linear`.
+//! trial: see `linear`. Nor does a change of a compacted object, which no document ever sees: see `object::merge`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -15,9 +15,10 @@ use automerge::legacy::{Key, ObjectId, OpType};
 use automerge::{Automerge, Change, ExpandedChange};
 use sha2::{Digest, Sha256};
 
-use crate::envelope::Envelope;
+use crate::envelope::{Body, Envelope};
 use crate::memo::Memo;
 use crate::object::{ObjectState, StoredChange, actor, from_scalar, is_leaf_path};
+use crate::opened::Opened;
 use crate::{Hlc, Message, WriteId, linear, snapshot};
 
 /// The largest change, in bytes.
@@ -26,11 +27,12 @@ pub const MAX_CHANGE_BYTES: usize = 64 * 1024;
 pub const MAX_OPERATIONS: usize = 2 * crate::layout::MAX_LEAVES;
 /// The greatest operation counter; beyond it Automerge's own arithmetic is near its end.
 pub const MAX_OP_COUNTER: u64 = 1 << 31;
-/// The most changes one object may hold.
+/// The most changes one object may hold at once, which the first release insists on. Compaction keeps it far below.
 pub const MAX_CHANGES: usize = 100_000;
 
 const MAGIC: [u8; 4] = [0x85, 0x6f, 0x4a, 0x83];
 const CHUNK_TYPE_CHANGE: u8 = 1;
+const NOT_NEXT: GateError = GateError::Contradicts("its sequence number is not the actor's next");
 
 /// Why a change did not pass. The object is as it was.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,6 +40,9 @@ pub enum GateError {
     /// The object has it already.
     #[error("already applied")]
     Known,
+    /// The object has had its actor's change of this number, and dropped it. It was not held against the rules.
+    #[error("already applied and compacted")]
+    Dropped,
     /// It was built on changes that are not here yet; ask for them and offer it again.
     #[error("built on {} changes that are not here", .0.len())]
     Missing(Vec<WriteId>),
@@ -72,8 +77,9 @@ pub fn admit(
             Arc::new(taken.map_err(|_| GateError::Invalid("a snapshot that cannot be read"))??)
         }
         Ok(Some(leaves)) => Arc::new(state.followed_by(leaves, &stored)),
+        _ if state.checkpoint().is_some() => Arc::new(state.with_operations(&expanded, &stored)?),
         // It was made apart from others, or by somebody who writes in another way.
-        _ => catch_unwind(AssertUnwindSafe(|| merge(memo, state, change, stored)))
+        _ => catch_unwind(AssertUnwindSafe(|| merge(memo, state, change, &stored)))
             .map_err(|_| GateError::Contradicts("applying it fails"))??,
     };
     memo.keep_merged(state, &id, merged.clone());
@@ -103,7 +109,7 @@ pub fn admit_own(
         let merged = if stored.snapshot {
             Arc::new(snapshot::take(state, &expanded, &stored)?)
         } else {
-            apply_own(memo, state, change, &expanded, stored)?
+            apply_own(memo, state, change, &expanded, &stored)?
         };
         memo.keep_merged(state, &id, merged.clone());
         *state = merged;
@@ -111,7 +117,8 @@ pub fn admit_own(
     }
     match (linear::leaves_after(state, &expanded, &stored), Arc::get_mut(state)) {
         (Some(leaves), Some(alone)) => alone.follow(leaves, &stored),
-        _ => *state = apply_own(memo, state, change, &expanded, stored)?,
+        (Some(leaves), None) => *state = Arc::new(state.followed_by(leaves, &stored)),
+        (None, _) => *state = apply_own(memo, state, change, &expanded, &stored)?,
     }
     Ok(())
 }
@@ -121,10 +128,13 @@ fn apply_own(
     state: &Arc<ObjectState>,
     change: Change,
     expanded: &ExpandedChange,
-    stored: Arc<StoredChange>,
+    stored: &Arc<StoredChange>,
 ) -> Result<Arc<ObjectState>, GateError> {
-    if let Some(leaves) = linear::leaves_after(state, expanded, &stored) {
-        return Ok(Arc::new(state.followed_by(leaves, &stored)));
+    if let Some(leaves) = linear::leaves_after(state, expanded, stored) {
+        return Ok(Arc::new(state.followed_by(leaves, stored)));
+    }
+    if state.checkpoint().is_some() {
+        return state.with_operations(expanded, stored).map(Arc::new);
     }
     let mut doc = memo.document(state);
     doc.apply_changes([change]).map_err(|_| GateError::Contradicts("applying it fails"))?;
@@ -140,6 +150,18 @@ pub(crate) fn is_overruled(state: &ObjectState, chunk: &[u8]) -> bool {
             .is_ok_and(|change| change.is_some_and(|change| snapshot::overrules(state, &change)))
 }
 
+/// Whether an object has had a change and dropped it.
+pub(crate) fn is_dropped(state: &ObjectState, chunk: &[u8]) -> bool {
+    state.checkpoint().is_some()
+        && parse(chunk).is_ok_and(|change| state.has_dropped(change.actor_id().to_bytes(), change.seq()))
+}
+
+/// The hash of a change, and those of the changes that it was built on. `None`: it cannot be read.
+#[must_use]
+pub fn lineage(chunk: &[u8]) -> Option<(WriteId, Vec<WriteId>)> {
+    Some((check_chunk(chunk).ok()?, parse(chunk).ok()?.deps().iter().map(|dep| WriteId(dep.0)).collect()))
+}
+
 /// The hash of a chunk that the object does not have yet.
 fn news(state: &ObjectState, chunk: &[u8]) -> Result<WriteId, GateError> {
     let id = check_chunk(chunk)?;
@@ -153,25 +175,50 @@ fn read(
     envelope: &Arc<Envelope>,
     chunk: &[u8],
 ) -> Result<(Change, ExpandedChange, Arc<StoredChange>), GateError> {
-    let change = catch_unwind(|| Change::from_bytes(chunk.to_vec()).ok())
-        .ok()
-        .flatten()
-        .ok_or(GateError::Invalid("not an Automerge change"))?;
+    let change = parse(chunk)?;
     check_change(state, envelope, &change).map_err(|error| match error {
         GateError::Missing(_) if snapshot::overrules(state, &change) => GateError::Known,
         error => error,
     })?;
-    let (expanded, stored) = catch_unwind(AssertUnwindSafe(|| {
+    let (expanded, stored) = decode(id, envelope, chunk, &change)?;
+    Ok((change, expanded, stored))
+}
+
+/// Reads a change that a checkpoint names, and holds it against the rules that need no look at its past.
+pub(crate) fn read_alone(said: &Opened) -> Result<(ExpandedChange, Arc<StoredChange>), GateError> {
+    let Body::Change { chunk, .. } = said.body() else { return Err(GateError::Invalid("not a change")) };
+    let (id, change) = (check_chunk(chunk)?, parse(chunk)?);
+    check_actor(said.envelope(), &change)?;
+    let start_op = change.start_op().get();
+    check_counters(&change, start_op - 1)?;
+    // Each of its actor's changes before it had an operation.
+    if change.seq() > start_op || snapshot::is_one(&change) {
+        return Err(GateError::Invalid("it is no change of a history"));
+    }
+    decode(id, said.envelope(), chunk, &change)
+}
+
+fn parse(chunk: &[u8]) -> Result<Change, GateError> {
+    let change = catch_unwind(|| Change::from_bytes(chunk.to_vec()).ok());
+    change.ok().flatten().ok_or(GateError::Invalid("not an Automerge change"))
+}
+
+fn decode(
+    id: WriteId,
+    envelope: &Arc<Envelope>,
+    chunk: &[u8],
+    change: &Change,
+) -> Result<(ExpandedChange, Arc<StoredChange>), GateError> {
+    catch_unwind(AssertUnwindSafe(|| {
         let expanded = change.decode();
-        stored_change(id, envelope, chunk, &change, &expanded).map(|stored| (expanded, stored))
+        stored_change(id, envelope, chunk, change, &expanded).map(|stored| (expanded, Arc::new(stored)))
     }))
-    .map_err(|_| GateError::Invalid("its operations cannot be read"))??;
-    Ok((change, expanded, Arc::new(stored)))
+    .map_err(|_| GateError::Invalid("its operations cannot be read"))?
 }
 
 /// Size, magic, type, length and checksum of a chunk, and the hash that names it. Automerge's own reader does not check
 /// the checksum of a single change.
-fn check_chunk(chunk: &[u8]) -> Result<WriteId, GateError> {
+pub(crate) fn check_chunk(chunk: &[u8]) -> Result<WriteId, GateError> {
     if chunk.len() > MAX_CHANGE_BYTES {
         return Err(GateError::Invalid("a change may have at most 64 KB"));
     }
@@ -217,34 +264,50 @@ fn leb128(bytes: &[u8]) -> Option<(u64, &[u8])> {
 
 /// Author, dependencies, sequence and counters against what the object has.
 fn check_change(state: &ObjectState, envelope: &Envelope, change: &Change) -> Result<(), GateError> {
-    let have = state.changes();
-    if have.len() >= MAX_CHANGES && !snapshot::is_one(change) {
+    if state.changes().len() >= MAX_CHANGES && !snapshot::is_one(change) {
         return Err(GateError::Contradicts("the object has too many changes"));
     }
+    check_actor(envelope, change)?;
     let actor_bytes = change.actor_id().to_bytes();
-    let own = actor(&envelope.author(), 0);
-    if actor_bytes.len() != own.len() || actor_bytes[..8] != own[..8] {
-        return Err(GateError::Invalid("its actor is not its author's"));
+    if state.has_dropped(actor_bytes, change.seq()) {
+        return Err(GateError::Dropped);
+    }
+    // Another change has its number, and what it was built on may never be known here again.
+    if state.checkpoint().is_some() && change.seq() <= state.seen_of(actor_bytes) {
+        return Err(NOT_NEXT);
     }
     let mut missing = Vec::new();
     let mut max_op = 0;
     for dep in change.deps().iter().map(|dep| WriteId(dep.0)) {
-        match have.get(&dep) {
-            Some(known) => max_op = max_op.max(known.max_op),
+        match state.max_op_of(&dep) {
+            Some(known) => max_op = max_op.max(known),
             None => missing.push(dep),
         }
     }
     if !missing.is_empty() {
         return Err(GateError::Missing(missing));
     }
-    if change.seq() != state.last_change(actor_bytes).map_or(0, |last| last.sequence) + 1 {
-        return Err(GateError::Contradicts("its sequence number is not the actor's next"));
+    if change.seq() != state.seen_of(actor_bytes) + 1 {
+        return Err(NOT_NEXT);
     }
+    check_counters(change, max_op)
+}
+
+fn check_actor(envelope: &Envelope, change: &Change) -> Result<(), GateError> {
+    let (named, own) = (change.actor_id().to_bytes(), actor(&envelope.author(), 0));
+    if named.len() != own.len() || named[..8] != own[..8] {
+        return Err(GateError::Invalid("its actor is not its author's"));
+    }
+    Ok(())
+}
+
+/// `max_op`: the greatest counter of what the change was built on.
+fn check_counters(change: &Change, max_op: u64) -> Result<(), GateError> {
     let operations = change.len();
     if operations == 0 || operations > MAX_OPERATIONS {
         return Err(GateError::Invalid("it has no or too many operations"));
     }
-    if change.start_op().get() != max_op + 1 || max_op + operations as u64 > MAX_OP_COUNTER {
+    if change.start_op().get() != max_op + 1 || max_op.saturating_add(operations as u64) > MAX_OP_COUNTER {
         return Err(GateError::Invalid("its operations do not count on from what it was built on"));
     }
     Ok(())
@@ -296,7 +359,7 @@ fn merge(
     memo: &Memo,
     state: &Arc<ObjectState>,
     change: Change,
-    stored: Arc<StoredChange>,
+    stored: &Arc<StoredChange>,
 ) -> Result<Arc<ObjectState>, GateError> {
     let mut doc = memo.document(state);
     doc.apply_changes([change]).map_err(|_| GateError::Contradicts("applying it fails"))?;

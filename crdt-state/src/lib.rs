@@ -5,6 +5,7 @@
 //! Kubernetes does not live here: the layout of lists is a table that is handed in.
 
 pub mod blob;
+pub mod checkpoint;
 pub mod digest;
 pub mod envelope;
 pub mod exchange;

@@ -83,6 +83,10 @@ impl Memo {
     }
 
     pub(crate) fn merged(&self, state: &ObjectState, change: &WriteId) -> Option<Arc<ObjectState>> {
+        // What is kept of a compacted object differs from node to node, so its version does not name it.
+        if state.checkpoint().is_some() {
+            return None;
+        }
         self.lock().merges.get(&(state.key().clone(), state.version(), *change)).cloned()
     }
 
@@ -92,6 +96,9 @@ impl Memo {
     }
 
     pub(crate) fn keep_merged(&self, state: &ObjectState, change: &WriteId, merged: Arc<ObjectState>) {
+        if state.checkpoint().is_some() {
+            return;
+        }
         let mut inner = self.lock();
         let limit = inner.limits.merges;
         inner.merges.put((state.key().clone(), state.version(), *change), merged, limit);

@@ -16,6 +16,9 @@ use crate::envelope::Envelope;
 use crate::leaf::{Edit, LeafPath, Scalar};
 use crate::{Hlc, ObjectKey, WriteId, layout, linear, path};
 
+mod compacted;
+mod merge;
+
 /// A field's value, who wrote it when, and what was written apart from it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Leaf {
@@ -31,6 +34,15 @@ pub struct Leaf {
     pub counter: u64,
     /// Concurrent values that lost, the one that would win without the others first.
     pub others: Vec<Contender>,
+}
+
+impl Leaf {
+    /// All its values, the one in force first.
+    fn contenders(&self) -> impl Iterator<Item = Contender> {
+        let Leaf { stamp, author, write, counter, .. } = *self;
+        let first = Contender { value: self.value.clone(), stamp, author, write, counter };
+        std::iter::once(first).chain(self.others.iter().cloned())
+    }
 }
 
 /// A value that lost against a concurrent one, kept so that it can be reported.
@@ -85,8 +97,17 @@ impl StoredChange {
     }
 }
 
-/// One object, with its history. Immutable.
-#[derive(Debug)]
+/// How far an actor has come.
+#[derive(Debug, Clone, Copy)]
+struct Last {
+    /// Its last change, which is always kept.
+    id: WriteId,
+    /// How many of its changes touched `spec`.
+    spec_edits: u64,
+}
+
+/// One object, with what is kept of its history. Immutable.
+#[derive(Debug, Clone)]
 pub struct ObjectState {
     key: ObjectKey,
     heads: Vec<WriteId>,
@@ -94,8 +115,9 @@ pub struct ObjectState {
     leaves: BTreeMap<LeafPath, Leaf>,
     blobs: BTreeSet<BlobId>,
     changes: BTreeMap<WriteId, Arc<StoredChange>>,
-    /// Each actor's last change.
-    last: BTreeMap<Vec<u8>, WriteId>,
+    last: BTreeMap<Vec<u8>, Last>,
+    /// `None`: `changes` is its whole history.
+    base: Option<Arc<compacted::Base>>,
     born: Hlc,
     newest: Hlc,
     generation: u64,
@@ -118,8 +140,8 @@ impl ObjectState {
     pub fn empty(key: ObjectKey) -> Self {
         let (changes, leaves, last) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (born, newest) = (Hlc::default(), Hlc::default());
-        let blobs = BTreeSet::new();
-        ObjectState { key, heads: Vec::new(), version: 0, leaves, blobs, changes, last, born, newest, generation: 0 }
+        let (heads, blobs, base) = (Vec::new(), BTreeSet::new(), None);
+        ObjectState { key, heads, version: 0, leaves, blobs, changes, last, base, born, newest, generation: 0 }
     }
 
     /// Which object.
@@ -189,7 +211,8 @@ impl ObjectState {
         self.generation
     }
 
-    /// The history, by hash.
+    /// What is kept of the history, by hash: at least its heads and births, the changes that hold a value, the oldest, the newest,
+    /// and each actor's last.
     #[must_use]
     pub fn changes(&self) -> &BTreeMap<WriteId, Arc<StoredChange>> {
         &self.changes
@@ -201,17 +224,13 @@ impl ObjectState {
     }
 
     /// The changes that somebody with `heads` lacks, in an order in which they can be applied. Heads that are unknown here
-    /// are passed over.
+    /// are passed over. Where history was dropped, these are the kept changes that it is not known to have.
     #[must_use]
     pub fn changes_since(&self, heads: &[WriteId]) -> Vec<&Arc<StoredChange>> {
-        let mut known: BTreeSet<WriteId> = BTreeSet::new();
-        let mut open: Vec<WriteId> = heads.iter().filter(|head| self.changes.contains_key(head)).copied().collect();
-        while let Some(id) = open.pop() {
-            if known.insert(id) {
-                open.extend(self.changes.get(&id).into_iter().flat_map(|change| change.deps.iter().copied()));
-            }
-        }
-        let mut missing: Vec<_> = self.changes.values().filter(|change| !known.contains(&change.id)).collect();
+        let seen = self.seen_with(heads);
+        let lacks =
+            |change: &&Arc<StoredChange>| seen.get(&change.actor[..]).is_none_or(|seen| change.sequence > *seen);
+        let mut missing: Vec<_> = self.changes.values().filter(lacks).collect();
         // A change's operations count on from those it was built on, so this order is a causal one.
         missing.sort_by_key(|change| (change.max_op, change.id));
         missing
@@ -230,13 +249,13 @@ impl ObjectState {
 
     /// An actor's last change.
     pub(crate) fn last_change(&self, actor: &[u8]) -> Option<&Arc<StoredChange>> {
-        self.changes.get(self.last.get(actor)?)
+        self.changes.get(&self.last.get(actor)?.id)
     }
 
     /// This object with one more change that was built on all it has, and the leaves that come of it.
     pub(crate) fn followed_by(&self, leaves: BTreeMap<LeafPath, Leaf>, change: &Arc<StoredChange>) -> Self {
-        let (changes, last) = (self.changes.clone(), self.last.clone());
-        let mut next = ObjectState { changes, last, ..ObjectState::empty(self.key.clone()) };
+        let (changes, last, base) = (self.changes.clone(), self.last.clone(), self.base.clone());
+        let mut next = ObjectState { changes, last, base, ..ObjectState::empty(self.key.clone()) };
         (next.born, next.newest, next.generation) = (self.born, self.newest, self.generation);
         next.follow(leaves, change);
         next
@@ -244,40 +263,39 @@ impl ObjectState {
 
     /// Takes one more change in that was built on all it has, with the leaves that come of it.
     pub(crate) fn follow(&mut self, leaves: BTreeMap<LeafPath, Leaf>, change: &Arc<StoredChange>) {
-        self.born = if self.changes.is_empty() { change.stamp } else { self.born.min(change.stamp) };
-        self.newest = self.newest.max(change.stamp);
-        self.generation += u64::from(change.touches_spec);
+        self.note(change);
         self.blobs = blob::mentioned(&leaves);
         self.leaves = leaves;
         self.heads = vec![change.id];
         self.version = version_of(&self.key, &self.heads);
-        self.last.insert(change.actor.clone(), change.id);
-        self.changes.insert(change.id, change.clone());
+    }
+
+    /// Adds a change to the history as its actor's last, unless it is there.
+    fn note(&mut self, change: &Arc<StoredChange>) {
+        self.born = if self.changes.is_empty() { change.stamp } else { self.born.min(change.stamp) };
+        self.newest = self.newest.max(change.stamp);
+        if self.changes.insert(change.id, change.clone()).is_none() {
+            let adds = u64::from(change.touches_spec);
+            self.generation += adds;
+            let spec_edits = self.last.get(&change.actor).map_or(0, |last| last.spec_edits) + adds;
+            self.last.insert(change.actor.clone(), Last { id: change.id, spec_edits });
+        }
     }
 
     /// This object with one more change: `doc` is the merged document, which has the change.
-    pub(crate) fn with_change(&self, doc: &Automerge, change: Arc<StoredChange>) -> Self {
-        let (mut changes, mut last) = (self.changes.clone(), self.last.clone());
-        let born = if changes.is_empty() { change.stamp } else { self.born.min(change.stamp) };
-        let adds = change.touches_spec && !changes.contains_key(&change.id);
-        let (newest, generation) = (self.newest.max(change.stamp), self.generation + u64::from(adds));
-        last.insert(change.actor.clone(), change.id);
-        changes.insert(change.id, change);
-        let mut heads: Vec<WriteId> = doc.get_heads().iter().map(|head| WriteId(head.0)).collect();
-        heads.sort_unstable();
-        let leaves = leaves_of(doc, &changes);
-        ObjectState {
-            key: self.key.clone(),
-            version: version_of(&self.key, &heads),
-            born,
-            newest,
-            blobs: blob::mentioned(&leaves),
-            leaves,
-            heads,
-            changes,
-            last,
-            generation,
-        }
+    pub(crate) fn with_change(&self, doc: &Automerge, change: &Arc<StoredChange>) -> Self {
+        let mut next = self.followed_by(BTreeMap::new(), change);
+        next.heads = doc.get_heads().iter().map(|head| WriteId(head.0)).collect();
+        next.leaves = leaves_of(doc, &next.changes);
+        next.settled()
+    }
+
+    /// With what follows from its heads and leaves.
+    fn settled(mut self) -> Self {
+        self.heads.sort_unstable();
+        self.version = version_of(&self.key, &self.heads);
+        self.blobs = blob::mentioned(&self.leaves);
+        self
     }
 
     /// The same object, of which a snapshot says when it was created and how often its `spec` was changed.
@@ -308,7 +326,7 @@ fn leaves_of(doc: &Automerge, changes: &BTreeMap<WriteId, Arc<StoredChange>>) ->
     let mut leaves = BTreeMap::new();
     for item in doc.map_range(ROOT, ..) {
         let all = doc.get_all(ROOT, &*item.key).unwrap_or_default();
-        let mut contenders: Vec<Contender> = all
+        let contenders: Vec<Contender> = all
             .iter()
             .filter_map(|(value, id)| {
                 let change = changes.get(&WriteId(doc.hash_for_opid(id)?.0))?;
@@ -317,16 +335,17 @@ fn leaves_of(doc: &Automerge, changes: &BTreeMap<WriteId, Arc<StoredChange>>) ->
                 Some(Contender { value, stamp, author, write: change.id, counter: *counter })
             })
             .collect();
-        let term = |write: &WriteId| changes.get(write).and_then(|change| change.decided).unwrap_or_default();
-        contenders.sort_by_key(|one| std::cmp::Reverse((term(&one.write), one.stamp, one.write)));
-        let mut contenders = contenders.into_iter();
-        if let Some(first) = contenders.next() {
-            let Contender { value, stamp, author, write, counter } = first;
-            let leaf = Leaf { value, stamp, author, write, counter, others: contenders.collect() };
-            leaves.insert(item.key.as_ref().into(), leaf);
-        }
+        leaves.extend(leaf_of(contenders, changes).map(|leaf| (item.key.as_ref().into(), leaf)));
     }
     leaves
+}
+
+/// The field that has these concurrent values; `None`: there are none.
+fn leaf_of(mut contenders: Vec<Contender>, changes: &BTreeMap<WriteId, Arc<StoredChange>>) -> Option<Leaf> {
+    let term = |write: &WriteId| changes.get(write).and_then(|change| change.decided).unwrap_or_default();
+    contenders.sort_by_key(|one| (std::cmp::Reverse((term(&one.write), one.stamp, one.write)), one.counter));
+    let (Contender { value, stamp, author, write, counter }, others) = (contenders.first()?.clone(), &contenders[1..]);
+    Some(Leaf { value, stamp, author, write, counter, others: others.to_vec() })
 }
 
 pub(crate) fn to_automerge(value: &Scalar) -> ScalarValue {

@@ -20,10 +20,11 @@ use crate::memo::Memo;
 use crate::object::{self, Authorship, ObjectState};
 use crate::opened::Opened;
 use crate::rotations::Rotations;
-use crate::{ClusterId, Edit, Hlc, Kind, Message, NameKey, ObjectKey, WriteId, rotations, snapshot};
+use crate::{ClusterId, Edit, Hlc, Kind, Message, NameKey, ObjectKey, WriteId, checkpoint, rotations, snapshot};
 
 mod aside;
 mod clock;
+mod compaction;
 mod decided;
 #[cfg(test)]
 pub(crate) mod desk;
@@ -31,6 +32,7 @@ mod epochs;
 mod receive;
 mod restore;
 mod statements;
+pub mod tables;
 mod unseen;
 
 pub use clock::MAX_CLOCK_AHEAD_MS;
@@ -86,28 +88,6 @@ pub struct Record {
     pub key: Arc<[u8]>,
     /// The value, or `None` to remove it.
     pub value: Option<Arc<[u8]>>,
-}
-
-/// The tables that the store writes.
-pub mod tables {
-    /// Object's key, a zero byte, the change's hash -> envelope.
-    pub const CHANGES: &str = "changes";
-    /// Name -> envelope.
-    pub const DELETIONS: &str = "deletions";
-    /// Statement -> envelope.
-    pub const MEMBERS: &str = "members";
-    /// The same once more.
-    pub const MEMBERS_COPY: &str = "members-copy";
-    /// Section of this node's own reports -> envelope.
-    pub const REPORTS: &str = "reports";
-    /// What was found damaged: its table, a zero byte, its key -> what was found. For people; the store never reads it.
-    pub const DAMAGED: &str = "damaged";
-    /// Object's key, a zero byte, the blob's id -> envelope.
-    pub const BLOBS: &str = "blobs";
-    /// Statement -> envelope: which epochs of the cluster's secrets were begun.
-    pub const ROTATIONS: &str = "rotations";
-    /// All that the store reads.
-    pub const ALL: [&str; 7] = [CHANGES, BLOBS, DELETIONS, MEMBERS, MEMBERS_COPY, REPORTS, ROTATIONS];
 }
 
 /// What became different.
@@ -176,6 +156,7 @@ pub struct Store {
     foreign: Option<(Hlc, Arc<[u8]>)>,
     ended: BTreeMap<ObjectKey, unseen::Last>,
     awaited: unseen::Awaited,
+    compaction: compaction::Compaction,
     records: Vec<Record>,
 }
 
@@ -206,6 +187,7 @@ impl Store {
             foreign: None,
             awaited: unseen::Awaited::default(),
             ended: BTreeMap::new(),
+            compaction: compaction::Compaction::default(),
             records: Vec::new(),
         }
     }
@@ -498,6 +480,7 @@ impl Store {
             object.changes().values().find(|change| *change.envelope == **envelope).map(|change| change.id)
         });
         if let Some(id) = id {
+            self.compaction.applied(&key, &id);
             let row = said.row_key(|| change_row(&key, &id));
             self.records.push(Record { table: tables::CHANGES, key: row, value: Some(said.encoded()) });
         }
@@ -521,6 +504,7 @@ impl Store {
         self.wanted.set(Item::Object(key.clone()), Some(object.version()));
         self.objects.insert(key.clone(), object.clone());
         self.settle_blobs(object);
+        self.note_if_due(object);
         for name in self.lives.learn(&key) {
             self.sweep(&name, None);
         }
@@ -548,7 +532,9 @@ impl Store {
             if let Some(kind) = self.by_kind.get_mut(key.kind()) {
                 kind.remove(key);
             }
-            self.records.extend(object.changes().keys().map(|id| Record {
+            self.compaction.forget(key);
+            let rows = object.changes().keys().chain(object.checkpoint().map(|_| &checkpoint::ROW));
+            self.records.extend(rows.map(|id| Record {
                 table: tables::CHANGES,
                 key: change_row(key, id).into(),
                 value: None,

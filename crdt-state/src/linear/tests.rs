@@ -70,7 +70,7 @@ fn as_a_document_shows(state: &ObjectState) -> ObjectState {
         state.changes_since(&[]).into_iter().map(|change| Change::from_bytes(change.chunk().to_vec()).unwrap());
     doc.apply_changes(chunks).unwrap();
     let newest = state.changes_since(&[]).last().map(|change| (*change).clone()).unwrap();
-    state.with_change(&doc, newest)
+    state.with_change(&doc, &newest)
 }
 
 fn assert_same(one: &ObjectState, other: &ObjectState) {

@@ -17,15 +17,14 @@ impl Store {
     pub fn all_since(&self, name: &NameKey, heads: &[WriteId]) -> Vec<Arc<Envelope>> {
         let life = self.current_life(name);
         let object = life.as_ref().and_then(|key| self.object(key));
-        let changes = object.map(|object| object.changes_since(heads)).unwrap_or_default();
-        self.deletion(name).into_iter().chain(changes.into_iter().map(|change| change.envelope.clone())).collect()
+        let news = object.map(|object| object.envelopes_since(heads)).unwrap_or_default();
+        self.deletion(name).into_iter().chain(news).collect()
     }
 
-    /// Whether an object is here with all these changes.
+    /// Whether an object is here and [knows](crate::ObjectState::knows) all these changes.
     #[must_use]
     pub fn has_changes(&self, key: &ObjectKey, changes: &[WriteId]) -> bool {
-        changes.is_empty()
-            || self.object(key).is_some_and(|object| changes.iter().all(|id| object.changes().contains_key(id)))
+        changes.is_empty() || self.object(key).is_some_and(|object| changes.iter().all(|id| object.knows(id)))
     }
 
     /// Whether this disk has damaged changes of an object that have not come again: what this node upheld may be among them.
@@ -76,6 +75,7 @@ impl Store {
 
     /// Whether something was decided on an object without knowledge of a state of it: then that state cannot be upheld as well. `term`: the
     /// leader's that decided that state. A snapshot does not tell what it was built on, but a leader builds each on all before it.
+    /// Where dropped history leaves it open, the answer is yes.
     #[must_use]
     pub fn is_decided_apart(&self, key: &ObjectKey, heads: &[WriteId], term: Option<u64>) -> bool {
         let apart = self.object(key).map(|object| object.changes_since(heads)).unwrap_or_default();

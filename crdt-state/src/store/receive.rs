@@ -20,7 +20,7 @@ pub enum Received {
     Applied,
     /// It was known.
     Known,
-    /// It is about something that is over; whether it keeps the rules was not looked at.
+    /// It is about something that is over, or is of no use here any more; whether it keeps the rules was not looked at.
     Over,
     /// It is built on changes of this object that are not here yet.
     Missing(ObjectKey, Vec<WriteId>),
@@ -75,6 +75,7 @@ impl Store {
         }
         match (said.body(), said.report()) {
             (Body::Change { key, chunk, .. }, _) => self.receive_change(now, key, chunk, said),
+            (Body::Checkpoint(checkpoint), _) => self.receive_checkpoint(now, checkpoint, said),
             (Body::Blob { key, sealed }, _) => self.receive_blob(key, sealed, said),
             (Body::Rotation { stamp, .. }, _) => self.receive_rotation(now, *stamp, said),
             (_, Some(report)) => self.receive_report(now, report, said),
@@ -94,10 +95,13 @@ impl Store {
             Body::Change { key, chunk, .. } => {
                 let has = |object: &Arc<crate::ObjectState>| {
                     let is_it = |known: &Envelope| known.sequence() == envelope.sequence() && *known == **envelope;
-                    object.changes().values().any(|change| is_it(&change.envelope)) || gate::is_overruled(object, chunk)
+                    object.changes().values().any(|change| is_it(&change.envelope))
+                        || gate::is_overruled(object, chunk)
+                        || gate::is_dropped(object, chunk)
                 };
                 !self.lives.is_live(key) || self.objects.get(key).is_some_and(has)
             }
+            Body::Checkpoint(theirs) => !self.lives.is_live(&theirs.key) || self.state_of(&theirs.key).covers(theirs),
             Body::Blob { key, sealed } => !self.lives.is_live(key) || self.includes_blob(key, sealed),
             Body::Rotation { .. } => self.rotations.envelope(&rotations::name_of(envelope)).is_some(),
             Body::Deletion { name, incarnation, .. } => !self.lives.is_live(&name.life(*incarnation)),
@@ -166,13 +170,18 @@ impl Store {
         }
         let state = self.state_of(key);
         match gate::admit(&self.memo, &state, said.envelope(), chunk) {
+            Ok(merged) if merged.rests_on_dropped() => self.put_with_checkpoint(now, Arc::unwrap_or_clone(merged)),
             Ok(merged) => {
                 self.observe(now, merged.newest());
                 self.put_object(&merged, said);
                 Received::Applied
             }
             Err(GateError::Known) => Received::Known,
-            Err(GateError::Missing(missing)) => Received::Missing(key.clone(), missing),
+            Err(GateError::Dropped) => Received::Over,
+            Err(GateError::Missing(missing)) => {
+                self.compaction.keep(key, chunk, said);
+                Received::Missing(key.clone(), missing)
+            }
             Err(GateError::Invalid(reason)) => Received::Refused(format!("{key}: {reason}")),
             Err(GateError::Contradicts(reason)) => Received::Contradicts(format!("{key}: {reason}")),
         }

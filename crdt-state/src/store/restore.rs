@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     Arc, Body, Envelope, Now, ObjectKey, Opened, Received, Record, Store, WriteId, gate, member_records, tables,
 };
+use crate::checkpoint::Checkpoint;
 use crate::gate::GateError;
 use skein_gossip::planted::{self, Bug};
 
@@ -158,7 +159,9 @@ impl Store {
         let mut by_object: BTreeMap<ObjectKey, Vec<Said>> = BTreeMap::new();
         for (record, said) in changes {
             match said.body() {
-                Body::Change { key, .. } => by_object.entry(key.clone()).or_default().push((record, said)),
+                Body::Change { key, .. } | Body::Checkpoint(Checkpoint { key, .. }) => {
+                    by_object.entry(key.clone()).or_default().push((record, said));
+                }
                 _ => damaged.push(damage(tables::CHANGES, record, "it is no change".into())),
             }
         }
@@ -172,10 +175,17 @@ impl Store {
                 _ => None,
             });
             let mut state = self.state_of(&key);
+            if let Some((record, said)) = waiting.iter().find(|(_, said)| matches!(said.body(), Body::Checkpoint(_))) {
+                // Without one of its values the state would tell peers that this value was removed.
+                match self.restore_checkpoint(said, waiting.iter().map(|(_, said)| said)) {
+                    Some(restored) => state = restored,
+                    None => damaged.push(damage(tables::CHANGES, record.clone(), "a change of it is not there".into())),
+                }
+            }
             for (record, said) in waiting {
                 let Body::Change { chunk, .. } = said.body() else { continue };
                 match gate::admit_own(&self.memo, &mut state, said.envelope(), chunk) {
-                    Ok(()) | Err(GateError::Known) => {}
+                    Ok(()) | Err(GateError::Known | GateError::Dropped) => {}
                     Err(_) => {
                         let reason = "what it was built on is not there".into();
                         damaged.push(damage(tables::CHANGES, record, reason));

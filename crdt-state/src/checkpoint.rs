@@ -1,0 +1,116 @@
+//! Checkpoints: what a node says of an object in place of the history that it has dropped. This is their format; how they are made
+//! and merged is in `object::compacted`, when in `store::compaction`.
+//!
+//! A checkpoint holds no values. It names signed changes, and which of their operations still hold a value. Each actor's last change
+//! is among them, so the version vector rests on the actors' own signatures: nobody can declare a write seen before it is made.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ObjectKey, WriteId, snapshot};
+
+/// After how many changes an object is compacted, and how many of the last ones are kept then.
+pub const COMPACT_AFTER: usize = 32;
+/// The longest checkpoint, in bytes: some 18 000 changes. An object that needs a longer one is not compacted.
+pub const MAX_CHECKPOINT_BYTES: usize = 1024 * 1024;
+/// What stands for a change's hash in the row of an object's checkpoint.
+pub const ROW: WriteId = WriteId([0xff; 32]);
+/// The kinds that have no checkpoints. Leases have snapshots; a join token counts by who has written it, and a checkpoint would take
+/// fields away in nobody's name; which release the cluster speaks every release must be able to read.
+pub const EXEMPT_KINDS: [&str; 3] = [snapshot::KIND, "Token.skein.dev", "Release.skein.dev"];
+
+/// The highest sequence number that was seen of each actor; all below it were seen too.
+pub(crate) type VersionVector = BTreeMap<Vec<u8>, u64>;
+
+/// One state of an object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    /// The object.
+    pub key: ObjectKey,
+    /// What is kept of each actor that ever changed it.
+    pub actors: BTreeMap<Vec<u8>, Actor>,
+}
+
+/// What is kept of one actor's changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Actor {
+    /// How many of all its changes touched `spec`: its part of the object's generation.
+    pub spec_edits: u64,
+    /// By sequence number.
+    pub kept: BTreeMap<u64, Kept>,
+}
+
+/// A change that is kept.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Kept {
+    /// Its hash.
+    pub id: WriteId,
+    /// Why.
+    pub role: Role,
+    /// The counters of its operations that still hold a value, rising.
+    pub live: Vec<u64>,
+}
+
+/// Why a change is kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Role {
+    /// No other change was built on it.
+    Head,
+    /// The state cannot be told without it.
+    Needed,
+    /// It is one of the last. The state is the same without it.
+    Recent,
+}
+
+/// Whether an object may have checkpoints.
+pub(crate) fn is_allowed(key: &ObjectKey) -> bool {
+    !EXEMPT_KINDS.contains(&key.kind().as_str())
+}
+
+impl Checkpoint {
+    /// Whether it keeps the rules that need no look at its changes.
+    pub(crate) fn is_well_formed(&self) -> bool {
+        let ends_well = |actor: &Actor| {
+            let last = actor.kept.last_key_value();
+            last.is_some_and(|(sequence, kept)| kept.role != Role::Recent && actor.spec_edits <= *sequence)
+        };
+        let is_sound = |kept: &Kept| {
+            kept.live.is_sorted_by(|one, next| one < next) && (kept.live.is_empty() || kept.role != Role::Recent)
+        };
+        self.key.check()
+            && is_allowed(&self.key)
+            && self.actors.values().all(ends_well)
+            && self.kept().all(|(_, sequence, kept)| sequence > 0 && is_sound(kept))
+            && self.heads().next().is_some()
+    }
+
+    /// Whether peers would take it, by its length.
+    pub(crate) fn fits(&self) -> bool {
+        // The body's tag takes a byte.
+        postcard::to_stdvec(self).is_ok_and(|bytes| bytes.len() < MAX_CHECKPOINT_BYTES)
+    }
+
+    /// The changes that it names, each with its actor and sequence number.
+    pub(crate) fn kept(&self) -> impl Iterator<Item = (&[u8], u64, &Kept)> {
+        let actors = self.actors.iter();
+        actors.flat_map(|(name, actor)| actor.kept.iter().map(move |(sequence, kept)| (&name[..], *sequence, kept)))
+    }
+
+    pub(crate) fn get(&self, actor: &[u8], sequence: u64) -> Option<&Kept> {
+        self.actors.get(actor)?.kept.get(&sequence)
+    }
+
+    pub(crate) fn heads(&self) -> impl Iterator<Item = WriteId> {
+        self.kept().filter(|(_, _, kept)| kept.role == Role::Head).map(|(_, _, kept)| kept.id)
+    }
+
+    /// The highest sequence number that it has seen of an actor; 0: none.
+    pub(crate) fn seen_of(&self, actor: &[u8]) -> u64 {
+        self.actors.get(actor).and_then(|actor| actor.kept.keys().next_back()).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn seen(&self) -> VersionVector {
+        self.actors.keys().map(|actor| (actor.clone(), self.seen_of(actor))).collect()
+    }
+}

@@ -1,0 +1,242 @@
+//! When objects are compacted, what that writes to disk, and how a peer's checkpoint is taken in. Whether the cluster understands
+//! checkpoints is for the caller of [`Store::compact`] to know.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skein_gossip::{Instant, Now};
+
+use super::{Body, GateError, ObjectKey, ObjectState, Opened, Received, Record, Store, StoreChange};
+use super::{WriteId, change_row, gate, tables};
+use crate::checkpoint::{self, COMPACT_AFTER, Checkpoint};
+
+/// The most objects that one call compacts, so that a store of long histories holds nothing up; the rest waits for the next.
+const MAX_AT_ONCE: usize = 16;
+/// The most bytes that wait for the rest of a state. Beyond it all is let go but what the checkpoint names of the object that is
+/// arriving, so that a longer state gets through at its second exchange.
+const MAX_WAITING_BYTES: usize = 16 << 20;
+/// How many checkpoints of other objects stay then, without their changes: long states must not push each other out for ever.
+const MAX_WAITING_CHECKPOINTS: usize = 8;
+/// How long after asking for an object's state it is not asked for again: each frame of a long answer lacks something.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
+
+/// What the store keeps for compaction, in memory alone.
+#[derive(Debug)]
+pub(super) struct Compaction {
+    after: usize,
+    has_checkpoints: bool,
+    due: BTreeSet<ObjectKey>,
+    waiting: BTreeMap<ObjectKey, Waiting>,
+    /// What was put into `waiting` since it was last empty or cut down.
+    waiting_bytes: usize,
+}
+
+/// The parts of an object's state that have come: it may take several frames, which overtake each other.
+#[derive(Debug, Default)]
+struct Waiting {
+    checkpoint: Option<Opened>,
+    changes: BTreeMap<WriteId, Opened>,
+    asked_at: Option<Instant>,
+}
+
+impl Default for Compaction {
+    fn default() -> Self {
+        Compaction {
+            after: COMPACT_AFTER,
+            has_checkpoints: false,
+            due: BTreeSet::new(),
+            waiting: BTreeMap::new(),
+            waiting_bytes: 0,
+        }
+    }
+}
+
+impl Compaction {
+    /// Keeps a change whose past is not here: a checkpoint may stand for that.
+    pub(super) fn keep(&mut self, key: &ObjectKey, chunk: &[u8], said: &Opened) {
+        if let (true, Ok(id)) = (checkpoint::is_allowed(key), gate::check_chunk(chunk)) {
+            self.room_for(key, said).changes.insert(id, said.clone());
+        }
+    }
+
+    fn room_for(&mut self, key: &ObjectKey, said: &Opened) -> &mut Waiting {
+        if self.waiting.is_empty() || self.waiting_bytes > MAX_WAITING_BYTES {
+            self.waiting_bytes = 0;
+            let mut room = 0..MAX_WAITING_CHECKPOINTS;
+            self.waiting.retain(|other, waiting| other == key || waiting.checkpoint.is_some() && room.next().is_some());
+            for (other, waiting) in &mut self.waiting {
+                let named: BTreeSet<WriteId> = match waiting.checkpoint.as_ref().map(Opened::body) {
+                    Some(Body::Checkpoint(checkpoint)) if other == key => {
+                        checkpoint.kept().map(|(_, _, kept)| kept.id).collect()
+                    }
+                    _ => BTreeSet::new(),
+                };
+                waiting.changes.retain(|id, _| named.contains(id));
+            }
+        }
+        self.waiting_bytes += said.envelope().size();
+        self.waiting.entry(key.clone()).or_default()
+    }
+
+    /// A change was applied, so it waits no more.
+    pub(super) fn applied(&mut self, key: &ObjectKey, id: &WriteId) {
+        let Some(waiting) = self.waiting.get_mut(key) else { return };
+        waiting.changes.remove(id);
+        if waiting.changes.is_empty() {
+            self.waiting.remove(key);
+        }
+    }
+
+    /// An object is over.
+    pub(super) fn forget(&mut self, key: &ObjectKey) {
+        self.due.remove(key);
+        self.waiting.remove(key);
+    }
+}
+
+impl Store {
+    /// Objects are compacted after so many changes, at least one, in place of [`COMPACT_AFTER`]. Peers need not agree on it.
+    pub fn set_compact_after(&mut self, changes: usize) {
+        self.compaction.after = changes.max(1);
+        let due = self.objects.values().filter(|object| self.is_due(object));
+        self.compaction.due = due.map(|object| object.key().clone()).collect();
+    }
+
+    /// Whether [`Store::compact`] has anything to do.
+    #[must_use]
+    pub fn is_compaction_due(&self) -> bool {
+        !self.compaction.due.is_empty()
+    }
+
+    /// Whether a checkpoint was restored or is among the records since: the first release cannot read such a disk.
+    #[must_use]
+    pub fn has_checkpoints(&self) -> bool {
+        self.compaction.has_checkpoints
+    }
+
+    /// Drops history of some objects that have too much of it. Fields, versions and digests stay as they are. The records that come
+    /// of it must reach the disk all or none, and from then on peers are sent checkpoints.
+    pub fn compact(&mut self) {
+        for _ in 0..MAX_AT_ONCE {
+            let Some(key) = self.compaction.due.pop_first() else { return };
+            self.compact_object(&key);
+        }
+    }
+
+    fn is_due(&self, object: &ObjectState) -> bool {
+        // Peers take no checkpoint that a removed node has signed, and this disk may have been one's.
+        let is_foreign = object.checkpoint().is_some_and(|said| said.author() != self.me());
+        (is_foreign || object.uncompacted() >= self.compaction.after) && checkpoint::is_allowed(object.key())
+    }
+
+    pub(super) fn note_if_due(&mut self, object: &ObjectState) {
+        if self.is_due(object) {
+            self.compaction.due.insert(object.key().clone());
+        }
+    }
+
+    /// Brings an object's checkpoint up to its present state.
+    pub(crate) fn compact_object(&mut self, key: &ObjectKey) {
+        let Some(object) = self.objects.get(key).filter(|_| checkpoint::is_allowed(key)).cloned() else { return };
+        if object.uncompacted() == 0 && !self.is_due(&object) {
+            return;
+        }
+        let Some(compacted) = self.write_checkpoint(ObjectState::clone(&object)) else { return };
+        self.objects.insert(key.clone(), compacted);
+        // Whoever shares the state of before would keep a long history in memory until the next edit.
+        if object.uncompacted() > self.compaction.after.saturating_mul(2) {
+            self.changed.insert(StoreChange::Object(key.clone()));
+        }
+    }
+
+    /// Compacts a state, and records what makes the disk hold it in place of the one that is here. `None`: its checkpoint would be
+    /// too long; nothing is recorded then.
+    fn write_checkpoint(&mut self, state: ObjectState) -> Option<Arc<ObjectState>> {
+        let checkpoint = Some(state.to_checkpoint(self.compaction.after)).filter(Checkpoint::fits)?;
+        let (key, signed) = (&checkpoint.key, self.seal(&Body::Checkpoint(checkpoint.clone())));
+        let (before, after) = (self.state_of(key), state.compacted(&checkpoint, signed.clone(), self.compaction.after));
+        let new = after.changes().values().filter(|change| !before.changes().contains_key(&change.id));
+        let new = new.map(|change| (&change.id, Some(&change.envelope))).chain([(&checkpoint::ROW, Some(&signed))]);
+        let gone = before.changes().keys().filter(|id| !after.changes().contains_key(id)).map(|id| (id, None));
+        self.records.extend(new.chain(gone).map(|(id, said)| Record {
+            table: tables::CHANGES,
+            key: change_row(key, id).into(),
+            value: said.map(|said| said.encode().into()),
+        }));
+        self.compaction.has_checkpoints = true;
+        self.compaction.due.remove(key);
+        Some(Arc::new(after))
+    }
+
+    pub(super) fn receive_checkpoint(&mut self, now: Now, theirs: &Checkpoint, said: &Opened) -> Received {
+        if !theirs.is_well_formed() {
+            return Received::Refused("a checkpoint that no node makes".into());
+        }
+        let (key, state) = (&theirs.key, self.state_of(&theirs.key));
+        // Nobody passes checkpoints on: who took one in before the removal tells of the result in its own.
+        let is_removed = self.members.get(&said.envelope().author()).is_some_and(|member| member.is_removed());
+        // Of a fork both sides would count as replaced. The change itself comes along, and shows who is to blame.
+        if is_removed || !self.lives.is_live(key) || state.is_forked_from(theirs) {
+            return Received::Over;
+        }
+        if state.covers(theirs) {
+            return Received::Known;
+        }
+        let waiting = self.compaction.room_for(key, said);
+        match state.joined(theirs, &waiting.changes) {
+            Ok(joined) => self.put_with_checkpoint(now, joined),
+            Err(GateError::Missing(missing)) => {
+                waiting.checkpoint = Some(said.clone());
+                Received::Missing(key.clone(), missing)
+            }
+            Err(error) => Received::Contradicts(format!("{key}: {error}")),
+        }
+    }
+
+    /// Puts a state in its object's place that a start could not reach change by change from what the disk has.
+    pub(super) fn put_with_checkpoint(&mut self, now: Now, state: ObjectState) -> Received {
+        let Some(object) = self.write_checkpoint(state) else { return Received::Over };
+        self.compaction.waiting.remove(object.key());
+        self.observe(now, object.newest());
+        self.hold_object(&object);
+        Received::Applied
+    }
+
+    /// The checkpoint of an object that came before some of its changes, to be offered again.
+    pub(crate) fn take_waiting_checkpoint(&mut self, key: &ObjectKey) -> Option<Opened> {
+        self.compaction.waiting.get_mut(key)?.checkpoint.take()
+    }
+
+    /// Whether to ask for an object's state now, after a peer has given changes whose past is not known here: it may have been dropped.
+    pub(crate) fn asks_for_state(&mut self, now: Now, key: &ObjectKey) -> bool {
+        let is_compacted = self.objects.get(key).is_some_and(|object| object.checkpoint().is_some());
+        let Some(waiting) = self.compaction.waiting.get_mut(key).filter(|_| is_compacted) else { return false };
+        let asks = waiting.asked_at.is_none_or(|at| now.mono.since(at) >= ASK_AGAIN);
+        if asks {
+            waiting.asked_at = Some(now.mono);
+        }
+        asks
+    }
+
+    /// The state of a checkpoint from this node's disk; `rows` is all that the disk has of its object. `None`: a change that it needs
+    /// is not among them.
+    pub(super) fn restore_checkpoint<'a>(
+        &mut self,
+        said: &Opened,
+        rows: impl Iterator<Item = &'a Opened>,
+    ) -> Option<Arc<ObjectState>> {
+        let Body::Checkpoint(checkpoint) = said.body() else { return None };
+        self.compaction.has_checkpoints = true;
+        let by_hash = |said: &Opened| match said.body() {
+            Body::Change { chunk, .. } => Some((gate::check_chunk(chunk).ok()?, said.clone())),
+            _ => None,
+        };
+        let empty = ObjectState::empty(checkpoint.key.clone());
+        let state = empty.joined(checkpoint, &rows.filter_map(by_hash).collect()).ok()?;
+        Some(Arc::new(state.compacted(checkpoint, said.envelope().clone(), self.compaction.after)))
+    }
+}
+
+#[cfg(test)]
+mod tests;
