@@ -220,6 +220,17 @@ impl Node {
                 self.timers.set(Wait::Decision(token), now.mono + SEE_AGAIN);
             }
             Verdict::Behind(heads) => {
+                // Nobody can show the decider a version that it has dropped, and that it is not the last is known here.
+                if let WriteOp::Edit { key, if_heads: Some(seen), .. } | WriteOp::Delete { key, if_heads: Some(seen) } =
+                    &asked.request.op
+                    && self
+                        .store
+                        .object(key)
+                        .is_some_and(|object| object.checkpoint().is_some() && object.heads() != seen)
+                {
+                    let conflict = Verdict::Failed(WriteError::Conflict(key.clone()));
+                    return self.hear_verdict(now, token, from, conflict);
+                }
                 asked.at = None;
                 let first = !std::mem::replace(&mut asked.pushed, true);
                 let name = asked.request.op.name();

@@ -11,7 +11,7 @@ use skein_gossip::Now;
 use skein_gossip::planted::{self, Bug};
 
 use super::catch_up::HEARS_AGAIN;
-use super::{Effect, Node, Wait};
+use super::{Effect, Node, Wait, meta};
 use crate::status::Event;
 
 /// How long after a refusal the disk is asked again.
@@ -36,6 +36,8 @@ pub(crate) struct Outbox {
     under_way: VecDeque<(u64, Arc<[Record]>)>,
     /// While the disk refuses.
     refusal: Option<Refusal>,
+    /// Whether this start has marked the disk as one that holds checkpoints.
+    is_marked: bool,
 }
 
 /// The disk refuses.
@@ -154,8 +156,25 @@ impl Node {
         self.outbox.last_batch() + 1
     }
 
+    /// Objects are compacted after so many changes, see [`Store::set_compact_after`](skein_crdt_state::Store::set_compact_after).
+    pub fn set_compact_after(&mut self, changes: usize) {
+        self.store.set_compact_after(changes);
+    }
+
+    /// Drops history where there is too much. A checkpoint and the removal of what it stands for go into one batch.
+    fn compact(&mut self) {
+        // All that a start has to say waits for its first batch, so that one is kept short.
+        if self.store.is_compaction_due() && self.outbox.unnumbered().is_none() && self.writes_checkpoints() {
+            self.store.compact();
+        }
+        if self.store.has_checkpoints() && !std::mem::replace(&mut self.outbox.is_marked, true) {
+            self.outbox.add([meta::boot_row_with_checkpoints(self.store.boot())]);
+        }
+    }
+
     /// Hands over what waits for the disk.
     pub(super) fn persist(&mut self, now: Now) {
+        self.compact();
         // The mistake keeps everything in memory but for the first fifth of a second in each eight.
         let is_put_off = planted::is(Bug::AckBeforeDisk) && now.mono.0 % 8_000_000 > 200_000;
         if !is_put_off {

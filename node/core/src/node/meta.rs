@@ -19,6 +19,9 @@ const CLUSTER: &[u8] = b"cluster";
 const LOST: &[u8] = b"lost";
 /// How many numbers of starts fall on a millisecond.
 const BOOTS_PER_MS: u64 = 1000;
+/// What follows the number of the start on a disk that holds checkpoints. The first release refuses to start on such a row; without
+/// it, it would set all compacted objects aside as damaged.
+const WITH_CHECKPOINTS: u8 = 2;
 /// How long a row's check is, in bytes.
 const CHECK_BYTES: usize = 8;
 
@@ -68,8 +71,10 @@ impl Meta {
     pub(super) fn next_boot(&self, now: Now, chance: u64) -> Result<u64, StartError> {
         let by_clock = now.wall_ms.saturating_mul(BOOTS_PER_MS).saturating_add(chance % BOOTS_PER_MS);
         let Some(bytes) = self.rows.get(BOOT) else { return Ok(by_clock) };
-        let bytes: [u8; 8] = bytes.as_slice().try_into().map_err(|_| StartError::Unreadable("boot".into()))?;
-        Ok((u64::from_be_bytes(bytes) + 1).max(by_clock))
+        let Some((boot, [] | [WITH_CHECKPOINTS])) = bytes.split_first_chunk() else {
+            return Err(StartError::Unreadable("boot".into()));
+        };
+        Ok((u64::from_be_bytes(*boot) + 1).max(by_clock))
     }
 
     /// The vote. Whoever has lost its vote cannot know whom it voted for, and a disk that holds none is a new one or one that
@@ -119,6 +124,11 @@ pub(super) fn vote_row(vote: &VoteRecord) -> Record {
 /// The row that holds the number of this start.
 pub(super) fn boot_row(boot: u64) -> Record {
     row(BOOT, boot.to_be_bytes().to_vec())
+}
+
+/// The same on a disk that holds checkpoints.
+pub(super) fn boot_row_with_checkpoints(boot: u64) -> Record {
+    row(BOOT, [&boot.to_be_bytes()[..], &[WITH_CHECKPOINTS]].concat())
 }
 
 /// The row that says which cluster the disk belongs to.

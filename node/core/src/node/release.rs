@@ -14,6 +14,8 @@ pub const SPEAKS: u32 = 2;
 const FIRST: u32 = 1;
 /// From here on a Lease is its last decision, not a history.
 const SNAPSHOTS: u32 = 2;
+/// From here on the history of other objects is compacted.
+const CHECKPOINTS: u32 = 2;
 /// The kind of the object that says what the cluster has agreed on; its one object has this name.
 pub(super) const KIND: &str = "Release.skein.dev";
 const NAME: &str = "cluster";
@@ -41,6 +43,11 @@ impl Node {
     /// Whether a decision on a Lease takes the place of all before it.
     pub(super) fn writes_snapshots(&self) -> bool {
         self.config.speaks >= SNAPSHOTS && self.release() >= SNAPSHOTS
+    }
+
+    /// Whether history may be dropped: then peers must understand what is sent in its place.
+    pub(super) fn writes_checkpoints(&self) -> bool {
+        self.config.speaks >= CHECKPOINTS && self.release() >= CHECKPOINTS
     }
 
     /// The edit by which a founder begins, of whom nobody needs to understand anything older.

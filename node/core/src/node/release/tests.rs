@@ -68,3 +68,40 @@ fn who_understands_less_than_was_agreed_on_is_told_to_upgrade_once() {
     says(&mut node, 0);
     assert_eq!((told(&node), node.events.ring.last().unwrap().count), (1, 1));
 }
+
+#[test]
+fn no_history_is_dropped_before_all_understand_checkpoints_and_then_the_disk_is_closed_to_the_first_release() {
+    let mut node = founder_of_the_first_release();
+    node.config.speaks = SPEAKS;
+    let key = ObjectKey::root(&Kind::new("ConfigMap"), "c", 1);
+    for value in 0..100 {
+        node.store.edit(now(0), &key, &[Edit::set("data.a", Scalar::Int(value))], "m\tu").unwrap();
+    }
+    let mut disk = std::collections::BTreeMap::new();
+    // How many changes are kept, and how long the row of the start's number is: the first release reads one of 16 bytes alone.
+    let mut kept = |node: &mut Node| {
+        node.handle(now(0), Input::Timeout);
+        while let Some(effect) = node.poll_effect() {
+            let Effect::Persist { batch, records, .. } = effect else { continue };
+            disk.extend(records.iter().map(|record| ((record.table, record.key.to_vec()), record.value.clone())));
+            node.handle(now(0), Input::Persisted(batch));
+        }
+        let rows =
+            disk.iter().filter_map(|(row, value)| Some((row.0.to_owned(), row.1.clone(), value.as_ref()?.to_vec())));
+        let boot = disk[&("meta", b"boot".to_vec())].as_ref().unwrap().len();
+        ((node.store.object(&key).unwrap().changes().len(), boot), rows.collect::<Vec<_>>())
+    };
+    assert_eq!(kept(&mut node).0, (100, 16));
+    node.store.edit(now(0), &name().life(1), &[edit(SPEAKS)], "m\tu").unwrap();
+    let (compacted, rows) = kept(&mut node);
+    assert_eq!(compacted, (skein_crdt_state::checkpoint::COMPACT_AFTER + 1, 17));
+    let (mut again, damaged) = Node::start(config(0), now(0), rows).unwrap();
+    assert_eq!((kept(&mut again).0, damaged), (compacted, Vec::new()));
+}
+
+#[test]
+fn the_release_and_join_tokens_are_never_compacted() {
+    for kind in [KIND, super::super::TOKEN_KIND] {
+        assert!(skein_crdt_state::checkpoint::EXEMPT_KINDS.contains(&kind));
+    }
+}
