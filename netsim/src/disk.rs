@@ -5,14 +5,30 @@ use std::sync::Arc;
 
 use rand::RngExt;
 use rand::seq::IteratorRandom;
-use skein_crdt_state::Record;
 use skein_crdt_state::store::tables;
+use skein_crdt_state::{Record, WriteId, checkpoint};
 use skein_gossip::Rng;
+
+use crate::oracle::Oracle;
 
 /// A row's table and key.
 pub type RowKey = (&'static str, Arc<[u8]>);
 /// Rows by table and key.
 pub type Rows = BTreeMap<RowKey, Arc<[u8]>>;
+
+/// Of the key of a change's row: the part that names the object, and the change's hash.
+pub(crate) fn change_of(row: &[u8]) -> Option<(&[u8], WriteId)> {
+    row.split_last_chunk().map(|(object, id)| (object, WriteId(*id)))
+}
+
+/// Whether rows stand for the row of a change without it: they have a checkpoint of its object, and a change that was built on it.
+/// A checkpoint is never missed by itself: what goes with it are the changes that it names.
+pub(crate) fn stand_for<'a>(oracle: &Oracle, rows: impl Iterator<Item = &'a RowKey>, (table, row): &RowKey) -> bool {
+    let Some((object, write)) = change_of(row).filter(|_| *table == tables::CHANGES) else { return false };
+    let changes = rows.filter(|(other, _)| other == table).filter_map(|(_, row)| change_of(row));
+    let kept: Vec<WriteId> = changes.filter(|(other, _)| *other == object).map(|(_, id)| id).collect();
+    write == checkpoint::ROW || kept.contains(&checkpoint::ROW) && kept.iter().any(|id| oracle.descends(*id, &write))
+}
 
 /// One host's disk.
 #[derive(Debug, Default, Clone)]
@@ -112,6 +128,17 @@ impl Disk {
     /// The names of all rows.
     pub(crate) fn into_rows(self) -> impl Iterator<Item = RowKey> {
         self.rows.into_keys()
+    }
+
+    /// The names of all rows, damaged or not.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &RowKey> {
+        self.rows.keys()
+    }
+
+    /// Whether it has refused and has taken nothing since.
+    #[must_use]
+    pub fn refuses(&self) -> bool {
+        self.refuses
     }
 
     /// Whether there is a row of which that is so, by table and key.

@@ -55,6 +55,8 @@ pub struct Knobs {
     pub networks: bool,
     /// Which workloads users run beside Deployments.
     pub kinds: Kinds,
+    /// After how many changes nodes compact an object.
+    pub compact_after: usize,
     /// Which rule the nodes break, in builds with the feature `planted-bugs`; null: none.
     pub planted: Option<Bug>,
     /// What breaks.
@@ -139,6 +141,9 @@ const FIRST_WITH_NETWORKS: u64 = 40_000_000;
 
 /// The first seed whose users may run workloads of all kinds.
 const FIRST_WITH_KINDS: u64 = 50_000_000;
+
+/// What [`Knobs::compact_after`] is drawn from: far less than in a daemon, since a run edits each object some tens of times.
+const COMPACT_AFTER: [usize; 5] = [1, 2, 3, 5, 5];
 
 /// How many kinds of faults there are.
 pub const FAULTS: usize = 22;
@@ -260,6 +265,7 @@ impl Knobs {
             upgrades: false,
             networks: false,
             kinds: Kinds::Nothing,
+            compact_after: COMPACT_AFTER[random::from_seed(seed ^ 0x636f_6d70).random_range(0..COMPACT_AFTER.len())],
             planted: None,
             faults,
         }
@@ -377,6 +383,7 @@ impl fmt::Display for Knobs {
         if self.kinds != Kinds::Nothing {
             write!(f, " kinds {};", self.kinds)?;
         }
+        write!(f, " compact_after {};", self.compact_after)?;
         if let Some(bug) = self.planted {
             write!(f, " planted {bug};")?;
         }

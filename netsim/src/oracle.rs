@@ -1,10 +1,13 @@
 //! The oracle: what users asked for, and what they were told.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use skein_core::request::{RequestId, WriteError, WriteOp, WriteReply};
 use skein_crdt_state::{Hlc, ObjectKey, ObjectState, WriteId, snapshot};
 use skein_gossip::NodeId;
+
+mod history;
 
 /// What a user was told.
 #[derive(Debug, Clone, PartialEq)]
@@ -51,8 +54,11 @@ pub struct Oracle {
     gone: BTreeMap<String, u64>,
     /// To whom hosts have left what they held.
     heirs: BTreeMap<usize, BTreeSet<usize>>,
-    /// What each decision on a lock was built on, of which nobody keeps more than the last.
+    /// What each change and each decision on a lock was built on, of which nobody keeps more than the last.
     built_on: BTreeMap<WriteId, Vec<WriteId>>,
+    histories: history::Histories,
+    /// The rows that `histories` has, so that each is read once and not for every disk.
+    noted_rows: BTreeSet<Arc<[u8]>>,
 }
 
 impl Oracle {
@@ -63,7 +69,7 @@ impl Oracle {
         }
     }
 
-    /// Whether a write is another one or was made with knowledge of it, as far as that is known of locks.
+    /// Whether a write is another one or was made with knowledge of it.
     #[must_use]
     pub fn descends(&self, from: WriteId, write: &WriteId) -> bool {
         let (mut open, mut seen) = (vec![from], BTreeSet::new());

@@ -6,6 +6,7 @@ use skein_core::request::{WriteOp, WriteReply};
 use skein_crdt_state::store::tables;
 use skein_crdt_state::{Body, Envelope, NameKey, ObjectKey, WriteId};
 
+use crate::disk::stand_for;
 use crate::host::Host;
 use crate::workload::LOCK_KIND;
 use crate::world::World;
@@ -26,11 +27,13 @@ pub(crate) fn check(world: &World, host: usize, op: &WriteOp, reply: &WriteReply
         _ => reply.heads.iter().map(|head| (tables::CHANGES, [key.as_bytes(), &[0], &head.0].concat())).collect(),
     };
     let copies = |(table, row): &(&'static str, Vec<u8>)| {
-        // A disk that was lost since it had what is acknowledged now had it, and one that has a later decision on a lock.
+        // A disk that was lost since it had what is acknowledged now had it, and one that has a later decision on a lock
+        // or has compacted it.
         let had = |host: &&Host| {
             host.disk.row(table, row).is_some()
                 || host.lost.contains(&(*table, row[..].into()))
                 || has_later_decision(world, host, &key, reply)
+                || stand_for(&world.oracle, host.disk.names().chain(&host.lost), &(*table, row[..].into()))
         };
         world.hosts.iter().filter(|host| had(host) || is_over(host, reply)).count()
     };

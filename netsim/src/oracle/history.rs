@@ -1,0 +1,66 @@
+//! The whole history of every object that merges, which no node keeps: what checks hold compacted objects against.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use skein_crdt_state::store::tables;
+use skein_crdt_state::{Body, Envelope, Memo, ObjectKey, ObjectState, Record, WriteId, checkpoint, gate, snapshot};
+
+use super::Oracle;
+use crate::disk::change_of;
+
+/// Every change as it was signed, by object and hash.
+pub(super) type Histories = BTreeMap<(ObjectKey, WriteId), Arc<Envelope>>;
+
+impl Oracle {
+    /// A node hands these records to its disk.
+    pub fn note_records(&mut self, records: &[Record]) {
+        for record in records.iter().filter(|record| record.table == tables::CHANGES) {
+            if change_of(&record.key).is_some_and(|(_, id)| id != checkpoint::ROW)
+                && let Some(Ok(said)) = record.value.as_deref().map(Envelope::decode)
+                && self.noted_rows.insert(record.key.clone())
+                && let Ok(Body::Change { key, chunk, .. }) = said.open_verified()
+                && let Some((id, deps)) = gate::lineage(&chunk)
+            {
+                self.note_change(key, id, &deps, &Arc::new(said));
+            }
+        }
+    }
+
+    /// A node has an object like this now, and may drop its changes before any disk is handed them.
+    pub fn note_object(&mut self, object: &ObjectState) {
+        for change in object.changes().values() {
+            self.note_change(object.key().clone(), change.id, &change.deps, &change.envelope);
+        }
+    }
+
+    fn note_change(&mut self, key: ObjectKey, id: WriteId, deps: &[WriteId], said: &Arc<Envelope>) {
+        // What a snapshot was built on, `note_lock` is told.
+        if key.kind().as_str() != snapshot::KIND {
+            self.built_on.entry(id).or_insert_with(|| deps.to_vec());
+            self.histories.entry((key, id)).or_insert_with(|| said.clone());
+        }
+    }
+
+    /// An object as it would be at its heads if nobody had ever compacted it: merged by Automerge.
+    ///
+    /// # Errors
+    /// When its history is not known, or does not pass the gate.
+    pub fn replayed(&self, memo: &Memo, object: &ObjectState) -> Result<Arc<ObjectState>, String> {
+        let key = object.key();
+        let mut whole = Arc::new(ObjectState::empty(key.clone()));
+        let (mut open, mut entered) = (object.heads().to_vec(), BTreeSet::new());
+        while let Some(id) = open.pop() {
+            if entered.insert(id) {
+                // Once more after all that it was built on.
+                open.push(id);
+                open.extend(self.built_on.get(&id).into_iter().flatten());
+            } else if !whole.knows(&id) {
+                let said = self.histories.get(&(key.clone(), id)).ok_or_else(|| format!("nobody has made {id:?}"))?;
+                let Ok(Body::Change { chunk, .. }) = said.open_verified() else { continue };
+                gate::admit_own(memo, &mut whole, said, &chunk).map_err(|error| format!("{id:?}: {error}"))?;
+            }
+        }
+        Ok(whole)
+    }
+}
