@@ -3,6 +3,7 @@
 //!
 //! Figures are not asserted: whether one is good enough is for the reader. The soak alone decides, about promises and leaks.
 
+pub mod age;
 pub mod bars;
 pub mod duel;
 pub mod figures;

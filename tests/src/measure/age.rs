@@ -1,0 +1,117 @@
+//! What age costs: one daemon whose objects were changed very often, beside a fresh one that has the same objects. Each kind of age
+//! has clusters of its own, so that one does not hide another.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::figures::{Figures, short, table};
+use crate::api::MERGE_PATCH;
+use crate::cluster::Cluster;
+use crate::failure::{Outcome, ensure};
+use crate::lab::Lab;
+use crate::manifests::{apps, sleeper};
+use crate::process;
+use crate::steps::say;
+
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
+/// How many steps the fresh cluster takes: enough for all the ReplicaSets that a Deployment keeps.
+const FRESH: usize = 20;
+/// Of how many of the first and of the last steps the median time is taken.
+const TIMED: usize = 200;
+/// How long a request may take.
+const WITHIN: Duration = Duration::from_secs(30);
+/// How long a daemon is left alone before it is looked at.
+const REST: Duration = Duration::from_secs(3);
+const MB: f64 = 1024.0 * 1024.0;
+
+/// A request: method, path and body.
+type Request = (&'static str, String, Value);
+/// The requests of one step, by its number.
+type Step = fn(usize) -> Vec<Request>;
+
+/// What ages, by how many steps at full size.
+const AGES: [(&str, usize, Step); 3] =
+    [("renewals of a Lease", 200_000, renewal), ("edits of a template", 20_000, edit), ("past Jobs", 100_000, job)];
+
+/// Measures so many percent of the full size, and returns a table.
+///
+/// # Errors
+/// When a daemon does not start, or refuses a write.
+pub fn run(percent: usize) -> Outcome<String> {
+    let mut rows = Vec::new();
+    for (name, full, step) in AGES {
+        let steps = full * percent / 100;
+        say(&format!("-- {steps} {name}"));
+        let ((fresh, _), (aged, took_ms)) = (after(FRESH, step)?, after(steps, step)?);
+        let first: Figures = took_ms.iter().take(TIMED).copied().collect();
+        let last: Figures = took_ms.iter().rev().take(TIMED).copied().collect();
+        let pairs = aged.into_iter().zip(fresh).chain([(last.median(), first.median())]);
+        let cells = pairs.map(|(old, new)| format!("{} / {} = {}", short(old), short(new), short(old / new)));
+        rows.push([format!("{steps} {name}")].into_iter().chain(cells).collect());
+    }
+    let titles =
+        ["aged / fresh", "ready, s", "resident MB", "resident MB after a start", "store MB", "ms a step, last / first"];
+    Ok(table(&titles, &rows))
+}
+
+/// A new daemon takes so many steps, is killed and starts again: its figures in the table's order, and each step's milliseconds.
+fn after(steps: usize, step: Step) -> Outcome<([f64; 4], Vec<f64>)> {
+    let mut cluster = Cluster::form(Lab::build(0, 1)?, 1)?;
+    cluster.agreed_leader(&[1], WITHIN)?;
+    let api = cluster.api(1);
+    let mut connection = api.connect(WITHIN)?;
+    let mut took_ms = Vec::with_capacity(steps);
+    for number in 0..steps {
+        let began = Instant::now();
+        for (method, path, body) in step(number) {
+            let form = if method == "PATCH" { MERGE_PATCH } else { "application/json" };
+            let answer = api.call_on(&mut connection, (method, &path), (form, body.to_string().as_bytes()), WITHIN)?;
+            ensure(answer.status < 300, || format!("{method} {path}: {}: {}", answer.status, answer.text()))?;
+        }
+        took_ms.push(began.elapsed().as_secs_f64() * 1e3);
+    }
+    let running = resident_mb(&mut cluster)?;
+    cluster.daemon(1).kill9();
+    let ready = cluster.start_again(1)?;
+    let started = resident_mb(&mut cluster)?;
+    // The file has holes, so its length says little.
+    let blocks = std::fs::metadata(cluster.daemon(1).start().directory().join("state.redb"))?.blocks();
+    Ok(([ready.as_secs_f64(), running, started, blocks as f64 * 512.0 / MB], took_ms))
+}
+
+fn resident_mb(cluster: &mut Cluster) -> Outcome<f64> {
+    std::thread::sleep(REST);
+    Ok(process::resident_bytes(cluster.daemon(1).pid())? as f64 / MB)
+}
+
+fn renewal(number: usize) -> Vec<Request> {
+    let spec = json!({"holderIdentity": "a", "renewTime": format!("2026-01-01T00:00:00.{number:06}Z")});
+    if number > 0 {
+        return vec![("PATCH", format!("{LEASES}/lock"), json!({"spec": spec}))];
+    }
+    let lease =
+        json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "lock"}, "spec": spec});
+    vec![("POST", LEASES.to_owned(), lease)]
+}
+
+fn edit(number: usize) -> Vec<Request> {
+    if number == 0 {
+        return vec![("POST", apps("default", "deployments"), sleeper("web", 0))];
+    }
+    let patch = json!({"spec": {"template": {"metadata": {"annotations": {"edit": number.to_string()}}}}});
+    vec![("PATCH", apps("default", "deployments/web"), patch)]
+}
+
+/// A Job comes and goes, named as a CronJob names them: no CronJob makes more than one a minute.
+fn job(number: usize) -> Vec<Request> {
+    let name = format!("nightly-{}", 29_000_000 + number);
+    let mut template = sleeper("nightly", 0)["spec"]["template"].take();
+    template["spec"]["restartPolicy"] = json!("Never");
+    let spec = json!({"suspend": true, "template": template});
+    let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name}, "spec": spec});
+    let options = json!({"propagationPolicy": "Background"});
+    vec![("POST", JOBS.to_owned(), job), ("DELETE", format!("{JOBS}/{name}"), options)]
+}
