@@ -65,11 +65,13 @@ pub enum Bug {
     JobsForAnyTime,
     /// A DaemonSet has a slot more than there are nodes.
     SlotWithoutNode,
+    /// A merge of two states takes a value that the other side has not seen for one that it has removed.
+    UnseenIsRemoved,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 27] = [
+    pub const ALL: [Bug; 28] = [
         Bug::VoteBeforeDisk,
         Bug::DeletionForgotten,
         Bug::PromiseBeforeDisk,
@@ -97,6 +99,7 @@ impl Bug {
         Bug::LastPodFirst,
         Bug::JobsForAnyTime,
         Bug::SlotWithoutNode,
+        Bug::UnseenIsRemoved,
     ];
 }
 

@@ -20,6 +20,7 @@ mod acknowledged;
 mod addresses;
 mod agreement;
 mod bounds;
+mod compacted;
 mod cron_jobs;
 mod daemon_sets;
 mod deleted;
@@ -195,8 +196,9 @@ pub fn unsettled(world: &World) -> Option<Violation> {
 /// What must hold once all is settled.
 #[must_use]
 pub fn broken(world: &World) -> Option<Violation> {
-    let checks: [(&'static str, Check); 5] = [
+    let checks: [(&'static str, Check); 6] = [
         ("acknowledged", acknowledged::check),
+        ("compacted", compacted::check),
         ("latest", latest::check),
         ("deleted", deleted::check),
         ("removed", removed::check),

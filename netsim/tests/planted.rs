@@ -26,7 +26,7 @@ const REMOVALS: [&str; 5] =
 const REMOVALS_APART: [&str; 5] =
     ["removal_every_ms=14000", "busy_ms=50000", "nodes=8", "partition_every_ms=0", "one_way_every_ms=0"];
 
-const PLANTED: [Planted; 27] = [
+const PLANTED: [Planted; 28] = [
     Planted {
         bug: Bug::VoteBeforeDisk,
         knobs: &["crash_every_ms=900", "tenure_ms=1500", "disk_us=300000", "busy_ms=20000"],
@@ -162,6 +162,12 @@ const PLANTED: [Planted; 27] = [
         knobs: &["kinds=daemon-sets", "user_every_ms=0", "upgrades=false", "busy_ms=4000", "nodes=3"],
         checks: &["daemon_sets"],
         within: 5,
+    },
+    Planted {
+        bug: Bug::UnseenIsRemoved,
+        knobs: &["partition_every_ms=3000", "user_every_ms=40", "compact_after=5"],
+        checks: &["compacted", "acknowledged"],
+        within: 20,
     },
 ];
 

@@ -26,6 +26,7 @@ mod kubectl_verbs;
 mod lab_itself;
 mod lab_tool;
 mod leases;
+mod long_away;
 mod lost_disk;
 mod manifests;
 mod merge_conflict;

@@ -13,7 +13,7 @@ use skein_crdt_state::{Hlc, Kind};
 
 use super::{Event, World, hears, layout};
 use crate::checks;
-use crate::disk::RowKey;
+use crate::disk::{RowKey, stand_for};
 use crate::engine::Engine;
 use crate::host::{HeldFrame, Host, Standing};
 use crate::workload::LOCK_KIND;
@@ -44,7 +44,8 @@ impl World {
             (self.config(number, seed), self.hosts[number].now(now_us), self.hosts[number].start);
         let rows = self.hosts[number].disk.read();
         match Node::start(config, now, rows.clone()) {
-            Ok((node, damaged)) => {
+            Ok((mut node, damaged)) => {
+                node.set_compact_after(self.knobs.compact_after);
                 self.trace.line(now_us, format_args!("h{number} boots, start {start}"));
                 let corrupted = self.hosts[number].disk.corrupted().clone();
                 let found = checks::started(self, number, &node, &rows, &corrupted, &damaged);
@@ -144,7 +145,8 @@ impl World {
     /// A host has a row no more that can be used. If no other has it, and disks are lost, whoever wrote it may miss it.
     fn note_copy_less(&mut self, number: usize, row: &RowKey) {
         let has_it = |host: &Host| {
-            host.number != number && host.disk.row(row.0, &row.1).is_some() && !host.disk.corrupted().contains(row)
+            let sound = || host.disk.names().filter(|name| !host.disk.corrupted().contains(*name));
+            host.number != number && (sound().any(|name| name == row) || stand_for(&self.oracle, sound(), row))
         };
         if self.knobs.faults.lose_disk_every_ms > 0 && !self.hosts.iter().any(has_it) {
             self.oracle.is_gone(&object_of(&row.1), self.now_us);
@@ -172,8 +174,12 @@ impl World {
     /// Gives a daemon an input.
     pub fn input(&mut self, number: usize, input: Input) {
         let now = self.hosts[number].now(self.now_us);
+        let refuses = self.hosts[number].disk.refuses();
         if let Some(node) = self.hosts[number].node.as_mut() {
             node.handle(now, input);
+            if refuses {
+                node.store().objects().for_each(|object| self.oracle.note_object(object));
+            }
             if self.knobs.candidate_every_ms > 0 {
                 let kind = Kind::new(LOCK_KIND);
                 node.store().live(&kind).for_each(|lock| self.oracle.note_lock(lock));
@@ -296,6 +302,7 @@ impl World {
                 _ => self.send(number, to, lane, bytes),
             },
             Effect::Persist { batch, records, again } => {
+                self.oracle.note_records(&records);
                 self.hosts[number].disk.begin(batch, records, again);
                 let delay = self.chance.disks.random_range(50..=self.knobs.disk_us.max(51));
                 self.after(delay, Event::Synced { host: number, start, batch });

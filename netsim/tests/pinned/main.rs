@@ -3,6 +3,7 @@
 
 mod apart;
 mod comings_and_goings;
+mod compaction;
 mod damage;
 mod lost_disks;
 mod removals;

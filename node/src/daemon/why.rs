@@ -108,7 +108,7 @@ fn last_write(node: &Node, resource: &Resource, object: &Arc<ObjectState>) -> St
     let Message { manager, user, .. } = Message::parse(&change.message);
     let by = if user.is_empty() { "somebody" } else { user };
     let (at, when) = (name_of(node, &change.envelope.author()), rfc3339(change.stamp.millis()));
-    let how_often = match object.changes().len() {
+    let how_often = match object.change_count() {
         // Of a Lease only the last write is kept.
         1 => "last written".to_owned(),
         count => format!("written {count} times, last"),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use skein_tests::daemon;
 use skein_tests::failure::{Failure, Outcome};
-use skein_tests::measure::{duel, idle, network, requests, soak, writes};
+use skein_tests::measure::{age, duel, idle, network, requests, soak, writes};
 
 /// Measures skein on hosts and engines of this machine, beside what people would pick instead (needs root).
 #[derive(Parser)]
@@ -53,6 +53,12 @@ enum Verb {
         /// For how long each is done
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
         seconds: u64,
+    },
+    /// Start, memory, store and one more write after 200 000 renewals, 20 000 edits and 100 000 Jobs, beside a fresh cluster
+    Age {
+        /// How much of these numbers
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u8).range(1..=100))]
+        percent: u8,
     },
     /// Cuts every 20 s under load; fails unless every promise held and nothing leaked or grew
     Soak {
@@ -104,6 +110,10 @@ fn measure(args: Args) -> Outcome<()> {
         }
         Verb::Api { seconds } => {
             print(&requests::run(Duration::from_secs(seconds))?);
+            Ok(())
+        }
+        Verb::Age { percent } => {
+            print(&age::run(percent.into())?);
             Ok(())
         }
         Verb::Soak { minutes } => soak::run(Duration::from_secs(minutes * 60)),

@@ -1,0 +1,30 @@
+//! A compacted object is at every node what Automerge makes of its whole history. Peers compare heads alone, so they would not
+//! notice if it were not.
+
+use skein_crdt_state::memo::MemoLimits;
+use skein_crdt_state::{Memo, ObjectState};
+
+use crate::world::World;
+
+/// An object that compaction has changed.
+pub(super) fn check(world: &World) -> Option<String> {
+    let memo = Memo::new(MemoLimits::SIMULATOR);
+    world.hosts.iter().filter_map(|host| host.node.as_ref()).find_map(|node| {
+        let mut compacted = node.store().objects().filter(|object| object.checkpoint().is_some());
+        compacted.find_map(|object| {
+            let what = world.oracle.replayed(&memo, object).map_or_else(Some, |whole| difference(object, &whole))?;
+            Some(format!("{} at {}: {what}", object.key(), node.name()))
+        })
+    })
+}
+
+fn difference(object: &ObjectState, whole: &ObjectState) -> Option<String> {
+    let mut paths = object.leaves().keys().chain(whole.leaves().keys());
+    if let Some(path) = paths.find(|path| object.leaf(path) != whole.leaf(path)) {
+        return Some(format!("{path} is {:?}, by its history {:?}", object.leaf(path), whole.leaf(path)));
+    }
+    let [is, should] = [object, whole]
+        .map(|of| (of.heads(), of.generation(), of.change_count(), of.born(), of.newest(), of.births().count()));
+    (is != should)
+        .then(|| format!("heads, generation, changes, stamps and births are {is:?}, by its history {should:?}"))
+}
