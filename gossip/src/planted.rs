@@ -71,11 +71,13 @@ pub enum Bug {
     GrantWithoutVoters,
     /// Only the daemon kills containers whose lease has ended.
     NoWatchdog,
+    /// A merge of two states takes a value that the other side has not seen for one that it has removed.
+    UnseenIsRemoved,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 30] = [
+    pub const ALL: [Bug; 31] = [
         Bug::VoteBeforeDisk,
         Bug::DeletionForgotten,
         Bug::PromiseBeforeDisk,
@@ -106,6 +108,7 @@ impl Bug {
         Bug::NewLeaderGrantsAtOnce,
         Bug::GrantWithoutVoters,
         Bug::NoWatchdog,
+        Bug::UnseenIsRemoved,
     ];
 }
 

@@ -25,7 +25,7 @@ const REMOVALS: [&str; 5] =
 const REMOVALS_APART: [&str; 5] =
     ["removal_every_ms=14000", "busy_ms=50000", "nodes=8", "partition_every_ms=0", "one_way_every_ms=0"];
 
-const PLANTED: [Planted; 30] = [
+const PLANTED: [Planted; 31] = [
     Planted {
         bug: Bug::VoteBeforeDisk,
         knobs: &["crash_every_ms=900", "tenure_ms=1500", "disk_us=300000", "busy_ms=20000"],
@@ -165,10 +165,27 @@ const PLANTED: [Planted; 30] = [
     Planted { bug: Bug::NewLeaderGrantsAtOnce, knobs: &LEASES, checks: &["quorum"], within: 30 },
     Planted { bug: Bug::GrantWithoutVoters, knobs: &LEASES, checks: &["quorum"], within: 150 },
     Planted { bug: Bug::NoWatchdog, knobs: &LEASES, checks: &["quorum"], within: 150 },
+    Planted {
+        bug: Bug::UnseenIsRemoved,
+        knobs: &["partition_every_ms=3000", "user_every_ms=40", "compact_after=5"],
+        checks: &["compacted", "acknowledged"],
+        within: 20,
+    },
 ];
 
 /// Pods that hold leases, leaders that stay, and few short faults, whose ends would end the long ones too.
-const LEASES: [&str; 10] = ["kinds=stateful-sets", "user_every_ms=0", "nodes=3", "busy_ms=120000", "tenure_ms=600000", "partition_every_ms=90000", "crash_every_ms=90000", "power_every_ms=0", "corrupt_every_ms=0", "orphan_every_ms=0"];
+const LEASES: [&str; 10] = [
+    "kinds=stateful-sets",
+    "user_every_ms=0",
+    "nodes=3",
+    "busy_ms=120000",
+    "tenure_ms=600000",
+    "partition_every_ms=90000",
+    "crash_every_ms=90000",
+    "power_every_ms=0",
+    "corrupt_every_ms=0",
+    "orphan_every_ms=0",
+];
 
 /// The knobs of a seed as a row sets them.
 fn knobs(seed: u64, planted: &Planted) -> Knobs {
