@@ -61,6 +61,12 @@ impl VolumeRequest {
         }
     }
 
+    /// Whether several nodes may use it at a time.
+    #[must_use]
+    pub fn is_for_many_nodes(&self) -> bool {
+        self.modes.contains("ReadWriteMany") || self.modes.contains("ReadOnlyMany")
+    }
+
     /// Whether only one pod may use it at a time.
     #[must_use]
     pub fn is_for_one_pod(&self) -> bool {

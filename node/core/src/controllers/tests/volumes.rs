@@ -230,9 +230,11 @@ fn a_class_that_waits_for_the_first_consumer_binds_a_volume_where_the_pod_fits()
 fn claims_on_nfs_tie_pods_to_no_node() {
     let mut world = World::new(3);
     for name in ["a", "b"] {
-        volume(&mut world, name, &json!({"nfs": {"server": "nas", "path": "/"}}));
+        volume(&mut world, name, &json!({"nfs": {"server": "nas", "path": "/"}, "accessModes": ["ReadWriteMany"]}));
     }
-    claim(&mut world, "data", &manual());
+    let mut shared = manual();
+    shared["accessModes"] = json!(["ReadWriteMany"]);
+    claim(&mut world, "data", &shared);
     world.create_in("Deployment.apps", "web", &with_claim(3));
     world.settle_running();
     assert_eq!(nodes(&mut world).len(), 3);
@@ -244,6 +246,16 @@ fn claims_on_nfs_tie_pods_to_no_node() {
     let key = world.create_in("StatefulSet.apps", "db", &database(1, &templates));
     world.settle();
     assert_eq!(world.view().workload(&key).unwrap().spec.partition(), PartitionPolicy::Quorum);
+}
+
+#[test]
+fn a_deployment_whose_claim_on_nfs_is_for_one_writer_is_not_started_twice() {
+    let mut world = World::new(3);
+    volume(&mut world, "a", &json!({"nfs": {"server": "nas", "path": "/"}}));
+    claim(&mut world, "data", &manual());
+    let key = world.create_in("Deployment.apps", "web", &with_claim(1));
+    world.settle_running();
+    assert_eq!((world.pods().len(), world.view().workload(&key).unwrap().spec.partition()), (1, PartitionPolicy::Hold));
 }
 
 #[test]

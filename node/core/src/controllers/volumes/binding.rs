@@ -95,7 +95,10 @@ impl<'v> Volumes<'v> {
     fn note_network(&self, workload: &'v WorkloadView) -> Option<Step> {
         let names = self.claims_of(workload).into_iter().flat_map(|(_, claims)| claims);
         let is_on_network = |known: &VolumeClaimView| match self.volume_of(known) {
-            Ok(Some(volume)) => Some(volume.is_on_network()),
+            // Under `alive` two pods may run at once, which a claim for one writer must be spared.
+            Ok(Some(volume)) => Some(
+                volume.is_on_network() && (workload.kind.is_one_at_a_time || known.claim.request.is_for_many_nodes()),
+            ),
             _ => known.claim.node.map(|_| false),
         };
         let are_all = names.filter_map(|name| is_on_network(self.view.volume_claims.get(&name)?)).min()?;
