@@ -13,7 +13,7 @@ use skein_crdt_state::{ClusterId, Memo};
 use skein_gossip::{Keypair, NodeId, planted};
 use skein_net::{NetConfig, NetError, NetEvent, NetHandle};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
@@ -297,10 +297,12 @@ async fn assemble(
         network: wants_network,
     };
     let core_task = tokio::spawn(core_task::run(node, receiver, shell));
-    let keys_task = tokio::spawn(keeper.clone().run(told));
+    // These end with the daemon and have nothing to finish.
+    let mut tasks = JoinSet::new();
+    tasks.spawn(keeper.clone().run(told));
     let sessions = Arc::new(SessionServer::new(Arc::new(runtime.clone()), stop.clone()));
     let (host, guessed) = Host::new(me, entry.cluster, metrics.clone());
-    let revoke_task = tokio::spawn(revoke_guessed(guessed, handle.clone()));
+    tasks.spawn(revoke_guessed(guessed, handle.clone()));
     let daemon = Arc::new(backend::Daemon {
         core: handle.clone(),
         net: net.clone(),
@@ -331,18 +333,18 @@ async fn assemble(
         api: opened.clone(),
     };
     let logs = Arc::new(LogServer::new(daemon.clone()));
-    let events_task = tokio::spawn(forward(
+    tasks.spawn(forward(
         events,
         handle.clone(),
         door,
         Streams { logs, sessions, usage: daemon.clone(), keeper: keeper.clone() },
         book.clone(),
     ));
-    let names_task = tokio::spawn(lan_names::run(handle.clone(), book.clone()));
-    let remember_task = tokio::spawn(remember(config.data_dir.clone(), handle.clone(), book));
-    let follow_task = tokio::spawn(follow_addresses(addresses, handle.clone()));
-    let claims_task = tokio::spawn(claims::run(config.data_dir.clone(), handle.clone()));
-    let scaling_task = tokio::spawn(autoscaling::run(daemon.clone()));
+    tasks.spawn(lan_names::run(handle.clone(), book.clone()));
+    tasks.spawn(remember(config.data_dir.clone(), handle.clone(), book));
+    tasks.spawn(follow_addresses(addresses, handle.clone()));
+    tasks.spawn(claims::run(config.data_dir.clone(), handle.clone()));
+    tasks.spawn(autoscaling::run(daemon.clone()));
     let api = backend::start_api(&config, keeper.identity(), daemon, metrics, &opened).await;
     if let Ok(api) = &api {
         info!(peers = %config.listen, api = %api.address(), runtime = runtime.description(), name = %entry.file.name, "skein is up");
@@ -362,14 +364,7 @@ async fn assemble(
     if let Some(task) = network_task {
         let _ = tokio::time::timeout(NETWORK_END_LIMIT, task).await;
     }
-    remember_task.abort();
-    follow_task.abort();
-    claims_task.abort();
-    scaling_task.abort();
-    names_task.abort();
-    keys_task.abort();
-    revoke_task.abort();
-    events_task.abort();
+    tasks.abort_all();
     handle.stop().await;
     // The core's task drops the disk, which writes what is on its way first.
     let _ = core_task.await;

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -133,15 +134,14 @@ impl<'a> Bench<'a> {
 
 fn table() -> String {
     let mut text = String::from(
-        "# kubectl, verb by verb\n\n\
-         What works with an unmodified kubectl 1.32 and 1.20, asked of a peer that does not run the pods. Each line is run by\n\
-         `tests/tests/kubectl_verbs.rs`, from which this page is written.\n\n\
-         | verb | what is typed | 1.20 | 1.32 |\n|---|---|---|---|\n",
+        "# kubectl\n\n\
+         These commands are tested with an unmodified kubectl, against a node that does not run the pods.\n\
+         `tests/tests/kubectl_verbs/rows.rs` has the full command lines, and generates this page.\n\n\
+         | kubectl | Commands |\n|---|---|\n",
     );
-    for row in ROWS {
-        let works = |version: u32| if version < row.since { "(newer)" } else { "yes" };
-        let script = row.script.replace('|', "\\|").replace("&&", ";");
-        let _ = writeln!(text, "| {} | `{script}` | {} | {} |", row.verb, works(20), works(32));
+    for (versions, since) in [("1.20 and 1.32", 0), ("1.32", 32)] {
+        let verbs: BTreeSet<&str> = ROWS.iter().filter(|row| row.since == since).map(|row| row.verb).collect();
+        let _ = writeln!(text, "| {versions} | {} |", Vec::from_iter(verbs).join("; "));
     }
     text
 }

@@ -35,9 +35,36 @@ pub(crate) const FILES: &[(&str, &str)] = &[
     ("map.yaml", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings}\ndata: {colour: green}\n"),
     ("solo.yaml", SOLO),
     ("waits.yaml", WAITS),
+    ("kinds.yaml", KINDS),
     ("edit.sh", "#!/bin/sh\nsed -i 's/colour: .*/colour: edited/' \"$1\"\n"),
     ("kustomization.yaml", "resources: [map.yaml]\nnamePrefix: k-\n"),
 ];
+
+const KINDS: &str = r#"apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: db}
+spec:
+  serviceName: db
+  selector: {matchLabels: {app: db}}
+  template:
+    metadata: {labels: {app: db}}
+    spec: {terminationGracePeriodSeconds: 0, containers: [{name: main, image: "bb:1", command: [sleep, "999"]}]}
+  volumeClaimTemplates:
+  - metadata: {name: data}
+    spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: agent}
+spec:
+  selector: {matchLabels: {app: agent}}
+  template:
+    metadata: {labels: {app: agent}}
+    spec:
+      nodeSelector: {kubernetes.io/hostname: h3}
+      terminationGracePeriodSeconds: 0
+      containers: [{name: main, image: "bb:1", command: [sleep, "999"]}]
+"#;
 
 const WEB: &str = r#"apiVersion: apps/v1
 kind: Deployment
@@ -311,6 +338,30 @@ pub(crate) const ROWS: &[Row] = &[
          kubectl delete pods -l app=waits --timeout=20s && \
          until kubectl get pods -l app=waits | grep Pending; do sleep 1; done && kubectl delete -f waits.yaml",
         &["Pending", "deleted"],
+    ),
+    row(
+        "apply, wait (other workloads)",
+        "kubectl apply -f kinds.yaml && kubectl rollout status sts/db && kubectl rollout status ds/agent && \
+         kubectl wait --for=condition=Complete job/once && kubectl logs job/once && kubectl exec sts/db -- echo inside",
+        &["successfully rolled out", "condition met", "inside"],
+    ),
+    row(
+        "create quota, create pdb",
+        "kubectl create quota room --hard=pods=50 && kubectl create pdb db --selector=app=db --max-unavailable=1",
+        &["room created", "db created"],
+    ),
+    row("create job --from", "kubectl create job now --from=cronjob/nightly", &["job.batch/now created"]),
+    row(
+        "get, describe, label (other workloads)",
+        "for kind in sts ds job cronjob hpa pdb pvc quota; do \
+         kubectl get $kind -o wide && kubectl describe $kind && kubectl label $kind --all seen=yes || exit 1; done",
+        &["Volume Claims", "Desired Number of Nodes Scheduled", "Completions", "Schedule", "Bound", "room labeled"],
+    ),
+    row(
+        "rollout, scale, delete (other workloads)",
+        "for one in sts/db ds/agent; do for verb in restart status history undo status; do \
+         kubectl rollout $verb $one || exit 1; done; done && kubectl scale sts/db --replicas=0 && kubectl delete -f kinds.yaml",
+        &["db rolled back", "agent rolled back", "db scaled", "deleted"],
     ),
     newer("create token", "kubectl create token robot", &["eyJ"]),
     row(

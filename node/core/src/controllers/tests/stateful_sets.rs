@@ -91,8 +91,20 @@ fn where_that_is_asked_for_a_pod_gets_its_new_template_when_somebody_deletes_it(
 }
 
 #[test]
-fn the_pod_of_a_lost_node_is_started_elsewhere_only_once_the_node_is_given_up() {
-    let (mut world, _) = running(json!({}));
+fn the_pod_of_a_lost_node_is_replaced_by_default_and_holds_no_update_up() {
+    let (mut world, key) = running(json!({}));
+    let nodes: Vec<_> = world.pods().into_iter().map(|(_, pod)| pod.node).collect();
+    let lost = (1..4).find(|n| nodes.contains(&world.id(*n))).unwrap();
+    world.lose(&[lost]);
+    world.pass(Duration::from_secs(2));
+    world.apply(&key, &database("db:2", json!({})));
+    world.live(|_| true);
+    assert_eq!(updated(&mut world), ["0", "1", "2"]);
+}
+
+#[test]
+fn under_hold_the_pod_of_a_lost_node_is_started_elsewhere_only_once_the_node_is_given_up() {
+    let (mut world, _) = running(json!({"metadata": {"annotations": {"skein.dev/partition": "hold"}}}));
     let here = world.id(0);
     let (slot, pod) = world.pods().into_iter().find(|(_, pod)| pod.node != here).unwrap();
     let lost = (0..4).find(|n| world.id(*n) == pod.node).unwrap();

@@ -255,7 +255,7 @@ impl World {
             alive: self.here.clone(),
             last_contact: self.contact.clone(),
             seen_24h: self.store.members().active().clone(),
-            quorate: true,
+            quorate: 2 * self.here.len() >= self.store.members().active().len(),
             release: Release { number: SPEAKS, since_ms: 0 },
         }
     }
