@@ -342,7 +342,8 @@ pub(crate) const ROWS: &[Row] = &[
     row(
         "apply, wait (other workloads)",
         "kubectl apply -f kinds.yaml && kubectl rollout status sts/db && kubectl rollout status ds/agent && \
-         kubectl wait --for=condition=Complete job/once && kubectl logs job/once && kubectl exec sts/db -- echo inside",
+         kubectl create job next --image=bb:1 -- true && kubectl wait --for=condition=Complete job/next && \
+         kubectl logs job/next && kubectl exec sts/db -- echo inside",
         &["successfully rolled out", "condition met", "inside"],
     ),
     row(
@@ -350,7 +351,8 @@ pub(crate) const ROWS: &[Row] = &[
         "kubectl create quota room --hard=pods=50 && kubectl create pdb db --selector=app=db --max-unavailable=1",
         &["room created", "db created"],
     ),
-    row("create job --from", "kubectl create job now --from=cronjob/nightly", &["job.batch/now created"]),
+    // kubectl 1.20 cannot read a CronJob of `batch/v1` for this.
+    newer("create job --from", "kubectl create job now --from=cronjob/nightly", &["job.batch/now created"]),
     row(
         "get, describe, label (other workloads)",
         "for kind in sts ds job cronjob hpa pdb pvc quota; do \

@@ -104,16 +104,27 @@ impl Facts {
         let shown = pods.iter().zip(&made).find(|(pod, _)| pod.wanted).map(|(_, made)| made);
         let nodes = pods.iter().filter_map(|pod| pod.node).collect();
         let wanted = pods.iter().find(|pod| pod.wanted);
+        let is_namesake = |made: &Made| shown.is_some_and(|shown| shown.object == made.object);
+        let hidden: Vec<bool> =
+            pods.iter().zip(&made).map(|(pod, made)| is_namesake(made) && !self.keeps_name(pod, wanted)).collect();
         let summary = live.as_ref().map(|object| self.summary(object, wanted));
         let (told, trouble) = self.told_of(sources, slot, live.as_deref(), wanted);
         self.set_nodes_of(slot, nodes);
         self.set_summary(slot, summary, open);
         self.set_trouble(slot, trouble, open);
         self.budgets.pod(slot, shown, open);
-        let (given_up, mut made): (Vec<Made>, Vec<Made>) = made.into_iter().partition(|made| self.is_given_up(made));
+        let made = made.into_iter().zip(hidden).filter(|(_, is_hidden)| !is_hidden).map(|(made, _)| made);
+        let (given_up, mut made): (Vec<Made>, Vec<Made>) = made.partition(|made| self.is_given_up(made));
         self.given_up.extend(given_up.into_iter().filter_map(|made| Some(made.at?.uid)));
         made.extend(told);
         made
+    }
+
+    /// The pods of a StatefulSet's slot share a name. An old one keeps it only while it can be seen to end and the new one does not serve.
+    fn keeps_name(&self, pod: &Pod<'_>, wanted: Option<&Pod<'_>>) -> bool {
+        let serves = wanted.and_then(|pod| pod.reported).is_some_and(|reported| reported.status.ready);
+        let is_in_reach = pod.node.and_then(|node| self.nodes.get(&node)).is_some_and(|node| node.alive);
+        pod.wanted || (pod.over && is_in_reach && !serves)
     }
 
     /// What is wrong with the pod that is wanted, as events, and what its workload is told of it.

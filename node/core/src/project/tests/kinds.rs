@@ -73,6 +73,22 @@ fn the_pods_of_a_stateful_set_are_its_own_and_its_templates_are_shown_as_kuberne
 }
 
 #[test]
+fn the_name_of_a_stateful_pod_passes_to_its_successor_though_the_old_one_is_still_reported() {
+    let mut rig = Rig::new(2);
+    (0..2).for_each(|n| rig.report_node(n));
+    let database = namespace().child(&Kind::new("StatefulSet.apps"), "db", 1);
+    let revision = database.child(&Kind::new("ControllerRevision.apps"), "db-a", 1);
+    for key in [&database, &revision] {
+        rig.put(key, &json!({"spec": {"template": template("db:1")}}));
+    }
+    for node in [1, 0] {
+        let write = rig.place(0, &slot(&revision, 0), Some(node));
+        rig.report_pod(node, &slot(&revision, 0), &write, true);
+        assert_eq!(rig.see(&api("Pod", "db-0")).unwrap()["spec"]["nodeName"], format!("host-{node}"));
+    }
+}
+
+#[test]
 fn a_daemon_set_wants_a_pod_for_each_node_that_matches() {
     let mut rig = Rig::new(3);
     (0..3).for_each(|n| rig.report_node(n));
