@@ -8,6 +8,7 @@ pub mod conflicts;
 pub mod controllers;
 pub mod election;
 pub mod ephemeral;
+mod hash;
 pub mod lease;
 pub mod model;
 pub mod network;

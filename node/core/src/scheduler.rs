@@ -2,7 +2,7 @@
 //! each pod that a plan places.
 //!
 //! Which pods need a node is decided by the controllers; filters live in [`filter`], preferences in `score`, what a node's
-//! pods take in [`used`]. The nodes are looked at once for each group of pods that ask for the same, see `order`. What other pods
+//! pods take in [`Used`]. The nodes are looked at once for each group of pods that ask for the same, see `order`. What other pods
 //! mean for a pod lives in `topology`, which of them go for it in `preemption`.
 
 use std::cell::RefCell;
@@ -13,12 +13,13 @@ use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
 
 use crate::model::needs::PodNeeds;
-use crate::view::{NodeView, PodSetView, PodView, SlotView, View};
+use crate::view::images::{Images, Wanted};
+use crate::view::used::Used;
+use crate::view::{NodeView, PodSetView, PodView, SlotView, View, takes_room};
 
 mod domains;
 mod existing;
 pub mod filter;
-pub mod images;
 mod message;
 mod order;
 mod preemption;
@@ -26,18 +27,15 @@ pub(crate) mod quotas;
 mod score;
 mod spread;
 mod topology;
-pub mod used;
 
 use domains::Domains;
 use existing::Existing;
 pub use filter::Refusal;
-use images::{Images, Wanted};
 use order::Order;
 use preemption::Preemption;
 pub use preemption::Victim;
 use score::Standing;
 use topology::Topology;
-use used::Used;
 
 /// A pod that needs a node.
 #[derive(Debug, Clone)]
@@ -146,7 +144,7 @@ impl<'a> Room<'a> {
         let mut room = Room {
             view,
             nodes: view.nodes.values().map(free).collect(),
-            seeds: view.nodes.keys().map(|id| score::seed(&id.0)).collect(),
+            seeds: view.nodes.keys().map(|id| crate::hash::seed(&id.0)).collect(),
             leaving,
             spread: BTreeMap::new(),
             order: None,
@@ -184,7 +182,7 @@ impl<'a> Room<'a> {
             _ => self.order_for(ask),
         };
         let avoid = ask.avoid.and_then(|avoid| index_of(&self.nodes, &avoid));
-        let seed = score::seed(ask.name.as_bytes());
+        let seed = crate::hash::seed(ask.name.as_bytes());
         let tie_break = |i: usize| score::tie_break(seed, self.seeds[i]);
         let is_plain = topology.is_empty();
         let best =
@@ -399,12 +397,6 @@ impl<'a> Room<'a> {
         }
         counts
     }
-}
-
-/// Whether a pod that was placed takes room: one that has ended does not.
-#[must_use]
-pub fn takes_room(pod: &PodView) -> bool {
-    !pod.has_ended()
 }
 
 /// Where a node is among all.

@@ -16,19 +16,21 @@ use crate::model::spec::Spec;
 use crate::model::taint::Taint;
 use crate::model::workload::PodSetSpec;
 use crate::runtime::Capacity;
-use crate::scheduler::images::Images;
-use crate::scheduler::used::Used;
 use crate::slot::past::Past;
 use crate::slot::{PLACEMENT_LEAF, Placement, Value};
 use crate::status::{ContainerPhase, ContainerStatus, PodStatus};
+use crate::view::images::Images;
+use crate::view::used::Used;
 
 mod build;
 mod cache;
 mod changes;
 mod failures;
+pub mod images;
 mod nodes;
 mod owners;
 mod policies;
+pub mod used;
 mod volumes;
 mod workloads;
 
@@ -366,4 +368,10 @@ pub fn place(placement: &Placement) -> Edit {
     // Two options of byte arrays: serde has nothing to refuse.
     let text = serde_json::to_string(placement).unwrap_or_default();
     Edit::set(PLACEMENT_LEAF, Scalar::Json(text.into()))
+}
+
+/// Whether a pod that was placed takes room: one that has ended does not.
+#[must_use]
+pub fn takes_room(pod: &PodView) -> bool {
+    !pod.has_ended()
 }

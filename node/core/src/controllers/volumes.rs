@@ -13,8 +13,8 @@ use crate::model::persistent_volume::PersistentVolume;
 use crate::model::stateful::StatefulSetSpec;
 use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VolumeClaim};
 use crate::scheduler::quotas::{Quotas, claim_refusal};
-use crate::scheduler::{Ask, Room, takes_room};
-use crate::view::{NodeView, SlotView, View, VolumeClaimView, WorkloadView};
+use crate::scheduler::{Ask, Room};
+use crate::view::{NodeView, SlotView, View, VolumeClaimView, WorkloadView, takes_room};
 
 mod binding;
 

@@ -138,7 +138,7 @@ impl<'a> Room<'a> {
         };
         let mut nodes: Vec<usize> = (0..self.nodes.len()).filter(may_help).collect();
         // Each pod begins elsewhere, so that the first nodes of a large cluster do not bear it all.
-        let first = score::seed(ask.name.as_bytes()).checked_rem(nodes.len() as u64)?;
+        let first = crate::hash::seed(ask.name.as_bytes()).checked_rem(nodes.len() as u64)?;
         nodes.rotate_left(usize::try_from(first).unwrap_or(0));
         let mut pods = self.preemption.pods.take().unwrap_or_else(|| Preemptible::of(self));
         let (mut candidates, mut keeps_budgets) = (Vec::new(), false);

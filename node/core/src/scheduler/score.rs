@@ -2,12 +2,13 @@
 
 use std::cmp::Reverse;
 
+use crate::hash::mix;
 use crate::model::needs::PodNeeds;
 use crate::model::taint::{Effect, Taint};
 
 use super::NodeRoom;
-use super::images::Wanted;
 use super::topology::Preference;
+use crate::view::images::Wanted;
 
 /// Images of this size or more, present on a node, count fully.
 const LARGE_IMAGES_BYTES: u64 = 1 << 30;
@@ -64,17 +65,4 @@ pub(super) fn standing(
 /// used evenly and every leader chooses alike.
 pub(super) fn tie_break(pod_seed: u64, node_seed: u64) -> u64 {
     mix(pod_seed ^ node_seed)
-}
-
-/// A number for some bytes (FNV-1a, then mixed): for ties alone, so nobody gains from making two collide.
-pub(super) fn seed(bytes: &[u8]) -> u64 {
-    let fold = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    mix(bytes.iter().fold(0xcbf2_9ce4_8422_2325, fold))
-}
-
-/// The finaliser of SplitMix64 (Steele, Lea, Flood, 2014).
-fn mix(mut x: u64) -> u64 {
-    x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    x ^ (x >> 31)
 }

@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 use skein_crdt_state::{ClusterId, Kind, ObjectKey};
 use skein_gossip::{Instant, NodeId, Now};
 
-use super::images::Images;
-use super::used::Used;
 use super::{Ask, Room};
 use crate::model::needs::PodNeeds;
 use crate::model::taint::Taint;
 use crate::runtime::Capacity;
+use crate::view::images::Images;
+use crate::view::used::Used;
 use crate::view::{NodeView, Policies, Release, View};
 
 mod inter_pod;

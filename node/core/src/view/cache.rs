@@ -20,10 +20,10 @@ use crate::model::needs::PodNeeds;
 use crate::model::spec::Spec;
 use crate::model::taint::Taint;
 use crate::model::workload::PodSetSpec;
-use crate::scheduler::used::Used;
 use crate::slot::past::Past;
 use crate::slot::{Claims, Value};
 use crate::status::{Claim, NodeStatus, PodStatus};
+use crate::view::used::Used;
 
 /// After a longer pause between two snapshots sightings count for nothing: a node that leads takes them every few seconds,
 /// and what happened while it did not lead it has not seen.

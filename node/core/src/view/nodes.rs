@@ -12,10 +12,10 @@ use super::{Component, LOST_AFTER, NodeView, SECOND_RELEASE, ViewCache};
 use crate::model::needs::text_map;
 use crate::model::taint::Taint;
 use crate::model::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
-use crate::scheduler::images::Images;
-use crate::scheduler::used::Used;
 use crate::slot::Claims;
 use crate::status::{Claim, storage_of};
+use crate::view::images::Images;
+use crate::view::used::Used;
 
 /// What people want of a node.
 #[derive(Debug, Clone, Default)]

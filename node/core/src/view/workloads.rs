@@ -18,9 +18,9 @@ use crate::model::inter_pod::INDEX_MARK;
 use crate::model::needs::{PodNeeds, text_map};
 use crate::model::volume_claim::has_network_claims;
 use crate::model::workload::PodSetSpec;
-use crate::scheduler::takes_room;
 use crate::slot::past::Past;
 use crate::slot::{self, Claims, SLOT_KIND, Value};
+use crate::view::takes_room;
 
 /// A workload in a snapshot, or a pod that nothing owns.
 pub(super) trait Workload {

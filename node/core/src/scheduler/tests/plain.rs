@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use skein_crdt_state::{ObjectState, WriteId};
 
-use super::super::{Leaving, NodeRoom, filter, images::Wanted, score, takes_room};
+use super::super::{Leaving, NodeRoom, Wanted, filter, score, takes_room};
 use super::*;
 use crate::controllers::WorkloadKind;
 use crate::model::workload::PodSetSpec;
@@ -151,7 +151,7 @@ fn plainly(view: &View, placed: &[(usize, NodeId)], set: usize, name: &str, avoi
         let of_workload = on().filter(|other| keys(*other).1 == keys(set).1).count();
         let count = |count: usize| u32::try_from(count).unwrap();
         let standing = score::standing(&room, &needs, &wanted, count(of_group), count(of_workload));
-        let tie_break = score::tie_break(score::seed(name.as_bytes()), score::seed(&node.id.0));
+        let tie_break = score::tie_break(crate::hash::seed(name.as_bytes()), crate::hash::seed(&node.id.0));
         Some(((avoid != Some(node.id), Reverse(standing), tie_break), node.id))
     };
     view.nodes.values().filter_map(rank).max_by(|a, b| a.0.cmp(&b.0)).map(|(_, id)| id)

@@ -75,7 +75,7 @@ impl Used {
     }
 
     /// What they leave of so many bytes of ephemeral storage.
-    pub(super) fn storage_left(&self, bytes: u64) -> u64 {
+    pub(crate) fn storage_left(&self, bytes: u64) -> u64 {
         bytes.saturating_sub(u64::try_from(self.storage_bytes).unwrap_or(u64::MAX))
     }
 
@@ -85,7 +85,7 @@ impl Used {
     }
 
     /// How much of a node with so much would be left after one more pod, of 100.
-    pub(super) fn left_with(&self, needs: &PodNeeds, cpu_millis: u64, memory_bytes: u64) -> u64 {
+    pub(crate) fn left_with(&self, needs: &PodNeeds, cpu_millis: u64, memory_bytes: u64) -> u64 {
         let mut sums = self.assumed;
         sums.add(Sums::assumed(needs));
         u64::midpoint(part_left(sums.cpu_millis, cpu_millis), part_left(sums.memory_bytes, memory_bytes))

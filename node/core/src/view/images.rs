@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::score::seed;
+use crate::hash::seed;
 
 /// The images of a node: their names as numbers, in order, each with its size in bytes. Two names that come to the same
 /// number, which nobody sees happen, make a node a little more or less preferred.
@@ -28,11 +28,11 @@ impl Images {
 
 /// The images that a pod needs.
 #[derive(Debug)]
-pub(super) struct Wanted(Vec<(u64, Option<u64>)>);
+pub(crate) struct Wanted(Vec<(u64, Option<u64>)>);
 
 impl Wanted {
     /// Of these names. One without a tag is also known by the tag that engines fill in.
-    pub(super) fn of<'a>(images: impl IntoIterator<Item = &'a String>) -> Self {
+    pub(crate) fn of<'a>(images: impl IntoIterator<Item = &'a String>) -> Self {
         let names = |image: &String| {
             let tagged = image.rsplit('/').next().is_some_and(|last| last.contains(':') || last.contains('@'));
             (seed(image.as_bytes()), (!tagged).then(|| seed(format!("{image}:latest").as_bytes())))
@@ -41,7 +41,7 @@ impl Wanted {
     }
 
     /// How many bytes of them a node has.
-    pub(super) fn bytes_on(&self, images: &Images) -> u64 {
+    pub(crate) fn bytes_on(&self, images: &Images) -> u64 {
         let bytes = |(name, other): &(u64, Option<u64>)| images.bytes(*name).or_else(|| images.bytes((*other)?));
         self.0.iter().filter_map(bytes).fold(0, u64::saturating_add)
     }
