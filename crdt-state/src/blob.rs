@@ -23,7 +23,7 @@ pub const MAX_INLINE_BYTES: usize = 32 * 1024;
 /// What controllers read and copy is part of the document whatever its length, as far as a change may be long.
 const READ_BY_CONTROLLERS: &str = "spec";
 /// If the texts of one write are longer than this together, in bytes, the longest are kept aside too: so the change stays within
-/// [`MAX_CHANGE_BYTES`](crate::gate::MAX_CHANGE_BYTES).
+/// [`MAX_CHANGE_BYTES`](crate::validation::MAX_CHANGE_BYTES).
 const MAX_INLINE_BYTES_OF_A_WRITE: usize = 48 * 1024;
 /// The most blobs, and the most bytes of them, that are kept of objects that do not mention them yet. The oldest go first; a
 /// peer gives them again.
@@ -187,27 +187,27 @@ pub(crate) fn mentioned(leaves: &BTreeMap<LeafPath, Leaf>) -> BTreeSet<BlobId> {
 }
 
 /// Edits whose long or secret texts are kept aside, and these texts with their salts.
-pub(crate) struct SetAside {
+pub(crate) struct Externalized {
     pub(crate) edits: Vec<Edit>,
     pub(crate) texts: Vec<([u8; 16], Arc<str>)>,
 }
 
 /// Takes out of edits what is not for the document. `None`: there is nothing of the kind. A text that a field holds already, as
 /// `held` tells, is no edit; `salt` draws one for a field.
-pub(crate) fn set_aside(
+pub(crate) fn externalize(
     state: &ObjectState,
     edits: &[Edit],
     held: impl Fn(&BlobRef) -> Option<Arc<str>>,
     salt: impl Fn(&LeafPath) -> [u8; 16],
-) -> Option<SetAside> {
-    let aside = which_go_aside(edits);
-    if aside.is_empty() {
+) -> Option<Externalized> {
+    let external = which_are_external(edits);
+    if external.is_empty() {
         return None;
     }
-    let mut set = SetAside { edits: Vec::with_capacity(edits.len()), texts: Vec::new() };
+    let mut set = Externalized { edits: Vec::with_capacity(edits.len()), texts: Vec::new() };
     for (number, edit) in edits.iter().enumerate() {
         let text = match &edit.value {
-            Some(Scalar::Aside(text) | Scalar::Str(text)) if aside.contains(&number) => text,
+            Some(Scalar::External(text) | Scalar::Str(text)) if external.contains(&number) => text,
             _ => {
                 set.edits.push(edit.clone());
                 continue;
@@ -226,14 +226,14 @@ pub(crate) fn set_aside(
     Some(set)
 }
 
-fn which_go_aside(edits: &[Edit]) -> BTreeSet<usize> {
-    let mut aside = BTreeSet::new();
+fn which_are_external(edits: &[Edit]) -> BTreeSet<usize> {
+    let mut external = BTreeSet::new();
     let mut inline: Vec<(usize, usize)> = Vec::new();
     for (number, edit) in edits.iter().enumerate() {
         match &edit.value {
-            Some(Scalar::Aside(_)) => drop(aside.insert(number)),
+            Some(Scalar::External(_)) => drop(external.insert(number)),
             Some(Scalar::Str(_)) if edit.path.starts_with(READ_BY_CONTROLLERS) => {}
-            Some(Scalar::Str(text)) if text.len() > MAX_INLINE_BYTES => drop(aside.insert(number)),
+            Some(Scalar::Str(text)) if text.len() > MAX_INLINE_BYTES => drop(external.insert(number)),
             Some(Scalar::Str(text)) => inline.push((text.len(), number)),
             _ => {}
         }
@@ -243,9 +243,9 @@ fn which_go_aside(edits: &[Edit]) -> BTreeSet<usize> {
     while total > MAX_INLINE_BYTES_OF_A_WRITE {
         let Some((bytes, number)) = inline.pop() else { break };
         total -= bytes;
-        aside.insert(number);
+        external.insert(number);
     }
-    aside
+    external
 }
 
 #[cfg(test)]
@@ -271,17 +271,20 @@ mod tests {
     fn long_and_secret_texts_go_aside_and_of_many_the_longest() {
         let long = "x".repeat(MAX_INLINE_BYTES + 1);
         let edits = [
-            edit("data.secret", Scalar::Aside("s".into())),
+            edit("data.secret", Scalar::External("s".into())),
             edit("data.long", Scalar::str(&long)),
             edit("data.short", Scalar::str("y")),
             edit("spec.template.spec.containers[name=\"a\"].command", Scalar::str(&long)),
         ];
-        assert_eq!(which_go_aside(&edits), [0, 1].into());
+        assert_eq!(which_are_external(&edits), [0, 1].into());
         let many: Vec<Edit> =
             (1..=20).map(|n| edit(&format!("data.k{n}"), Scalar::str(&"z".repeat(n * 500)))).collect();
-        let aside = which_go_aside(&many);
-        let left: usize = (0..20).filter(|n| !aside.contains(n)).map(|n| (n + 1) * 500).sum();
-        assert!(left <= MAX_INLINE_BYTES_OF_A_WRITE && aside.contains(&19) && !aside.contains(&0), "{aside:?}");
+        let external = which_are_external(&many);
+        let left: usize = (0..20).filter(|n| !external.contains(n)).map(|n| (n + 1) * 500).sum();
+        assert!(
+            left <= MAX_INLINE_BYTES_OF_A_WRITE && external.contains(&19) && !external.contains(&0),
+            "{external:?}"
+        );
     }
 
     #[test]

@@ -71,7 +71,7 @@ pub enum Body {
     Deletion {
         /// The name.
         name: NameKey,
-        /// The highest life that is over.
+        /// The highest incarnation that is over.
         incarnation: u32,
         /// When.
         stamp: Hlc,
@@ -287,7 +287,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::members::Seen;
-    use crate::sealed::Place;
+    use crate::sealed::ValueContext;
     use proptest::prelude::*;
 
     fn sealed() -> (ClusterId, Envelope, Body) {
@@ -318,7 +318,7 @@ mod tests {
         let key = ObjectKey::root(&crate::Kind::new("Secret"), "s", 1);
         let seal = |body: &Body| Envelope::seal(&keys, &cluster, Sequence { boot: 1, number: 3 }, body);
         let keyring = crate::Keyring::new(EpochId([1; 16]), crate::DataKey::new([1; 32]));
-        let (place, longest) = (Place { cluster: &cluster, key: &key }, "x".repeat(crate::blob::MAX_BLOB_BYTES));
+        let (place, longest) = (ValueContext { cluster: &cluster, key: &key }, "x".repeat(crate::blob::MAX_BLOB_BYTES));
         let sealed = Sealed::seal(&keyring, keyring.founding(), place, &keys.node_id(), &[2; 16], &longest).unwrap();
         let blob = Body::Blob { key, sealed };
         assert_eq!(seal(&blob).open(&cluster), Ok(blob));

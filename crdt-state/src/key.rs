@@ -61,14 +61,14 @@ impl fmt::Debug for Kind {
     }
 }
 
-/// One link of an owner chain: which life of which name.
+/// One link of an owner chain: which incarnation of which name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Segment {
     /// The kind.
     pub kind: Kind,
     /// The name within its owner.
     pub name: Arc<str>,
-    /// Which life of the name, from 1.
+    /// Which incarnation of the name, from 1.
     pub incarnation: u32,
 }
 
@@ -107,7 +107,7 @@ impl ObjectKey {
         self.name_of_child(kind, name).life(incarnation)
     }
 
-    /// The name of something that this object owns, in whichever life.
+    /// The name of something that this object owns, in whichever incarnation.
     #[must_use]
     pub fn name_of_child(&self, kind: &Kind, name: &str) -> NameKey {
         NameKey { owner: self.0.clone(), kind: kind.clone(), name: name.into() }
@@ -131,13 +131,13 @@ impl ObjectKey {
         &self.last().name
     }
 
-    /// Which life of its name this is.
+    /// Which incarnation of its name this is.
     #[must_use]
     pub fn incarnation(&self) -> u32 {
         self.last().incarnation
     }
 
-    /// The name without the life.
+    /// The name without the incarnation.
     #[must_use]
     pub fn name_key(&self) -> NameKey {
         let (last, owner) = (self.last(), &self.0[..self.0.len() - 1]);
@@ -182,7 +182,7 @@ impl ObjectKey {
         self.0.starts_with(&other.0)
     }
 
-    /// The uid: the same at every peer, another for each life (UUIDv5 of cluster and key, RFC 9562).
+    /// The uid: the same at every peer, another for each incarnation (UUIDv5 of cluster and key, RFC 9562).
     #[must_use]
     pub fn uid(&self, cluster: &ClusterId) -> Uuid {
         Uuid::new_v5(&Uuid::from_bytes(cluster.0), self.to_string().as_bytes())
@@ -196,7 +196,7 @@ impl ObjectKey {
                 && text.len() <= MAX_NAME_BYTES
                 && text.bytes().all(|b| b.is_ascii_graphic() && !parts.contains(&b))
         };
-        // A name may hold what parts it from its kind and its life: the first `:` and the last `@` do so.
+        // A name may hold what parts it from its kind and its incarnation: the first `:` and the last `@` do so.
         let is_link = |s: &Segment| s.incarnation > 0 && sane(&s.kind.0, b"/@:") && sane(&s.name, b"/");
         !self.0.is_empty() && self.0.len() <= MAX_CHAIN && self.0.iter().all(is_link)
     }
@@ -245,7 +245,7 @@ impl fmt::Debug for ObjectKey {
     }
 }
 
-/// A name within its owner, whichever life: what a deletion number is kept for.
+/// A name within its owner, whichever incarnation: what a deletion number is kept for.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NameKey {
     owner: Arc<[Segment]>,
@@ -260,7 +260,7 @@ impl NameKey {
         NameKey { owner: [].into(), kind: kind.clone(), name: name.into() }
     }
 
-    /// One life of this name.
+    /// One incarnation of this name.
     #[must_use]
     pub fn life(&self, incarnation: u32) -> ObjectKey {
         let own = Segment { kind: self.kind.clone(), name: self.name.clone(), incarnation };
@@ -279,7 +279,7 @@ impl NameKey {
         &self.name
     }
 
-    /// The life that owns this name, if there is one.
+    /// The incarnation that owns this name, if there is one.
     #[must_use]
     pub fn owner(&self) -> Option<ObjectKey> {
         (!self.owner.is_empty()).then(|| ObjectKey(self.owner.clone()))

@@ -25,7 +25,7 @@ pub const NOTE_PREFIX: char = '$';
 pub struct Layout {
     version: u16,
     keyed: BTreeMap<(Kind, String), Vec<String>>,
-    aside: BTreeSet<(Kind, String)>,
+    external: BTreeSet<(Kind, String)>,
 }
 
 /// An object that has no flat form; nothing was changed.
@@ -53,13 +53,13 @@ impl Layout {
         let keyed = entries.into_iter().map(|(kind, pattern, keys)| {
             ((kind, pattern.to_owned()), keys.iter().map(|&key| key.to_owned()).collect())
         });
-        Layout { version, keyed: keyed.collect(), aside: BTreeSet::new() }
+        Layout { version, keyed: keyed.collect(), external: BTreeSet::new() }
     }
 
     /// With maps whose texts are kept beside the document whatever their length, by kind and path: they are secrets.
     #[must_use]
-    pub fn keeping_aside<'a>(mut self, maps: impl IntoIterator<Item = (Kind, &'a str)>) -> Self {
-        self.aside.extend(maps.into_iter().map(|(kind, path)| (kind, path.to_owned())));
+    pub fn with_external_values<'a>(mut self, maps: impl IntoIterator<Item = (Kind, &'a str)>) -> Self {
+        self.external.extend(maps.into_iter().map(|(kind, path)| (kind, path.to_owned())));
         self
     }
 
@@ -108,7 +108,7 @@ pub fn changes(before: &BTreeMap<LeafPath, Scalar>, after: &BTreeMap<LeafPath, S
     gone.chain(set.map(|(path, value)| Edit { path: path.clone(), value: Some(value.clone()) })).collect()
 }
 
-/// The edits that belong to edits of elements of a list which also stands as a whole, since both were written apart: nobody sees the
+/// The edits that belong to edits of elements of a list which also stands as a whole, since both were written concurrently: nobody sees the
 /// whole beside its elements, and it would be back once the last of them goes.
 #[must_use]
 pub fn hidden_lists(old: &BTreeMap<LeafPath, Leaf>, edits: &[Edit]) -> Vec<Edit> {
@@ -144,13 +144,13 @@ impl Flatten<'_> {
         }
         match value {
             Value::Object(fields) if !fields.is_empty() => {
-                let is_secret = !self.layout.aside.is_empty()
-                    && self.layout.aside.contains(&(self.kind.clone(), pattern.to_owned()));
+                let is_secret = !self.layout.external.is_empty()
+                    && self.layout.external.contains(&(self.kind.clone(), pattern.to_owned()));
                 for (field, value) in fields {
                     let mut child = path.to_owned();
                     path::push_field(&mut child, field);
                     if let (true, Value::String(text)) = (is_secret, value) {
-                        self.leaf(&child, Scalar::Aside(text.as_str().into()))?;
+                        self.leaf(&child, Scalar::External(text.as_str().into()))?;
                         continue;
                     }
                     let named = format!("{pattern}.{field}");
@@ -287,7 +287,7 @@ impl Node {
             Scalar::Bool(flag) => flag.into(),
             Scalar::Int(number) => number.into(),
             Scalar::Float(number) => number.into(),
-            Scalar::Str(text) | Scalar::Aside(text) => Value::from(&*text),
+            Scalar::Str(text) | Scalar::External(text) => Value::from(&*text),
             Scalar::Json(text) => serde_json::from_str(&text).unwrap_or(Value::Null),
             // Whoever wants the text puts it in its place first, see `Store::json_of`.
             Scalar::Blob(_) => return None,

@@ -27,7 +27,7 @@ pub enum Scalar {
     /// A value that is replaced as a whole, as canonical JSON: a list without a key, an empty map.
     Json(Arc<str>),
     /// A text that a write wants kept beside the document, see [`blob`](crate::blob). In edits alone: what is stored mentions it.
-    Aside(Arc<str>),
+    External(Arc<str>),
     /// The mention of a text that is kept beside the document.
     Blob(BlobRef),
 }
@@ -68,7 +68,7 @@ impl fmt::Debug for Scalar {
             Scalar::Str(value) => write!(f, "{value:?}"),
             Scalar::Json(value) => f.write_str(value),
             // It may be a secret.
-            Scalar::Aside(text) => write!(f, "<{} bytes to keep aside>", text.len()),
+            Scalar::External(text) => write!(f, "<{} bytes to keep aside>", text.len()),
             Scalar::Blob(blob) => write!(f, "{blob:?}"),
         }
     }

@@ -2,8 +2,8 @@
 //! of them follows from their operations alone, so they are written and applied without a document, in a fraction of the time
 //! and with nothing kept in memory.
 //!
-//! Only what Automerge itself would have written passes here, byte for byte; all else, and every change that was made apart
-//! from another, is for the gate's trial on a document. Property tests hold both against each other.
+//! Only what Automerge itself would have written passes here, byte for byte; all else, and every change that was made concurrently
+//! from another, is for validation's trial on a document. Property tests hold both against each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -43,7 +43,7 @@ pub(crate) fn author(state: &ObjectState, edits: &[Edit], by: &Authorship) -> Op
     Some(change.raw_bytes().to_vec())
 }
 
-/// An object's fields after a change that passed the gate's rules. `None`: it was made apart from others, or not in the way in which
+/// An object's fields after a change that passed validation's rules. `None`: it was made concurrently with others, or not in the way in which
 /// Automerge writes; then a document has to show what comes of it.
 pub(crate) fn leaves_after(
     state: &ObjectState,

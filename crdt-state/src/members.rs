@@ -287,7 +287,7 @@ impl Members {
         self.statements.range(from..).take_while(move |((of, _, _), _)| *of == about)
     }
 
-    /// Finds out everything anew, in a time that grows little faster than the statements: any member may have made thousands.
+    /// Finds out everything again, in a time that grows little faster than the statements: any member may have made thousands.
     fn recompute(&mut self) {
         self.members.clear();
         let known = self.reached(|_| true);

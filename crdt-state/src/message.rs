@@ -45,8 +45,8 @@ pub struct Message<'a> {
     pub user: &'a str,
     /// How the tool wrote.
     pub operation: Operation,
-    /// The write was decided: whoever made it knew all that was decided before, and others upheld it. The number is the term of
-    /// the leader that did, and 0 where the object's owner did. Of values that were written apart the one of the later term
+    /// The write was decided: whoever made it knew all that was decided before, and others accepted it. The number is the term of
+    /// the leader that did, and 0 where the object's owner did. Of values that were written concurrently the one of the later term
     /// holds, whatever the clocks say.
     pub decided: Option<u64>,
     /// The change holds the whole object and takes the place of all that was decided before; see [`snapshot`](crate::snapshot). Only

@@ -1,6 +1,6 @@
 //! One object's state: immutable, named by its heads, shared by whoever holds it.
 //!
-//! Made by [`crate::gate`] from what a peer sent, or by `ObjectState::edit` from what was asked here. Who wins a leaf is
+//! Made by [`crate::validation`] from what a peer sent, or by `ObjectState::edit` from what was asked here. Who wins a leaf is
 //! decided here: among concurrent values the latest term of those that were decided, then the greatest hybrid logical clock, ties
 //! by hash (Automerge's own pick is the greater operation counter, by which 200 old edits beat a newer one).
 
@@ -19,7 +19,7 @@ use crate::{Hlc, ObjectKey, WriteId, layout, linear, path};
 mod compacted;
 mod merge;
 
-/// A field's value, who wrote it when, and what was written apart from it.
+/// A field's value, who wrote it when, and what was written concurrently with it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Leaf {
     /// The value that is in force.
@@ -218,7 +218,7 @@ impl ObjectState {
         &self.changes
     }
 
-    /// The changes that created it: more than one if it was created apart. A snapshot is built on nothing and creates nothing.
+    /// The changes that created it: more than one if it was created concurrently. A snapshot is built on nothing and creates nothing.
     pub fn births(&self) -> impl Iterator<Item = WriteId> {
         self.changes.values().filter(|change| change.deps.is_empty() && !change.snapshot).map(|change| change.id)
     }
@@ -305,7 +305,7 @@ impl ObjectState {
     }
 }
 
-/// The actor of one start of a node: the author's first bytes, by which the gate knows it, and a nonce, since an actor that
+/// The actor of one start of a node: the author's first bytes, by which validation knows it, and a nonce, since an actor that
 /// comes back after a restored backup would repeat its numbers for ever.
 #[must_use]
 pub fn actor(author: &NodeId, nonce: u64) -> Vec<u8> {
@@ -359,7 +359,7 @@ pub(crate) fn to_automerge(value: &Scalar) -> ScalarValue {
         Scalar::Json(text) => ScalarValue::Bytes(text.as_bytes().to_vec()),
         Scalar::Blob(blob) => ScalarValue::Bytes(blob.to_bytes()),
         // The store has put a mention in its place; were it forgotten, a secret must not get into the history.
-        Scalar::Aside(_) => ScalarValue::Null,
+        Scalar::External(_) => ScalarValue::Null,
     }
 }
 

@@ -1,5 +1,5 @@
 //! An envelope that was checked and read: what it says beside how it was signed, and how it is written to disk. Each is made
-//! once; where many nodes share a memo, as in the simulator, they share these too.
+//! once; where many nodes share a cache, as in the simulator, they share these too.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,6 +1,6 @@
 //! Texts under seal: encrypted with an epoch's key for one object of one cluster, and read again by whoever holds that key.
 //!
-//! Which epoch holds, and when a text is sealed anew, does not live here.
+//! Which epoch holds, and when a text is sealed again, does not live here.
 
 use std::fmt;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl fmt::Debug for Sealed {
 
 /// Whose text it is.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'a> {
+pub struct ValueContext<'a> {
     /// The cluster.
     pub cluster: &'a ClusterId,
     /// The object.
@@ -82,7 +82,7 @@ impl Sealed {
     pub fn seal(
         keyring: &Keyring,
         epoch: EpochId,
-        place: Place<'_>,
+        place: ValueContext<'_>,
         author: &NodeId,
         salt: &[u8; SALT],
         text: &str,
@@ -100,7 +100,7 @@ impl Sealed {
     ///
     /// # Errors
     /// When it is too long, the key is not here, or what is sealed is not what it says to be.
-    pub fn open(&self, keyring: &Keyring, place: Place<'_>) -> Result<Unsealed, SealError> {
+    pub fn open(&self, keyring: &Keyring, place: ValueContext<'_>) -> Result<Unsealed, SealError> {
         if self.bytes.len() > MAX_BLOB_BYTES + OVERHEAD {
             return Err(SealError::TooLong);
         }
@@ -150,7 +150,7 @@ fn cipher(keyring: &Keyring, epoch: &EpochId) -> Option<XChaCha20Poly1305> {
 }
 
 /// What is authenticated with the text: an envelope that names another object or epoch opens nothing.
-fn about(epoch: &EpochId, place: Place<'_>) -> Vec<u8> {
+fn about(epoch: &EpochId, place: ValueContext<'_>) -> Vec<u8> {
     let key = postcard::to_stdvec(place.key).unwrap_or_default();
     [&b"skein sealed value\0"[..], &epoch.0, &place.cluster.0, &key].concat()
 }
@@ -161,7 +161,7 @@ fn about_bytes(epoch: &EpochId, about: &[u8]) -> Vec<u8> {
 
 /// No two texts ever share one: it follows from the id, which is a hash of salt and text. That the same author makes the same
 /// again of the same text, key and object tells nobody anything, and needs no randomness and no count that a disk could forget.
-fn nonce(epoch: &EpochId, place: Place<'_>, author: &NodeId, id: &BlobId) -> [u8; 24] {
+fn nonce(epoch: &EpochId, place: ValueContext<'_>, author: &NodeId, id: &BlobId) -> [u8; 24] {
     let hash = Sha256::new().chain_update(b"skein nonce\0").chain_update(author.0).chain_update(id);
     let digest: [u8; 32] = hash.chain_update(about(epoch, place)).finalize().into();
     let mut nonce = [0; 24];
@@ -192,7 +192,7 @@ mod tests {
     }
 
     fn seal(epoch: EpochId, key: &ObjectKey, text: &str) -> Sealed {
-        let place = Place { cluster: &ClusterId([7; 16]), key };
+        let place = ValueContext { cluster: &ClusterId([7; 16]), key };
         Sealed::seal(&keyring(), epoch, place, &AUTHOR, &[3; 16], text).unwrap()
     }
 
@@ -201,7 +201,7 @@ mod tests {
         let key = secret("login");
         let sealed = seal(OLD, &key, "hunter2");
         let open = |keyring: &Keyring, cluster: u8, key: &ObjectKey| {
-            sealed.open(keyring, Place { cluster: &ClusterId([cluster; 16]), key })
+            sealed.open(keyring, ValueContext { cluster: &ClusterId([cluster; 16]), key })
         };
         assert_eq!(&*open(&keyring(), 7, &key).unwrap().text, "hunter2");
         assert_eq!(open(&Keyring::new(OLD, DataKey::new([8; 32])), 7, &key), Err(SealError::Broken));
@@ -213,14 +213,14 @@ mod tests {
         let renamed = Sealed { epoch: NEW, ..sealed.clone() };
         let mut same = Keyring::new(OLD, DataKey::new([1; 32]));
         same.insert(NEW, DataKey::new([1; 32])).unwrap();
-        let place = Place { cluster: &ClusterId([7; 16]), key: &key };
+        let place = ValueContext { cluster: &ClusterId([7; 16]), key: &key };
         assert_eq!(renamed.open(&same, place), Err(SealError::Broken));
     }
 
     #[test]
-    fn a_text_that_is_sealed_anew_keeps_its_name_and_shares_no_nonce() {
+    fn a_text_that_is_sealed_again_keeps_its_name_and_shares_no_nonce() {
         let key = secret("login");
-        let place = Place { cluster: &ClusterId([7; 16]), key: &key };
+        let place = ValueContext { cluster: &ClusterId([7; 16]), key: &key };
         let (old, new) = (seal(OLD, &key, "hunter2"), seal(NEW, &key, "hunter2"));
         assert_eq!(old.open(&keyring(), place).unwrap().id, new.open(&keyring(), place).unwrap().id);
         let other = seal(OLD, &secret("other"), "hunter2");
@@ -241,7 +241,7 @@ mod tests {
             Err(SealError::NoKey(OLD))
         );
         let (key, cluster) = (secret("login"), ClusterId([7; 16]));
-        assert_eq!(sealed.open(&keyring(), Place { cluster: &cluster, key: &key }), Err(SealError::Broken));
+        assert_eq!(sealed.open(&keyring(), ValueContext { cluster: &cluster, key: &key }), Err(SealError::Broken));
         let other = Sealed::seal_bytes(&keyring(), OLD, b"question 1", b"hunter3").unwrap();
         assert_ne!(sealed.nonce, other.nonce);
     }
@@ -253,7 +253,7 @@ mod tests {
             salt in prop::array::uniform16(any::<u8>()),
         ) {
             let (key, cluster) = (secret("login"), ClusterId([7; 16]));
-            let place = Place { cluster: &cluster, key: &key };
+            let place = ValueContext { cluster: &cluster, key: &key };
             let sealed = Sealed::seal(&keyring(), OLD, place, &AUTHOR, &salt, &text).unwrap();
             let bytes = postcard::to_stdvec(&sealed).unwrap();
             prop_assert!(!bytes.windows(8).any(|found| found == &text.as_bytes()[..8]));
@@ -269,7 +269,7 @@ mod tests {
             let at = at % bytes.len();
             bytes[at] ^= 1 << bit;
             let Ok(changed) = postcard::from_bytes::<Sealed>(&bytes) else { return Ok(()) };
-            let place = Place { cluster: &cluster, key: &key };
+            let place = ValueContext { cluster: &cluster, key: &key };
             prop_assert!(changed.open(&keyring(), place).is_err());
         }
 
@@ -280,7 +280,7 @@ mod tests {
         ) {
             let (key, cluster) = (secret("login"), ClusterId([7; 16]));
             let sealed = Sealed { epoch: OLD, nonce, bytes: bytes.into() };
-            let place = Place { cluster: &cluster, key: &key };
+            let place = ValueContext { cluster: &cluster, key: &key };
             prop_assert!(sealed.open(&keyring(), place).is_err());
         }
     }

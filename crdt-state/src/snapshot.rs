@@ -11,9 +11,9 @@ use automerge::{Change, ExpandedChange};
 use serde::{Deserialize, Serialize};
 use skein_gossip::planted::{self, Bug};
 
-use crate::gate::GateError;
 use crate::leaf::{Edit, LeafPath, Scalar};
 use crate::object::{Authorship, Leaf, ObjectState, StoredChange};
+use crate::validation::ValidationError;
 use crate::{Hlc, Message, WriteId, linear};
 
 /// The kind whose objects are decided in order; no other has snapshots.
@@ -50,7 +50,7 @@ fn rank(change: &StoredChange) -> Rank {
     (term(change.decided), change.stamp, change.id)
 }
 
-/// The term counts before the clock: an earlier leader, with a clock that is ahead, may have decided what nobody upheld.
+/// The term counts before the clock: an earlier leader, with a clock that is ahead, may have decided what nobody accepted.
 fn term(decided: Option<u64>) -> u64 {
     if planted::is(Bug::OlderDecisionWins) { 0 } else { decided.unwrap_or_default() }
 }
@@ -100,17 +100,17 @@ pub(crate) fn take(
     state: &ObjectState,
     expanded: &ExpandedChange,
     stored: &Arc<StoredChange>,
-) -> Result<ObjectState, GateError> {
+) -> Result<ObjectState, ValidationError> {
     if state.key().kind().as_str() != KIND {
-        return Err(GateError::Invalid("it replaces an object of a kind that is merged"));
+        return Err(ValidationError::Invalid("it replaces an object of a kind that is merged"));
     }
     if state.changes().values().any(|known| rank(known) > rank(stored)) {
-        return Err(GateError::Known);
+        return Err(ValidationError::Known);
     }
     let empty = ObjectState::empty(state.key().clone());
     let leaves = linear::leaves_after(&empty, expanded, stored);
-    let leaves = leaves.ok_or(GateError::Invalid("a snapshot that is not written as all are"))?;
-    let past = past_of(&leaves).ok_or(GateError::Invalid("a snapshot that does not say what was before"))?;
+    let leaves = leaves.ok_or(ValidationError::Invalid("a snapshot that is not written as all are"))?;
+    let past = past_of(&leaves).ok_or(ValidationError::Invalid("a snapshot that does not say what was before"))?;
     Ok(empty.followed_by(leaves, stored).with_past(past.born, past.generation))
 }
 

@@ -12,23 +12,23 @@ use skein_gossip::{Keypair, NodeId, Now};
 use crate::blob::{BlobTable, MAX_BLOB_BYTES};
 use crate::digest::{DigestTable, Item};
 use crate::envelope::{Body, Envelope, EnvelopeError, Sequence};
-use crate::gate::{self, GateError};
+use crate::incarnations::IncarnationTable;
 use crate::keyring::Keyring;
-use crate::lives::LifeTable;
 use crate::members::{self, Members};
-use crate::memo::Memo;
+use crate::merge_cache::MergeCache;
 use crate::object::{self, Authorship, ObjectState};
 use crate::opened::Opened;
 use crate::rotations::Rotations;
+use crate::validation::{self, ValidationError};
 use crate::{ClusterId, Edit, Hlc, Kind, Message, NameKey, ObjectKey, WriteId, checkpoint, rotations, snapshot};
 
-mod aside;
 mod clock;
 mod compaction;
 mod decided;
-#[cfg(test)]
-pub(crate) mod desk;
 mod epochs;
+mod external;
+#[cfg(test)]
+pub(crate) mod fixture;
 mod receive;
 mod restore;
 mod statements;
@@ -111,13 +111,13 @@ pub enum EditError {
     /// The object or one of its owners is over.
     #[error("{0} is over: it or one of its owners was deleted")]
     Over(ObjectKey),
-    /// The edit does not pass the gate that peers would put it through.
+    /// The edit does not pass validation that peers would put it through.
     #[error("{key}: {reason}")]
     Refused {
         /// The object.
         key: ObjectKey,
         /// Why.
-        reason: GateError,
+        reason: ValidationError,
     },
     /// The name is not one that a key may hold.
     #[error("\"{0}\" cannot be a name: at most 253 bytes without white space, /, @ and :")]
@@ -136,11 +136,11 @@ pub struct Store {
     actor: Vec<u8>,
     next_number: u64,
     clock: Hlc,
-    memo: Memo,
+    merge_cache: MergeCache,
     objects: BTreeMap<ObjectKey, Arc<ObjectState>>,
     blobs: BlobTable,
     by_kind: BTreeMap<Kind, BTreeSet<ObjectKey>>,
-    lives: LifeTable,
+    incarnations: IncarnationTable,
     reports: BTreeMap<(NodeId, Arc<str>), Arc<Report>>,
     members: Members,
     rotations: Rotations,
@@ -163,17 +163,17 @@ pub struct Store {
 impl Store {
     /// An empty store.
     #[must_use]
-    pub fn new(identity: Identity, memo: Memo) -> Self {
+    pub fn new(identity: Identity, merge_cache: MergeCache) -> Self {
         Store {
             actor: object::actor(&identity.keys.node_id(), identity.nonce),
             identity,
             next_number: 1,
             clock: Hlc::default(),
-            memo,
+            merge_cache,
             objects: BTreeMap::new(),
             blobs: BlobTable::default(),
             by_kind: BTreeMap::new(),
-            lives: LifeTable::default(),
+            incarnations: IncarnationTable::default(),
             reports: BTreeMap::new(),
             members: Members::default(),
             rotations: Rotations::default(),
@@ -225,18 +225,18 @@ impl Store {
     /// Whether an object exists and neither it nor an owner of it is over.
     #[must_use]
     pub fn is_live(&self, key: &ObjectKey) -> bool {
-        self.objects.contains_key(key) && self.lives.is_live(key)
+        self.objects.contains_key(key) && self.incarnations.is_live(key)
     }
 
-    /// Whether a life, or one of its owners', has ended; a key that no node makes never began.
+    /// Whether an incarnation, or one of its owners', has ended; a key that no node makes never began.
     #[must_use]
     pub fn is_over(&self, key: &ObjectKey) -> bool {
-        !key.check() || !self.lives.is_live(key)
+        !key.check() || !self.incarnations.is_live(key)
     }
 
     /// All live objects, in the order of their keys.
     pub fn objects(&self) -> impl Iterator<Item = &Arc<ObjectState>> {
-        self.objects.iter().filter(|(key, _)| self.lives.is_live(key)).map(|(_, object)| object)
+        self.objects.iter().filter(|(key, _)| self.incarnations.is_live(key)).map(|(_, object)| object)
     }
 
     /// How many live objects of a kind there are.
@@ -262,14 +262,14 @@ impl Store {
 
     /// The key that a creation of this name takes now.
     #[must_use]
-    pub fn next_life(&self, name: &NameKey) -> ObjectKey {
-        name.life(self.lives.next(name))
+    pub fn next_incarnation(&self, name: &NameKey) -> ObjectKey {
+        name.life(self.incarnations.next(name))
     }
 
     /// The live object of this name, if there is one.
     #[must_use]
-    pub fn current_life(&self, name: &NameKey) -> Option<ObjectKey> {
-        Some(self.next_life(name)).filter(|key| self.is_live(key))
+    pub fn current_incarnation(&self, name: &NameKey) -> Option<ObjectKey> {
+        Some(self.next_incarnation(name)).filter(|key| self.is_live(key))
     }
 
     /// A section of a node's reports.
@@ -308,19 +308,19 @@ impl Store {
         &self.reported
     }
 
-    /// The names of which a life was deleted, each with the highest such life. Those below a dead owner are not among them.
+    /// The names of which an incarnation was deleted, each with the highest such incarnation. Those below a dead owner are not among them.
     pub fn deletions(&self) -> impl Iterator<Item = (&NameKey, u32)> {
-        self.lives.deletions()
+        self.incarnations.deletions()
     }
 
     /// The statement that holds a name's deletion number.
     pub(crate) fn deletion(&self, name: &NameKey) -> Option<Arc<Envelope>> {
-        self.lives.deletion(name).map(|(_, envelope)| envelope.clone())
+        self.incarnations.deletion(name).map(|(_, envelope)| envelope.clone())
     }
 
-    /// Whether neither a key's life nor an owner's is known to be over; the object itself need not be here.
+    /// Whether neither a key's incarnation nor an owner's is known to be over; the object itself need not be here.
     pub(crate) fn could_live(&self, key: &ObjectKey) -> bool {
-        self.lives.is_live(key)
+        self.incarnations.is_live(key)
     }
 
     pub(crate) fn report_envelope(&self, node: &NodeId, section: &str) -> Option<Arc<Envelope>> {
@@ -383,7 +383,7 @@ impl Store {
         if !key.check() {
             return Err(EditError::BadName(key.name().chars().take(64).collect()));
         }
-        if !self.lives.is_live(key) {
+        if !self.incarnations.is_live(key) {
             return Err(EditError::Over(key.clone()));
         }
         let state = self.state_of(key);
@@ -392,8 +392,8 @@ impl Store {
         let by = Authorship { actor: self.actor.clone(), stamp, message: message.chars().take(256).collect() };
         let mut edits = Cow::Borrowed(edits);
         let mut said = self.texts_mentioned(key, &mut edits);
-        let aside = self.set_aside(&state, &edits, stamp);
-        let (edits, texts) = aside.map_or((edits, Vec::new()), |set| (Cow::Owned(set.edits), set.texts));
+        let external = self.externalize(&state, &edits, stamp);
+        let (edits, texts) = external.map_or((edits, Vec::new()), |set| (Cow::Owned(set.edits), set.texts));
         if let Some((_, text)) = texts.iter().find(|(_, text)| text.len() > MAX_BLOB_BYTES) {
             return Err(EditError::ValueTooLong(text.len()));
         }
@@ -401,9 +401,9 @@ impl Store {
         let body = Body::Change { key: key.clone(), layout: self.identity.layout_version, chunk: chunk.clone() };
         let opened = Opened::new(self.seal(&body), body);
         let mut merged = state;
-        gate::admit_own(&self.memo, &mut merged, opened.envelope(), &chunk)
+        validation::admit_own(&self.merge_cache, &mut merged, opened.envelope(), &chunk)
             .map_err(|reason| EditError::Refused { key: key.clone(), reason })?;
-        self.memo.keep_verified(opened.envelope().digest(), &opened);
+        self.merge_cache.keep_verified(opened.envelope().digest(), &opened);
         self.put_object(&merged, &opened);
         said.extend(self.say_texts(key, texts));
         said.push(opened.envelope().clone());
@@ -420,9 +420,9 @@ impl Store {
         snapshot::author(state, edits, &by)
     }
 
-    /// Ends an object's life, and with it all that it owns. `None`: it is over already.
+    /// Ends an object's incarnation, and with it all that it owns. `None`: it is over already.
     pub fn delete(&mut self, now: Now, key: &ObjectKey) -> Option<Arc<Envelope>> {
-        if !self.lives.is_live(key) {
+        if !self.incarnations.is_live(key) {
             return None;
         }
         let stamp = self.tick(now);
@@ -452,7 +452,7 @@ impl Store {
 
     fn say(&mut self, now: Now, body: Body) -> Arc<Envelope> {
         let opened = Opened::new(self.seal(&body), body);
-        self.memo.keep_verified(opened.envelope().digest(), &opened);
+        self.merge_cache.keep_verified(opened.envelope().digest(), &opened);
         self.take_in(now, &opened);
         self.settle_members();
         opened.envelope().clone()
@@ -505,16 +505,16 @@ impl Store {
         self.objects.insert(key.clone(), object.clone());
         self.settle_blobs(object);
         self.note_if_due(object);
-        for name in self.lives.learn(&key) {
+        for name in self.incarnations.learn(&key) {
             self.sweep(&name, None);
         }
-        if self.lives.is_live(&key) {
+        if self.incarnations.is_live(&key) {
             self.by_kind.entry(key.kind().clone()).or_default().insert(key.clone());
         }
         self.changed.insert(StoreChange::Object(key));
     }
 
-    /// Lets go of everything within the lives of `name` that are over. The deleter, if it is known, with the life that it
+    /// Lets go of everything within the lives of `name` that are over. The deleter, if it is known, with the incarnation that it
     /// deleted and what it had seen of that.
     fn sweep(&mut self, name: &NameKey, deleter: Option<(u32, NodeId, &[WriteId])>) {
         let first = name.life(1);
@@ -525,7 +525,7 @@ impl Store {
         };
         let candidates = self.objects.range(first.clone()..).take_while(|(key, _)| within(key));
         let over: Vec<ObjectKey> =
-            candidates.map(|(key, _)| key).filter(|key| !self.lives.is_live(key)).cloned().collect();
+            candidates.map(|(key, _)| key).filter(|key| !self.incarnations.is_live(key)).cloned().collect();
         for key in &over {
             let Some(object) = self.objects.remove(key) else { continue };
             let last = unseen::Last { texts: self.let_go(key, &BTreeSet::new()), object: object.clone() };
@@ -548,7 +548,7 @@ impl Store {
                 None => self.ended_before_its_deletion(last),
             }
         }
-        for name in self.lives.forget_within(name) {
+        for name in self.incarnations.forget_within(name) {
             self.wanted.set(Item::Deletion(name.clone()), None);
             self.records.push(deletion_record(&name, None));
         }

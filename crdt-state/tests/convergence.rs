@@ -8,9 +8,10 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use skein_crdt_state::exchange::Exchange;
 use skein_crdt_state::keyring::{DataKey, EpochId, Keyring};
-use skein_crdt_state::memo::MemoLimits;
+use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::{
-    ClusterId, Edit, Envelope, Identity, Kind, Memo, NameKey, ObjectKey, Received, Scalar, Store, WriteId, members,
+    ClusterId, Edit, Envelope, Identity, Kind, MergeCache, NameKey, ObjectKey, Received, Scalar, Store, WriteId,
+    members,
 };
 use skein_gossip::{Instant, Keypair, Now};
 
@@ -62,7 +63,7 @@ struct Replica {
 struct World {
     replicas: Vec<Replica>,
     cluster: ClusterId,
-    memo: Memo,
+    merge_cache: MergeCache,
     clock: u64,
     /// What was written: object, path, by which change.
     written: Vec<(ObjectKey, String, WriteId)>,
@@ -88,9 +89,9 @@ fn identity(cluster: ClusterId, replica: usize, start: u64) -> Identity {
 impl World {
     fn new() -> Self {
         let cluster = members::cluster_id(&keys(0).node_id(), &NONCE);
-        let memo = Memo::new(MemoLimits::SIMULATOR);
+        let merge_cache = MergeCache::new(MergeCacheLimits::SIMULATOR);
         let replica = |r| Replica {
-            store: Store::new(identity(cluster, r, 0), memo.clone()),
+            store: Store::new(identity(cluster, r, 0), merge_cache.clone()),
             disk: Disk::new(),
             said: Vec::new(),
             starts: 0,
@@ -98,8 +99,14 @@ impl World {
             wall_ms: 1_700_000_000_000 + 200_000 * r as u64,
         };
         let replicas = (0..REPLICAS).map(replica).collect();
-        let mut world =
-            World { replicas, cluster, memo: memo.clone(), clock: 0, written: Vec::new(), deleted: BTreeSet::new() };
+        let mut world = World {
+            replicas,
+            cluster,
+            merge_cache: merge_cache.clone(),
+            clock: 0,
+            written: Vec::new(),
+            deleted: BTreeSet::new(),
+        };
         let now = world.now(0);
         let mut first = vec![world.replicas[0].store.found(now, NONCE, "n0")];
         for r in 1..REPLICAS {
@@ -137,7 +144,7 @@ impl World {
 
     fn name(&self, r: usize, name: u8) -> Option<NameKey> {
         let namespace = NameKey::root(&Kind::new("Namespace"), "a");
-        let owner = self.replicas[r].store.current_life(&namespace)?;
+        let owner = self.replicas[r].store.current_incarnation(&namespace)?;
         Some(owner.name_of_child(&Kind::new("ConfigMap"), &format!("c{name}")))
     }
 
@@ -145,14 +152,15 @@ impl World {
         match op {
             Op::Edit(r, name, path, value) => self.edit(r, name, path, value),
             Op::Delete(r, name) => {
-                let Some(key) = self.name(r, name).and_then(|name| self.replicas[r].store.current_life(&name)) else {
+                let Some(key) = self.name(r, name).and_then(|name| self.replicas[r].store.current_incarnation(&name))
+                else {
                     return;
                 };
                 self.delete(r, &key);
             }
             Op::DeleteNamespace(r) => {
                 let namespace = NameKey::root(&Kind::new("Namespace"), "a");
-                if let Some(key) = self.replicas[r].store.current_life(&namespace) {
+                if let Some(key) = self.replicas[r].store.current_incarnation(&namespace) {
                     self.delete(r, &key);
                 }
             }
@@ -179,7 +187,7 @@ impl World {
 
     fn edit(&mut self, r: usize, name: u8, path: u8, value: i64) {
         let Some(name) = self.name(r, name) else { return };
-        let (key, now) = (self.replicas[r].store.next_life(&name), self.now(r));
+        let (key, now) = (self.replicas[r].store.next_incarnation(&name), self.now(r));
         let path = format!("data.p{path}");
         let store = &mut self.replicas[r].store;
         if let Some(envelope) = store.edit(now, &key, &[Edit::set(&path, Scalar::Int(value))], "t").unwrap().pop() {
@@ -200,7 +208,7 @@ impl World {
     /// A restart loses what was not saved, which is nothing here, and gets a new boot and actor.
     fn restart(&mut self, r: usize) {
         self.replicas[r].starts += 1;
-        let store = Store::new(identity(self.cluster, r, self.replicas[r].starts), self.memo.clone());
+        let store = Store::new(identity(self.cluster, r, self.replicas[r].starts), self.merge_cache.clone());
         self.replicas[r].store = store;
         let rows: Vec<_> = self.replicas[r].disk.iter().map(|((t, k), v)| (t.clone(), k.clone(), v.clone())).collect();
         let now = self.now(r);

@@ -16,7 +16,7 @@ pub const OFFENCES_WITHIN: Duration = Duration::from_secs(60);
 pub const REFUSED_FOR: Duration = Duration::from_secs(10);
 /// The longest that a member is refused at a time.
 pub const REFUSED_AT_MOST: Duration = Duration::from_secs(600);
-/// A member that was neither refused nor broke a rule for so long begins anew.
+/// A member that was neither refused nor broke a rule for so long begins again.
 pub const FORGIVEN_AFTER: Duration = Duration::from_secs(3600);
 /// How many offenders are remembered; the one that is quiet for the longest time gives way.
 pub const OFFENDERS: usize = 1024;

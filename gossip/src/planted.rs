@@ -51,7 +51,7 @@ pub enum Bug {
     LocksDecidedApart,
     /// A leader decides on Leases without asking what was decided before its term.
     LeaseWithoutRecall,
-    /// Nobody seals anew what is under an epoch that is over.
+    /// Nobody seals again what is under an epoch that is over.
     SealsStay,
     /// What is made again of a deleted life counts as written now.
     MadeAgainIsNew,

@@ -84,14 +84,14 @@ impl Watch {
         self.removed.sends(world, from, to)
     }
 
-    /// A host begins anew with an empty disk.
-    pub fn begins_anew(&mut self, host: usize) {
+    /// A host begins again with an empty disk.
+    pub fn starts_empty(&mut self, host: usize) {
         self.votes.forget(host);
     }
 
     /// A removed host comes with a disk as it was before.
     pub fn goes_back(&mut self, host: usize, node: NodeId) {
-        self.begins_anew(host);
+        self.starts_empty(host);
         self.words.goes_back(node);
     }
 

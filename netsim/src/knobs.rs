@@ -114,7 +114,7 @@ pub struct Faults {
 }
 
 /// The first seed whose users may write values that are kept beside the document.
-const FIRST_WITH_ASIDE: u64 = 10_000;
+const FIRST_WITH_EXTERNAL_VALUES: u64 = 10_000;
 
 /// The first seed in which clients may compete for a lock.
 const FIRST_WITH_CANDIDATES: u64 = 200_000;
@@ -251,7 +251,7 @@ impl Knobs {
             // It was added later, so it is drawn apart, and the seeds that were swept before stay what they were.
             aside_permille: {
                 let mut later = random::from_seed(seed ^ 0x6173_6964);
-                later.random_range(100..900) * u64::from(later.random_bool(0.5) && seed >= FIRST_WITH_ASIDE)
+                later.random_range(100..900) * u64::from(later.random_bool(0.5) && seed >= FIRST_WITH_EXTERNAL_VALUES)
             },
             candidate_every_ms: {
                 let mut later = random::from_seed(seed ^ 0x6c6f_636b);

@@ -21,7 +21,7 @@ pub struct Links {
     connections: BTreeMap<(usize, usize), Connection>,
     /// To whom each host has one.
     neighbours: BTreeMap<usize, BTreeSet<usize>>,
-    next_life: u64,
+    next_incarnation: u64,
     dropped: u64,
 }
 
@@ -90,11 +90,11 @@ impl Links {
         if self.connections.contains_key(&pair(a, b)) {
             return None;
         }
-        self.next_life += 1;
-        self.connections.insert(pair(a, b), Connection { life: self.next_life, ..Connection::default() });
+        self.next_incarnation += 1;
+        self.connections.insert(pair(a, b), Connection { life: self.next_incarnation, ..Connection::default() });
         self.neighbours.entry(a).or_default().insert(b);
         self.neighbours.entry(b).or_default().insert(a);
-        Some(self.next_life)
+        Some(self.next_incarnation)
     }
 
     /// Ends a connection, and all that is on its way on it; whether it stood.

@@ -55,7 +55,7 @@ pub struct Oracle {
     /// virtual microseconds.
     gone: BTreeMap<String, u64>,
     /// To whom hosts have left what they held.
-    heirs: BTreeMap<usize, BTreeSet<usize>>,
+    hand_off_targets: BTreeMap<usize, BTreeSet<usize>>,
     /// What each change and each decision on a lock was built on, of which nobody keeps more than the last.
     built_on: BTreeMap<WriteId, Vec<WriteId>>,
     histories: history::Histories,
@@ -120,7 +120,7 @@ impl Oracle {
         self.damaged.get(&key.to_string()).is_some_and(|hosts| hosts.contains(&host))
     }
 
-    /// A host was removed, or whoever alone had admitted it was: what it and its like have written apart is not taken.
+    /// A host was removed, or whoever alone had admitted it was: what it and its like have written concurrently is not taken.
     pub fn is_out(&mut self, host: usize) {
         self.out.insert(host);
     }
@@ -136,8 +136,8 @@ impl Oracle {
     }
 
     /// A host leaves all that it holds to another.
-    pub fn leaves_to(&mut self, host: usize, heir: usize) {
-        self.heirs.entry(host).or_default().insert(heir);
+    pub fn leaves_to(&mut self, host: usize, hand_off_target: usize) {
+        self.hand_off_targets.entry(host).or_default().insert(hand_off_target);
     }
 
     /// These hosts hold what a user is about to be told of.
@@ -166,7 +166,13 @@ impl Oracle {
     pub fn may_be_lost(&self, asked: &Asked) -> bool {
         let (reply, was_on_one) = match &asked.answer {
             _ if self.out.contains(&asked.peer) || self.out.contains(&asked.author) => return true,
-            _ if self.heirs.get(&asked.peer).is_some_and(|heirs| !heirs.is_disjoint(&self.out)) => return true,
+            _ if self
+                .hand_off_targets
+                .get(&asked.peer)
+                .is_some_and(|hand_off_targets| !hand_off_targets.is_disjoint(&self.out)) =>
+            {
+                return true;
+            }
             Answer::DoneWithWarning(reply) => (reply, true),
             Answer::Done(reply) => (reply, self.has_left || !self.out.is_empty()),
             _ => return false,

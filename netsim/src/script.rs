@@ -143,7 +143,7 @@ impl Script {
         let owner = NameKey::root(&Kind::new("Namespace"), "default").life(1);
         let name = owner.name_of_child(&Kind::new("ConfigMap"), name);
         let store = self.node(peer).store();
-        store.object(&store.current_life(&name)?)?.get(&format!("data.{key}"))?.as_int()
+        store.object(&store.current_incarnation(&name)?)?.get(&format!("data.{key}"))?.as_int()
     }
 
     /// What the user was told of a write.

@@ -116,7 +116,7 @@ fn choose(world: &mut World, peer: usize, namespace: &str, name: &str) -> Option
 /// The life of a name that a peer shows.
 #[must_use]
 pub fn current(world: &World, peer: usize, name: &NameKey) -> Option<ObjectKey> {
-    world.hosts[peer].node.as_ref()?.store().current_life(name)
+    world.hosts[peer].node.as_ref()?.store().current_incarnation(name)
 }
 
 /// Two users edit the same field at two peers at the same time; what the second does.
@@ -138,9 +138,9 @@ fn edit_config(world: &mut World, peer: usize, name: NameKey) -> WriteOp {
     let value = world.workload.next + 1;
     // Drawn from the number itself: a seed that keeps nothing aside keeps all it draws. So it is with deletions below.
     let drawn = value.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let is_aside = drawn % 1000 < world.knobs.aside_permille;
-    let value = match is_aside {
-        true => Scalar::Aside(format!("text {value}").into()),
+    let is_external = drawn % 1000 < world.knobs.aside_permille;
+    let value = match is_external {
+        true => Scalar::External(format!("text {value}").into()),
         false => Scalar::Int(i64::try_from(value).unwrap_or(0)),
     };
     let edits = vec![Edit::set(&path, value)];

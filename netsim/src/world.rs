@@ -9,8 +9,8 @@ use skein_core::node::{Input, Lane};
 use skein_core::request::RequestId;
 use skein_core::runtime::network::PodNetwork;
 use skein_core::runtime::{ContainerRef, RuntimeAction, RuntimeEvent};
-use skein_crdt_state::memo::MemoLimits;
-use skein_crdt_state::{ClusterId, Envelope, Kind, Layout, Memo, Sequence, members};
+use skein_crdt_state::merge_cache::MergeCacheLimits;
+use skein_crdt_state::{ClusterId, Envelope, Kind, Layout, MergeCache, Sequence, members};
 use skein_gossip::{NodeId, Rng, random};
 
 use crate::checks::{self, Watch};
@@ -171,7 +171,7 @@ pub struct World {
     pub spread: Option<Spread>,
     cluster: ClusterId,
     nonce: [u8; 32],
-    memo: Memo,
+    merge_cache: MergeCache,
     numbers: BTreeMap<NodeId, usize>,
     /// Who asked to be let in under which request, and where.
     asked: BTreeMap<RequestId, (usize, usize)>,
@@ -222,7 +222,7 @@ impl World {
             spread: None,
             cluster,
             nonce,
-            memo: Memo::new(MemoLimits::SIMULATOR),
+            merge_cache: MergeCache::new(MergeCacheLimits::SIMULATOR),
             asked: BTreeMap::new(),
             tokens_made: 0,
             introductions: Vec::new(),

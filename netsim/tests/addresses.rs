@@ -61,7 +61,7 @@ fn serve(script: &mut Script, peer: usize, name: &str) -> NameKey {
 
 fn address(script: &Script, service: &NameKey) -> String {
     let store = script.node(0).store();
-    let object = store.object(&store.current_life(service).unwrap()).unwrap();
+    let object = store.object(&store.current_incarnation(service).unwrap()).unwrap();
     object.get("spec.clusterIP").and_then(Scalar::as_str).unwrap().to_owned()
 }
 

@@ -143,7 +143,7 @@ fn renewed(world: &World) -> Vec<(Option<i64>, usize)> {
     let name = in_default(world, LOCK_KIND, "lock");
     let look = |host: &skein_netsim::host::Host| {
         let store = host.node.as_ref().unwrap().store();
-        let lock = store.object(&store.current_life(&name).unwrap()).unwrap();
+        let lock = store.object(&store.current_incarnation(&name).unwrap()).unwrap();
         (lock.get("spec.renewTime").and_then(Scalar::as_int), lock.changes().len())
     };
     world.hosts.iter().map(look).collect()

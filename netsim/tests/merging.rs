@@ -97,7 +97,7 @@ fn what_is_made_again_does_not_replace_what_was_written_after_it() {
     pass(&mut world, 10);
     let value = |world: &World, peer: usize| {
         let store = world.hosts[peer].node.as_ref().unwrap().store();
-        store.object(&store.current_life(&name).unwrap()).unwrap().get("data.x").and_then(Scalar::as_int)
+        store.object(&store.current_incarnation(&name).unwrap()).unwrap().get("data.x").and_then(Scalar::as_int)
     };
     assert_eq!((value(&world, 0), value(&world, 1)), (Some(1), Some(1)), "it was made again");
     world.heal();

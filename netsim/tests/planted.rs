@@ -80,7 +80,7 @@ const PLANTED: [Planted; 31] = [
     Planted {
         bug: Bug::LocksDecidedApart,
         knobs: &["candidate_every_ms=20", "partition_every_ms=3000"],
-        // Of two decisions that were made apart one is on no disk after the merge.
+        // Of two decisions that were made concurrently one is on no disk after the merge.
         checks: &["locks", "durable"],
         within: 10,
     },

@@ -98,7 +98,7 @@ fn a_sweep_that_is_killed_has_its_record_of_all_finished_seeds() {
 }
 
 #[test]
-fn other_knobs_or_another_program_start_anew() {
+fn other_knobs_or_another_program_start_again() {
     let record = file("anew");
     let kept = ["--resume", record.to_str().unwrap()];
     assert_eq!(sweep("0..2", &kept).status.code(), Some(0));

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 pub use skein_core::network::subnet::ClusterRange as PodRange;
 use skein_core::node::{Input, Node, NodeConfig, SPEAKS, StartError, check_name};
-use skein_crdt_state::memo::MemoLimits;
-use skein_crdt_state::{ClusterId, Memo};
+use skein_crdt_state::merge_cache::MergeCacheLimits;
+use skein_crdt_state::{ClusterId, MergeCache};
 use skein_gossip::{Keypair, NodeId, planted};
 use skein_net::{NetConfig, NetError, NetEvent, NetHandle};
 use tokio::sync::{mpsc, watch};
@@ -57,12 +57,12 @@ mod why;
 
 use account_tokens::AccountTokens;
 use addresses::Own;
-use admission::Doorkeeper;
+use admission::AdmissionService;
 pub use admission::JoinError;
 pub(crate) use admission::become_client;
 use clock::Clock;
 use core_task::{Access, Shell};
-use enter::{Entry, Place, enter};
+use enter::{Entry, NodeStorage, enter};
 use events::{Streams, forward};
 use identity::{AddressBook, ClusterFile, IdentityError};
 use keys::Keeper;
@@ -199,7 +199,7 @@ pub async fn run(config: DaemonConfig) -> Result<(), DaemonError> {
         warn!(%cluster, folder = %folder.display(), "this data directory belonged to another cluster, whose data is kept in a folder of its own");
         (database, rows) = disk::open(&config.data_dir)?;
     }
-    let place = Place { dir: &config.data_dir, seal: &seal, database: &database };
+    let place = NodeStorage { dir: &config.data_dir, seal: &seal, database: &database };
     let entry = enter(&config, place, &mut rows, goes_on, admitted, &keys)?;
     assemble(config, keys, seal, entry, database, rows, access, net, events, stop).await
 }
@@ -319,7 +319,7 @@ async fn assemble(
         has_state: AtomicBool::default(),
     });
     let opened = Arc::new(OnceLock::new());
-    let door = Doorkeeper {
+    let door = AdmissionService {
         cluster: entry.cluster,
         core: handle.clone(),
         keeper: keeper.clone(),
@@ -396,7 +396,7 @@ fn node_config(
         seed,
         layout: skein_kube::schema::layout(),
         built_in: skein_kube::built_in::all(),
-        memo: Memo::new(MemoLimits::DAEMON),
+        merge_cache: MergeCache::new(MergeCacheLimits::DAEMON),
         serves_api: true,
         ca_certificate: entry.epochs.authorities(api::shell::now_ms()),
         keyring: entry.epochs.keyring(),
@@ -416,7 +416,7 @@ fn start_disk(dir: &Path, database: redb::Database, handle: &CoreHandle) -> Resu
     })?)
 }
 
-/// Writes down what runs this node's containers, since its next start must not choose anew.
+/// Writes down what runs this node's containers, since its next start must not choose again.
 fn note_runtime(config: &DaemonConfig, file: &ClusterFile, kind: &str) -> Result<(), IdentityError> {
     if file.runtime.as_deref() == Some(kind) {
         return Ok(());

@@ -192,7 +192,7 @@ impl Drop for Disk {
 }
 
 fn write_all(dir: &Path, database: Database, incoming: &mpsc::Receiver<Batch>, mut written: impl FnMut(Written)) {
-    // After an error the database takes nothing more until it has been opened anew; then there is none here.
+    // After an error the database takes nothing more until it has been opened again; then there is none here.
     let mut open = Some(database);
     while let Ok(first) = incoming.recv() {
         let mut batches = vec![first];

@@ -210,7 +210,7 @@ table! {
     watch_events: Counter, "counter", "skein_watch_events_total";
     /// Watches that were cut off because their client did not read.
     watches_cut_off: Counter, "counter", "skein_watches_cut_off_total";
-    /// Times that all watches had to start anew because this daemon fell behind its own changes.
+    /// Times that all watches had to start again because this daemon fell behind its own changes.
     watch_resets: Counter, "counter", "skein_watch_resets_total";
     /// Objects that clients see, all kinds.
     objects: Gauge, "gauge", "skein_objects";

@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use futures::StreamExt as _;
 use skein_core::runtime::{
-    ContainerRef, ContainerSpec, ContainerState, FileSpec, Login, Mount, Place, Port, ProbeAction, Propagation,
-    PullPolicy, RuntimeAction, RuntimeEvent, Security, VolumeKind, VolumeSpec,
+    ContainerRef, ContainerSpec, ContainerState, FileSpec, Login, Mount, Port, ProbeAction, Propagation, PullPolicy,
+    RuntimeAction, RuntimeEvent, Security, VolumeKind, VolumeLocation, VolumeSpec,
 };
 use skein_node::runtime::{
     Attached, DockerClient, LogOptions, Output, RuntimeConfig, RuntimeKind, Size, Wires, image_from_executable,
@@ -406,7 +406,7 @@ fn files(name: &str, text: &str, memory: bool) -> VolumeSpec {
     VolumeSpec { name: name.to_owned(), kind, group: Some(4242) }
 }
 
-fn mount(volume: &str, place: Place) -> Mount {
+fn mount(volume: &str, place: VolumeLocation) -> Mount {
     let read_only = !volume.starts_with("empty");
     Mount {
         volume: volume.to_owned(),
@@ -422,10 +422,10 @@ fn with_volumes(uid: &str, container: &str, line: &str) -> ContainerSpec {
     ContainerSpec {
         id: ContainerRef { container: container.into(), ..id(uid) },
         mounts: vec![
-            mount("config", Place::Disk),
-            mount("secret", Place::Memory),
-            mount("empty", Place::Disk),
-            mount("empty-memory", Place::Memory),
+            mount("config", VolumeLocation::Disk),
+            mount("secret", VolumeLocation::Memory),
+            mount("empty", VolumeLocation::Disk),
+            mount("empty-memory", VolumeLocation::Memory),
         ],
         ..script(uid, line)
     }

@@ -1,4 +1,4 @@
-//! The programs of this workspace that tests run: where they are, built anew if need be.
+//! The programs of this workspace that tests run: where they are, built again if need be.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -57,7 +57,7 @@ pub fn program_with(variable: &str, package: &str, name: &str, feature: Option<&
     Ok(built.join(name))
 }
 
-/// What cargo told this test about its own package would look to build scripts like a change, and much would be built anew.
+/// What cargo told this test about its own package would look to build scripts like a change, and much would be built again.
 fn forget_this_package(build: &mut Command) {
     let own = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR";
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(own)) {

@@ -209,7 +209,7 @@ impl Cluster {
         &self.credentials
     }
 
-    /// Takes the administrator's credentials anew from a member, since a removal ends those of before, and waits until these hosts
+    /// Takes the administrator's credentials again from a member, since a removal ends those of before, and waits until these hosts
     /// answer to them.
     ///
     /// # Errors

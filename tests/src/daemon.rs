@@ -286,7 +286,7 @@ pub fn use_binary(path: &Path) -> Outcome<()> {
 }
 
 /// The `skein` under test: what `SKEIN_BIN` names, or else the one in the target directory that this test was built into,
-/// built anew if need be. Says once which one it is.
+/// built again if need be. Says once which one it is.
 ///
 /// # Errors
 /// When it cannot be built.

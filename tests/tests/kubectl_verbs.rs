@@ -28,7 +28,7 @@ const ASKED: usize = 1;
 /// How long one verb may take.
 const WITHIN_S: u32 = 60;
 const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/kubectl.md");
-/// Set to write the table anew.
+/// Set to write the table again.
 const REWRITE: &str = "SKEIN_WRITE_TABLE";
 
 #[test]

@@ -217,7 +217,7 @@ fn alone(cluster: &mut Cluster) -> Outcome<String> {
     cluster.lab().cut(leader)?;
     let path = format!("{LEASES}/lock");
     let begun = Instant::now();
-    // It may believe for a moment that the others still back it; then what it decides is upheld by nobody.
+    // It may believe for a moment that the others still back it; then what it decides is accepted by nobody.
     let mut answers = Vec::new();
     while begun.elapsed() < PHASE {
         let mut lease = cluster.api(leader).get(&path)?;

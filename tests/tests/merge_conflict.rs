@@ -23,7 +23,7 @@ const NOTICED: Duration = Duration::from_secs(4);
 type Step = fn(&mut Cluster) -> Outcome<String>;
 
 const STEPS: [(&str, Step); 4] = [
-    ("both sides of a cut edit one Deployment", edited_apart),
+    ("both sides of a cut edit one Deployment", edited_concurrently),
     ("after the heal both edits stand, and one value of the field that both set", both_stand),
     ("an event, describe and skein why name the other value, its author, peer and time", told),
     ("setting the field again ends it", settled),
@@ -66,7 +66,7 @@ fn events(cluster: &Cluster, at: usize) -> Outcome<Vec<Value>> {
     Ok(items.into_iter().filter(|event| event["reason"] == "MergeConflict").collect())
 }
 
-fn edited_apart(cluster: &mut Cluster) -> Outcome<String> {
+fn edited_concurrently(cluster: &mut Cluster) -> Outcome<String> {
     cluster.kubectl_says(1, &["apply", "-f", "-"], &web())?;
     for at in ALL {
         eventually(&format!("the Deployment at h{at}"), SOON, || deployment(cluster, at).map(|_| ()))?;

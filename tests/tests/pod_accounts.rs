@@ -29,7 +29,7 @@ const STEPS: [(&str, Step); 8] = [
     ("who wants no token gets none", opted_out),
     ("the pods of a Deployment have it too, and do not start without their account", deployed),
     ("a node that mounts nothing runs its pods without a token", unmounted),
-    ("another life of the daemon signs anew", signed_anew),
+    ("another life of the daemon signs anew", signed_again),
     ("a token of a deleted pod counts no more", ended),
 ];
 
@@ -199,7 +199,7 @@ fn unmounted(cluster: &mut Cluster) -> Outcome<String> {
     Ok("a process runs, and knows where its node's API is".to_owned())
 }
 
-fn signed_anew(cluster: &mut Cluster) -> Outcome<String> {
+fn signed_again(cluster: &mut Cluster) -> Outcome<String> {
     let before = token(cluster, "program")?;
     cluster.daemon(2).kill9();
     cluster.start_again(2)?;

@@ -23,7 +23,7 @@ const STEPS: [(&str, Step); 5] = [
     ("a member hears that it is out, and stops", removed),
     ("its key stays out", stays_out),
     ("a token that it had made lets nobody in", its_token),
-    ("a member that was apart is out after the heal", removed_apart),
+    ("a member that was apart is out after the heal", removed_concurrently),
 ];
 
 #[test]
@@ -111,7 +111,7 @@ fn its_token(cluster: &mut Cluster) -> Outcome<String> {
     Ok(said.lines().last().unwrap_or_default().to_owned())
 }
 
-fn removed_apart(cluster: &mut Cluster) -> Outcome<String> {
+fn removed_concurrently(cluster: &mut Cluster) -> Outcome<String> {
     cluster.lab().partition(&[1, 2], &[3, 4])?;
     std::thread::sleep(Duration::from_secs(3));
     skein(cluster, 1, &["remove", "h4"])?;

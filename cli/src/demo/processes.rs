@@ -38,7 +38,7 @@ impl Held {
 pub(crate) fn held_below(data_dir: &Path) -> Vec<Held> {
     let mut children: BTreeMap<Pid, Vec<Pid>> = BTreeMap::new();
     for pid in all() {
-        if let Some((parent, true)) = parent_and_life(pid) {
+        if let Some((parent, true)) = parent_and_incarnation(pid) {
             children.entry(parent).or_default().push(pid);
         }
     }
@@ -59,7 +59,7 @@ pub(crate) fn kill_started_with(path_begin: &Path) -> usize {
     wanted.push(b':');
     let is_ours = |pid: &Pid| {
         *pid != Pid::this()
-            && parent_and_life(*pid).is_some_and(|(_, lives)| lives)
+            && parent_and_incarnation(*pid).is_some_and(|(_, lives)| lives)
             && read(*pid, "environ").split(|&byte| byte == 0).any(|variable| variable.starts_with(&wanted))
     };
     let ours: Vec<Pid> = all().into_iter().filter(is_ours).collect();
@@ -81,7 +81,7 @@ fn read(pid: Pid, file: &str) -> Vec<u8> {
 }
 
 /// Whose child it is, and whether it is more than a zombie.
-fn parent_and_life(pid: Pid) -> Option<(Pid, bool)> {
+fn parent_and_incarnation(pid: Pid) -> Option<(Pid, bool)> {
     let stat = read(pid, "stat");
     let stat = String::from_utf8_lossy(&stat);
     // The program's name is in parentheses and may hold anything.
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(held_below(&dir.path().join("n")), [], "another node's");
         found.kill();
         assert_eq!(shim.wait().unwrap().signal(), Some(9));
-        while parent_and_life(found.processes[0]).is_some_and(|(_, lives)| lives) {
+        while parent_and_incarnation(found.processes[0]).is_some_and(|(_, lives)| lives) {
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
         assert_eq!(held_below(dir.path()), []);

@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::screen::print;
 use crate::settings;
 
-/// Seals the data directory's key anew.
+/// Seals the data directory's key again.
 ///
 /// # Errors
 /// When a daemon runs there, or what opens the directory now is not what was given.

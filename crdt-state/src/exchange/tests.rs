@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::members::Role;
-use crate::store::desk::{NOW, keys, store};
+use crate::store::fixture::{NOW, keys, store};
 use crate::{Body, Edit, Kind, NameKey, Scalar, Sequence};
 
 /// A founder and members, all of whom know each other; and what they know.

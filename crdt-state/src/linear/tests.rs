@@ -10,14 +10,14 @@ use skein_gossip::Keypair;
 
 use super::*;
 use crate::envelope::{Body, Envelope, Sequence};
-use crate::memo::MemoLimits;
+use crate::merge_cache::MergeCacheLimits;
 use crate::object::actor;
-use crate::{ClusterId, Hlc, Kind, Memo, ObjectKey, gate};
+use crate::{ClusterId, Hlc, Kind, MergeCache, ObjectKey, validation};
 
 const PATHS: [&str; 4] = ["spec.replicas", "spec.paused", "data.a", "metadata.labels.b"];
 
-fn memo() -> Memo {
-    Memo::new(MemoLimits { documents: 64, merges: 0, signatures: 0, shares_envelopes: false })
+fn merge_cache() -> MergeCache {
+    MergeCache::new(MergeCacheLimits { documents: 64, merges: 0, signatures: 0, shares_envelopes: false })
 }
 
 /// Somebody who writes.
@@ -41,7 +41,7 @@ fn key() -> ObjectKey {
 
 /// What Automerge writes for the same edits on a document that has the whole history.
 fn by_automerge(state: &ObjectState, edits: &[Edit], by: &Authorship) -> Option<Vec<u8>> {
-    let mut doc = memo().document(state);
+    let mut doc = merge_cache().document(state);
     doc.set_actor(ActorId::from(by.actor.as_slice()));
     let mut transaction = doc.transaction();
     for edit in edits {
@@ -112,7 +112,7 @@ proptest! {
 
     #[test]
     fn a_history_comes_to_the_same_with_documents_and_without(writes in writes()) {
-        let memo = memo();
+        let merge_cache = merge_cache();
         let mut state = Arc::new(ObjectState::empty(key()));
         let mut before = state.clone();
         for (write, stamp) in writes.iter().zip(1..) {
@@ -124,11 +124,11 @@ proptest! {
             prop_assert_eq!(&chunk, &by_automerge(heard_of, &edits, &by));
             let Some(chunk) = chunk else { continue };
             let envelope = sealed(write.by, &chunk);
-            let unused = Memo::new(MemoLimits::DAEMON);
-            let alone = gate::admit(&unused, heard_of, &envelope, &chunk).unwrap();
+            let unused = MergeCache::new(MergeCacheLimits::DAEMON);
+            let alone = validation::admit(&unused, heard_of, &envelope, &chunk).unwrap();
             prop_assert_eq!(unused.documents(), 0, "what was built on all that is there needs no document");
             assert_same(&alone, &as_a_document_shows(&alone));
-            let next = gate::admit(&memo, &state, &envelope, &chunk).unwrap();
+            let next = validation::admit(&merge_cache, &state, &envelope, &chunk).unwrap();
             assert_same(&next, &as_a_document_shows(&next));
             before = state;
             state = next;
@@ -139,7 +139,7 @@ proptest! {
 fn started() -> Arc<ObjectState> {
     let state = ObjectState::empty(key());
     let chunk = author(&state, &[Edit::set("data.a", Scalar::str("x"))], &authorship(0, 1)).unwrap();
-    gate::admit(&memo(), &Arc::new(state), &sealed(0, &chunk), &chunk).unwrap()
+    validation::admit(&merge_cache(), &Arc::new(state), &sealed(0, &chunk), &chunk).unwrap()
 }
 
 /// A change of `data.a` by somebody who may write operations as they like.
@@ -207,7 +207,7 @@ fn another_encoding_of_the_same_operations_is_left_to_the_trial() {
 fn what_was_made_apart_is_left_to_the_trial() {
     let state = started();
     let first = author(&state, &[Edit::set("data.a", Scalar::str("z"))], &authorship(1, 2)).unwrap();
-    let disputed = gate::admit(&memo(), &state, &sealed(1, &first), &first).unwrap();
+    let disputed = validation::admit(&merge_cache(), &state, &sealed(1, &first), &first).unwrap();
     let (expanded, stored) = forged(&state, |_| ());
     assert!(leaves_after(&disputed, &expanded, &stored).is_none());
     assert!(leaves_after(&state, &expanded, &stored).is_some());

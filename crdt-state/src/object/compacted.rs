@@ -99,7 +99,7 @@ impl ObjectState {
             live.entry(value.write).or_default().insert(value.counter);
         }
         let in_order = self.changes_since(&[]);
-        // Each actor's last decision tells an upholder whether any of its decisions was made apart from another.
+        // Each actor's last decision tells an acceptor whether any of its decisions was made concurrently with another.
         let decided = in_order.iter().filter(|change| change.decided.is_some());
         let decided: BTreeMap<&[u8], WriteId> = decided.map(|change| (&change.actor[..], change.id)).collect();
         let stamps = in_order.iter().map(|change| (change.stamp, change.id));

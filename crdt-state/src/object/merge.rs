@@ -12,8 +12,8 @@ use skein_gossip::planted::{self, Bug};
 
 use super::{Contender, Last, Leaf, ObjectState, StoredChange, from_scalar, leaf_of};
 use crate::checkpoint::{Checkpoint, Kept, Role};
-use crate::gate::{self, GateError};
 use crate::opened::Opened;
+use crate::validation::{self, ValidationError};
 use crate::{LeafPath, WriteId};
 
 impl ObjectState {
@@ -22,10 +22,10 @@ impl ObjectState {
         &self,
         expanded: &ExpandedChange,
         change: &Arc<StoredChange>,
-    ) -> Result<Self, GateError> {
+    ) -> Result<Self, ValidationError> {
         let last_op = |actor: &[u8]| self.last_change(actor).map_or(0, |last| last.max_op);
         if expanded.start_op.get() <= last_op(&change.actor) {
-            return Err(GateError::Contradicts("it was not built on its actor's last change"));
+            return Err(ValidationError::Contradicts("it was not built on its actor's last change"));
         }
         let mut next = self.clone();
         next.note(change);
@@ -35,7 +35,7 @@ impl ObjectState {
                 *number < counter && (*actor == expanded.actor_id || *number <= last_op(actor.to_bytes()))
             };
             let (Key::Map(path), true) = (&operation.key, operation.pred.iter().all(is_past)) else {
-                return Err(GateError::Contradicts("it replaces what was never written"));
+                return Err(ValidationError::Contradicts("it replaces what was never written"));
             };
             let is_replaced = |value: &Contender| {
                 let actor = next.changes.get(&value.write).map(|change| &change.actor[..]);
@@ -59,12 +59,16 @@ impl ObjectState {
 
     /// This object merged with the state of a well-formed checkpoint. `signed` has the changes that it names and that were not seen
     /// here, by hash. The result has gaps in its history, so it must be [compacted](ObjectState::compacted) before it is used.
-    pub(crate) fn joined(&self, theirs: &Checkpoint, signed: &BTreeMap<WriteId, Opened>) -> Result<Self, GateError> {
+    pub(crate) fn joined(
+        &self,
+        theirs: &Checkpoint,
+        signed: &BTreeMap<WriteId, Opened>,
+    ) -> Result<Self, ValidationError> {
         let unseen = || theirs.kept().filter(|(actor, sequence, _)| *sequence > self.seen_of(actor));
         let needed = unseen().filter(|(_, _, kept)| kept.role != Role::Recent).map(|(_, _, kept)| kept.id);
         let missing: Vec<WriteId> = needed.filter(|id| !signed.contains_key(id)).collect();
         if !missing.is_empty() {
-            return Err(GateError::Missing(missing));
+            return Err(ValidationError::Missing(missing));
         }
         let mut next = self.clone();
         next.heads.retain(|head| self.stays(head, theirs, |kept| kept.role == Role::Head));
@@ -80,14 +84,15 @@ impl ObjectState {
         }
         for (actor, sequence, kept) in unseen() {
             let Some(said) = signed.get(&kept.id) else { continue };
-            let (expanded, change) = gate::read_alone(said)?;
+            let (expanded, change) = validation::read_alone(said)?;
             if change.actor != actor || change.sequence != sequence {
-                return Err(GateError::Invalid("a checkpoint that gives a change another actor or number"));
+                return Err(ValidationError::Invalid("a checkpoint that gives a change another actor or number"));
             }
             for counter in &kept.live {
                 let place = counter.checked_sub(expanded.start_op.get()).and_then(|place| usize::try_from(place).ok());
                 let value = place.and_then(|place| written(expanded.operations.get(place)?, *counter, &change));
-                let (path, value) = value.ok_or(GateError::Invalid("a checkpoint with a value that nobody wrote"))?;
+                let (path, value) =
+                    value.ok_or(ValidationError::Invalid("a checkpoint with a value that nobody wrote"))?;
                 values.entry(path).or_default().push(value);
             }
             next.note(&change);
@@ -99,7 +104,7 @@ impl ObjectState {
         // The next change counts on from the heads.
         let max_op = next.max_op();
         if next.changes.values().any(|change| change.max_op > max_op) {
-            return Err(GateError::Contradicts("a checkpoint whose heads are not its last changes"));
+            return Err(ValidationError::Contradicts("a checkpoint whose heads are not its last changes"));
         }
         let leaves = values.into_iter().filter_map(|(path, values)| Some((path, leaf_of(values, &next.changes)?)));
         next.leaves = leaves.collect();

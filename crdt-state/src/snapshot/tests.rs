@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
-use crate::store::{Store, desk, tables};
+use crate::store::{Store, fixture, tables};
 use crate::{Kind, NameKey, ObjectKey, Operation, Received};
 use skein_gossip::{Instant, Now};
 
@@ -30,7 +30,7 @@ fn holder(store: &Store) -> Option<&str> {
 
 #[test]
 fn a_lease_that_is_renewed_for_ever_is_one_change_in_memory_and_on_disk() {
-    let (mut a, mut b) = desk::pair(at(1));
+    let (mut a, mut b) = fixture::pair(at(1));
     let mut disk = BTreeMap::new();
     let mut write = |store: &mut Store| {
         for record in store.drain_records() {
@@ -53,14 +53,14 @@ fn a_lease_that_is_renewed_for_ever_is_one_change_in_memory_and_on_disk() {
     assert_eq!(a.state_hash(), b.state_hash());
     assert_eq!(disk.keys().filter(|(table, _)| table == tables::CHANGES).count(), 1);
     let rows = disk.into_iter().map(|((table, key), value)| (table, key, value));
-    let mut again = desk::store(1, 2);
+    let mut again = fixture::store(1, 2);
     assert_eq!(again.restore(at(5), rows), []);
     assert_eq!(again.object(&key()).unwrap().heads(), a.object(&key()).unwrap().heads());
 }
 
 #[test]
 fn the_later_decision_stands_in_whatever_order_they_come_and_the_other_is_known_to_be_over() {
-    let (mut a, mut b) = desk::pair(at(1));
+    let (mut a, mut b) = fixture::pair(at(1));
     let born = renew(&mut a, at(1), 1, "nobody");
     born.iter().for_each(|said| drop(b.receive(at(1), said)));
     let early = renew(&mut a, at(900_000), 4, "a");
@@ -74,7 +74,7 @@ fn the_later_decision_stands_in_whatever_order_they_come_and_the_other_is_known_
 
 #[test]
 fn a_history_of_an_earlier_release_ends_with_the_first_snapshot_and_changes_of_it_that_come_late_are_over() {
-    let (mut a, mut b) = desk::pair(at(1));
+    let (mut a, mut b) = fixture::pair(at(1));
     let edit = |store: &mut Store, ms: u64, value: i64| {
         let edits = [Edit::set("spec.leaseTransitions", Scalar::Int(value))];
         store.edit(at(ms), &key(), &edits, &message("old", 2, false)).unwrap()
@@ -95,7 +95,7 @@ fn a_history_of_an_earlier_release_ends_with_the_first_snapshot_and_changes_of_i
 
 #[test]
 fn who_wrote_a_field_is_known_though_others_repeat_it() {
-    let (mut a, _) = desk::pair(at(1));
+    let (mut a, _) = fixture::pair(at(1));
     let label = "metadata.labels.app";
     a.edit(at(5), &key(), &[Edit::set(label, Scalar::str("x"))], &message("helm", 1, false)).unwrap();
     for second in 1..4 {
@@ -112,7 +112,7 @@ fn who_wrote_a_field_is_known_though_others_repeat_it() {
 
 #[test]
 fn no_other_kind_can_be_replaced_as_a_whole() {
-    let (mut a, _) = desk::pair(at(1));
+    let (mut a, _) = fixture::pair(at(1));
     let key = NameKey::root(&Kind::new("ConfigMap"), "c").life(1);
     let edits = [Edit::set("data.a", Scalar::str("x"))];
     assert!(a.edit(at(1), &key, &edits, &message("m", 1, true)).is_err());
@@ -121,7 +121,7 @@ fn no_other_kind_can_be_replaced_as_a_whole() {
 
 #[test]
 fn what_a_disk_has_lost_of_a_lease_counts_no_more_once_a_later_term_has_decided() {
-    let (mut a, _) = desk::pair(at(1));
+    let (mut a, _) = fixture::pair(at(1));
     renew(&mut a, at(1000), 3, "a");
     let mut rows: Vec<_> = a
         .drain_records()
@@ -130,7 +130,7 @@ fn what_a_disk_has_lost_of_a_lease_counts_no_more_once_a_later_term_has_decided(
         .collect();
     let last = rows.iter().rposition(|row| row.0 == tables::CHANGES).unwrap();
     rows[last].2[40] ^= 1;
-    let mut again = desk::store(1, 2);
+    let mut again = fixture::store(1, 2);
     assert_eq!(again.restore(at(2000), rows).len(), 1);
     again.was_hurt_in_term(3);
     renew(&mut again, at(3000), 3, "b");

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use skein_gossip::{Instant, Now};
 
-use super::{Body, GateError, ObjectKey, ObjectState, Opened, Received, Record, Store, StoreChange};
-use super::{WriteId, change_row, gate, tables};
+use super::{Body, ObjectKey, ObjectState, Opened, Received, Record, Store, StoreChange, ValidationError};
+use super::{WriteId, change_row, tables, validation};
 use crate::checkpoint::{self, COMPACT_AFTER, Checkpoint};
 
 /// The most objects that one call compacts, so that a store of long histories holds nothing up; the rest waits for the next.
@@ -55,7 +55,7 @@ impl Default for Compaction {
 impl Compaction {
     /// Keeps a change whose past is not here: a checkpoint may stand for that.
     pub(super) fn keep(&mut self, key: &ObjectKey, chunk: &[u8], said: &Opened) {
-        if let (true, Ok(id)) = (checkpoint::is_allowed(key), gate::check_chunk(chunk)) {
+        if let (true, Ok(id)) = (checkpoint::is_allowed(key), validation::check_chunk(chunk)) {
             self.room_for(key, said).changes.insert(id, said.clone());
         }
     }
@@ -177,7 +177,7 @@ impl Store {
         // Nobody passes checkpoints on: who took one in before the removal tells of the result in its own.
         let is_removed = self.members.get(&said.envelope().author()).is_some_and(|member| member.is_removed());
         // Of a fork both sides would count as replaced. The change itself comes along, and shows who is to blame.
-        if is_removed || !self.lives.is_live(key) || state.is_forked_from(theirs) {
+        if is_removed || !self.incarnations.is_live(key) || state.is_forked_from(theirs) {
             return Received::Over;
         }
         if state.covers(theirs) {
@@ -186,7 +186,7 @@ impl Store {
         let waiting = self.compaction.room_for(key, said);
         match state.joined(theirs, &waiting.changes) {
             Ok(joined) => self.put_with_checkpoint(now, joined),
-            Err(GateError::Missing(missing)) => {
+            Err(ValidationError::Missing(missing)) => {
                 waiting.checkpoint = Some(said.clone());
                 Received::Missing(key.clone(), missing)
             }
@@ -229,7 +229,7 @@ impl Store {
         let Body::Checkpoint(checkpoint) = said.body() else { return None };
         self.compaction.has_checkpoints = true;
         let by_hash = |said: &Opened| match said.body() {
-            Body::Change { chunk, .. } => Some((gate::check_chunk(chunk).ok()?, said.clone())),
+            Body::Change { chunk, .. } => Some((validation::check_chunk(chunk).ok()?, said.clone())),
             _ => None,
         };
         let empty = ObjectState::empty(checkpoint.key.clone());

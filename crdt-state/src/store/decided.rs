@@ -1,4 +1,4 @@
-//! What the store knows of writes that were decided, for whoever decides the next one or upholds it. Who decides does not live
+//! What the store knows of writes that were decided, for whoever decides the next one or accepts it. Who decides does not live
 //! here.
 
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use crate::object::StoredChange;
 use crate::{Kind, NameKey, ObjectKey, WriteId};
 
 impl Store {
-    /// All that somebody lacks of a name who has its present life up to `heads`: the deletion of its earlier lives, and the
+    /// All that somebody lacks of a name who has its present incarnation up to `heads`: the deletion of its earlier incarnations, and the
     /// changes of the present one, in an order in which they can be taken in.
     #[must_use]
     pub fn all_since(&self, name: &NameKey, heads: &[WriteId]) -> Vec<Arc<Envelope>> {
-        let life = self.current_life(name);
+        let life = self.current_incarnation(name);
         let object = life.as_ref().and_then(|key| self.object(key));
         let news = object.map(|object| object.envelopes_since(heads)).unwrap_or_default();
         self.deletion(name).into_iter().chain(news).collect()
@@ -27,7 +27,7 @@ impl Store {
         changes.is_empty() || self.object(key).is_some_and(|object| changes.iter().all(|id| object.knows(id)))
     }
 
-    /// Whether this disk has damaged changes of an object that have not come again: what this node upheld may be among them.
+    /// Whether this disk has damaged changes of an object that have not come again: what this node accepted may be among them.
     #[must_use]
     pub fn has_lost_changes(&self, key: &ObjectKey) -> bool {
         let is_here = |id: &WriteId| self.object(key).is_some_and(|object| object.changes().contains_key(id));
@@ -54,7 +54,7 @@ impl Store {
     }
 
     /// A hash of the live objects of a kind, of their changes, and of which lives of such names are over: the same at two peers exactly if
-    /// these are. Who has not heard of a deletion would make the life again that it ended.
+    /// these are. Who has not heard of a deletion would make the incarnation again that it ended.
     #[must_use]
     pub fn hash_of(&self, kind: &Kind) -> [u8; 32] {
         let mut hasher = Sha256::new();
@@ -73,11 +73,11 @@ impl Store {
         hasher.finalize().into()
     }
 
-    /// Whether something was decided on an object without knowledge of a state of it: then that state cannot be upheld as well. `term`: the
+    /// Whether something was decided on an object without knowledge of a state of it: then that state cannot be accepted as well. `term`: the
     /// leader's that decided that state. A snapshot does not tell what it was built on, but a leader builds each on all before it.
     /// Where dropped history leaves it open, the answer is yes.
     #[must_use]
-    pub fn is_decided_apart(&self, key: &ObjectKey, heads: &[WriteId], term: Option<u64>) -> bool {
+    pub fn is_decided_concurrently(&self, key: &ObjectKey, heads: &[WriteId], term: Option<u64>) -> bool {
         let apart = self.object(key).map(|object| object.changes_since(heads)).unwrap_or_default();
         apart.iter().any(|change| change.decided.is_some() && !(change.snapshot && change.decided == term))
     }
@@ -87,7 +87,7 @@ impl Store {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::store::desk;
+    use crate::store::fixture;
     use crate::{Edit, Kind, Message, Operation, Scalar};
     use skein_gossip::{Instant, Now};
 
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn of_two_decisions_that_were_made_apart_the_later_term_holds_though_its_clock_is_behind() {
-        let (mut a, mut b) = desk::pair(at(1));
+        let (mut a, mut b) = fixture::pair(at(1));
         let key = lease().life(1);
         let born = a.edit(at(1_000), &key, &holder("nobody"), &decided(1)).unwrap();
         born.iter().for_each(|said| drop(b.receive(at(1_000), said)));
@@ -126,29 +126,32 @@ mod tests {
 
     #[test]
     fn a_decision_is_apart_from_one_that_was_made_without_it_and_not_from_one_that_was_built_on_it() {
-        let (mut a, mut b) = desk::pair(at(1));
+        let (mut a, mut b) = fixture::pair(at(1));
         let key = lease().life(1);
         let born = a.edit(at(1), &key, &holder("nobody"), &decided(0)).unwrap();
         born.iter().for_each(|said| drop(b.receive(at(1), said)));
         let heads = a.object(&key).unwrap().heads().to_vec();
-        assert!(!b.is_decided_apart(&key, &heads, None), "it is the same state");
+        assert!(!b.is_decided_concurrently(&key, &heads, None), "it is the same state");
         let plain = b.edit(at(2), &key, &[Edit::set("spec.leaseTransitions", Scalar::Int(1))], "m\tu").unwrap();
         assert_eq!(plain.len(), 1);
-        assert!(!b.is_decided_apart(&key, &heads, None), "an edit that was not decided stands in nobody's way");
+        assert!(!b.is_decided_concurrently(&key, &heads, None), "an edit that was not decided stands in nobody's way");
         b.edit(at(3), &key, &holder("b"), &decided(0)).unwrap();
-        assert!(b.is_decided_apart(&key, &heads, None));
+        assert!(b.is_decided_concurrently(&key, &heads, None));
         let news = b.all_since(&lease(), &heads);
         assert_eq!(news.len(), 2);
         news.iter().for_each(|said| drop(a.receive(at(3), said)));
         a.edit(at(4), &key, &holder("a"), &decided(0)).unwrap();
         assert!(!b.has_changes(&key, a.object(&key).unwrap().heads()));
         a.all_since(&lease(), &heads).iter().for_each(|said| drop(b.receive(at(4), said)));
-        assert!(!b.is_decided_apart(&key, a.object(&key).unwrap().heads(), None), "it was built on what b decided");
+        assert!(
+            !b.is_decided_concurrently(&key, a.object(&key).unwrap().heads(), None),
+            "it was built on what b decided"
+        );
     }
 
     #[test]
     fn the_hash_of_a_kind_is_that_of_its_live_objects_their_changes_and_what_was_deleted() {
-        let (mut a, mut b) = desk::pair(at(1));
+        let (mut a, mut b) = fixture::pair(at(1));
         let (kind, key) = (Kind::new("Lease.coordination.k8s.io"), lease().life(1));
         let nothing = a.hash_of(&kind);
         a.edit(at(1), &NameKey::root(&Kind::new("ConfigMap"), "lock").life(1), &holder("a"), "m\tu").unwrap();
@@ -169,7 +172,7 @@ mod tests {
 
     #[test]
     fn what_this_disk_has_damaged_of_a_kind_is_lost_until_its_life_is_over() {
-        let (mut a, mut b) = desk::pair(at(1));
+        let (mut a, mut b) = fixture::pair(at(1));
         let (kind, key) = (Kind::new("Lease.coordination.k8s.io"), lease().life(1));
         let said = a.edit(at(1), &key, &holder("a"), &decided(1)).unwrap();
         let mut rows: Vec<_> = a.drain_records().into_iter().collect();
@@ -177,7 +180,7 @@ mod tests {
         let value: Vec<u8> = record.value.as_ref().unwrap().iter().rev().copied().collect();
         record.value = Some(value.into());
         let rows = rows.iter().filter_map(|r| Some((r.table.to_owned(), r.key.to_vec(), r.value.as_ref()?.to_vec())));
-        let (mut again, _) = desk::pair(at(1));
+        let (mut again, _) = fixture::pair(at(1));
         assert_eq!(again.restore(at(2), rows).len(), 1);
         assert!(again.has_lost_changes_of(&kind) && !again.has_lost_changes_of(&Kind::new("ConfigMap")));
         said.iter().for_each(|said| drop(b.receive(at(2), said)));
@@ -188,19 +191,19 @@ mod tests {
 
     #[test]
     fn what_is_told_of_a_name_includes_that_its_earlier_life_is_over() {
-        let (mut a, mut b) = desk::pair(at(1));
+        let (mut a, mut b) = fixture::pair(at(1));
         let first = lease().life(1);
         let born = a.edit(at(1), &first, &holder("a"), &decided(1)).unwrap();
         born.iter().for_each(|said| drop(b.receive(at(1), said)));
         a.delete(at(2), &first).unwrap();
         a.all_since(&lease(), &[]).iter().for_each(|said| drop(b.receive(at(2), said)));
-        assert_eq!(b.current_life(&lease()), None);
-        assert_eq!(b.next_life(&lease()), lease().life(2));
+        assert_eq!(b.current_incarnation(&lease()), None);
+        assert_eq!(b.next_incarnation(&lease()), lease().life(2));
     }
 
     #[test]
     fn a_node_knows_which_changes_its_disk_has_damaged_until_they_have_come_again() {
-        let (mut a, mut b) = desk::pair(at(1));
+        let (mut a, mut b) = fixture::pair(at(1));
         let key = lease().life(1);
         let said: Vec<_> =
             (1..4).flat_map(|n| a.edit(at(n), &key, &holder(&n.to_string()), &decided(1)).unwrap()).collect();
@@ -210,7 +213,7 @@ mod tests {
             kept.filter_map(|row| Some((row.table.to_owned(), row.key.to_vec(), row.value?.to_vec()))).collect();
         let last = rows.iter().rposition(|row| row.0 == crate::store::tables::CHANGES).unwrap();
         rows[last].2[40] ^= 1;
-        let mut again = desk::store(2, 2);
+        let mut again = fixture::store(2, 2);
         assert_eq!(again.restore(at(5), rows).len(), 1);
         assert!(again.has_lost_changes(&key) && !again.has_lost_changes(&lease().life(2)));
         said.iter().for_each(|said| drop(again.receive(at(6), said)));

@@ -1,4 +1,4 @@
-//! The epochs of the cluster's secrets in the store: which one holds, what is sealed under it, and sealing anew what is not.
+//! The epochs of the cluster's secrets in the store: which one holds, what is sealed under it, and sealing again what is not.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ impl Store {
                 Received::Known => {
                     let id = sealed.open(&self.identity.keyring, self.place(key)).map(|unsealed| unsealed.id);
                     let is_held = id.is_ok_and(|id| self.blobs.get(key, &id).is_some());
-                    if !(is_held || self.hurt.holds(&row) && self.lives.is_live(key)) {
+                    if !(is_held || self.hurt.holds(&row) && self.incarnations.is_live(key)) {
                         self.records.push(Record { table: tables::BLOBS, key: row.into(), value: None });
                     }
                 }
@@ -102,7 +102,7 @@ impl Store {
         !self.blobs.all_are_under(&self.current_epoch())
     }
 
-    /// Seals values anew that are not under the current epoch: of so many bytes together, but at least one. Returns what was said.
+    /// Seals values again that are not under the current epoch: of so many bytes together, but at least one. Returns what was said.
     pub fn reseal(&mut self, bytes: usize) -> Vec<Arc<Envelope>> {
         let epoch = self.current_epoch();
         let mut total = 0;

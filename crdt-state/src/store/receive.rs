@@ -2,8 +2,8 @@
 
 use super::restore::leap;
 use super::{
-    Arc, Body, Envelope, EnvelopeError, GateError, Item, Members, NodeId, Now, ObjectKey, Opened, Record, Report,
-    Sequence, Store, StoreChange, WriteId, deletion_record, gate, member_records, members, rotations, tables,
+    Arc, Body, Envelope, EnvelopeError, Item, Members, NodeId, Now, ObjectKey, Opened, Record, Report, Sequence, Store,
+    StoreChange, ValidationError, WriteId, deletion_record, member_records, members, rotations, tables, validation,
 };
 use crate::NameKey;
 use crate::keyring::EpochId;
@@ -96,15 +96,17 @@ impl Store {
                 let has = |object: &Arc<crate::ObjectState>| {
                     let is_it = |known: &Envelope| known.sequence() == envelope.sequence() && *known == **envelope;
                     object.changes().values().any(|change| is_it(&change.envelope))
-                        || gate::is_overruled(object, chunk)
-                        || gate::is_dropped(object, chunk)
+                        || validation::is_overruled(object, chunk)
+                        || validation::is_dropped(object, chunk)
                 };
-                !self.lives.is_live(key) || self.objects.get(key).is_some_and(has)
+                !self.incarnations.is_live(key) || self.objects.get(key).is_some_and(has)
             }
-            Body::Checkpoint(theirs) => !self.lives.is_live(&theirs.key) || self.state_of(&theirs.key).covers(theirs),
-            Body::Blob { key, sealed } => !self.lives.is_live(key) || self.includes_blob(key, sealed),
+            Body::Checkpoint(theirs) => {
+                !self.incarnations.is_live(&theirs.key) || self.state_of(&theirs.key).covers(theirs)
+            }
+            Body::Blob { key, sealed } => !self.incarnations.is_live(key) || self.includes_blob(key, sealed),
             Body::Rotation { .. } => self.rotations.envelope(&rotations::name_of(envelope)).is_some(),
-            Body::Deletion { name, incarnation, .. } => !self.lives.is_live(&name.life(*incarnation)),
+            Body::Deletion { name, incarnation, .. } => !self.incarnations.is_live(&name.life(*incarnation)),
             Body::Report { section, .. } => {
                 let known = self.reports.get(&(author, section.clone()));
                 known.is_some_and(|report| report.sequence >= envelope.sequence())
@@ -129,13 +131,13 @@ impl Store {
 
     pub(crate) fn open(&self, envelope: &Arc<Envelope>) -> Result<Opened, EnvelopeError> {
         let digest = envelope.digest();
-        let body = match self.memo.verified(&digest) {
+        let body = match self.merge_cache.verified(&digest) {
             Some(Some(opened)) => return Ok(opened),
             Some(None) => envelope.open_verified()?,
             None => envelope.open(&self.identity.cluster)?,
         };
         let opened = Opened::new(envelope.clone(), body);
-        self.memo.keep_verified(digest, &opened);
+        self.merge_cache.keep_verified(digest, &opened);
         Ok(opened)
     }
 
@@ -164,26 +166,26 @@ impl Store {
         if !key.check() {
             return Received::Refused("a key that no node makes".into());
         }
-        // A change of a later life says that the earlier ones are over, even if the change itself must wait.
-        if !self.lives.is_live(key) {
+        // A change of a later incarnation says that the earlier ones are over, even if the change itself must wait.
+        if !self.incarnations.is_live(key) {
             return Received::Over;
         }
         let state = self.state_of(key);
-        match gate::admit(&self.memo, &state, said.envelope(), chunk) {
+        match validation::admit(&self.merge_cache, &state, said.envelope(), chunk) {
             Ok(merged) if merged.rests_on_dropped() => self.put_with_checkpoint(now, Arc::unwrap_or_clone(merged)),
             Ok(merged) => {
                 self.observe(now, merged.newest());
                 self.put_object(&merged, said);
                 Received::Applied
             }
-            Err(GateError::Known) => Received::Known,
-            Err(GateError::Dropped) => Received::Over,
-            Err(GateError::Missing(missing)) => {
+            Err(ValidationError::Known) => Received::Known,
+            Err(ValidationError::Dropped) => Received::Over,
+            Err(ValidationError::Missing(missing)) => {
                 self.compaction.keep(key, chunk, said);
                 Received::Missing(key.clone(), missing)
             }
-            Err(GateError::Invalid(reason)) => Received::Refused(format!("{key}: {reason}")),
-            Err(GateError::Contradicts(reason)) => Received::Contradicts(format!("{key}: {reason}")),
+            Err(ValidationError::Invalid(reason)) => Received::Refused(format!("{key}: {reason}")),
+            Err(ValidationError::Contradicts(reason)) => Received::Contradicts(format!("{key}: {reason}")),
         }
     }
 
@@ -193,21 +195,21 @@ impl Store {
         if !key.check() || incarnation == u32::MAX {
             return Received::Refused("a key that no node makes".into());
         }
-        if name.owner().is_some_and(|owner| !self.lives.is_live(&owner)) {
+        if name.owner().is_some_and(|owner| !self.incarnations.is_live(&owner)) {
             return Received::Known;
         }
         if let Some(owner) = name.owner() {
-            for ended in self.lives.learn(&owner) {
+            for ended in self.incarnations.learn(&owner) {
                 self.sweep(&ended, None);
             }
         }
-        if !self.lives.delete(name, incarnation, envelope) {
+        if !self.incarnations.delete(name, incarnation, envelope) {
             return Received::Known;
         }
         self.wanted.set(Item::Deletion(name.clone()), Some(u64::from(incarnation)));
         self.records.push(deletion_record(name, Some(said.encoded())));
         self.sweep(name, Some((incarnation, envelope.author(), seen)));
-        // The name's next life follows from it, though the object may not be here.
+        // The name's next incarnation follows from it, though the object may not be here.
         self.changed.insert(StoreChange::Object(key));
         self.deletion_came(name, incarnation, envelope.author(), seen);
         Received::Applied
@@ -312,17 +314,17 @@ fn first_eight(bytes: &[u8; 32]) -> [u8; 8] {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::store::desk::{NOW, identity, keys};
-    use crate::{Memo, memo::MemoLimits};
+    use crate::store::fixture::{NOW, identity, keys};
+    use crate::{MergeCache, merge_cache::MergeCacheLimits};
 
-    fn store(n: u8, limits: MemoLimits) -> Store {
-        Store::new(identity(n, 1, crate::keyring::founding()), Memo::new(limits))
+    fn store(n: u8, limits: MergeCacheLimits) -> Store {
+        Store::new(identity(n, 1, crate::keyring::founding()), MergeCache::new(limits))
     }
 
     /// What a member says again under another number is not its word, however well its first is known.
     #[test]
     fn a_word_whose_number_was_changed_on_its_way_is_refused_though_it_was_known_before() {
-        for limits in [MemoLimits::DAEMON, MemoLimits::SIMULATOR] {
+        for limits in [MergeCacheLimits::DAEMON, MergeCacheLimits::SIMULATOR] {
             let (mut author, mut reader) = (store(1, limits), store(2, limits));
             let said = [author.found(NOW, [5; 32], "a"), author.set_report(NOW, "node", b"well").unwrap().unwrap()];
             said.iter().for_each(|said| assert_eq!(reader.receive(NOW, said), Received::Applied));
@@ -339,7 +341,7 @@ mod tests {
     /// A member that signs with its own key what it says in another's name.
     #[test]
     fn words_in_the_name_of_another_are_told_apart_from_words_that_break_a_rule() {
-        let (mut author, mut reader) = (store(1, MemoLimits::DAEMON), store(2, MemoLimits::DAEMON));
+        let (mut author, mut reader) = (store(1, MergeCacheLimits::DAEMON), store(2, MergeCacheLimits::DAEMON));
         let founding = author.found(NOW, [5; 32], "a");
         assert_eq!(reader.receive(NOW, &founding), Received::Applied);
         let (cluster, thief) = (reader.identity.cluster, keys(3));

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Arc, Body, Envelope, Now, ObjectKey, Opened, Received, Record, Store, WriteId, gate, member_records, tables,
+    Arc, Body, Envelope, Now, ObjectKey, Opened, Received, Record, Store, WriteId, member_records, tables, validation,
 };
 use crate::checkpoint::Checkpoint;
-use crate::gate::GateError;
+use crate::validation::ValidationError;
 use skein_gossip::planted::{self, Bug};
 
 /// A record that could not be used: the disk lost or changed some of it. It is set aside; peers give it again.
@@ -63,7 +63,7 @@ impl Store {
         let mut hurt = Hurt::default();
         for (table, key, value) in records {
             if table == tables::DAMAGED {
-                hurt.note_aside(&key);
+                hurt.note_external(&key);
                 continue;
             }
             match Envelope::decode(&value).and_then(|envelope| self.open(&Arc::new(envelope))) {
@@ -152,7 +152,7 @@ impl Store {
 
     /// Whether what is said is about an object that is not over.
     fn is_live_subject(&self, body: &Body) -> bool {
-        matches!(body, Body::Blob { key, .. } if self.lives.is_live(key))
+        matches!(body, Body::Blob { key, .. } if self.incarnations.is_live(key))
     }
 
     fn restore_objects(&mut self, now: Now, changes: Vec<Said>, damaged: &mut Vec<Damaged>) {
@@ -166,12 +166,12 @@ impl Store {
             }
         }
         for (key, mut waiting) in by_object {
-            if !self.lives.is_live(&key) {
+            if !self.incarnations.is_live(&key) {
                 continue;
             }
             // The disk has them in the order of their hashes. In this one each comes after what it was built on.
             waiting.sort_by_cached_key(|(_, said)| match said.body() {
-                Body::Change { chunk, .. } => gate::first_operation(chunk),
+                Body::Change { chunk, .. } => validation::first_operation(chunk),
                 _ => None,
             });
             let mut state = self.state_of(&key);
@@ -184,8 +184,8 @@ impl Store {
             }
             for (record, said) in waiting {
                 let Body::Change { chunk, .. } = said.body() else { continue };
-                match gate::admit_own(&self.memo, &mut state, said.envelope(), chunk) {
-                    Ok(()) | Err(GateError::Known | GateError::Dropped) => {}
+                match validation::admit_own(&self.merge_cache, &mut state, said.envelope(), chunk) {
+                    Ok(()) | Err(ValidationError::Known | ValidationError::Dropped) => {}
                     Err(_) => {
                         let reason = "what it was built on is not there".into();
                         damaged.push(damage(tables::CHANGES, record, reason));
@@ -229,7 +229,7 @@ impl Hurt {
     }
 
     /// Of a record that was set aside: its table comes first.
-    fn note_aside(&mut self, row: &[u8]) {
+    fn note_external(&mut self, row: &[u8]) {
         let mut parts = row.splitn(2, |byte| *byte == 0);
         if let (Some(table), Some(row)) = (parts.next(), parts.next()) {
             self.note(std::str::from_utf8(table).unwrap_or_default(), row);
@@ -259,7 +259,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::store::{Identity, new_cluster};
-    use crate::{ClusterId, Edit, Kind, Memo, Scalar};
+    use crate::{ClusterId, Edit, Kind, MergeCache, Scalar};
     use skein_gossip::{Instant, Keypair};
 
     const NOW: Now = Now { mono: Instant::ZERO, wall_ms: 1_000_000 };
@@ -269,7 +269,7 @@ mod tests {
         let cluster = new_cluster(&keys, &[7; 32]);
         let identity =
             Identity { keys, cluster, boot, nonce: boot, layout_version: 1, keyring: crate::keyring::founding() };
-        (cluster, Store::new(identity, Memo::new(crate::memo::MemoLimits::SIMULATOR)))
+        (cluster, Store::new(identity, MergeCache::new(crate::merge_cache::MergeCacheLimits::SIMULATOR)))
     }
 
     /// What the disk of a founder holds that has created and edited an object: (table, key, value).
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_a_membership_that_is_missing_is_written_anew() {
+    fn a_copy_of_a_membership_that_is_missing_is_written_again() {
         for table in [tables::MEMBERS, tables::MEMBERS_COPY] {
             let (_, mut store) = store(6);
             let rows = rows().into_iter().filter(|(of, _, _)| of != table);

@@ -1,5 +1,5 @@
 //! What a deletion had not seen of what it ended: an edit is lost and reported; a creation is handed to whoever makes it again
-//! as the next life, since its deleter cannot have meant it.
+//! as the next incarnation, since its deleter cannot have meant it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,12 +29,12 @@ pub(super) struct Last {
     pub(super) texts: BTreeMap<BlobId, Arc<str>>,
 }
 
-/// An object that was created apart from somebody who deleted another creation of the same life.
+/// An object that was created concurrently with somebody who deleted another creation of the same incarnation.
 #[derive(Debug, Clone)]
 pub struct Unseen {
     /// What it was in the end.
     pub object: Arc<ObjectState>,
-    /// Who deleted the life.
+    /// Who deleted the incarnation.
     pub by: NodeId,
     /// The texts that were kept beside its document.
     texts: BTreeMap<BlobId, Arc<str>>,
@@ -61,7 +61,7 @@ impl Unseen {
     #[must_use]
     pub fn in_place(&self, value: &Scalar) -> Scalar {
         let text = if let Scalar::Blob(blob) = value { self.texts.get(&blob.id) } else { None };
-        text.map_or_else(|| value.clone(), |text| Scalar::Aside(text.clone()))
+        text.map_or_else(|| value.clone(), |text| Scalar::External(text.clone()))
     }
 }
 
@@ -129,7 +129,7 @@ fn mentions_in_force(object: &ObjectState) -> impl Iterator<Item = BlobId> {
 }
 
 impl Store {
-    /// The creations since the last call that ended with a life whose deleter had not seen them.
+    /// The creations since the last call that ended with an incarnation whose deleter had not seen them.
     pub fn drain_unseen(&mut self) -> Vec<Unseen> {
         std::mem::take(&mut self.unseen)
     }
@@ -143,7 +143,7 @@ impl Store {
     }
 
     /// Makes an unseen creation again under another key. Every field counts as written when it was: somebody may be
-    /// creating the same life apart from this, and what users wrote last has to stand, not what was made again last. It takes a
+    /// creating the same incarnation concurrently with this, and what users wrote last has to stand, not what was made again last. It takes a
     /// change for each stamp, which are no more than its fields.
     ///
     /// # Errors
@@ -182,11 +182,11 @@ impl Store {
         self.awaited.end(key);
     }
 
-    /// An object ended by the deletion of its own life.
+    /// An object ended by the deletion of its own incarnation.
     pub(super) fn ended_by(&mut self, last: Last, by: NodeId, seen: &[WriteId]) {
         let Last { object, texts } = last;
-        let created_apart = object.births().any(|birth| !seen.contains(&birth));
-        if created_apart && self.unseen.len() < MAX_UNSEEN {
+        let created_concurrently = object.births().any(|birth| !seen.contains(&birth));
+        if created_concurrently && self.unseen.len() < MAX_UNSEEN {
             self.awaited.begin(&object, &texts);
             self.unseen.push(Unseen { object, by, texts });
             return;
@@ -197,7 +197,7 @@ impl Store {
         }
     }
 
-    /// An object ended since a later life of its name is known; what its deleter had seen is told by the deletion, which is
+    /// An object ended since a later incarnation of its name is known; what its deleter had seen is told by the deletion, which is
     /// still to come.
     pub(super) fn ended_before_its_deletion(&mut self, last: Last) {
         self.awaited.begin(&last.object, &last.texts);
@@ -209,7 +209,7 @@ impl Store {
         }
     }
 
-    /// The deletion of a life has come: of what ended before it came, now more is known.
+    /// The deletion of an incarnation has come: of what ended before it came, now more is known.
     pub(super) fn deletion_came(&mut self, name: &NameKey, incarnation: u32, by: NodeId, seen: &[WriteId]) {
         let (first, last) = (name.life(0), name.life(incarnation));
         let between = self.ended.range(first..=last).map(|(key, _)| key);
@@ -219,7 +219,7 @@ impl Store {
             if key.incarnation() == incarnation {
                 self.ended_by(last, by, seen);
             } else {
-                // The word on its own life was overtaken by one on a later life, so nobody knows what was seen of it.
+                // The word on its own incarnation was overtaken by one on a later incarnation, so nobody knows what was seen of it.
                 self.awaited.end(&key);
                 self.changed.insert(StoreChange::EditLost(key, by));
             }
@@ -231,7 +231,7 @@ impl Store {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::store::desk::{NOW, keys, pair};
+    use crate::store::fixture::{NOW, keys, pair};
     use crate::{Envelope, Kind};
 
     fn name() -> NameKey {

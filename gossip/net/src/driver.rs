@@ -34,7 +34,7 @@ use crate::neighbours::Neighbours;
 use crate::refusal::Refusal;
 use crate::shared::Shared;
 use crate::{
-    AdmissionError, DUPLICATE_LIFE, DUPLICATE_LIMIT, FLUSH_LIMIT, Lane, NetConfig, NetError, NetEvent, OpenError,
+    AdmissionError, DUPLICATE_LIFETIME, DUPLICATE_LIMIT, FLUSH_LIMIT, Lane, NetConfig, NetError, NetEvent, OpenError,
     STALL_LIMIT, Stream, addresses, ids,
 };
 
@@ -529,7 +529,7 @@ impl Driver {
                 doubted.push(*peer);
             }
             // One of the two closes duplicates first, so that they do not close one each.
-            let life = if me < *peer { DUPLICATE_LIFE } else { DUPLICATE_LIMIT };
+            let life = if me < *peer { DUPLICATE_LIFETIME } else { DUPLICATE_LIMIT };
             surplus.extend(entry.surplus(now_ms, life).map(|id| (*peer, id)));
         }
         for (peer, id) in silent {

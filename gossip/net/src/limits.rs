@@ -38,7 +38,7 @@ pub const STRANGERS: usize = 64;
 /// Inbound connections of peers that are no members from one address. One more takes the place of the address' oldest.
 pub const STRANGERS_OF_ADDRESS: usize = 8;
 /// How long a peer that is no member may stay connected: longer than any admission takes. Then it is closed and counted.
-pub const STRANGER_LIFE: Duration = Duration::from_secs(30);
+pub const STRANGER_LIFETIME: Duration = Duration::from_secs(30);
 /// Streams that are open at a time on a connection that a peer made before it was a member; one more ends the connection.
 /// Each may hold 256 KB that nobody reads.
 pub const STREAMS_OF_STRANGER: usize = 16;
@@ -66,7 +66,7 @@ pub const BULK_BYTES: Rate = Rate { per_second: 64 << 20, burst: 64 << 20 };
 pub const FLOOD_PATIENCE: Duration = Duration::from_secs(5);
 /// How long a peer that is heard may take nothing of what it is sent; then its connection is closed and counted.
 pub const STALL_LIMIT: Duration = Duration::from_secs(20);
-/// Peers that are known from the local network's announcements (mDNS). At one more all are forgotten and it begins anew.
+/// Peers that are known from the local network's announcements (mDNS). At one more all are forgotten and it begins again.
 pub const ANNOUNCED: usize = 1024;
 /// Connections with one peer; more are refused. Two are usual for a moment, when both dial at once.
 pub const CONNECTIONS_PER_PEER: u32 = 8;
@@ -81,7 +81,7 @@ pub const DOUBT_AFTER: Duration = Duration::from_secs(4);
 /// A link that was silent this long is down, whatever TCP says.
 pub const SILENCE_LIMIT: Duration = Duration::from_secs(8);
 /// How long two connections with one peer are kept before the older ones are closed.
-pub const DUPLICATE_LIFE: Duration = Duration::from_secs(5);
+pub const DUPLICATE_LIFETIME: Duration = Duration::from_secs(5);
 /// When the side with the higher id closes them, if the other has not. Two machines with one key each see a single connection, and
 /// the one that is sent nothing learns of the other only by connecting again.
 pub const DUPLICATE_LIMIT: Duration = Duration::from_secs(8);

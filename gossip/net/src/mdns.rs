@@ -48,8 +48,8 @@ impl Mdns {
         known.iter().flatten().filter_map(socket_addr).collect()
     }
 
-    /// Forgets everybody and begins anew: whoever is really there is found again by the next question.
-    fn begin_anew(&mut self) {
+    /// Forgets everybody and begins again: whoever is really there is found again by the next question.
+    fn begin_again(&mut self) {
         self.shared.refuse("the local network", Refusal::Announced);
         match begin(self.me) {
             Ok(inner) => self.inner = inner,
@@ -113,7 +113,7 @@ impl NetworkBehaviour for Mdns {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<mdns::Event, Infallible>> {
         if self.inner.discovered_nodes().len() > ANNOUNCED {
-            self.begin_anew();
+            self.begin_again();
         }
         self.inner.poll(cx)
     }

@@ -48,7 +48,7 @@ impl Neighbours {
             };
             self.known.insert(service.fullname.clone());
             if self.known.len() > ANNOUNCED {
-                self.begin_anew();
+                self.begin_again();
                 continue;
             }
             let Some(peer) = service.get_property_val_str(NODE).and_then(|node| node.parse().ok()) else { continue };
@@ -65,7 +65,7 @@ impl Neighbours {
     }
 
     /// Forgets everybody: whoever is really there is found again by the next question.
-    fn begin_anew(&mut self) {
+    fn begin_again(&mut self) {
         self.shared.refuse("the local network", Refusal::Announced);
         self.known.clear();
         match begin(&self.shared.me, self.port) {

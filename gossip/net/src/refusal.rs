@@ -14,7 +14,7 @@ use skein_gossip::{Instant, NodeId, Offence};
 
 use crate::metrics::Counter;
 
-/// The most addresses of members that are remembered; beyond it they are learned anew.
+/// The most addresses of members that are remembered; beyond it they are learned again.
 const KNOWN_ADDRESSES: usize = 4096;
 
 /// Why something was refused.

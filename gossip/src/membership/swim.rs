@@ -156,7 +156,7 @@ impl Swim {
             }
         }
         // The errors left here are about timers that came in another order than they were set, which `Timers` rules out
-        // except after a late wake-up; foca then starts its probe cycle anew by itself.
+        // except after a late wake-up; foca then starts its probe cycle again by itself.
         let _ = self.foca.handle_timer(timer, &mut self.effects);
     }
 

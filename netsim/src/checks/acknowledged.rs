@@ -33,7 +33,7 @@ pub(super) fn check(world: &World) -> Option<String> {
             continue;
         }
         let Some(object) = store.object(&reply.key) else { continue };
-        // Of a value that is taken away and one that is written apart the written one stays: a put beats a removal.
+        // Of a value that is taken away and one that is written concurrently the written one stays: a put beats a removal.
         for edit in edits.iter().filter(|edit| edit.value.is_some()) {
             if !reply.heads.iter().any(|head| is_kept(world, object, &edit.path, head)) {
                 let shown = object.leaf(&edit.path);
@@ -58,7 +58,7 @@ fn lost_text(
     written: Option<&Scalar>,
     heads: &[WriteId],
 ) -> Option<String> {
-    let Some(Scalar::Aside(text)) = written else { return None };
+    let Some(Scalar::External(text)) = written else { return None };
     let leaf = object.leaf(path)?;
     let values = std::iter::once((&leaf.write, &leaf.value));
     let values = values.chain(leaf.others.iter().map(|other| (&other.write, &other.value)));

@@ -1,18 +1,19 @@
 //! A compacted object is at every node what Automerge makes of its whole history. Peers compare heads alone, so they would not
 //! notice if it were not.
 
-use skein_crdt_state::memo::MemoLimits;
-use skein_crdt_state::{Memo, ObjectState};
+use skein_crdt_state::merge_cache::MergeCacheLimits;
+use skein_crdt_state::{MergeCache, ObjectState};
 
 use crate::world::World;
 
 /// An object that compaction has changed.
 pub(super) fn check(world: &World) -> Option<String> {
-    let memo = Memo::new(MemoLimits::SIMULATOR);
+    let merge_cache = MergeCache::new(MergeCacheLimits::SIMULATOR);
     world.hosts.iter().filter_map(|host| host.node.as_ref()).find_map(|node| {
         let mut compacted = node.store().objects().filter(|object| object.checkpoint().is_some());
         compacted.find_map(|object| {
-            let what = world.oracle.replayed(&memo, object).map_or_else(Some, |whole| difference(object, &whole))?;
+            let what =
+                world.oracle.replayed(&merge_cache, object).map_or_else(Some, |whole| difference(object, &whole))?;
             Some(format!("{} at {}: {what}", object.key(), node.name()))
         })
     })

@@ -59,7 +59,7 @@ fn has_later_decision(world: &World, host: &Host, key: &str, reply: &WriteReply)
 fn is_over(host: &Host, reply: &WriteReply) -> bool {
     let is_over = |link: ObjectKey| {
         let store = host.node.as_ref().map(Node::store);
-        store.is_some_and(|store| store.next_life(&link.name_key()).incarnation() > link.incarnation())
+        store.is_some_and(|store| store.next_incarnation(&link.name_key()).incarnation() > link.incarnation())
             || ended_on_disk(host, &link.name_key()).is_some_and(|ended| ended >= link.incarnation())
     };
     reply.key.lineage().any(is_over)

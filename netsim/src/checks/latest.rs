@@ -6,7 +6,7 @@ use skein_crdt_state::{Edit, Hlc, Kind, LeafPath, NameKey, ObjectState, Scalar, 
 
 use crate::world::World;
 
-/// A value that stands though a later one was written apart from it. Only users' values in ConfigMaps are looked at: no two of
+/// A value that stands though a later one was written concurrently with it. Only users' values in ConfigMaps are looked at: no two of
 /// these are alike, so that a value tells the write.
 pub(super) fn check(world: &World) -> Option<String> {
     let store = world.hosts.iter().find_map(|host| host.node.as_ref())?.store();

@@ -76,8 +76,9 @@ impl Seen {
     fn returned<'a>(&mut self, node: &Node, deleted: impl Iterator<Item = &'a ObjectKey>) -> Option<String> {
         let mut returned = None;
         for key in deleted {
-            let is_over =
-                key.lineage().any(|link| node.store().next_life(&link.name_key()).incarnation() > link.incarnation());
+            let is_over = key
+                .lineage()
+                .any(|link| node.store().next_incarnation(&link.name_key()).incarnation() > link.incarnation());
             if is_over {
                 self.over.insert(key.clone());
             } else if node.store().is_live(key) && self.over.contains(key) {

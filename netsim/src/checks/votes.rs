@@ -18,7 +18,7 @@ pub(crate) struct Votes {
 }
 
 impl Votes {
-    /// A host begins anew with an empty disk: its peers know that its vote counts no more.
+    /// A host begins again with an empty disk: its peers know that its vote counts no more.
     pub(crate) fn forget(&mut self, host: usize) {
         self.given.retain(|(of, _), _| *of != host);
         self.terms.remove(&host);
@@ -42,11 +42,11 @@ impl Votes {
             return Some(format!("h{host} went back from term {latest} to {}", record.term));
         }
         *latest = record.term;
-        if record.unseated && !self.excused.contains(&host) {
+        if record.vote_lost && !self.excused.contains(&host) {
             return Some(format!("h{host} has forgotten what it said of its votes, as its peers tell it"));
         }
         // Whoever has forgotten a vote takes it back by one for itself, and neither counts until it has a seat again.
-        if record.unseated {
+        if record.vote_lost {
             self.taken_back.insert((host, record.term));
         }
         let vote = record.voted_for.filter(|_| !self.taken_back.contains(&(host, record.term)))?;

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skein_crdt_state::store::tables;
-use skein_crdt_state::{Body, Envelope, Memo, ObjectKey, ObjectState, Record, WriteId, checkpoint, gate, snapshot};
+use skein_crdt_state::{
+    Body, Envelope, MergeCache, ObjectKey, ObjectState, Record, WriteId, checkpoint, snapshot, validation,
+};
 
 use super::Oracle;
 use crate::disk::change_of;
@@ -20,7 +22,7 @@ impl Oracle {
                 && let Some(Ok(said)) = record.value.as_deref().map(Envelope::decode)
                 && self.noted_rows.insert(record.key.clone())
                 && let Ok(Body::Change { key, chunk, .. }) = said.open_verified()
-                && let Some((id, deps)) = gate::lineage(&chunk)
+                && let Some((id, deps)) = validation::lineage(&chunk)
             {
                 self.note_change(key, id, &deps, &Arc::new(said));
             }
@@ -45,8 +47,8 @@ impl Oracle {
     /// An object as it would be at its heads if nobody had ever compacted it: merged by Automerge.
     ///
     /// # Errors
-    /// When its history is not known, or does not pass the gate.
-    pub fn replayed(&self, memo: &Memo, object: &ObjectState) -> Result<Arc<ObjectState>, String> {
+    /// When its history is not known, or does not pass validation.
+    pub fn replayed(&self, merge_cache: &MergeCache, object: &ObjectState) -> Result<Arc<ObjectState>, String> {
         let key = object.key();
         let mut whole = Arc::new(ObjectState::empty(key.clone()));
         let (mut open, mut entered) = (object.heads().to_vec(), BTreeSet::new());
@@ -58,7 +60,8 @@ impl Oracle {
             } else if !whole.knows(&id) {
                 let said = self.histories.get(&(key.clone(), id)).ok_or_else(|| format!("nobody has made {id:?}"))?;
                 let Ok(Body::Change { chunk, .. }) = said.open_verified() else { continue };
-                gate::admit_own(memo, &mut whole, said, &chunk).map_err(|error| format!("{id:?}: {error}"))?;
+                validation::admit_own(merge_cache, &mut whole, said, &chunk)
+                    .map_err(|error| format!("{id:?}: {error}"))?;
             }
         }
         Ok(whole)

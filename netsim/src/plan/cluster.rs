@@ -13,9 +13,9 @@ use skein_core::slot::{self, PLACEMENT_LEAF, Placement, SLOT_KIND};
 use skein_core::status::{Phase, PodStatus};
 use skein_core::view::{Component, LOST_AFTER, Release, View, ViewCache, place};
 use skein_crdt_state::keyring::{DataKey, EpochId, Keyring};
-use skein_crdt_state::memo::MemoLimits;
+use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::{
-    Body, Envelope, Hlc, Identity, Kind, Memo, NameKey, ObjectKey, Sequence, Store, WriteId, layout, members,
+    Body, Envelope, Hlc, Identity, Kind, MergeCache, NameKey, ObjectKey, Sequence, Store, WriteId, layout, members,
 };
 use skein_gossip::{Instant, Keypair, NodeId, Now};
 
@@ -64,7 +64,7 @@ impl Cluster {
         let identity = Identity { keys: keys[0].clone(), cluster, boot: 1, nonce: 1, layout_version: 1, keyring };
         let numbers: BTreeMap<NodeId, usize> = keys.iter().enumerate().map(|(n, keys)| (keys.node_id(), n)).collect();
         let mut all = Cluster {
-            store: Store::new(identity, Memo::new(MemoLimits::DAEMON)),
+            store: Store::new(identity, MergeCache::new(MergeCacheLimits::DAEMON)),
             now: Now { mono: Instant::from_millis(10_000), wall_ms: 1_700_000_000_000 },
             here: numbers.clone(),
             numbers,
@@ -211,8 +211,8 @@ impl Cluster {
         let (message, before) = ("controller\tsystem:leader", self.placed.len());
         for step in plan.items {
             let (key, edits) = match step {
-                Step::Create { name, edits } if self.store.current_life(&name).is_none() => {
-                    (self.store.next_life(&name), edits)
+                Step::Create { name, edits } if self.store.current_incarnation(&name).is_none() => {
+                    (self.store.next_incarnation(&name), edits)
                 }
                 Step::Edit { key, edits } => (key, edits),
                 Step::Delete { key } => {
@@ -280,7 +280,7 @@ impl Cluster {
 
     /// Makes an object what its user wants; what others have added stays.
     fn write(&mut self, name: &NameKey, object: &Value) -> ObjectKey {
-        let key = self.store.next_life(name);
+        let key = self.store.next_incarnation(name);
         let before = self.store.object(&key).map(|object| object.leaves().clone()).unwrap_or_default();
         let after = crate::world::layout().flatten(name.kind(), object, &before).unwrap_or_default();
         let mut edits = layout::diff(&before, &after);

@@ -34,7 +34,7 @@ const LATE: f64 = 85.0;
 
 /// Where one lane is.
 #[derive(Debug, Clone)]
-pub(super) struct Place {
+pub(super) struct LanePosition {
     /// The top, in pixels.
     pub(super) top: usize,
     /// The height, in pixels.
@@ -52,7 +52,7 @@ pub(super) struct Chart<'a> {
     workloads: Vec<String>,
     violation: Option<&'a Violation>,
     /// Where the lanes are.
-    pub(super) places: Vec<Place>,
+    pub(super) places: Vec<LanePosition>,
     /// The height of everything.
     pub(super) height: usize,
 }
@@ -60,14 +60,14 @@ pub(super) struct Chart<'a> {
 impl<'a> Chart<'a> {
     /// Finds a place for everything.
     pub(super) fn new(story: &'a Story, workloads: Vec<String>, violation: Option<&'a Violation>) -> Self {
-        let mut places: Vec<Place> = Vec::new();
+        let mut places: Vec<LanePosition> = Vec::new();
         for (number, lane) in story.lanes.iter().enumerate() {
-            let top = places.last().map_or(AXIS, |place: &Place| place.top + place.height);
+            let top = places.last().map_or(AXIS, |place: &LanePosition| place.top + place.height);
             let rows = pack(&lane.pods);
             let count = rows.iter().map(|row| row + 1).max().unwrap_or(0).max(MIN_ROWS);
             let pitch = if count > MANY_ROWS { 4 } else { 7 };
             let cuts = if story.cuts.iter().any(|cut| cut.what.0 == number) { CUTS } else { 0 };
-            places.push(Place { top, height: PODS + count * pitch + MARKS + cuts, rows, pitch });
+            places.push(LanePosition { top, height: PODS + count * pitch + MARKS + cuts, rows, pitch });
         }
         let height = places.last().map_or(AXIS, |place| place.top + place.height) + 1;
         Chart { story, scale: Scale::new(story.mended_us, story.end_us), workloads, violation, places, height }

@@ -99,7 +99,7 @@ fn parse(line: &str) -> Option<(u64, Verdict)> {
     words.next().is_none().then_some((seed, Verdict { code, check, settled_ms }))
 }
 
-/// Which program this is: its version and the hash of its bytes, so that other code starts anew.
+/// Which program this is: its version and the hash of its bytes, so that other code starts again.
 ///
 /// # Errors
 /// When the program's file cannot be read.

@@ -96,7 +96,7 @@ impl World {
             seed,
             layout: layout(),
             built_in: Vec::new(),
-            memo: self.memo.clone(),
+            merge_cache: self.merge_cache.clone(),
             serves_api: false,
             tenure: Duration::from_millis(self.knobs.tenure_ms),
             planted: self.knobs.planted,
@@ -151,7 +151,7 @@ impl World {
             self.note_copy_less(number, &row);
             self.hosts[number].lost.insert(row);
         }
-        self.watch.begins_anew(number);
+        self.watch.starts_empty(number);
         self.note_forgotten_removals();
     }
 
@@ -167,7 +167,7 @@ impl World {
     }
 
     fn switch_off(&mut self, number: usize) -> bool {
-        self.note_heir(number);
+        self.note_hand_off_target(number);
         let host = &mut self.hosts[number];
         if host.node.take().is_none() {
             return false;

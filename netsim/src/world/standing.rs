@@ -179,12 +179,12 @@ impl World {
         host.disk.begin(0, statements.iter().map(record).collect(), false);
         // A new disk refuses nothing.
         let _ = host.disk.sync(0);
-        self.watch.begins_anew(number);
+        self.watch.starts_empty(number);
         self.boot(number);
     }
 
     /// Takes note of who was removed, as far as any member knows, and of those that everybody else takes for out, since only a
-    /// removed node had let them in: their users see that they are alone, and let them join anew.
+    /// removed node had let them in: their users see that they are alone, and let them join again.
     pub fn note_removals(&mut self) {
         // Where stories are told, who lets somebody in may leave before anybody has heard of it.
         if !self.oracle.asked_to_remove() && self.knobs.removal_every_ms == 0 {
@@ -412,20 +412,21 @@ impl World {
     }
 
     /// Notes to whom a host that is about to leave leaves all that it holds, before its daemon may forget it.
-    pub(super) fn note_heir(&mut self, number: usize) {
+    pub(super) fn note_hand_off_target(&mut self, number: usize) {
         let host = &self.hosts[number];
-        let heir = host.node.as_ref().and_then(Node::heir).filter(|_| host.standing == Standing::Leaving);
-        if let Some(heir) = heir.and_then(|heir| self.host_of(&heir)) {
-            self.oracle.leaves_to(number, heir);
+        let hand_off_target =
+            host.node.as_ref().and_then(Node::hand_off_target).filter(|_| host.standing == Standing::Leaving);
+        if let Some(hand_off_target) = hand_off_target.and_then(|hand_off_target| self.host_of(&hand_off_target)) {
+            self.oracle.leaves_to(number, hand_off_target);
         }
     }
 
     pub(super) fn has_left(&mut self, number: usize) {
-        self.note_heir(number);
+        self.note_hand_off_target(number);
         let start = self.hosts[number].start;
         // Who leaves all to somebody of whose removal it has not heard leaves it to nobody.
-        let heir = self.hosts[number].node.as_ref().and_then(Node::heir);
-        if heir.is_some_and(|heir| self.oracle.may_be_removed(&heir)) {
+        let hand_off_target = self.hosts[number].node.as_ref().and_then(Node::hand_off_target);
+        if hand_off_target.is_some_and(|hand_off_target| self.oracle.may_be_removed(&hand_off_target)) {
             self.oracle.is_out(number);
         }
         self.after(GONE_AFTER_US, Event::Gone { host: number, start });

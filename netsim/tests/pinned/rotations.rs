@@ -13,14 +13,14 @@ fn secret(name: &str) -> NameKey {
 }
 
 fn keep(script: &mut Script, peer: usize, name: &str, text: &str) {
-    let edits = vec![Edit::set("data.password", Scalar::Aside(text.into()))];
+    let edits = vec![Edit::set("data.password", Scalar::External(text.into()))];
     script.write(peer, WriteOp::Create { name: secret(name), edits });
     script.pass(500);
 }
 
 fn kept(script: &Script, peer: usize, name: &str) -> Option<String> {
     let store = script.node(peer).store();
-    let object = store.object(&store.current_life(&secret(name))?)?;
+    let object = store.object(&store.current_incarnation(&secret(name))?)?;
     store.json_of(object)["data"]["password"].as_str().map(str::to_owned)
 }
 
@@ -33,7 +33,7 @@ fn epoch(number: u8) -> EpochId {
 }
 
 #[test]
-fn a_rotation_reaches_who_was_apart_and_every_value_is_sealed_anew() {
+fn a_rotation_reaches_who_was_apart_and_every_value_is_sealed_again() {
     let mut script = Script::new(4);
     keep(&mut script, 0, "before", "old text");
     assert_eq!(sealed_under(&script, 3), BTreeMap::from([(epoch(1), 1)]));

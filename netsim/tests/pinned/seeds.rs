@@ -27,7 +27,7 @@ fn a_restarted_node_says_again_how_its_pods_are() {
     }
 }
 
-/// Writing the value of one side of a dispute again only struck out the other sides, so that an edit made apart took the
+/// Writing the value of one side of a dispute again only struck out the other sides, so that an edit made concurrently took the
 /// acknowledged write along without a trace.
 #[test]
 fn settling_a_dispute_with_one_of_its_values_is_a_write() {
@@ -37,7 +37,7 @@ fn settling_a_dispute_with_one_of_its_values_is_a_write() {
 }
 
 /// A node that left and came back with an empty disk while its clock was behind took the boot after that of its departure, which
-/// it had said two starts before it was gone: what it said anew had the numbers of what it had said in between.
+/// it had said two starts before it was gone: what it said again had the numbers of what it had said in between.
 #[test]
 fn who_comes_back_with_an_empty_disk_and_a_clock_that_is_behind_says_nothing_twice() {
     holds(7092);
@@ -71,9 +71,9 @@ fn what_only_looks_like_a_displaced_pod_claims_nothing() {
     }
 }
 
-/// A voter whose disk had damaged the decisions that it had upheld upheld another that was made without them.
+/// A voter whose disk had damaged the decisions that it had accepted accepted another that was made without them.
 #[test]
-fn a_voter_that_has_lost_what_it_upheld_does_not_count() {
+fn a_voter_that_has_lost_what_it_accepted_does_not_count() {
     holds(301_605);
 }
 
@@ -136,7 +136,7 @@ fn removed_voters_stay_where_too_few_have_a_vote_to_change_them() {
 
 /// Two starts with an empty disk that knew as little of what had been said before took the same boot, and with it the same numbers.
 #[test]
-fn who_begins_anew_twice_knowing_as_little_says_nothing_twice() {
+fn who_begins_again_twice_knowing_as_little_says_nothing_twice() {
     for seed in [7_100_776, 7_100_829] {
         holds(seed);
     }
@@ -182,7 +182,7 @@ fn whoever_hears_of_a_removal_hears_what_makes_its_author_a_member() {
     holds(7_100_329);
 }
 
-/// A removed host with an old backup of its disk numbered its words again, and let in one that had to begin anew: nothing promises
+/// A removed host with an old backup of its disk numbered its words again, and let in one that had to begin again: nothing promises
 /// against that. Two that removed each other, of whom nobody else had heard, were out for the simulator and in again by turns.
 #[test]
 fn what_the_removed_do_among_themselves_counts_for_nobody() {
@@ -193,7 +193,7 @@ fn what_the_removed_do_among_themselves_counts_for_nobody() {
     assert_eq!(run(&knobs).end, End::Clean);
 }
 
-/// A decision on a Lease was known to two of three voters, who were removed apart before anybody else had heard of it: the third led
+/// A decision on a Lease was known to two of three voters, who were removed concurrently before anybody else had heard of it: the third led
 /// without it, as all who are left do. Another was known to one that was removed, and to one whose disk then damaged it.
 #[test]
 fn what_only_the_removed_had_decided_goes_with_them() {
@@ -209,7 +209,7 @@ fn whom_a_forgotten_removal_meant_stays() {
     holds_without_deleted_configs(4_674_531_145);
 }
 
-/// A node left all that it held to one that had been removed apart, by somebody who counted as removed himself just then: the simulator
+/// A node left all that it held to one that had been removed concurrently, by somebody who counted as removed himself just then: the simulator
 /// asked for what went with both, which nothing promises.
 #[test]
 fn what_is_left_to_the_removed_goes_with_them() {
@@ -230,7 +230,7 @@ fn what_runs_for_no_slot_that_is_known_counts_for_no_load() {
 }
 
 /// One of two voters weighed two and decided alone, as its user was told; then its disk damaged that. And a node asked one again to let it
-/// in that had been removed since, with its first admission seen by the remover. And a node left all to one that was removed apart, and was
+/// in that had been removed since, with its first admission seen by the remover. And a node left all to one that was removed concurrently, and was
 /// restarted before it was gone. None of them breaks a promise.
 #[test]
 fn what_one_disk_had_may_be_gone_and_what_a_remover_had_seen_counts() {
@@ -281,13 +281,13 @@ fn who_leaves_again_is_let_go_though_somebody_let_it_in_since() {
 /// Who left was known to have left by those alone who were out themselves, or took itself for out though the others knew better: what
 /// their users did was not what a user does.
 #[test]
-fn who_is_known_to_have_left_by_nobody_who_counts_says_it_again_and_who_takes_itself_for_out_joins_anew() {
+fn who_is_known_to_have_left_by_nobody_who_counts_says_it_again_and_who_takes_itself_for_out_joins_again() {
     for seed in [18_000_409, 18_001_989] {
         holds(seed);
     }
 }
 
-/// One of two copies of a statement was damaged, and was set aside after it had been written anew; then the other was damaged.
+/// One of two copies of a statement was damaged, and was set aside after it had been written again; then the other was damaged.
 #[test]
 fn both_copies_of_a_statement_are_there_again_after_one_was_damaged() {
     holds(9_000_362);
@@ -302,7 +302,7 @@ fn a_start_says_nothing_of_itself_before_its_number_is_on_disk() {
 
 /// Two starts with an empty disk and a clock that was behind heard of the same earlier start, and both took the boot after it.
 #[test]
-fn who_begins_anew_twice_and_hears_as_little_of_itself_says_nothing_twice() {
+fn who_begins_again_twice_and_hears_as_little_of_itself_says_nothing_twice() {
     holds(9_000_817);
 }
 

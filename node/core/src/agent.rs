@@ -53,9 +53,9 @@ mod volumes;
 #[cfg(test)]
 mod fake;
 #[cfg(test)]
-mod simulation;
+mod scenarios;
 #[cfg(test)]
-mod stories;
+mod simulation;
 
 /// What the agent is told once.
 #[derive(Debug, Clone)]
@@ -136,8 +136,8 @@ pub enum Input {
     Fences(Vec<Fence>),
     /// The leader grants leases.
     Granted(Grant),
-    /// What signs tokens is another one now: all that pods have are signed anew.
-    SignAnew,
+    /// What signs tokens is another one now: all that pods have are signed again.
+    SignAgain,
     /// Somebody who ended a pod before wants it to end sooner.
     EndSooner {
         /// The pod's uid.
@@ -145,7 +145,7 @@ pub enum Input {
         /// How long it has from now on, unless it has less.
         grace: Duration,
     },
-    /// This node belongs to the cluster no more: whatever it runs ends, and so does what an earlier life had asked for and is
+    /// This node belongs to the cluster no more: whatever it runs ends, and so does what an earlier run had asked for and is
     /// found later. Nothing takes it back.
     Leave,
     /// The deadline has come.
@@ -211,7 +211,7 @@ pub struct Agent {
     /// Counts inputs.
     seq: u64,
     tokens: u64,
-    /// How often it was asked to sign all tokens anew.
+    /// How often it was asked to sign all tokens again.
     signing_round: u64,
     facts: BTreeMap<ObjectKey, SlotFacts>,
     pods: BTreeMap<Arc<str>, Pod>,
@@ -234,7 +234,7 @@ pub struct Agent {
     silent_since: Option<Instant>,
     caught_up: bool,
     has_left: bool,
-    /// The last reports of an earlier life, until it is known what became of their pods.
+    /// The last reports of an earlier run, until it is known what became of their pods.
     before: BTreeMap<String, PodStatus>,
     timers: Timers<Deadline>,
     judge_next: BTreeSet<ObjectKey>,
@@ -293,7 +293,7 @@ impl Agent {
             }
             Input::Fences(fences) => self.leases.restore(now.mono, fences, &mut self.rng),
             Input::Granted(grant) => self.step_next.extend(self.leases.granted(now.mono, &grant)),
-            Input::SignAnew => {
+            Input::SignAgain => {
                 self.signing_round += 1;
                 self.step_next.extend(self.pods.keys().cloned());
             }
@@ -447,7 +447,7 @@ impl Agent {
         for uid in known {
             self.with_pod(now, &uid, |pod, ctx| pod.stop(ctx));
         }
-        self.look_anew();
+        self.look_again();
     }
 
     fn timeout(&mut self, now: Now) {

@@ -1,4 +1,4 @@
-//! Fields that were set apart to different values: one stands, and people are told of the other, by whom it was set, where
+//! Fields that were set concurrently to different values: one stands, and people are told of the other, by whom it was set, where
 //! and when. It follows from the object alone, so that all nodes say the same, and is over when the field is set again.
 
 use skein_crdt_state::layout::NOTE_PREFIX;
@@ -25,7 +25,7 @@ const SYSTEM: &str = "system:";
 /// The kind whose values are told to nobody.
 const SECRET: &str = "Secret";
 
-/// A field that was set apart to different values.
+/// A field that was set concurrently to different values.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Conflict {
     /// Which field.
@@ -108,7 +108,7 @@ pub fn of(store: &Store, object: &ObjectState) -> Vec<Conflict> {
         }
         lost.truncate(MAX_LOST);
         let is_by_system = |setting: &Setting| setting.user.starts_with(SYSTEM);
-        // A binding whose role was set apart gives nothing, whoever set it.
+        // A binding whose role was set concurrently gives nothing, whoever set it.
         let is_of_system = is_by_system(&kept) && lost.iter().all(is_by_system) && !path.starts_with("roleRef");
         let is_untold = lost.is_empty() || is_of_system;
         (!is_untold).then(|| Conflict { path: path.clone(), kept, lost })
@@ -116,7 +116,7 @@ pub fn of(store: &Store, object: &ObjectState) -> Vec<Conflict> {
     found.take(MAX_CONFLICTS).collect()
 }
 
-/// Whether different values of a leaf below this path were set apart, and nobody has settled it.
+/// Whether different values of a leaf below this path were set concurrently, and nobody has settled it.
 #[must_use]
 pub fn is_contested(object: &ObjectState, below: &str) -> bool {
     let mut leaves = object.leaves().iter().filter(|(path, _)| path.starts_with(below));

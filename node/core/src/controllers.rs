@@ -13,10 +13,10 @@ use crate::view::{LOST_AFTER, View, WorkloadView};
 
 mod announced;
 mod autoscaler;
+mod builder;
 mod cron_job;
 mod daemon_set;
 mod deployment;
-mod draft;
 mod explain;
 mod garbage;
 mod handover;
@@ -24,27 +24,27 @@ mod history;
 mod job;
 mod kind;
 mod preempted;
-mod quiet;
 mod rebalance;
 mod refill;
 mod replica_set;
 mod revision;
 mod stateful_set;
+mod unchanged;
 mod volumes;
 
 use announced::Announced;
 use autoscaler::Scalers;
 pub use autoscaler::{Use, Uses};
 pub(crate) use autoscaler::{autoscale, nodes_to_measure};
+use builder::PlanBuilder;
 pub(crate) use daemon_set::{Host, own_pod};
-use draft::Draft;
 pub use explain::{explain, explain_workload};
 pub use handover::{HANDOVER_PATIENCE, may_stop};
 pub use kind::WorkloadKind;
 pub(crate) use kind::{LINKS, complete_template};
-use quiet::Quiet;
 use rebalance::Rebalancer;
 pub(crate) use replica_set::status as replica_set_status;
+use unchanged::Unchanged;
 
 /// The most objects that one plan writes; the rest comes with the next, at once.
 pub const MAX_WRITES: usize = 500;
@@ -67,7 +67,7 @@ pub struct Plan {
 #[derive(Debug, Default)]
 pub struct Notes {
     announced: Announced,
-    quiet: Quiet,
+    unchanged: Unchanged,
     scalers: Scalers,
     rebalancer: Rebalancer,
 }
@@ -75,7 +75,7 @@ pub struct Notes {
 /// One step of a plan.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
-    /// Create an object, in the next life of its name. Steps that follow may create what it owns, in that life.
+    /// Create an object, in the next incarnation of its name. Steps that follow may create what it owns, in that incarnation.
     Create {
         /// The name.
         name: NameKey,
@@ -89,7 +89,7 @@ pub enum Step {
         /// The fields to set or unset.
         edits: Vec<Edit>,
     },
-    /// End an object's life.
+    /// End an object's incarnation.
     Delete {
         /// Which.
         key: ObjectKey,
@@ -112,18 +112,18 @@ pub enum Step {
 /// [writes nothing](Plan::writes_nothing).
 #[must_use]
 pub fn reconcile(view: &View, notes: &mut Notes) -> Plan {
-    let mut draft = Draft::new(view);
-    notes.quiet.begin(view);
-    garbage::collect(&mut draft);
-    garbage::node_objects(&mut draft);
-    workloads(&mut draft, notes);
-    garbage::solo_pods(&mut draft);
+    let mut builder = PlanBuilder::new(view);
+    notes.unchanged.begin(view);
+    garbage::collect(&mut builder);
+    garbage::node_objects(&mut builder);
+    workloads(&mut builder, notes);
+    garbage::solo_pods(&mut builder);
     let announced = &mut notes.announced;
-    announced.nodes(&mut draft);
+    announced.nodes(&mut builder);
     for node in view.nodes.values().filter(|node| !node.lost && node.id != view.me) {
-        draft.look_again(node.last_contact + LOST_AFTER);
+        builder.look_again(node.last_contact + LOST_AFTER);
     }
-    let mut plan = draft.finish();
+    let mut plan = builder.finish();
     announced.unschedulable(view, &mut plan);
     announced.sweep(view);
     plan
@@ -138,22 +138,22 @@ pub fn rebalance(view: &View, notes: &mut Notes, plan: &mut Plan) {
 /// Whether a workload is planned here. Pods that a leader places which can grant no leases would never start, and after a merge they
 /// could take the slots of those that run.
 fn is_planned(view: &View, workload: &WorkloadView) -> bool {
-    let needs_leases = workload.spec.partition() == PartitionPolicy::Quorum && !workload.spec.is_closing();
+    let needs_leases = workload.spec.partition() == PartitionPolicy::Quorum && !workload.spec.is_terminating();
     workload.kind.since <= view.release.number
         && (!needs_leases || (view.quorate && view.release.number >= lease::SINCE))
 }
 
 /// Plans all workloads.
-fn workloads(draft: &mut Draft<'_>, notes: &mut Notes) {
-    let Notes { announced, quiet, .. } = notes;
-    for workload in &draft.view.workloads {
-        if draft.is_full() {
-            return draft.cut_off();
+fn workloads(builder: &mut PlanBuilder<'_>, notes: &mut Notes) {
+    let Notes { announced, unchanged, .. } = notes;
+    for workload in &builder.view.workloads {
+        if builder.is_full() {
+            return builder.cut_off();
         }
-        if is_planned(draft.view, workload) && !draft.ending.contains(&workload.key) {
-            quiet
+        if is_planned(builder.view, workload) && !builder.ending.contains(&workload.key) {
+            unchanged
                 .workloads
-                .unless_quiet(draft, workload, |draft| (workload.kind.reconcile)(draft, announced, workload));
+                .unless_unchanged(builder, workload, |builder| (workload.kind.reconcile)(builder, announced, workload));
         }
     }
 }

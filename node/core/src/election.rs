@@ -24,15 +24,15 @@ pub mod voters;
 mod wire;
 
 #[cfg(test)]
-mod simulation;
+mod scenarios;
 #[cfg(test)]
-mod stories;
+mod simulation;
 
 pub use voters::{MAX_VOTERS, SetVersion, VoterSet};
 pub use wire::MAX_FRAME_BYTES;
 
-use candidate::{Campaign, Canvass};
-use leader::Reign;
+use candidate::{Campaign, PreVoteRound};
+use leader::LeaderState;
 use wire::{Claim, Frame, State};
 
 /// The most outputs that wait for the router; it drains them after each input, so this is only reached by a mistake of
@@ -83,7 +83,7 @@ pub struct VoteRecord {
     pub voters: VoterSet,
     /// Whether its disk does not hold what it voted for, as far as it knows: it is new, or was lost, damaged or set back. Then its vote
     /// does not count among the voters until they have gone on without it once.
-    pub unseated: bool,
+    pub vote_lost: bool,
 }
 
 impl VoteRecord {
@@ -96,7 +96,7 @@ impl VoteRecord {
     /// What a node starts with that knows nothing of the votes: none of them counts on it before it has heard of some without it.
     #[must_use]
     pub fn newcomer() -> Self {
-        VoteRecord { unseated: true, ..VoteRecord::default() }
+        VoteRecord { vote_lost: true, ..VoteRecord::default() }
     }
 }
 
@@ -242,9 +242,9 @@ pub struct Election {
 enum Role {
     Follower,
     /// Asking who would vote.
-    Canvassing(Canvass),
+    PreVoting(PreVoteRound),
     Candidate(Campaign),
-    Leader(Reign),
+    Leader(LeaderState),
 }
 
 /// The leader that this node follows.
@@ -347,7 +347,7 @@ impl Election {
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
                 Timer::Silence => self.on_silence(now),
-                Timer::Turn => self.canvass(now),
+                Timer::Turn => self.pre_vote(now),
                 Timer::Answers => self.on_no_answers(now),
                 Timer::Heartbeat => self.on_heartbeat_due(now),
                 Timer::Tenure => self.hand_over(now),
@@ -386,7 +386,7 @@ impl Election {
     #[must_use]
     pub fn confirmed_at(&self, now: Now) -> Option<Instant> {
         match &self.role {
-            Role::Leader(reign) => self.majority_since(reign, now.mono),
+            Role::Leader(leader_state) => self.majority_since(leader_state, now.mono),
             _ => None,
         }
     }
@@ -489,9 +489,9 @@ impl Election {
     /// voters when it has forgotten one, and it is told.
     fn witness(&mut self, from: NodeId, mut state: State) -> State {
         let Some(peer) = self.peers.get_mut(&from) else { return state };
-        if state.seated && peer.boot != state.boot && state.restored < peer.term {
+        if state.vote_counts && peer.boot != state.boot && state.restored < peer.term {
             let term = peer.term;
-            state.seated = false;
+            state.vote_counts = false;
             self.send_now(from, &Frame::Amnesia { term });
         } else {
             *peer = Peer { boot: state.boot, term: peer.term.max(state.term), ..*peer };
@@ -501,10 +501,10 @@ impl Election {
 
     /// A peer remembers a term of this node's that its disk does not.
     fn on_amnesia(&mut self, now: Instant, term: u64) {
-        if term <= self.restored_term || self.record.unseated {
+        if term <= self.restored_term || self.record.vote_lost {
             return;
         }
-        self.record.unseated = true;
+        self.record.vote_lost = true;
         if term >= self.record.term {
             // It may have voted in that term for anybody; a vote for itself is one for nobody.
             (self.record.term, self.record.voted_for) = (term, Some(self.me));
@@ -523,14 +523,14 @@ impl Election {
         if set.at.term > self.record.term {
             (self.record.term, self.record.voted_for) = (set.at.term, None);
         }
-        self.record.unseated &= set.weights.contains_key(&self.me);
+        self.record.vote_lost &= set.weights.contains_key(&self.me);
         self.record.voters = set;
         self.persist();
         match self.role {
             Role::Follower => {}
             // A leader's voters changed without it: its term is spoilt, so it asks for another.
             Role::Leader(_) => self.renew(now),
-            _ => self.canvass(now),
+            _ => self.pre_vote(now),
         }
     }
 
@@ -553,12 +553,12 @@ impl Election {
     }
 
     fn state(&self) -> State {
-        let VoteRecord { term, unseated, voters, .. } = &self.record;
+        let VoteRecord { term, vote_lost, voters, .. } = &self.record;
         State {
             boot: self.boot,
             restored: self.restored_term,
             term: *term,
-            seated: !unseated,
+            vote_counts: !vote_lost,
             retiring: self.retiring,
             set: voters.at,
         }

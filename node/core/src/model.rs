@@ -7,7 +7,6 @@ pub mod account;
 pub mod affinity;
 pub mod autoscaler;
 pub mod budget;
-pub mod closing;
 pub mod cron_job;
 pub mod daemon;
 pub mod data;
@@ -29,6 +28,7 @@ pub mod stateful;
 pub mod taint;
 pub mod template;
 pub mod templated;
+pub mod terminating;
 pub mod volume_claim;
 pub mod workload;
 

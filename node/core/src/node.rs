@@ -11,7 +11,7 @@ use std::time::Duration;
 use skein_crdt_state::keyring::{EpochId, Keyring};
 use skein_crdt_state::rotations::Rotation;
 use skein_crdt_state::store::Damaged;
-use skein_crdt_state::{ClusterId, Envelope, Layout, Memo, Record, Store};
+use skein_crdt_state::{ClusterId, Envelope, Layout, MergeCache, Record, Store};
 use skein_gossip::membership::Membership;
 use skein_gossip::{Instant, Keypair, NodeId, Now, Offence, Rng, Timers, planted, random};
 
@@ -35,10 +35,10 @@ mod credentials;
 mod daemons;
 mod decision;
 mod departure;
-#[cfg(test)]
-mod desk;
 mod disk;
 mod durability;
+#[cfg(test)]
+mod fixture;
 mod frame;
 mod handover;
 mod inspect;
@@ -51,7 +51,7 @@ mod network;
 mod own;
 mod pods;
 mod reach;
-mod rebirth;
+mod recreation;
 mod release;
 mod route;
 mod spread;
@@ -112,7 +112,7 @@ pub struct NodeConfig {
     /// Objects in no namespace that every cluster has without anybody writing them, as clients see them.
     pub built_in: Vec<serde_json::Value>,
     /// Where merges are remembered.
-    pub memo: Memo,
+    pub merge_cache: MergeCache,
     /// Whether to keep the API's objects rendered.
     pub serves_api: bool,
     /// What clients trust the API by, as PEM: each namespace has it in a ConfigMap. Empty: there is none.
@@ -189,8 +189,8 @@ pub enum Input {
     Network(Result<Box<Host>, String>),
     /// The addresses in the pod network at which no other node answers; again for as long as there are any.
     TunnelsBlocked(BTreeSet<Ipv4Addr>),
-    /// What signs the tokens of accounts is another one now: all that this node's pods have are signed anew.
-    SignAnew,
+    /// What signs the tokens of accounts is another one now: all that this node's pods have are signed again.
+    SignAgain,
     /// The last [`Effect::Fences`] of an earlier run of the daemon, by this run's clock. Given right after the start.
     Fences(Vec<Fence>),
     /// The daemon is about to stop: the voters are asked to go on without this node until it is back.
@@ -282,12 +282,12 @@ pub(crate) enum Wait {
     Reconcile,
     /// To ask a disk that refused whether it takes something again.
     Disk,
-    /// To give up on a second disk for a write, or to ask again who must uphold it.
+    /// To give up on a second disk for a write, or to ask again who must accept it.
     Durable(u64),
     /// To ask the decider of a write again.
     Decision(u64),
     /// To ask voters again what they know of a name.
-    Recall(u64),
+    QuorumRead(u64),
     /// To look at those who came.
     Aliveness,
     /// To look at those who were admitted.
@@ -298,11 +298,11 @@ pub(crate) enum Wait {
     Project,
     /// To start what the disk says though no peer could be asked.
     CatchUp,
-    /// To make again what was created apart from its deleter.
-    Rebirth,
+    /// To make again what was created concurrently with its deleter.
+    Recreation,
     /// To stop a pod though nothing else of its workload serves.
     Handover,
-    /// To seal anew what is under an earlier epoch.
+    /// To seal again what is under an earlier epoch.
     Reseal,
     /// To leave though the voters have not gone on without this node.
     Depart,
@@ -357,11 +357,11 @@ pub struct Node {
     network: network::Network,
     catch_up: catch_up::CatchUp,
     handovers: handover::Handovers,
-    rebirths: rebirth::Rebirths,
+    recreations: recreation::Recreations,
     reach: reach::Reach,
     leaving: Option<RequestId>,
     departure_told: u32,
-    inheritance: departure::Inheritance,
+    hand_off: departure::HandOff,
     /// The members of whom another one was seen to know, since this start.
     known_elsewhere: BTreeSet<NodeId>,
     left: bool,
@@ -454,8 +454,8 @@ impl Node {
 
     /// The peer whose disk held all that this node held when it left.
     #[must_use]
-    pub fn heir(&self) -> Option<NodeId> {
-        self.inheritance.heir()
+    pub fn hand_off_target(&self) -> Option<NodeId> {
+        self.hand_off.hand_off_target()
     }
 
     /// The pods that run here for slots that the state does not know, by uid.
@@ -466,7 +466,7 @@ impl Node {
     /// Whether its disk has lost the record of its votes: then it votes no more until a quorate leader has let it go and taken it in again.
     #[must_use]
     pub fn has_lost_vote(&self) -> bool {
-        self.election.record().unseated
+        self.election.record().vote_lost
     }
 
     /// Who votes on which leader is quorate, as far as it knows.

@@ -46,7 +46,7 @@ pub use network::Seen;
 pub(crate) use stored::given_uid;
 pub(crate) use workload::{Count, Standing, Status, earlier};
 
-/// How long an object is not shown anew while texts that it mentions are missing: peers give them within an exchange or two.
+/// How long an object is not shown again while texts that it mentions are missing: peers give them within an exchange or two.
 const PATIENCE_WITH_TEXTS_MS: u64 = 5000;
 
 /// Names an object as a client does: the API knows no incarnations.

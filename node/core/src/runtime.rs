@@ -120,7 +120,7 @@ pub struct Mount {
     /// The volume's name in the pod.
     pub volume: String,
     /// Where it is on the node.
-    pub place: Place,
+    pub place: VolumeLocation,
     /// Where in the container.
     pub path: String,
     /// Which file or directory of the volume; empty: all of it. A directory that is not there is made.
@@ -146,7 +146,7 @@ pub enum Propagation {
 
 /// Where a volume is on its node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Place {
+pub enum VolumeLocation {
     /// Among the pod's directories on disk.
     Disk,
     /// Among the pod's directories in memory.
@@ -326,7 +326,7 @@ pub enum RuntimeAction {
         #[serde(default)]
         logins: Vec<Login>,
     },
-    /// Lay out a pod's volumes, or write those anew whose files are others now. Answered by `VolumesWritten` or
+    /// Lay out a pod's volumes, or write those again whose files are others now. Answered by `VolumesWritten` or
     /// `VolumesFailed`. A node has one such action and no removal under way for a pod at a time.
     WriteVolumes {
         /// The pod.

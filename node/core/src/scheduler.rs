@@ -15,7 +15,7 @@ use skein_gossip::NodeId;
 use crate::model::needs::PodNeeds;
 use crate::view::images::{Images, Wanted};
 use crate::view::used::Used;
-use crate::view::{NodeView, PodSetView, PodView, SlotView, View, takes_room};
+use crate::view::{NodeView, PodSetView, SlotView, View, takes_room};
 
 mod domains;
 mod existing;

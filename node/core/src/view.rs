@@ -111,7 +111,7 @@ pub struct View {
     pub orphans: Vec<ObjectKey>,
     /// Objects that go once their pods are gone, and that nothing else holds which names them as its owner; each with the
     /// finalizers that it keeps.
-    pub closing: Vec<(ObjectKey, Arc<[String]>)>,
+    pub terminating: Vec<(ObjectKey, Arc<[String]>)>,
     /// When an object whose owner is not known yet counts as an orphan.
     pub next_orphan: Option<Instant>,
 }
@@ -125,7 +125,7 @@ pub struct NodeView {
     pub name: Arc<str>,
     /// Its object, if there is one.
     pub object: Option<ObjectKey>,
-    /// The life that an object of this name would take, if it has none and the name is free.
+    /// The incarnation that an object of this name would take, if it has none and the name is free.
     pub free_name: Option<NameKey>,
     /// Whether its object was deleted, and there is no other. One that is merely not here, such as a damaged one, was not.
     pub given_up: bool,

@@ -30,7 +30,7 @@ mod merge;
 pub mod owners;
 
 pub use field_set::FieldSet;
-pub use owners::{Authored, Owner};
+pub use owners::{Authored, FieldManager};
 
 /// The content type of what is applied.
 pub const CONTENT_TYPE: &str = "application/apply-patch+yaml";
@@ -239,7 +239,7 @@ pub fn onto(
     resource: &Resource,
     live: &Value,
     applied: &Applied,
-    owners: &[Owner],
+    owners: &[FieldManager],
     options: &ApplyOptions,
 ) -> Result<Prepared, Status> {
     let (name, namespace) = (live["metadata"]["name"].as_str(), live["metadata"]["namespace"].as_str());
@@ -251,8 +251,8 @@ pub fn onto(
         let found = live["metadata"]["uid"].as_str().unwrap_or_default();
         return Err(Status::uid_conflict(resource, name, asked, found));
     }
-    let is_mine = |owner: &&Owner| owner.manager == options.manager && owner.operation == Operation::Apply;
-    let others: Vec<&Owner> = owners.iter().filter(|owner| !is_mine(owner)).collect();
+    let is_mine = |owner: &&FieldManager| owner.manager == options.manager && owner.operation == Operation::Apply;
+    let others: Vec<&FieldManager> = owners.iter().filter(|owner| !is_mine(owner)).collect();
     // What is applied is in the words of this version, so it is laid onto what that version shows.
     let shown = convert::from_stored(resource, live);
     let shown = shown.as_ref().unwrap_or(live);
@@ -282,12 +282,12 @@ fn refuse_conflicts(
     resource: &Resource,
     live: &Value,
     applied: &Applied,
-    others: &[&Owner],
+    others: &[&FieldManager],
     manager: &str,
 ) -> Result<(), Status> {
     let live = admission::storable(resource, live);
     let last_applied = if manager == KUBECTL { last_applied(resource, &live) } else { None };
-    let mut found: Vec<(&Owner, String)> = Vec::new();
+    let mut found: Vec<(&FieldManager, String)> = Vec::new();
     merge::differences(resource.schema, &live, &applied.object, &mut |path| {
         // What kubectl itself put there before it applied at the server is its own.
         let value = |object| merge::value_at(resource.schema, object, path);
@@ -313,8 +313,8 @@ fn last_applied(resource: &Resource, live: &Value) -> Option<Value> {
 }
 
 /// 409, as Kubernetes says it.
-fn conflict(resource: &Resource, found: &[(&Owner, String)]) -> Status {
-    let with = |owner: &Owner| match owner.operation {
+fn conflict(resource: &Resource, found: &[(&FieldManager, String)]) -> Status {
+    let with = |owner: &FieldManager| match owner.operation {
         Operation::Apply => match owners::through(&owner.manager) {
             (manager, "") => format!("{manager:?}"),
             (manager, part) => format!("{manager:?} with subresource \"{part}\" using {}", resource.api_version()),
@@ -337,7 +337,7 @@ fn conflict(resource: &Resource, found: &[(&Owner, String)]) -> Status {
             format!("Apply failed with {} conflicts: {}", found.len(), lines.join("\n"))
         }
     };
-    let cause = |(owner, path): &(&Owner, String)| Cause {
+    let cause = |(owner, path): &(&FieldManager, String)| Cause {
         reason: "FieldManagerConflict",
         message: format!("conflict with {}", with(owner)),
         field: path.clone(),

@@ -164,7 +164,7 @@ impl Reading {
         left.map(|_| ()).ok_or_else(|| E::custom("its aliases repeat too much; write out what they stand for"))
     }
 
-    fn named_again<E: Error>(&self, place: &Place<'_>) -> Result<(), E> {
+    fn named_again<E: Error>(&self, place: &JsonPath<'_>) -> Result<(), E> {
         if self.fields == FieldValidation::Strict {
             return Err(E::custom(format!("strict decoding error: duplicate field \"{place}\"")));
         }
@@ -181,19 +181,19 @@ impl Reading {
 }
 
 /// Where a value stands. It is written out for a mistake alone: a long name above many values would be copied for each of them.
-enum Place<'a> {
+enum JsonPath<'a> {
     Top,
-    Field(&'a Place<'a>, &'a str),
-    Element(&'a Place<'a>, usize),
+    Field(&'a JsonPath<'a>, &'a str),
+    Element(&'a JsonPath<'a>, usize),
 }
 
-impl fmt::Display for Place<'_> {
+impl fmt::Display for JsonPath<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::Top => Ok(()),
-            Place::Field(Place::Top, name) => f.write_str(name),
-            Place::Field(above, name) => write!(f, "{above}.{name}"),
-            Place::Element(above, index) => write!(f, "{above}[{index}]"),
+            JsonPath::Top => Ok(()),
+            JsonPath::Field(JsonPath::Top, name) => f.write_str(name),
+            JsonPath::Field(above, name) => write!(f, "{above}.{name}"),
+            JsonPath::Element(above, index) => write!(f, "{above}[{index}]"),
         }
     }
 }
@@ -201,12 +201,12 @@ impl fmt::Display for Place<'_> {
 /// Reads a value and finds each field that is named twice: the first and the last cannot both have been meant.
 struct Unique<'a> {
     reading: &'a Reading,
-    place: Place<'a>,
+    place: JsonPath<'a>,
 }
 
 impl<'a> Unique<'a> {
     fn of(reading: &'a Reading) -> Self {
-        Unique { reading, place: Place::Top }
+        Unique { reading, place: JsonPath::Top }
     }
 }
 
@@ -267,7 +267,7 @@ impl<'de> Visitor<'de> for Unique<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
         loop {
-            let place = Place::Element(&self.place, list.len());
+            let place = JsonPath::Element(&self.place, list.len());
             let Some(element) = elements.next_element_seed(Unique { reading: self.reading, place })? else { break };
             list.push(element);
         }
@@ -278,7 +278,7 @@ impl<'de> Visitor<'de> for Unique<'_> {
         let mut map = Map::new();
         while let Some(MapKey(field)) = entries.next_key()? {
             self.reading.take(field.len())?;
-            let place = Place::Field(&self.place, &field);
+            let place = JsonPath::Field(&self.place, &field);
             if map.contains_key(&field) {
                 self.reading.named_again(&place)?;
             }

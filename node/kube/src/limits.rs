@@ -240,7 +240,7 @@ mod tests {
         let without = plain.clone();
         assert_eq!(admit(&DEPLOYMENTS, &[&range], Some(&without), &mut plain), Ok(()));
         assert_eq!(plain, without, "it stays without a limit, and its pods as they are");
-        // What a client sends anew as it sent it first is what is there.
+        // What a client sends again as it sent it first is what is there.
         let given = deployment(&json!({"limits": {"cpu": "1"}}));
         assert_eq!(admit(&DEPLOYMENTS, &[&range], Some(&given), &mut plain), Ok(()));
         assert_eq!(plain, given);

@@ -358,7 +358,7 @@ pub fn layout() -> Layout {
     }
     let entries = patterns.iter().map(|((kind, pattern), keys)| (Kind::new(kind), pattern.as_str(), *keys));
     let aside = KEPT_ASIDE.iter().map(|(kind, path)| (Kind::new(kind), *path));
-    Layout::new(LAYOUT_VERSION, entries).keeping_aside(aside)
+    Layout::new(LAYOUT_VERSION, entries).with_external_values(aside)
 }
 
 fn keyed_lists(of: &'static TypeSchema, path: &str, found: &mut impl FnMut(&str, &'static [&'static str])) {

@@ -22,7 +22,7 @@ use super::read;
 use super::remove::remove;
 use super::routes::{Asked, Target};
 use super::shell::{Shell, now_ms};
-use super::write::{RACES_LIMIT, send, until_shown_anew};
+use super::write::{RACES_LIMIT, send, until_shown_again};
 
 /// Answers an eviction.
 ///
@@ -78,7 +78,7 @@ async fn ask_budget(
         }
         match note(shell, asked, &budget, pod).await {
             Err(failure) if failure.code == 409 && race < RACES_LIMIT => {
-                until_shown_anew(shell, &target_of(&budget.value), Some(&budget.heads)).await?;
+                until_shown_again(shell, &target_of(&budget.value), Some(&budget.heads)).await?;
             }
             // It was deleted meanwhile.
             Err(failure) if failure.code == 404 => return Ok(()),

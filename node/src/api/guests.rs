@@ -15,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 use super::server::CONNECTIONS_LIMIT;
 
 /// How many connections may be open at once that have not carried a request of somebody known yet.
-pub(super) const GUESTS_LIMIT: usize = 1024;
+pub(super) const UNAUTHENTICATED_LIMIT: usize = 1024;
 /// The same from one address.
-pub(super) const GUESTS_OF_ADDRESS_LIMIT: usize = 256;
+pub(super) const UNAUTHENTICATED_OF_ADDRESS_LIMIT: usize = 256;
 /// How long a connection may go on without such a request.
-pub(super) const GUEST_LIFE: Duration = Duration::from_secs(30);
+pub(super) const UNAUTHENTICATED_LIFETIME: Duration = Duration::from_secs(30);
 /// How many connections of known clients one address may have. A thousand watches from one machine are no attack, and others must
 /// find room within [`CONNECTIONS_LIMIT`].
 pub(super) const CONNECTIONS_OF_ADDRESS_LIMIT: usize = 1500;
@@ -28,7 +28,7 @@ pub(super) const CONNECTIONS_OF_USER_LIMIT: usize = CONNECTIONS_LIMIT / 4;
 
 /// All connections over the network.
 #[derive(Debug)]
-pub(super) struct Guests(Mutex<State>);
+pub(super) struct ConnectionLimits(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
@@ -60,7 +60,7 @@ struct Open {
 /// A connection. It gives its place free when it is dropped.
 #[derive(Debug)]
 pub(super) struct Guest {
-    guests: Arc<Guests>,
+    guests: Arc<ConnectionLimits>,
     id: u64,
     address: IpAddr,
     open: Arc<Open>,
@@ -75,9 +75,9 @@ pub(super) struct Busy(Arc<Open>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Crowded;
 
-impl Guests {
+impl ConnectionLimits {
     pub(super) fn new() -> Arc<Self> {
-        let places = Places::new(GUESTS_OF_ADDRESS_LIMIT, GUESTS_LIMIT);
+        let places = Places::new(UNAUTHENTICATED_OF_ADDRESS_LIMIT, UNAUTHENTICATED_LIMIT);
         Arc::new(Self(Mutex::new(State { places, guests: BTreeMap::new(), known: BTreeMap::new(), next: 0 })))
     }
 
@@ -203,7 +203,7 @@ impl Guest {
         tokio::pin!(out);
         tokio::select! {
             () = &mut out => {}
-            () = tokio::time::sleep(GUEST_LIFE) => {
+            () = tokio::time::sleep(UNAUTHENTICATED_LIFETIME) => {
                 if !self.is_known.load(Ordering::Relaxed) {
                     return "guest-stayed";
                 }
@@ -248,7 +248,7 @@ mod tests {
         User::new("admin", [MASTERS.to_owned()])
     }
 
-    fn enter(guests: &Arc<Guests>, from: usize, user: &User) -> Option<Arc<Guest>> {
+    fn enter(guests: &Arc<ConnectionLimits>, from: usize, user: &User) -> Option<Arc<Guest>> {
         let guest = guests.enter(address(from));
         guest.is_known_now(user).ok().map(|()| guest)
     }
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn one_machine_may_hold_a_thousand_watches_and_ask_beside_them_and_others_have_room() {
-        let guests = Guests::new();
+        let guests = ConnectionLimits::new();
         let watches: Vec<_> = (0..1000).map(|_| enter(&guests, 1, &admin()).unwrap()).collect();
         let busy: Vec<_> = watches.iter().map(|guest| guest.busy()).collect();
         // More connections of the same machine than it may have: those go that answer nothing.
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn one_user_has_a_share_of_the_connections_wherever_they_come_from() {
-        let guests = Guests::new();
+        let guests = ConnectionLimits::new();
         let first = enter(&guests, 1, &user("pod")).unwrap();
         let answered = first.busy();
         let held: Vec<_> = (0..2 * CONNECTIONS_LIMIT).map(|n| enter(&guests, n % 200, &user("pod")).unwrap()).collect();
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn users_who_hold_all_connections_keep_nobody_out() {
-        let guests = Guests::new();
+        let guests = ConnectionLimits::new();
         let (mut held, mut busy) = (Vec::new(), Vec::new());
         for n in 0..CONNECTIONS_LIMIT {
             let guest = enter(&guests, n % 200, &user(&format!("pod-{}", n % 4))).unwrap();
@@ -303,7 +303,7 @@ mod tests {
 
     #[test]
     fn those_who_have_alike_do_not_push_each_other_out_while_they_are_answered() {
-        let guests = Guests::new();
+        let guests = ConnectionLimits::new();
         let mut held = Vec::new();
         for n in 0..CONNECTIONS_LIMIT {
             let guest = enter(&guests, n % 200, &user(&format!("user-{n}"))).unwrap();
@@ -317,10 +317,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_oldest_of_an_address_makes_room_and_who_is_known_stays() {
-        let guests = Guests::new();
+        let guests = ConnectionLimits::new();
         let known = enter(&guests, 1, &user("alice")).unwrap();
         let first = guests.enter(address(1));
-        let others: Vec<_> = (0..GUESTS_OF_ADDRESS_LIMIT).map(|_| guests.enter(address(1))).collect();
+        let others: Vec<_> = (0..UNAUTHENTICATED_OF_ADDRESS_LIMIT).map(|_| guests.enter(address(1))).collect();
         assert_eq!(first.must_go().await, "guests-of-address");
         assert_eq!(staying(&others), others.len());
         assert!(!known.open.out.is_cancelled());
@@ -328,14 +328,14 @@ mod tests {
 
     #[tokio::test]
     async fn when_all_places_are_taken_a_newcomer_gets_that_of_the_oldest_of_who_has_most() {
-        let guests = Guests::new();
+        let guests = ConnectionLimits::new();
         let from = |n: usize| address(if n.is_multiple_of(3) { 1 } else { n % 50 });
-        let held: Vec<_> = (0..GUESTS_LIMIT).map(|n| guests.enter(from(n))).collect();
+        let held: Vec<_> = (0..UNAUTHENTICATED_LIMIT).map(|n| guests.enter(from(n))).collect();
         // Of the address that has most, places were given up before all were taken.
         let newcomer: Vec<_> = (0..150).map(|_| guests.enter(address(99))).collect();
         assert_eq!(staying(&newcomer), newcomer.len());
         let gone: Vec<_> = held.iter().filter(|guest| guest.open.out.is_cancelled()).collect();
         assert!(!gone.is_empty() && gone.iter().all(|guest| guest.address == address(1)));
-        assert!(guests.lock().places.len() <= GUESTS_LIMIT);
+        assert!(guests.lock().places.len() <= UNAUTHENTICATED_LIMIT);
     }
 }

@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_log_that_fell_behind_begins_anew_and_cuts_off_its_watches() {
+    async fn a_log_that_fell_behind_begins_again_and_cuts_off_its_watches() {
         let hub = Arc::new(hub());
         let (sender, receiver) = broadcast::channel(1);
         let before = hub.version();

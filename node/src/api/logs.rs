@@ -17,9 +17,9 @@ use super::answer::{Answer, set_content_type, too_many};
 use super::backend::{ApiRef, Backend, LogError, LogRequest, LogStream, Rendered};
 use super::query::Query;
 use super::remote_logs;
-use super::shares::Full;
 use super::shell::{Call, Shell, now_ms};
 use super::unread::{UNREAD_LIMIT, log_while_read};
+use super::user_quotas::Full;
 
 /// How many logs may be read through this peer at once, those that are followed among them. When all are, a further one takes the
 /// place of the oldest of who has most, or is answered 429.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use serde_json::json;
 use skein_core::controllers::WorkloadKind;
-use skein_core::model::closing::{FOREGROUND, set_finalizers};
+use skein_core::model::terminating::{FOREGROUND, set_finalizers};
 use skein_core::request::{WriteOp, grace};
 use skein_core::slot::{PLACEMENT_LEAF, Placement, SLOT_KIND};
 use skein_core::view::place;
@@ -134,7 +134,7 @@ pub(super) async fn remove(
         return mark_deleted(shell, asked, target, current, options, (key, finalizers, if_heads)).await;
     }
     let reply = if is_slot {
-        // The slot stays and is filled anew: that is what deleting a pod of a workload means.
+        // The slot stays and is filled again: that is what deleting a pod of a workload means.
         let mut edits = vec![place(&Placement::default())];
         if current.value["spec"]["nodeName"].is_null() {
             // A pod that waits for a node has this placement already, and the same again would be the same pod.
@@ -154,7 +154,7 @@ pub(super) async fn remove(
     Ok(deleted(shell, target, current, options, &warnings))
 }
 
-/// Answers a deletion of what follows from other objects. With Kubernetes a controller makes it anew, under another uid, by which clients that
+/// Answers a deletion of what follows from other objects. With Kubernetes a controller makes it again, under another uid, by which clients that
 /// wait for the end know that it has come; here it was never gone, and the answer names no life that ended.
 fn there_again(shell: &Shell, target: &Target, current: &Rendered) -> Answer {
     let mut value = (*current.value).clone();

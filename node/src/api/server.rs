@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::audit::Audit;
-use super::guests::{Guest, Guests};
+use super::guests::{ConnectionLimits, Guest};
 use super::shell::{Origin, Shell, now_ms};
 use super::unread::{Impatient, UNREAD_LIMIT};
 use super::{events, services};
@@ -53,7 +53,7 @@ const PROBE_LIMIT: Duration = Duration::from_secs(20);
 const STOP_LIMIT: Duration = Duration::from_secs(3);
 /// How many connections may wait to be accepted.
 const BACKLOG: u32 = 1024;
-/// How often the server certificate is made anew.
+/// How often the server certificate is made again.
 const RENEW_EVERY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// How often changes of objects are looked through for roles while nobody asks for any.
 const SETTLE_EVERY: Duration = Duration::from_secs(5);
@@ -246,7 +246,7 @@ async fn feed(shell: Arc<Shell>) {
 }
 
 async fn accept_tls(listener: TcpListener, tls: Arc<Tls>, shell: Arc<Shell>, tasks: TaskTracker) {
-    let guests = Guests::new();
+    let guests = ConnectionLimits::new();
     loop {
         let accepted = tokio::select! {
             () = shell.stop.cancelled() => return,

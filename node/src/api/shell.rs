@@ -34,8 +34,8 @@ use super::guests::Guest;
 use super::hub::{Hub, random_tag};
 use super::logs::{LOGS_LIMIT, LOGS_OF_USER_LIMIT};
 use super::quotas::Turns;
-use super::shares::{Share, Shares};
 use super::streams::CLIENTS_LIMIT;
+use super::user_quotas::{Share, UserQuotas};
 use super::watch::{WATCHES_LIMIT, WATCHES_OF_USER_LIMIT};
 use super::{admin, health, routes};
 use crate::metrics::Metrics;
@@ -86,9 +86,9 @@ pub struct Shell {
     /// Gives the URL that the kubeconfig names, such as `https://192.0.2.7:7443`: the machine's address may change.
     pub server_url: ServerUrl,
     /// Room for watches.
-    pub watches: Arc<Shares>,
+    pub watches: Arc<UserQuotas>,
     /// Room for logs that are read.
-    pub logs: Arc<Shares>,
+    pub logs: Arc<UserQuotas>,
     /// Room for clients that have sessions with pods.
     pub sessions: Arc<Semaphore>,
     /// Their sessions, which go on when their connections are no HTTP any more.
@@ -189,8 +189,8 @@ impl Shell {
             identity,
             cluster,
             server_url,
-            watches: Shares::new(WATCHES_LIMIT, WATCHES_OF_USER_LIMIT),
-            logs: Shares::new(LOGS_LIMIT, LOGS_OF_USER_LIMIT),
+            watches: UserQuotas::new(WATCHES_LIMIT, WATCHES_OF_USER_LIMIT),
+            logs: UserQuotas::new(LOGS_LIMIT, LOGS_OF_USER_LIMIT),
             sessions: Arc::new(Semaphore::new(CLIENTS_LIMIT)),
             session_tasks: TaskTracker::new(),
             stop: CancellationToken::new(),

@@ -19,7 +19,7 @@ use super::backend::{Authored, Rendered};
 use super::read::{self, object_answer};
 use super::routes::{Asked, Target};
 use super::shell::Shell;
-use super::write::{RACES_LIMIT, edits, lock, send, until_shown_anew, wait_to_see};
+use super::write::{RACES_LIMIT, edits, lock, send, until_shown_again, wait_to_see};
 
 /// Answers a replace or a patch of an object's status.
 ///
@@ -39,7 +39,7 @@ pub async fn write(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Re
         let if_heads = if written.rests_on_old { Some(current.heads.clone()) } else { named };
         match keep(shell, asked, target, (&current, &authored), written, if_heads).await {
             Err(status) if status.reason == "Conflict" && retries => {
-                until_shown_anew(shell, target, Some(&current.heads)).await?;
+                until_shown_again(shell, target, Some(&current.heads)).await?;
             }
             other => return other,
         }

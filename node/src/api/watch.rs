@@ -19,8 +19,8 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use super::answer::{Answer, set_content_type, too_many};
 use super::backend::Rendered;
 use super::hub::{Entry, Refused, Start, Subscription};
-use super::shares::Full;
 use super::shell::{Call, Shell};
+use super::user_quotas::Full;
 use crate::metrics::Metrics;
 
 /// How many watches may be open at once. When all are, a further one takes the place of the oldest of who has most, or is

@@ -41,7 +41,7 @@ type Changes = broadcast::Receiver<Arc<Vec<ProjectedChange>>>;
 pub const DURABILITY_HEADER: &str = "skein-durability";
 /// The header that names a request: a retry with the same name gets the first answer.
 pub const REQUEST_ID_HEADER: &str = "skein-request-id";
-/// How often a patch that tests what it replaces is applied anew when somebody else was faster.
+/// How often a patch that tests what it replaces is applied again when somebody else was faster.
 pub(super) const RACES_LIMIT: usize = 5;
 /// How long a write waits that names a version which another peer gave out: news takes a second at most where peers are connected.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
@@ -214,7 +214,7 @@ pub async fn patch(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Re
         let change = Change { if_heads, notes, ..Change::default() };
         match update(shell, asked, target, &current, prepared, change).await {
             Err(status) if status.reason == "Conflict" && retry => {
-                until_shown_anew(shell, target, Some(&current.heads)).await?;
+                until_shown_again(shell, target, Some(&current.heads)).await?;
             }
             other => return Ok(other?.into_answer(shell, target)),
         }
@@ -332,7 +332,7 @@ fn owners_notes(
 ///
 /// # Errors
 /// When the node stops.
-pub(super) async fn until_shown_anew(shell: &Shell, target: &Target, seen: Option<&[WriteId]>) -> Result<(), Status> {
+pub(super) async fn until_shown_again(shell: &Shell, target: &Target, seen: Option<&[WriteId]>) -> Result<(), Status> {
     until_shown(shell, target, SHOWN_WAIT, |now| now.map(|now| &*now.heads) != seen).await.map(drop)
 }
 

@@ -156,7 +156,7 @@ fn reason(error: &AdmissionError) -> &'static str {
 
 /// A member's side.
 #[derive(Clone)]
-pub(crate) struct Doorkeeper {
+pub(crate) struct AdmissionService {
     pub(crate) cluster: ClusterId,
     pub(crate) core: CoreHandle,
     pub(crate) keeper: Arc<Keeper>,
@@ -170,7 +170,7 @@ pub(crate) struct Doorkeeper {
     pub(crate) api: Arc<OnceLock<Arc<ApiShell>>>,
 }
 
-impl Doorkeeper {
+impl AdmissionService {
     /// Answers a stranger.
     pub(crate) async fn answer(&self, stranger: NodeId, from: SocketAddr, question: &[u8]) -> Bytes {
         match Question::decode(question) {

@@ -1,6 +1,6 @@
 //! How a data directory comes to belong to a cluster: it goes on with the one that it has, joins one, or founds one. Each way ends
 //! with the file that names the cluster: what is on disk before it counts for nothing without it, so that a start which is cut short
-//! at any moment is followed by one that begins anew or by one that has all.
+//! at any moment is followed by one that begins again or by one that has all.
 
 use std::path::Path;
 
@@ -29,7 +29,7 @@ pub(super) struct Entry {
 
 /// Where a node keeps what it has.
 #[derive(Clone, Copy)]
-pub(super) struct Place<'a> {
+pub(super) struct NodeStorage<'a> {
     pub(super) dir: &'a Path,
     pub(super) seal: &'a Seal,
     pub(super) database: &'a Database,
@@ -39,13 +39,13 @@ pub(super) struct Place<'a> {
 /// after.
 pub(super) fn enter(
     config: &DaemonConfig,
-    place: Place<'_>,
+    place: NodeStorage<'_>,
     rows: &mut Rows,
     known: Option<ClusterFile>,
     admitted: Option<(ClusterId, Admitted)>,
     keys: &Keypair,
 ) -> Result<Entry, DaemonError> {
-    let Place { dir, seal, .. } = place;
+    let NodeStorage { dir, seal, .. } = place;
     if let (Some(mut cluster_file), Some(epochs)) = (known, file::load(dir, seal)?) {
         let cluster = cluster_file
             .id()
@@ -81,7 +81,7 @@ pub(super) fn node_name(config: &DaemonConfig) -> Result<String, DaemonError> {
 /// Keeps what a member has given. The statements by which this node knows the others, and itself as one of them, are on disk before
 /// the directory belongs to the cluster: without them it would be a node that knows nobody.
 fn begin_as_admitted(
-    place: Place<'_>,
+    place: NodeStorage<'_>,
     rows: &mut Rows,
     cluster: ClusterId,
     name: &str,
@@ -122,7 +122,7 @@ mod tests {
         let begin = || {
             let (database, mut rows) = disk::open(dir).unwrap();
             let admitted = Admitted { members: vec![said.clone()], epochs: epochs.clone(), peers: AddressBook::new() };
-            let place = Place { dir, seal, database: &database };
+            let place = NodeStorage { dir, seal, database: &database };
             begin_as_admitted(place, &mut rows, cluster, "b", admitted).map(|_| rows)
         };
         // The last step fails: the file's name is taken.
@@ -160,7 +160,7 @@ mod tests {
                 version: "test".to_owned(),
                 planted: None,
             };
-            let place = Place { dir: &dir, seal: &seal, database: &database };
+            let place = NodeStorage { dir: &dir, seal: &seal, database: &database };
             enter(&config, place, &mut rows, ClusterFile::load(&dir).unwrap(), None, &keys).unwrap().file
         };
         let founded = start("n1");

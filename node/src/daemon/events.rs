@@ -1,4 +1,4 @@
-//! Carries what the network says to whom it concerns: the core, the doorkeeper, and those who serve streams.
+//! Carries what the network says to whom it concerns: the core, admission, and those who serve streams.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
 use super::MAX_ADDRESSES;
-use super::admission::Doorkeeper;
+use super::admission::AdmissionService;
 use super::identity::AddressBook;
 use super::keys::{self, Keeper};
 use crate::api::backend::UsageSource;
@@ -49,7 +49,7 @@ impl Streams {
 pub(super) async fn forward(
     mut events: mpsc::Receiver<NetEvent>,
     core: CoreHandle,
-    door: Doorkeeper,
+    door: AdmissionService,
     streams: Streams,
     book: Arc<Mutex<AddressBook>>,
 ) {

@@ -323,7 +323,7 @@ impl Keeper {
         let current = epochs.current();
         if self.current.send_if_modified(|shown| std::mem::replace(shown, current) != current) {
             // What pods hold ends with the grace.
-            let _ = self.core.input(Input::SignAnew).await;
+            let _ = self.core.input(Input::SignAgain).await;
         }
         let said = (epochs.keyring(), epochs.authorities(now_ms()));
         let is_new =

@@ -47,7 +47,7 @@ pub(super) async fn run(core: CoreHandle, book: Arc<Mutex<AddressBook>>) {
         let said = match announcer.follow(&names).await {
             Ok(()) => String::new(),
             Err(error) => {
-                announcer.begin_anew(&error);
+                announcer.begin_again(&error);
                 error.to_string()
             }
         };
@@ -108,7 +108,7 @@ impl Announcer {
     }
 
     /// Something did not work. One that was only busy goes on.
-    fn begin_anew(&mut self, error: &mdns_sd::Error) {
+    fn begin_again(&mut self, error: &mdns_sd::Error) {
         if *error != mdns_sd::Error::Again {
             if let Some(responder) = self.responder.take() {
                 // Its thread ends by this, or has ended.

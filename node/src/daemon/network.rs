@@ -41,7 +41,7 @@ use tracing::{info, warn};
 use zeroize::Zeroizing;
 
 use self::machine::Machine;
-use self::place::Place;
+use self::place::NetworkDirectory;
 use self::told::Told;
 use super::{DaemonConfig, PodRange};
 use crate::core_handle::CoreHandle;
@@ -97,7 +97,7 @@ pub(super) struct Parts {
 /// The pod network of this machine, while the daemon runs.
 pub(super) struct Network {
     parts: Parts,
-    place: Place,
+    place: NetworkDirectory,
     secret: SecretKey,
     /// Where the tunnel listens.
     port: u16,
@@ -151,7 +151,7 @@ impl Network {
         if !missing.is_empty() {
             return Err(missing.join("; "));
         }
-        let place = Place::take(cluster, &config.data_dir)?;
+        let place = NetworkDirectory::take(cluster, &config.data_dir)?;
         let mut firewall = Firewall::default();
         if place.was_others {
             take_away(&place.directory, &mut firewall).await;

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use skein_core::node::{Effect, Input, Node, NodeConfig, SPEAKS, TOKEN_KIND, TokenRole, founding_row};
 use skein_core::request::{AdmissionError, AdmissionRequest, Durability, WriteOp, WriteRequest};
-use skein_crdt_state::memo::MemoLimits;
+use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::store::tables;
 use skein_crdt_state::{
-    Body, ClusterId, Edit, Envelope, Hlc, Layout, Memo, NameKey, Operation, Scalar, Sequence, members,
+    Body, ClusterId, Edit, Envelope, Hlc, Layout, MergeCache, NameKey, Operation, Scalar, Sequence, members,
 };
 use skein_gossip::{Keypair, NodeId};
 use skein_net::{NetConfig, NetEvent};
 use tokio::sync::mpsc;
 
 use super::addresses::Own;
-use super::admission::{self, Doorkeeper};
+use super::admission::{self, AdmissionService};
 use super::backend::{Called, member_called};
 use super::clock::Clock;
 use super::core_task::Access;
@@ -60,7 +60,7 @@ fn config(keys: Keypair, name: &str, epochs: &Epochs) -> NodeConfig {
         seed: 1,
         layout: Layout::default(),
         built_in: Vec::new(),
-        memo: Memo::new(MemoLimits::DAEMON),
+        merge_cache: MergeCache::new(MergeCacheLimits::DAEMON),
         serves_api: false,
         ca_certificate: String::new(),
         keyring: epochs.keyring(),
@@ -80,7 +80,7 @@ pub(super) fn founder() -> (Node, Clock) {
 pub(super) struct World {
     pub(super) core: CoreHandle,
     pub(super) keeper: Arc<Keeper>,
-    pub(super) door: Doorkeeper,
+    pub(super) door: AdmissionService,
     events: Mutex<Option<mpsc::Receiver<NetEvent>>>,
     address: std::net::SocketAddr,
     place: tempfile::TempDir,
@@ -111,7 +111,7 @@ impl World {
         let keeper = Arc::new(keeper);
         let metrics = Arc::default();
         let (host, _) = Host::new(me, cluster(), Arc::clone(&metrics));
-        let door = Doorkeeper {
+        let door = AdmissionService {
             cluster: cluster(),
             core: core.clone(),
             keeper: keeper.clone(),

@@ -88,7 +88,7 @@ impl Daemon {
 pub(super) async fn revoke_guessed(core: &CoreHandle, token: &JoinToken) -> Result<(), AdminError> {
     let hash: String = token.hash().iter().map(|byte| format!("{byte:02x}")).collect();
     let name = NameKey::root(&Kind::new(TOKEN_KIND), &hash);
-    let key = core.query(move |node, _| node.store().current_life(&name)).await;
+    let key = core.query(move |node, _| node.store().current_incarnation(&name)).await;
     match key.map_err(|_| AdminError("the daemon stops".into()))? {
         Some(key) => delete(core, key).await,
         None => Ok(()),

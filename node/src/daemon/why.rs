@@ -1,4 +1,4 @@
-//! What `skein why` says of an object: of a pod why it is where it is, of everything what was set apart on two sides and who
+//! What `skein why` says of an object: of a pod why it is where it is, of everything what was set concurrently on two sides and who
 //! wrote last. The reasons are the core's.
 
 use std::sync::Arc;

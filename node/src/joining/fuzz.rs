@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use skein_core::node::TokenRole;
 use skein_crdt_state::keyring::{DataKey, EpochId, Keyring};
-use skein_crdt_state::memo::MemoLimits;
+use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::store::new_cluster;
-use skein_crdt_state::{ClusterId, Envelope, Identity, Memo, Store};
+use skein_crdt_state::{ClusterId, Envelope, Identity, MergeCache, Store};
 use skein_gossip::{Keypair, NodeId, Now};
 
 use super::exchange::{Ends, Joiner, SessionId};
@@ -50,7 +50,7 @@ fn founder() -> Store {
     let cluster = new_cluster(&keys, &NONCE);
     let keyring = Keyring::new(EpochId([1; 16]), DataKey::new([1; 32]));
     let identity = Identity { keys, cluster, boot: 1, nonce: 1, layout_version: 1, keyring };
-    let mut store = Store::new(identity, Memo::new(MemoLimits::SIMULATOR));
+    let mut store = Store::new(identity, MergeCache::new(MergeCacheLimits::SIMULATOR));
     store.found(NOW, NONCE, "n0");
     store
 }

@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::code::Code;
 use super::exchange::{Ends, SessionId};
-use super::invitations::{Invitations, Offer, SESSION_LIFE, Standing, as_whom};
+use super::invitations::{Invitations, Offer, SESSION_LIFETIME, Standing, as_whom};
 use super::wire::{Began, Refusal};
 use crate::daemon::token::JoinToken;
 use crate::metrics::Metrics;
@@ -73,7 +73,7 @@ impl Host {
             // Whether it was proved is looked at once its time is over, also when nobody asks again.
             let host = self.clone();
             tokio::spawn(async move {
-                tokio::time::sleep(SESSION_LIFE + Duration::from_millis(100)).await;
+                tokio::time::sleep(SESSION_LIFETIME + Duration::from_millis(100)).await;
                 host.tell_guessed();
             });
         }

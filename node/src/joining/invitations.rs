@@ -18,7 +18,7 @@ pub const TRIES: u8 = 3;
 /// The most invitations that one member has open at a time; one more is refused.
 pub const MAX_INVITATIONS: usize = 16;
 /// How long an exchange may take. One that is not proved by then was a wrong guess.
-pub const SESSION_LIFE: Duration = Duration::from_secs(30);
+pub const SESSION_LIFETIME: Duration = Duration::from_secs(30);
 /// The most names that are remembered of those who came with one code.
 const MAX_CAME: usize = 64;
 
@@ -157,7 +157,7 @@ impl Invitations {
             known.tries_left += 1;
             return Err(Refusal::Malformed);
         };
-        let until = now + SESSION_LIFE;
+        let until = now + SESSION_LIFETIME;
         self.sessions.insert(session, Session { number, joiner: ends.joiner, keys, until });
         Ok(Began { session, hello })
     }

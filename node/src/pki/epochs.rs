@@ -15,7 +15,7 @@ use super::{ClusterSecrets, MAX_VOUCHING, PkiError};
 pub const MAX_SETS_BYTES: usize = MAX_EPOCHS * super::MAX_SECRETS_BYTES;
 
 /// How many of the last rotations lead to sets that are kept, besides the founding one and one that no rotation names yet.
-/// Earlier ones ended long ago, and what was sealed under them is sealed anew.
+/// Earlier ones ended long ago, and what was sealed under them is sealed again.
 const MAX_KEPT: usize = MAX_EPOCHS - 2;
 /// How many sets the admission reply has, besides the founding one; further ones are asked for later. It has to be short.
 const MAX_FOR_STRANGERS: usize = 8;

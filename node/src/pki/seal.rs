@@ -1,6 +1,6 @@
 //! Sealing what is secret in a data directory, so that a copy of the directory tells nothing: each file is sealed by the
 //! directory's own key, and that key, in `seal.json`, by a key file that is kept elsewhere or by a passphrase. So either
-//! can be changed without writing the other files anew. What is in the files does not live here.
+//! can be changed without writing the other files again. What is in the files does not live here.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -426,11 +426,11 @@ mod tests {
     use proptest::prelude::*;
 
     /// A data directory with its key beside it.
-    struct Place(tempfile::TempDir);
+    struct TestDirectory(tempfile::TempDir);
 
-    impl Place {
+    impl TestDirectory {
         fn new() -> Self {
-            let place = Place(tempfile::tempdir().unwrap());
+            let place = TestDirectory(tempfile::tempdir().unwrap());
             fs::create_dir(place.dir()).unwrap();
             place
         }
@@ -454,7 +454,7 @@ mod tests {
 
     #[test]
     fn a_directory_is_opened_by_the_key_beside_it_which_nobody_else_can_read() {
-        let place = Place::new();
+        let place = TestDirectory::new();
         let sealed = place.open(&place.beside()).unwrap().seal("a", b"text").unwrap();
         assert_eq!(place.open(&place.beside()).unwrap().unseal("a", &sealed).unwrap().as_slice(), b"text");
         let key = place.0.path().join("node.seal");
@@ -466,7 +466,7 @@ mod tests {
 
     #[test]
     fn a_key_that_is_missing_or_wrong_or_none_is_said_with_what_to_do() {
-        let place = Place::new();
+        let place = TestDirectory::new();
         place.open(&place.beside()).unwrap();
         let key = place.0.path().join("node.seal");
         let elsewhere = place.0.path().join("stick");
@@ -485,7 +485,7 @@ mod tests {
 
     #[test]
     fn a_directory_is_opened_by_its_passphrase_alone() {
-        let place = Place::new();
+        let place = TestDirectory::new();
         let right = Opener::passphrase("correct horse battery staple\n").unwrap();
         let sealed = place.open(&right).unwrap().seal("a", b"text").unwrap();
         assert!(place.open(&right).unwrap().unseal("a", &sealed).is_some());
@@ -501,7 +501,7 @@ mod tests {
 
     #[test]
     fn what_opens_a_directory_can_be_changed_and_its_files_stay() {
-        let place = Place::new();
+        let place = TestDirectory::new();
         let sealed = place.open(&place.beside()).unwrap().seal("a", b"text").unwrap();
         let words = Opener::passphrase("several words").unwrap();
         assert!(Seal::change(&place.dir(), &words, &words).is_err());
@@ -515,7 +515,7 @@ mod tests {
 
     #[test]
     fn costs_that_somebody_wrote_into_the_file_do_not_take_all_memory() {
-        let place = Place::new();
+        let place = TestDirectory::new();
         let words = Opener::passphrase("several words").unwrap();
         place.open(&words).unwrap();
         let path = place.dir().join(SEAL_FILE);
@@ -550,7 +550,7 @@ mod tests {
 
         #[test]
         fn reading_what_opens_a_directory_is_total(text in ".{0,200}") {
-            let place = Place::new();
+            let place = TestDirectory::new();
             fs::write(place.dir().join(SEAL_FILE), text).unwrap();
             prop_assert!(place.open(&place.beside()).is_err());
         }

@@ -24,10 +24,10 @@ pub const MAX_SUBJECT_NAMES: usize = 64;
 /// What pods call the API, whatever their search lists complete.
 const API_NAMES: [&str; 4] =
     ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local"];
-/// A server certificate is valid to the end of the year after next; it is made anew at each start and each renewal.
+/// A server certificate is valid to the end of the year after next; it is made again at each start and each renewal.
 const SERVER_YEARS: i32 = 3;
 
-/// The certificate that this node shows, made anew when a client arrives at an address that it does not name yet, and
+/// The certificate that this node shows, made again when a client arrives at an address that it does not name yet, and
 /// what it verifies clients by.
 ///
 /// A laptop changes its address while the daemon runs; a certificate made at start would then be refused.
@@ -115,7 +115,7 @@ impl ServerIdentity {
         Ok(())
     }
 
-    /// Makes the certificate anew, with a later end.
+    /// Makes the certificate again, with a later end.
     ///
     /// # Errors
     /// When it could not be signed; the old one stays in use.
@@ -178,7 +178,7 @@ impl ServerIdentity {
         self.known().epochs.clone()
     }
 
-    /// Rises whenever sets or rotations change: what was made of them before is to be made anew.
+    /// Rises whenever sets or rotations change: what was made of them before is to be made again.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.known().generation

@@ -43,8 +43,8 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use skein_core::runtime::network::PodNetwork;
 use skein_core::runtime::{
-    ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Exit, Login, Place, ProbeAction, Propagation,
-    PullPolicy, RuntimeEvent,
+    ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Exit, Login, ProbeAction, Propagation, PullPolicy,
+    RuntimeEvent, VolumeLocation,
 };
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -53,7 +53,7 @@ use tokio::time::timeout;
 use self::cgroups::Group;
 use self::connection::Connection;
 pub use self::connection::DockerHostError;
-use self::container::Owner;
+use self::container::NodeLabels;
 use self::garbage::Images;
 pub(super) use self::kill::Running;
 use super::engine::{Engine, ImageError, StartError};
@@ -157,7 +157,7 @@ pub struct ListedContainer {
 #[derive(Debug)]
 pub(super) struct DockerEngine {
     connection: Connection,
-    owner: Owner,
+    owner: NodeLabels,
     max_pods: u32,
     volumes: Arc<VolumeStore>,
     /// The engine's ids of our containers, to find them without a search. What it says is checked by the labels.
@@ -181,7 +181,7 @@ impl DockerEngine {
     pub(super) fn new(config: &RuntimeConfig, volumes: Arc<VolumeStore>) -> Result<DockerEngine, DockerHostError> {
         Ok(DockerEngine {
             connection: Connection::new(config.docker_host.as_deref())?,
-            owner: Owner { cluster: config.cluster.clone(), node: config.node.clone(), boot: boot::id() },
+            owner: NodeLabels { cluster: config.cluster.clone(), node: config.node.clone(), boot: boot::id() },
             max_pods: config.max_pods,
             volumes,
             ids: Mutex::default(),
@@ -329,7 +329,7 @@ impl DockerEngine {
         let mount = |(mount, source): (&skein_core::runtime::Mount, PathBuf)| {
             let source = source.into_os_string().into_string();
             let source = source.map_err(|_| StartError::create("a volume's path is no text"))?;
-            if let Place::Nfs(export) = &mount.place {
+            if let VolumeLocation::Nfs(export) = &mount.place {
                 return nfs::mount(export, &source, &mount.path, mount.read_only).map_err(StartError::configure);
             }
             Ok(Mount {

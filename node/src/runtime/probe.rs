@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use self::place::{Place, is_absolute};
+use self::place::{ProbeUrl, is_absolute};
 
 /// The most requests of one HTTP probe, with those that it is redirected to, as with a kubelet.
 const REQUESTS_LIMIT: usize = 10;
@@ -41,7 +41,7 @@ pub(super) async fn http_get(get: HttpGet<'_>, limit: Duration) -> Result<Option
 }
 
 async fn follow(get: HttpGet<'_>) -> Result<Option<String>, String> {
-    let mut place = Place::new(get.https, get.host, get.port, get.path);
+    let mut place = ProbeUrl::new(get.https, get.host, get.port, get.path);
     let given = get.headers.iter().find(|(name, _)| name.eq_ignore_ascii_case("host"));
     let mut named = given.map(|(_, host)| host.as_str());
     for _ in 0..REQUESTS_LIMIT {
@@ -106,7 +106,7 @@ async fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
 
 /// Asks once. The result is the status, and where the answer leads to. `named`: the host's name, if it is not where it is.
 async fn ask(
-    place: &Place,
+    place: &ProbeUrl,
     named: Option<&str>,
     headers: &[(String, String)],
 ) -> Result<(u16, Option<String>), String> {
@@ -124,7 +124,7 @@ async fn ask(
 
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send,
-    place: &Place,
+    place: &ProbeUrl,
     request: Request<Empty<Bytes>>,
 ) -> Result<(u16, Option<String>), String> {
     let said = |error: hyper::Error| format!("HTTP with {}: {error}", place.authority());
@@ -142,7 +142,11 @@ async fn exchange(
     Ok((answer.status().as_u16(), location.filter(|location| !location.is_empty())))
 }
 
-fn request(place: &Place, named: Option<&str>, headers: &[(String, String)]) -> Result<Request<Empty<Bytes>>, String> {
+fn request(
+    place: &ProbeUrl,
+    named: Option<&str>,
+    headers: &[(String, String)],
+) -> Result<Request<Empty<Bytes>>, String> {
     let given = |name: &str| headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name));
     let mut request = Request::get(&place.path).header("host", named.map_or_else(|| place.authority(), str::to_owned));
     let own = [

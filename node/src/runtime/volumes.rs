@@ -17,7 +17,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use sha2::{Digest as _, Sha256};
-use skein_core::runtime::{FileSpec, Mount, Place, VolumeKind, VolumeSpec};
+use skein_core::runtime::{FileSpec, Mount, VolumeKind, VolumeLocation, VolumeSpec};
 
 use super::tokens::TokenSigner;
 
@@ -31,7 +31,7 @@ pub(super) struct VolumeStore {
     data: PathBuf,
     disk: PathBuf,
     memory: PathBuf,
-    /// The pods whose volumes this life of the daemon has laid out.
+    /// The pods whose volumes this run of the daemon has laid out.
     touched: Mutex<BTreeSet<String>>,
     signer: Option<Arc<dyn TokenSigner>>,
 }
@@ -87,7 +87,7 @@ impl VolumeStore {
         volumes.iter().filter_map(measure).collect()
     }
 
-    /// Removes what earlier lives of the daemon left of pods that have no container any more.
+    /// Removes what earlier runs of the daemon left of pods that have no container any more.
     pub(super) fn sweep(&self, with_containers: &BTreeSet<&str>) {
         for root in [&self.disk, &self.memory] {
             for entry in fs::read_dir(root).into_iter().flatten().flatten() {
@@ -110,12 +110,12 @@ impl VolumeStore {
     pub(super) fn source(&self, uid: &str, mount: &Mount) -> Result<PathBuf, String> {
         let base = match &mount.place {
             // The folder of a claim has a path below the data directory; any other path stays what it is.
-            Place::Host(path) => self.data.join(path),
-            Place::Nfs(export) => {
+            VolumeLocation::Host(path) => self.data.join(path),
+            VolumeLocation::Nfs(export) => {
                 return Ok(Path::new(&export.path).join(within(&mount.sub_path)?).components().collect());
             }
-            Place::Disk => self.disk.join(sound(uid)?).join(sound(&mount.volume)?),
-            Place::Memory => self.memory.join(sound(uid)?).join(sound(&mount.volume)?),
+            VolumeLocation::Disk => self.disk.join(sound(uid)?).join(sound(&mount.volume)?),
+            VolumeLocation::Memory => self.memory.join(sound(uid)?).join(sound(&mount.volume)?),
         };
         if mount.sub_path.is_empty() {
             return Ok(base);

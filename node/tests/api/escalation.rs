@@ -130,7 +130,7 @@ async fn a_binding_whose_role_was_set_apart_gives_nothing_and_is_settled_by_who_
     world.fake.put(BINDING, "", "met", &json!({"roleRef": role, "subjects": subjects}));
     assert_eq!(world.user(subject, &[], "GET", SECRETS).send().await.status.as_u16(), 200);
     world.fake.contest(&reference(BINDING, "", "met"));
-    // What is known is known anew once something of that kind changed.
+    // What is known is known again once something of that kind changed.
     world.bind("carol", "view", "");
     assert_eq!(world.user(subject, &[], "GET", SECRETS).send().await.status.as_u16(), 403);
     let rules = json!([{"verbs": ["get", "patch"], "apiGroups": ["rbac.authorization.k8s.io"], "resources": ["clusterrolebindings"]}]);

@@ -66,7 +66,7 @@ struct Inner {
     objects: BTreeMap<ApiRef, Stored>,
     /// What is shown in the place of objects.
     held_back: BTreeMap<ApiRef, Option<Stored>>,
-    /// What was set apart.
+    /// What was set concurrently.
     contested: BTreeSet<ApiRef>,
     lives: BTreeMap<NameKey, u32>,
     clock: u64,
@@ -77,7 +77,7 @@ struct Inner {
     /// All writes, for tests that look at them.
     writes: Vec<WriteRequest>,
     /// Whether a peer's deletion and its next life arrive before the next edit is answered.
-    next_life_comes: bool,
+    next_incarnation_comes: bool,
 }
 
 #[derive(Clone)]
@@ -153,18 +153,18 @@ impl Fake {
     }
 
     /// Somebody else deletes what is created or edited next, and creates it again, before the write is answered.
-    pub fn next_life_comes(&self) {
-        self.inner.lock().unwrap().next_life_comes = true;
+    pub fn next_incarnation_comes(&self) {
+        self.inner.lock().unwrap().next_incarnation_comes = true;
     }
 
-    /// An object is shown as it is now until it is shown anew, as one is whose texts have not come yet.
+    /// An object is shown as it is now until it is shown again, as one is whose texts have not come yet.
     pub fn hold_back(&self, object: &ApiRef) {
         let mut inner = self.inner.lock().unwrap();
         let now = inner.objects.get(object).cloned();
         inner.held_back.insert(object.clone(), now);
     }
 
-    /// Different values of an object were set apart. Whoever asked before is told of a change.
+    /// Different values of an object were set concurrently. Whoever asked before is told of a change.
     pub fn contest(&self, object: &ApiRef) {
         self.inner.lock().unwrap().contested.insert(object.clone());
     }
@@ -258,7 +258,7 @@ impl Inner {
         let (heads, new) = (stored.rendered.heads.clone(), Some(stored.rendered.clone()));
         self.objects.insert(object.clone(), stored);
         let _ = changes.send(Arc::new(vec![ProjectedChange { object, old: None, new }]));
-        if std::mem::take(&mut self.next_life_comes) {
+        if std::mem::take(&mut self.next_incarnation_comes) {
             self.remove(changes, key.clone())?;
             self.create(changes, &key.name_key(), &[])?;
         }
@@ -286,7 +286,7 @@ impl Inner {
         let heads = next.rendered.heads.clone();
         self.objects.insert(object, next);
         let _ = changes.send(Arc::new(vec![change]));
-        if std::mem::take(&mut self.next_life_comes) {
+        if std::mem::take(&mut self.next_incarnation_comes) {
             self.remove(changes, key.clone())?;
             self.create(changes, &key.name_key(), &[])?;
         }

@@ -77,7 +77,7 @@ async fn an_object_is_created_read_changed_and_deleted() {
 async fn an_edit_is_never_answered_with_the_next_life_of_what_it_edited() {
     let world = World::new().await;
     let created = world.request("POST", MAPS).json(&map("x")).send().await.json();
-    world.fake.next_life_comes();
+    world.fake.next_incarnation_comes();
     let patch = world.request("PATCH", &format!("{MAPS}/x")).patch("merge-patch+json", &json!({"data": {"b": "2"}}));
     let patched = patch.send().await.json();
     assert_eq!(patched["metadata"]["uid"], created["metadata"]["uid"]);
@@ -88,7 +88,7 @@ async fn an_edit_is_never_answered_with_the_next_life_of_what_it_edited() {
 #[tokio::test]
 async fn a_creation_is_answered_with_what_was_created_though_its_name_has_a_next_life() {
     let world = World::new().await;
-    world.fake.next_life_comes();
+    world.fake.next_incarnation_comes();
     let created = world.request("POST", MAPS).json(&map("x")).send().await;
     assert_eq!((created.status.as_u16(), &created.json()["data"]), (201, &json!({"a": "1"})), "{}", created.text);
     let read = world.request("GET", &format!("{MAPS}/x")).send().await.json();
@@ -104,16 +104,18 @@ async fn the_values_of_a_secret_are_kept_aside_and_texts_become_bytes() {
     assert_eq!((&created["data"], &created["type"]), (&json!({"a": "AA==", "b": "dGV4dA=="}), &json!("Opaque")));
     assert!(created.get("stringData").is_none());
     let WriteOp::Create { edits, .. } = world.fake.writes().pop().unwrap().op else { panic!("no create") };
-    let is_aside = |path: &str| {
-        edits.iter().any(|edit| &*edit.path == path && matches!(edit.value, Some(skein_crdt_state::Scalar::Aside(_))))
+    let is_external = |path: &str| {
+        edits
+            .iter()
+            .any(|edit| &*edit.path == path && matches!(edit.value, Some(skein_crdt_state::Scalar::External(_))))
     };
-    assert!(is_aside("data.a") && is_aside("data.b"), "{edits:?}");
+    assert!(is_external("data.a") && is_external("data.b"), "{edits:?}");
     let patch = json!({"stringData": {"a": "b"}, "metadata": {"annotations": {"last": "text"}}});
     let patched = world.request("PATCH", &format!("{secrets}/s")).patch("merge-patch+json", &patch).send().await.json();
     assert_eq!(patched["data"], json!({"a": "Yg==", "b": "dGV4dA=="}));
     let WriteOp::Edit { edits, .. } = world.fake.writes().pop().unwrap().op else { panic!("no edit") };
     assert_eq!(edits.len(), 2);
-    assert!(edits.iter().all(|edit| matches!(edit.value, Some(skein_crdt_state::Scalar::Aside(_)))), "{edits:?}");
+    assert!(edits.iter().all(|edit| matches!(edit.value, Some(skein_crdt_state::Scalar::External(_)))), "{edits:?}");
     refused(
         &world.request("PATCH", &format!("{secrets}/s")).patch("merge-patch+json", &json!({"type": "x"})).send().await,
         422,

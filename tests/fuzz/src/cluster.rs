@@ -7,8 +7,10 @@ use std::time::Duration;
 use skein_core::node::{Effect, Input, Node, NodeConfig, SPEAKS, TOKEN_KIND, founding_row};
 use skein_core::request::{AdmissionRequest, Durability, WriteOp, WriteRequest};
 use skein_crdt_state::keyring::{DataKey, EpochId, Keyring};
-use skein_crdt_state::memo::MemoLimits;
-use skein_crdt_state::{ClusterId, Edit, Envelope, Kind, Memo, NameKey, ObjectKey, Operation, Record, Scalar, members};
+use skein_crdt_state::merge_cache::MergeCacheLimits;
+use skein_crdt_state::{
+    ClusterId, Edit, Envelope, Kind, MergeCache, NameKey, ObjectKey, Operation, Record, Scalar, members,
+};
 use skein_gossip::{Instant, Keypair, NodeId, Now};
 
 /// How many nodes.
@@ -150,7 +152,7 @@ impl Cluster {
         for number in 0..NODES {
             let name = namespace.name_of_child(&Kind::new("ConfigMap"), &format!("c{number}"));
             let edits =
-                vec![Edit::set("data.a", Scalar::str("x")), Edit::set("data.b", Scalar::Aside("secret".into()))];
+                vec![Edit::set("data.a", Scalar::str("x")), Edit::set("data.b", Scalar::External("secret".into()))];
             self.write(number, WriteOp::Create { name: name.clone(), edits });
             let key = name.life(1);
             let heads = self.nodes[number].store().object(&key).map(|object| object.heads().to_vec());
@@ -262,7 +264,7 @@ pub fn config(number: usize) -> NodeConfig {
         labels: BTreeMap::new(),
         seed: number as u64 + 1,
         layout: skein_kube::schema::layout(),
-        memo: Memo::new(MemoLimits::DAEMON),
+        merge_cache: MergeCache::new(MergeCacheLimits::DAEMON),
         serves_api: true,
         built_in: Vec::new(),
         ca_certificate: String::new(),

@@ -50,7 +50,7 @@ struct Arguments {
 #[expect(clippy::print_stderr, reason = "it is what the program is for")]
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    // A panic is caught and told with its input; the hook would print each of the merge library's that the gate contains.
+    // A panic is caught and told with its input; the hook would print each of the merge library's that validation contains.
     std::panic::set_hook(Box::new(|_| ()));
     let mut targets: Vec<Box<dyn Target>> = all();
     let names: Vec<&str> = targets.iter().map(|target| target.name()).collect();

@@ -19,7 +19,7 @@ pub trait Target {
     fn execute(&mut self, input: &[u8]) -> String;
 
     /// Forgets what earlier inputs have left behind.
-    fn begin_anew(&mut self) {}
+    fn begin_again(&mut self) {}
 }
 
 /// All of them.

@@ -43,7 +43,7 @@ pub enum Kind {
 pub struct Planned {
     /// What.
     pub kind: Kind,
-    /// To which hosts; several only when they are set apart.
+    /// To which hosts; several only when they are set concurrently.
     pub hosts: Vec<usize>,
     /// From when, in ms since the beginning.
     pub from_ms: u64,

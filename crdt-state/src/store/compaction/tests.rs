@@ -12,7 +12,7 @@ use crate::checkpoint::{Kept, Role};
 use crate::exchange::Exchange;
 use crate::object::StoredChange;
 use crate::store::Damaged;
-use crate::store::desk::{self, NOW};
+use crate::store::fixture::{self, NOW};
 use crate::{Edit, Envelope, Kind, Scalar};
 
 const PLAIN: &str = "m\tu";
@@ -36,9 +36,9 @@ struct Cluster {
 
 impl Cluster {
     fn new(after: [usize; PEERS]) -> Self {
-        let mut stores: Vec<Store> = (1..=3).map(|n| desk::store(n, 1)).collect();
+        let mut stores: Vec<Store> = (1..=3).map(|n| fixture::store(n, 1)).collect();
         let mut said = vec![stores[0].found(NOW, [5; 32], "n1")];
-        said.extend([2, 3].map(|n| stores[0].admit(NOW, desk::keys(n).node_id(), &format!("n{n}"), [0; 32])));
+        said.extend([2, 3].map(|n| stores[0].admit(NOW, fixture::keys(n).node_id(), &format!("n{n}"), [0; 32])));
         for (store, after) in stores.iter_mut().zip(after) {
             said.iter().for_each(|said| drop(store.receive(NOW, said)));
             store.set_compact_after(after);
@@ -112,8 +112,8 @@ impl Cluster {
 
     /// What a start would make of a peer's disk.
     fn restored(&self, peer: usize) -> (Store, Vec<Damaged>) {
-        let mut store = desk::store(peer as u8 + 1, self.stores[peer].boot() + 1);
-        store.memo = self.stores[peer].memo.clone();
+        let mut store = fixture::store(peer as u8 + 1, self.stores[peer].boot() + 1);
+        store.merge_cache = self.stores[peer].merge_cache.clone();
         let rows =
             self.disks[peer].iter().map(|((table, key), value)| (table.to_string(), key.to_vec(), value.to_vec()));
         let damaged = store.restore(self.now(peer), rows);
@@ -161,9 +161,9 @@ impl Cluster {
         for change in &self.history {
             assert_eq!(store.includes_one(&change.envelope), whole.knows(&change.id), "what is promised");
             let is_apart = whole.changes_since(&[change.id]).iter().any(|other| other.decided.is_some());
-            assert!(!is_apart || store.is_decided_apart(&key(), &[change.id], None));
+            assert!(!is_apart || store.is_decided_concurrently(&key(), &[change.id], None));
         }
-        assert!(!store.is_decided_apart(&key(), object.heads(), None));
+        assert!(!store.is_decided_concurrently(&key(), object.heads(), None));
     }
 }
 
@@ -178,7 +178,7 @@ enum Step {
 }
 
 fn steps() -> impl Strategy<Value = Vec<(usize, Step)>> {
-    let value = prop_oneof![5 => (0..4_i64).prop_map(Scalar::Int), 1 => Just(Scalar::Aside("secret".into()))];
+    let value = prop_oneof![5 => (0..4_i64).prop_map(Scalar::Int), 1 => Just(Scalar::External("secret".into()))];
     let edit =
         (prop::sample::select(&["spec.a", "spec.b", "data.c", "data.d"][..]), prop::option::weighted(0.8, value));
     let edits = prop::collection::vec(edit.prop_map(|(path, value)| Edit { path: path.into(), value }), 1..3);
@@ -235,7 +235,7 @@ fn who_was_away_for_more_edits_than_a_history_may_hold_finds_its_own_in_force_or
     cluster.count(0, "spec.a", 0..3);
     cluster.meet(0, 1);
     cluster.edit(1, &[Edit::set("spec.a", Scalar::Int(-1)), Edit::set("spec.b", Scalar::Int(-2))], PLAIN);
-    let last = gate::MAX_CHANGES as i64;
+    let last = validation::MAX_CHANGES as i64;
     cluster.count(0, "spec.a", 3..last + 1);
     assert!(cluster.rows(0).len() <= 2 * COMPACT_AFTER + 1);
     assert_eq!(cluster.restart(0), []);
@@ -268,7 +268,7 @@ fn a_disk_with_a_whole_history_is_compacted_to_the_same_state_and_a_deletion_lea
 fn aged() -> Cluster {
     let mut cluster = Cluster::new([5; PEERS]);
     cluster.count(0, "spec.a", 0..8);
-    cluster.edit(0, &[Edit::set("data.c", Scalar::Aside("secret".into()))], DECIDED);
+    cluster.edit(0, &[Edit::set("data.c", Scalar::External("secret".into()))], DECIDED);
     cluster.count(0, "spec.b", 0..13);
     cluster
 }
@@ -324,7 +324,7 @@ fn a_state_that_is_longer_than_what_may_wait_gets_through() {
 }
 
 #[test]
-fn a_peer_that_lags_a_little_needs_no_checkpoint_and_its_decision_is_upheld() {
+fn a_peer_that_lags_a_little_needs_no_checkpoint_and_its_decision_is_accepted() {
     let mut cluster = aged();
     for round in 0..12 {
         cluster.meet(0, 1);
@@ -333,7 +333,7 @@ fn a_peer_that_lags_a_little_needs_no_checkpoint_and_its_decision_is_upheld() {
         cluster.edit(1, &[Edit::set("spec.b", Scalar::Int(-round))], DECIDED);
         let change = cluster.history.last().unwrap().clone();
         assert_eq!(cluster.stores[0].receive(NOW, &change.envelope), Received::Applied);
-        assert!(!cluster.stores[0].is_decided_apart(&key(), &[change.id], None), "round {round}");
+        assert!(!cluster.stores[0].is_decided_concurrently(&key(), &[change.id], None), "round {round}");
     }
 }
 
@@ -399,7 +399,7 @@ fn a_checkpoint_is_not_believed_in_what_nobody_has_signed() {
 fn the_checkpoint_of_a_removed_node_does_not_count_and_what_it_wrote_stays() {
     for (removed, expected) in [(3, Received::Over), (1, Received::Applied)] {
         let mut cluster = aged();
-        cluster.stores[1].remove(NOW, desk::keys(removed).node_id()).unwrap();
+        cluster.stores[1].remove(NOW, fixture::keys(removed).node_id()).unwrap();
         assert_eq!(offered(&mut cluster, &|_| ()), expected);
     }
 }

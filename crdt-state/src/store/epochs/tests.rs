@@ -3,9 +3,9 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::keyring::{self, DataKey, MAX_EPOCHS};
-use crate::memo::MemoLimits;
-use crate::store::desk::{NOW, identity, keys};
-use crate::{Edit, Kind, Memo, Scalar, Sequence, members};
+use crate::merge_cache::MergeCacheLimits;
+use crate::store::fixture::{NOW, identity, keys};
+use crate::{Edit, Kind, MergeCache, Scalar, Sequence, members};
 use proptest::prelude::*;
 
 const PATH: &str = "data.password";
@@ -24,7 +24,7 @@ fn keyring_with(epochs: &[u8]) -> Keyring {
 }
 
 fn store(n: u8, boot: u64, keyring: Keyring) -> Store {
-    Store::new(identity(n, boot, keyring), Memo::new(MemoLimits::DAEMON))
+    Store::new(identity(n, boot, keyring), MergeCache::new(MergeCacheLimits::DAEMON))
 }
 
 /// Members that know each other, with the keys of these epochs besides the founding one.
@@ -45,7 +45,7 @@ fn secret() -> ObjectKey {
 }
 
 fn write(store: &mut Store, text: &str) -> Vec<Arc<Envelope>> {
-    store.edit(NOW, &secret(), &[Edit::set(PATH, Scalar::Aside(text.into()))], "t").unwrap()
+    store.edit(NOW, &secret(), &[Edit::set(PATH, Scalar::External(text.into()))], "t").unwrap()
 }
 
 fn shown(store: &Store) -> Option<String> {
@@ -165,7 +165,7 @@ fn what_was_sealed_with_another_key_or_for_another_object_is_refused() {
 }
 
 #[test]
-fn what_is_sealed_anew_is_the_same_value_and_takes_the_place_of_the_old_everywhere() {
+fn what_is_sealed_again_is_the_same_value_and_takes_the_place_of_the_old_everywhere() {
     let [mut a, mut b, mut c] = cluster(&[2]);
     let said = write(&mut a, CANARY);
     tell(&mut b, &said);
@@ -176,10 +176,10 @@ fn what_is_sealed_anew_is_the_same_value_and_takes_the_place_of_the_old_everywhe
     // b leads; c hears of it by comparing.
     let rotation = b.rotate(NOW, epoch(2), 0).unwrap();
     assert!(b.has_outdated_seals());
-    let anew = b.reseal(1);
-    assert_eq!(anew.len(), 1);
+    let resealed = b.reseal(1);
+    assert_eq!(resealed.len(), 1);
     assert!(!b.has_outdated_seals() && b.reseal(1).is_empty());
-    assert_eq!(tell(&mut a, &[rotation, anew[0].clone()]), [Received::Applied, Received::Applied]);
+    assert_eq!(tell(&mut a, &[rotation, resealed[0].clone()]), [Received::Applied, Received::Applied]);
     assert!(a.drain_changes().iter().filter(|change| matches!(change, StoreChange::Object(_))).count() <= 1);
     compare(&mut b, &mut c);
     for store in [&mut a, &mut b, &mut c] {
@@ -199,7 +199,7 @@ fn what_is_sealed_anew_is_the_same_value_and_takes_the_place_of_the_old_everywhe
 }
 
 #[test]
-fn two_that_seal_anew_apart_agree_without_a_word() {
+fn two_that_seal_again_apart_agree_without_a_word() {
     let [mut a, mut b] = cluster(&[2]);
     let said = write(&mut a, CANARY);
     tell(&mut b, &said);
@@ -309,7 +309,7 @@ fn a_removed_node_cannot_say_a_rotation_that_was_seen_otherwise_than_it_was() {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
-    /// Writes, rotations, sealing anew and messages in any order: after all is compared, all hold the same under the last epoch.
+    /// Writes, rotations, sealing again and messages in any order: after all is compared, all hold the same under the last epoch.
     #[test]
     fn stores_agree_on_epochs_and_lose_no_text_in_whatever_order_things_happen(
         steps in prop::collection::vec((0usize..3, 0u8..4, 2u8..6), 1..24),

@@ -1,4 +1,4 @@
-//! One connection: asks for each inbound stream anew whether its peer is a member, and opens the streams that are asked
+//! One connection: asks for each inbound stream again whether its peer is a member, and opens the streams that are asked
 //! for.
 
 use std::collections::VecDeque;

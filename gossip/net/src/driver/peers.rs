@@ -16,7 +16,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use crate::behaviour::Purpose;
 use crate::lanes::Flows;
 use crate::shared::Route;
-use crate::{BULK_QUEUE, CONTROL_QUEUE, DOUBT_AFTER, Lane, SILENCE_LIMIT, STRANGER_LIFE, STREAMS_PER_PEER};
+use crate::{BULK_QUEUE, CONTROL_QUEUE, DOUBT_AFTER, Lane, SILENCE_LIMIT, STRANGER_LIFETIME, STREAMS_PER_PEER};
 
 /// How many addresses of a peer are remembered; the oldest give way.
 const ADDRESSES: usize = 16;
@@ -105,7 +105,7 @@ impl Peer {
 
     /// The connections that a stranger made and has kept for longer than admission takes.
     pub(super) fn stayed(&self, now_ms: u64) -> impl Iterator<Item = (ConnectionId, SocketAddr)> {
-        let stayed = move |connection: &&Connection| !connection.dialed && connection.age(now_ms) > STRANGER_LIFE;
+        let stayed = move |connection: &&Connection| !connection.dialed && connection.age(now_ms) > STRANGER_LIFETIME;
         self.connections.iter().filter(stayed).map(|connection| (connection.id, connection.addr))
     }
 

@@ -14,7 +14,7 @@ use crate::model::pod::{Container as ContainerTemplate, RestartPolicy};
 use crate::runtime::{ContainerInfo, Exit};
 use crate::status::{ContainerPhase, ContainerStatus, Terminated};
 
-/// A container that ran for so long starts its back-off anew, as in Kubernetes.
+/// A container that ran for so long starts its back-off again, as in Kubernetes.
 const STABLE_AFTER: Duration = Duration::from_secs(600);
 
 /// What a container needs next.

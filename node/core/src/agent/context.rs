@@ -27,7 +27,7 @@ pub(super) struct Context<'a> {
     pub(super) images: &'a mut Images,
     pub(super) addresses: &'a mut Addresses,
     pub(super) tokens: &'a mut u64,
-    /// How often it was asked to sign all tokens anew.
+    /// How often it was asked to sign all tokens again.
     pub(super) signing_round: u64,
     pub(super) outputs: &'a mut VecDeque<Output>,
     /// The ConfigMaps and Secrets that the pod names.

@@ -14,7 +14,7 @@ use crate::runtime::{Capacity, ContainerInfo, ContainerRef, RuntimeAction, Runti
 use crate::slot::SLOT_KIND;
 use crate::status::{Claim, PodStatus};
 
-/// When the agent looks again after its first list. What an earlier life of the daemon had asked for may still be under
+/// When the agent looks again after its first list. What an earlier run of the daemon had asked for may still be under
 /// way when this one asks for its first list: a start comes true later, and nobody would know of that container. Starts
 /// have a time limit of a minute.
 const LOOK_AGAIN_AFTER: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(70)];
@@ -23,7 +23,7 @@ const LOOK_AGAIN_AFTER: [Duration; 2] = [Duration::from_secs(5), Duration::from_
 /// for an engine that is restarted under its containers.
 pub(super) const SILENCE: Duration = Duration::from_secs(10);
 
-/// How long a pod goes on whose slot the state does not know. An earlier life of the daemon may have started it before
+/// How long a pod goes on whose slot the state does not know. An earlier run of the daemon may have started it before
 /// what it had just learned was on its disk; peers say it again within seconds of the restart.
 const STRAY_FOR: Duration = Duration::from_secs(10);
 
@@ -63,7 +63,7 @@ impl Agent {
     }
 
     /// Looks now, and again at the times that follow a first list.
-    pub(super) fn look_anew(&mut self) {
+    pub(super) fn look_again(&mut self) {
         self.engine.lists = 0;
         self.list();
     }

@@ -116,13 +116,13 @@ pub(super) struct FakeRuntime {
     pub(super) containers: BTreeMap<ContainerRef, ContainerInfo>,
     /// The volumes of each pod.
     pub(super) volumes: BTreeMap<Arc<str>, Arc<[VolumeSpec]>>,
-    /// The pods whose volumes were asked for in this life of the daemon.
+    /// The pods whose volumes were asked for in this run of the daemon.
     pub(super) touched: BTreeSet<Arc<str>>,
     /// Images that cannot be had.
     pub(super) missing: BTreeSet<String>,
     /// Whether probes succeed.
     pub(super) healthy: bool,
-    /// Starts that an earlier life of the daemon asked for and that are under way still, with when they are given up.
+    /// Starts that an earlier run of the daemon asked for and that are under way still, with when they are given up.
     pub(super) late: VecDeque<(u64, Box<ContainerSpec>)>,
     /// Those of them that came true: the next list shows them.
     unseen: BTreeSet<ContainerRef>,
@@ -188,7 +188,7 @@ impl FakeRuntime {
         })
     }
 
-    /// Carries out a start of an earlier life, which nobody hears of. What this life asked for since cannot prevent it,
+    /// Carries out a start of an earlier run, which nobody hears of. What this life asked for since cannot prevent it,
     /// other than by having made the very same container.
     pub(super) fn carry_out_late(&mut self, wall_ms: u64) {
         let Some((until_ms, spec)) = self.late.pop_front() else { return };

@@ -114,7 +114,7 @@ pub(super) struct Pod {
     /// Whether it was active for longer than it may, or took more storage: it fails for that.
     overdue: bool,
     /// Whether none of its containers has run since the machine was last started, as far as was found.
-    anew: bool,
+    again: bool,
     /// How long it has to end instead of what it asks for itself, if somebody said so who stops it.
     pub(super) given_grace: Option<Duration>,
 }
@@ -151,7 +151,7 @@ impl Pod {
             ip: String::new(),
             complaint: String::new(),
             overdue: false,
-            anew: false,
+            again: false,
             given_grace: None,
         }
     }
@@ -210,7 +210,7 @@ impl Pod {
         own.chain(self.added.iter().map(|one| &one.container)).map(|container| container.image.as_str())
     }
 
-    /// It fills no slot that the state knows. That may be behind what an earlier life of this daemon knew, so it goes on
+    /// It fills no slot that the state knows. That may be behind what an earlier run of this daemon knew, so it goes on
     /// for a while.
     pub(super) fn stray(&mut self, until: Instant) {
         self.stray_until = Some(until);

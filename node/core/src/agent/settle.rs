@@ -22,13 +22,13 @@ impl Agent {
             return;
         }
         // Ends: a slot is judged again only when one of its pods became ready, unready or gone, a pod that stops never
-        // goes on, and one that starts anew waits for the runtime first.
+        // goes on, and one that starts again waits for the runtime first.
         loop {
             if let Some(slot) = self.judge_next.pop_first() {
                 self.judge_slot(now, &slot);
             } else if let Some(uid) = self.step_next.pop_first() {
                 self.step_pod(now, &uid);
-            } else if !self.tell_address_anew(now) {
+            } else if !self.tell_address_again(now) {
                 break;
             }
         }
@@ -38,7 +38,7 @@ impl Agent {
 
     /// The node has taken another subnet, and containers know the old address of their pod from their environment. Their pods start
     /// them again one after the other, the next once the one before is ready or had long enough. Whether one begins now.
-    fn tell_address_anew(&mut self, now: Now) -> bool {
+    fn tell_address_again(&mut self, now: Now) -> bool {
         if let Some((uid, until)) = &self.renewed {
             let is_done = |pod: &Pod| pod.is_stopping() || (pod.is_ready() && !pod.is_misled());
             if *until > now.mono && !self.pods.get(uid).is_none_or(is_done) {
@@ -52,7 +52,7 @@ impl Agent {
         let until = now.mono + READY_WITHIN;
         self.renewed = Some((uid.clone(), until));
         self.timers.set(Deadline::Renewal, until);
-        self.with_pod(now, &uid, |pod, ctx| pod.tell_address_anew(ctx));
+        self.with_pod(now, &uid, |pod, ctx| pod.tell_address_again(ctx));
         true
     }
 
@@ -224,7 +224,7 @@ impl Agent {
         self.step_next.remove(uid);
     }
 
-    /// Retracts the reports of an earlier life whose pods are gone.
+    /// Retracts the reports of an earlier run whose pods are gone.
     fn retract_old_reports(&mut self) {
         for uid in std::mem::take(&mut self.before).into_keys() {
             self.outputs.push_back(Output::PodReport { uid: uid.into(), status: None });

@@ -1,4 +1,4 @@
-//! The volumes of one pod: asks the runtime to lay them out before a container starts, to write them anew when a ConfigMap
+//! The volumes of one pod: asks the runtime to lay them out before a container starts, to write them again when a ConfigMap
 //! or a Secret changes or a token gets old, and to remove them with the pod. What is in them is rendered in `volumes/render`,
 //! when tokens are old is said in `volumes/tokens`.
 
@@ -20,7 +20,7 @@ pub(super) use render::mounts;
 /// Where a pod's volumes stand. Of a pod without any it stays as it began.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Volumes {
-    /// What the runtime has laid out, as far as this life of the daemon knows.
+    /// What the runtime has laid out, as far as this run of the daemon knows.
     held: Option<Arc<[VolumeSpec]>>,
     asked: Option<Arc<[VolumeSpec]>>,
     /// What `held` was rendered from, or what it could not be rendered from.
@@ -38,7 +38,7 @@ pub(super) struct Volumes {
 }
 
 impl Volumes {
-    /// Those of a pod that an earlier life of the daemon may have laid out.
+    /// Those of a pod that an earlier run of the daemon may have laid out.
     pub(super) fn may_exist(&mut self) {
         self.exist = true;
     }
@@ -81,7 +81,7 @@ impl Volumes {
         }
     }
 
-    /// Whether the runtime has them, as far as this life of the daemon knows.
+    /// Whether the runtime has them, as far as this run of the daemon knows.
     pub(super) fn are_laid_out(&self) -> bool {
         self.held.is_some() && self.asked.is_none()
     }

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_crdt_state::{ObjectKey, WriteId};
 use skein_gossip::NodeId;
 
-use super::draft::Draft;
+use super::builder::PlanBuilder;
 use super::{MAX_UNSCHEDULABLE_BYTES, Plan, Step};
 use crate::cause::FAILED_SCHEDULING;
 use crate::slot;
 use crate::status::Event;
 use crate::view::View;
 
-/// The most pods of which one plan says anew that they cannot be placed; their conditions say it of all.
+/// The most pods of which one plan says again that they cannot be placed; their conditions say it of all.
 const MAX_NEWS: usize = 50;
 
 /// What was said already. A node that starts to lead has said nothing, and says once again what is wrong.
@@ -25,8 +25,8 @@ pub(super) struct Announced {
 
 impl Announced {
     /// Says that nodes became ready or not.
-    pub(super) fn nodes(&mut self, draft: &mut Draft<'_>) {
-        let view = draft.view;
+    pub(super) fn nodes(&mut self, builder: &mut PlanBuilder<'_>) {
+        let view = builder.view;
         for node in view.nodes.values() {
             let ready = node.is_ready();
             let before = self.nodes.insert(node.id, ready);
@@ -35,7 +35,7 @@ impl Announced {
             };
             let (reason, word) = if ready { ("NodeReady", "NodeReady") } else { ("NodeNotReady", "NodeNotReady") };
             let message = format!("Node {} status is now: {word}", node.name);
-            draft.event(object, !ready, reason, message, "node-controller");
+            builder.event(object, !ready, reason, message, "node-controller");
         }
         self.nodes.retain(|id, _| view.nodes.contains_key(id));
     }
@@ -43,7 +43,7 @@ impl Announced {
     /// Says what is wrong with an object, once. An empty message: nothing any more.
     pub(super) fn complain(
         &mut self,
-        draft: &mut Draft<'_>,
+        builder: &mut PlanBuilder<'_>,
         about: &ObjectKey,
         reason: &str,
         message: &str,
@@ -53,7 +53,7 @@ impl Announced {
             self.complaints.remove(about);
         } else if self.complaints.get(about).is_none_or(|said| said != message) {
             self.complaints.insert(about.clone(), message.to_owned());
-            draft.event(about, true, reason, message.to_owned(), source);
+            builder.event(about, true, reason, message.to_owned(), source);
         }
     }
 

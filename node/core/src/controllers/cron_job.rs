@@ -8,7 +8,7 @@ use skein_gossip::planted::{self, Bug};
 
 use super::Step;
 use super::announced::Announced;
-use super::draft::{Draft, made_by};
+use super::builder::{PlanBuilder, made_by};
 use super::history::annotation;
 use super::kind::WorkloadKind;
 use crate::model::cron_job::{Concurrency, CronJobSpec, MINUTE_MS, Runs, scheduled_ms};
@@ -78,71 +78,71 @@ impl<'v> CronJob<'v> {
     }
 }
 
-fn reconcile<'v>(draft: &mut Draft<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
-    let Some(cron_job) = CronJob::of(draft.view, workload) else { return };
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
+    let Some(cron_job) = CronJob::of(builder.view, workload) else { return };
     let spec = cron_job.spec;
-    if spec.closing {
+    if spec.terminating {
         // It goes after its Jobs; `garbage` sees to that.
         return;
     }
-    let_old_jobs_go(draft, cron_job);
-    let mut runs = cron_job.runs(draft.view.now.wall_ms);
-    if let Some(due_ms) = due(draft, announced, cron_job, runs) {
-        make_job(draft, cron_job, due_ms);
+    let_old_jobs_go(builder, cron_job);
+    let mut runs = cron_job.runs(builder.view.now.wall_ms);
+    if let Some(due_ms) = due(builder, announced, cron_job, runs) {
+        make_job(builder, cron_job, due_ms);
         runs.scheduled_ms = due_ms;
     }
     if runs != spec.runs {
-        draft.objects.push(Step::Edit { key: cron_job.key.clone(), edits: vec![runs.edit()] });
+        builder.objects.push(Step::Edit { key: cron_job.key.clone(), edits: vec![runs.edit()] });
     }
 }
 
 /// Keeps as many Jobs that have ended as were asked for, the latest.
-fn let_old_jobs_go(draft: &mut Draft<'_>, cron_job: CronJob<'_>) {
+fn let_old_jobs_go(builder: &mut PlanBuilder<'_>, cron_job: CronJob<'_>) {
     for (is_complete, kept) in [(true, cron_job.spec.keeps_complete), (false, cron_job.spec.keeps_failed)] {
         let has_ended_so = |job: &JobSpec| job.end.as_ref().is_some_and(|end| end.is_complete == is_complete);
         let mut ended: Vec<(u64, &ObjectKey)> =
             cron_job.jobs().filter(|(_, job)| has_ended_so(job)).map(|(key, job)| (job.since_ms, key)).collect();
         ended.sort_unstable();
         let surplus = ended.len().saturating_sub(kept);
-        draft.ending.extend(ended.into_iter().take(surplus).map(|(_, key)| key.clone()));
+        builder.ending.extend(ended.into_iter().take(surplus).map(|(_, key)| key.clone()));
     }
 }
 
 /// The time for which a Job is to be made now, if there is one: the latest that has come. Those before it are not made up for, nor is any
 /// from before the CronJob had this schedule or the cluster could run it.
-fn due(draft: &mut Draft<'_>, announced: &mut Announced, cron_job: CronJob<'_>, runs: Runs) -> Option<u64> {
-    let (spec, view) = (cron_job.spec, draft.view);
+fn due(builder: &mut PlanBuilder<'_>, announced: &mut Announced, cron_job: CronJob<'_>, runs: Runs) -> Option<u64> {
+    let (spec, view) = (cron_job.spec, builder.view);
     let now_ms = view.now.wall_ms;
-    let mut complain = |draft: &mut Draft<'_>, reason: &str, message: &str| {
-        announced.complain(draft, cron_job.key, reason, message, SOURCE);
+    let mut complain = |builder: &mut PlanBuilder<'_>, reason: &str, message: &str| {
+        announced.complain(builder, cron_job.key, reason, message, SOURCE);
     };
     let schedule = match &spec.schedule {
         Ok(schedule) => schedule,
         Err(error) => {
-            complain(draft, reason_of(error), &error.to_string());
+            complain(builder, reason_of(error), &error.to_string());
             return None;
         }
     };
     if spec.is_suspended {
-        complain(draft, "", "");
+        complain(builder, "", "");
         return None;
     }
     if let Some(next_ms) = schedule.next(now_ms) {
-        draft.look_again_at(next_ms);
+        builder.look_again_at(next_ms);
     }
     let after_ms = runs.scheduled_ms.max(spec.since_ms).max(view.release.since_ms);
     let due_ms = schedule.latest(after_ms, now_ms);
     let is_late = |due_ms: u64| spec.starting_deadline_ms.is_some_and(|ms| now_ms > due_ms.saturating_add(ms));
     if let Some(due_ms) = due_ms.filter(|due_ms| is_late(*due_ms)) {
-        complain(draft, "MissSchedule", &format!("Missed scheduled time to start a job: {}", rfc3339(due_ms)));
+        complain(builder, "MissSchedule", &format!("Missed scheduled time to start a job: {}", rfc3339(due_ms)));
         return None;
     }
     if due_ms.is_some() && spec.concurrency == Concurrency::Forbid && cron_job.active().next().is_some() {
         let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
-        complain(draft, "JobAlreadyActive", message);
+        complain(builder, "JobAlreadyActive", message);
         return None;
     }
-    complain(draft, "", "");
+    complain(builder, "", "");
     due_ms
 }
 
@@ -154,27 +154,27 @@ fn reason_of(error: &ScheduleError) -> &'static str {
     }
 }
 
-fn make_job(draft: &mut Draft<'_>, cron_job: CronJob<'_>, due_ms: u64) {
-    let (key, spec, view) = (cron_job.key, cron_job.spec, draft.view);
+fn make_job(builder: &mut PlanBuilder<'_>, cron_job: CronJob<'_>, due_ms: u64) {
+    let (key, spec, view) = (cron_job.key, cron_job.spec, builder.view);
     let by_chance = if planted::is(Bug::JobsForAnyTime) { view.now.wall_ms % 97 } else { 0 };
     let Some(name) = job_name(key, due_ms + by_chance * MINUTE_MS) else { return };
-    // A name has a Job for its time once: whoever makes it in the first life does not make it again.
+    // A name has a Job for its time once: whoever makes it in the first incarnation does not make it again.
     let job = name.life(1);
     if view.workload(&job).is_some() {
         let message = format!("there is another Job {} already, so there is none for {}", job.name(), rfc3339(due_ms));
-        return draft.event(key, true, "FailedCreate", message, SOURCE);
+        return builder.event(key, true, "FailedCreate", message, SOURCE);
     }
     if spec.concurrency == Concurrency::Replace {
         for active in cron_job.active() {
-            draft.ending.insert(active.clone());
-            draft.event(key, false, "SuccessfulDelete", format!("Deleted job {}", active.name()), SOURCE);
+            builder.ending.insert(active.clone());
+            builder.event(key, false, "SuccessfulDelete", format!("Deleted job {}", active.name()), SOURCE);
         }
     }
     if spec.runs == Runs::default() && cron_job.jobs.is_empty() {
-        draft.begins(key, spec.born);
+        builder.begins(key, spec.born);
     }
-    draft.event(key, false, "SuccessfulCreate", format!("Created job {}", job.name()), SOURCE);
-    draft.objects.push(Step::Edit { key: job, edits: job_edits(key, spec, &view.cluster, due_ms) });
+    builder.event(key, false, "SuccessfulCreate", format!("Created job {}", job.name()), SOURCE);
+    builder.objects.push(Step::Edit { key: job, edits: job_edits(key, spec, &view.cluster, due_ms) });
 }
 
 /// The name of a CronJob's Job for one time, as in Kubernetes.

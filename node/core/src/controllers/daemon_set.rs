@@ -9,8 +9,8 @@ use skein_gossip::planted::{self, Bug};
 
 use super::Step;
 use super::announced::Announced;
+use super::builder::PlanBuilder;
 use super::deployment::new_slots;
-use super::draft::Draft;
 use super::kind::WorkloadKind;
 use super::revision::{self, Revision};
 use crate::model::daemon::{DaemonSetSpec, runs_on};
@@ -51,22 +51,22 @@ struct OnNode<'v> {
     old: Vec<(&'v PodSetView, &'v SlotView)>,
 }
 
-fn reconcile<'v>(draft: &mut Draft<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
     let Some(spec) = workload.spec.of_kind::<DaemonSetSpec>() else { return };
-    if spec.common.closing {
+    if spec.common.terminating {
         // It goes after its pods; `garbage` sees to that.
-        draft.ending.extend(workload.sets.iter().map(|set| set.key.clone()));
+        builder.ending.extend(workload.sets.iter().map(|set| set.key.clone()));
         return;
     }
     if workload.sets.is_empty() {
-        draft.begins(&workload.key, spec.common.born);
+        builder.begins(&workload.key, spec.common.born);
     }
-    let Some(latest) = revision::in_force(draft, announced, workload, &spec.common) else { return };
+    let Some(latest) = revision::in_force(builder, announced, workload, &spec.common) else { return };
     let mut nodes: BTreeMap<NodeId, OnNode<'v>> = BTreeMap::new();
     for (set, slot) in workload.sets.iter().flat_map(|set| set.slots.iter().map(move |slot| (set, slot))) {
         let Ok(node) = slot.key.name().parse::<NodeId>() else { continue };
-        if draft.view.left.contains(&node) {
-            draft.end_slot(slot, set, &workload.key);
+        if builder.view.left.contains(&node) {
+            builder.end_slot(slot, set, &workload.key);
             continue;
         }
         let on_node = nodes.entry(node).or_default();
@@ -77,15 +77,15 @@ fn reconcile<'v>(draft: &mut Draft<'v>, announced: &mut Announced, workload: &'v
         }
     }
     if !spec.common.is_on_delete {
-        update(draft, workload, spec, latest, &nodes);
+        update(builder, workload, spec, latest, &nodes);
     }
     let count = usize::from(planted::is(Bug::SlotWithoutNode));
-    new_slots(draft, &workload.key, latest.key, None, latest.needs, None, count);
+    new_slots(builder, &workload.key, latest.key, None, latest.needs, None, count);
 }
 
 /// Moves nodes on to the template in force. Those that are lost follow once they are back, and hold nobody up.
 fn update<'v>(
-    draft: &mut Draft<'v>,
+    builder: &mut PlanBuilder<'v>,
     workload: &'v WorkloadView,
     spec: &DaemonSetSpec,
     latest: Revision<'v>,
@@ -94,7 +94,7 @@ fn update<'v>(
     let serves = |view: &View, slot: &SlotView| {
         view.availability(slot.pod.as_ref(), spec.common.min_ready_seconds) == Availability::Yes
     };
-    let view = draft.view;
+    let view = builder.view;
     let here: Vec<(&NodeId, &OnNode<'v>)> = nodes.iter().filter(|(node, _)| !view.is_lost(node)).collect();
     let new_serves = |on: &OnNode<'_>| on.new.is_some_and(|slot| serves(view, slot));
     let old_serves = |on: &OnNode<'_>| on.old.iter().any(|(_, slot)| serves(view, slot));
@@ -105,7 +105,7 @@ fn update<'v>(
         missing += u32::from(!new_serves(on) && !old_serves(on));
         surging += u32::from(on.new.is_some() && !on.old.is_empty());
     }
-    wait_for_min_ready(draft, spec, &here);
+    wait_for_min_ready(builder, spec, &here);
     for (node, on) in here.iter().filter(|(_, on)| !on.old.is_empty()) {
         let is_replaced = new_serves(on) || !old_serves(on);
         if !is_replaced && most_surging > 0 {
@@ -113,7 +113,7 @@ fn update<'v>(
                 surging += 1;
                 let name = latest.key.name_of_child(&Kind::new(SLOT_KIND), &node.to_string());
                 let edits = vec![place(&Placement { node: Some(**node), ..Placement::default() })];
-                draft.objects.push(Step::Create { name, edits });
+                builder.objects.push(Step::Create { name, edits });
             }
             continue;
         }
@@ -124,7 +124,7 @@ fn update<'v>(
             missing += 1;
         }
         for (set, slot) in &on.old {
-            draft.end_slot(slot, set, &workload.key);
+            builder.end_slot(slot, set, &workload.key);
         }
     }
 }
@@ -140,10 +140,10 @@ fn without_slot(view: &View, spec: &DaemonSetSpec, nodes: &BTreeMap<NodeId, OnNo
 }
 
 /// Looks again when a pod that is ready will have been for long enough.
-fn wait_for_min_ready(draft: &mut Draft<'_>, spec: &DaemonSetSpec, nodes: &[(&NodeId, &OnNode<'_>)]) {
+fn wait_for_min_ready(builder: &mut PlanBuilder<'_>, spec: &DaemonSetSpec, nodes: &[(&NodeId, &OnNode<'_>)]) {
     for slot in nodes.iter().flat_map(|(_, on)| on.new.iter().chain(on.old.iter().map(|(_, slot)| slot))) {
-        if let Availability::From(at) = draft.view.availability(slot.pod.as_ref(), spec.common.min_ready_seconds) {
-            draft.look_again(at);
+        if let Availability::From(at) = builder.view.availability(slot.pod.as_ref(), spec.common.min_ready_seconds) {
+            builder.look_again(at);
         }
     }
 }

@@ -11,7 +11,7 @@ use skein_gossip::NodeId;
 use skein_gossip::planted::{self, Bug};
 
 use super::announced::Announced;
-use super::draft::{Draft, Target, Want};
+use super::builder::{PendingPod, PlanBuilder, Target};
 use super::history::{self, History};
 use super::kind::WorkloadKind;
 use super::refill;
@@ -73,12 +73,12 @@ fn awaits_ends(workload: &WorkloadView) -> bool {
     deployment.spec.strategy == Strategy::Recreate && slots < deployment.spec.replicas as usize
 }
 
-fn reconcile<'v>(draft: &mut Draft<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
     let Some(deployment) = Deployment::of(workload) else { return };
     let spec = deployment.spec;
-    if spec.closing {
+    if spec.terminating {
         // It goes after its ReplicaSets and their pods; `garbage` sees to that.
-        draft.ending.extend(deployment.replica_sets.iter().map(|set| set.key.clone()));
+        builder.ending.extend(deployment.replica_sets.iter().map(|set| set.key.clone()));
         return;
     }
     let valid = spec.selector.matches(&spec.template.labels);
@@ -87,41 +87,41 @@ fn reconcile<'v>(draft: &mut Draft<'v>, announced: &mut Announced, workload: &'v
     } else {
         "the selector does not match the template's labels: the last valid template stays in force"
     };
-    announced.complain(draft, deployment.key, "InvalidTemplate", complaint, SOURCE);
+    announced.complain(builder, deployment.key, "InvalidTemplate", complaint, SOURCE);
     let current = deployment.replica_sets.iter().find(|set| set.key == *deployment.current);
     if current.is_none() && valid && !spec.paused {
-        replica_set::create(draft, deployment);
+        replica_set::create(builder, deployment);
     }
-    let mut tally = Tally::new(draft.view, deployment);
+    let mut tally = Tally::new(builder.view, deployment);
     let mut grow = 0;
     if current.is_none() && (!valid || spec.paused) || current.is_some() && spec.paused {
-        grow = rollout::hold(draft, deployment, &mut tally);
+        grow = rollout::hold(builder, deployment, &mut tally);
     } else if spec.strategy == Strategy::Recreate {
-        grow = rollout::recreate(draft, deployment, current, &mut tally);
+        grow = rollout::recreate(builder, deployment, current, &mut tally);
     } else if spec.strategy != Strategy::Recreate {
-        grow = rollout::roll(draft, deployment, current, &mut tally);
+        grow = rollout::roll(builder, deployment, current, &mut tally);
     }
-    rollout::wait_for_min_ready(draft, deployment);
+    rollout::wait_for_min_ready(builder, deployment);
     // What is still on its way may turn back, so a paused one lets nothing go.
     let limit = (!spec.paused).then_some(spec.revision_history_limit);
     let history = History { sets: deployment.replica_sets, change_cause: &spec.change_cause, limit };
-    history::reconcile(draft, history, current);
-    events(draft, deployment, &tally);
+    history::reconcile(builder, history, current);
+    events(builder, deployment, &tally);
     let holder = if spec.paused || !valid { rollout::newest(deployment) } else { current };
     let mut sets: Vec<&PodSetView> = holder.into_iter().collect();
     sets.extend(deployment.replica_sets.iter().filter(|set| holder.is_none_or(|holder| holder.key != set.key)));
     let data_nodes = spec.data_nodes.as_ref();
-    refill::note_data(draft, deployment.key, data_nodes, &sets);
-    refill::workload(draft, deployment.key, spec.partition, data_nodes, &sets, grow > 0);
+    refill::note_data(builder, deployment.key, data_nodes, &sets);
+    refill::workload(builder, deployment.key, spec.partition, data_nodes, &sets, grow > 0);
     let (key, needs) =
         holder.map_or((deployment.current, &spec.template.needs), |set| (&set.key, &set.spec.template.needs));
     let count = grow + usize::from(planted::is(Bug::FightingController));
-    new_slots(draft, deployment.key, key, holder, needs, data_nodes, count);
+    new_slots(builder, deployment.key, key, holder, needs, data_nodes, count);
 }
 
 /// Makes slots with the lowest numbers that are free, as far as the plan has room for them.
 pub(super) fn new_slots<'v>(
-    draft: &mut Draft<'v>,
+    builder: &mut PlanBuilder<'v>,
     workload: &'v ObjectKey,
     set: &ObjectKey,
     known: Option<&'v PodSetView>,
@@ -129,23 +129,23 @@ pub(super) fn new_slots<'v>(
     data_nodes: Option<&'v BTreeSet<NodeId>>,
     count: usize,
 ) {
-    let count = draft.claim_new_slots(count);
+    let count = builder.claim_new_slots(count);
     let taken: BTreeSet<u32> = known.into_iter().flat_map(|set| set.slots.iter().map(|slot| slot.number)).collect();
-    let first = if planted::is(Bug::SlotsByChance) { draft.view.now.wall_ms % 97 } else { 0 };
+    let first = if planted::is(Bug::SlotsByChance) { builder.view.now.wall_ms % 97 } else { 0 };
     for number in (u32::try_from(first).unwrap_or(0)..).filter(|number| !taken.contains(number)).take(count) {
-        draft.wants.push(new_slot(workload, set, number, needs, data_nodes));
+        builder.pending_pods.push(new_slot(workload, set, number, needs, data_nodes));
     }
 }
 
-/// A slot that is made of this number; the draft must have been asked whether there is room for it.
+/// A slot that is made of this number; the builder must have been asked whether there is room for it.
 pub(super) fn new_slot<'v>(
     workload: &'v ObjectKey,
     set: &ObjectKey,
     number: u32,
     needs: &'v PodNeeds,
     data_nodes: Option<&'v BTreeSet<NodeId>>,
-) -> Want<'v> {
-    Want {
+) -> PendingPod<'v> {
+    PendingPod {
         target: Target::NewSlot(set.name_of_child(&Kind::new(SLOT_KIND), &number.to_string())),
         needs,
         group: set.clone(),
@@ -159,10 +159,10 @@ pub(super) fn new_slot<'v>(
 }
 
 /// Says how ReplicaSets were scaled.
-fn events(draft: &mut Draft<'_>, deployment: Deployment<'_>, tally: &Tally) {
+fn events(builder: &mut PlanBuilder<'_>, deployment: Deployment<'_>, tally: &Tally) {
     for (name, from, to) in tally.scaled() {
         let direction = if to > from { "up" } else { "down" };
         let message = format!("Scaled {direction} replica set {name} from {from} to {to}");
-        draft.event(deployment.key, false, "ScalingReplicaSet", message, SOURCE);
+        builder.event(deployment.key, false, "ScalingReplicaSet", message, SOURCE);
     }
 }

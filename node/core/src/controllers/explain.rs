@@ -197,7 +197,7 @@ fn of_condition(view: &View, policy: PartitionPolicy, condition: &Condition) -> 
         Condition::Vacant => Vec::new(),
         Condition::Gone => vec!["Its node will not come back, so it is replaced now.".to_owned()],
         Condition::Ended => vec!["It ended, so it is replaced now.".to_owned()],
-        Condition::Repelled(taint) => {
+        Condition::EvictedByTaint(taint) => {
             vec![format!("It does not tolerate its node's taint {taint}, so it is replaced now.")]
         }
         Condition::EngineDown => {

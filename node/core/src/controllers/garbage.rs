@@ -3,22 +3,22 @@
 use skein_crdt_state::ObjectKey;
 
 use super::Step;
-use super::draft::{Draft, Target, Want, set_text};
-use crate::model::closing::set_finalizers;
+use super::builder::{PendingPod, PlanBuilder, Target, set_text};
+use crate::model::terminating::set_finalizers;
 use crate::model::{PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
 use crate::view::{SoloView, View};
 
 /// Ends what lost its owners.
-pub(super) fn collect(draft: &mut Draft<'_>) {
-    draft.ending.extend(draft.view.orphans.iter().cloned());
-    if let Some(at) = draft.view.next_orphan {
-        draft.look_again(at);
+pub(super) fn collect(builder: &mut PlanBuilder<'_>) {
+    builder.ending.extend(builder.view.orphans.iter().cloned());
+    if let Some(at) = builder.view.next_orphan {
+        builder.look_again(at);
     }
-    for (key, finalizers) in draft.view.closing.iter().filter(|(key, _)| !has_pods(draft.view, key)) {
+    for (key, finalizers) in builder.view.terminating.iter().filter(|(key, _)| !has_pods(builder.view, key)) {
         if finalizers.is_empty() {
-            draft.ending.insert(key.clone());
+            builder.ending.insert(key.clone());
         } else {
-            draft.objects.push(Step::Edit { key: key.clone(), edits: vec![set_finalizers(finalizers)] });
+            builder.objects.push(Step::Edit { key: key.clone(), edits: vec![set_finalizers(finalizers)] });
         }
     }
 }
@@ -32,25 +32,30 @@ fn has_pods(view: &View, key: &ObjectKey) -> bool {
 }
 
 /// Keeps one object for each node that is here and says what it is, and none for those that left.
-pub(super) fn node_objects(draft: &mut Draft<'_>) {
-    draft.ending.extend(draft.view.stale_nodes.iter().cloned());
-    for node in draft.view.nodes.values().filter(|node| !node.lost) {
+pub(super) fn node_objects(builder: &mut PlanBuilder<'_>) {
+    builder.ending.extend(builder.view.stale_nodes.iter().cloned());
+    for node in builder.view.nodes.values().filter(|node| !node.lost) {
         let Some(name) = &node.free_name else { continue };
         let edits = vec![set_text(PROVIDER_ID_LEAF, &format!("{PROVIDER_ID_PREFIX}{}", node.id))];
-        draft.objects.push(Step::Create { name: name.clone(), edits });
+        builder.objects.push(Step::Create { name: name.clone(), edits });
     }
 }
 
 /// Places pods that nothing owns, once.
-pub(super) fn solo_pods<'v>(draft: &mut Draft<'v>) {
-    let orphaned = |key: &ObjectKey| draft.ending.contains(key);
-    let wants: Vec<Want<'v>> =
-        draft.view.pods.iter().filter(|pod| pod.pod.is_none() && !orphaned(&pod.key)).map(|pod| want(pod)).collect();
-    draft.wants.extend(wants);
+pub(super) fn solo_pods<'v>(builder: &mut PlanBuilder<'v>) {
+    let orphaned = |key: &ObjectKey| builder.ending.contains(key);
+    let pending_pods: Vec<PendingPod<'v>> = builder
+        .view
+        .pods
+        .iter()
+        .filter(|pod| pod.pod.is_none() && !orphaned(&pod.key))
+        .map(|pod| pending_pod(pod))
+        .collect();
+    builder.pending_pods.extend(pending_pods);
 }
 
-fn want(pod: &SoloView) -> Want<'_> {
-    Want {
+fn pending_pod(pod: &SoloView) -> PendingPod<'_> {
+    PendingPod {
         target: Target::There(pod.key.clone()),
         needs: &pod.needs,
         group: pod.key.clone(),

@@ -26,7 +26,7 @@ pub fn may_stop(store: &Store, claims: &Claims, slot: &ObjectKey, serves: impl F
     let Some(object) = store.object(&workload) else { return true };
     let spec = (kind.read)(object);
     // One that goes after its pods needs none of them.
-    if spec.is_closing() || !spec.must_serve() {
+    if spec.is_terminating() || !spec.must_serve() {
         return true;
     }
     let cluster = store.cluster();

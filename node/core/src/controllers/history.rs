@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use skein_crdt_state::{ObjectKey, path};
 
 use super::Step;
-use super::draft::{Draft, set_text};
+use super::builder::{PlanBuilder, set_text};
 use crate::model::workload::{CHANGE_CAUSE_ANNOTATION, REVISION_ANNOTATION};
 use crate::view::PodSetView;
 
@@ -20,7 +20,7 @@ pub(super) struct History<'v> {
 }
 
 /// Numbers them and lets the oldest go that have no slots. `current`: that of the template in force, if there is one.
-pub(super) fn reconcile(draft: &mut Draft<'_>, history: History<'_>, current: Option<&PodSetView>) {
+pub(super) fn reconcile(builder: &mut PlanBuilder<'_>, history: History<'_>, current: Option<&PodSetView>) {
     let revisions = revisions(history.sets, current);
     for set in history.sets {
         let mut edits = Vec::new();
@@ -33,7 +33,7 @@ pub(super) fn reconcile(draft: &mut Draft<'_>, history: History<'_>, current: Op
             edits.push(set_text(&annotation(CHANGE_CAUSE_ANNOTATION), cause));
         }
         if !edits.is_empty() {
-            draft.objects.push(Step::Edit { key: set.key.clone(), edits });
+            builder.objects.push(Step::Edit { key: set.key.clone(), edits });
         }
     }
     // What is still on its way may turn back, so the past is only let go when all is done.
@@ -44,7 +44,7 @@ pub(super) fn reconcile(draft: &mut Draft<'_>, history: History<'_>, current: Op
     }
     old.sort_by_key(|set| (revisions.get(&set.key), &set.key));
     let surplus = old.len().saturating_sub(limit);
-    draft.ending.extend(old.iter().take(surplus).map(|set| set.key.clone()));
+    builder.ending.extend(old.iter().take(surplus).map(|set| set.key.clone()));
 }
 
 /// The number that a new one takes.

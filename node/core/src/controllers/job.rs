@@ -8,8 +8,8 @@ use skein_crdt_state::ObjectKey;
 
 use super::Step;
 use super::announced::Announced;
+use super::builder::PlanBuilder;
 use super::deployment::new_slots;
-use super::draft::Draft;
 use super::kind::WorkloadKind;
 use super::refill;
 use crate::model::JOB_KIND;
@@ -92,12 +92,12 @@ impl Tally {
     }
 }
 
-fn reconcile<'v>(draft: &mut Draft<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
     let Some(job) = Job::of(workload) else { return };
-    if job.spec.closing {
+    if job.spec.terminating {
         // It goes after its pods; `garbage` sees to that.
         for slot in &job.set.slots {
-            draft.end_slot(slot, job.set, job.key);
+            builder.end_slot(slot, job.set, job.key);
         }
         return;
     }
@@ -105,28 +105,28 @@ fn reconcile<'v>(draft: &mut Draft<'v>, announced: &mut Announced, workload: &'v
         return;
     }
     if let Some(end) = &job.spec.end {
-        return after_its_end(draft, job, end);
+        return after_its_end(builder, job, end);
     }
     let mut tally = Tally::default();
     for slot in &job.set.slots {
-        let news = judge::news(draft.view, job.spec, slot);
+        let news = judge::news(builder.view, job.spec, slot);
         if let Some(ended) = &news {
-            draft.objects.push(Step::Edit { key: slot.key.clone(), edits: vec![ended.edit()] });
+            builder.objects.push(Step::Edit { key: slot.key.clone(), edits: vec![ended.edit()] });
         }
         tally.add(slot, news.as_ref().or(slot.past.as_ref().map(|past| &past.ended)));
     }
-    tell_of_second_runs(draft, announced, job);
-    if let Some(end) = judge::end(draft, job, &tally) {
-        draft.objects.push(Step::Edit { key: job.key.clone(), edits: vec![end.edit()] });
-        draft.event(job.key, !end.is_complete, event_reason(&end), end.message.clone(), SOURCE);
-        return put_to_rest(draft, job, |slot| !tally.is_over(slot));
+    tell_of_second_runs(builder, announced, job);
+    if let Some(end) = judge::end(builder, job, &tally) {
+        builder.objects.push(Step::Edit { key: job.key.clone(), edits: vec![end.edit()] });
+        builder.event(job.key, !end.is_complete, event_reason(&end), end.message.clone(), SOURCE);
+        return put_to_rest(builder, job, |slot| !tally.is_over(slot));
     }
     if job.spec.is_suspended {
-        return put_to_rest(draft, job, |slot| !tally.is_over(slot));
+        return put_to_rest(builder, job, |slot| !tally.is_over(slot));
     }
     // A pod of a node that was lost may have claimed its slot back after another has done its work.
-    put_to_rest(draft, job, |slot| tally.is_over(slot));
-    run(draft, job, &tally);
+    put_to_rest(builder, job, |slot| tally.is_over(slot));
+    run(builder, job, &tally);
 }
 
 /// Kubernetes' reason for the event, which is not that of the condition where all went well.
@@ -135,30 +135,30 @@ fn event_reason(end: &JobEnd) -> &str {
 }
 
 /// Nothing of it runs any more, and it goes when its time is over.
-fn after_its_end(draft: &mut Draft<'_>, job: Job<'_>, end: &JobEnd) {
-    put_to_rest(draft, job, |_| true);
+fn after_its_end(builder: &mut PlanBuilder<'_>, job: Job<'_>, end: &JobEnd) {
+    put_to_rest(builder, job, |_| true);
     let Some(ttl_ms) = job.spec.ttl_ms else { return };
     let until_ms = end.at_ms.saturating_add(ttl_ms);
-    if until_ms <= draft.view.now.wall_ms {
-        draft.ending.insert(job.key.clone());
+    if until_ms <= builder.view.now.wall_ms {
+        builder.ending.insert(job.key.clone());
     } else {
-        draft.look_again_at(until_ms);
+        builder.look_again_at(until_ms);
     }
 }
 
 /// Ends the pods of slots that have not ended, and fills these slots no more for now. What has ended stays for its logs, as long as its
 /// node is a member.
-fn put_to_rest(draft: &mut Draft<'_>, job: Job<'_>, of: impl Fn(&SlotView) -> bool) {
-    let left = &draft.view.left;
+fn put_to_rest(builder: &mut PlanBuilder<'_>, job: Job<'_>, of: impl Fn(&SlotView) -> bool) {
+    let left = &builder.view.left;
     let stays = |slot: &SlotView| slot.has_ended() && slot.pod.as_ref().is_some_and(|pod| !left.contains(&pod.node));
     let rested = job.set.slots.iter().filter(|slot| !slot.rests && !stays(slot) && of(slot));
     for slot in rested {
-        draft.rest(slot);
+        builder.rest(slot);
     }
 }
 
 /// Fills as many slots as may run at a time, the lowest index first.
-fn run<'v>(draft: &mut Draft<'v>, job: Job<'v>, tally: &Tally) {
+fn run<'v>(builder: &mut PlanBuilder<'v>, job: Job<'v>, tally: &Tally) {
     let (spec, set) = (job.spec, job.set);
     let open = set.slots.iter().filter(|slot| !tally.is_over(slot));
     let (spare, mut holding): (Vec<&SlotView>, Vec<&SlotView>) = open.partition(|slot| slot.rests);
@@ -168,30 +168,30 @@ fn run<'v>(draft: &mut Draft<'v>, job: Job<'v>, tally: &Tally) {
         seats = seats.min((completions as usize).saturating_sub(over));
     } else if !tally.done.is_empty() {
         // One has succeeded: what runs goes on, and nothing else begins.
-        holding.iter().filter(|slot| slot.pod.is_none()).for_each(|slot| draft.rest(slot));
+        holding.iter().filter(|slot| slot.pod.is_none()).for_each(|slot| builder.rest(slot));
         holding.retain(|slot| slot.pod.is_some() && !slot.has_ended());
         seats = holding.len().min(seats);
     }
     for slot in holding.split_off(holding.len().min(seats)) {
-        draft.rest(slot);
+        builder.rest(slot);
     }
     let data_nodes = spec.data_nodes.as_ref();
-    refill::note_data(draft, job.key, data_nodes, &[set]);
+    refill::note_data(builder, job.key, data_nodes, &[set]);
     let slots = holding.iter().map(|slot| (set, *slot));
-    refill::slots(draft, job.key, spec.refill_policy(), data_nodes, slots, false);
+    refill::slots(builder, job.key, spec.refill_policy(), data_nodes, slots, false);
     let free = seats - holding.len();
     for slot in spare.iter().copied().take(free) {
-        refill::fill(draft, job.key, set, slot, false, data_nodes);
+        refill::fill(builder, job.key, set, slot, false, data_nodes);
     }
     let missing = free.saturating_sub(spare.len());
     if missing > 0 && set.slots.is_empty() {
-        draft.begins(job.key, set.spec.born);
+        builder.begins(job.key, set.spec.born);
     }
-    new_slots(draft, job.key, &set.key, Some(set), &set.spec.template.needs, data_nodes, missing);
+    new_slots(builder, job.key, &set.key, Some(set), &set.spec.template.needs, data_nodes, missing);
 }
 
 /// Both sides of a partition may have run an index. One success counts, and people are told of the other.
-fn tell_of_second_runs(draft: &mut Draft<'_>, announced: &mut Announced, job: Job<'_>) {
+fn tell_of_second_runs(builder: &mut PlanBuilder<'_>, announced: &mut Announced, job: Job<'_>) {
     let twice = job.set.slots.iter().filter(|slot| slot.past.as_ref().is_some_and(|past| past.done_twice));
     let twice: BTreeSet<u32> = twice.map(|slot| slot.number).collect();
     let message = if twice.is_empty() {
@@ -199,5 +199,5 @@ fn tell_of_second_runs(draft: &mut Draft<'_>, announced: &mut Announced, job: Jo
     } else {
         format!("index {} succeeded on both sides of a partition; it counts once", write_indexes(&twice))
     };
-    announced.complain(draft, job.key, "RanTwice", &message, SOURCE);
+    announced.complain(builder, job.key, "RanTwice", &message, SOURCE);
 }

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, Store};
 
 use super::announced::Announced;
-use super::draft::Draft;
+use super::builder::PlanBuilder;
 use super::{cron_job, daemon_set, deployment, job, replica_set, stateful_set};
 use crate::model::REVISION_KIND;
 use crate::model::owner::OwnerReference;
@@ -44,7 +44,7 @@ pub struct WorkloadKind {
     /// Adds to a pod's template what follows from the pod's slot; `None`: nothing does.
     pub(crate) given: Option<fn(&Origin<'_>, &mut Value)>,
     /// Asks for what must be written.
-    pub(super) reconcile: for<'v> fn(&mut Draft<'v>, &mut Announced, &'v WorkloadView),
+    pub(super) reconcile: for<'v> fn(&mut PlanBuilder<'v>, &mut Announced, &'v WorkloadView),
     /// How one does, and what keeps it from being as it was asked for beside what is wrong with its pods.
     pub(super) explain: fn(&View, &WorkloadView) -> Vec<String>,
     /// How one does, as Kubernetes shows it.

@@ -3,7 +3,7 @@
 use skein_crdt_state::ObjectKey;
 
 use super::Step;
-use super::draft::set_text;
+use super::builder::set_text;
 use super::kind::short_name;
 use crate::model::POD_KIND;
 use crate::project::rfc3339;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skein_gossip::{Instant, NodeId};
 
-use super::draft::Draft;
+use super::builder::PlanBuilder;
 use super::{Plan, Step};
 use crate::model::partition::PartitionPolicy;
 use crate::scheduler::{Ask, Leaving, Room};
@@ -127,10 +127,10 @@ impl<'v> Crowded<'v> {
         let placement = Placement { node: Some(to), displaces, moves: true, ..Placement::default() };
         let pod = pod_name(&view.cluster, &self.slot.key, &self.pod.write);
         let (from, to, count) = (view.node_name(&self.pod.node), view.node_name(&to), self.counts[&self.pod.node]);
-        let mut draft = Draft::new(view);
-        draft.objects.push(Step::Edit { key: self.slot.key.clone(), edits: vec![place(&placement)] });
+        let mut builder = PlanBuilder::new(view);
+        builder.objects.push(Step::Edit { key: self.slot.key.clone(), edits: vec![place(&placement)] });
         let message = format!("Moving {pod} from {from}, which has {count} of its pods, to {to}, which has none");
-        draft.event(&self.workload.key, false, "Rebalanced", message, "scheduler");
-        draft.finish().items
+        builder.event(&self.workload.key, false, "Rebalanced", message, "scheduler");
+        builder.finish().items
     }
 }

@@ -1,4 +1,4 @@
-//! When a slot is filled anew: its pod's node is lost, its pod failed, its node repels it, or nothing is there.
+//! When a slot is filled again: its pod's node is lost, its pod failed, its node has a taint that evicts it, or nothing is there.
 //!
 //! Apart from `rebalance` a pod is never moved without one of these reasons, and a node that was lost and is back in time keeps its pods.
 
@@ -10,11 +10,11 @@ use skein_gossip::planted::{self, Bug};
 use skein_gossip::{Instant, NodeId};
 
 use super::Step;
-use super::draft::{Draft, Target, Want};
+use super::builder::{PendingPod, PlanBuilder, Target};
 use crate::model::data::note;
 use crate::model::needs::PodNeeds;
 use crate::model::partition::PartitionPolicy;
-use crate::model::taint::{Bears, Effect, NOT_READY, Taint, UNREACHABLE, bears};
+use crate::model::taint::{Effect, NOT_READY, Taint, Tolerance, UNREACHABLE, tolerance};
 use crate::slot::Displaced;
 use crate::status::Phase;
 use crate::view::{LOST_AFTER, NodeView, PodSetView, PodView, SlotView, View};
@@ -33,14 +33,14 @@ pub(super) enum Condition {
     Vacant,
     /// Its node left for good, or somebody deleted the lost node's object.
     Gone,
-    /// Its node is lost, for longer than the pod bears.
+    /// Its node is lost, for longer than the pod tolerates.
     Lost,
-    /// Its node is there, but the engine has not answered for longer than the pod bears.
+    /// Its node is there, but the engine has not answered for longer than the pod tolerates.
     EngineDown,
     /// It ended, or its node refused it.
     Ended,
-    /// Its node repels it.
-    Repelled(Taint),
+    /// Its node has a taint that evicts it.
+    EvictedByTaint(Taint),
 }
 
 /// How a slot is.
@@ -63,7 +63,7 @@ pub(super) fn condition(view: &View, slot: &SlotView, needs: &PodNeeds) -> Condi
     }
     let engine = node.engine_down_since.map(|since| due(since, grace(needs, NOT_READY, ENGINE_GRACE)));
     let engine = engine.map_or(Condition::Held, |at| when(view, at, Condition::EngineDown));
-    if engine == Condition::EngineDown { engine } else { sooner(engine, repelled(view, node, needs)) }
+    if engine == Condition::EngineDown { engine } else { sooner(engine, evicted_by_taint(view, node, needs)) }
 }
 
 fn lost(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition {
@@ -74,25 +74,25 @@ fn lost(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition {
     when(view, due(node.last_contact, grace(needs, UNREACHABLE, LOST_AFTER)), Condition::Lost)
 }
 
-fn repelled(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition {
+fn evicted_by_taint(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition {
     let mut result = Condition::Held;
     for (taint, since) in node.taints.iter().filter(|(taint, _)| taint.effect == Effect::NoExecute) {
-        let at = match bears(&needs.tolerations, &taint.key, &taint.value) {
-            Bears::No => Some(view.now.mono),
-            Bears::Seconds(seconds) => Some(*since + Duration::from_secs(seconds)),
-            Bears::ForEver => None,
+        let at = match tolerance(&needs.tolerations, &taint.key, &taint.value) {
+            Tolerance::No => Some(view.now.mono),
+            Tolerance::Seconds(seconds) => Some(*since + Duration::from_secs(seconds)),
+            Tolerance::ForEver => None,
         };
-        result = sooner(result, when(view, at, Condition::Repelled(taint.clone())));
+        result = sooner(result, when(view, at, Condition::EvictedByTaint(taint.clone())));
     }
     result
 }
 
-/// How long a pod bears one of the taints that nodes get by themselves; `None`: for ever.
+/// How long a pod tolerates one of the taints that nodes get by themselves; `None`: for ever.
 fn grace(needs: &PodNeeds, taint: &str, default: Duration) -> Option<Duration> {
-    match bears(&needs.tolerations, taint, "") {
-        Bears::No => Some(default),
-        Bears::Seconds(seconds) => Some(Duration::from_secs(seconds).max(LOST_AFTER)),
-        Bears::ForEver => None,
+    match tolerance(&needs.tolerations, taint, "") {
+        Tolerance::No => Some(default),
+        Tolerance::Seconds(seconds) => Some(Duration::from_secs(seconds).max(LOST_AFTER)),
+        Tolerance::ForEver => None,
     }
 }
 
@@ -146,7 +146,7 @@ pub(super) fn allowed(view: &View, policy: PartitionPolicy) -> Allowed {
 /// Fills the slots of one workload that stay and need it. `sets`: the one whose pods matter most first; `growing`: new slots are made
 /// in the same plan.
 pub(super) fn workload<'v>(
-    draft: &mut Draft<'v>,
+    builder: &mut PlanBuilder<'v>,
     key: &'v ObjectKey,
     policy: PartitionPolicy,
     data_nodes: Option<&'v BTreeSet<NodeId>>,
@@ -154,58 +154,58 @@ pub(super) fn workload<'v>(
     growing: bool,
 ) {
     let all = sets.iter().flat_map(|set| set.slots.iter().map(move |slot| (*set, slot)));
-    slots(draft, key, policy, data_nodes, all, growing);
+    slots(builder, key, policy, data_nodes, all, growing);
 }
 
 /// The same for some slots, each with its set.
 pub(super) fn slots<'v>(
-    draft: &mut Draft<'v>,
+    builder: &mut PlanBuilder<'v>,
     key: &'v ObjectKey,
     policy: PartitionPolicy,
     data_nodes: Option<&'v BTreeSet<NodeId>>,
     slots: impl IntoIterator<Item = (&'v PodSetView, &'v SlotView)>,
     growing: bool,
 ) {
-    let fill = |draft: &mut Draft<'v>, set: &'v PodSetView, slot: &'v SlotView, displaced: bool| {
-        fill(draft, key, set, slot, displaced, data_nodes);
+    let fill = |builder: &mut PlanBuilder<'v>, set: &'v PodSetView, slot: &'v SlotView, displaced: bool| {
+        fill(builder, key, set, slot, displaced, data_nodes);
     };
-    let allowed = allowed(draft.view, policy);
+    let allowed = allowed(builder.view, policy);
     let (mut here, mut lost) = (growing, Vec::new());
     for (set, slot) in slots {
-        if draft.ending.contains(&slot.key) {
+        if builder.ending.contains(&slot.key) {
             continue;
         }
-        match condition(draft.view, slot, &set.spec.template.needs) {
-            Condition::Held => here |= pod_is_here(draft.view, slot),
+        match condition(builder.view, slot, &set.spec.template.needs) {
+            Condition::Held => here |= pod_is_here(builder.view, slot),
             Condition::HeldUntil(at) => {
-                here |= pod_is_here(draft.view, slot);
-                draft.look_again(at);
+                here |= pod_is_here(builder.view, slot);
+                builder.look_again(at);
             }
-            Condition::Lost | Condition::EngineDown if allowed == Allowed::All => fill(draft, set, slot, true),
+            Condition::Lost | Condition::EngineDown if allowed == Allowed::All => fill(builder, set, slot, true),
             Condition::Lost | Condition::EngineDown => lost.push((set, slot)),
             Condition::Gone => {
                 here = true;
-                fill(draft, set, slot, true);
+                fill(builder, set, slot, true);
             }
             condition => {
                 here = true;
-                let evicted = matches!(condition, Condition::Repelled(_));
+                let evicted = matches!(condition, Condition::EvictedByTaint(_));
                 // A pod that was being moved here serves on only while the slot displaces one.
-                fill(draft, set, slot, !evicted && slot.sole.is_some_and(|sole| sole.placement.moves));
-                if let Some(want) = draft.wants.last_mut() {
-                    want.evicted = evicted;
+                fill(builder, set, slot, !evicted && slot.sole.is_some_and(|sole| sole.placement.moves));
+                if let Some(pending_pod) = builder.pending_pods.last_mut() {
+                    pending_pod.evicted = evicted;
                 }
             }
         }
     }
     if let Some((set, slot)) = lost.first().filter(|_| allowed == Allowed::One && !here) {
-        fill(draft, set, slot, true);
+        fill(builder, set, slot, true);
     }
 }
 
 /// Notes where a workload has data by now: where its pods have run. What was on a node that left is gone with it.
 pub(super) fn note_data(
-    draft: &mut Draft<'_>,
+    builder: &mut PlanBuilder<'_>,
     key: &ObjectKey,
     data_nodes: Option<&BTreeSet<NodeId>>,
     sets: &[&PodSetView],
@@ -214,11 +214,11 @@ pub(super) fn note_data(
     let has_run = |pod: &&PodView| pod.status.as_ref().is_some_and(|status| status.phase != Phase::Pending);
     let pods = sets.iter().flat_map(|set| set.slots.iter().filter_map(|slot| slot.pod.as_ref()));
     let nodes: BTreeSet<NodeId> = pods.filter(has_run).map(|pod| pod.node).collect();
-    let left = |node: &&NodeId| draft.view.left.contains(*node);
+    let left = |node: &&NodeId| builder.view.left.contains(*node);
     let new = nodes.difference(known).filter(|node| !left(node)).map(|node| note(node, true));
     let edits: Vec<Edit> = new.chain(known.iter().filter(left).map(|node| note(node, false))).collect();
     if !edits.is_empty() {
-        draft.objects.push(Step::Edit { key: key.clone(), edits });
+        builder.objects.push(Step::Edit { key: key.clone(), edits });
     }
 }
 
@@ -228,7 +228,7 @@ fn pod_is_here(view: &View, slot: &SlotView) -> bool {
 
 /// Asks for a pod in a slot. `displaced`: its node was lost, and may claim it back.
 pub(super) fn fill<'v>(
-    draft: &mut Draft<'v>,
+    builder: &mut PlanBuilder<'v>,
     workload: &'v ObjectKey,
     set: &'v PodSetView,
     slot: &'v SlotView,
@@ -237,9 +237,9 @@ pub(super) fn fill<'v>(
 ) {
     let pod: Option<&PodView> = slot.pod.as_ref();
     let node: Option<NodeId> = pod.map(|pod| pod.node);
-    draft.leaves(slot, set, workload);
+    builder.leaves(slot, set, workload);
     let displaces = pod.filter(|_| displaced).map(|pod| Displaced { node: pod.node, write: pod.write });
-    draft.wants.push(Want {
+    builder.pending_pods.push(PendingPod {
         target: Target::There(slot.key.clone()),
         needs: &set.spec.template.needs,
         group: set.key.clone(),

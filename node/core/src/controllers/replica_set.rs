@@ -1,8 +1,8 @@
 //! ReplicaSets that people made: as many slots as they ask for.
 
 use super::announced::Announced;
+use super::builder::PlanBuilder;
 use super::deployment::new_slots;
-use super::draft::Draft;
 use super::explain::readiness;
 use super::kind::WorkloadKind;
 use super::refill;
@@ -31,27 +31,27 @@ pub(super) static KIND: WorkloadKind = WorkloadKind {
     status,
 };
 
-fn reconcile<'v>(draft: &mut Draft<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
     let Some(set) = workload.sets.first() else { return };
-    if set.spec.closing {
+    if set.spec.terminating {
         // It goes after its pods; `garbage` sees to that.
         for slot in &set.slots {
-            draft.end_slot(slot, set, &set.key);
+            builder.end_slot(slot, set, &set.key);
         }
         return;
     }
     let valid = set.spec.selector.matches(&set.spec.template.labels);
     let complaint = if valid { "" } else { "the selector does not match the template's labels: no pods are made" };
-    announced.complain(draft, &set.key, "InvalidTemplate", complaint, SOURCE);
+    announced.complain(builder, &set.key, "InvalidTemplate", complaint, SOURCE);
     let wanted = set.spec.replicas as usize;
     for slot in set.slots.iter().rev().take(set.slots.len().saturating_sub(wanted)) {
-        draft.end_slot(slot, set, &set.key);
+        builder.end_slot(slot, set, &set.key);
     }
     let missing = if valid { wanted.saturating_sub(set.slots.len()) } else { 0 };
     let data_nodes = set.spec.data_nodes.as_ref();
-    refill::note_data(draft, &set.key, data_nodes, &[set]);
-    refill::workload(draft, &set.key, set.spec.partition, data_nodes, &[set], missing > 0);
-    new_slots(draft, &set.key, &set.key, Some(set), &set.spec.template.needs, data_nodes, missing);
+    refill::note_data(builder, &set.key, data_nodes, &[set]);
+    refill::workload(builder, &set.key, set.spec.partition, data_nodes, &[set], missing > 0);
+    new_slots(builder, &set.key, &set.key, Some(set), &set.spec.template.needs, data_nodes, missing);
 }
 
 /// Its status, also of one that a Deployment owns.

@@ -4,7 +4,7 @@ use skein_crdt_state::{Edit, ObjectKey, Scalar, path};
 
 use super::Step;
 use super::announced::Announced;
-use super::draft::Draft;
+use super::builder::PlanBuilder;
 use super::history::{self, History, annotation};
 use crate::model::needs::PodNeeds;
 use crate::model::templated::Templated;
@@ -30,7 +30,7 @@ impl<'v> Revision<'v> {
 /// The template in force. Keeps the past ones, and says so if the newest makes no sense; then the one before stays in force, and
 /// `None` means that there is none.
 pub(super) fn in_force<'v>(
-    draft: &mut Draft<'v>,
+    builder: &mut PlanBuilder<'v>,
     announced: &mut Announced,
     workload: &'v WorkloadView,
     spec: &'v Templated,
@@ -41,13 +41,13 @@ pub(super) fn in_force<'v>(
     } else {
         "the selector does not match the template's labels: the last valid template stays in force"
     };
-    announced.complain(draft, &workload.key, "InvalidTemplate", complaint, workload.kind.controller);
+    announced.complain(builder, &workload.key, "InvalidTemplate", complaint, workload.kind.controller);
     let current = workload.sets.iter().find(|set| set.key == workload.current);
     if current.is_none() && valid {
-        create(draft, workload, spec);
+        create(builder, workload, spec);
     }
     let limit = Some(spec.revision_history_limit);
-    history::reconcile(draft, History { sets: &workload.sets, change_cause: &spec.change_cause, limit }, current);
+    history::reconcile(builder, History { sets: &workload.sets, change_cause: &spec.change_cause, limit }, current);
     match current {
         Some(set) => Some(Revision::of(set)),
         None if valid => Some(Revision { key: &workload.current, needs: &spec.template.needs }),
@@ -62,7 +62,7 @@ pub(super) fn before(workload: &WorkloadView) -> Option<&PodSetView> {
 }
 
 /// Makes the ControllerRevision of a workload's template. Its slots come in the same plan.
-fn create(draft: &mut Draft<'_>, workload: &WorkloadView, spec: &Templated) {
+fn create(builder: &mut PlanBuilder<'_>, workload: &WorkloadView, spec: &Templated) {
     let text = |path: String, text: &str| Edit::set(&path, Scalar::str(text));
     let label = |name: &str| {
         let mut path = "metadata.labels".to_owned();
@@ -78,5 +78,5 @@ fn create(draft: &mut Draft<'_>, workload: &WorkloadView, spec: &Templated) {
     if !spec.change_cause.is_empty() {
         edits.push(text(annotation(CHANGE_CAUSE_ANNOTATION), &spec.change_cause));
     }
-    draft.objects.push(Step::Create { name: workload.current.name_key(), edits });
+    builder.objects.push(Step::Create { name: workload.current.name_key(), edits });
 }

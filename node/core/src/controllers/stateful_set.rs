@@ -10,8 +10,8 @@ use skein_crdt_state::ObjectKey;
 use skein_gossip::planted::{self, Bug};
 
 use super::announced::Announced;
+use super::builder::PlanBuilder;
 use super::deployment::new_slot;
-use super::draft::Draft;
 use super::kind::WorkloadKind;
 use super::refill::{self, Condition};
 use super::revision::{self, Revision};
@@ -44,7 +44,7 @@ pub(super) static KIND: WorkloadKind = WorkloadKind {
 };
 
 /// A slot with what it belongs to.
-type Place<'v> = (&'v PodSetView, &'v SlotView);
+type SlotInSet<'v> = (&'v PodSetView, &'v SlotView);
 
 /// A StatefulSet as it is planned.
 struct StatefulSet<'v> {
@@ -54,7 +54,7 @@ struct StatefulSet<'v> {
     latest: Revision<'v>,
     before: Option<Revision<'v>>,
     /// The slots that are there, by number.
-    places: BTreeMap<u32, Place<'v>>,
+    places: BTreeMap<u32, SlotInSet<'v>>,
     /// The numbers of pods that still run though nothing wants them any more.
     lingering: BTreeSet<u32>,
     /// Whether all nodes that are here have reported what they run.
@@ -69,43 +69,43 @@ fn awaits_ends(workload: &WorkloadView) -> bool {
     filled < spec.replicas as usize || slots().any(|slot| !spec.ordinals().contains(&slot.number))
 }
 
-fn reconcile<'v>(draft: &mut Draft<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
     let Some(spec) = workload.spec.of_kind::<StatefulSetSpec>() else { return };
-    if spec.common.closing {
+    if spec.common.terminating {
         // It goes after its pods; `garbage` sees to that.
-        draft.ending.extend(workload.sets.iter().map(|set| set.key.clone()));
+        builder.ending.extend(workload.sets.iter().map(|set| set.key.clone()));
         return;
     }
-    let Some(latest) = revision::in_force(draft, announced, workload, &spec.common) else { return };
+    let Some(latest) = revision::in_force(builder, announced, workload, &spec.common) else { return };
     let before = revision::before(workload).filter(|set| !set.slots.is_empty()).map(Revision::of);
-    let (places, lingering) = (places(draft, workload), lingering(draft.view, &workload.key));
+    let (places, lingering) = (places(builder, workload), lingering(builder.view, &workload.key));
     if places.is_empty() && spec.replicas > 0 {
-        draft.begins(&workload.key, spec.common.born);
+        builder.begins(&workload.key, spec.common.born);
     }
     let are_all_heard =
-        *draft.are_all_heard.get_or_init(|| draft.view.nodes.values().all(|node| node.reported || !node.alive));
+        *builder.are_all_heard.get_or_init(|| builder.view.nodes.values().all(|node| node.reported || !node.alive));
     let all = StatefulSet { key: &workload.key, spec, latest, before, places, lingering, are_all_heard };
     let sets: Vec<&PodSetView> = workload.sets.iter().collect();
-    refill::note_data(draft, all.key, spec.common.data_nodes.as_ref(), &sets);
-    let all_serve = all.fill(draft);
+    refill::note_data(builder, all.key, spec.common.data_nodes.as_ref(), &sets);
+    let all_serve = all.fill(builder);
     if all_serve || !spec.is_ordered {
-        all.shrink(draft);
-        all.update(draft);
+        all.shrink(builder);
+        all.update(builder);
     }
-    all.let_claims_go(draft);
+    all.let_claims_go(builder);
 }
 
 /// The slots by number. Two sides of a partition may have made one of two templates each: the pod that serves stays, else the older.
-fn places<'v>(draft: &mut Draft<'v>, workload: &'v WorkloadView) -> BTreeMap<u32, Place<'v>> {
-    let mut all: Vec<Place<'v>> =
+fn places<'v>(builder: &mut PlanBuilder<'v>, workload: &'v WorkloadView) -> BTreeMap<u32, SlotInSet<'v>> {
+    let mut all: Vec<SlotInSet<'v>> =
         workload.sets.iter().flat_map(|set| set.slots.iter().map(move |slot| (set, slot))).collect();
-    let serves = |slot: &SlotView| slot.pod.as_ref().is_some_and(|pod| draft.view.is_ready(pod));
+    let serves = |slot: &SlotView| slot.pod.as_ref().is_some_and(|pod| builder.view.is_ready(pod));
     all.sort_by_key(|(set, slot)| (!serves(slot), slot.pod.is_none(), set.spec.born));
     let mut places = BTreeMap::new();
     for (set, slot) in all {
         match places.entry(slot.number) {
             Entry::Occupied(_) => {
-                draft.end_slot(slot, set, &workload.key);
+                builder.end_slot(slot, set, &workload.key);
             }
             Entry::Vacant(place) => {
                 place.insert((set, slot));
@@ -124,13 +124,13 @@ fn lingering(view: &View, workload: &ObjectKey) -> BTreeSet<u32> {
 
 impl<'v> StatefulSet<'v> {
     /// Sees to the pods that are wanted, the lowest first; where they come in order, until one does not serve yet. Whether all do.
-    fn fill(&self, draft: &mut Draft<'v>) -> bool {
+    fn fill(&self, builder: &mut PlanBuilder<'v>) -> bool {
         let mut all_serve = true;
         let wanted = self.spec.ordinals();
         for ordinal in wanted.clone() {
             let ordinal =
                 if planted::is(Bug::LastPodFirst) { wanted.start + wanted.end - 1 - ordinal } else { ordinal };
-            all_serve &= self.serves_or_starts(draft, ordinal);
+            all_serve &= self.serves_or_starts(builder, ordinal);
             if !all_serve && self.spec.is_ordered {
                 return false;
             }
@@ -139,41 +139,41 @@ impl<'v> StatefulSet<'v> {
     }
 
     /// Whether the pod of a number serves. If not, what can be done about it is asked for.
-    fn serves_or_starts(&self, draft: &mut Draft<'v>, ordinal: u32) -> bool {
+    fn serves_or_starts(&self, builder: &mut PlanBuilder<'v>, ordinal: u32) -> bool {
         let template = self.before.filter(|_| !self.spec.is_updated(ordinal)).unwrap_or(self.latest);
         let may_start = !self.lingering.contains(&ordinal) && self.are_all_heard;
         let data_nodes = self.spec.common.data_nodes.as_ref();
         let Some((set, slot)) = self.places.get(&ordinal).copied() else {
-            if may_start && self.has_claims(draft, ordinal) && draft.claim_new_slots(1) == 1 {
-                draft.wants.push(new_slot(self.key, template.key, ordinal, template.needs, data_nodes));
+            if may_start && self.has_claims(builder, ordinal) && builder.claim_new_slots(1) == 1 {
+                builder.pending_pods.push(new_slot(self.key, template.key, ordinal, template.needs, data_nodes));
             }
             return false;
         };
-        let condition = refill::condition(draft.view, slot, &set.spec.template.needs);
+        let condition = refill::condition(builder.view, slot, &set.spec.template.needs);
         let is_stuck = !self.spec.common.is_on_delete && slot.pod.as_ref().is_some_and(|pod| pod.is_failing());
         let is_free = matches!(condition, Condition::Vacant | Condition::Ended) || is_stuck;
         if is_free && set.key != *template.key {
-            draft.end_slot(slot, set, self.key);
+            builder.end_slot(slot, set, self.key);
             return false;
         }
         let stays = matches!(condition, Condition::Held | Condition::HeldUntil(_));
-        if !stays && !self.has_claims(draft, ordinal) {
+        if !stays && !self.has_claims(builder, ordinal) {
             return false;
         }
         match condition {
             Condition::Vacant if !may_start => {}
             // Its node is there, so it ends before the next one starts elsewhere.
-            Condition::Repelled(_) => draft.empty(slot),
-            _ => refill::slots(draft, self.key, self.spec.common.partition, data_nodes, [(set, slot)], false),
+            Condition::EvictedByTaint(_) => builder.empty(slot),
+            _ => refill::slots(builder, self.key, self.spec.common.partition, data_nodes, [(set, slot)], false),
         }
-        self.is_available(draft, slot)
+        self.is_available(builder, slot)
     }
 
-    fn is_available(&self, draft: &mut Draft<'v>, slot: &SlotView) -> bool {
-        match draft.view.availability(slot.pod.as_ref(), self.spec.common.min_ready_seconds) {
+    fn is_available(&self, builder: &mut PlanBuilder<'v>, slot: &SlotView) -> bool {
+        match builder.view.availability(slot.pod.as_ref(), self.spec.common.min_ready_seconds) {
             Availability::Yes => true,
             Availability::From(at) => {
-                draft.look_again(at);
+                builder.look_again(at);
                 false
             }
             Availability::No => false,
@@ -187,15 +187,15 @@ impl<'v> StatefulSet<'v> {
     }
 
     /// Lets go of pods beyond those that are wanted, the highest first; where they go in order, one after the other.
-    fn shrink(&self, draft: &mut Draft<'v>) {
+    fn shrink(&self, builder: &mut PlanBuilder<'v>) {
         let wanted = self.spec.ordinals();
         if self.spec.is_ordered && self.lingering.iter().any(|ordinal| !wanted.contains(ordinal)) {
             return;
         }
         let surplus = self.places.iter().rev().filter(|(ordinal, _)| !wanted.contains(*ordinal));
         for (_, (set, slot)) in surplus {
-            if !self.is_out_of_reach(draft.view, slot) {
-                draft.end_slot(slot, set, self.key);
+            if !self.is_out_of_reach(builder.view, slot) {
+                builder.end_slot(slot, set, self.key);
             }
             if self.spec.is_ordered {
                 return;
@@ -204,20 +204,20 @@ impl<'v> StatefulSet<'v> {
     }
 
     /// Takes pods with an older template away, the highest first, as long as enough others serve.
-    fn update(&self, draft: &mut Draft<'v>) {
+    fn update(&self, builder: &mut PlanBuilder<'v>) {
         if self.spec.common.is_on_delete {
             return;
         }
         let mut budget = self.spec.max_unavailable;
         for ordinal in self.spec.ordinals().rev().take_while(|ordinal| self.spec.is_updated(*ordinal)) {
             let place = self.places.get(&ordinal).copied();
-            if place.is_some_and(|(set, slot)| set.key == *self.latest.key && self.is_available(draft, slot)) {
+            if place.is_some_and(|(set, slot)| set.key == *self.latest.key && self.is_available(builder, slot)) {
                 continue;
             }
             if let Some((set, slot)) = place.filter(|(set, _)| set.key != *self.latest.key)
-                && !self.is_out_of_reach(draft.view, slot)
+                && !self.is_out_of_reach(builder.view, slot)
             {
-                draft.end_slot(slot, set, self.key);
+                builder.end_slot(slot, set, self.key);
             }
             budget -= 1;
             if budget == 0 {

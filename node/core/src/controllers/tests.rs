@@ -3,7 +3,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod affinity;
-mod closing;
 mod cron_jobs;
 mod daemon_sets;
 mod explained;
@@ -15,5 +14,6 @@ mod quotas;
 mod rollouts;
 mod snapshots;
 mod stateful_sets;
+mod terminating;
 mod volumes;
 pub(crate) mod world;

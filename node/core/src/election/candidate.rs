@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use skein_gossip::planted::{self, Bug};
 use skein_gossip::{Instant, NodeId};
 
-use super::leader::Reign;
+use super::leader::LeaderState;
 use super::voters::SetVersion;
 use super::wire::{Claim, Frame, State};
 use super::{Election, Role, Timer};
 
 /// Who would vote, so far.
 #[derive(Debug)]
-pub(super) struct Canvass {
+pub(super) struct PreVoteRound {
     term: u64,
     granted: BTreeSet<NodeId>,
     refused: BTreeSet<NodeId>,
@@ -29,7 +29,7 @@ pub(super) struct Campaign {
     own_vote: u64,
     granted: BTreeSet<NodeId>,
     /// Those among them whose vote counts among the voters.
-    seated: BTreeSet<NodeId>,
+    vote_counts: BTreeSet<NodeId>,
     refused: BTreeSet<NodeId>,
     /// Until when the tenure goes that this campaign only renews.
     tenure_ends: Option<Instant>,
@@ -55,14 +55,14 @@ impl Campaign {
 
 impl Election {
     /// Asks around who would vote.
-    pub(super) fn canvass(&mut self, now: Instant) {
+    pub(super) fn pre_vote(&mut self, now: Instant) {
         if !self.may_campaign() {
             return self.follow(now, None);
         }
         let term = self.next_term();
         self.timers.clear(&Timer::Silence);
         self.timers.set(Timer::Answers, now + self.config.campaign);
-        self.role = Role::Canvassing(Canvass { term, granted: [self.me].into(), refused: BTreeSet::new() });
+        self.role = Role::PreVoting(PreVoteRound { term, granted: [self.me].into(), refused: BTreeSet::new() });
         let set = self.record.voters.at;
         self.ask_all(&Frame::PreVote { term, set });
         self.count_votes(now);
@@ -78,14 +78,14 @@ impl Election {
             self.timers.clear(&timer);
         }
         self.timers.set(Timer::Answers, now + self.config.campaign);
-        let (granted, seated, refused) = <(BTreeSet<_>, BTreeSet<_>, BTreeSet<_>)>::default();
+        let (granted, vote_counts, refused) = <(BTreeSet<_>, BTreeSet<_>, BTreeSet<_>)>::default();
         self.role = Role::Candidate(Campaign {
             term,
             since: now,
             why,
             own_vote: self.seq,
             granted,
-            seated,
+            vote_counts,
             refused,
             tenure_ends,
         });
@@ -154,15 +154,15 @@ impl Election {
         state: State,
         leader: Option<Claim>,
     ) {
-        let Role::Canvassing(canvass) = &mut self.role else { return };
-        if canvass.term != term {
+        let Role::PreVoting(pre_vote) = &mut self.role else { return };
+        if pre_vote.term != term {
             return;
         }
         if granted {
-            canvass.granted.insert(from);
+            pre_vote.granted.insert(from);
             return self.count_votes(now);
         }
-        canvass.refused.insert(from);
+        pre_vote.refused.insert(from);
         self.refused(now, state, leader);
     }
 
@@ -175,9 +175,9 @@ impl Election {
         state: State,
         leader: Option<Claim>,
     ) {
-        if let Role::Leader(reign) = &mut self.role {
-            if granted && reign.term == term && state.seated {
-                reign.backed_at_election(from);
+        if let Role::Leader(leader_state) = &mut self.role {
+            if granted && leader_state.term == term && state.vote_counts {
+                leader_state.backed_at_election(from);
             }
             return;
         }
@@ -187,8 +187,8 @@ impl Election {
         }
         if granted {
             campaign.granted.insert(from);
-            if state.seated {
-                campaign.seated.insert(from);
+            if state.vote_counts {
+                campaign.vote_counts.insert(from);
             }
             return self.count_votes(now);
         }
@@ -205,9 +205,10 @@ impl Election {
         if state.term > self.record.term {
             (self.record.term, self.record.voted_for) = (state.term, None);
             self.persist();
-            return if insists { self.campaign_again(now) } else { self.canvass(now) };
+            return if insists { self.campaign_again(now) } else { self.pre_vote(now) };
         }
-        let (Role::Canvassing(Canvass { refused, .. }) | Role::Candidate(Campaign { refused, .. })) = &self.role else {
+        let (Role::PreVoting(PreVoteRound { refused, .. }) | Role::Candidate(Campaign { refused, .. })) = &self.role
+        else {
             return;
         };
         let electorate = self.electorate();
@@ -228,7 +229,7 @@ impl Election {
         let needed = if planted::is(Bug::ElectionNeedsAll) { self.members.len() } else { electorate.len() / 2 + 1 };
         let wins = |granted: &BTreeSet<NodeId>| granted.intersection(&electorate).count() >= needed;
         match &mut self.role {
-            Role::Canvassing(canvass) if wins(&canvass.granted) => {
+            Role::PreVoting(pre_vote) if wins(&pre_vote.granted) => {
                 self.followed = None;
                 self.campaign(now, Why::Vacancy, None);
             }
@@ -237,9 +238,10 @@ impl Election {
                     campaign.granted.insert(self.me);
                 }
                 if campaign.granted.contains(&self.me) && wins(&campaign.granted) {
-                    let reign = Reign::new(campaign.term, campaign.since, std::mem::take(&mut campaign.seated));
+                    let leader_state =
+                        LeaderState::new(campaign.term, campaign.since, std::mem::take(&mut campaign.vote_counts));
                     let tenure_ends = campaign.tenure_ends;
-                    self.lead(now, reign, tenure_ends);
+                    self.lead(now, leader_state, tenure_ends);
                 }
             }
             _ => {}

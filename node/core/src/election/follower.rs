@@ -38,8 +38,8 @@ impl Election {
 
     /// The leader that this node leads as or follows, and prefers to the one that claims.
     fn better_than(&self, now: Instant, claim: Claim) -> Option<Claim> {
-        if let Role::Leader(reign) = &self.role {
-            let own = Claim { leader: self.me, term: reign.term, quorate: self.is_quorate(reign, now) };
+        if let Role::Leader(leader_state) = &self.role {
+            let own = Claim { leader: self.me, term: leader_state.term, quorate: self.is_quorate(leader_state, now) };
             return (own.strength() > claim.strength()).then_some(own);
         }
         let followed = self.followed.filter(|f| now.since(f.heard) < self.config.silence)?;
@@ -121,8 +121,12 @@ impl Election {
 
     /// A leader that this node heard itself, so lately that it cannot be given up.
     pub(super) fn fresh_leader(&self, now: Instant) -> Option<Claim> {
-        if let Role::Leader(reign) = &self.role {
-            return Some(Claim { leader: self.me, term: reign.term, quorate: self.is_quorate(reign, now) });
+        if let Role::Leader(leader_state) = &self.role {
+            return Some(Claim {
+                leader: self.me,
+                term: leader_state.term,
+                quorate: self.is_quorate(leader_state, now),
+            });
         }
         // One heartbeat less than the silence: peers whose leader fell silent hear its last one at slightly other times.
         let fresh = self.config.silence.saturating_sub(self.config.heartbeat);

@@ -22,7 +22,7 @@ const HANDOVER_PAUSE: Duration = Duration::from_secs(1);
 
 /// One leader's time at the front.
 #[derive(Debug)]
-pub(super) struct Reign {
+pub(super) struct LeaderState {
     pub(super) term: u64,
     pub(super) tenure_ends: Instant,
     since: Instant,
@@ -57,13 +57,13 @@ pub(super) struct Answers {
     set_sent: Option<Instant>,
 }
 
-impl Reign {
-    /// A reign by votes that were asked for at `since`; `seated` are those that count among the voters.
-    pub(super) fn new(term: u64, since: Instant, seated: BTreeSet<NodeId>) -> Self {
+impl LeaderState {
+    /// A leadership by votes that were asked for at `since`; `vote_counts` are those that count among the voters.
+    pub(super) fn new(term: u64, since: Instant, vote_counts: BTreeSet<NodeId>) -> Self {
         let backed = |node| (node, Answers { answered: Some(since), backed: Some(since), ..Answers::default() });
-        let answers = seated.into_iter().map(backed).collect();
+        let answers = vote_counts.into_iter().map(backed).collect();
         let (beats, asked) = (VecDeque::new(), BTreeSet::new());
-        Reign { term, tenure_ends: since, since, beats, beat: 0, answers, heard_half: since, asked }
+        LeaderState { term, tenure_ends: since, since, beats, beat: 0, answers, heard_half: since, asked }
     }
 
     /// A vote that came in after the majority.
@@ -78,12 +78,12 @@ impl Reign {
 }
 
 impl Election {
-    pub(super) fn lead(&mut self, now: Instant, mut reign: Reign, tenure_ends: Option<Instant>) {
-        reign.tenure_ends = tenure_ends.filter(|ends| *ends > now).unwrap_or(now + self.config.tenure);
-        reign.heard_half = now;
+    pub(super) fn lead(&mut self, now: Instant, mut leader_state: LeaderState, tenure_ends: Option<Instant>) {
+        leader_state.tenure_ends = tenure_ends.filter(|ends| *ends > now).unwrap_or(now + self.config.tenure);
+        leader_state.heard_half = now;
         self.timers.clear(&Timer::Answers);
-        self.timers.set(Timer::Tenure, reign.tenure_ends);
-        self.role = Role::Leader(reign);
+        self.timers.set(Timer::Tenure, leader_state.tenure_ends);
+        self.role = Role::Leader(leader_state);
         (self.followed, self.silent) = (None, None);
         for peer in self.alive.iter().filter(|peer| **peer != self.me) {
             self.peers.entry(*peer).or_default().contact = Some(now);
@@ -93,21 +93,25 @@ impl Election {
     }
 
     pub(super) fn on_heartbeat_due(&mut self, now: Instant) {
-        let Role::Leader(reign) = &mut self.role else { return };
+        let Role::Leader(leader_state) = &mut self.role else { return };
         let answered = |peer: &&NodeId| {
-            reign.answers.get(*peer).and_then(|a| a.answered).is_some_and(|at| now.since(at) < self.config.silence)
+            leader_state
+                .answers
+                .get(*peer)
+                .and_then(|a| a.answered)
+                .is_some_and(|at| now.since(at) < self.config.silence)
         };
         let others = || self.alive.iter().filter(|peer| **peer != self.me && !self.observers.contains(peer));
         if others().filter(answered).count() * 2 >= others().count() {
-            reign.heard_half = now;
+            leader_state.heard_half = now;
         }
-        if now.since(reign.heard_half) >= self.config.deaf {
+        if now.since(leader_state.heard_half) >= self.config.deaf {
             return self.follow(now, None);
         }
-        reign.beat += 1;
-        reign.beats.push_back((reign.beat, now));
-        if reign.beats.len() > MAX_BEATS {
-            reign.beats.pop_front();
+        leader_state.beat += 1;
+        leader_state.beats.push_back((leader_state.beat, now));
+        if leader_state.beats.len() > MAX_BEATS {
+            leader_state.beats.pop_front();
         }
         self.timers.set(Timer::Heartbeat, now + self.config.heartbeat);
         self.greet(now, self.alive.iter().copied().collect());
@@ -117,10 +121,10 @@ impl Election {
 
     /// Sends peers a heartbeat.
     pub(super) fn greet(&mut self, now: Instant, peers: Vec<NodeId>) {
-        let Role::Leader(reign) = &self.role else { return };
-        let tenure_left_ms = u32::try_from(reign.tenure_ends.since(now).as_millis()).unwrap_or(u32::MAX);
-        let quorate = self.is_quorate(reign, now);
-        let (term, beat, set) = (reign.term, reign.beat, self.record.voters.at);
+        let Role::Leader(leader_state) = &self.role else { return };
+        let tenure_left_ms = u32::try_from(leader_state.tenure_ends.since(now).as_millis()).unwrap_or(u32::MAX);
+        let quorate = self.is_quorate(leader_state, now);
+        let (term, beat, set) = (leader_state.term, leader_state.beat, self.record.voters.at);
         let heartbeat = Frame::Heartbeat { term, beat, set, quorate, tenure_left_ms };
         let me = self.me;
         peers.into_iter().filter(|peer| *peer != me).for_each(|peer| self.send_now(peer, &heartbeat));
@@ -135,16 +139,16 @@ impl Election {
         stand: Stand,
         better: Option<Claim>,
     ) {
-        let Role::Leader(reign) = &mut self.role else { return };
-        let Some(sent) = reign.sent_at(beat).filter(|_| reign.term == term) else { return };
+        let Role::Leader(leader_state) = &mut self.role else { return };
+        let Some(sent) = leader_state.sent_at(beat).filter(|_| leader_state.term == term) else { return };
         if !self.alive.contains(&from) && !self.record.voters.weights.contains_key(&from) {
             return;
         }
         let is_voter = self.record.voters.weights.contains_key(&from);
-        let answers = reign.answers.entry(from).or_default();
+        let answers = leader_state.answers.entry(from).or_default();
         answers.answered = answers.answered.max(Some(sent));
-        answers.unwanted = !state.seated || state.retiring;
-        if stand == Stand::Backs && state.seated {
+        answers.unwanted = !state.vote_counts || state.retiring;
+        if stand == Stand::Backs && state.vote_counts {
             answers.backed = answers.backed.max(Some(sent));
             // One that has voted in a later term since it backed this leader may have given that vote under an older set.
             answers.holds = answers.holds.max(state.set);
@@ -166,8 +170,8 @@ impl Election {
 
     /// A peer follows another leader: the weaker of the two steps down, even if the two cannot hear each other.
     fn on_better(&mut self, now: Instant, claim: Claim) {
-        let Role::Leader(reign) = &self.role else { return };
-        let own = Claim { leader: self.me, term: reign.term, quorate: self.is_quorate(reign, now) };
+        let Role::Leader(leader_state) = &self.role else { return };
+        let own = Claim { leader: self.me, term: leader_state.term, quorate: self.is_quorate(leader_state, now) };
         if claim.leader != self.me && claim.strength() > own.strength() {
             self.follow_by_hearsay(now, claim);
         }
@@ -176,33 +180,33 @@ impl Election {
     /// Asks for a later term: peers are bound to others in this one. The tenure goes on, unless a disk that takes no vote
     /// keeps it from being confirmed again: then another is told to ask.
     pub(super) fn renew(&mut self, now: Instant) {
-        let Role::Leader(reign) = &self.role else { return };
+        let Role::Leader(leader_state) = &self.role else { return };
         if self.renewed.is_some_and(|at| now.since(at) < RENEWAL_PAUSE) {
             return;
         }
-        if self.disk_refuses && !self.is_quorate(reign, now) {
+        if self.disk_refuses && !self.is_quorate(leader_state, now) {
             self.renewed = Some(now);
             return self.hand_over(now);
         }
         if !self.may_campaign() {
             return;
         }
-        let ends = reign.tenure_ends;
+        let ends = leader_state.tenure_ends;
         self.renewed = Some(now);
         self.campaign(now, Why::Renewal, Some(ends));
     }
 
-    pub(super) fn is_quorate(&self, reign: &Reign, now: Instant) -> bool {
-        self.majority_since(reign, now).is_some_and(|at| now.since(at) < self.config.silence)
+    pub(super) fn is_quorate(&self, leader_state: &LeaderState, now: Instant) -> bool {
+        self.majority_since(leader_state, now).is_some_and(|at| now.since(at) < self.config.silence)
     }
 
-    /// The latest moment since which voters of more than half the weight, or all that were not removed, have confirmed this reign.
-    pub(super) fn majority_since(&self, reign: &Reign, now: Instant) -> Option<Instant> {
+    /// The latest moment since which voters of more than half the weight, or all that were not removed, have confirmed this leadership.
+    pub(super) fn majority_since(&self, leader_state: &LeaderState, now: Instant) -> Option<Instant> {
         let voters = &self.record.voters;
         let mut backed: Vec<(Instant, NodeId)> = Vec::with_capacity(voters.weights.len());
         for node in voters.weights.keys() {
-            let own = (*node == self.me && self.backs_itself(reign)).then_some(now);
-            backed.extend(own.or_else(|| reign.answers.get(node)?.backed).map(|at| (at, *node)));
+            let own = (*node == self.me && self.backs_itself(leader_state)).then_some(now);
+            backed.extend(own.or_else(|| leader_state.answers.get(node)?.backed).map(|at| (at, *node)));
         }
         backed.sort_unstable_by(|a, b| b.cmp(a));
         let mut weight = 0;
@@ -227,30 +231,30 @@ impl Election {
         self.record.voters.is_carried_by(backers, &self.removed)
     }
 
-    pub(super) fn backs_itself(&self, reign: &Reign) -> bool {
-        !self.record.unseated && (self.record.term, self.record.voted_for) == (reign.term, Some(self.me))
+    pub(super) fn backs_itself(&self, leader_state: &LeaderState) -> bool {
+        !self.record.vote_lost && (self.record.term, self.record.voted_for) == (leader_state.term, Some(self.me))
     }
 
     /// The tenure is over: the next in rank that answers is told to campaign, one whose vote counts before others. Alone, the tenure
     /// starts again.
     pub(super) fn hand_over(&mut self, now: Instant) {
         let electorate = self.electorate();
-        let Role::Leader(reign) = &mut self.role else { return };
+        let Role::Leader(leader_state) = &mut self.role else { return };
         let answers = |node: &NodeId| {
-            let answered = reign.answers.get(node).and_then(|a| a.answered);
+            let answered = leader_state.answers.get(node).and_then(|a| a.answered);
             answered.is_some_and(|at| now.since(at) < self.config.silence)
         };
-        let order = in_order(reign.term + 1, &electorate).into_iter();
-        let may = order.filter(|node| *node != self.me && answers(node) && !reign.asked.contains(node));
+        let order = in_order(leader_state.term + 1, &electorate).into_iter();
+        let may = order.filter(|node| *node != self.me && answers(node) && !leader_state.asked.contains(node));
         // Of equals this is the first.
-        let next = may.min_by_key(|node| reign.answers.get(node).is_some_and(|answers| answers.unwanted));
-        let term = reign.term;
+        let next = may.min_by_key(|node| leader_state.answers.get(node).is_some_and(|answers| answers.unwanted));
+        let term = leader_state.term;
         let Some(next) = next else {
-            reign.asked.clear();
-            reign.tenure_ends = now + self.config.tenure;
-            return self.timers.set(Timer::Tenure, reign.tenure_ends);
+            leader_state.asked.clear();
+            leader_state.tenure_ends = now + self.config.tenure;
+            return self.timers.set(Timer::Tenure, leader_state.tenure_ends);
         };
-        reign.asked.insert(next);
+        leader_state.asked.insert(next);
         self.timers.set(Timer::Tenure, now + HANDOVER_PAUSE);
         self.send_now(next, &Frame::Handover { term });
     }
@@ -266,7 +270,7 @@ mod tests {
     use super::*;
 
     /// A machine whose disk is as fast as its memory, at a time in milliseconds.
-    struct Desk {
+    struct Fixture {
         machine: Election,
         ms: u64,
         sent: Vec<(NodeId, Frame)>,
@@ -274,7 +278,7 @@ mod tests {
         all_know: bool,
     }
 
-    impl Desk {
+    impl Fixture {
         fn give(&mut self, input: Input) {
             let mut inputs = vec![input];
             while let Some(input) = inputs.pop() {
@@ -299,7 +303,7 @@ mod tests {
         /// What a peer says of itself that has voted in `term` and holds the machine's set.
         fn state(&self, term: u64) -> State {
             let set = self.machine.record().voters.at;
-            State { boot: 1, restored: 0, term, seated: true, retiring: false, set }
+            State { boot: 1, restored: 0, term, vote_counts: true, retiring: false, set }
         }
 
         fn ack(&mut self, from: usize, term: u64, stand: Stand) {
@@ -307,8 +311,8 @@ mod tests {
         }
 
         fn ack_as(&mut self, from: usize, state: State, stand: Stand) {
-            let Role::Leader(reign) = &self.machine.role else { panic!("it does not lead") };
-            let (beat, term) = (reign.beat, reign.term);
+            let Role::Leader(leader_state) = &self.machine.role else { panic!("it does not lead") };
+            let (beat, term) = (leader_state.beat, leader_state.term);
             self.hear(from, &Frame::Ack { term, beat, state, stand, better: None });
         }
 
@@ -324,62 +328,62 @@ mod tests {
     }
 
     /// One of three voters that has been elected by the others.
-    fn elected() -> Desk {
+    fn elected() -> Fixture {
         let weights = (0..3).map(|n| (id(n), 1)).collect();
         let voters = VoterSet { at: SetVersion { term: 0, version: 9 }, weights };
         let record = VoteRecord { voters, ..VoteRecord::default() };
         let machine = Election::new(ElectionConfig::default(), id(0), record, from_seed(1));
-        let mut desk = Desk { machine, ms: 0, sent: Vec::new(), all_know: true };
+        let mut fixture = Fixture { machine, ms: 0, sent: Vec::new(), all_know: true };
         let all: BTreeSet<NodeId> = (0..4).map(id).collect();
-        desk.give(Input::Members(all.clone()));
-        desk.give(Input::Alive(all));
-        while matches!(desk.machine.role, Role::Follower) {
-            desk.ms += 10;
-            desk.give(Input::Timeout);
+        fixture.give(Input::Members(all.clone()));
+        fixture.give(Input::Alive(all));
+        while matches!(fixture.machine.role, Role::Follower) {
+            fixture.ms += 10;
+            fixture.give(Input::Timeout);
         }
         for from in [2, 3] {
-            let (term, state) = (1, desk.state(0));
-            desk.hear(from, &Frame::PreVoteReply { term, granted: true, state, leader: None });
+            let (term, state) = (1, fixture.state(0));
+            fixture.hear(from, &Frame::PreVoteReply { term, granted: true, state, leader: None });
         }
-        desk.elect();
-        desk
+        fixture.elect();
+        fixture
     }
 
     #[test]
     fn a_leader_that_can_write_no_later_vote_down_has_another_ask_for_one_once_nobody_confirms_it() {
         for (is_full, others) in [(true, Stand::Bound), (true, Stand::Backs), (false, Stand::Bound)] {
-            let mut desk = elected();
-            desk.give(Input::DiskRefuses(is_full));
-            let term = desk.machine.record().term;
+            let mut fixture = elected();
+            fixture.give(Input::DiskRefuses(is_full));
+            let term = fixture.machine.record().term;
             for _ in 0..8 {
-                desk.ms += 250;
-                desk.give(Input::Timeout);
+                fixture.ms += 250;
+                fixture.give(Input::Timeout);
                 for from in [1, 2] {
-                    if matches!(desk.machine.role, Role::Leader(_)) {
-                        desk.ack(from, term + 1, others);
+                    if matches!(fixture.machine.role, Role::Leader(_)) {
+                        fixture.ack(from, term + 1, others);
                     }
                 }
             }
-            let asked = desk.sent.iter().any(|(_, frame)| *frame == Frame::Handover { term });
+            let asked = fixture.sent.iter().any(|(_, frame)| *frame == Frame::Handover { term });
             assert_eq!(asked, is_full && others == Stand::Bound, "{is_full} {others:?}");
-            assert_eq!(desk.machine.record().term > term, !is_full, "{is_full} {others:?}");
+            assert_eq!(fixture.machine.record().term > term, !is_full, "{is_full} {others:?}");
         }
     }
 
     #[test]
     fn a_leader_without_a_vote_of_its_own_has_one_take_over_that_means_to_stay() {
         for (backers, retiring) in [(&[1, 2, 3][..], 1), (&[1, 2, 3], 2), (&[1, 2, 3], 3), (&[2, 3], 3)] {
-            let mut desk = elected();
-            let term = desk.machine.record().term;
-            desk.machine.record.unseated = true;
+            let mut fixture = elected();
+            let term = fixture.machine.record().term;
+            fixture.machine.record.vote_lost = true;
             for _ in 0..3 {
                 for from in backers {
-                    desk.ack_as(*from, State { retiring: *from == retiring, ..desk.state(term) }, Stand::Backs);
+                    fixture.ack_as(*from, State { retiring: *from == retiring, ..fixture.state(term) }, Stand::Backs);
                 }
-                desk.ms += 250;
-                desk.give(Input::Timeout);
+                fixture.ms += 250;
+                fixture.give(Input::Timeout);
             }
-            let asked = desk.sent.iter().filter(|(_, frame)| *frame == Frame::Handover { term }).map(|(to, _)| *to);
+            let asked = fixture.sent.iter().filter(|(_, frame)| *frame == Frame::Handover { term }).map(|(to, _)| *to);
             let stay = (1..4).filter(|n| *n != retiring).map(id).collect();
             // By 2 alone of three voters it is not quorate, so what it may not change nobody may.
             let next = in_order(term + 1, &stay).into_iter().take(backers.len() - 2);
@@ -389,45 +393,45 @@ mod tests {
 
     #[test]
     fn a_voter_that_has_gone_over_to_a_later_term_does_not_count_as_holding_the_set() {
-        let mut desk = elected();
+        let mut fixture = elected();
         // It has just asked for a later term, so it does not do so again within this second.
-        desk.ack(1, 1, Stand::Bound);
-        desk.elect();
-        let term = desk.machine.record().term;
-        assert_eq!(desk.machine.record().voters.at, SetVersion { term, version: 0 });
-        desk.ack(3, term, Stand::Backs);
+        fixture.ack(1, 1, Stand::Bound);
+        fixture.elect();
+        let term = fixture.machine.record().term;
+        assert_eq!(fixture.machine.record().voters.at, SetVersion { term, version: 0 });
+        fixture.ack(3, term, Stand::Backs);
         // 2 has voted for it, then for another in the next term, and only then heard of the set.
-        desk.ack(2, term + 1, Stand::Bound);
-        desk.ack(3, term, Stand::Backs);
-        desk.ms += 250;
-        desk.give(Input::Timeout);
-        assert_eq!(desk.machine.record().voters.at, SetVersion { term, version: 0 });
-        desk.ack(1, term, Stand::Backs);
-        assert_eq!(desk.machine.record().voters.at, SetVersion { term, version: 1 });
+        fixture.ack(2, term + 1, Stand::Bound);
+        fixture.ack(3, term, Stand::Backs);
+        fixture.ms += 250;
+        fixture.give(Input::Timeout);
+        assert_eq!(fixture.machine.record().voters.at, SetVersion { term, version: 0 });
+        fixture.ack(1, term, Stand::Backs);
+        assert_eq!(fixture.machine.record().voters.at, SetVersion { term, version: 1 });
     }
 
     #[test]
     fn the_voters_are_not_changed_before_a_majority_of_them_knows_what_the_leader_knows_and_the_other_way_round() {
-        let mut desk = elected();
-        desk.all_know = false;
-        let term = desk.machine.record().term;
+        let mut fixture = elected();
+        fixture.all_know = false;
+        let term = fixture.machine.record().term;
         let at = |version| SetVersion { term, version };
         for _ in 0..3 {
-            desk.ms += 250;
-            desk.give(Input::Timeout);
-            [1, 2, 3].iter().for_each(|from| desk.ack(*from, term, Stand::Backs));
+            fixture.ms += 250;
+            fixture.give(Input::Timeout);
+            [1, 2, 3].iter().for_each(|from| fixture.ack(*from, term, Stand::Backs));
         }
-        assert_eq!(desk.machine.record().voters.at, at(0), "3 is to be a voter, and nobody has compared anything");
+        assert_eq!(fixture.machine.record().voters.at, at(0), "3 is to be a voter, and nobody has compared anything");
         let mut alike = |n: usize, at: SetVersion, whole: bool| {
-            desk.give(Input::Alike { peer: id(n), at, whole });
-            desk.machine.record().voters.at
+            fixture.give(Input::Alike { peer: id(n), at, whole });
+            fixture.machine.record().voters.at
         };
         alike(0, at(0), true);
         assert_eq!(alike(3, at(0), true), at(0), "3 is no voter yet");
         assert_eq!(alike(1, SetVersion { term: term - 1, version: 9 }, true), at(0), "that was about another set");
         assert_eq!(alike(1, at(0), false), at(0), "what its disk has damaged 2 may know");
         assert_eq!(alike(2, at(0), false), at(1), "nobody is left who could know more");
-        [1, 2, 3].iter().for_each(|from| desk.ack(*from, term, Stand::Backs));
-        assert_eq!(desk.machine.record().voters.at, at(1), "the next change needs another comparison");
+        [1, 2, 3].iter().for_each(|from| fixture.ack(*from, term, Stand::Backs));
+        assert_eq!(fixture.machine.record().voters.at, at(1), "the next change needs another comparison");
     }
 }

@@ -1,6 +1,6 @@
 //! A few nodes' elections in virtual time: latency, loss, cuts in one or both directions, crashes that lose all but the
 //! disk, and a failure detector that takes its time. After each event the promises are checked that must hold always.
-//! The stories that are told with it are in `stories`.
+//! The stories that are told with it are in `scenarios`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -256,8 +256,8 @@ impl World {
 
     fn check_vote(&mut self, from: usize, to: usize, bytes: &[u8]) {
         let vote = match Frame::decode(bytes) {
-            Some(Frame::VoteReply { term, granted: true, state, .. }) if state.seated => Some((term, id(to))),
-            Some(Frame::Ack { term, stand: Stand::Backs, state, .. }) if state.seated => Some((term, id(to))),
+            Some(Frame::VoteReply { term, granted: true, state, .. }) if state.vote_counts => Some((term, id(to))),
+            Some(Frame::Ack { term, stand: Stand::Backs, state, .. }) if state.vote_counts => Some((term, id(to))),
             Some(Frame::Vote { term, .. }) => Some((term, id(from))),
             _ => None,
         };
@@ -380,11 +380,11 @@ impl World {
         }
         let able = |host: &usize| {
             let Some(machine) = &self.hosts[*host].machine else { return false };
-            let Role::Leader(reign) = &machine.role else { return false };
+            let Role::Leader(leader_state) = &machine.role else { return false };
             let voters = &machine.record.voters;
             let backs = |node: &&NodeId| {
                 let disk = &self.hosts[index(**node)].disk;
-                !disk.unseated && (disk.term, disk.voted_for) == (reign.term, Some(id(*host)))
+                !disk.vote_lost && (disk.term, disk.voted_for) == (leader_state.term, Some(id(*host)))
             };
             voters.is_majority(voters.weight_of(voters.weights.keys().filter(backs)))
         };

@@ -16,12 +16,12 @@ impl Election {
             me: self.record.voters.weights.contains_key(&self.me),
         };
         let next = match (&self.role, self.followed) {
-            (Role::Leader(reign), _) => Leadership {
+            (Role::Leader(leader_state), _) => Leadership {
                 leader: Some(self.me),
-                term: reign.term,
-                quorate: self.is_quorate(reign, now),
+                term: leader_state.term,
+                quorate: self.is_quorate(leader_state, now),
                 mine: true,
-                tenure_ends: Some(reign.tenure_ends),
+                tenure_ends: Some(leader_state.tenure_ends),
                 voters,
             },
             (_, Some(Followed { claim, tenure_ends, .. })) => Leadership {

@@ -46,7 +46,7 @@ pub(super) struct State {
     /// The term it holds now.
     pub(super) term: u64,
     /// Whether its vote counts among the voters; not after its disk went back in time.
-    pub(super) seated: bool,
+    pub(super) vote_counts: bool,
     /// Whether it is about to leave, and asks the leader to go on without its vote.
     pub(super) retiring: bool,
     /// The set it holds.

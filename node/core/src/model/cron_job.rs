@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use skein_crdt_state::layout::NOTE_PREFIX;
 use skein_crdt_state::{Edit, Hlc, LeafPath, ObjectKey, ObjectState, Scalar};
 
-use super::closing::closing;
 use super::partition::PartitionPolicy;
 use super::schedule::{Schedule, ScheduleError};
 use super::spec::WorkloadSpec;
+use super::terminating::terminating;
 use super::workload::number;
 
 /// How many Jobs that have succeeded are kept unless it says otherwise, as in Kubernetes; and how many that have failed.
@@ -45,7 +45,7 @@ pub struct CronJobSpec {
     /// The fields of its Jobs.
     pub job: BTreeMap<LeafPath, Scalar>,
     /// Whether it goes once its Jobs are gone.
-    pub closing: bool,
+    pub terminating: bool,
     /// When it was made.
     pub born: Hlc,
 }
@@ -128,7 +128,7 @@ impl CronJobSpec {
             keeps_failed: kept("spec.failedJobsHistoryLimit", KEPT.1),
             runs: Runs::of(state),
             job: job_leaves(state),
-            closing: closing(state).is_some(),
+            terminating: terminating(state).is_some(),
             born: state.born(),
         }
     }
@@ -189,8 +189,8 @@ impl WorkloadSpec for CronJobSpec {
         PartitionPolicy::default()
     }
 
-    fn is_closing(&self) -> bool {
-        self.closing
+    fn is_terminating(&self) -> bool {
+        self.terminating
     }
 }
 

@@ -56,8 +56,8 @@ impl WorkloadSpec for DaemonSetSpec {
         None
     }
 
-    fn is_closing(&self) -> bool {
-        self.common.closing
+    fn is_terminating(&self) -> bool {
+        self.common.terminating
     }
 
     fn template_hash(&self) -> Option<&str> {

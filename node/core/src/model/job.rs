@@ -8,12 +8,12 @@ use skein_crdt_state::layout::NOTE_PREFIX;
 use skein_crdt_state::{Edit, ObjectState, Scalar};
 use skein_gossip::NodeId;
 
-use super::closing::closing;
 use super::needs::text_map;
 use super::owner::OwnerReference;
 use super::partition::PartitionPolicy;
 use super::spec::WorkloadSpec;
 use super::template::PodTemplate;
+use super::terminating::terminating;
 use super::workload::{MAX_REPLICAS, data_nodes, number, policy};
 
 /// The most indexes that a Job may have, as in Kubernetes; a greater number, which only a merge can make, counts as this.
@@ -65,7 +65,7 @@ pub struct JobSpec {
     /// Who made it and looks after it, such as a CronJob.
     pub maker: Option<OwnerReference>,
     /// Whether it goes once its pods are gone.
-    pub closing: bool,
+    pub terminating: bool,
 }
 
 /// What one kind of end of a pod means.
@@ -193,7 +193,7 @@ impl JobSpec {
             partition: policy(state, &annotations, &template),
             data_nodes: data_nodes(state, &annotations, &template),
             maker: OwnerReference::controller(state),
-            closing: closing(state).is_some(),
+            terminating: terminating(state).is_some(),
         }
     }
 }
@@ -228,8 +228,8 @@ impl WorkloadSpec for JobSpec {
         self.maker.as_ref()
     }
 
-    fn is_closing(&self) -> bool {
-        self.closing
+    fn is_terminating(&self) -> bool {
+        self.terminating
     }
 }
 

@@ -61,7 +61,7 @@ pub struct PodNeeds {
     pub node_affinity: NodeAffinity,
     /// The one node to run on, by name; empty: any.
     pub node_name: String,
-    /// Taints that it bears.
+    /// Taints that it tolerates.
     pub tolerations: Vec<Toleration>,
     /// The images of its containers.
     pub images: BTreeSet<String>,

@@ -1,6 +1,6 @@
 //! PersistentVolumes that people write, and which claims they match. Who binds them does not live here.
 //!
-//! A volume and a claim are bound when each has a note that names the other. Of notes that were written apart the earlier counts, so
+//! A volume and a claim are bound when each has a note that names the other. Of notes that were written concurrently the earlier counts, so
 //! all peers agree after a partition, and a claim that loses its volume is never given another behind its pods' backs.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -131,7 +131,7 @@ impl PersistentVolume {
     /// The volume that a claim says it is bound to.
     #[must_use]
     pub fn named_by(store: &Store, claim: &VolumeClaim) -> Option<Self> {
-        let key = store.current_life(&NameKey::root(&Kind::new(VOLUME_KIND), claim.volume.as_ref()?))?;
+        let key = store.current_incarnation(&NameKey::root(&Kind::new(VOLUME_KIND), claim.volume.as_ref()?))?;
         Some(Self::of(store, store.object(&key)?))
     }
 

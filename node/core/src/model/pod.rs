@@ -29,7 +29,7 @@ use volume::{Volume, VolumeMount};
 
 pub use probe::{ExecAction, HttpGetAction, HttpHeader, PortRef, Probe, TcpSocketAction};
 
-/// A spec that cannot be read, with the reason for a person. Only a merge of edits made apart can leave one.
+/// A spec that cannot be read, with the reason for a person. Only a merge of edits made concurrently can leave one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the pod's spec cannot be read: {0}; edit the workload to mend it")]
 pub struct PodSpecError(pub String);

@@ -46,7 +46,7 @@ pub trait WorkloadSpec: Comparable + fmt::Debug + Send + Sync {
     }
 
     /// Whether it goes once its pods are gone.
-    fn is_closing(&self) -> bool;
+    fn is_terminating(&self) -> bool;
 
     /// Who made it and looks after it, as CronJobs do after their Jobs; `None`: nobody but people.
     fn maker(&self) -> Option<&OwnerReference> {
@@ -126,7 +126,7 @@ mod tests {
             PartitionPolicy::Alive
         }
 
-        fn is_closing(&self) -> bool {
+        fn is_terminating(&self) -> bool {
             false
         }
     }
@@ -140,7 +140,7 @@ mod tests {
             PartitionPolicy::Alive
         }
 
-        fn is_closing(&self) -> bool {
+        fn is_terminating(&self) -> bool {
             false
         }
     }

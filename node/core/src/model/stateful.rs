@@ -133,8 +133,8 @@ impl WorkloadSpec for StatefulSetSpec {
         self.claims.iter().map(|template| template.claim(workload.name(), place)).collect()
     }
 
-    fn is_closing(&self) -> bool {
-        self.common.closing
+    fn is_terminating(&self) -> bool {
+        self.common.terminating
     }
 
     fn template_hash(&self) -> Option<&str> {

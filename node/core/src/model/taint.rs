@@ -112,7 +112,7 @@ impl Toleration {
 
 /// For how long a `NoExecute` taint is borne.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Bears {
+pub enum Tolerance {
     /// Not at all.
     No,
     /// For so many seconds.
@@ -121,15 +121,15 @@ pub enum Bears {
     ForEver,
 }
 
-/// For how long these tolerations bear a `NoExecute` taint: the shortest of those that cover it.
+/// For how long these tolerations cover a `NoExecute` taint: the shortest of those that cover it.
 #[must_use]
-pub fn bears(tolerations: &[Toleration], key: &str, value: &str) -> Bears {
-    let mut shortest = Bears::No;
+pub fn tolerance(tolerations: &[Toleration], key: &str, value: &str) -> Tolerance {
+    let mut shortest = Tolerance::No;
     for toleration in tolerations.iter().filter(|toleration| toleration.covers(key, value, Effect::NoExecute)) {
         shortest = match (shortest, toleration.seconds) {
-            (Bears::No | Bears::ForEver, Some(seconds)) => Bears::Seconds(seconds),
-            (Bears::Seconds(known), Some(seconds)) => Bears::Seconds(known.min(seconds)),
-            (Bears::No, None) => Bears::ForEver,
+            (Tolerance::No | Tolerance::ForEver, Some(seconds)) => Tolerance::Seconds(seconds),
+            (Tolerance::Seconds(known), Some(seconds)) => Tolerance::Seconds(known.min(seconds)),
+            (Tolerance::No, None) => Tolerance::ForEver,
             (other, None) => other,
         };
     }
@@ -164,9 +164,9 @@ mod tests {
             {"key": "a", "operator": "Exists"},
             {"key": "a", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": -3},
         ]));
-        assert_eq!(bears(&list, "a", ""), Bears::Seconds(0));
-        assert_eq!(bears(&list[1..2], "a", ""), Bears::ForEver);
-        assert_eq!(bears(&list, "b", ""), Bears::No);
+        assert_eq!(tolerance(&list, "a", ""), Tolerance::Seconds(0));
+        assert_eq!(tolerance(&list[1..2], "a", ""), Tolerance::ForEver);
+        assert_eq!(tolerance(&list, "b", ""), Tolerance::No);
     }
 
     #[test]

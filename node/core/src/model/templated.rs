@@ -6,10 +6,10 @@ use serde_json::Value;
 use skein_crdt_state::{Hlc, LeafPath, ObjectState, Scalar};
 use skein_gossip::NodeId;
 
-use super::closing::closing;
 use super::needs::text_map;
 use super::partition::PartitionPolicy;
 use super::template::{PodTemplate, template_hash};
+use super::terminating::terminating;
 use super::workload::{
     CHANGE_CAUSE_ANNOTATION, IntOrPercent, Selector, data_nodes, min_ready_seconds, policy_or, revision_history_limit,
 };
@@ -38,7 +38,7 @@ pub struct Templated {
     /// Why its template changed, as its users say.
     pub change_cause: String,
     /// Whether it goes once its pods are gone.
-    pub closing: bool,
+    pub terminating: bool,
     /// When it was made.
     pub born: Hlc,
 }
@@ -66,7 +66,7 @@ impl Templated {
             data_nodes: data_nodes(state, &annotations, &template),
             template,
             change_cause: annotations.get(CHANGE_CAUSE_ANNOTATION).cloned().unwrap_or_default(),
-            closing: closing(state).is_some(),
+            terminating: terminating(state).is_some(),
             born: state.born(),
         }
     }

@@ -6,12 +6,12 @@ use serde_json::Value;
 use skein_crdt_state::{Hlc, LeafPath, ObjectState, Scalar};
 use skein_gossip::NodeId;
 
-use super::closing::closing;
 use super::data::nodes_with_data;
 use super::needs::text_map;
 use super::partition::{PARTITION_ANNOTATION, PartitionPolicy};
 use super::spec::WorkloadSpec;
 use super::template::{PodTemplate, TEMPLATE_HASH_LABEL, template_hash};
+use super::terminating::terminating;
 use super::volume_claim::has_network_claims;
 
 /// The most replicas that one workload may have; a greater number, which only a merge can make, counts as this.
@@ -165,7 +165,7 @@ pub struct DeploymentSpec {
     /// Why its template changed, as its users say.
     pub change_cause: String,
     /// Whether it goes once its pods are gone.
-    pub closing: bool,
+    pub terminating: bool,
 }
 
 impl DeploymentSpec {
@@ -203,7 +203,7 @@ impl DeploymentSpec {
                 .collect(),
             contested: of_template.filter(|(_, leaf)| !leaf.others.is_empty()).map(|(path, _)| path.clone()).collect(),
             change_cause: annotations.get(CHANGE_CAUSE_ANNOTATION).cloned().unwrap_or_default(),
-            closing: closing(state).is_some(),
+            terminating: terminating(state).is_some(),
         }
     }
 }
@@ -230,7 +230,7 @@ pub struct PodSetSpec {
     /// Why its template came, as its users say.
     pub change_cause: String,
     /// Whether it goes once its pods are gone.
-    pub closing: bool,
+    pub terminating: bool,
 }
 
 impl PodSetSpec {
@@ -250,7 +250,7 @@ impl PodSetSpec {
             data_nodes: data_nodes(state, &annotations, &template),
             template,
             change_cause: annotations.get(CHANGE_CAUSE_ANNOTATION).cloned().unwrap_or_default(),
-            closing: closing(state).is_some(),
+            terminating: terminating(state).is_some(),
         }
     }
 }
@@ -277,8 +277,8 @@ impl WorkloadSpec for DeploymentSpec {
         self.data_nodes.as_ref()
     }
 
-    fn is_closing(&self) -> bool {
-        self.closing
+    fn is_terminating(&self) -> bool {
+        self.terminating
     }
 
     fn template_hash(&self) -> Option<&str> {
@@ -308,8 +308,8 @@ impl WorkloadSpec for PodSetSpec {
         self.data_nodes.as_ref()
     }
 
-    fn is_closing(&self) -> bool {
-        self.closing
+    fn is_terminating(&self) -> bool {
+        self.terminating
     }
 }
 

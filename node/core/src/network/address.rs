@@ -54,7 +54,7 @@ pub struct Moved {
 }
 
 /// Where a Service stands among those that want the same: the older first.
-type Place = (Hlc, ObjectKey);
+type Seniority = (Hlc, ObjectKey);
 
 /// What one Service has.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,8 +70,8 @@ struct Entry {
 #[derive(Debug, Default)]
 pub struct Book {
     services: BTreeMap<ObjectKey, Entry>,
-    by_address: BTreeMap<Ipv4Addr, BTreeSet<Place>>,
-    by_port: BTreeMap<(Protocol, u16), BTreeSet<Place>>,
+    by_address: BTreeMap<Ipv4Addr, BTreeSet<Seniority>>,
+    by_port: BTreeMap<(Protocol, u16), BTreeSet<Seniority>>,
 }
 
 impl Book {
@@ -303,7 +303,7 @@ impl Book {
     }
 }
 
-fn forget<K: Ord>(map: &mut BTreeMap<K, BTreeSet<Place>>, of: &K, place: &Place) {
+fn forget<K: Ord>(map: &mut BTreeMap<K, BTreeSet<Seniority>>, of: &K, place: &Seniority) {
     if let Some(places) = map.get_mut(of) {
         places.remove(place);
         if places.is_empty() {
@@ -312,16 +312,16 @@ fn forget<K: Ord>(map: &mut BTreeMap<K, BTreeSet<Place>>, of: &K, place: &Place)
     }
 }
 
-fn first(places: Option<&BTreeSet<Place>>) -> Option<&ObjectKey> {
+fn first(places: Option<&BTreeSet<Seniority>>) -> Option<&ObjectKey> {
     places?.first().map(|(_, key)| key)
 }
 
-fn is_first(places: Option<&BTreeSet<Place>>, key: &ObjectKey) -> bool {
+fn is_first(places: Option<&BTreeSet<Seniority>>, key: &ObjectKey) -> bool {
     first(places).is_none_or(|first| first == key)
 }
 
 /// One of them that is called otherwise.
-fn another<'a>(places: Option<&'a BTreeSet<Place>>, name: (&str, &str)) -> Option<&'a ObjectKey> {
+fn another<'a>(places: Option<&'a BTreeSet<Seniority>>, name: (&str, &str)) -> Option<&'a ObjectKey> {
     let is_other = |key: &&ObjectKey| (key.namespace().unwrap_or_default(), key.name()) != name;
     places?.iter().map(|(_, key)| key).find(is_other)
 }

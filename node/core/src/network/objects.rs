@@ -33,12 +33,12 @@ pub fn range_edit(range: &ClusterRange) -> Edit {
 /// The cluster's range. `None`: it has none, and so no pod network.
 #[must_use]
 pub fn range_of(store: &Store) -> Option<ClusterRange> {
-    let key = store.current_life(&range_name())?;
+    let key = store.current_incarnation(&range_name())?;
     let text = first_written(store.object(&key)?.leaf(RANGE_LEAF)?);
     ClusterRange::new(text.as_str()?.parse().ok()?)
 }
 
-/// Of values that were written apart the first: what was begun with stays.
+/// Of values that were written concurrently the first: what was begun with stays.
 fn first_written(leaf: &Leaf) -> &Scalar {
     let others = leaf.others.iter().map(|other| ((other.stamp, other.write), &other.value));
     let all = std::iter::once(((leaf.stamp, leaf.write), &leaf.value)).chain(others);

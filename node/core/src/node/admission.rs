@@ -111,8 +111,8 @@ impl Node {
         }
         let member = self.store.members().get(&node).ok_or(WriteError::NoSuchMember(node))?;
         let name = NameKey::root(&Kind::new("Node"), &member.name);
-        let object = self.store.current_life(&name);
-        let key = object.clone().unwrap_or_else(|| self.store.next_life(&name));
+        let object = self.store.current_incarnation(&name);
+        let key = object.clone().unwrap_or_else(|| self.store.next_incarnation(&name));
         let removal = self.store.remove(now, node);
         if let Some(removal) = &removal {
             // Nothing that it says counts from now on, but the connection stays until it may have heard why.

@@ -68,7 +68,7 @@ impl Node {
         };
         match step {
             Step::Create { name, edits } => {
-                let key = self.store.next_life(&name);
+                let key = self.store.next_incarnation(&name);
                 edit(self, &key, &edits);
             }
             Step::Edit { key, edits } => edit(self, &key, &edits),
@@ -96,7 +96,7 @@ impl Node {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use super::super::desk::{Host, now};
+    use super::super::fixture::{Host, now};
     use super::*;
     use crate::model::daemon::DaemonSetSpec;
     use skein_crdt_state::{Edit, Scalar};

@@ -3,7 +3,7 @@
 //!
 //! An object's *owner* decides: the first peer alive in an order that follows from the object's name. Apart from each other, two
 //! components have an owner each. A Lease, which clients use as a lock, is decided by the quorate leader or by nobody. What either
-//! does lives in `decider`, what the others are asked to uphold in `upholder`, what is compared before the voters change in `comparison`. Writes without condition need none of this: they
+//! does lives in `decider`, what the others are asked to accept in `acceptor`, what is compared before the voters change in `comparison`. Writes without condition need none of this: they
 //! merge.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,11 +21,11 @@ use super::{Effect, Frame, Node, Wait};
 use crate::request::{RequestId, WriteError, WriteOp, WriteReply, WriteRequest};
 use crate::status::NodeStatus;
 
+mod acceptor;
 mod comparison;
 mod decider;
-mod upholder;
 
-pub(crate) use upholder::Uphold;
+pub(crate) use acceptor::Accept;
 
 /// The kind that is decided by a quorate leader alone.
 const LEASE_KIND: &str = skein_crdt_state::snapshot::KIND;
@@ -42,7 +42,7 @@ const SEE_AGAIN: Duration = Duration::from_millis(150);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum By {
     /// The first peer alive in the order of the object's name.
-    Owner,
+    Coordinator,
     /// The quorate leader.
     Leader,
 }
@@ -146,7 +146,7 @@ struct Asked {
 pub(super) fn decided_by(op: &WriteOp) -> Option<By> {
     match op.name()?.kind().as_str() {
         LEASE_KIND => Some(By::Leader),
-        _ => op.if_heads().map(|_| By::Owner),
+        _ => op.if_heads().map(|_| By::Coordinator),
     }
 }
 
@@ -273,7 +273,7 @@ impl Node {
     fn decider(&self, by: By, name: &NameKey) -> Option<NodeId> {
         match by {
             _ if planted::is(Bug::LocksDecidedApart) => Some(self.me),
-            By::Owner => self.owners(name).next(),
+            By::Coordinator => self.owners(name).next(),
             By::Leader => self.leadership().leader.filter(|_| self.leadership().quorate),
         }
     }
@@ -307,7 +307,7 @@ impl Node {
     }
 
     fn heads_by_name(&self, name: &NameKey) -> Vec<WriteId> {
-        self.store.current_life(name).map(|key| self.heads_of(&key)).unwrap_or_default()
+        self.store.current_incarnation(name).map(|key| self.heads_of(&key)).unwrap_or_default()
     }
 
     fn give_question_up(&mut self, token: u64) {
@@ -318,7 +318,7 @@ impl Node {
         } else {
             WriteError::Undecided(match asked.by {
                 By::Leader => "a Lease is written by a leader that more than half of the voters back, and there is none here now; nothing was changed".into(),
-                By::Owner => format!("{what}: the peer that decides about it cannot be reached from here; nothing was changed. Ask another peer, or write without a resourceVersion"),
+                By::Coordinator => format!("{what}: the peer that decides about it cannot be reached from here; nothing was changed. Ask another peer, or write without a resourceVersion"),
             })
         };
         self.conclude(token, Err(error));

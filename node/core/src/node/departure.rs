@@ -26,25 +26,25 @@ const ANSWERS_LEAVERS: Duration = Duration::from_millis(300);
 /// To whom a node that makes ready to leave leaves all that it holds. Peers that know as much are asked to say when that is on their
 /// disks: what a peer has in memory alone goes with its power, and this node's disk is given up.
 #[derive(Debug, Default)]
-pub(crate) struct Inheritance {
+pub(crate) struct HandOff {
     /// What the peers answer with that were asked since this node wrote something last.
     token: u64,
     asked: BTreeSet<NodeId>,
-    heir: Option<NodeId>,
+    hand_off_target: Option<NodeId>,
 }
 
-impl Inheritance {
+impl HandOff {
     /// The peer on whose disk all is that this node holds.
-    pub(crate) fn heir(&self) -> Option<NodeId> {
-        self.heir
+    pub(crate) fn hand_off_target(&self) -> Option<NodeId> {
+        self.hand_off_target
     }
 
     /// What is written from now on no peer has yet.
-    pub(crate) fn begin_anew(&mut self) {
-        (self.asked, self.heir) = (BTreeSet::new(), None);
+    pub(crate) fn begin_again(&mut self) {
+        (self.asked, self.hand_off_target) = (BTreeSet::new(), None);
     }
 
-    /// A peer that is started anew may have lost what it was to say that its disk has.
+    /// A peer that is started again may have lost what it was to say that its disk has.
     pub(super) fn forget(&mut self, peer: &NodeId) {
         self.asked.remove(peer);
     }
@@ -62,7 +62,7 @@ impl Node {
             return self.effects.push_back(Effect::Left(id, Err(error)));
         }
         self.retiring = Some(id);
-        self.inheritance.begin_anew();
+        self.hand_off.begin_again();
         self.engine_awaited_until = now.mono + ENGINE_PATIENCE;
         self.timers.set(Wait::Depart, now.mono + RETIRE_PATIENCE);
         self.election.handle(now, crate::election::Input::Retire);
@@ -70,28 +70,28 @@ impl Node {
 
     /// A peer knows all that this node knows. While this one makes ready to leave, it is asked to say when that is on its disk.
     pub(super) fn knows_as_much(&mut self, peer: NodeId) {
-        if self.retiring.is_none() || self.has_given() || !self.may_inherit(&peer) {
+        if self.retiring.is_none() || self.has_given() || !self.may_take_over(&peer) {
             return;
         }
-        if self.inheritance.asked.is_empty() {
-            self.inheritance.token = self.durable.take_token();
+        if self.hand_off.asked.is_empty() {
+            self.hand_off.token = self.durable.take_token();
         }
-        self.inheritance.asked.insert(peer);
-        let frame = Frame::Push { envelopes: Vec::new(), token: Some(self.inheritance.token), pass_to: Vec::new() };
+        self.hand_off.asked.insert(peer);
+        let frame = Frame::Push { envelopes: Vec::new(), token: Some(self.hand_off.token), pass_to: Vec::new() };
         self.send(peer, &frame, None);
     }
 
-    /// A peer has on its disk what it was asked for: this is the heir if that was everything.
-    pub(super) fn may_be_heir(&mut self, peer: NodeId, token: u64) {
-        let inheritance = &mut self.inheritance;
-        if self.retiring.is_some() && token == inheritance.token && inheritance.asked.contains(&peer) {
-            inheritance.heir = Some(peer);
+    /// A peer has on its disk what it was asked for: this is the hand-off target if that was everything.
+    pub(super) fn may_be_hand_off_target(&mut self, peer: NodeId, token: u64) {
+        let hand_off = &mut self.hand_off;
+        if self.retiring.is_some() && token == hand_off.token && hand_off.asked.contains(&peer) {
+            hand_off.hand_off_target = Some(peer);
         }
     }
 
     /// Whether what this node leaves to a peer is there for others: not if nobody else has heard yet that the peer was let in, which only
     /// this node could tell them.
-    fn may_inherit(&self, peer: &NodeId) -> bool {
+    fn may_take_over(&self, peer: &NodeId) -> bool {
         let members = self.store.members();
         let was_let_in_here = members.get(peer).is_some_and(|member| member.admitted_by == self.me);
         !was_let_in_here || members.active().len() <= 2 || self.known_elsewhere.contains(peer)
@@ -117,20 +117,22 @@ impl Node {
 
     /// Whether a peer's disk holds all that this node holds, or there is nobody else. A peer that was removed meanwhile is none. What is
     /// to be made again is in no state that peers compare, and this node may be the only one that can make it.
-    fn has_heir(&self) -> bool {
-        let is_to_make = self.rebirths.keys().any(|key| self.store.current_life(&key.name_key()).is_none());
+    fn has_hand_off_target(&self) -> bool {
+        let is_to_make = self.recreations.keys().any(|key| self.store.current_incarnation(&key.name_key()).is_none());
         self.store.members().active().len() <= 1 || (!is_to_make && self.has_given())
     }
 
     /// Whether a member's disk had all that this node held when it wrote something last.
     fn has_given(&self) -> bool {
-        self.inheritance.heir.is_some_and(|heir| self.store.members().is_active(&heir))
+        self.hand_off.hand_off_target.is_some_and(|hand_off_target| self.store.members().is_active(&hand_off_target))
     }
 
     /// Leaves once all is ready for it; whether it did.
     pub(super) fn depart_when_ready(&mut self, now: Now) -> bool {
-        let is_ready =
-            self.retiring.is_some() && self.has_heir() && self.election.is_retired() && !self.waits_for_engine(now);
+        let is_ready = self.retiring.is_some()
+            && self.has_hand_off_target()
+            && self.election.is_retired()
+            && !self.waits_for_engine(now);
         if is_ready {
             self.depart(now);
         }
@@ -142,7 +144,7 @@ impl Node {
         if self.retiring.is_some() && self.waits_for_engine(now) {
             return self.timers.set(Wait::Depart, now.mono + RETIRE_PATIENCE);
         }
-        if self.has_heir() {
+        if self.has_hand_off_target() {
             return self.depart(now);
         }
         if let Some(id) = self.retiring.take() {
@@ -197,7 +199,7 @@ impl Node {
         self.leaving = Some(id);
         let node = NameKey::root(&Kind::new("Node"), &self.config.name);
         let mut said = vec![self.store.depart(now)];
-        if let Some(key) = self.store.current_life(&node) {
+        if let Some(key) = self.store.current_incarnation(&node) {
             said.extend(self.store.delete(now, &key));
         }
         // All at once, since whoever has heard that this node left hears nothing more from it.
@@ -221,7 +223,7 @@ impl Node {
         }
     }
 
-    /// The user repeats the wish to leave at a node that has left: whoever has not heard of it is told. It leaves anew, since somebody may
+    /// The user repeats the wish to leave at a node that has left: whoever has not heard of it is told. It leaves again, since somebody may
     /// have let it in meanwhile by a request of long ago.
     pub(super) fn leave_again(&mut self, now: Now, id: RequestId) {
         if self.departure().is_none() {

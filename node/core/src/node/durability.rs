@@ -1,5 +1,5 @@
 //! When a write may be acknowledged: once it is on this disk and a peer has said that its disk includes it; a decision, once those
-//! have upheld it that answer for it.
+//! have accepted it that answer for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use skein_crdt_state::{Edit, Envelope, NameKey, ObjectKey, Operation, WriteId};
 use skein_gossip::planted::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now};
 
-use super::decision::{Origin, Uphold, Verdict};
+use super::decision::{Accept, Origin, Verdict};
 use super::{Effect, Frame, Node, Wait};
 use crate::request::{Durability, RequestId, WriteError, WriteOp, WriteReply, WriteRequest};
 
@@ -17,8 +17,8 @@ use crate::request::{Durability, RequestId, WriteError, WriteOp, WriteReply, Wri
 pub const MAX_PENDING_WRITES: usize = 4096;
 /// How long a peer has to say that its disk has a write; then this disk has to do, and the reply says so.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a decision waits for those that uphold it: then nobody knows whether it stands. Longer than a lost peer is noticed.
-const UPHELD_WITHIN: Duration = Duration::from_secs(5);
+/// How long a decision waits for those that accept it: then nobody knows whether it stands. Longer than a lost peer is noticed.
+const ACCEPTED_WITHIN: Duration = Duration::from_secs(5);
 /// The most acknowledgements that wait for this node's own disk before a peer is told.
 const MAX_OWED: usize = 4096;
 
@@ -48,9 +48,9 @@ struct PendingWrite {
     stored_by: BTreeSet<NodeId>,
     given_up: bool,
     rule: Rule,
-    /// What those who uphold it are asked, and who does.
-    decision: Option<Uphold>,
-    upheld_by: BTreeSet<NodeId>,
+    /// What those who accept it are asked, and who does.
+    decision: Option<Accept>,
+    accepted_by: BTreeSet<NodeId>,
     until: Instant,
 }
 
@@ -67,7 +67,7 @@ pub(super) enum ReplyTo {
     Admission(RequestId, NodeId),
 }
 
-/// Who must uphold a write beside the disks that have it.
+/// Who must accept a write beside the disks that have it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rule {
     /// Nobody.
@@ -108,10 +108,10 @@ impl Node {
         if let Some(owner) = name.owner().filter(|owner| !self.store.is_live(owner)) {
             return Err(WriteError::OwnerGone(owner));
         }
-        if let Some(key) = self.store.current_life(name) {
+        if let Some(key) = self.store.current_incarnation(name) {
             return Err(WriteError::AlreadyExists(key));
         }
-        let key = self.store.next_life(name);
+        let key = self.store.next_incarnation(name);
         self.edit_store(now, &key, edits, message)
     }
 
@@ -157,7 +157,7 @@ impl Node {
         self.store.object(key).map(|object| object.heads().to_vec()).unwrap_or_default()
     }
 
-    /// Pushes a write to peers and waits for the disks that it asked for, and for those who must uphold it.
+    /// Pushes a write to peers and waits for the disks that it asked for, and for those who must accept it.
     pub(super) fn await_durable(
         &mut self,
         now: Now,
@@ -179,10 +179,10 @@ impl Node {
         };
         let reply = WriteReply { heads: self.heads_of(&key), key, warnings: Vec::new(), changed: true };
         let decision = decision(token, request, &reply, said, rule);
-        // Those who must uphold it hear of it first as what it is.
-        let asked_to_uphold = self.upholders(rule, &BTreeSet::new());
-        if let Some(uphold) = &decision {
-            self.ask_to_uphold(uphold, asked_to_uphold);
+        // Those who must accept it hear of it first as what it is.
+        let asked_to_accept = self.acceptors(rule, &BTreeSet::new());
+        if let Some(accept) = &decision {
+            self.ask_to_accept(accept, asked_to_accept);
         }
         let asked = if is_kept_back { 0 } else { self.push_to_store(said, token, needed) };
         if planted::is(Bug::AckBeforeDisk) && !leaves {
@@ -192,10 +192,10 @@ impl Node {
         let batch = if self.records_are_settled() { self.outbox.last_batch() } else { self.coming_batch() };
         // Nobody to ask: waiting would bring nothing.
         let given_up = asked < needed && asked == 0 && !leaves;
-        let (stored_by, upheld_by, until) = (BTreeSet::new(), BTreeSet::new(), now.mono + UPHELD_WITHIN);
+        let (stored_by, accepted_by, until) = (BTreeSet::new(), BTreeSet::new(), now.mono + ACCEPTED_WITHIN);
         let waits = (needed > 0 && !given_up) || decision.is_some();
         let write =
-            PendingWrite { to, reply, batch, needed, asked, stored_by, given_up, rule, decision, upheld_by, until };
+            PendingWrite { to, reply, batch, needed, asked, stored_by, given_up, rule, decision, accepted_by, until };
         self.durable.writes.insert(token, write);
         if waits {
             self.timers.set(Wait::Durable(token), now.mono + PEER_TIMEOUT);
@@ -218,8 +218,8 @@ impl Node {
         }
     }
 
-    /// Who can be asked to uphold a decision and has not done it.
-    fn upholders(&self, rule: Rule, have: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    /// Who can be asked to accept a decision and has not done it.
+    fn acceptors(&self, rule: Rule, have: &BTreeSet<NodeId>) -> Vec<NodeId> {
         match rule {
             Rule::Disks => Vec::new(),
             Rule::Next(next) => next.into_iter().filter(|next| !have.contains(next)).collect(),
@@ -227,22 +227,22 @@ impl Node {
         }
     }
 
-    fn ask_to_uphold(&mut self, decision: &Uphold, peers: Vec<NodeId>) {
-        let frame = Frame::Uphold(Box::new(decision.clone()));
+    fn ask_to_accept(&mut self, decision: &Accept, peers: Vec<NodeId>) {
+        let frame = Frame::Accept(Box::new(decision.clone()));
         peers.into_iter().for_each(|peer| self.send(peer, &frame, None));
     }
 
-    /// A peer upholds a decision: it has it on its disk and knows of nothing that was decided apart from it.
-    pub(super) fn upheld(&mut self, now: Now, from: NodeId, token: u64) {
+    /// A peer accepts a decision: it has it on its disk and knows of nothing that was decided concurrently with it.
+    pub(super) fn accepted(&mut self, now: Now, from: NodeId, token: u64) {
         if let Some(write) = self.durable.writes.get_mut(&token) {
-            write.upheld_by.insert(from);
+            write.accepted_by.insert(from);
             write.stored_by.insert(from);
             self.finish_writes(now);
         }
     }
 
     /// A peer knows of another decision that was made without this one, or of a later term.
-    pub(super) fn overtaken(&mut self, now: Now, from: NodeId, token: u64) {
+    pub(super) fn stale(&mut self, now: Now, from: NodeId, token: u64) {
         let is_over = |write: &PendingWrite| write.rule == Rule::Next(Some(from));
         if self.durable.writes.get(&token).is_some_and(is_over) {
             self.give_decision_up(now, token);
@@ -258,7 +258,7 @@ impl Node {
     }
 
     /// Somebody came or went: of a decision whose next decider is lost, the one after that must know.
-    pub(super) fn upholders_changed(&mut self, now: Now) {
+    pub(super) fn acceptors_changed(&mut self, now: Now) {
         let is_lost =
             |write: &PendingWrite| matches!(write.rule, Rule::Next(Some(next)) if !self.peers.alive.contains(&next));
         let lost: Vec<(u64, NameKey)> = self
@@ -274,13 +274,13 @@ impl Node {
             let Some(write) = self.durable.writes.get_mut(&token) else { continue };
             write.rule = Rule::Next(next);
             if let (Some(decision), Some(next)) = (write.decision.clone(), next) {
-                self.ask_to_uphold(&decision, vec![next]);
+                self.ask_to_accept(&decision, vec![next]);
             }
         }
         self.finish_writes(now);
     }
 
-    /// This node does not lead in that term any more: of what its voters have not upheld nobody knows whether it stands.
+    /// This node does not lead in that term any more: of what its voters have not accepted nobody knows whether it stands.
     pub(super) fn leadership_lost(&mut self, now: Now) {
         let leadership = self.leadership();
         let term = leadership.term;
@@ -296,7 +296,7 @@ impl Node {
             write.stored_by.insert(from);
             self.finish_writes(now);
         }
-        self.may_be_heir(from, token);
+        self.may_be_hand_off_target(from, token);
     }
 
     pub(super) fn durable_late(&mut self, now: Now, token: u64) {
@@ -310,14 +310,15 @@ impl Node {
         }
         let Some(write) = self.durable.writes.get_mut(&token) else { return };
         write.given_up = true;
-        let (rule, have, decision, until) = (write.rule, write.upheld_by.clone(), write.decision.clone(), write.until);
+        let (rule, have, decision, until) =
+            (write.rule, write.accepted_by.clone(), write.decision.clone(), write.until);
         self.finish_writes(now);
         if let Some(decision) = decision.filter(|_| self.durable.writes.contains_key(&token)) {
             if until <= now.mono {
                 return self.give_decision_up(now, token);
             }
-            let peers = self.upholders(rule, &have);
-            self.ask_to_uphold(&decision, peers);
+            let peers = self.acceptors(rule, &have);
+            self.ask_to_accept(&decision, peers);
             self.timers.set(Wait::Durable(token), (now.mono + PEER_TIMEOUT).min(until));
         }
     }
@@ -338,13 +339,13 @@ impl Node {
 
     pub(super) fn finish_writes(&mut self, now: Now) {
         let on_disk = self.outbox.on_disk();
-        let is_upheld = |write: &PendingWrite| match write.rule {
+        let is_accepted = |write: &PendingWrite| match write.rule {
             Rule::Disks | Rule::Next(None) => true,
-            Rule::Next(Some(next)) => write.upheld_by.contains(&next),
-            Rule::Voters(_) => self.is_backed_by(&write.upheld_by, &write.reply.key),
+            Rule::Next(Some(next)) => write.accepted_by.contains(&next),
+            Rule::Voters(_) => self.is_backed_by(&write.accepted_by, &write.reply.key),
         };
         let is_stored = |write: &PendingWrite| write.given_up || write.stored_by.len() >= write.needed;
-        let done = |write: &PendingWrite| write.batch <= on_disk && is_stored(write) && is_upheld(write);
+        let done = |write: &PendingWrite| write.batch <= on_disk && is_stored(write) && is_accepted(write);
         let tokens: Vec<u64> =
             self.durable.writes.iter().filter(|(_, write)| done(write)).map(|(token, _)| *token).collect();
         for token in tokens {
@@ -395,14 +396,14 @@ pub(super) fn statement_write(op: WriteOp) -> WriteRequest {
     }
 }
 
-/// What those are asked who must uphold a write.
+/// What those are asked who must accept a write.
 fn decision(
     token: u64,
     request: &WriteRequest,
     reply: &WriteReply,
     said: &[Arc<Envelope>],
     rule: Rule,
-) -> Option<Uphold> {
+) -> Option<Accept> {
     let term = match rule {
         Rule::Disks => return None,
         Rule::Next(_) => None,
@@ -411,7 +412,7 @@ fn decision(
     let ends = matches!(request.op, WriteOp::Delete { .. });
     let before = request.op.if_heads().map(<[WriteId]>::to_vec).unwrap_or_default();
     let heads = if ends { before } else { reply.heads.clone() };
-    Some(Uphold { token, term, key: reply.key.clone(), heads, ends, envelopes: said.to_vec() })
+    Some(Accept { token, term, key: reply.key.clone(), heads, ends, envelopes: said.to_vec() })
 }
 
 fn warning(write: &PendingWrite) -> String {

@@ -41,34 +41,34 @@ pub(crate) enum Frame {
         token: u64,
         /// What became of it.
         verdict: decision::Verdict,
-        /// Changes of the object, and the deletion of its earlier lives.
+        /// Changes of the object, and the deletion of its earlier incarnations.
         news: Vec<Arc<Envelope>>,
     },
-    /// "I decided this: uphold it."
-    Uphold(Box<decision::Uphold>),
+    /// "I decided this: accept it."
+    Accept(Box<decision::Accept>),
     /// "It is on my disk, and I know of no decision that was made without it."
-    Upheld {
+    Accepted {
         /// Which decision.
         token: u64,
     },
     /// "I know of another decision, or of a later term."
-    Overtaken {
+    Stale {
         /// Which decision.
         token: u64,
     },
     /// "I lead in this term: what do you know of this name?"
-    Recall {
+    QuorumRead {
         /// Names the question.
         token: u64,
         /// The term.
         term: u64,
         /// The name.
         name: NameKey,
-        /// What the leader has of its present life.
+        /// What the leader has of its present incarnation.
         heads: Vec<WriteId>,
     },
     /// "This, and I take part in no earlier term."
-    Recalled {
+    QuorumReadReply {
         /// Which question.
         token: u64,
         /// What the leader lacks.
@@ -110,16 +110,16 @@ impl Frame {
             Frame::Push { .. }
             | Frame::Exchange(_)
             | Frame::Decided { .. }
-            | Frame::Uphold(_)
-            | Frame::Recalled { .. }
+            | Frame::Accept(_)
+            | Frame::QuorumReadReply { .. }
             | Frame::Reports { .. } => true,
             Frame::Membership(_)
             | Frame::Election(_)
             | Frame::Stored { .. }
             | Frame::Decide(_)
-            | Frame::Upheld { .. }
-            | Frame::Overtaken { .. }
-            | Frame::Recall { .. }
+            | Frame::Accepted { .. }
+            | Frame::Stale { .. }
+            | Frame::QuorumRead { .. }
             | Frame::Compare { .. }
             | Frame::Alike { .. }
             | Frame::LeaseRequest(_)

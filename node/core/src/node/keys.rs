@@ -1,4 +1,4 @@
-//! The cluster's secrets: which keys are here, which epoch holds, beginning one, and sealing anew what is under an earlier one.
+//! The cluster's secrets: which keys are here, which epoch holds, beginning one, and sealing again what is under an earlier one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::spread::{DIRECT, batches};
 use super::{Effect, Node, Wait};
 use crate::request::{RequestId, RotateError, WriteError, WriteOp};
 
-/// How many bytes of values a leader seals anew at once: about a frame of them.
+/// How many bytes of values a leader seals again at once: about a frame of them.
 const RESEAL_BYTES: usize = 256 * 1024;
 /// The time between two such batches, so that everything else goes on: a hundred MB take less than two minutes.
 const RESEAL_EVERY: Duration = Duration::from_millis(250);
@@ -40,7 +40,7 @@ impl Node {
             // It holds already: whoever asks again after its answer got lost is not told anything else.
             return self.effects.push_back(Effect::Rotated(id, Ok(Vec::new())));
         };
-        self.inheritance.begin_anew();
+        self.hand_off.begin_again();
         let node = NameKey::root(&Kind::new("Node"), &self.config.name).life(1);
         let request = statement_write(WriteOp::Delete { key: node.clone(), if_heads: None });
         self.await_durable(now, ReplyTo::Rotation(id), &request, node, &[said], Rule::Disks);
@@ -89,7 +89,7 @@ impl Node {
         self.store.has_outdated_seals() && !planted::is(Bug::SealsStay)
     }
 
-    /// Seals anew a part of what is under earlier epochs. Two that lead apart do it both; what they say is alike to everybody.
+    /// Seals again a part of what is under earlier epochs. Two that lead apart do it both; what they say is alike to everybody.
     pub(super) fn reseal(&mut self, now: Now) {
         if !self.leadership().mine || self.left || self.outbox.refusal().is_some() {
             return;

@@ -149,8 +149,8 @@ impl Node {
         for step in plan.items.into_iter().take(MAX_STEPS) {
             let message = "controller\tsystem:leader";
             match step {
-                Step::Create { name, edits } if self.store.current_life(&name).is_none() => {
-                    let key = self.store.next_life(&name);
+                Step::Create { name, edits } if self.store.current_incarnation(&name).is_none() => {
+                    let key = self.store.next_incarnation(&name);
                     // A refusal means that the state moved on under the plan; the next look sees how.
                     said.extend(self.store.edit(now, &key, &edits, message).unwrap_or_default());
                     placed.push((key, edits));

@@ -32,7 +32,7 @@ pub(super) struct Meta {
 }
 
 impl Meta {
-    /// Reads the rows; what the disk has changed is set apart.
+    /// Reads the rows; what the disk has changed is set aside.
     pub(super) fn read(rows: Vec<Row>) -> Self {
         let mut meta = Meta { rows: BTreeMap::new(), damaged: Vec::new() };
         for (table, key, value) in rows {
@@ -205,7 +205,7 @@ mod tests {
                 rows[row].2[bit / 8] ^= 1 << (bit % 8);
                 let meta = Meta::read(rows);
                 assert!(meta.check_cluster(ClusterId([1; 16])).is_ok());
-                assert_eq!(meta.vote().unwrap().unseated, row == 0);
+                assert_eq!(meta.vote().unwrap().vote_lost, row == 0);
                 assert!(!meta.is_founders_first());
                 assert_eq!(meta.damaged().len(), 1, "row {row} bit {bit}");
             }

@@ -232,7 +232,7 @@ impl Node {
             let provider = self.store.object(key).and_then(|object| object.get(crate::model::PROVIDER_ID_LEAF));
             provider.and_then(skein_crdt_state::Scalar::as_str) == Some(own.as_str())
         };
-        let named = self.store.current_life(&NameKey::root(&Kind::new(NODE_KIND), &self.config.name));
+        let named = self.store.current_incarnation(&NameKey::root(&Kind::new(NODE_KIND), &self.config.name));
         let all = || self.store.live(&Kind::new(NODE_KIND)).map(|object| object.key().clone()).find(is_own);
         named.filter(is_own).or_else(all)
     }
@@ -276,7 +276,7 @@ impl Node {
         let in_use: Vec<Ipv4Net> = networked.iter().flat_map(|network| network.networks.iter().copied()).collect();
         let wish = self.network.host.as_ref().and_then(|host| host.range).and_then(ClusterRange::new);
         let range = wish.unwrap_or_else(|| ClusterRange::propose(&in_use));
-        let key = self.store.next_life(&range_name());
+        let key = self.store.next_incarnation(&range_name());
         // A refusal means that somebody is faster; the next look sees what was written.
         let edits = [range_edit(&range)];
         let said = self.store.edit(now, &key, &edits, "controller\tsystem:leader").unwrap_or_default();
@@ -398,8 +398,8 @@ impl Node {
     /// Tells an event about a Service, for `kubectl describe`.
     pub fn tell_of_service(&mut self, now: Now, (namespace, name): &NameIn, reason: &str, message: String) {
         let namespace = NameKey::root(&Kind::new(crate::model::NAMESPACE_KIND), namespace);
-        let service = self.store.next_life(&namespace).name_of_child(&Kind::new(SERVICE_KIND), name);
-        self.network_event(now, &self.store.next_life(&service), reason, message);
+        let service = self.store.next_incarnation(&namespace).name_of_child(&Kind::new(SERVICE_KIND), name);
+        self.network_event(now, &self.store.next_incarnation(&service), reason, message);
     }
 
     fn network_event(&mut self, now: Now, about: &ObjectKey, reason: &str, message: String) {

@@ -109,10 +109,10 @@ impl Node {
     pub(super) fn ensure_node_object(&mut self, now: Now) {
         let name = NameKey::root(&Kind::new("Node"), &self.config.name);
         let is_ready = self.catch_up.done && !self.left && self.store.members().is_active(&self.me);
-        if !is_ready || self.store.current_life(&name).is_some() {
+        if !is_ready || self.store.current_incarnation(&name).is_some() {
             return;
         }
-        let key = self.store.next_life(&name);
+        let key = self.store.next_incarnation(&name);
         let provider = format!("skein://{}", self.me);
         let edits = [Edit::set("spec.providerID", Scalar::str(&provider))];
         if let Ok(said) = self.store.edit(now, &key, &edits, "agent\tsystem:node") {
@@ -126,7 +126,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::super::Input;
-    use super::super::desk::{Host, TOKEN, now};
+    use super::super::fixture::{Host, TOKEN, now};
     use super::*;
     use skein_crdt_state::exchange::Exchange;
 
@@ -146,7 +146,7 @@ mod tests {
         host.node.store.exchange(now(1), Exchange::Give { envelopes: vec![deletion], answer: true });
         host.node.settle(now(1));
         host.node.handle(now(3000), Input::Timeout);
-        assert_eq!(host.node.store.current_life(&name), Some(name.life(3)));
+        assert_eq!(host.node.store.current_incarnation(&name), Some(name.life(3)));
         assert!(host.node.events.ring.iter().all(|event| event.source != "state"), "nothing is lost or made again");
     }
 

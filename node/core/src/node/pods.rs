@@ -275,8 +275,8 @@ impl Node {
     }
 
     fn source(&mut self, namespace: &str, name: &SourceName) -> Option<Arc<SourceData>> {
-        let namespace = self.store.current_life(&NameKey::root(&Kind::new(NAMESPACE_KIND), namespace))?;
-        let key = self.store.current_life(&namespace.name_of_child(&Kind::new(name.kind.as_str()), &name.name));
+        let namespace = self.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), namespace))?;
+        let key = self.store.current_incarnation(&namespace.name_of_child(&Kind::new(name.kind.as_str()), &name.name));
         let Some(key) = key else { return self.given(&namespace, name) };
         // What has not arrived as a whole is not there yet; its arrival is a change.
         let object = self.store.object(&key).filter(|object| self.store.is_complete(object))?;
@@ -385,7 +385,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::super::Effect;
-    use super::super::desk::{Host, now};
+    use super::super::fixture::{Host, now};
     use super::*;
     use crate::request::WriteOp;
     use crate::runtime::RuntimeAction;

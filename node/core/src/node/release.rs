@@ -27,16 +27,16 @@ impl Node {
     /// What all members understand, as far as this node knows.
     #[must_use]
     pub fn release(&self) -> u32 {
-        let object = self.store.current_life(&name()).and_then(|key| self.store.object(&key).cloned());
+        let object = self.store.current_incarnation(&name()).and_then(|key| self.store.object(&key).cloned());
         let Some(leaf) = object.as_ref().and_then(|object| object.leaf(LEAF)) else { return FIRST };
         let values = std::iter::once(&leaf.value).chain(leaf.others.iter().map(|other| &other.value));
-        // What was agreed on apart holds together: nobody forgets what it understands.
+        // What was agreed on concurrently holds together: nobody forgets what it understands.
         values.filter_map(Scalar::as_int).filter_map(|value| u32::try_from(value).ok()).fold(FIRST, u32::max)
     }
 
     /// Since when they do, in milliseconds since the Unix epoch; 0: they never said so.
     pub(super) fn release_since_ms(&self) -> u64 {
-        let object = self.store.current_life(&name()).and_then(|key| self.store.object(&key));
+        let object = self.store.current_incarnation(&name()).and_then(|key| self.store.object(&key));
         object.and_then(|object| object.leaf(LEAF)).map_or(0, |leaf| leaf.stamp.millis())
     }
 
@@ -66,7 +66,7 @@ impl Node {
         if least <= agreed {
             return;
         }
-        let key = self.store.next_life(&name());
+        let key = self.store.next_incarnation(&name());
         // A refusal means that somebody is faster; the next look sees what was agreed on.
         let said = self.store.edit(now, &key, &[edit(least)], "controller\tsystem:leader").unwrap_or_default();
         self.push(&said);
@@ -94,7 +94,7 @@ impl Node {
             self.outdated.remove(&node);
         } else if self.leadership().mine && self.outdated.insert(node) {
             let object = NameKey::root(&Kind::new("Node"), &status.name);
-            let uid = self.store.next_life(&object).uid(&self.config.cluster).to_string();
+            let uid = self.store.next_incarnation(&object).uid(&self.config.cluster).to_string();
             self.event(Event {
                 kind: "Node".into(),
                 namespace: String::new(),

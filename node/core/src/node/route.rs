@@ -44,7 +44,7 @@ impl Node {
             }
             Input::LinkDown(peer) => {
                 self.peers.linked.remove(&peer);
-                self.inheritance.forget(&peer);
+                self.hand_off.forget(&peer);
                 self.out_of_reach(now, peer);
                 self.decider_unlinked(peer);
                 self.membership.handle(now, ToMembership::LinkDown(peer));
@@ -62,7 +62,7 @@ impl Node {
             Input::Addresses { address, peers, api } => self.moved(now, address, peers, api),
             Input::Network(host) => self.host_network(now, host),
             Input::TunnelsBlocked(addresses) => self.tunnels_blocked(now, &addresses),
-            Input::SignAnew => self.agent.handle(now, agent::Input::SignAnew),
+            Input::SignAgain => self.agent.handle(now, agent::Input::SignAgain),
             Input::Fences(fences) => self.agent.handle(now, agent::Input::Fences(fences)),
             Input::Stopping => {
                 self.is_stopping = true;
@@ -151,11 +151,11 @@ impl Node {
             Frame::Stored { token } => self.stored(now, from, token),
             Frame::Decide(ask) => self.asked_to_decide(now, from, *ask),
             Frame::Decided { token, verdict, news } => self.decided(now, from, token, verdict, &news),
-            Frame::Uphold(decision) => self.uphold(now, from, &decision),
-            Frame::Upheld { token } => self.upheld(now, from, token),
-            Frame::Overtaken { token } => self.overtaken(now, from, token),
-            Frame::Recall { token, term, name, heads } => self.asked_to_recall(from, (token, term), &name, &heads),
-            Frame::Recalled { token, known } => self.recalled(now, from, token, &known),
+            Frame::Accept(decision) => self.accept(now, from, &decision),
+            Frame::Accepted { token } => self.accepted(now, from, token),
+            Frame::Stale { token } => self.stale(now, from, token),
+            Frame::QuorumRead { token, term, name, heads } => self.on_quorum_read(from, (token, term), &name, &heads),
+            Frame::QuorumReadReply { token, known } => self.quorum_read_done(now, from, token, &known),
             Frame::Compare { at, known } => self.asked_to_compare(from, at, &known),
             Frame::Alike { at, whole } => self.election.handle(now, ToElection::Alike { peer: from, at, whole }),
             Frame::LeaseRequest(request) => self.leases_requested(now, from, &request),
@@ -201,9 +201,9 @@ impl Node {
                 Wait::Reconcile => self.reconcile(now),
                 Wait::Durable(token) => self.durable_late(now, token),
                 Wait::Decision(token) => self.consult(now, token),
-                Wait::Recall(token) => self.recall(now, token),
+                Wait::QuorumRead(token) => self.quorum_read(now, token),
                 Wait::Project => self.project(now, &BTreeSet::new()),
-                Wait::Rebirth => self.rebirths_due(now),
+                Wait::Recreation => self.recreations_due(now),
                 Wait::Handover => self.look_at_handovers(now),
                 Wait::CatchUp => self.waited_to_catch_up(now),
                 Wait::Reseal => self.reseal(now),
@@ -266,7 +266,7 @@ impl Node {
         self.want_reconcile(now);
         self.refresh_pods_of(now, &changed);
         self.look_at_handovers(now);
-        self.upholders_changed(now);
+        self.acceptors_changed(now);
         self.deciders_changed(now);
     }
 

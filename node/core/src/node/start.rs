@@ -63,7 +63,7 @@ pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(
         layout_version: config.layout.version(),
         keyring: config.keyring.clone(),
     };
-    let mut store = Store::new(identity, config.memo.clone());
+    let mut store = Store::new(identity, config.merge_cache.clone());
     let mut damaged = store.restore(now, said);
     let mut vote = meta.vote()?;
     store.was_hurt_in_term(vote.term);
@@ -71,11 +71,11 @@ pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(
     let me = config.keys.node_id();
     let founds = meta.is_founders_first() || (planted::is(Bug::FoundsAgain) && store.members().active().is_empty());
     let is_alone = founds || (!meta.lacks_state() && store.members().active().iter().eq([&me]));
-    if config.found.is_some() && is_alone && vote.unseated {
+    if config.found.is_some() && is_alone && vote.vote_lost {
         vote = VoteRecord::founder(me);
     }
     let knows_nobody = store.members().active().is_empty() && !store.members().is_known(&me);
-    let lacks_state = meta.lacks_state() || (knows_nobody && (config.found.is_none() || vote.unseated));
+    let lacks_state = meta.lacks_state() || (knows_nobody && (config.found.is_none() || vote.vote_lost));
     damaged.extend(meta.damaged());
     let boot = store.boot();
     let mut node = assemble(config, store, vote, boot);
@@ -145,11 +145,11 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         network: super::network::Network::default(),
         catch_up: super::catch_up::CatchUp::default(),
         handovers: BTreeMap::new(),
-        rebirths: BTreeMap::new(),
+        recreations: BTreeMap::new(),
         reach: super::reach::Reach::default(),
         leaving: None,
         departure_told: 0,
-        inheritance: super::departure::Inheritance::default(),
+        hand_off: super::departure::HandOff::default(),
         known_elsewhere: BTreeSet::new(),
         left: false,
         outbox: super::disk::Outbox::default(),
@@ -179,7 +179,7 @@ impl Node {
     /// What a node does before its first input: a founder founds, everybody takes up what it knows.
     fn first_words(&mut self, now: Now) {
         let has_none = !self.store.members().is_known(&self.me) && self.has_state();
-        let founds = has_none && !self.election.record().unseated;
+        let founds = has_none && !self.election.record().vote_lost;
         if let Some(nonce) = self.config.found.filter(|_| founds) {
             let name = self.config.name.clone();
             self.store.found(now, nonce, &name);
@@ -235,7 +235,7 @@ impl Node {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use super::super::desk::{Host, TOKEN, config, keys, now};
+    use super::super::fixture::{Host, TOKEN, config, keys, now};
     use super::*;
     use crate::request::{WriteError, WriteOp};
     use skein_crdt_state::exchange::{Exchange, Outcome, Table};
@@ -281,7 +281,7 @@ mod tests {
         let told = |node: &mut Node| {
             while node.poll_effect().is_some() {}
             let frame = super::super::Frame::Reports { envelopes: Vec::new(), last: true };
-            node.send(super::super::desk::keys(1).node_id(), &frame, None);
+            node.send(super::super::fixture::keys(1).node_id(), &frame, None);
             match node.poll_effect() {
                 Some(Effect::Send { after, .. }) => after,
                 other => panic!("{other:?}"),

@@ -102,7 +102,7 @@ impl Node {
             return Err(AdmissionError::Unavailable(LOST_STATE.to_owned()));
         }
         let name = NameKey::root(&Kind::new(TOKEN_KIND), &hex(hash));
-        let key = self.store.current_life(&name).ok_or(AdmissionError::UnknownToken)?;
+        let key = self.store.current_incarnation(&name).ok_or(AdmissionError::UnknownToken)?;
         let token = self.store.object(&key).and_then(|object| self.known_token(object));
         let token = token.ok_or(AdmissionError::UnknownToken)?;
         let late_ms = i64::try_from(now.wall_ms).unwrap_or(i64::MAX).saturating_sub(token.spec.expires_ms);

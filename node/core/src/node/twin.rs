@@ -39,7 +39,7 @@ impl Node {
             kind: "Node".into(),
             namespace: String::new(),
             name: name.clone(),
-            uid: self.store.next_life(&object).uid(&self.config.cluster).to_string(),
+            uid: self.store.next_incarnation(&object).uid(&self.config.cluster).to_string(),
             warning: true,
             reason: "SameIdentity".into(),
             message: message.clone(),
@@ -58,7 +58,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use skein_crdt_state::exchange::Exchange;
 
-    use super::super::desk::{Host, TOKEN, config, now};
+    use super::super::fixture::{Host, TOKEN, config, now};
     use super::super::{Input, Node};
 
     #[test]

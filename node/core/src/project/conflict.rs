@@ -1,4 +1,4 @@
-//! Events about fields that were set apart to different values. They are made from the object itself and not kept, so that
+//! Events about fields that were set concurrently to different values. They are made from the object itself and not kept, so that
 //! each is shown once, the same at all peers, and for as long as the conflict lasts.
 
 use sha2::{Digest, Sha256};

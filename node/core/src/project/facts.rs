@@ -351,8 +351,8 @@ impl Facts {
     /// Learns what an account says of its pods; they show it.
     fn learn_account(&mut self, sources: &Sources<'_>, key: &ObjectKey, open: &mut BTreeSet<Unit>) {
         let Some(namespace) = key.namespace() else { return };
-        let live = sources.store.current_life(&NameKey::root(&Kind::new(NAMESPACE_KIND), namespace));
-        let live = live.and_then(|ns| sources.store.current_life(&ns.name_of_child(key.kind(), key.name())));
+        let live = sources.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), namespace));
+        let live = live.and_then(|ns| sources.store.current_incarnation(&ns.name_of_child(key.kind(), key.name())));
         let said = live.and_then(|key| sources.store.object(&key)).map(|object| Account::of(&object.to_json()));
         let name = (namespace.to_owned(), key.name().to_owned());
         // One that says nothing says as much as one that is not there.

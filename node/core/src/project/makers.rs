@@ -36,7 +36,7 @@ impl Makers {
             self.made.entry(maker.clone()).or_default().insert(key.clone());
         }
         let touched = before.into_iter().chain(now);
-        touched.filter_map(|maker| store.current_life(&maker)).map(Unit::Object).collect()
+        touched.filter_map(|maker| store.current_incarnation(&maker)).map(Unit::Object).collect()
     }
 
     /// What a workload made and looks after.

@@ -15,10 +15,10 @@ impl Projection {
     /// Counts what has changed since `before`, and renders the quotas that it concerns.
     pub(super) fn show_quotas(&mut self, sources: &Sources<'_>, before: &mut BTreeMap<ApiRef, Option<Arc<Rendered>>>) {
         let written = before.keys().filter(|object| object.kind.as_str() == QUOTA_KIND);
-        let anew: BTreeSet<Arc<str>> = written.map(|object| object.namespace.clone()).collect();
-        self.count_anew(&anew);
-        let mut changed = anew.clone();
-        for (object, old) in before.iter().filter(|(object, _)| !anew.contains(&object.namespace)) {
+        let again: BTreeSet<Arc<str>> = written.map(|object| object.namespace.clone()).collect();
+        self.count_again(&again);
+        let mut changed = again.clone();
+        for (object, old) in before.iter().filter(|(object, _)| !again.contains(&object.namespace)) {
             let Some(quotas) = self.quotas.get_mut(&object.namespace) else { continue };
             let new = self.shown.get(object).and_then(|offers| offers.first()).map(|offer| &offer.rendered);
             let [old, new] =
@@ -45,7 +45,7 @@ impl Projection {
     }
 
     /// Reads the quotas of some namespaces, and adds up all that is in them.
-    fn count_anew(&mut self, namespaces: &BTreeSet<Arc<str>>) {
+    fn count_again(&mut self, namespaces: &BTreeSet<Arc<str>>) {
         if namespaces.is_empty() {
             return;
         }

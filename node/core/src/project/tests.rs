@@ -1,5 +1,5 @@
 //! What clients see: one story for each thing that the projection must say, and the comparison of what was kept up to date
-//! with what is rendered anew.
+//! with what is rendered again.
 
 #![allow(clippy::unwrap_used)]
 
@@ -468,7 +468,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 fn play(rig: &mut Rig, web: &ObjectKey, set: &ObjectKey, step: &Step) {
     let current = |rig: &Rig, by: usize, n: u32| {
         let name = set.name_of_child(&Kind::new(crate::slot::SLOT_KIND), &n.to_string());
-        rig.stores[by].next_life(&name)
+        rig.stores[by].next_incarnation(&name)
     };
     let write_at = |rig: &Rig, by: usize, key: &ObjectKey| {
         rig.stores[by].object(key).and_then(|o| o.leaf("placement")).map(|leaf| leaf.write)
@@ -519,7 +519,7 @@ fn play(rig: &mut Rig, web: &ObjectKey, set: &ObjectKey, step: &Step) {
         }
         Step::Solo(node) => {
             let name = namespace().name_of_child(&Kind::new("Pod"), "solo");
-            let key = rig.stores[node].next_life(&name);
+            let key = rig.stores[node].next_incarnation(&name);
             rig.place(node, &key, Some(node));
         }
         Step::Say(node, n) => {
@@ -559,7 +559,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(150))]
 
     #[test]
-    fn what_is_kept_up_to_date_is_what_is_rendered_anew_at_any_peer(steps in steps(), turn in 0usize..1000) {
+    fn what_is_kept_up_to_date_is_what_is_rendered_again_at_any_peer(steps in steps(), turn in 0usize..1000) {
         let mut rig = Rig::new(3);
         (0..3).for_each(|n| rig.report_node(n));
         let set = rig.deployment("i", 2);
@@ -575,9 +575,9 @@ proptest! {
             let each = projection.shown.iter().map(|(object, offers)| (object, &offers[0].rendered));
             each.map(|(o, r)| (o.clone(), known_to_all(&r.value), r.key.clone(), r.heads.clone(), r.stamp >> 6)).collect::<Vec<_>>()
         };
-        let anew = shown(&rig.rebuilt(0));
+        let again = shown(&rig.rebuilt(0));
         for n in 0..3 {
-            prop_assert_eq!(&shown(&rig.projections[n]), &anew);
+            prop_assert_eq!(&shown(&rig.projections[n]), &again);
         }
     }
 }

@@ -9,7 +9,7 @@ use skein_gossip::NodeId;
 
 use super::existing::{ExistingPod, Group};
 use super::topology::Topology;
-use super::{Ask, NodeRoom, Room, filter, score};
+use super::{Ask, NodeRoom, Room, filter};
 use crate::model::budget::Counted;
 use crate::model::needs::PodNeeds;
 use crate::slot::PodName;

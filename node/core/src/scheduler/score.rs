@@ -17,7 +17,7 @@ const LARGE_IMAGES_BYTES: u64 = 1 << 30;
 /// told apart by [`tie_break`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Standing {
-    repelling_taints: usize,
+    blocking_taints: usize,
     of_group: u32,
     /// How much the pods would rather be there.
     preference: Reverse<u32>,
@@ -32,7 +32,7 @@ impl Standing {
     /// pods would like comes after it, or one of them would draw all replicas of a workload to its node.
     pub(super) fn with(self, by_pods: Preference) -> impl Ord {
         let Preference { affinity, spread, of_others } = by_pods;
-        (self.repelling_taints, affinity, spread, self.of_group, self.preference, of_others, self)
+        (self.blocking_taints, affinity, spread, self.of_group, self.preference, of_others, self)
     }
 }
 
@@ -53,7 +53,7 @@ pub(super) fn standing(
     let images = wanted.bytes_on(&room.images).min(LARGE_IMAGES_BYTES);
     let taints = || room.node.taints.iter().map(|(taint, _)| taint);
     Standing {
-        repelling_taints: if room.is_open { 0 } else { taints().filter(repelling).count() },
+        blocking_taints: if room.is_open { 0 } else { taints().filter(repelling).count() },
         of_group,
         preference: Reverse(needs.node_affinity.preference(&room.node.name, &room.node.labels)),
         of_workload,

@@ -70,7 +70,7 @@ fn view(nodes: impl IntoIterator<Item = NodeView>) -> View {
         pods: Vec::new(),
         lingering: BTreeSet::new(),
         orphans: Vec::new(),
-        closing: Vec::new(),
+        terminating: Vec::new(),
         next_orphan: None,
         made: BTreeMap::new(),
         volume_claims: Arc::default(),

@@ -45,7 +45,7 @@ pub struct Past {
 }
 
 impl Past {
-    /// Reads a slot. Of what was written apart a success counts, the earliest of several; else what has tried most often.
+    /// Reads a slot. Of what was written concurrently a success counts, the earliest of several; else what has tried most often.
     #[must_use]
     pub fn of(slot: &ObjectState) -> Option<Self> {
         let leaf = slot.leaf(LEAF)?;

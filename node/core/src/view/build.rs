@@ -47,12 +47,12 @@ impl View {
             pods: cache.pods.views(),
             lingering: BTreeSet::new(),
             orphans: Vec::new(),
-            closing: Vec::new(),
+            terminating: Vec::new(),
             next_orphan: None,
         };
         view.lingering = lingering(store, &view);
         let found = owners::orphans(store, now, cache, &changes, &view);
-        (view.orphans, view.closing, view.next_orphan) = (found.orphans, found.closing, found.next);
+        (view.orphans, view.terminating, view.next_orphan) = (found.orphans, found.terminating, found.next);
         cache.sweep(&changes, |key| store.is_live(key));
         view
     }
@@ -67,7 +67,7 @@ fn made(
     let mut made: BTreeMap<ObjectKey, Vec<Arc<WorkloadView>>> = BTreeMap::new();
     for workload in workloads {
         let Some((maker, namespace)) = workload.spec.maker().zip(workload.key.outermost(1)) else { continue };
-        let living = maker.name_in(&namespace).and_then(|name| store.current_life(&name));
+        let living = maker.name_in(&namespace).and_then(|name| store.current_incarnation(&name));
         let Some(key) = living.filter(|key| *cache.uid(&store.cluster(), key) == *maker.uid) else { continue };
         made.entry(key).or_default().push(workload.clone());
     }
@@ -80,19 +80,19 @@ struct Waiting {
     prefix: String,
     is_one_at_a_time: bool,
     /// Whether it is deleted in the foreground, and so waits until its pods are not even listed.
-    is_closing: bool,
+    is_terminating: bool,
 }
 
 /// The slots of pods that still run though nothing wants them any more, for workloads that wait for that.
 fn lingering(store: &Store, view: &View) -> BTreeSet<String> {
-    let waits = |workload: &&Arc<WorkloadView>| workload.spec.is_closing() || (workload.kind.awaits_ends)(workload);
+    let waits = |workload: &&Arc<WorkloadView>| workload.spec.is_terminating() || (workload.kind.awaits_ends)(workload);
     let waiting = view.workloads.iter().filter(waits).map(|workload| Waiting {
         prefix: format!("{}/", workload.key),
         // Who deletes it does not wait for a node that may never come back, and neither do pods that wait for a lease.
         is_one_at_a_time: workload.kind.is_one_at_a_time
-            && !workload.spec.is_closing()
+            && !workload.spec.is_terminating()
             && workload.spec.partition() != PartitionPolicy::Quorum,
-        is_closing: workload.spec.is_closing(),
+        is_terminating: workload.spec.is_terminating(),
     });
     let waiting: Vec<Waiting> = waiting.collect();
     if waiting.is_empty() {
@@ -106,7 +106,7 @@ fn lingering(store: &Store, view: &View) -> BTreeSet<String> {
             return false;
         };
         match wanted.get(&status.slot) {
-            _ if status.has_ended() && !waiting.is_closing => false,
+            _ if status.has_ended() && !waiting.is_terminating => false,
             None if waiting.is_one_at_a_time => !view.is_gone(node),
             None => !view.is_lost(node),
             Some(write) => waiting.is_one_at_a_time && write.as_ref() != Some(&status.write) && !view.is_gone(node),

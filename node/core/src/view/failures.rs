@@ -46,7 +46,7 @@ impl Failures {
         }
         let failures = self.0.entry(slot.clone()).or_insert(InARow { write, count: 1, at: now });
         if failures.write != write {
-            // One that held for long after the last failure starts the count anew.
+            // One that held for long after the last failure starts the count again.
             let count =
                 if now.since(failures.at) > LONGEST_BACK_OFF * 2 { 1 } else { failures.count.saturating_add(1) };
             *failures = InARow { write, count, at: now };

@@ -1,5 +1,5 @@
 //! The nodes of a snapshot: what follows from their reports and their objects, which is kept while these stay as they are, and
-//! whether they are here, which is asked anew each time.
+//! whether they are here, which is asked again each time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -167,10 +167,10 @@ fn names(id: NodeId, name: &str) -> [NameKey; 2] {
 
 /// Whether an object for this node was deleted.
 fn was_deleted(store: &Store, id: NodeId, name: &str) -> bool {
-    names(id, name).iter().any(|name| store.next_life(name).incarnation() > 1)
+    names(id, name).iter().any(|name| store.next_incarnation(name).incarnation() > 1)
 }
 
 /// The name that an object for this node may take.
 fn free_name(store: &Store, id: NodeId, name: &str) -> Option<NameKey> {
-    names(id, name).into_iter().find(|name| name.life(1).check() && store.current_life(name).is_none())
+    names(id, name).into_iter().find(|name| name.life(1).check() && store.current_incarnation(name).is_none())
 }

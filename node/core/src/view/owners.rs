@@ -14,25 +14,25 @@ use super::changes::Changes;
 use super::{View, ViewCache};
 use crate::controllers::WorkloadKind;
 use crate::model::NAMESPACE_KIND;
-use crate::model::closing::closing;
 use crate::model::owner::OwnerReference;
+use crate::model::terminating::terminating;
 use crate::request::grace::{self, SOONER_KIND};
 use crate::slot::SLOT_KIND;
 
 /// How long an owner may be unknown before its dependents are collected: its creation may be on its way from a peer.
 const UNKNOWN_OWNER_GRACE: Duration = Duration::from_secs(30);
 /// How long a slot's ReplicaSet may be missing: it may be on its way from a peer. Shorter than any leader's tenure, since the next one
-/// begins to count anew.
+/// begins to count again.
 const MISSING_SET_GRACE: Duration = Duration::from_secs(5);
-/// How many past lives of an owner's name are compared.
-const PAST_LIVES: u32 = 64;
+/// How many past incarnations of an owner's name are compared.
+const PAST_INCARNATIONS: u32 = 64;
 
-/// Whether an owner is a life that is known to be over: of an object directly below the namespace.
+/// Whether an owner is an incarnation that is known to be over: of an object directly below the namespace.
 fn is_known_dead(owner: &OwnerReference, store: &Store, namespace: &ObjectKey) -> bool {
     let Some(name) = owner.name_in(namespace) else { return false };
-    let next = store.next_life(&name);
+    let next = store.next_incarnation(&name);
     let over = if store.is_live(&next) { next.incarnation() - 1 } else { next.incarnation().saturating_sub(1) };
-    let past = over.saturating_sub(PAST_LIVES)..=over;
+    let past = over.saturating_sub(PAST_INCARNATIONS)..=over;
     past.filter(|life| *life > 0).any(|life| name.life(life).uid(&store.cluster()).to_string() == owner.uid)
 }
 
@@ -41,7 +41,7 @@ fn is_known_dead(owner: &OwnerReference, store: &Store, namespace: &ObjectKey) -
 pub(super) struct Dependents {
     owners: BTreeMap<ObjectKey, Arc<[OwnerReference]>>,
     /// What goes after its dependents, each with the finalizers that it keeps.
-    closing: BTreeMap<ObjectKey, Arc<[String]>>,
+    terminating: BTreeMap<ObjectKey, Arc<[String]>>,
     /// Since when none of an object's owners is known.
     unknown_since: BTreeMap<ObjectKey, Instant>,
     /// The slots whose ReplicaSet is missing, and since when it is.
@@ -69,21 +69,21 @@ impl Dependents {
         if changes.everything {
             let kind = Kind::new(NAMESPACE_KIND);
             let objects = store.live(&kind).flat_map(|namespace| store.children(namespace.key()));
-            (self.owners, self.closing) = (BTreeMap::new(), BTreeMap::new());
+            (self.owners, self.terminating) = (BTreeMap::new(), BTreeMap::new());
             for object in objects {
                 if OwnerReference::any(object) {
                     self.owners.insert(object.key().clone(), OwnerReference::list(object).into());
                 }
-                if let Some(finalizers) = closing(object) {
-                    self.closing.insert(object.key().clone(), finalizers.into());
+                if let Some(finalizers) = terminating(object) {
+                    self.terminating.insert(object.key().clone(), finalizers.into());
                 }
             }
             self.unknown_since.retain(|key, _| self.owners.contains_key(key));
         }
         for key in changes.objects.iter().filter(|key| key.namespace().is_some()) {
-            match store.object(key).filter(|_| store.is_live(key)).and_then(|object| closing(object)) {
-                Some(finalizers) => drop(self.closing.insert(key.clone(), finalizers.into())),
-                None => drop(self.closing.remove(key)),
+            match store.object(key).filter(|_| store.is_live(key)).and_then(|object| terminating(object)) {
+                Some(finalizers) => drop(self.terminating.insert(key.clone(), finalizers.into())),
+                None => drop(self.terminating.remove(key)),
             }
             match store.object(key).filter(|object| store.is_live(key) && OwnerReference::any(object)) {
                 Some(object) => drop(self.owners.insert(key.clone(), OwnerReference::list(object).into())),
@@ -146,23 +146,23 @@ pub(super) struct Found {
     /// When to look again for those whose owners are not known yet.
     pub(super) next: Option<Instant>,
     /// The objects that go after others, once there are none of these.
-    pub(super) closing: Vec<(ObjectKey, Arc<[String]>)>,
+    pub(super) terminating: Vec<(ObjectKey, Arc<[String]>)>,
 }
 
 /// Finds the objects whose owners are all gone or going, and the owners that nothing holds any more.
 pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &Changes, view: &View) -> Found {
     cache.dependents.refresh(store, changes);
-    let mut closing = cache.dependents.closing.clone();
-    closing.retain(|key, _| store.is_live(key));
+    let mut terminating = cache.dependents.terminating.clone();
+    terminating.retain(|key, _| store.is_live(key));
     let (mut orphans, mut next) = cache.dependents.collectable(now.mono);
     orphans.extend(cache.dependents.sooner.iter().filter(|note| !is_spoken_of(store, note)).cloned());
     if cache.dependents.owners.is_empty() {
-        return Found { orphans, next, closing: closing.into_iter().collect() };
+        return Found { orphans, next, terminating: terminating.into_iter().collect() };
     }
     let alive = live_uids(store, cache, view);
     let cluster = store.cluster();
     let going: BTreeMap<Arc<str>, ObjectKey> =
-        closing.keys().map(|key| (cache.uid(&cluster, key), key.clone())).collect();
+        terminating.keys().map(|key| (cache.uid(&cluster, key), key.clone())).collect();
     let Dependents { owners, unknown_since, .. } = &mut cache.dependents;
     for (object, owners) in owners {
         let Some(namespace) = object.outermost(1).filter(|namespace| store.is_live(namespace)) else { continue };
@@ -174,7 +174,7 @@ pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &
         if owners.iter().any(|owner| goes(&owner)) {
             unknown_since.remove(object);
             for owner in owners.iter().filter(|owner| owner.blocks).filter_map(|owner| going.get(&*owner.uid)) {
-                closing.remove(owner);
+                terminating.remove(owner);
             }
             orphans.push(object.clone());
             continue;
@@ -186,7 +186,7 @@ pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &
             next = Some(next.map_or(counts_from, |next: Instant| next.min(counts_from)));
         }
     }
-    Found { orphans, next, closing: closing.into_iter().collect() }
+    Found { orphans, next, terminating: terminating.into_iter().collect() }
 }
 
 /// The uids of all that is there: objects, and the pods of slots.

@@ -13,9 +13,9 @@ use super::failures::Failures;
 use super::{PodSetView, PodView, SlotView, SoloView, ViewCache, WorkloadView};
 use crate::controllers::{LINKS, WorkloadKind, complete_template};
 use crate::model::POD_KIND;
-use crate::model::closing::has_finalizers;
 use crate::model::inter_pod::INDEX_MARK;
 use crate::model::needs::{PodNeeds, text_map};
+use crate::model::terminating::has_finalizers;
 use crate::model::volume_claim::has_network_claims;
 use crate::model::workload::PodSetSpec;
 use crate::slot::past::Past;
@@ -156,7 +156,7 @@ impl Look<'_> {
         let current = match (kind.set_kind, spec.template_hash()) {
             (Some(set), Some(hash)) => {
                 let name = format!("{}-{hash}", key.name());
-                self.store.next_life(&key.name_of_child(&Kind::new(set), &name))
+                self.store.next_incarnation(&key.name_of_child(&Kind::new(set), &name))
             }
             _ => key.clone(),
         };

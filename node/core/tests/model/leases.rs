@@ -50,7 +50,7 @@ pub(super) enum Weaker {
     RenewsWhatEnded,
     /// Only the daemon stops containers.
     NoWatchdog,
-    /// A restarted daemon begins its lease anew.
+    /// A restarted daemon begins its lease again.
     RestartExtends,
     /// The lease is counted by a clock that stands still while the machine sleeps.
     SleepStopsTheClock,
@@ -72,7 +72,7 @@ pub(super) struct Leases {
 
 /// A candidate, or a leader once most of the voters have voted for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Reign {
+struct LeaderState {
     node: u8,
     leads: bool,
     /// To whom it has granted last.
@@ -83,8 +83,8 @@ struct Reign {
     young: u8,
 }
 
-/// A reign that is over; nothing depends on whose it was.
-const OVER: Reign = Reign { node: NOBODY, leads: false, holder: NOBODY, wait: 0, young: 0 };
+/// A leadership that is over; nothing depends on whose it was.
+const OVER: LeaderState = LeaderState { node: NOBODY, leads: false, holder: NOBODY, wait: 0, young: 0 };
 
 /// What a node has asked for and not got yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -127,7 +127,7 @@ pub(super) struct State {
     fast: [bool; NODES],
     /// The latest term in which each node has voted.
     voted: [u8; NODES],
-    reigns: [Option<Reign>; MAX_TERMS],
+    reigns: [Option<LeaderState>; MAX_TERMS],
     runners: [Runner; RUNNERS],
     crashes: u8,
     sleeps: u8,
@@ -186,7 +186,7 @@ impl Model for Leases {
     /// C leads the first term, elected this moment.
     fn starts(&self) -> Vec<State> {
         let mut reigns = [None; MAX_TERMS];
-        reigns[0] = Some(Reign { node: 2, leads: true, holder: NOBODY, wait: 0, young: self.first_wait() });
+        reigns[0] = Some(LeaderState { node: 2, leads: true, holder: NOBODY, wait: 0, young: self.first_wait() });
         let runner = Runner { request: None, lease: 0, runs: false, over: 0, is_up: true, sleeps: false };
         let runners = [runner; RUNNERS];
         let fast = |code: usize| std::array::from_fn(|n| code >> n & 1 == 1);
@@ -231,18 +231,18 @@ impl Leases {
             runner.request.take_if(keeps);
         }
         for (n, term) in (0..MAX_TERMS).zip(1_u8..) {
-            let Some(reign) = state.reigns[n].filter(|reign| *reign != OVER) else { continue };
+            let Some(leader_state) = state.reigns[n].filter(|leader_state| *leader_state != OVER) else { continue };
             let votes = mask((0..NODES).filter(|n| voted[*n] <= term));
             let may_win = |request: &Request| request.at == Some(term) && is_majority(request.confirmed | votes);
             let asked = state.runners.iter().flat_map(|runner| &runner.request).any(may_win);
             let unasked = matches!(self.weaker, Some(Weaker::ConfirmsLate | Weaker::ConfirmsNothing));
-            let matters = is_majority(votes) || asked || (reign.leads && unasked);
-            let holder = if reign.wait == 0 { NOBODY } else { reign.holder };
-            state.reigns[n] = Some(if matters { Reign { holder, ..reign } } else { OVER });
+            let matters = is_majority(votes) || asked || (leader_state.leads && unasked);
+            let holder = if leader_state.wait == 0 { NOBODY } else { leader_state.holder };
+            state.reigns[n] = Some(if matters { LeaderState { holder, ..leader_state } } else { OVER });
         }
         let reigns = state.reigns;
         for request in state.runners.iter_mut().flat_map(|runner| &mut runner.request) {
-            let leads = |term: &u8| reigns[usize::from(*term) - 1].is_some_and(|reign| reign.leads);
+            let leads = |term: &u8| reigns[usize::from(*term) - 1].is_some_and(|leader_state| leader_state.leads);
             request.at = request.at.filter(leads);
             if request.at.is_none() {
                 request.confirmed = 0;
@@ -272,10 +272,10 @@ impl Leases {
             (true, true) => 2,
             (false, true) => 0,
         };
-        for reign in then.reigns.iter_mut().flatten().filter(|reign| **reign != OVER) {
-            let passed = passes(reign.node.into());
-            reign.wait = reign.wait.saturating_sub(passed);
-            reign.young = reign.young.saturating_sub(passed);
+        for leader_state in then.reigns.iter_mut().flatten().filter(|leader_state| **leader_state != OVER) {
+            let passed = passes(leader_state.node.into());
+            leader_state.wait = leader_state.wait.saturating_sub(passed);
+            leader_state.young = leader_state.young.saturating_sub(passed);
         }
         for (n, runner) in then.runners.iter_mut().enumerate() {
             if let Some(request) = &mut runner.request {
@@ -302,19 +302,20 @@ impl Leases {
         for node in 0..NODES {
             if term <= self.terms {
                 let mut then = *state;
-                let reign = Reign { node: node as u8, leads: false, holder: NOBODY, wait: 0, young: 0 };
-                then.reigns[usize::from(term) - 1] = Some(reign);
+                let leader_state = LeaderState { node: node as u8, leads: false, holder: NOBODY, wait: 0, young: 0 };
+                then.reigns[usize::from(term) - 1] = Some(leader_state);
                 then.voted[node] = term;
                 into.push((Step::Asks { node, term }, then));
             }
             for term in state.voted[node] + 1..term {
                 let mut then = *state;
                 then.voted[node] = term;
-                if let Some(reign) =
-                    then.reigns[usize::from(term) - 1].as_mut().filter(|reign| !reign.leads && **reign != OVER)
+                if let Some(leader_state) = then.reigns[usize::from(term) - 1]
+                    .as_mut()
+                    .filter(|leader_state| !leader_state.leads && **leader_state != OVER)
                     && is_majority(mask((0..NODES).filter(|n| then.voted[*n] == term)))
                 {
-                    (reign.leads, reign.young) = (true, self.first_wait());
+                    (leader_state.leads, leader_state.young) = (true, self.first_wait());
                 }
                 into.push((Step::Votes { node, term }, then));
             }
@@ -336,8 +337,8 @@ impl Leases {
             becomes(Step::Requests { node, proof }, new);
         }
         let Some(request) = me.request.filter(|request| request.grant.is_none()) else { return };
-        for (term, reign) in (1_u8..).zip(&state.reigns) {
-            let Some(reign) = reign.filter(|reign| reign.leads) else { continue };
+        for (term, leader_state) in (1_u8..).zip(&state.reigns) {
+            let Some(leader_state) = leader_state.filter(|leader_state| leader_state.leads) else { continue };
             if request.at.is_none_or(|at| at < term) {
                 becomes(Step::Arrives { node, term }, Request { at: Some(term), confirmed: 0, ..request });
             }
@@ -352,16 +353,17 @@ impl Leases {
                     becomes(Step::Confirms { voter, node, term }, Request { confirmed, ..request });
                 }
             }
-            let may = reign.wait == 0 || usize::from(reign.holder) == node;
-            let again = self.weaker == Some(Weaker::RenewsUnproved) && usize::from(reign.holder) == node;
+            let may = leader_state.wait == 0 || usize::from(leader_state.holder) == node;
+            let again = self.weaker == Some(Weaker::RenewsUnproved) && usize::from(leader_state.holder) == node;
             let believes = self.weaker == Some(Weaker::BelievesTheObject);
             let renewal = if believes { Grant::Full } else { Grant::Renewal };
-            let grant = if reign.young == 0 || again { Some(Grant::Full) } else { request.proof.then_some(renewal) };
+            let grant =
+                if leader_state.young == 0 || again { Some(Grant::Full) } else { request.proof.then_some(renewal) };
             let grant = grant.filter(|_| may);
             if let Some(grant) = grant.filter(|_| is_confirmed) {
                 let mut then = *state;
-                let wait = if self.weaker == Some(Weaker::WaitsOnceOnly) { reign.wait } else { self.wait() };
-                then.reigns[usize::from(term) - 1] = Some(Reign { holder: node as u8, wait, ..reign });
+                let wait = if self.weaker == Some(Weaker::WaitsOnceOnly) { leader_state.wait } else { self.wait() };
+                then.reigns[usize::from(term) - 1] = Some(LeaderState { holder: node as u8, wait, ..leader_state });
                 let granted = Request { at: None, confirmed: 0, grant: Some(grant), ..request };
                 then.runners[node].request = Some(granted);
                 into.push((Step::Grants { node, term, grant }, then));
@@ -424,8 +426,8 @@ fn with_runners_swapped(state: &State) -> State {
     then.runners.swap(0, 1);
     then.fast.swap(0, 1);
     then.voted.swap(0, 1);
-    for reign in then.reigns.iter_mut().flatten() {
-        (reign.node, reign.holder) = (name(reign.node), name(reign.holder));
+    for leader_state in then.reigns.iter_mut().flatten() {
+        (leader_state.node, leader_state.holder) = (name(leader_state.node), name(leader_state.holder));
     }
     for request in then.runners.iter_mut().flat_map(|runner| &mut runner.request) {
         request.confirmed = names(request.confirmed);

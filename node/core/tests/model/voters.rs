@@ -109,14 +109,14 @@ struct Node {
     set: Set,
     /// The set that it held before; only kept where a restart may bring it back.
     before: Option<Set>,
-    reign: Option<Reign>,
+    leader_state: Option<LeaderState>,
     /// Whether the decision is on its disk.
     knows: bool,
 }
 
 /// A candidate that has asked for votes, or a leader: the one becomes the other when enough have answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Reign {
+struct LeaderState {
     term: u8,
     /// Who gave it their vote.
     votes: u8,
@@ -161,7 +161,7 @@ pub(super) enum Step {
     Writes { node: usize, set: Set },
     Restarts { node: usize },
     Decides { node: usize },
-    Upholds { node: usize },
+    Accepts { node: usize },
     Learns { node: usize },
 }
 
@@ -176,7 +176,7 @@ impl fmt::Display for Step {
             Step::Writes { node, set } => write!(f, "{} writes {set}", name(*node)),
             Step::Restarts { node } => write!(f, "{} is restarted", name(*node)),
             Step::Decides { node } => write!(f, "{} decides", name(*node)),
-            Step::Upholds { node } => write!(f, "{} upholds the decision", name(*node)),
+            Step::Accepts { node } => write!(f, "{} upholds the decision", name(*node)),
             Step::Learns { node } => write!(f, "{} hears of the decision", name(*node)),
         }
     }
@@ -188,7 +188,7 @@ impl Model for Voters {
 
     fn starts(&self) -> Vec<State> {
         let set = Set { term: 0, version: 1, weights: self.first };
-        let node = Node { term: 0, voted: NOBODY, set, before: None, reign: None, knows: false };
+        let node = Node { term: 0, voted: NOBODY, set, before: None, leader_state: None, knows: false };
         let mut sets = [None; MAX_SETS];
         insert(&mut sets, set);
         let (asked, quorate) = ([None; MAX_ELECTIONS], [NOBODY; MAX_ELECTIONS]);
@@ -203,7 +203,7 @@ impl Model for Voters {
             self.hears(state, node, into);
             self.writes(state, node, into);
             self.decisions(state, node, into);
-            if self.restarts && (state.nodes[node].reign.is_some() || self.forgets()) {
+            if self.restarts && (state.nodes[node].leader_state.is_some() || self.forgets()) {
                 into.push((Step::Restarts { node }, self.restarted(state, node)));
             }
         }
@@ -223,7 +223,7 @@ impl Model for Voters {
             return Some(format!("{} and {} are both able to confirm a majority of their voters", name(a), name(b)));
         }
         let other = able.iter().find_map(|n| {
-            let term = state.nodes[*n].reign?.term;
+            let term = state.nodes[*n].leader_state?.term;
             let first = state.quorate[usize::from(term) - 1];
             (first != NOBODY && usize::from(first) != *n).then_some((term, usize::from(first), *n))
         });
@@ -259,18 +259,20 @@ impl Voters {
         state.sets.sort_unstable();
         for n in 0..NODES {
             let me = &mut state.nodes[n];
-            let Some(reign) = &mut me.reign else { continue };
-            if reign.term != me.term {
+            let Some(leader_state) = &mut me.leader_state else { continue };
+            if leader_state.term != me.term {
                 // It writes no more sets.
-                (reign.votes, reign.hold, reign.told, reign.noted, reign.knew) = (0, 0, 0, 0, false);
-                let term = reign.term;
+                (leader_state.votes, leader_state.hold, leader_state.told, leader_state.noted, leader_state.knew) =
+                    (0, 0, 0, 0, false);
+                let term = leader_state.term;
                 if !may_vote(term) && !nodes.iter().any(|node| backs(node, n, term)) {
-                    me.reign = None;
+                    me.leader_state = None;
                 }
             }
         }
         for (term, first) in (1..).zip(&mut state.quorate) {
-            let others = |n: usize| n != usize::from(*first) && state.nodes[n].reign.is_some_and(|r| r.term == term);
+            let others =
+                |n: usize| n != usize::from(*first) && state.nodes[n].leader_state.is_some_and(|r| r.term == term);
             if nodes.iter().all(|node| node.term >= term) && !(0..NODES).any(others) {
                 *first = NOBODY;
             }
@@ -288,10 +290,10 @@ impl Voters {
 
     /// Whether a majority of this leader's own voters would back it, were they asked now.
     fn is_able(&self, state: &State, leader: usize) -> bool {
-        let Node { reign: Some(reign), set, .. } = &state.nodes[leader] else { return false };
+        let Node { leader_state: Some(leader_state), set, .. } = &state.nodes[leader] else { return false };
         let backs = |n: &usize| {
             let node = &state.nodes[*n];
-            backs(node, leader, reign.term) && node.set.at() <= set.at()
+            backs(node, leader, leader_state.term) && node.set.at() <= set.at()
         };
         self.is_majority(set, mask((0..NODES).filter(backs)))
     }
@@ -299,9 +301,9 @@ impl Voters {
     fn note_who_is_quorate(&self, state: &mut State) {
         for n in 0..NODES {
             if self.is_able(state, n)
-                && let Some(reign) = state.nodes[n].reign
+                && let Some(leader_state) = state.nodes[n].leader_state
             {
-                let first = &mut state.quorate[usize::from(reign.term) - 1];
+                let first = &mut state.quorate[usize::from(leader_state.term) - 1];
                 if *first == NOBODY {
                     *first = n as u8;
                 }
@@ -317,8 +319,8 @@ impl Voters {
         let me = &state.nodes[node];
         for term in me.term + 1..=(highest + 1).min(self.elections as u8) {
             let mut then = *state;
-            let reign = Reign { term, votes: 1 << node, hold: 0, told: 0, noted: 0, knew: false };
-            then.nodes[node] = Node { term, voted: node as u8, reign: Some(reign), ..*me };
+            let leader_state = LeaderState { term, votes: 1 << node, hold: 0, told: 0, noted: 0, knew: false };
+            then.nodes[node] = Node { term, voted: node as u8, leader_state: Some(leader_state), ..*me };
             insert(&mut then.asked, Asked { term, candidate: node as u8, set: me.set.at() });
             then.elections += 1;
             into.push((Step::Asks { node, term, set: me.set }, then));
@@ -334,9 +336,11 @@ impl Voters {
                 let (candidate, term) = (usize::from(asked.candidate), asked.term);
                 let mut then = *state;
                 // Whoever votes for another follows.
-                then.nodes[node] = Node { term, voted: asked.candidate, reign: None, ..*me };
-                if let Some(reign) = then.nodes[candidate].reign.as_mut().filter(|reign| reign.term == term) {
-                    reign.votes |= 1 << node;
+                then.nodes[node] = Node { term, voted: asked.candidate, leader_state: None, ..*me };
+                if let Some(leader_state) =
+                    then.nodes[candidate].leader_state.as_mut().filter(|leader_state| leader_state.term == term)
+                {
+                    leader_state.votes |= 1 << node;
                 }
                 into.push((Step::Votes { node, candidate, term }, then));
             }
@@ -349,10 +353,10 @@ impl Voters {
             let mut then = *state;
             let raised = set.term > me.term && self.weaker != Some(Weaker::RaisesNoTerm);
             let (term, voted) = if raised { (set.term, NOBODY) } else { (me.term, me.voted) };
-            let mut reign = me.reign;
+            let mut leader_state = me.leader_state;
             // What was told of the set that it had written itself is not told of this one.
-            reign.iter_mut().for_each(|reign| (reign.hold, reign.noted) = (0, 0));
-            then.nodes[node] = Node { term, voted, set: *set, before: self.before(me), reign, ..*me };
+            leader_state.iter_mut().for_each(|leader_state| (leader_state.hold, leader_state.noted) = (0, 0));
+            then.nodes[node] = Node { term, voted, set: *set, before: self.before(me), leader_state, ..*me };
             into.push((Step::Hears { node, set: *set }, then));
         }
     }
@@ -364,32 +368,33 @@ impl Voters {
     /// Voters that back a leader say which set they hold.
     fn note_who_holds(&self, state: &mut State) {
         for leader in 0..NODES {
-            let Node { reign: Some(reign), set, .. } = state.nodes[leader] else { continue };
-            if set.term == reign.term {
-                let loosely = |n: usize| self.weaker == Some(Weaker::HoldsWithoutBacking) && has(reign.votes, n);
+            let Node { leader_state: Some(leader_state), set, .. } = state.nodes[leader] else { continue };
+            if set.term == leader_state.term {
+                let loosely = |n: usize| self.weaker == Some(Weaker::HoldsWithoutBacking) && has(leader_state.votes, n);
                 let says = |n: &usize| {
                     let node = &state.nodes[*n];
-                    node.set == set && (loosely(*n) || backs(node, leader, reign.term))
+                    node.set == set && (loosely(*n) || backs(node, leader, leader_state.term))
                 };
-                let hold = reign.hold | mask((0..NODES).filter(says));
-                state.nodes[leader].reign = Some(Reign { hold, ..reign });
+                let hold = leader_state.hold | mask((0..NODES).filter(says));
+                state.nodes[leader].leader_state = Some(LeaderState { hold, ..leader_state });
             }
         }
     }
 
-    /// A leader writes the set anew, or changes it, as far as it may.
+    /// A leader writes the set again, or changes it, as far as it may.
     fn writes(&self, state: &State, node: usize, into: &mut Vec<(Step, State)>) {
         let me = &state.nodes[node];
-        let Some(reign) = me.reign.filter(|reign| reign.term == me.term) else { return };
-        if !self.is_majority(&me.set, reign.votes) {
+        let Some(leader_state) = me.leader_state.filter(|leader_state| leader_state.term == me.term) else { return };
+        if !self.is_majority(&me.set, leader_state.votes) {
             return;
         }
-        let is_own = me.set.term == reign.term;
+        let is_own = me.set.term == leader_state.term;
         if !is_own {
-            let set = Set { term: reign.term, version: 0, weights: me.set.weights };
+            let set = Set { term: leader_state.term, version: 0, weights: me.set.weights };
             self.wrote(state, node, set, 0, into);
         }
-        let held = self.is_majority(&me.set, reign.hold & reign.votes & self.have_compared(&reign));
+        let held =
+            self.is_majority(&me.set, leader_state.hold & leader_state.votes & self.have_compared(&leader_state));
         let may_change = match self.weaker {
             Some(Weaker::ChangesAtOnce) => !is_own || held,
             Some(Weaker::ChangesUnheld) => is_own,
@@ -400,10 +405,10 @@ impl Voters {
         }
         let version = if is_own { me.set.version + 1 } else { 0 };
         for weights in neighbours(&me.set.weights) {
-            self.wrote(state, node, Set { term: reign.term, version, weights }, 1, into);
+            self.wrote(state, node, Set { term: leader_state.term, version, weights }, 1, into);
             if self.weaker == Some(Weaker::ChangesByTwo) {
                 for weights in neighbours(&weights).into_iter().filter(|w| *w != me.set.weights) {
-                    self.wrote(state, node, Set { term: reign.term, version, weights }, 1, into);
+                    self.wrote(state, node, Set { term: leader_state.term, version, weights }, 1, into);
                 }
             }
         }
@@ -417,9 +422,9 @@ impl Voters {
         let me = &mut then.nodes[node];
         (me.before, me.set) = (self.before(&state.nodes[node]), set);
         let (knows, stays) = (me.knows, self.weaker == Some(Weaker::ComparesOnce) && set.version > 0);
-        if let Some(reign) = &mut me.reign {
-            (reign.hold, reign.knew) = (0, knows && self.decides);
-            reign.noted = if stays { reign.noted } else { 0 };
+        if let Some(leader_state) = &mut me.leader_state {
+            (leader_state.hold, leader_state.knew) = (0, knows && self.decides);
+            leader_state.noted = if stays { leader_state.noted } else { 0 };
         }
         // Its heartbeats show the new set from now on: who may vote by the older may also vote by this.
         let own = |asked: &&mut Asked| asked.term == set.term && usize::from(asked.candidate) == node;
@@ -433,7 +438,7 @@ impl Voters {
     fn restarted(&self, state: &State, node: usize) -> State {
         let mut then = *state;
         let me = &mut then.nodes[node];
-        me.reign = None;
+        me.leader_state = None;
         match self.weaker {
             Some(Weaker::ForgetsItsVote) => me.voted = NOBODY,
             Some(Weaker::ForgetsItsSet) => me.set = me.before.take().unwrap_or(me.set),

@@ -46,7 +46,7 @@ pub struct Authored {
 
 /// What one tool owns in one way.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Owner {
+pub struct FieldManager {
     /// The tool: Kubernetes' field manager.
     pub manager: String,
     /// How it came to own them.
@@ -59,13 +59,13 @@ pub struct Owner {
 
 /// Who owns which fields of an object, those who applied first.
 #[must_use]
-pub fn owners(resource: &Resource, authored: &Authored) -> Vec<Owner> {
+pub fn owners(resource: &Resource, authored: &Authored) -> Vec<FieldManager> {
     let (applied, released) = (notes(authored, APPLIED), notes(authored, RELEASED));
     let mut found: BTreeMap<(Operation, &str), (u64, FieldSet)> = BTreeMap::new();
     for (steps, leaf) in fields_of(resource, authored) {
         let text = authored.messages.get(&leaf.write).map_or("", |text| text);
         let by = Message::parse(text);
-        let place = Place::of(resource, &steps, leaf);
+        let place = LeafPosition::of(resource, &steps, leaf);
         for (manager, claims) in &applied {
             let own_write = by.operation == Operation::Apply && by.manager == manager;
             let mut mine = FieldSet::default();
@@ -92,9 +92,9 @@ pub fn owners(resource: &Resource, authored: &Authored) -> Vec<Owner> {
             kept.into_iter().for_each(|path| fields.insert(path));
         }
     }
-    let mut owners: Vec<Owner> = found
+    let mut owners: Vec<FieldManager> = found
         .into_iter()
-        .map(|((operation, manager), (time_ms, fields))| Owner {
+        .map(|((operation, manager), (time_ms, fields))| FieldManager {
             manager: manager.to_owned(),
             operation,
             time_ms,
@@ -107,8 +107,8 @@ pub fn owners(resource: &Resource, authored: &Authored) -> Vec<Owner> {
 
 /// `metadata.managedFields`.
 #[must_use]
-pub fn managed_fields(resource: &Resource, owners: &[Owner]) -> Value {
-    let entry = |owner: &Owner| {
+pub fn managed_fields(resource: &Resource, owners: &[FieldManager]) -> Value {
+    let entry = |owner: &FieldManager| {
         let (manager, part) = through(&owner.manager);
         let mut entry = json!({
             "manager": manager,
@@ -138,7 +138,7 @@ pub(super) fn through(manager: &str) -> (&str, &str) {
 pub fn note_applied(
     resource: &Resource,
     authored: &Authored,
-    owners: &[Owner],
+    owners: &[FieldManager],
     manager: &str,
     fields: &FieldSet,
 ) -> Result<Vec<Edit>, Status> {
@@ -154,8 +154,8 @@ pub fn note_applied(
     let lost = owned(manager).map_or_else(|| fields.clone(), |owned| fields.without(&owned.fields));
     // What is not there yet is written together with the note, and an empty object that others filled is not there.
     let is_there = |path: &Vec<Element>| lost.contains(path);
-    let has_lost =
-        fields_of(resource, authored).any(|(steps, leaf)| Place::of(resource, &steps, leaf).paths.iter().any(is_there));
+    let has_lost = fields_of(resource, authored)
+        .any(|(steps, leaf)| LeafPosition::of(resource, &steps, leaf).paths.iter().any(is_there));
     if matches!(known, [(_, set)] if set == fields) && !has_lost {
         return Ok(Vec::new());
     }
@@ -192,14 +192,14 @@ fn within_limit(resource: &Resource, authored: &Authored, edits: &[Edit]) -> Res
     Ok(())
 }
 
-/// What it takes to confirm fields that were set apart to different values: whoever names one with the value that stands has
+/// What it takes to confirm fields that were set concurrently to different values: whoever names one with the value that stands has
 /// decided, though nothing else becomes different.
 #[must_use]
 pub fn confirmations(resource: &Resource, authored: &Authored, named: &FieldSet) -> Vec<Edit> {
     let disputed =
         authored.leaves.iter().filter(|(path, leaf)| !path.starts_with(NOTE_PREFIX) && !leaf.others.is_empty());
     let is_named = |(path, leaf): &(&LeafPath, &Leaf)| {
-        let place = path::parse(path).map(|steps| Place::of(resource, &steps, leaf));
+        let place = path::parse(path).map(|steps| LeafPosition::of(resource, &steps, leaf));
         place.is_some_and(|place| !place.paths.is_empty() && place.paths.iter().all(|path| named.contains(path)))
     };
     disputed.filter(is_named).map(|(path, leaf)| Edit { path: path.clone(), value: Some(leaf.value.clone()) }).collect()
@@ -219,7 +219,7 @@ pub fn rewrite(
     let Some(wanted) = wanted else { return Ok((Vec::new(), None)) };
     let (owners, nothing) = (owners(resource, authored), FieldSet::default());
     let find = |operation: Operation, manager: &str| {
-        let of = |owner: &&Owner| owner.operation == operation && owner.manager == manager;
+        let of = |owner: &&FieldManager| owner.operation == operation && owner.manager == manager;
         owners.iter().find(of).map_or(&nothing, |owner| &owner.fields)
     };
     let released = notes(authored, RELEASED);
@@ -262,14 +262,14 @@ pub fn rewrite(
 }
 
 /// Where a leaf is in the object.
-struct Place {
+struct LeafPosition {
     /// The paths that it stands for.
     paths: Vec<Vec<Element>>,
     /// Whether it stands for what several have without one of them having set it: an element of a list or set.
     is_shared: bool,
 }
 
-impl Place {
+impl LeafPosition {
     fn of(resource: &Resource, steps: &[Step], leaf: &Leaf) -> Self {
         let mut set = FieldSet::default();
         set.insert_leaf(steps.to_vec());
@@ -282,7 +282,7 @@ impl Place {
         if let (Some(Value::Array(elements)), [list]) = (elements, paths.as_slice()) {
             let list = list.clone();
             let element = |value: &Value| [list.as_slice(), &[Element::Value(value.to_string())]].concat();
-            return Place { paths: elements.iter().map(element).collect(), is_shared: true };
+            return LeafPosition { paths: elements.iter().map(element).collect(), is_shared: true };
         }
         // A list whose keys do not tell its elements apart is one leaf.
         if let (Scalar::Json(text), Some(field), [list]) =
@@ -292,9 +292,9 @@ impl Place {
             let value = serde_json::from_str::<Value>(text).unwrap_or_default();
             let mut below = Vec::new();
             merge::fields_in(field, &value).each(&mut |path| below.push([list.as_slice(), path].concat()));
-            return Place { paths: below, is_shared: false };
+            return LeafPosition { paths: below, is_shared: false };
         }
-        Place { paths, is_shared: matches!(steps.last(), Some(Step::Element(_))) }
+        LeafPosition { paths, is_shared: matches!(steps.last(), Some(Step::Element(_))) }
     }
 }
 
@@ -334,7 +334,7 @@ fn fields_of<'a>(
     })
 }
 
-/// The notes of one sort: for each tool the sets, each with its stamp. Several, if they were written apart.
+/// The notes of one sort: for each tool the sets, each with its stamp. Several, if they were written concurrently.
 fn notes(authored: &Authored, sort: &str) -> BTreeMap<String, Vec<(Hlc, FieldSet)>> {
     let mut found: BTreeMap<String, Vec<(Hlc, FieldSet)>> = BTreeMap::new();
     let from = authored

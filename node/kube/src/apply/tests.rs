@@ -77,7 +77,7 @@ impl World {
     /// Who owns a path, as `manager/operation`.
     fn owners_of(&self, path: &str) -> Vec<String> {
         let owners = owners::owners(&DEPLOYMENTS, &self.authored);
-        let has = |owner: &&Owner| {
+        let has = |owner: &&FieldManager| {
             let mut found = false;
             owner.fields.each(&mut |fields| found |= field_set::path_text(fields) == path);
             found

@@ -1,6 +1,6 @@
 //! A link of its own for each pod: one end on the host, the other as `eth0` in the pod, and no bridge between.
 //!
-//! Which pod a link leads to is noted at its end on the host, once all is done in the pod. So a daemon that starts anew knows
+//! Which pod a link leads to is noted at its end on the host, once all is done in the pod. So a daemon that starts again knows
 //! without a look into the pods, and a link that was left half made is made again.
 
 use std::collections::BTreeMap;

@@ -40,7 +40,7 @@ pub(super) fn watch(file: PathBuf) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     thread::Builder::new().name("api".to_owned()).spawn(move || {
         runtime.block_on(async {
-            let mut place = Place { silent_since: None, led_away: None };
+            let mut place = ApiTarget { silent_since: None, led_away: None };
             loop {
                 tokio::time::sleep(PERIOD).await;
                 let api = std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice::<Api>(&bytes).ok());
@@ -54,12 +54,12 @@ pub(super) fn watch(file: PathBuf) -> io::Result<()> {
 }
 
 /// Where the address leads.
-struct Place {
+struct ApiTarget {
     silent_since: Option<Instant>,
     led_away: Option<Instant>,
 }
 
-impl Place {
+impl ApiTarget {
     async fn look(&mut self, api: &Api) {
         let own = api.service.ports.iter().flat_map(|port| &port.endpoints).next();
         let Some(own) = own.map(|own| SocketAddrV4::new(own.address, own.port)) else { return };

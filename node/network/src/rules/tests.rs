@@ -407,7 +407,7 @@ fn the_whole_table_replaces_whatever_was_there() {
 }
 
 #[test]
-fn a_table_of_which_only_the_names_are_known_is_written_anew_and_keeps_its_memory_of_clients() {
+fn a_table_of_which_only_the_names_are_known_is_written_again_and_keeps_its_memory_of_clients() {
     let chains = "table ip filter {\n\tchain FORWARD {\n\t}\n}\ntable ip skein {\n\tchain svc-default/old/tcp-80 {\n\t}\n\
                   \tchain nat-pre {\n\t\ttype nat hook prerouting priority dstnat - 1; policy accept;\n\t}\n}\n\
                   table ip other {\n\tchain mine {\n\t}\n}\n";

@@ -97,7 +97,7 @@ fn changes(family: u16, mesh: &Mesh, before: Option<&Mesh>, there: &BTreeMap<Pub
         if located.is_some() && old == Some(peer) {
             continue;
         }
-        // A process that starts anew does not know better than the kernel.
+        // A process that starts again does not know better than the kernel.
         let moved = old.is_some_and(|old| old.endpoints.first() != peer.endpoints.first());
         let endpoint = if located == Some(&true) && !moved { None } else { peer.endpoints.iter().find_map(resolve) };
         parts.push(Part::Peer(peer, endpoint));

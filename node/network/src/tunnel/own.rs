@@ -459,7 +459,7 @@ impl<'a> Outbox<'a> {
         self.count = 0;
     }
 
-    /// Sends what lies there, and begins anew.
+    /// Sends what lies there, and begins again.
     fn flush(&mut self) {
         self.send();
         (self.end, self.goal) = (0, None);

@@ -28,12 +28,12 @@ pub(super) struct Peer {
     /// What its sessions' numbers begin with.
     index: u32,
     tunnel: Mutex<Tunn>,
-    place: Mutex<Place>,
+    place: Mutex<PeerLocation>,
 }
 
 /// Where a peer is.
 #[derive(Default)]
-struct Place {
+struct PeerLocation {
     /// Where it last spoke from, with proof that it was the peer.
     at: Option<SocketAddr>,
     heard: Option<Instant>,
@@ -153,7 +153,7 @@ impl Roster {
         this
     }
 
-    /// A number that follows from the key, so that a process that starts anew knows who speaks to a session that it has not.
+    /// A number that follows from the key, so that a process that starts again knows who speaks to a session that it has not.
     fn free_index(&self, key: &plan::PublicKey, old: Option<&Self>) -> u32 {
         let [a, b, c, ..] = *key.as_bytes();
         let first = u32::from_le_bytes([a, b, c, 0]) & (GENERATION - 1);
@@ -236,7 +236,7 @@ mod tests {
         let [old, new] = [&before, &after].map(|roster| Arc::clone(roster.by_key(one.key.as_bytes()).unwrap()));
         assert!(Arc::ptr_eq(&old, &new));
         assert_eq!(Roster::new(&mesh(Vec::new()), false, Some(&after)).peers().count(), 0);
-        // A process that starts anew knows whom a number was given to, and that it was not given by this one.
+        // A process that starts again knows whom a number was given to, and that it was not given by this one.
         let successor = Roster::new(&mesh(vec![one]), true, None);
         let number = old.index << 8 | 5;
         assert_eq!(successor.by_session(number).unwrap().key, old.key);

@@ -60,7 +60,7 @@ fn to_apply_a_plan_again_changes_nothing() {
     host.apply();
     assert_eq!(state(&host), before);
     let links_before = before.split("table ip skein").next().unwrap();
-    // A daemon that starts anew finds what the one before it left.
+    // A daemon that starts again finds what the one before it left.
     let links = |host: &Host| state(host).split("table ip skein").next().unwrap().to_owned();
     host.firewall = Firewall::default();
     host.apply();
@@ -124,7 +124,7 @@ fn source_ranges_keep_others_out() {
 }
 
 #[test]
-fn a_client_stays_where_it_was_for_its_time_also_when_others_come_and_a_daemon_starts_anew() {
+fn a_client_stays_where_it_was_for_its_time_also_when_others_come_and_a_daemon_starts_again() {
     let (_lan, mut host, _client) = host();
     let mut web = service("default/web", "10.95.0.10", &[A]);
     web.affinity = Some(Duration::from_secs(600));
@@ -157,7 +157,7 @@ fn a_client_stays_where_it_was_for_its_time_also_when_others_come_and_a_daemon_s
 }
 
 #[test]
-fn changes_lead_to_the_table_that_would_be_built_anew_and_never_replace_it() {
+fn changes_lead_to_the_table_that_would_be_built_again_and_never_replace_it() {
     let (_lan, mut host, other) = host();
     let mut sticky = service("default/sticky", "10.95.0.11", &[A, B]);
     sticky.affinity = Some(Duration::from_secs(600));
@@ -213,10 +213,10 @@ fn changes_lead_to_the_table_that_would_be_built_anew_and_never_replace_it() {
     for plan in [full.clone(), moved, empty, full] {
         host.plan = plan;
         host.apply();
-        let mut anew = Firewall::default();
+        let mut again = Firewall::default();
         other.run(|| async {
-            let _ = anew.remove().await;
-            anew.apply(&host.plan).await.unwrap();
+            let _ = again.remove().await;
+            again.apply(&host.plan).await.unwrap();
         });
         assert_eq!(words(&host.netns), words(&other));
         assert_eq!(handle(&host), first, "the table was replaced");

@@ -22,7 +22,7 @@ pub const REVOKED: (&str, &str) = ("kube-system", "skein-revoked");
 pub struct Known {
     /// Who may do what.
     pub policy: Policy,
-    /// Bindings that were made apart with one name and different roles. Their roles and subjects merge one by one, so what they say
+    /// Bindings that were made concurrently with one name and different roles. Their roles and subjects merge one by one, so what they say
     /// together nobody was ever allowed to say: they give nothing until somebody settles it who may.
     contested: BTreeSet<ApiRef>,
     /// Users, and the moment (in seconds since the Unix epoch) up to which what was issued to them counts no more.
@@ -30,7 +30,7 @@ pub struct Known {
 }
 
 impl Known {
-    /// Whether a binding gives nothing since its role was set apart.
+    /// Whether a binding gives nothing since its role was set concurrently.
     #[must_use]
     pub fn is_contested(&self, binding: &ApiRef) -> bool {
         self.contested.contains(binding)

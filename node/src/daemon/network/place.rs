@@ -16,7 +16,7 @@ const OWNER: &str = "daemon.lock";
 
 /// The place, for as long as this lives.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct NetworkDirectory {
     /// Where the network's process finds its files.
     pub(super) directory: PathBuf,
     /// Whether what is there was left by a node of another cluster.
@@ -24,7 +24,7 @@ pub(super) struct Place {
     _lock: Flock<File>,
 }
 
-impl Place {
+impl NetworkDirectory {
     /// Takes the place in this network namespace.
     ///
     /// # Errors
@@ -49,7 +49,7 @@ impl Place {
         let was_others = !before.is_empty() && *before != cluster.to_string();
         let now = format!("{cluster} {}", data_dir.display());
         lock.rewind().and_then(|()| lock.set_len(0)).and_then(|()| lock.write_all(now.as_bytes())).map_err(unusable)?;
-        Ok(Place { directory, was_others, _lock: lock })
+        Ok(NetworkDirectory { directory, was_others, _lock: lock })
     }
 }
 
@@ -61,7 +61,9 @@ mod tests {
     #[test]
     fn one_daemon_has_the_place_and_the_next_one_knows_whose_it_was() {
         let run = tempfile::tempdir().unwrap();
-        let take = |cluster, dir: &str| Place::take_in(run.path().join("n"), &ClusterId([cluster; 16]), Path::new(dir));
+        let take = |cluster, dir: &str| {
+            NetworkDirectory::take_in(run.path().join("n"), &ClusterId([cluster; 16]), Path::new(dir))
+        };
         let first = take(1, "/var/lib/skein").unwrap();
         assert!(!first.was_others);
         assert_eq!(fs::metadata(&first.directory).unwrap().mode() & 0o777, 0o700);

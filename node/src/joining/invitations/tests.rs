@@ -102,7 +102,7 @@ fn a_guess_that_is_never_proved_counts_as_one() {
     // All tries are under way: a fourth would be one guess too many.
     assert_eq!(world.ask(4, code), Err(Refusal::Busy));
     assert_eq!(world.standing().over, None);
-    world.now += SESSION_LIFE;
+    world.now += SESSION_LIFETIME;
     assert_eq!(world.ask(4, code), Err(Refusal::None));
     assert_eq!(world.standing().over, Some(Over::Guessed));
 }

@@ -66,7 +66,7 @@ impl Connection {
         self.connect().await
     }
 
-    /// Connects anew: an engine that was restarted may be another one.
+    /// Connects again: an engine that was restarted may be another one.
     pub(crate) async fn connect(&self) -> Result<Docker, String> {
         *self.lock() = None;
         let unanswered = |why: String| format!("no Docker engine answers at {}: {why}", self.address);

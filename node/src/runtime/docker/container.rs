@@ -20,7 +20,7 @@ const LABEL_WRITE: &str = "skein.dev/write";
 const LABEL_BOOT: &str = "skein.dev/boot";
 const LABEL_POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 const LABEL_POD_NAME: &str = "io.kubernetes.pod.name";
-/// How often a container's processor time is given out anew, in microseconds, as by a kubelet.
+/// How often a container's processor time is given out again, in microseconds, as by a kubelet.
 const CPU_PERIOD_US: i64 = 100_000;
 /// The most of it for each period, in microseconds: more than any machine has, and what the kernel still takes.
 const CPU_QUOTA_LIMIT_US: i64 = 1 << 40;
@@ -31,14 +31,14 @@ const HOSTNAME_BYTES: usize = 63;
 
 /// Whose containers are meant. Nothing without both labels is ever listed or touched.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Owner {
+pub(super) struct NodeLabels {
     pub(super) cluster: String,
     pub(super) node: String,
     /// This start of the machine.
     pub(super) boot: String,
 }
 
-impl Owner {
+impl NodeLabels {
     /// A filter for the engine's lists: ours alone, and `id` alone if it is given.
     pub(super) fn filter(&self, id: Option<&ContainerRef>) -> HashMap<String, Vec<String>> {
         let mut labels = vec![format!("{LABEL_CLUSTER}={}", self.cluster), format!("{LABEL_NODE}={}", self.node)];
@@ -87,7 +87,7 @@ pub(super) fn name(spec: &ContainerSpec) -> String {
 }
 
 /// What the engine is asked to create. `network_of` is the engine's id of the container whose network is shared.
-pub(super) fn create_body(owner: &Owner, spec: &ContainerSpec, network_of: Option<&str>) -> ContainerCreateBody {
+pub(super) fn create_body(owner: &NodeLabels, spec: &ContainerSpec, network_of: Option<&str>) -> ContainerCreateBody {
     let filled = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
     let own_network = network_of.is_none() && !spec.host_network;
     let (exposed, bindings) = if own_network { ports(spec) } else { (Vec::new(), PortMap::new()) };
@@ -218,7 +218,7 @@ fn ports(spec: &ContainerSpec) -> (Vec<String>, PortMap) {
 }
 
 /// What the agent is told of a container. `None` for one that is not ours.
-pub(super) fn info(owner: &Owner, found: &ContainerInspectResponse, ip: Option<String>) -> Option<ContainerInfo> {
+pub(super) fn info(owner: &NodeLabels, found: &ContainerInspectResponse, ip: Option<String>) -> Option<ContainerInfo> {
     let config = found.config.as_ref()?;
     let id = owner.container(config.labels.as_ref())?;
     let label = |name: &str| config.labels.as_ref().and_then(|labels| labels.get(name)).cloned().unwrap_or_default();
@@ -288,8 +288,8 @@ mod tests {
     use skein_core::runtime::network::HOLDER;
     use skein_core::runtime::{Port, Security};
 
-    fn owner() -> Owner {
-        Owner { cluster: "c".to_owned(), node: "n".to_owned(), boot: "b".to_owned() }
+    fn owner() -> NodeLabels {
+        NodeLabels { cluster: "c".to_owned(), node: "n".to_owned(), boot: "b".to_owned() }
     }
 
     fn spec() -> ContainerSpec {
@@ -331,7 +331,7 @@ mod tests {
     fn labels_lead_back_to_the_container_for_its_owner_alone() {
         let labels = owner().labels(&spec());
         assert_eq!(owner().container(Some(&labels)), Some(spec().id));
-        let other = Owner { node: "m".to_owned(), ..owner() };
+        let other = NodeLabels { node: "m".to_owned(), ..owner() };
         assert_eq!(other.container(Some(&labels)), None);
         assert_eq!(owner().container(None), None);
         // A node that could not stop its containers tells people to remove them by this label.
@@ -341,7 +341,7 @@ mod tests {
     #[test]
     fn what_was_made_before_the_machine_was_started_is_told_unless_it_runs() {
         let made = |boot: &str, status| {
-            let labels = Owner { boot: boot.to_owned(), ..owner() }.labels(&spec());
+            let labels = NodeLabels { boot: boot.to_owned(), ..owner() }.labels(&spec());
             let config = ContainerConfig { labels: Some(labels), ..ContainerConfig::default() };
             let state = EngineState { status: Some(status), ..EngineState::default() };
             let found = ContainerInspectResponse { config: Some(config), state: Some(state), ..Default::default() };

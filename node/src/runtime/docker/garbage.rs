@@ -32,7 +32,7 @@ pub(super) struct Images {
 }
 
 impl Images {
-    /// What earlier lives of the daemon have pulled. If that cannot be read it is forgotten, and stays on the node.
+    /// What earlier runs of the daemon have pulled. If that cannot be read it is forgotten, and stays on the node.
     pub(super) fn open(data_dir: &Path) -> Images {
         let file = data_dir.join(FILE);
         let pulled = std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());

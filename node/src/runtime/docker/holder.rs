@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::super::engine::StartError;
 use super::connection::Address;
-use super::container::{self, Owner};
+use super::container::{self, NodeLabels};
 use super::{DockerEngine, installed, pause, words};
 
 /// The address that it was made for.
@@ -114,7 +114,7 @@ fn spec(network: &PodNetwork) -> ContainerSpec {
     }
 }
 
-fn create_body(owner: &Owner, network: &PodNetwork) -> ContainerCreateBody {
+fn create_body(owner: &NodeLabels, network: &PodNetwork) -> ContainerCreateBody {
     let mut body = container::create_body(owner, &spec(network), None);
     let said = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
     body.host_config = body.host_config.map(|host| HostConfig {
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn it_has_no_network_of_the_engines_and_the_names_and_labels_of_its_pod() {
-        let owner = Owner { cluster: "c".to_owned(), node: "n".to_owned(), boot: "b".to_owned() };
+        let owner = NodeLabels { cluster: "c".to_owned(), node: "n".to_owned(), boot: "b".to_owned() };
         let body = create_body(&owner, &network());
         assert_eq!(owner.container(body.labels.as_ref()), Some(network().id));
         assert_eq!(body.hostname.as_deref(), Some("web-0"));

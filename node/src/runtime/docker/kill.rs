@@ -7,7 +7,7 @@ use bollard::query_parameters::{InspectContainerOptions, KillContainerOptions, L
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::container::Owner;
+use super::container::NodeLabels;
 use super::{DockerClient, holder, words};
 
 /// A container that runs.
@@ -42,7 +42,7 @@ impl DockerClient {
         known: &BTreeMap<String, Running>,
     ) -> Result<BTreeMap<String, Running>, String> {
         let docker = self.0.docker().await?;
-        let owner = Owner { cluster: cluster.to_owned(), node: node.to_owned(), boot: String::new() };
+        let owner = NodeLabels { cluster: cluster.to_owned(), node: node.to_owned(), boot: String::new() };
         let options = ListContainersOptions { filters: Some(owner.filter(None)), ..ListContainersOptions::default() };
         let mut running = BTreeMap::new();
         for summary in docker.list_containers(Some(options)).await.map_err(|error| words::of(&error))? {

@@ -2,7 +2,7 @@
 
 /// A page of a server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct ProbeUrl {
     pub(super) https: bool,
     /// A name or an address, without brackets.
     pub(super) host: String,
@@ -11,10 +11,10 @@ pub(super) struct Place {
     pub(super) path: String,
 }
 
-impl Place {
-    pub(super) fn new(https: bool, host: &str, port: u16, path: &str) -> Place {
+impl ProbeUrl {
+    pub(super) fn new(https: bool, host: &str, port: u16, path: &str) -> ProbeUrl {
         let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-        Place { https, host: host.to_owned(), port, path }
+        ProbeUrl { https, host: host.to_owned(), port, path }
     }
 
     /// Host and port, as a request names them.
@@ -26,7 +26,7 @@ impl Place {
     }
 
     /// Where a `Location` leads to from here; `None` if that is not HTTP, or makes no sense.
-    pub(super) fn follow(&self, location: &str) -> Option<Place> {
+    pub(super) fn follow(&self, location: &str) -> Option<ProbeUrl> {
         let location = escaped(location.split('#').next().unwrap_or_default());
         let (https, rest) = match scheme(&location) {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),
@@ -35,7 +35,7 @@ impl Place {
             None => (self.https, location.as_str()),
         };
         let Some(rest) = rest.strip_prefix("//") else {
-            return Some(Place { path: self.beside(rest), ..self.clone() });
+            return Some(ProbeUrl { path: self.beside(rest), ..self.clone() });
         };
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let (_, authority) = authority.rsplit_once('@').unwrap_or(("", authority));
@@ -48,7 +48,7 @@ impl Place {
             "" => 80,
             port => port.parse().ok()?,
         };
-        (!host.is_empty()).then(|| Place::new(https, host, port, &without_dots(path)))
+        (!host.is_empty()).then(|| ProbeUrl::new(https, host, port, &without_dots(path)))
     }
 
     /// A path that is given relative to this one.
@@ -113,7 +113,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn led(location: &str) -> Option<String> {
-        let place = Place::new(false, "10.0.0.1", 8080, "/a/b?c=d").follow(location)?;
+        let place = ProbeUrl::new(false, "10.0.0.1", 8080, "/a/b?c=d").follow(location)?;
         Some(format!("{}://{}{}", if place.https { "https" } else { "http" }, place.authority(), place.path))
     }
 
@@ -141,7 +141,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_location_is_read(location in ".{0,60}") {
-            if let Some(place) = Place::new(true, "h", 1, "").follow(&location) {
+            if let Some(place) = ProbeUrl::new(true, "h", 1, "").follow(&location) {
                 prop_assert!(place.path.starts_with('/') && place.path.is_ascii());
             }
         }

@@ -16,7 +16,7 @@ fn volume(name: &str, kind: VolumeKind) -> VolumeSpec {
 fn mount(volume: &str, sub_path: &str) -> Mount {
     Mount {
         volume: volume.to_owned(),
-        place: Place::Disk,
+        place: VolumeLocation::Disk,
         path: "/v".to_owned(),
         sub_path: sub_path.to_owned(),
         read_only: false,
@@ -80,7 +80,7 @@ fn the_folder_of_a_claim_outlives_the_pods_that_use_it() {
         let (path, kind) = (path.to_owned(), "DirectoryOrCreate".to_owned());
         [volume("v", VolumeKind::Host { path, kind })]
     };
-    let mounted = Mount { place: Place::Host("claims/shop_data_u".to_owned()), ..mount("v", "") };
+    let mounted = Mount { place: VolumeLocation::Host("claims/shop_data_u".to_owned()), ..mount("v", "") };
     store.write("u1", &claimed("claims/shop_data_u")).unwrap();
     let at = store.source("u1", &mounted).unwrap();
     assert_eq!(at, dir.path().join("claims/shop_data_u"));
@@ -150,7 +150,7 @@ fn what_belongs_in_memory_is_in_memory() {
     let node = format!("test{}", std::process::id());
     let store = VolumeStore::new(dir.path(), &node);
     store.write("u1", &[volume("m", VolumeKind::Empty { memory: true })]).unwrap();
-    let at = store.source("u1", &Mount { place: Place::Memory, ..mount("m", "") }).unwrap();
+    let at = store.source("u1", &Mount { place: VolumeLocation::Memory, ..mount("m", "") }).unwrap();
     assert!(at.starts_with("/dev/shm") && at.is_dir());
     store.remove("u1").unwrap();
     fs::remove_dir(at.parent().unwrap().parent().unwrap()).unwrap();
@@ -196,7 +196,7 @@ fn tokens_are_signed_each_time_swapped_at_once_and_kept_from_disks() {
     let why = store.write("u1", &[with_token(false)]).unwrap_err();
     assert!(why.ends_with("a token is not written to a disk"), "{why}");
     store.write("u1", &[with_token(true)]).unwrap();
-    let mount = Mount { place: Place::Memory, ..mount("kube-api-access-abcde", "") };
+    let mount = Mount { place: VolumeLocation::Memory, ..mount("kube-api-access-abcde", "") };
     let at = store.source("u1", &mount).unwrap();
     let read = |file: &str| fs::read_to_string(at.join(file)).unwrap();
     assert_eq!((read("token"), read("ca.crt")), ("robot 0".to_owned(), "PEM".to_owned()));

@@ -26,7 +26,7 @@ impl Target for Door {
         self.0.hear(input).into()
     }
 
-    fn begin_anew(&mut self) {
+    fn begin_again(&mut self) {
         self.0 = fuzz::Door::default();
     }
 }

@@ -139,7 +139,7 @@ pub fn play<O: Orchestrator>(side: &O) -> Outcome<BTreeMap<Metric, f64>> {
     Ok(figures)
 }
 
-/// Takes all replicas away and asks for them anew. Returns how long it took until they ran.
+/// Takes all replicas away and asks for them again. Returns how long it took until they ran.
 fn fresh<O: Orchestrator>(side: &O) -> Outcome<Duration> {
     side.remove()?;
     let none = || exactly(side, &HOSTS, 0);

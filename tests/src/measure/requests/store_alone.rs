@@ -4,9 +4,9 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use skein_crdt_state::keyring::{DataKey, EpochId, Keyring};
-use skein_crdt_state::memo::MemoLimits;
+use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::store::new_cluster;
-use skein_crdt_state::{Edit, Identity, Kind, Memo, ObjectKey, Received, Scalar, Store};
+use skein_crdt_state::{Edit, Identity, Kind, MergeCache, ObjectKey, Received, Scalar, Store};
 use skein_gossip::{Keypair, Now};
 
 use super::{LISTED, VALUE_BYTES};
@@ -91,7 +91,7 @@ fn store(secret: u8) -> Store {
             layout_version: 1,
             keyring: Keyring::new(EpochId([1; 16]), DataKey::new([1; 32])),
         },
-        Memo::new(MemoLimits::DAEMON),
+        MergeCache::new(MergeCacheLimits::DAEMON),
     )
 }
 

@@ -18,7 +18,7 @@ use crate::runtime::{ContainerInfo, ContainerRef, ContainerState, Exit};
 use crate::status::{ContainerPhase, ContainerStatus, Phase, PodStatus};
 
 impl Pod {
-    /// Takes over what an earlier life of this daemon left: the containers that the engine has, and the last report.
+    /// Takes over what an earlier run of this daemon left: the containers that the engine has, and the last report.
     pub(in crate::agent) fn resume(
         &mut self,
         found: &[ContainerInfo],
@@ -75,7 +75,7 @@ impl Pod {
         self.leftovers.extend(attempts.into_values().flatten().map(|info| Instance::found(info, ctx)));
         self.note_networks();
         self.compare_images();
-        self.begin_anew();
+        self.begin_again();
         if !found.is_empty() {
             self.admission = Admission::Admitted;
         }
@@ -112,7 +112,7 @@ impl Pod {
         }
         self.note_networks();
         self.compare_images();
-        self.begin_anew();
+        self.begin_again();
     }
 
     /// Compares with a list that was asked for when nothing was under way for the containers that it may speak of.

@@ -1,4 +1,4 @@
-//! The images of a pod's containers: asks for them, says why one cannot be had, and makes a container anew whose image is changed.
+//! The images of a pod's containers: asks for them, says why one cannot be had, and makes a container again whose image is changed.
 
 use std::sync::Arc;
 use std::time::Duration;

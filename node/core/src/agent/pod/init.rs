@@ -25,7 +25,7 @@ impl Pod {
     pub(super) fn turn(&self) -> Turn {
         let ran = self.containers.iter().any(|container| !container.never_ran());
         let is_over = self.containers.iter().all(|container| container.finished().is_some());
-        if self.init.is_empty() || (ran && !self.anew) || is_over {
+        if self.init.is_empty() || (ran && !self.again) || is_over {
             return Turn::Main;
         }
         match (0..self.init.len()).find(|n| !self.is_passed(*n)) {
@@ -49,11 +49,11 @@ impl Pod {
 
     /// The pod was found. If none of its containers ran since the machine was last started, all its init containers run
     /// again, as with a kubelet that finds the pod's sandbox gone: what they filled may have been in memory.
-    pub(super) fn begin_anew(&mut self) {
+    pub(super) fn begin_again(&mut self) {
         if self.template.is_none() || self.containers.iter().any(Container::ran_since_boot) {
             return;
         }
-        self.anew = true;
+        self.again = true;
         self.init.iter_mut().filter(|container| !container.ran_since_boot()).for_each(Container::redo);
     }
 
@@ -94,7 +94,7 @@ impl Pod {
         true
     }
 
-    /// Has the volumes laid out, or written anew. Says whether containers may start.
+    /// Has the volumes laid out, or written again. Says whether containers may start.
     pub(super) fn prepare_volumes(&mut self, ctx: &mut Context<'_>) -> bool {
         let Some(template) = self.template.clone() else { return true };
         if self.has_ended() && self.volumes.are_laid_out() {

@@ -278,7 +278,7 @@ impl Pod {
     }
 
     /// Starts those again that were told an address which the pod has no more.
-    pub(in crate::agent) fn tell_address_anew(&mut self, ctx: &mut Context<'_>) {
+    pub(in crate::agent) fn tell_address_again(&mut self, ctx: &mut Context<'_>) {
         let long_running: Vec<At> = self.long_running().collect();
         for at in long_running {
             if self.is_container_misled(at) {

@@ -11,7 +11,7 @@ use crate::model::pod::volume::{
 };
 use crate::model::pod::{Container, PodSpec};
 use crate::model::source::{SourceKind, SourceName, Sources};
-use crate::runtime::{FileSpec, Mount, Place, Propagation, TokenSpec, VolumeKind, VolumeSpec};
+use crate::runtime::{FileSpec, Mount, Propagation, TokenSpec, VolumeKind, VolumeLocation, VolumeSpec};
 
 /// The most files of one volume.
 const MAX_FILES: usize = 4096;
@@ -36,7 +36,7 @@ pub(in crate::agent) fn volumes(pod: &PodFields<'_>) -> Result<Arc<[VolumeSpec]>
 /// What a container mounts.
 ///
 /// # Errors
-/// When it names a volume that the pod does not have, which only a merge of edits made apart can leave, a claim that has no folder here, or
+/// When it names a volume that the pod does not have, which only a merge of edits made concurrently can leave, a claim that has no folder here, or
 /// a variable that is not in `env`.
 pub(in crate::agent) fn mounts(
     container: &Container,
@@ -51,19 +51,19 @@ pub(in crate::agent) fn mounts(
         let is_files = is_files(volume);
         let claimed = volume.persistent_volume_claim.as_ref().filter(|_| volume.host_path.is_none());
         let place = match claimed.map(|claimed| source_of(claimed, sources)).transpose()? {
-            Some(VolumeSource::Folder(folder)) => Place::Host(folder.path),
-            Some(VolumeSource::Nfs(export)) => Place::Nfs(export),
+            Some(VolumeSource::Folder(folder)) => VolumeLocation::Host(folder.path),
+            Some(VolumeSource::Nfs(export)) => VolumeLocation::Nfs(export),
             None => place(volume),
         };
         let is_read_only = claimed.is_some_and(|claimed| claimed.read_only)
-            || matches!(&place, Place::Nfs(export) if export.read_only);
+            || matches!(&place, VolumeLocation::Nfs(export) if export.read_only);
         Ok(Mount {
             volume: mount.name.clone(),
             place,
             // Engines take none that is relative, and Kubernetes does.
             path: format!("/{}", mount.mount_path.trim_start_matches('/')),
             sub_path: sub_path(mount, env)?,
-            // What the system writes it may write anew at any time.
+            // What the system writes it may write again at any time.
             read_only: mount.read_only || is_files || is_read_only,
             propagation: match mount.mount_propagation.as_str() {
                 "HostToContainer" => Propagation::FromHost,
@@ -105,12 +105,12 @@ fn is_files(volume: &Volume) -> bool {
             || volume.projected.is_some())
 }
 
-fn place(volume: &Volume) -> Place {
+fn place(volume: &Volume) -> VolumeLocation {
     if let Some(host) = &volume.host_path {
-        return Place::Host(host.path.clone());
+        return VolumeLocation::Host(host.path.clone());
     }
     if let Some(export) = &volume.nfs {
-        return Place::Nfs(export.clone());
+        return VolumeLocation::Nfs(export.clone());
     }
     let secret = |volume: &Volume| {
         let mut sources = volume.projected.iter().flat_map(|projected| &projected.sources);
@@ -121,7 +121,7 @@ fn place(volume: &Volume) -> Place {
         true => secret(volume),
         false => volume.empty_dir.as_ref().is_some_and(|dir| dir.medium == "Memory"),
     };
-    if memory { Place::Memory } else { Place::Disk }
+    if memory { VolumeLocation::Memory } else { VolumeLocation::Disk }
 }
 
 fn kind(volume: &Volume, pod: &PodFields<'_>) -> Result<VolumeKind, String> {
@@ -141,7 +141,7 @@ fn kind(volume: &Volume, pod: &PodFields<'_>) -> Result<VolumeKind, String> {
     if volume.nfs.is_some() {
         return Ok(VolumeKind::Nfs);
     }
-    let memory = place(volume) == Place::Memory;
+    let memory = place(volume) == VolumeLocation::Memory;
     let mut files = Files::new();
     if let Some(of) = &volume.config_map {
         keys(SourceKind::ConfigMap, of, of.default_mode, pod, &mut files)?;
@@ -364,12 +364,15 @@ mod tests {
             let mount = mounts(&pod.spec.containers[0], &pod.spec, &Sources::default(), &[]).unwrap().remove(0);
             (mount.place, mount.read_only)
         };
-        assert_eq!(place_of(json!({"name": "v", "secret": {"secretName": "s"}})), (Place::Memory, true));
-        assert_eq!(place_of(json!({"name": "v", "configMap": {"name": "s"}})), (Place::Disk, true));
-        assert_eq!(place_of(json!({"name": "v", "emptyDir": {"medium": "Memory"}})), (Place::Memory, false));
-        assert_eq!(place_of(json!({"name": "v", "emptyDir": {}})), (Place::Disk, false));
-        assert_eq!(place_of(json!({"name": "v", "hostPath": {"path": "/h"}})), (Place::Host("/h".into()), false));
+        assert_eq!(place_of(json!({"name": "v", "secret": {"secretName": "s"}})), (VolumeLocation::Memory, true));
+        assert_eq!(place_of(json!({"name": "v", "configMap": {"name": "s"}})), (VolumeLocation::Disk, true));
+        assert_eq!(place_of(json!({"name": "v", "emptyDir": {"medium": "Memory"}})), (VolumeLocation::Memory, false));
+        assert_eq!(place_of(json!({"name": "v", "emptyDir": {}})), (VolumeLocation::Disk, false));
+        assert_eq!(
+            place_of(json!({"name": "v", "hostPath": {"path": "/h"}})),
+            (VolumeLocation::Host("/h".into()), false)
+        );
         let nfs = place_of(json!({"name": "v", "nfs": {"server": "nas", "path": "/a", "readOnly": true}}));
-        assert!(matches!(nfs, (Place::Nfs(export), true) if export.server == "nas"));
+        assert!(matches!(nfs, (VolumeLocation::Nfs(export), true) if export.server == "nas"));
     }
 }

@@ -1,4 +1,4 @@
-//! When the tokens among a pod's files are signed anew: well before they end, at once when it is asked for, and again when the
+//! When the tokens among a pod's files are signed again: well before they end, at once when it is asked for, and again when the
 //! clock on the wall has gone elsewhere than time has. What is in them is rendered beside; the runtime has them signed.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use skein_gossip::{Instant, Now};
 use crate::agent::Context;
 use crate::runtime::{VolumeKind, VolumeSpec};
 
-/// A token is signed anew once it is this old, however long it is valid, as by the kubelet.
+/// A token is signed again once it is this old, however long it is valid, as by the kubelet.
 const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 /// ..or once this much of its life has passed, in hundredths.
 const MAX_SPENT: u32 = 80;
@@ -25,7 +25,7 @@ pub(super) struct Signed {
     at: Now,
     /// How long they are good for.
     lasts: Duration,
-    /// How often it had been asked to sign all anew.
+    /// How often it had been asked to sign all again.
     round: u64,
 }
 
@@ -37,7 +37,7 @@ impl Signed {
         Some(Signed { at: ctx.now, lasts: good_for(life).saturating_sub(early), round: ctx.signing_round })
     }
 
-    /// Whether they are to be signed anew.
+    /// Whether they are to be signed again.
     pub(super) fn is_due(&self, ctx: &Context<'_>) -> bool {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let went_back = ctx.now.wall_ms.saturating_add(ms(LOOK_AGAIN)) < self.at.wall_ms;
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_signed_anew_before_four_fifths_of_its_life_and_every_day() {
+    fn a_token_is_signed_again_before_four_fifths_of_its_life_and_every_day() {
         assert_eq!(good_for(Duration::from_secs(600)), Duration::from_secs(480));
         assert_eq!(good_for(Duration::from_secs(24 * 3600)), Duration::from_secs(69_120));
         assert_eq!(good_for(Duration::from_secs(365 * 24 * 3600)), Duration::from_secs(24 * 3600));

@@ -40,10 +40,11 @@ pub(crate) fn own_pod(
     let (slot_kind, name) = (Kind::new(SLOT_KIND), host.id.to_string());
     let revisions: Vec<&Arc<ObjectState>> =
         store.children(key).filter(|child| child.key().kind().as_str() == REVISION_KIND).collect();
-    let slot_of = |revision: &&Arc<ObjectState>| store.current_life(&revision.key().name_of_child(&slot_kind, &name));
+    let slot_of =
+        |revision: &&Arc<ObjectState>| store.current_incarnation(&revision.key().name_of_child(&slot_kind, &name));
     let slots: Vec<ObjectKey> = revisions.iter().filter_map(slot_of).collect();
     let needs = &spec.common.template.needs;
-    if spec.common.closing || !runs_on(needs, host.name, host.labels, host.taints, !slots.is_empty()) {
+    if spec.common.terminating || !runs_on(needs, host.name, host.labels, host.taints, !slots.is_empty()) {
         return (slots.into_iter().map(|key| Step::Delete { key }).collect(), None);
     }
     let in_force = format!("{}-{}", key.name(), spec.common.template_hash);

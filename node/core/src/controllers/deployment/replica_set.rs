@@ -3,7 +3,7 @@
 use skein_crdt_state::{Edit, Scalar, path};
 
 use super::super::Step;
-use super::super::draft::Draft;
+use super::super::builder::PlanBuilder;
 use super::super::history::next_revision;
 use super::{Deployment, SOURCE};
 use crate::model::template::TEMPLATE_HASH_LABEL;
@@ -13,7 +13,7 @@ use crate::model::workload::{CHANGE_CAUSE_ANNOTATION, REVISION_ANNOTATION};
 const MAX_FIELDS_NAMED: usize = 5;
 
 /// Makes the ReplicaSet of the Deployment's template. Its slots come in the same plan.
-pub(super) fn create(draft: &mut Draft<'_>, deployment: Deployment<'_>) {
+pub(super) fn create(builder: &mut PlanBuilder<'_>, deployment: Deployment<'_>) {
     let spec = deployment.spec;
     if !spec.contested.is_empty() {
         let named: Vec<&str> = spec.contested.iter().take(MAX_FIELDS_NAMED).map(|path| &**path).collect();
@@ -21,7 +21,7 @@ pub(super) fn create(draft: &mut Draft<'_>, deployment: Deployment<'_>) {
             "the template was edited on two sides apart, so nobody wrote it as it is now rolled out; both wrote {}",
             named.join(", ")
         );
-        draft.event(deployment.key, true, "TemplateMerged", message, SOURCE);
+        builder.event(deployment.key, true, "TemplateMerged", message, SOURCE);
     }
     let mut leaves = spec.copied.clone();
     // An empty map is one leaf, which must not stay beside the label that comes into it.
@@ -42,5 +42,5 @@ pub(super) fn create(draft: &mut Draft<'_>, deployment: Deployment<'_>) {
         set("metadata.annotations", CHANGE_CAUSE_ANNOTATION, &spec.change_cause);
     }
     let edits = leaves.into_iter().map(|(path, value)| Edit { path, value: Some(value) }).collect();
-    draft.objects.push(Step::Create { name: deployment.current.name_key(), edits });
+    builder.objects.push(Step::Create { name: deployment.current.name_key(), edits });
 }

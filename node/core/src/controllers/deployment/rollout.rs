@@ -11,7 +11,7 @@ use skein_crdt_state::ObjectKey;
 use skein_gossip::Instant;
 use skein_gossip::planted::{self, Bug};
 
-use super::super::draft::Draft;
+use super::super::builder::PlanBuilder;
 use super::Deployment;
 use crate::model::workload::DeploymentSpec;
 use crate::view::{Availability, PodSetView, PodView, SlotView, View};
@@ -63,13 +63,13 @@ impl Tally {
 
     fn remove<'v>(
         &mut self,
-        draft: &mut Draft<'v>,
+        builder: &mut PlanBuilder<'v>,
         deployment: Deployment<'v>,
         set: &'v PodSetView,
         slot: &'v SlotView,
     ) {
-        let available = is_available(draft, deployment, slot);
-        if !draft.end_slot(slot, set, deployment.key) {
+        let available = is_available(builder, deployment, slot);
+        if !builder.end_slot(slot, set, deployment.key) {
             return;
         }
         if let Some((_, to)) = self.slots.get_mut(&set.key) {
@@ -88,14 +88,14 @@ impl Tally {
 
 /// A rolling update: how many slots the current ReplicaSet gains.
 pub(super) fn roll<'v>(
-    draft: &mut Draft<'v>,
+    builder: &mut PlanBuilder<'v>,
     deployment: Deployment<'v>,
     current: Option<&'v PodSetView>,
     tally: &mut Tally,
 ) -> usize {
     let (replicas, surge, floor) = bounds(deployment.spec);
     if let Some(current) = current {
-        shrink(draft, deployment, current, replicas, floor, tally);
+        shrink(builder, deployment, current, replicas, floor, tally);
     }
     let key = current.map_or(deployment.current, |set| &set.key);
     let total = tally.total();
@@ -108,9 +108,9 @@ pub(super) fn roll<'v>(
     old.sort_by_key(|set| (set.spec.revision, set.spec.born, &set.key));
     for set in old {
         for slot in set.slots.iter().rev() {
-            let available = is_available(draft, deployment, slot);
+            let available = is_available(builder, deployment, slot);
             if budget > 0 && (!available || tally.available() > floor) {
-                tally.remove(draft, deployment, set, slot);
+                tally.remove(builder, deployment, set, slot);
                 budget -= 1;
             }
         }
@@ -120,7 +120,7 @@ pub(super) fn roll<'v>(
 
 /// Recreate: all old pods end, then the new ones start.
 pub(super) fn recreate<'v>(
-    draft: &mut Draft<'v>,
+    builder: &mut PlanBuilder<'v>,
     deployment: Deployment<'v>,
     current: Option<&'v PodSetView>,
     tally: &mut Tally,
@@ -128,19 +128,19 @@ pub(super) fn recreate<'v>(
     let key = current.map_or(deployment.current, |set| &set.key);
     let replicas = deployment.spec.replicas as usize;
     if let Some(current) = current {
-        shrink(draft, deployment, current, replicas, 0, tally);
+        shrink(builder, deployment, current, replicas, 0, tally);
     }
     let old: Vec<&PodSetView> = deployment.replica_sets.iter().filter(|set| set.key != *key).collect();
     let mut ended = true;
     for set in old {
         for slot in set.slots.iter().rev() {
             ended = false;
-            tally.remove(draft, deployment, set, slot);
+            tally.remove(builder, deployment, set, slot);
         }
     }
     let (own, all) = (format!("{key}/"), format!("{}/", deployment.key));
     let lingers = |slot: &String| slot.starts_with(&all) && !slot.starts_with(&own);
-    if !ended || draft.view.lingering.iter().any(lingers) {
+    if !ended || builder.view.lingering.iter().any(lingers) {
         return 0;
     }
     let missing = replicas.saturating_sub(tally.slots_of(key));
@@ -149,7 +149,7 @@ pub(super) fn recreate<'v>(
 
 /// A paused Deployment, or one without a valid template, is scaled and nothing else: its newest ReplicaSet grows, its
 /// oldest shrink first.
-pub(super) fn hold<'v>(draft: &mut Draft<'v>, deployment: Deployment<'v>, tally: &mut Tally) -> usize {
+pub(super) fn hold<'v>(builder: &mut PlanBuilder<'v>, deployment: Deployment<'v>, tally: &mut Tally) -> usize {
     let (replicas, surge, floor) = bounds(deployment.spec);
     let Some(newest) = newest(deployment) else { return 0 };
     let mut sets: Vec<&PodSetView> = deployment.replica_sets.iter().collect();
@@ -160,7 +160,7 @@ pub(super) fn hold<'v>(draft: &mut Draft<'v>, deployment: Deployment<'v>, tally:
     for set in sets {
         let surplus = tally.total().saturating_sub(most);
         let keep = tally.slots_of(&set.key).saturating_sub(surplus);
-        shrink(draft, deployment, set, keep, floor, tally);
+        shrink(builder, deployment, set, keep, floor, tally);
     }
     let missing = replicas.saturating_sub(tally.total());
     tally.grow(&newest.key, missing)
@@ -175,7 +175,7 @@ pub(super) fn newest(deployment: Deployment<'_>) -> Option<&PodSetView> {
 /// Takes a ReplicaSet's slots from the highest down until `keep` are left. One that is available waits while those that
 /// stay have not become available, unless there is no hope for them.
 fn shrink<'v>(
-    draft: &mut Draft<'v>,
+    builder: &mut PlanBuilder<'v>,
     deployment: Deployment<'v>,
     set: &'v PodSetView,
     keep: usize,
@@ -185,16 +185,16 @@ fn shrink<'v>(
     let kept = &set.slots[..keep.min(set.slots.len())];
     let hopes: Vec<Instant> = kept
         .iter()
-        .filter(|slot| !is_available(draft, deployment, slot))
-        .filter_map(|slot| hope(draft.view, slot.pod.as_ref()?))
+        .filter(|slot| !is_available(builder, deployment, slot))
+        .filter_map(|slot| hope(builder.view, slot.pod.as_ref()?))
         .collect();
     for slot in set.slots[kept.len()..].iter().rev() {
-        let available = is_available(draft, deployment, slot);
+        let available = is_available(builder, deployment, slot);
         if available && tally.available() <= floor && !hopes.is_empty() {
-            hopes.iter().for_each(|at| draft.look_again(*at));
+            hopes.iter().for_each(|at| builder.look_again(*at));
             continue;
         }
-        tally.remove(draft, deployment, set, slot);
+        tally.remove(builder, deployment, set, slot);
     }
 }
 
@@ -205,8 +205,8 @@ fn bounds(spec: &DeploymentSpec) -> (usize, usize, usize) {
     (replicas, surge as usize, spec.replicas.saturating_sub(unavailable) as usize)
 }
 
-fn is_available(draft: &Draft<'_>, deployment: Deployment<'_>, slot: &SlotView) -> bool {
-    draft.view.availability(slot.pod.as_ref(), deployment.spec.min_ready_seconds) == Availability::Yes
+fn is_available(builder: &PlanBuilder<'_>, deployment: Deployment<'_>, slot: &SlotView) -> bool {
+    builder.view.availability(slot.pod.as_ref(), deployment.spec.min_ready_seconds) == Availability::Yes
 }
 
 /// Until when a pod that is not available may be expected to become it.
@@ -216,10 +216,11 @@ fn hope(view: &View, pod: &PodView) -> Option<Instant> {
 }
 
 /// Looks again when a pod that is ready will have been for long enough.
-pub(super) fn wait_for_min_ready(draft: &mut Draft<'_>, deployment: Deployment<'_>) {
+pub(super) fn wait_for_min_ready(builder: &mut PlanBuilder<'_>, deployment: Deployment<'_>) {
     for slot in deployment.replica_sets.iter().flat_map(|set| &set.slots) {
-        if let Availability::From(at) = draft.view.availability(slot.pod.as_ref(), deployment.spec.min_ready_seconds) {
-            draft.look_again(at);
+        if let Availability::From(at) = builder.view.availability(slot.pod.as_ref(), deployment.spec.min_ready_seconds)
+        {
+            builder.look_again(at);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! What the end of a Job's pod means, and when the Job itself has ended.
 
 use super::{Job, Tally};
-use crate::controllers::draft::Draft;
+use crate::controllers::builder::PlanBuilder;
 use crate::model::job::{FailureAction, FailureMatch, FailureRule, JobEnd, JobSpec};
 use crate::slot::past::{Ended, Meaning};
 use crate::slot::pod_name;
@@ -83,8 +83,8 @@ fn is_disrupted(status: &PodStatus) -> bool {
 }
 
 /// How a Job ends now, if it does; if not, it is looked at again when its time is up.
-pub(super) fn end(draft: &mut Draft<'_>, job: Job<'_>, tally: &Tally) -> Option<JobEnd> {
-    let (spec, now_ms) = (job.spec, draft.view.now.wall_ms);
+pub(super) fn end(builder: &mut PlanBuilder<'_>, job: Job<'_>, tally: &Tally) -> Option<JobEnd> {
+    let (spec, now_ms) = (job.spec, builder.view.now.wall_ms);
     let failed = |reason: &str, message: &str| {
         Some(JobEnd { is_complete: false, reason: reason.to_owned(), message: message.to_owned(), at_ms: now_ms })
     };
@@ -100,7 +100,7 @@ pub(super) fn end(draft: &mut Draft<'_>, job: Job<'_>, tally: &Tally) -> Option<
     if due_ms.is_some_and(|due_ms| due_ms <= now_ms) {
         return failed("DeadlineExceeded", "Job was active longer than specified deadline");
     }
-    due_ms.iter().for_each(|due_ms| draft.look_again_at(*due_ms));
+    due_ms.iter().for_each(|due_ms| builder.look_again_at(*due_ms));
     let completions = spec.completions.unwrap_or(0);
     if spec.max_failed_indexes.is_some_and(|most| tally.given_up.len() > most as usize) {
         return failed("MaxFailedIndexesExceeded", "Job has exceeded the specified maximal number of failed indexes");

@@ -4,47 +4,47 @@ use skein_crdt_state::Kind;
 
 use super::StatefulSet;
 use crate::controllers::Step;
-use crate::controllers::draft::{Draft, made_by};
+use crate::controllers::builder::{PlanBuilder, made_by};
 use crate::model::volume_claim::VOLUME_CLAIM_KIND;
 use crate::scheduler::quotas::claim_refusal;
 
 impl StatefulSet<'_> {
     /// Whether all is there that the pod of a number claims. What is missing is made. What a quota refuses counts as there, so
     /// that there is a pod which waits for it and says why.
-    pub(super) fn has_claims(&self, draft: &mut Draft<'_>, ordinal: u32) -> bool {
+    pub(super) fn has_claims(&self, builder: &mut PlanBuilder<'_>, ordinal: u32) -> bool {
         let Some(namespace) = self.key.owner() else { return false };
         let mut has_all = true;
         for template in &self.spec.claims {
             let claim = template.claim(self.key.name(), &ordinal.to_string());
             let name = namespace.name_of_child(&Kind::new(VOLUME_CLAIM_KIND), &claim);
-            if draft.view.volume_claims.contains_key(&name) {
+            if builder.view.volume_claims.contains_key(&name) {
                 continue;
             }
-            let planned = draft.objects.iter().filter_map(|step| match step {
+            let planned = builder.objects.iter().filter_map(|step| match step {
                 Step::Create { name: other, edits } if (other.kind(), other.owner()) == (name.kind(), name.owner()) => {
                     Some(edits.as_slice())
                 }
                 _ => None,
             });
-            if claim_refusal(draft.view, self.key, &template.edits, planned).is_some() {
+            if claim_refusal(builder.view, self.key, &template.edits, planned).is_some() {
                 continue;
             }
             has_all = false;
             let mut edits = template.edits.clone();
             if self.spec.claims_go_with_it {
-                edits.push(made_by(self.key, &draft.view.cluster));
+                edits.push(made_by(self.key, &builder.view.cluster));
             }
-            draft.objects.push(Step::Create { name, edits });
+            builder.objects.push(Step::Create { name, edits });
         }
         has_all
     }
 
     /// Lets go of the claims of pods that are not wanted any more and are gone, if that was asked for.
-    pub(super) fn let_claims_go(&self, draft: &mut Draft<'_>) {
+    pub(super) fn let_claims_go(&self, builder: &mut PlanBuilder<'_>) {
         if !self.spec.claims_go_with_pods {
             return;
         }
-        let (view, namespace) = (draft.view, self.key.owner());
+        let (view, namespace) = (builder.view, self.key.owner());
         let prefixes: Vec<String> = self.spec.claims.iter().map(|claim| claim.claim(self.key.name(), "")).collect();
         let number = |name: &str| prefixes.iter().find_map(|prefix| name.strip_prefix(prefix)?.parse::<u32>().ok());
         let is_over = |ordinal: u32| {
@@ -54,6 +54,6 @@ impl StatefulSet<'_> {
         };
         let own = view.volume_claims.values().map(|known| &known.key).filter(|key| key.owner() == namespace);
         let over = own.filter(|key| number(key.name()).is_some_and(is_over));
-        draft.ending.extend(over.cloned());
+        builder.ending.extend(over.cloned());
     }
 }

@@ -113,7 +113,7 @@ fn a_suspended_job_has_no_pods_and_goes_on_where_it_was() {
     world.edit(&key, &[suspend(false)]);
     world.settle();
     assert_eq!(active(&mut world), [0, 1]);
-    // Its time counts anew.
+    // Its time counts again.
     world.pass(Duration::from_secs(29));
     world.settle();
     assert_eq!(how_it_ended(&world, &key), None);

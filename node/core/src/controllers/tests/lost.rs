@@ -104,11 +104,11 @@ fn a_minority_still_places_what_is_new() {
 #[test]
 fn a_pods_own_toleration_says_how_long_it_waits() {
     let mut world = World::new(3);
-    let bears = |seconds: i64| {
+    let tolerance = |seconds: i64| {
         json!({"spec": {"template": {"spec": {"tolerations": [
             {"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}]}}}})
     };
-    world.create_in("Deployment.apps", "web", &deployment(3, "web:1", bears(30)));
+    world.create_in("Deployment.apps", "web", &deployment(3, "web:1", tolerance(30)));
     world.settle_running();
     world.lose(&[1, 2]);
     world.pass(Duration::from_secs(29));
@@ -205,7 +205,7 @@ fn a_node_that_left_or_whose_object_was_deleted_while_it_is_away_is_not_waited_f
     world.lose(&[4]);
     world.pass(Duration::from_secs(10));
     assert!(world.round().writes_nothing());
-    let node = world.store.current_life(&NameKey::root(&Kind::new("Node"), "n4")).unwrap();
+    let node = world.store.current_incarnation(&NameKey::root(&Kind::new("Node"), "n4")).unwrap();
     world.delete(&node);
     world.settle();
     assert_eq!(world.pods().len(), 5);
@@ -221,7 +221,7 @@ fn a_node_that_left_or_whose_object_was_deleted_while_it_is_away_is_not_waited_f
 #[test]
 fn a_taint_moves_pods_away_and_keeps_new_ones_out() {
     let mut world = running(3, 3, "alive");
-    let node = world.store.current_life(&NameKey::root(&Kind::new("Node"), "n1")).unwrap();
+    let node = world.store.current_incarnation(&NameKey::root(&Kind::new("Node"), "n1")).unwrap();
     let taint = |effect: &str| {
         Edit::set("spec.taints", Scalar::Json(json!([{"key": "a", "value": "b", "effect": effect}]).to_string().into()))
     };
@@ -233,7 +233,7 @@ fn a_taint_moves_pods_away_and_keeps_new_ones_out() {
     assert_eq!(world.pods().len(), 3);
     // Where nothing else will do the pods go all the same, and wait.
     for n in ["n0", "n2"] {
-        let node = world.store.current_life(&NameKey::root(&Kind::new("Node"), n)).unwrap();
+        let node = world.store.current_incarnation(&NameKey::root(&Kind::new("Node"), n)).unwrap();
         world.edit(&node, &[taint("NoExecute")]);
     }
     world.settle();
@@ -245,7 +245,7 @@ fn a_taint_moves_pods_away_and_keeps_new_ones_out() {
 #[test]
 fn a_cordoned_node_gets_no_new_pods_and_keeps_its_own() {
     let mut world = running(2, 2, "alive");
-    let node = world.store.current_life(&NameKey::root(&Kind::new("Node"), "n0")).unwrap();
+    let node = world.store.current_incarnation(&NameKey::root(&Kind::new("Node"), "n0")).unwrap();
     world.edit(&node, &[Edit::set("spec.unschedulable", Scalar::Bool(true))]);
     let web = world.view().workloads[0].key.clone();
     world.edit(&web, &[Edit::set("spec.replicas", Scalar::Int(4))]);

@@ -74,18 +74,18 @@ fn happens(world: &mut World, event: &Event) {
             let more = json!({"spec": {"strategy": {"type": strategy}, "minReadySeconds": name}});
             let object = deployment(*replicas, &format!("web:{image}"), more);
             let name = name_of(*name, *kind);
-            match world.store.current_life(&name) {
+            match world.store.current_incarnation(&name) {
                 Some(key) => world.apply(&key, &object),
                 None => drop(world.create(&name, &object)),
             }
         }
         Event::Delete { name, kind } => {
-            let key = world.store.current_life(&name_of(*name, *kind));
+            let key = world.store.current_incarnation(&name_of(*name, *kind));
             key.iter().for_each(|key| world.delete(key));
         }
         Event::CreatePod { name } => {
             let name = World::namespace().name_of_child(&Kind::new("Pod"), &format!("p{name}"));
-            if world.store.current_life(&name).is_none() {
+            if world.store.current_incarnation(&name).is_none() {
                 world.create(&name, &json!({"spec": {"containers": [{"image": "web:1"}]}}));
             }
         }
@@ -104,7 +104,7 @@ fn happens(world: &mut World, event: &Event) {
         Event::Mark { node, effect } => {
             let effect = ["NoSchedule", "NoExecute"][*effect];
             let taints = json!([{"key": "a", "effect": effect}]);
-            if let Some(key) = world.store.current_life(&node_object(*node)) {
+            if let Some(key) = world.store.current_incarnation(&node_object(*node)) {
                 let provider = format!("skein://{}", world.id(*node));
                 let object =
                     json!({"spec": {"taints": taints, "providerID": provider}, "metadata": {"labels": {"x": "y"}}});
@@ -112,7 +112,7 @@ fn happens(world: &mut World, event: &Event) {
             }
         }
         Event::Unmark { node } => {
-            let key = world.store.current_life(&node_object(*node));
+            let key = world.store.current_incarnation(&node_object(*node));
             key.iter().for_each(|key| world.delete(key));
         }
         Event::Engine { node, ready } => world.say_node(*node, |capacity| capacity.ready = *ready),
@@ -127,7 +127,7 @@ fn own(world: &mut World, name: usize, owner: &Index) {
     let reference = json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": owner.name(), "uid": uid}]);
     let object = json!({"metadata": {"ownerReferences": reference}, "data": {"a": "b"}});
     let name = World::namespace().name_of_child(&Kind::new("ConfigMap"), &format!("c{name}"));
-    match world.store.current_life(&name) {
+    match world.store.current_incarnation(&name) {
         Some(key) => world.apply(&key, &object),
         None => drop(world.create(&name, &object)),
     }

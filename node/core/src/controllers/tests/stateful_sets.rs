@@ -67,7 +67,7 @@ fn an_update_goes_from_the_highest_down_and_no_name_runs_twice() {
 }
 
 #[test]
-fn pods_below_the_partition_keep_their_template_also_when_they_are_made_anew() {
+fn pods_below_the_partition_keep_their_template_also_when_they_are_made_again() {
     let partition = json!({"spec": {"updateStrategy": {"rollingUpdate": {"partition": 2}}}});
     let (mut world, key) = running(partition.clone());
     world.apply(&key, &database("db:2", partition));
@@ -116,7 +116,7 @@ fn under_hold_the_pod_of_a_lost_node_is_started_elsewhere_only_once_the_node_is_
     world.edit(&slot, &[place(&Placement::default())]);
     world.settle();
     assert_eq!(world.names().len(), 2);
-    let node = world.store.current_life(&NameKey::root(&Kind::new("Node"), &format!("n{lost}"))).unwrap();
+    let node = world.store.current_incarnation(&NameKey::root(&Kind::new("Node"), &format!("n{lost}"))).unwrap();
     world.delete(&node);
     world.live(|_| true);
     assert_eq!(world.names(), ["db-0", "db-1", "db-2"]);

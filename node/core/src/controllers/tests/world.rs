@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use skein_crdt_state::keyring::{DataKey, EpochId, Keyring};
-use skein_crdt_state::memo::MemoLimits;
+use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::{
-    Body, Edit, Envelope, Identity, Kind, Layout, Memo, NameKey, ObjectKey, ObjectState, Sequence, Store, layout,
+    Body, Edit, Envelope, Identity, Kind, Layout, MergeCache, NameKey, ObjectKey, ObjectState, Sequence, Store, layout,
     members,
 };
 use skein_gossip::{Instant, Keypair, NodeId, Now};
@@ -59,7 +59,7 @@ fn new_store(keys: &[Keypair], me: usize, boot: u64) -> Store {
     let cluster = members::cluster_id(&keys[0].node_id(), &NONCE);
     let keyring = Keyring::new(EpochId([1; 16]), DataKey::new([1; 32]));
     let identity = Identity { keys: keys[me].clone(), cluster, boot, nonce: boot, layout_version: 1, keyring };
-    Store::new(identity, Memo::new(MemoLimits::DAEMON))
+    Store::new(identity, MergeCache::new(MergeCacheLimits::DAEMON))
 }
 
 impl World {
@@ -192,7 +192,7 @@ impl World {
     /// Makes an object.
     pub(crate) fn create(&mut self, name: &NameKey, object: &Value) -> ObjectKey {
         let leaves = layout().flatten(name.kind(), object, &BTreeMap::new()).unwrap();
-        let key = self.store.next_life(name);
+        let key = self.store.next_incarnation(name);
         self.edit(&key, &layout::diff(&BTreeMap::new(), &leaves));
         key
     }
@@ -267,9 +267,12 @@ impl World {
         let component = self.component();
         let mut distrustful = self.cache.clone();
         distrustful.distrust();
-        let anew = View::build(&self.store, &component, self.now, &mut distrustful);
+        let again = View::build(&self.store, &component, self.now, &mut distrustful);
         let view = View::build(&self.store, &component, self.now, &mut self.cache);
-        assert!(view == anew, "looking at what became different shows something else:\n{view:#?}\nand not\n{anew:#?}");
+        assert!(
+            view == again,
+            "looking at what became different shows something else:\n{view:#?}\nand not\n{again:#?}"
+        );
         view
     }
 
@@ -282,16 +285,16 @@ impl World {
     /// at or not.
     pub(crate) fn plan(&mut self) -> Plan {
         let view = self.view();
-        let mut anew = reconcile(&view, &mut Notes::default());
+        let mut again = reconcile(&view, &mut Notes::default());
         let plan = reconcile(&view, &mut self.notes);
-        anew.items.retain(|step| !matches!(step, Step::Event(_)));
+        again.items.retain(|step| !matches!(step, Step::Event(_)));
         let said = plan.items.iter().filter(|step| !matches!(step, Step::Event(_)));
         // What a plan that was cut off repeats, only who said it before can.
         assert!(
-            plan.is_cut || said.eq(&anew.items),
-            "not looking at what is quiet changes a plan:\n{plan:#?}\n{anew:#?}"
+            plan.is_cut || said.eq(&again.items),
+            "not looking at what is quiet changes a plan:\n{plan:#?}\n{again:#?}"
         );
-        assert_eq!((plan.next, plan.is_cut), (anew.next, anew.is_cut));
+        assert_eq!((plan.next, plan.is_cut), (again.next, again.is_cut));
         plan
     }
 
@@ -306,8 +309,8 @@ impl World {
     fn carry_out(&mut self, step: &Step) {
         match step {
             Step::Create { name, edits } => {
-                assert!(self.store.current_life(name).is_none(), "{name} is there already");
-                let key = self.store.next_life(name);
+                assert!(self.store.current_incarnation(name).is_none(), "{name} is there already");
+                let key = self.store.next_incarnation(name);
                 self.edit(&key, edits);
             }
             Step::Edit { key, edits } => self.edit(key, edits),
@@ -379,9 +382,9 @@ impl World {
     /// Rounds in which everything that is started gets ready, until nothing changes any more.
     pub(crate) fn settle_running(&mut self) {
         for _ in 0..200 {
-            let quiet = self.round().writes_nothing();
+            let unchanged = self.round().writes_nothing();
             self.run_all();
-            if quiet && self.plan().writes_nothing() {
+            if unchanged && self.plan().writes_nothing() {
                 return;
             }
             self.pass(Duration::from_millis(20));
@@ -411,14 +414,14 @@ impl World {
     pub(crate) fn live(&mut self, ready: impl Fn(&ObjectKey) -> bool) {
         let mut known = self.pods();
         for _ in 0..200 {
-            let quiet = !self.run_daemons() && self.round().writes_nothing();
+            let unchanged = !self.run_daemons() && self.round().writes_nothing();
             let now = self.pods();
             let is_gone = |pod: &PodView| now.iter().all(|(_, other)| other.uid != pod.uid);
             let gone: Vec<PodView> = known.into_iter().map(|(_, pod)| pod).filter(is_gone).collect();
             gone.iter().for_each(|pod| self.retract_pod(pod));
             self.run_pods(&ready);
             known = self.pods();
-            if quiet && gone.is_empty() && self.plan().writes_nothing() {
+            if unchanged && gone.is_empty() && self.plan().writes_nothing() {
                 return;
             }
             self.pass(Duration::from_millis(20));

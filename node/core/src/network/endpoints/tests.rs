@@ -150,7 +150,7 @@ fn of_a_service_with_many_pods_one_that_changes_concerns_one_part() {
 }
 
 proptest! {
-    /// What is kept up to date is what is found when all is looked at anew, in whatever order it comes.
+    /// What is kept up to date is what is found when all is looked at again, in whatever order it comes.
     #[test]
     fn the_order_in_which_things_come_does_not_matter(
         steps in proptest::collection::vec((0u8..6, 0u8..3, any::<bool>()), 0..40),
@@ -169,11 +169,11 @@ proptest! {
                 services.insert(n, spec);
             }
         }
-        let mut anew = Endpoints::default();
-        pods.iter().for_each(|(n, pod)| anew.pod(&name(&format!("p{n}")), pod.clone()));
-        services.iter().for_each(|(n, spec)| anew.service(&name(&format!("s{n}")), spec.clone()));
+        let mut again = Endpoints::default();
+        pods.iter().for_each(|(n, pod)| again.pod(&name(&format!("p{n}")), pod.clone()));
+        services.iter().for_each(|(n, spec)| again.service(&name(&format!("s{n}")), spec.clone()));
         for service in ["s4", "s5"] {
-            prop_assert_eq!(of(&endpoints, service), of(&anew, service));
+            prop_assert_eq!(of(&endpoints, service), of(&again, service));
         }
     }
 }

@@ -7,7 +7,7 @@ use skein_crdt_state::{Edit, Envelope, Scalar};
 
 use super::*;
 use crate::node::admission::hex;
-use crate::node::desk::*;
+use crate::node::fixture::*;
 use crate::node::token::is_fit_to_decide;
 use crate::node::{Frame, Input, KnownToken, TOKEN_KIND};
 use crate::request::WriteRequest;
@@ -106,7 +106,7 @@ fn minted_by(host: &mut Host, name: [u8; 32], role: &str) -> Vec<Arc<Envelope>> 
     let op = WriteOp::Create { name: name.clone(), edits };
     host.input(Input::Write(7, Box::new(WriteRequest { op: op.clone(), ..statement_write(op) })));
     host.write_down();
-    let key = host.node.store().current_life(&name).unwrap();
+    let key = host.node.store().current_incarnation(&name).unwrap();
     let object = host.node.store().object(&key).unwrap();
     object.changes().values().map(|change| change.envelope.clone()).collect()
 }
@@ -160,7 +160,7 @@ fn a_token_that_an_observer_has_made_lets_nobody_in() {
 fn of_a_token_peers_have_nothing_decided_but_that_it_was_used() {
     let mut founder = Host::founder(9, "client");
     let name = NameKey::root(&Kind::new(TOKEN_KIND), &hex(&TOKEN));
-    let key = founder.node.store().current_life(&name).unwrap();
+    let key = founder.node.store().current_incarnation(&name).unwrap();
     let heads = founder.node.store().object(&key).unwrap().heads().to_vec();
     let edit = |path: &str, value| WriteOp::Edit {
         key: key.clone(),

@@ -45,10 +45,10 @@ impl Node {
         }
     }
 
-    /// A leader compares what is known here. Who upholds decisions of earlier terms still does not answer.
+    /// A leader compares what is known here. Who accepts decisions of earlier terms still does not answer.
     pub(in super::super) fn asked_to_compare(&mut self, from: NodeId, at: SetVersion, known: &[u8; 32]) {
         let record = self.election.record();
-        let takes_part = record.term == at.term || (record.unseated && record.term < at.term);
+        let takes_part = record.term == at.term || (record.vote_lost && record.term < at.term);
         if !takes_part || self.outbox.refusal().is_some() {
             return;
         }
@@ -76,7 +76,7 @@ impl Node {
 
     /// Whether this disk has neither damaged what it knew of Leases nor gone back in time.
     fn has_lost_nothing(&self) -> bool {
-        !self.election.record().unseated && !self.store.has_lost_changes_of(&Kind::new(LEASE_KIND))
+        !self.election.record().vote_lost && !self.store.has_lost_changes_of(&Kind::new(LEASE_KIND))
     }
 }
 

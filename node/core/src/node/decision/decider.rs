@@ -1,8 +1,8 @@
 //! The peer that decides: an object's owner, or the quorate leader for Leases.
 //!
 //! An owner compares what the write depends on with what it has, writes, and says so once the peer that would be asked if it were
-//! gone has upheld it. A leader asks a majority of the voters what they know of a name before its first decision on it in its
-//! term, and says that something is decided once a majority has upheld it; a voter that took part in a later term does neither.
+//! gone has accepted it. A leader asks a majority of the voters what they know of a name before its first decision on it in its
+//! term, and says that something is decided once a majority has accepted it; a voter that took part in a later term does neither.
 //! So each decision of a leader is built on all that were acknowledged before, and of what was not, the later term's holds.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,9 +25,9 @@ const MAX_REMEMBERED: usize = 4096;
 /// The most writes that wait until it is known what voters know of a name; one more is refused as busy.
 const MAX_WAITING: usize = 256;
 /// The most names that voters are asked about at once; a write of one more is refused as busy.
-const MAX_RECALLS: usize = 4096;
-/// The most names that a leader remembers to have asked about in its term; beyond that it asks anew.
-const MAX_RECALLED: usize = 65_536;
+const MAX_QUORUM_READS: usize = 4096;
+/// The most names that a leader remembers to have asked about in its term; beyond that it asks again.
+const MAX_QUORUM_READS_DONE: usize = 65_536;
 
 /// What a decider keeps.
 #[derive(Debug, Default)]
@@ -38,13 +38,13 @@ pub(super) struct Deciding {
     /// The term for which the rest holds.
     term: u64,
     /// The names of which this leader knows all that was decided before its term.
-    recalled: BTreeSet<NameKey>,
-    recalls: BTreeMap<u64, Recall>,
+    quorum_read_done: BTreeSet<NameKey>,
+    quorum_reads: BTreeMap<u64, QuorumRead>,
 }
 
 /// A name that a leader asks voters about.
 #[derive(Debug)]
-struct Recall {
+struct QuorumRead {
     name: NameKey,
     told: BTreeSet<NodeId>,
     waiting: Vec<(Origin, WriteRequest)>,
@@ -94,7 +94,7 @@ impl Node {
     pub(super) fn decide(&mut self, now: Now, origin: Origin, request: WriteRequest) {
         let name = request.op.name();
         match (decided_by(&request.op), name) {
-            (Some(By::Owner), Some(name)) => self.decide_as_owner(now, origin, &request, name),
+            (Some(By::Coordinator), Some(name)) => self.decide_as_owner(now, origin, &request, name),
             (Some(By::Leader), Some(name)) => self.decide_as_leader(now, origin, request, name),
             (_, name) => {
                 let error = WriteError::Refused("a write that needs no decision was sent to be decided".into());
@@ -138,77 +138,79 @@ impl Node {
             return self.tell_verdict(now, origin, Some(name), Verdict::NotMine);
         }
         if self.decisions.decider.term != term {
-            self.forget_recalls(now);
+            self.forget_quorum_reads(now);
             self.decisions.decider.term = term;
         }
-        let is_known = self.decisions.decider.recalled.contains(&name) || planted::is(Bug::LeaseWithoutRecall);
-        if is_known || self.is_backed_by(&BTreeSet::new(), &self.store.next_life(&name)) {
+        let is_known = self.decisions.decider.quorum_read_done.contains(&name) || planted::is(Bug::LeaseWithoutRecall);
+        if is_known || self.is_backed_by(&BTreeSet::new(), &self.store.next_incarnation(&name)) {
             return self.decide_now(now, origin, &request, name, Rule::Voters(term), term);
         }
-        if let Some(recall) = self.decisions.decider.recalls.values_mut().find(|recall| recall.name == name) {
-            if recall.waiting.len() < MAX_WAITING {
-                return recall.waiting.push((origin, request));
+        if let Some(quorum_read) =
+            self.decisions.decider.quorum_reads.values_mut().find(|quorum_read| quorum_read.name == name)
+        {
+            if quorum_read.waiting.len() < MAX_WAITING {
+                return quorum_read.waiting.push((origin, request));
             }
             return self.tell_verdict(now, origin, Some(name), Verdict::Failed(WriteError::Busy));
         }
-        if self.decisions.decider.recalls.len() >= MAX_RECALLS {
+        if self.decisions.decider.quorum_reads.len() >= MAX_QUORUM_READS {
             return self.tell_verdict(now, origin, Some(name), Verdict::Failed(WriteError::Busy));
         }
         let token = self.decisions.token();
         let (told, waiting, until) = (BTreeSet::new(), vec![(origin, request)], now.mono + PATIENCE);
-        self.decisions.decider.recalls.insert(token, Recall { name, told, waiting, until });
-        self.recall(now, token);
+        self.decisions.decider.quorum_reads.insert(token, QuorumRead { name, told, waiting, until });
+        self.quorum_read(now, token);
     }
 
     /// Asks voters what they know of a name, for the first time or again.
-    pub(in super::super) fn recall(&mut self, now: Now, token: u64) {
-        let Some(recall) = self.decisions.decider.recalls.get(&token) else { return };
-        if recall.until <= now.mono {
+    pub(in super::super) fn quorum_read(&mut self, now: Now, token: u64) {
+        let Some(quorum_read) = self.decisions.decider.quorum_reads.get(&token) else { return };
+        if quorum_read.until <= now.mono {
             // Who waits has given up by now.
-            self.decisions.decider.recalls.remove(&token);
+            self.decisions.decider.quorum_reads.remove(&token);
             return;
         }
-        let (name, term) = (recall.name.clone(), self.decisions.decider.term);
+        let (name, term) = (quorum_read.name.clone(), self.decisions.decider.term);
         let heads = self.heads_by_name(&name);
-        let voters: Vec<NodeId> = self.other_voters().filter(|voter| !recall.told.contains(voter)).collect();
+        let voters: Vec<NodeId> = self.other_voters().filter(|voter| !quorum_read.told.contains(voter)).collect();
         for voter in voters {
-            self.send(voter, &Frame::Recall { token, term, name: name.clone(), heads: heads.clone() }, None);
+            self.send(voter, &Frame::QuorumRead { token, term, name: name.clone(), heads: heads.clone() }, None);
         }
-        self.timers.set(Wait::Recall(token), now.mono + ASK_AGAIN);
+        self.timers.set(Wait::QuorumRead(token), now.mono + ASK_AGAIN);
     }
 
     /// A voter said what it knows of a name, and takes part in no earlier term any more.
-    pub(in super::super) fn recalled(&mut self, now: Now, from: NodeId, token: u64, known: &[Arc<Envelope>]) {
-        if !self.decisions.decider.recalls.contains_key(&token) {
+    pub(in super::super) fn quorum_read_done(&mut self, now: Now, from: NodeId, token: u64, known: &[Arc<Envelope>]) {
+        if !self.decisions.decider.quorum_reads.contains_key(&token) {
             return;
         }
         self.pushed(now, from, known, None, &[]);
         if !self.store.includes(known) {
             return;
         }
-        let Some(recall) = self.decisions.decider.recalls.get_mut(&token) else { return };
-        recall.told.insert(from);
-        let (told, life) = (recall.told.clone(), self.store.next_life(&recall.name));
+        let Some(quorum_read) = self.decisions.decider.quorum_reads.get_mut(&token) else { return };
+        quorum_read.told.insert(from);
+        let (told, life) = (quorum_read.told.clone(), self.store.next_incarnation(&quorum_read.name));
         if !self.is_backed_by(&told, &life) {
             return;
         }
-        self.timers.clear(&Wait::Recall(token));
-        let Some(recall) = self.decisions.decider.recalls.remove(&token) else { return };
-        if self.decisions.decider.recalled.len() >= MAX_RECALLED {
-            self.decisions.decider.recalled.clear();
+        self.timers.clear(&Wait::QuorumRead(token));
+        let Some(quorum_read) = self.decisions.decider.quorum_reads.remove(&token) else { return };
+        if self.decisions.decider.quorum_read_done.len() >= MAX_QUORUM_READS_DONE {
+            self.decisions.decider.quorum_read_done.clear();
         }
-        self.decisions.decider.recalled.insert(recall.name);
-        for (origin, request) in recall.waiting {
+        self.decisions.decider.quorum_read_done.insert(quorum_read.name);
+        for (origin, request) in quorum_read.waiting {
             self.decide(now, origin, request);
         }
     }
 
     /// This node does not lead any more, or in another term: what it knew does not count, and who waits asks again.
-    pub(in super::super) fn forget_recalls(&mut self, now: Now) {
-        self.decisions.decider.recalled.clear();
-        for (token, recall) in std::mem::take(&mut self.decisions.decider.recalls) {
-            self.timers.clear(&Wait::Recall(token));
-            for (origin, request) in recall.waiting {
+    pub(in super::super) fn forget_quorum_reads(&mut self, now: Now) {
+        self.decisions.decider.quorum_read_done.clear();
+        for (token, quorum_read) in std::mem::take(&mut self.decisions.decider.quorum_reads) {
+            self.timers.clear(&Wait::QuorumRead(token));
+            for (origin, request) in quorum_read.waiting {
                 self.tell_verdict(now, origin, request.op.name(), Verdict::NotMine);
             }
         }
@@ -217,7 +219,7 @@ impl Node {
     /// Whether these voters and this node are a majority. A node that may have forgotten what it knew of the object does not count.
     pub(in super::super) fn is_backed_by(&self, voters: &BTreeSet<NodeId>, key: &ObjectKey) -> bool {
         let record = self.election.record();
-        let counts = !record.unseated && !self.store.has_lost_changes(key);
+        let counts = !record.vote_lost && !self.store.has_lost_changes(key);
         let backers = voters.iter().chain(std::iter::once(&self.me).filter(|me| !voters.contains(*me) && counts));
         self.election.is_carried_by(backers)
     }
@@ -279,7 +281,7 @@ impl Node {
             return Err(WriteError::Disk(reason.to_owned()));
         }
         // What is written now no peer has yet.
-        self.inheritance.begin_anew();
+        self.hand_off.begin_again();
         let (manager, user, operation) = (request.manager.as_str(), request.user.as_str(), request.operation);
         let is_lease = request.op.name().is_some_and(|name| name.kind().as_str() == LEASE_KIND);
         let snapshot = decided.is_some() && is_lease && self.writes_snapshots();

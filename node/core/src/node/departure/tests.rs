@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::node::Input;
-use crate::node::desk::*;
+use crate::node::fixture::*;
 use crate::request::WriteRequest;
 
 /// A founder that makes ready to leave, and the two that it let in, of whom others know.
@@ -26,31 +26,31 @@ fn writes(host: &mut Host) {
 }
 
 #[test]
-fn a_peer_is_the_heir_once_its_disk_has_what_it_knows() {
+fn a_peer_is_the_hand_off_target_once_its_disk_has_what_it_knows() {
     let (mut host, [peer, other]) = retiring();
     host.node.knows_as_much(peer);
-    assert_eq!(host.node.heir(), None, "it may have it in memory alone");
-    let token = host.node.inheritance.token;
-    host.node.may_be_heir(other, token);
-    host.node.may_be_heir(peer, token + 1);
-    assert_eq!(host.node.heir(), None, "one was not asked, and one has answered something else");
-    host.node.may_be_heir(peer, token);
-    assert_eq!(host.node.heir(), Some(peer));
+    assert_eq!(host.node.hand_off_target(), None, "it may have it in memory alone");
+    let token = host.node.hand_off.token;
+    host.node.may_be_hand_off_target(other, token);
+    host.node.may_be_hand_off_target(peer, token + 1);
+    assert_eq!(host.node.hand_off_target(), None, "one was not asked, and one has answered something else");
+    host.node.may_be_hand_off_target(peer, token);
+    assert_eq!(host.node.hand_off_target(), Some(peer));
 }
 
 #[test]
 fn an_answer_to_what_was_asked_before_a_write_does_not_count() {
     let (mut host, [peer, _]) = retiring();
     host.node.knows_as_much(peer);
-    let before = host.node.inheritance.token;
+    let before = host.node.hand_off.token;
     writes(&mut host);
-    host.node.may_be_heir(peer, before);
-    assert_eq!(host.node.heir(), None, "what was written no peer has said to have");
+    host.node.may_be_hand_off_target(peer, before);
+    assert_eq!(host.node.hand_off_target(), None, "what was written no peer has said to have");
     host.node.knows_as_much(peer);
-    host.node.may_be_heir(peer, before);
-    assert_eq!(host.node.heir(), None, "the earlier answer came late");
-    host.node.may_be_heir(peer, host.node.inheritance.token);
-    assert_eq!(host.node.heir(), Some(peer));
+    host.node.may_be_hand_off_target(peer, before);
+    assert_eq!(host.node.hand_off_target(), None, "the earlier answer came late");
+    host.node.may_be_hand_off_target(peer, host.node.hand_off.token);
+    assert_eq!(host.node.hand_off_target(), Some(peer));
 }
 
 #[test]
@@ -58,8 +58,8 @@ fn a_peer_whose_link_was_lost_must_be_asked_again() {
     let (mut host, [peer, _]) = retiring();
     host.node.knows_as_much(peer);
     host.input(Input::LinkDown(peer));
-    host.node.may_be_heir(peer, host.node.inheritance.token);
-    assert_eq!(host.node.heir(), None, "it may have been started anew, without what it was asked about");
+    host.node.may_be_hand_off_target(peer, host.node.hand_off.token);
+    assert_eq!(host.node.hand_off_target(), None, "it may have been started anew, without what it was asked about");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn who_leaves_again_leaves_later_than_somebody_can_have_let_it_in_meanwhile() {
 }
 
 #[test]
-fn who_is_about_to_leave_is_nobodys_heir() {
+fn who_is_about_to_leave_is_nobodys_hand_off_target() {
     let (mut host, [peer, _]) = retiring();
     let stored = |host: &mut Host, envelopes: &[Arc<Envelope>]| {
         host.hear();

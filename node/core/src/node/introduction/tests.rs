@@ -7,7 +7,7 @@ use skein_crdt_state::{Body, Sequence};
 
 use super::*;
 use crate::node::Input;
-use crate::node::desk::*;
+use crate::node::fixture::*;
 use crate::request::{Durability, WriteOp};
 
 type Answer = Result<Vec<Arc<Envelope>>, AdmissionError>;

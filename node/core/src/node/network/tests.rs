@@ -4,7 +4,7 @@
 use serde_json::json;
 use skein_crdt_state::{Edit, Scalar};
 
-use super::super::desk::{Host as Desk, TOKEN, keys, now};
+use super::super::fixture::{Host as Fixture, TOKEN, keys, now};
 use super::super::{Effect, Input};
 use super::*;
 use crate::model::{PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
@@ -23,133 +23,133 @@ fn machine(networks: &[&str]) -> Box<Host> {
 }
 
 /// Lets some seconds pass from `from_ms` on, with a disk that takes everything.
-fn pass(desk: &mut Desk, from_ms: u64) {
+fn pass(fixture: &mut Fixture, from_ms: u64) {
     for tenth in 1..60 {
         let at = now(from_ms + 100 * tenth);
-        desk.node.handle(at, Input::Timeout);
-        while let Some(effect) = desk.node.poll_effect() {
+        fixture.node.handle(at, Input::Timeout);
+        while let Some(effect) = fixture.node.poll_effect() {
             if let Effect::Persist { batch, .. } = effect {
-                desk.node.handle(at, Input::Persisted(batch));
+                fixture.node.handle(at, Input::Persisted(batch));
             }
         }
     }
 }
 
-fn plan(desk: &mut Desk) -> Option<Arc<Plan>> {
-    let actions = std::iter::from_fn(|| desk.node.poll_network());
+fn plan(fixture: &mut Fixture) -> Option<Arc<Plan>> {
+    let actions = std::iter::from_fn(|| fixture.node.poll_network());
     actions.filter_map(|action| if let Action::Plan(plan) = action { Some(plan) } else { None }).last()
 }
 
 /// A founder whose machine has a pod network and a LAN in the way of the first range, and so many members that it never meets.
-fn founder(members: u16) -> Desk {
-    let mut desk = Desk::founder(9, "member");
-    (1..=members).for_each(|n| drop(desk.answer(n, &format!("n{n}"), TOKEN).unwrap()));
-    desk.node.handle(now(0), Input::Network(Ok(machine(&["10.170.0.0/16"]))));
-    desk.node.handle(now(0), Input::Runtime(RuntimeEvent::Listed(Vec::new())));
-    pass(&mut desk, 0);
-    desk
+fn founder(members: u16) -> Fixture {
+    let mut fixture = Fixture::founder(9, "member");
+    (1..=members).for_each(|n| drop(fixture.answer(n, &format!("n{n}"), TOKEN).unwrap()));
+    fixture.node.handle(now(0), Input::Network(Ok(machine(&["10.170.0.0/16"]))));
+    fixture.node.handle(now(0), Input::Runtime(RuntimeEvent::Listed(Vec::new())));
+    pass(&mut fixture, 0);
+    fixture
 }
 
-fn events(desk: &Desk, reason: &str) -> usize {
-    desk.node.events.ring.iter().filter(|event| event.reason == reason).count()
+fn events(fixture: &Fixture, reason: &str) -> usize {
+    fixture.node.events.ring.iter().filter(|event| event.reason == reason).count()
 }
 
 #[test]
 fn a_founder_gives_the_cluster_a_range_and_takes_a_subnet_of_it() {
-    let mut desk = founder(0);
-    let plan = plan(&mut desk).unwrap();
+    let mut fixture = founder(0);
+    let plan = plan(&mut fixture).unwrap();
     assert_eq!(plan.node.cluster.to_string(), "10.192.0.0/11", "the first one is in the way");
-    let said = &desk.node.status.network;
+    let said = &fixture.node.status.network;
     assert_eq!((said.address, said.port), (Some(plan.node.address), 7311));
-    let object = desk.node.own_node_object().and_then(|key| desk.node.store.object(&key).cloned()).unwrap();
+    let object = fixture.node.own_node_object().and_then(|key| fixture.node.store.object(&key).cloned()).unwrap();
     assert_eq!(object.get("spec.podCIDR").and_then(Scalar::as_str), Some(plan.node.subnet.to_string().as_str()));
-    assert_eq!(desk.node.poll_network(), None, "nothing has changed");
+    assert_eq!(fixture.node.poll_network(), None, "nothing has changed");
     // Another range is not proposed once there is one.
-    desk.node.handle(now(6000), Input::Network(Ok(machine(&["10.192.0.0/11"]))));
-    pass(&mut desk, 6000);
-    assert_eq!(range_of(&desk.node.store).unwrap().whole(), plan.node.cluster);
+    fixture.node.handle(now(6000), Input::Network(Ok(machine(&["10.192.0.0/11"]))));
+    pass(&mut fixture, 6000);
+    assert_eq!(range_of(&fixture.node.store).unwrap().whole(), plan.node.cluster);
 }
 
 #[test]
 fn nothing_is_planned_before_it_is_known_what_runs_here_and_others_were_waited_for() {
     for members in [0, 1] {
-        let mut desk = Desk::founder(9, "member");
-        (0..members).for_each(|_| drop(desk.answer(1, "n1", TOKEN).unwrap()));
-        desk.node.handle(now(0), Input::Network(Ok(machine(&[]))));
-        pass(&mut desk, 0);
-        assert_eq!(plan(&mut desk), None);
-        desk.node.network.patient_until = None;
-        desk.node.handle(now(6000), Input::Runtime(RuntimeEvent::Listed(Vec::new())));
-        desk.node.handle(now(7000), Input::Timeout);
-        assert_eq!(plan(&mut desk).is_some(), members == 0);
-        pass(&mut desk, 7000);
-        assert_eq!(plan(&mut desk).is_some(), members == 1);
+        let mut fixture = Fixture::founder(9, "member");
+        (0..members).for_each(|_| drop(fixture.answer(1, "n1", TOKEN).unwrap()));
+        fixture.node.handle(now(0), Input::Network(Ok(machine(&[]))));
+        pass(&mut fixture, 0);
+        assert_eq!(plan(&mut fixture), None);
+        fixture.node.network.patient_until = None;
+        fixture.node.handle(now(6000), Input::Runtime(RuntimeEvent::Listed(Vec::new())));
+        fixture.node.handle(now(7000), Input::Timeout);
+        assert_eq!(plan(&mut fixture).is_some(), members == 0);
+        pass(&mut fixture, 7000);
+        assert_eq!(plan(&mut fixture).is_some(), members == 1);
     }
 }
 
 #[test]
 fn where_no_machine_has_a_pod_network_there_is_no_range_and_nothing_is_asked_for() {
-    let mut desk = Desk::founder(9, "member");
-    desk.node.handle(now(0), Input::Network(Err("there is no program `nft`".into())));
-    pass(&mut desk, 0);
-    assert_eq!((range_of(&desk.node.store), desk.node.poll_network()), (None, None));
-    assert_eq!(desk.node.status.network.lacks, "there is no program `nft`");
+    let mut fixture = Fixture::founder(9, "member");
+    fixture.node.handle(now(0), Input::Network(Err("there is no program `nft`".into())));
+    pass(&mut fixture, 0);
+    assert_eq!((range_of(&fixture.node.store), fixture.node.poll_network()), (None, None));
+    assert_eq!(fixture.node.status.network.lacks, "there is no program `nft`");
     let mut service = json!({"spec": {"ports": [{"port": 80}]}});
     let before = service.clone();
-    assert_eq!((desk.node.give_address(("shop", "web"), None, &mut service), service), (vec![], before));
+    assert_eq!((fixture.node.give_address(("shop", "web"), None, &mut service), service), (vec![], before));
 }
 
 #[test]
 fn who_has_lost_its_subnet_to_another_takes_one_that_nobody_has() {
-    let mut desk = founder(1);
+    let mut fixture = founder(1);
     let other = keys(1).node_id();
-    let range = range_of(&desk.node.store).unwrap();
+    let range = range_of(&fixture.node.store).unwrap();
     // The place to which the other has the shortest way.
     let contested = Subnets::default().choose(&range, &other, &[]).unwrap();
-    let own = desk.node.own_node_object().unwrap();
-    desk.node.store.edit(now(6000), &own, &subnet_edits(&contested), "m").unwrap();
-    pass(&mut desk, 6000);
-    assert_eq!(plan(&mut desk).unwrap().node.subnet, contested);
+    let own = fixture.node.own_node_object().unwrap();
+    fixture.node.store.edit(now(6000), &own, &subnet_edits(&contested), "m").unwrap();
+    pass(&mut fixture, 6000);
+    assert_eq!(plan(&mut fixture).unwrap().node.subnet, contested);
     let object = NameKey::root(&Kind::new(NODE_KIND), "n1").life(1);
     let [first, second] = subnet_edits(&contested);
     let provider = Edit::set(PROVIDER_ID_LEAF, Scalar::str(&format!("{PROVIDER_ID_PREFIX}{other}")));
-    desk.node.store.edit(now(13_000), &object, &[provider, first, second], "m").unwrap();
-    pass(&mut desk, 13_000);
-    let taken = subnets(&desk.node.store, &range);
+    fixture.node.store.edit(now(13_000), &object, &[provider, first, second], "m").unwrap();
+    pass(&mut fixture, 13_000);
+    let taken = subnets(&fixture.node.store, &range);
     assert_eq!(taken.get(&other), Some(contested));
-    assert_eq!(taken.get(&desk.node.me), Some(plan(&mut desk).unwrap().node.subnet));
-    assert_eq!(events(&desk, "SubnetMoved"), 1);
+    assert_eq!(taken.get(&fixture.node.me), Some(plan(&mut fixture).unwrap().node.subnet));
+    assert_eq!(events(&fixture, "SubnetMoved"), 1);
 }
 
 #[test]
 fn the_leader_gives_one_of_two_services_with_one_address_another() {
-    let mut desk = founder(0);
+    let mut fixture = founder(0);
     let mut service = json!({"spec": {"type": "ClusterIP", "ports": [{"port": 80}]}});
-    assert_eq!(desk.node.give_address(("default", "a"), None, &mut service), []);
+    assert_eq!(fixture.node.give_address(("default", "a"), None, &mut service), []);
     let address = service["spec"]["clusterIP"].as_str().unwrap().to_owned();
     let namespace = NameKey::root(&Kind::new("Namespace"), "default").life(1);
     let key = |name: &str| namespace.child(&Kind::new(SERVICE_KIND), name, 1);
     for (name, at) in [("a", 6000), ("b", 6001)] {
         let edit = Edit::set("spec.clusterIP", Scalar::str(&address));
-        desk.node.store.edit(now(at), &key(name), &[edit], "m").unwrap();
+        fixture.node.store.edit(now(at), &key(name), &[edit], "m").unwrap();
     }
-    pass(&mut desk, 6100);
+    pass(&mut fixture, 6100);
     let has = |name: &str| {
-        let object = desk.node.store.object(&key(name)).unwrap();
+        let object = fixture.node.store.object(&key(name)).unwrap();
         object.get("spec.clusterIP").and_then(Scalar::as_str).unwrap().to_owned()
     };
     assert_eq!(has("a"), address);
     assert_ne!(has("b"), address);
-    assert_eq!(events(&desk, "ClusterIPAlreadyAllocated"), 1);
+    assert_eq!(events(&fixture, "ClusterIPAlreadyAllocated"), 1);
 }
 
 #[test]
 fn a_tunnel_that_does_not_answer_is_told_once_and_only_of_who_is_heard() {
-    let mut desk = founder(0);
-    let own = plan(&mut desk).unwrap().node.address;
+    let mut fixture = founder(0);
+    let own = plan(&mut fixture).unwrap().node.address;
     for _ in 0..2 {
-        desk.node.handle(now(7000), Input::TunnelsBlocked([own, Ipv4Addr::new(10, 192, 250, 1)].into()));
+        fixture.node.handle(now(7000), Input::TunnelsBlocked([own, Ipv4Addr::new(10, 192, 250, 1)].into()));
     }
-    assert_eq!(events(&desk, "TunnelBlocked"), 1);
-    assert_eq!(desk.node.status().network.blocked.len(), 1);
+    assert_eq!(events(&fixture, "TunnelBlocked"), 1);
+    assert_eq!(fixture.node.status().network.blocked.len(), 1);
 }

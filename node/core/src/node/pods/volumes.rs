@@ -10,7 +10,7 @@ use crate::model::source::{SourceKind, SourceName};
 use crate::model::volume_claim::{self, VOLUME_CLAIM_KIND, VolumeClaim, claim_of};
 
 /// How many past lives of a name are looked at; what is of an older one stays.
-const PAST_LIVES: u32 = 64;
+const PAST_INCARNATIONS: u32 = 64;
 
 impl Node {
     /// Where a claim's data is; `None`: this node cannot reach it.
@@ -54,8 +54,8 @@ impl Node {
 
 /// The lives that a name had lately, the present one included.
 fn lives(store: &Store, name: NameKey) -> impl Iterator<Item = ObjectKey> {
-    let last = store.next_life(&name).incarnation();
-    (last.saturating_sub(PAST_LIVES).max(1)..=last).map(move |life| name.life(life))
+    let last = store.next_incarnation(&name).incarnation();
+    (last.saturating_sub(PAST_INCARNATIONS).max(1)..=last).map(move |life| name.life(life))
 }
 
 #[cfg(test)]
@@ -63,7 +63,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::super::super::Input;
-    use super::super::super::desk::{Host, now};
+    use super::super::super::fixture::{Host, now};
     use super::*;
     use crate::model::volume_claim::folder;
     use crate::runtime::RuntimeEvent;

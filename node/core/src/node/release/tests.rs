@@ -1,5 +1,5 @@
 #![allow(clippy::unwrap_used)]
-use super::super::desk::{config, keys, now};
+use super::super::fixture::{config, keys, now};
 use super::super::{Effect, Input, NodeConfig, founding_row};
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What clients are told when a field was set apart to different values.
+//! What clients are told when a field was set concurrently to different values.
 
 use serde_json::{Value, json};
 use skein_crdt_state::{Edit, Kind, ObjectKey, Scalar};
@@ -121,7 +121,7 @@ fn the_same_secret_set_apart_is_no_conflict_and_another_one_is() {
     let (mut rig, _) = apart();
     let secret = namespace().child(&Kind::new("Secret"), "s", 1);
     for (n, text) in ["one", "other"].into_iter().enumerate() {
-        let kept = |field: &str, text: &str| Edit::set(field, Scalar::Aside(text.into()));
+        let kept = |field: &str, text: &str| Edit::set(field, Scalar::External(text.into()));
         rig.edit(n, &secret, &[kept("data.same", "password"), kept("data.other", text)]);
     }
     rig.meet(0);

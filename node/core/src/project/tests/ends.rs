@@ -174,8 +174,8 @@ fn conditions_say_since_when_a_node_is_lost_and_since_when_it_is_back() {
         assert_eq!(since(&mut rig, &node), (word("Unknown"), turned));
     }
     // The moment is this peer's own, and a version must mean the same to all.
-    let anew = rig.rebuilt(0);
-    assert_eq!(stamps(&rig).map(|stamp| stamp >> 6), [&node, &pod].map(|object| anew.get(object).unwrap().stamp >> 6));
+    let again = rig.rebuilt(0);
+    assert_eq!(stamps(&rig).map(|stamp| stamp >> 6), [&node, &pod].map(|object| again.get(object).unwrap().stamp >> 6));
     // What the node itself says is as old as its word.
     status.capacity.ready = false;
     rig.report(1, "node", &postcard::to_stdvec(&status).unwrap());

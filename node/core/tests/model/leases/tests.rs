@@ -35,7 +35,7 @@ fn assert_needed(rule: &str, weaker: Weaker, model: Leases) {
 }
 
 #[test]
-fn a_grant_is_confirmed_anew() {
+fn a_grant_is_confirmed_again() {
     assert_needed("a leader grants because it was elected", Weaker::ConfirmsNothing, TWO);
 }
 

@@ -2,7 +2,7 @@
 //! does not live here.
 
 use super::decision::Decision;
-use super::{MAX_SETS, NOBODY, NODES, Node, Reign, Set, State, has, mask};
+use super::{LeaderState, MAX_SETS, NOBODY, NODES, Node, Set, State, has, mask};
 
 /// The smallest of the states that differ from this one in the names of nodes alone.
 pub(super) fn smallest(state: &State) -> State {
@@ -19,7 +19,7 @@ pub(super) fn smallest(state: &State) -> State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Profile {
     record: (u8, (u8, u8), bool, bool, bool),
-    reign: Option<(u8, u32, u32, u32, u32)>,
+    leader_state: Option<(u8, u32, u32, u32, u32)>,
     weights: [u8; MAX_SETS],
     backers: u8,
 }
@@ -29,8 +29,8 @@ impl Profile {
         let node = &state.nodes[n];
         Profile {
             record: (node.term, node.set.at(), node.voted == NOBODY, usize::from(node.voted) == n, node.knows),
-            reign: node.reign.map(|reign| {
-                let Reign { term, votes, hold, told, noted, .. } = reign;
+            leader_state: node.leader_state.map(|leader_state| {
+                let LeaderState { term, votes, hold, told, noted, .. } = leader_state;
                 (term, votes.count_ones(), hold.count_ones(), told.count_ones(), noted.count_ones())
             }),
             weights: std::array::from_fn(|s| state.sets[s].map_or(0, |set| set.weights[n])),
@@ -65,17 +65,17 @@ fn renamed(state: &State, order: &[usize; NODES]) -> State {
     let name = |old: u8| if old == NOBODY { NOBODY } else { new_name[usize::from(old)] };
     let names = |old: u8| mask((0..NODES).filter(|n| has(old, order[*n])));
     let set = |set: Set| Set { weights: std::array::from_fn(|n| set.weights[order[n]]), ..set };
-    let reign = |reign: Reign| Reign {
-        votes: names(reign.votes),
-        hold: names(reign.hold),
-        told: names(reign.told),
-        noted: names(reign.noted),
-        ..reign
+    let leader_state = |leader_state: LeaderState| LeaderState {
+        votes: names(leader_state.votes),
+        hold: names(leader_state.hold),
+        told: names(leader_state.told),
+        noted: names(leader_state.noted),
+        ..leader_state
     };
     let node = |n: usize| {
         let node = state.nodes[order[n]];
-        let (before, reign) = (node.before.map(set), node.reign.map(reign));
-        Node { voted: name(node.voted), set: set(node.set), before, reign, ..node }
+        let (before, leader_state) = (node.before.map(set), node.leader_state.map(leader_state));
+        Node { voted: name(node.voted), set: set(node.set), before, leader_state, ..node }
     };
     let mut then = State { nodes: std::array::from_fn(node), ..*state };
     for asked in then.asked.iter_mut().flatten() {
@@ -86,8 +86,8 @@ fn renamed(state: &State, order: &[usize; NODES]) -> State {
         *own = set(*own);
     }
     then.sets.sort_unstable();
-    if let Decision::Made { by, upheld, .. } = &mut then.decision {
-        (*by, *upheld) = (name(*by), names(*upheld));
+    if let Decision::Made { by, accepted, .. } = &mut then.decision {
+        (*by, *accepted) = (name(*by), names(*accepted));
     }
     for leader in &mut then.quorate {
         *leader = name(*leader);

@@ -2,29 +2,29 @@
 //! voters has it on disk, each of them while it took part in that leader's term. A later leader asks a majority of its own voters,
 //! and decides without it if they know nothing. Elections and changes of the set do not live here.
 
-use super::{NODES, Reign, State, Step, Voters, Weaker, has, mask, name};
+use super::{LeaderState, NODES, State, Step, Voters, Weaker, has, mask, name};
 
 /// What has become of the one decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Decision {
     /// It is not made yet.
     None,
-    /// A leader has made it, and these have upheld it.
-    Made { term: u8, by: u8, upheld: u8 },
+    /// A leader has made it, and these have accepted it.
+    Made { term: u8, by: u8, accepted: u8 },
     /// A user was told of it.
     Acknowledged { term: u8 },
 }
 
 impl State {
     /// A node that leads in its term, as far as it knows.
-    fn reign(&self, node: usize) -> Option<Reign> {
-        self.nodes[node].reign.filter(|reign| reign.term == self.nodes[node].term)
+    fn leader_state(&self, node: usize) -> Option<LeaderState> {
+        self.nodes[node].leader_state.filter(|leader_state| leader_state.term == self.nodes[node].term)
     }
 
     /// Whether its leader leads no more before anybody was told: then nobody ever is.
     fn is_lost(&self) -> bool {
         let Decision::Made { term, by, .. } = self.decision else { return false };
-        self.reign(usize::from(by)).is_none_or(|reign| reign.term != term)
+        self.leader_state(usize::from(by)).is_none_or(|leader_state| leader_state.term != term)
     }
 }
 
@@ -33,19 +33,24 @@ impl Voters {
     pub(super) fn may_forget(&self, state: &State) -> bool {
         let may_elect = usize::from(state.elections) < self.elections;
         let leads_after = |term| {
-            let later = |n: &usize| state.reign(*n).is_some_and(|reign| reign.term > term && !state.nodes[*n].knows);
+            let later = |n: &usize| {
+                state.leader_state(*n).is_some_and(|leader_state| leader_state.term > term && !state.nodes[*n].knows)
+            };
             may_elect || (0..NODES).any(|n| later(&n))
         };
         match state.decision {
             Decision::None => {
-                may_elect || (0..NODES).filter_map(|n| state.reign(n)).any(|reign| leads_after(reign.term))
+                may_elect
+                    || (0..NODES)
+                        .filter_map(|n| state.leader_state(n))
+                        .any(|leader_state| leads_after(leader_state.term))
             }
             Decision::Made { term, .. } => !state.is_lost() && leads_after(term),
             Decision::Acknowledged { term } => leads_after(term),
         }
     }
 
-    /// One decides, others uphold it. Who hears of it otherwise does so at the latest moment that matters: when a leader and its voters
+    /// One decides, others accept it. Who hears of it otherwise does so at the latest moment that matters: when a leader and its voters
     /// compare what they know.
     pub(super) fn decisions(&self, state: &State, node: usize, into: &mut Vec<(Step, State)>) {
         if !self.decides {
@@ -57,21 +62,27 @@ impl Voters {
         match state.decision {
             Decision::None => {
                 // Of what is decided in the last term nobody asks in a later one.
-                let reign = state.reign(node).filter(|reign| usize::from(reign.term) < self.elections);
-                if let Some(Reign { term, .. }) = reign.filter(|reign| self.is_majority(&me.set, reign.votes)) {
-                    then.decision = Decision::Made { term, by: node as u8, upheld: 0 };
+                let leader_state =
+                    state.leader_state(node).filter(|leader_state| usize::from(leader_state.term) < self.elections);
+                if let Some(LeaderState { term, .. }) =
+                    leader_state.filter(|leader_state| self.is_majority(&me.set, leader_state.votes))
+                {
+                    then.decision = Decision::Made { term, by: node as u8, accepted: 0 };
                     into.push((Step::Decides { node }, then));
                 }
                 return;
             }
-            Decision::Made { term, by, upheld } if me.term == term && usize::from(by) != node && !has(upheld, node) => {
+            Decision::Made { term, by, accepted }
+                if me.term == term && usize::from(by) != node && !has(accepted, node) =>
+            {
                 let mut then = then;
-                then.decision = Decision::Made { term, by, upheld: upheld | 1 << node };
-                into.push((Step::Upholds { node }, then));
+                then.decision = Decision::Made { term, by, accepted: accepted | 1 << node };
+                into.push((Step::Accepts { node }, then));
             }
             Decision::Made { .. } | Decision::Acknowledged { .. } => {}
         }
-        let compares = |n: usize| state.reign(n).is_some_and(|reign| state.nodes[n].set.term == reign.term);
+        let compares =
+            |n: usize| state.leader_state(n).is_some_and(|leader_state| state.nodes[n].set.term == leader_state.term);
         let is_told = (0..NODES).any(|n| compares(n) && state.nodes[n].knows && state.nodes[n].term == me.term);
         if !me.knows && (compares(node) || is_told) {
             into.push((Step::Learns { node }, then));
@@ -83,18 +94,21 @@ impl Voters {
         if !self.decides {
             return;
         }
-        if let Decision::Made { term, by, upheld } = state.decision
-            && self.is_majority(&state.nodes[usize::from(by)].set, upheld | 1 << by)
+        if let Decision::Made { term, by, accepted } = state.decision
+            && self.is_majority(&state.nodes[usize::from(by)].set, accepted | 1 << by)
         {
             state.decision = Decision::Acknowledged { term };
         }
         let nodes = state.nodes;
         for leader in 0..NODES {
             let me = &mut state.nodes[leader];
-            let Some(reign) = me.reign.as_mut().filter(|reign| reign.term == me.term) else { continue };
-            let takes_part = |n: &usize| *n == leader || nodes[*n].term == reign.term;
+            let Some(leader_state) = me.leader_state.as_mut().filter(|leader_state| leader_state.term == me.term)
+            else {
+                continue;
+            };
+            let takes_part = |n: &usize| *n == leader || nodes[*n].term == leader_state.term;
             let is_alike = |n: &usize| {
-                let (here, there) = ([me.knows, reign.knew], nodes[*n].knows);
+                let (here, there) = ([me.knows, leader_state.knew], nodes[*n].knows);
                 match self.weaker {
                     _ if *n == leader => true,
                     Some(Weaker::OnlyTells) => !there || here.contains(&true),
@@ -102,33 +116,36 @@ impl Voters {
                     _ => here.contains(&there),
                 }
             };
-            if me.set.term == reign.term {
-                reign.noted |= mask((0..NODES).filter(takes_part).filter(is_alike).filter(|n| me.set.weights[*n] > 0));
+            if me.set.term == leader_state.term {
+                leader_state.noted |=
+                    mask((0..NODES).filter(takes_part).filter(is_alike).filter(|n| me.set.weights[*n] > 0));
             }
             // Who knows it asks nobody.
-            reign.told = if me.knows {
+            leader_state.told = if me.knows {
                 0
             } else {
-                reign.told | mask((0..NODES).filter(takes_part).filter(|n| !nodes[*n].knows))
+                leader_state.told | mask((0..NODES).filter(takes_part).filter(|n| !nodes[*n].knows))
             };
         }
     }
 
     /// Those of whom the leader knows that their disks and its own know the same.
-    pub(super) fn have_compared(&self, reign: &Reign) -> u8 {
+    pub(super) fn have_compared(&self, leader_state: &LeaderState) -> u8 {
         let compares = self.decides && self.weaker != Some(Weaker::ComparesNoDecisions);
-        if compares { reign.noted } else { u8::MAX }
+        if compares { leader_state.noted } else { u8::MAX }
     }
 
-    /// A leader that decides without what was acknowledged in an earlier term. Nobody upholds what one of an earlier term than that decides.
+    /// A leader that decides without what was acknowledged in an earlier term. Nobody accepts what one of an earlier term than that decides.
     pub(super) fn forgotten(&self, state: &State) -> Option<String> {
         let Decision::Acknowledged { term } = state.decision else { return None };
         let leads = |n: &usize| {
             let node = &state.nodes[*n];
-            let quorate = |reign: &Reign| {
-                reign.term == node.term && reign.term > term && self.is_majority(&node.set, reign.votes)
+            let quorate = |leader_state: &LeaderState| {
+                leader_state.term == node.term
+                    && leader_state.term > term
+                    && self.is_majority(&node.set, leader_state.votes)
             };
-            let told = node.reign.filter(quorate).map(|reign| reign.told);
+            let told = node.leader_state.filter(quorate).map(|leader_state| leader_state.told);
             !node.knows && told.is_some_and(|told| self.is_majority(&node.set, told | 1 << n))
         };
         let leader = (0..NODES).find(leads)?;

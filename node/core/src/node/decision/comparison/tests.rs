@@ -4,7 +4,7 @@
 use skein_crdt_state::{Edit, NameKey, Scalar};
 
 use super::*;
-use crate::node::desk::*;
+use crate::node::fixture::*;
 use crate::node::{Effect, Input};
 use crate::request::{Durability, WriteOp, WriteRequest};
 

@@ -1,4 +1,4 @@
-//! What users created apart from somebody who deleted the same name is made again as the next life of the name. Whoever holds
+//! What users created concurrently with somebody who deleted the same name is made again as the next incarnation of the name. Whoever holds
 //! it may do that; a fixed order of the peers says who does it first.
 
 use std::cmp::Reverse;
@@ -25,11 +25,11 @@ const MESSAGE: &str = "skein\tsystem:merge";
 const TEXTS_WAIT: Duration = Duration::from_secs(10);
 
 /// What is to be made again.
-pub(crate) type Rebirths = BTreeMap<ObjectKey, Rebirth>;
+pub(crate) type Recreations = BTreeMap<ObjectKey, Recreation>;
 
 /// One object that is to be made again.
 #[derive(Debug)]
-pub(crate) struct Rebirth {
+pub(crate) struct Recreation {
     /// When it is this node's turn.
     turn: Instant,
     /// Until when its texts are waited for.
@@ -43,10 +43,10 @@ impl Node {
         for unseen in self.store.drain_unseen() {
             // What controllers make they make again by themselves, if it is still wanted: a Job that was done and deleted is not.
             let owners = unseen.object.key().owner().into_iter().flat_map(|owner| owner.lineage().collect::<Vec<_>>());
-            // Of a join token nobody makes two lives, and who makes one again would vouch for it.
+            // Of a join token nobody makes two incarnations, and who makes one again would vouch for it.
             let is_token = *unseen.object.key().kind() == Kind::new(TOKEN_KIND);
             if conflicts::is_contested(&unseen.object, "roleRef") {
-                // Of a binding whose role was set apart nobody says what it gives; one that is made again would give it.
+                // Of a binding whose role was set concurrently nobody says what it gives; one that is made again would give it.
                 self.store.forget_unseen(unseen.object.key());
                 self.edit_lost(now, unseen.object.key(), &unseen.by);
             } else if !is_token
@@ -55,35 +55,36 @@ impl Node {
             {
                 let turn = now.mono + TURN * self.place_for(unseen.object.key());
                 let until = now.mono + TEXTS_WAIT;
-                self.rebirths.insert(unseen.object.key().clone(), Rebirth { turn, until, unseen });
+                self.recreations.insert(unseen.object.key().clone(), Recreation { turn, until, unseen });
             } else {
                 self.store.forget_unseen(unseen.object.key());
             }
         }
-        self.set_rebirth_timer();
+        self.set_recreation_timer();
     }
 
     /// Makes again whatever it is this node's turn to make, unless somebody has done so.
-    pub(super) fn rebirths_due(&mut self, now: Now) {
-        let due = |(_, rebirth): &(&ObjectKey, &Rebirth)| rebirth.turn <= now.mono;
-        let keys: Vec<ObjectKey> = self.rebirths.iter().filter(due).map(|(key, _)| key.clone()).collect();
+    pub(super) fn recreations_due(&mut self, now: Now) {
+        let due = |(_, recreation): &(&ObjectKey, &Recreation)| recreation.turn <= now.mono;
+        let keys: Vec<ObjectKey> = self.recreations.iter().filter(due).map(|(key, _)| key.clone()).collect();
         for key in keys {
-            let Some(mut rebirth) = self.rebirths.remove(&key) else { continue };
-            let is_complete = self.store.complete(&mut rebirth.unseen);
-            if !is_complete && now.mono < rebirth.until && self.store.current_life(&key.name_key()).is_none() {
-                rebirth.turn = rebirth.until.min(now.mono + TURN);
-                self.rebirths.insert(key, rebirth);
+            let Some(mut recreation) = self.recreations.remove(&key) else { continue };
+            let is_complete = self.store.complete(&mut recreation.unseen);
+            if !is_complete && now.mono < recreation.until && self.store.current_incarnation(&key.name_key()).is_none()
+            {
+                recreation.turn = recreation.until.min(now.mono + TURN);
+                self.recreations.insert(key, recreation);
                 continue;
             }
             self.store.forget_unseen(&key);
-            self.make_again(now, &rebirth.unseen, is_complete);
+            self.make_again(now, &recreation.unseen, is_complete);
         }
-        self.set_rebirth_timer();
+        self.set_recreation_timer();
     }
 
     fn make_again(&mut self, now: Now, unseen: &Unseen, is_complete: bool) {
         let name = unseen.object.key().name_key();
-        if let Some(living) = self.store.current_life(&name).and_then(|key| self.store.object(&key)) {
+        if let Some(living) = self.store.current_incarnation(&name).and_then(|key| self.store.object(&key)) {
             // Made again by the peer before in the order; or a user has made something else of the name, and this is lost.
             let is_kept = |(path, leaf): (&LeafPath, &Leaf)| {
                 let was = unseen.object.get(path).map(|value| unseen.in_place(value));
@@ -95,11 +96,11 @@ impl Node {
             }
             return;
         }
-        let key = self.store.next_life(&name);
+        let key = self.store.next_incarnation(&name);
         // Its owner may be over by now; then it is too.
         let Ok(said) = self.store.make_again(now, &key, unseen, MESSAGE) else { return };
         // No peer has it yet that was to have everything.
-        self.inheritance.begin_anew();
+        self.hand_off.begin_again();
         self.push(&said);
         if !is_complete {
             // What it mentions nobody has who could be asked, so it is made without.
@@ -135,10 +136,10 @@ impl Node {
         u32::try_from(before).unwrap_or(u32::MAX)
     }
 
-    fn set_rebirth_timer(&mut self) {
-        match self.rebirths.values().map(|rebirth| rebirth.turn).min() {
-            Some(turn) => self.timers.set(Wait::Rebirth, turn),
-            None => self.timers.clear(&Wait::Rebirth),
+    fn set_recreation_timer(&mut self) {
+        match self.recreations.values().map(|recreation| recreation.turn).min() {
+            Some(turn) => self.timers.set(Wait::Recreation, turn),
+            None => self.timers.clear(&Wait::Recreation),
         }
     }
 }

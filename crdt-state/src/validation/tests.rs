@@ -1,4 +1,4 @@
-//! Tests of the gate: hostile changes are errors, and the object stays as it was.
+//! Tests of validation: hostile changes are errors, and the object stays as it was.
 #![allow(clippy::unwrap_used)]
 
 use automerge::transaction::{CommitOptions, Transactable};
@@ -8,15 +8,15 @@ use skein_gossip::Keypair;
 
 use super::*;
 use crate::envelope::{Body, Sequence};
-use crate::memo::MemoLimits;
+use crate::merge_cache::MergeCacheLimits;
 use crate::{ClusterId, Edit, Kind, ObjectKey, Scalar, object::Authorship};
 
 fn key() -> ObjectKey {
     ObjectKey::root(&Kind::new("Namespace"), "a", 1)
 }
 
-fn memo() -> Memo {
-    Memo::new(MemoLimits { documents: 8, merges: 0, signatures: 8, shares_envelopes: false })
+fn merge_cache() -> MergeCache {
+    MergeCache::new(MergeCacheLimits { documents: 8, merges: 0, signatures: 8, shares_envelopes: false })
 }
 
 fn keys() -> Keypair {
@@ -32,13 +32,13 @@ fn authorship() -> Authorship {
     Authorship { actor: actor(&keys().node_id(), 5), stamp: Hlc::from_millis(1000), message: "test".into() }
 }
 
-fn started() -> (Memo, Arc<ObjectState>) {
-    let memo = memo();
+fn started() -> (MergeCache, Arc<ObjectState>) {
+    let merge_cache = merge_cache();
     let empty = Arc::new(ObjectState::empty(key()));
     let edits = [Edit::set("spec.replicas", Scalar::Int(3)), Edit::set("data.a", Scalar::str("x"))];
     let chunk = empty.edit(&edits, &authorship()).unwrap();
-    let state = admit(&memo, &empty, &envelope(&chunk), &chunk).unwrap();
-    (memo, state)
+    let state = admit(&merge_cache, &empty, &envelope(&chunk), &chunk).unwrap();
+    (merge_cache, state)
 }
 
 fn raw(build: impl FnOnce(&mut automerge::transaction::Transaction<'_>)) -> Vec<u8> {
@@ -49,27 +49,27 @@ fn raw(build: impl FnOnce(&mut automerge::transaction::Transaction<'_>)) -> Vec<
     doc.get_change_by_hash(&hash.unwrap()).unwrap().raw_bytes().to_vec()
 }
 
-fn refused(chunk: &[u8]) -> GateError {
+fn refused(chunk: &[u8]) -> ValidationError {
     let empty = Arc::new(ObjectState::empty(key()));
-    admit(&memo(), &empty, &envelope(chunk), chunk).unwrap_err()
+    admit(&merge_cache(), &empty, &envelope(chunk), chunk).unwrap_err()
 }
 
 #[test]
 fn an_honest_change_passes_and_is_known_afterwards() {
-    let (memo, state) = started();
+    let (merge_cache, state) = started();
     assert_eq!(state.get("spec.replicas"), Some(&Scalar::Int(3)));
     assert_eq!((state.generation(), state.heads().len()), (1, 1));
     let chunk = state.edit(&[Edit::unset("data.a")], &authorship()).unwrap();
-    let next = admit(&memo, &state, &envelope(&chunk), &chunk).unwrap();
+    let next = admit(&merge_cache, &state, &envelope(&chunk), &chunk).unwrap();
     assert_eq!(next.get("data.a"), None);
-    assert_eq!(admit(&memo, &next, &envelope(&chunk), &chunk).unwrap_err(), GateError::Known);
+    assert_eq!(admit(&merge_cache, &next, &envelope(&chunk), &chunk).unwrap_err(), ValidationError::Known);
 }
 
 #[test]
 fn a_change_whose_past_is_not_here_says_what_is_missing() {
     let (_, state) = started();
     let chunk = state.edit(&[Edit::unset("data.a")], &authorship()).unwrap();
-    assert!(matches!(refused(&chunk), GateError::Missing(missing) if missing == state.heads()));
+    assert!(matches!(refused(&chunk), ValidationError::Missing(missing) if missing == state.heads()));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn an_edit_that_changes_nothing_is_no_change() {
 
 #[test]
 fn settling_a_dispute_with_one_of_its_values_is_a_write_of_its_own() {
-    let (memo, state) = started();
+    let (merge_cache, state) = started();
     let other = Keypair::from_secret([4; 32]);
     let by_other = Authorship { actor: actor(&other.node_id(), 1), stamp: Hlc::from_millis(900), ..authorship() };
     let sealed = |keys: &Keypair, chunk: &[u8]| {
@@ -92,13 +92,14 @@ fn settling_a_dispute_with_one_of_its_values_is_a_write_of_its_own() {
         .into_iter()
         .map(|(keys, by, n)| (keys, state.edit(&[Edit::set("spec.replicas", Scalar::Int(n))], &by).unwrap()))
         .collect();
-    let disputed =
-        apart.iter().fold(state, |state, (keys, chunk)| admit(&memo, &state, &sealed(keys, chunk), chunk).unwrap());
+    let disputed = apart
+        .iter()
+        .fold(state, |state, (keys, chunk)| admit(&merge_cache, &state, &sealed(keys, chunk), chunk).unwrap());
     assert_eq!(disputed.leaf("spec.replicas").unwrap().others.len(), 1);
     for value in [5, 6] {
         let by = Authorship { actor: actor(&keys().node_id(), 9), ..authorship() };
         let chunk = disputed.edit(&[Edit::set("spec.replicas", Scalar::Int(value))], &by).unwrap();
-        let settled = admit(&memo, &disputed, &envelope(&chunk), &chunk).unwrap();
+        let settled = admit(&merge_cache, &disputed, &envelope(&chunk), &chunk).unwrap();
         let leaf = settled.leaf("spec.replicas").unwrap();
         assert_eq!((&leaf.value, leaf.others.len()), (&Scalar::Int(value), 0));
         assert_eq!(settled.heads(), [leaf.write]);
@@ -112,25 +113,25 @@ fn what_no_layout_writes_is_refused() {
     let path = raw(|t| t.put(ROOT, "spec..a", 1).unwrap());
     let json = raw(|t| t.put(ROOT, "spec.a", b"{".to_vec()).unwrap());
     for chunk in [nested, counter, path, json] {
-        assert!(matches!(refused(&chunk), GateError::Invalid(_)));
+        assert!(matches!(refused(&chunk), ValidationError::Invalid(_)));
     }
 }
 
 #[test]
 fn a_chunk_that_is_not_what_was_signed_is_refused() {
-    let (memo, state) = started();
+    let (merge_cache, state) = started();
     let [one, other] = [1, 2].map(|n| state.edit(&[Edit::set("data.a", Scalar::Int(n))], &authorship()).unwrap());
-    let error = admit(&memo, &state, &envelope(&one), &other).unwrap_err();
-    assert_eq!(error, GateError::Invalid("it is not what was signed"));
+    let error = admit(&merge_cache, &state, &envelope(&one), &other).unwrap_err();
+    assert_eq!(error, ValidationError::Invalid("it is not what was signed"));
 }
 
 #[test]
 fn somebody_elses_actor_is_refused() {
-    let (memo, state) = started();
+    let (merge_cache, state) = started();
     let by = Authorship { actor: actor(&Keypair::from_secret([4; 32]).node_id(), 1), ..authorship() };
     let chunk = state.edit(&[Edit::unset("data.a")], &by).unwrap();
-    let error = admit(&memo, &state, &envelope(&chunk), &chunk).unwrap_err();
-    assert_eq!(error, GateError::Invalid("its actor is not its author's"));
+    let error = admit(&merge_cache, &state, &envelope(&chunk), &chunk).unwrap_err();
+    assert_eq!(error, ValidationError::Invalid("its actor is not its author's"));
 }
 
 /// Mutates a chunk and repairs its checksum, which is what somebody hostile would do.
@@ -148,16 +149,16 @@ proptest! {
 
     #[test]
     fn a_hostile_change_is_refused_or_harmless(at in any::<usize>(), to in any::<u8>(), again in any::<usize>()) {
-        let (memo, state) = started();
+        let (merge_cache, state) = started();
         let edits = [Edit::set("spec.replicas", Scalar::Int(4)), Edit::set("data.b", Scalar::Bool(true))];
         let chunk = state.edit(&edits, &authorship()).unwrap();
         let hostile = mutated(&mutated(&chunk, at, to), again, to.wrapping_add(1));
-        if let Ok(merged) = admit(&memo, &state, &envelope(&hostile), &hostile) {
+        if let Ok(merged) = admit(&merge_cache, &state, &envelope(&hostile), &hostile) {
             // What passes can be edited, stored and loaded.
             let by = Authorship { actor: actor(&keys().node_id(), 6), ..authorship() };
             let chunk = merged.edit(&[Edit::set("data.c", Scalar::Null)], &by).unwrap();
-            let edited = admit(&memo, &merged, &envelope(&chunk), &chunk).unwrap();
-            let fresh = Memo::new(MemoLimits { documents: 1, merges: 0, signatures: 0, shares_envelopes: false });
+            let edited = admit(&merge_cache, &merged, &envelope(&chunk), &chunk).unwrap();
+            let fresh = MergeCache::new(MergeCacheLimits { documents: 1, merges: 0, signatures: 0, shares_envelopes: false });
             prop_assert_eq!(fresh.document(&edited).get_heads().len(), edited.heads().len());
         }
         prop_assert_eq!(state.get("spec.replicas"), Some(&Scalar::Int(3)));
@@ -166,18 +167,18 @@ proptest! {
     #[test]
     fn any_bytes_are_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let empty = Arc::new(ObjectState::empty(key()));
-        prop_assert!(admit(&memo(), &empty, &envelope(&bytes), &bytes).is_err());
+        prop_assert!(admit(&merge_cache(), &empty, &envelope(&bytes), &bytes).is_err());
     }
 }
 
 #[test]
 fn changes_that_are_sorted_by_their_first_operation_come_after_what_they_were_built_on() {
-    let (memo, mut state) = started();
+    let (merge_cache, mut state) = started();
     for value in 0..20 {
         let chunk = state.edit(&[Edit::set("spec.replicas", Scalar::Int(100 + value))], &authorship()).unwrap();
         let start = Change::from_bytes(chunk.clone()).unwrap().start_op().get();
         assert_eq!(first_operation(&chunk), Some(start));
-        state = admit(&memo, &state, &envelope(&chunk), &chunk).unwrap();
+        state = admit(&merge_cache, &state, &envelope(&chunk), &chunk).unwrap();
     }
     let mut sorted: Vec<_> = state.changes().values().collect();
     sorted.sort_by_key(|change| first_operation(change.chunk()));

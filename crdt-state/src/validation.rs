@@ -1,4 +1,4 @@
-//! The gate: every change from outside passes here before it touches an object.
+//! Validation: every change from outside passes here before it touches an object.
 //!
 //! Automerge panics on, or is poisoned by, well-formed hostile changes: an operation in an unknown object, a gap in a
 //! sequence, a predecessor that does not exist. So a change is checked by our own rules first, then applied to a copy
@@ -16,7 +16,7 @@ use automerge::{Automerge, Change, ExpandedChange};
 use sha2::{Digest, Sha256};
 
 use crate::envelope::{Body, Envelope};
-use crate::memo::Memo;
+use crate::merge_cache::MergeCache;
 use crate::object::{ObjectState, StoredChange, actor, from_scalar, is_leaf_path};
 use crate::opened::Opened;
 use crate::{Hlc, Message, WriteId, linear, snapshot};
@@ -32,11 +32,11 @@ pub const MAX_CHANGES: usize = 100_000;
 
 const MAGIC: [u8; 4] = [0x85, 0x6f, 0x4a, 0x83];
 const CHUNK_TYPE_CHANGE: u8 = 1;
-const NOT_NEXT: GateError = GateError::Contradicts("its sequence number is not the actor's next");
+const NOT_NEXT: ValidationError = ValidationError::Contradicts("its sequence number is not the actor's next");
 
 /// Why a change did not pass. The object is as it was.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum GateError {
+pub enum ValidationError {
     /// The object has it already.
     #[error("already applied")]
     Known,
@@ -60,13 +60,13 @@ pub enum GateError {
 /// # Errors
 /// When it does not pass; nothing is changed then.
 pub fn admit(
-    memo: &Memo,
+    merge_cache: &MergeCache,
     state: &Arc<ObjectState>,
     envelope: &Arc<Envelope>,
     chunk: &[u8],
-) -> Result<Arc<ObjectState>, GateError> {
+) -> Result<Arc<ObjectState>, ValidationError> {
     let id = news(state, chunk)?;
-    if let Some(merged) = memo.merged(state, &id) {
+    if let Some(merged) = merge_cache.merged(state, &id) {
         return Ok(merged);
     }
     let (change, expanded, stored) = read(state, id, envelope, chunk)?;
@@ -74,72 +74,72 @@ pub fn admit(
     let merged = match follow {
         _ if stored.snapshot => {
             let taken = catch_unwind(AssertUnwindSafe(|| snapshot::take(state, &expanded, &stored)));
-            Arc::new(taken.map_err(|_| GateError::Invalid("a snapshot that cannot be read"))??)
+            Arc::new(taken.map_err(|_| ValidationError::Invalid("a snapshot that cannot be read"))??)
         }
         Ok(Some(leaves)) => Arc::new(state.followed_by(leaves, &stored)),
         _ if state.checkpoint().is_some() => Arc::new(state.with_operations(&expanded, &stored)?),
-        // It was made apart from others, or by somebody who writes in another way.
-        _ => catch_unwind(AssertUnwindSafe(|| merge(memo, state, change, &stored)))
-            .map_err(|_| GateError::Contradicts("applying it fails"))??,
+        // It was made concurrently with others, or by somebody who writes in another way.
+        _ => catch_unwind(AssertUnwindSafe(|| merge(merge_cache, state, change, &stored)))
+            .map_err(|_| ValidationError::Contradicts("applying it fails"))??,
     };
-    memo.keep_merged(state, &id, merged.clone());
+    merge_cache.keep_merged(state, &id, merged.clone());
     Ok(merged)
 }
 
-/// Applies a change that this node authored itself a moment ago, or that passed the gate before it was stored on this
+/// Applies a change that this node authored itself a moment ago, or that passed validation before it was stored on this
 /// node's disk: without the trial load. An object that nobody else holds is changed in place, so that a long history costs no more
 /// for each change than a short one.
 ///
 /// # Errors
 /// When it does not fit; nothing is changed then.
 pub fn admit_own(
-    memo: &Memo,
+    merge_cache: &MergeCache,
     state: &mut Arc<ObjectState>,
     envelope: &Arc<Envelope>,
     chunk: &[u8],
-) -> Result<(), GateError> {
+) -> Result<(), ValidationError> {
     let id = news(state, chunk)?;
-    // Where many share a memo, as in the simulator, whoever starts again shares what it holds with those that ran on.
-    if let Some(merged) = memo.merged(state, &id) {
+    // Where many share a cache, as in the simulator, whoever starts again shares what it holds with those that ran on.
+    if let Some(merged) = merge_cache.merged(state, &id) {
         *state = merged;
         return Ok(());
     }
     let (change, expanded, stored) = read(state, id, envelope, chunk)?;
-    if memo.keeps_merges() || stored.snapshot {
+    if merge_cache.keeps_merges() || stored.snapshot {
         let merged = if stored.snapshot {
             Arc::new(snapshot::take(state, &expanded, &stored)?)
         } else {
-            apply_own(memo, state, change, &expanded, &stored)?
+            apply_own(merge_cache, state, change, &expanded, &stored)?
         };
-        memo.keep_merged(state, &id, merged.clone());
+        merge_cache.keep_merged(state, &id, merged.clone());
         *state = merged;
         return Ok(());
     }
     match (linear::leaves_after(state, &expanded, &stored), Arc::get_mut(state)) {
         (Some(leaves), Some(alone)) => alone.follow(leaves, &stored),
         (Some(leaves), None) => *state = Arc::new(state.followed_by(leaves, &stored)),
-        (None, _) => *state = apply_own(memo, state, change, &expanded, &stored)?,
+        (None, _) => *state = apply_own(merge_cache, state, change, &expanded, &stored)?,
     }
     Ok(())
 }
 
 fn apply_own(
-    memo: &Memo,
+    merge_cache: &MergeCache,
     state: &Arc<ObjectState>,
     change: Change,
     expanded: &ExpandedChange,
     stored: &Arc<StoredChange>,
-) -> Result<Arc<ObjectState>, GateError> {
+) -> Result<Arc<ObjectState>, ValidationError> {
     if let Some(leaves) = linear::leaves_after(state, expanded, stored) {
         return Ok(Arc::new(state.followed_by(leaves, stored)));
     }
     if state.checkpoint().is_some() {
         return state.with_operations(expanded, stored).map(Arc::new);
     }
-    let mut doc = memo.document(state);
-    doc.apply_changes([change]).map_err(|_| GateError::Contradicts("applying it fails"))?;
+    let mut doc = merge_cache.document(state);
+    doc.apply_changes([change]).map_err(|_| ValidationError::Contradicts("applying it fails"))?;
     let merged = Arc::new(state.with_change(&doc, stored));
-    memo.keep_document(&merged, doc);
+    merge_cache.keep_document(&merged, doc);
     Ok(merged)
 }
 
@@ -163,9 +163,9 @@ pub fn lineage(chunk: &[u8]) -> Option<(WriteId, Vec<WriteId>)> {
 }
 
 /// The hash of a chunk that the object does not have yet.
-fn news(state: &ObjectState, chunk: &[u8]) -> Result<WriteId, GateError> {
+fn news(state: &ObjectState, chunk: &[u8]) -> Result<WriteId, ValidationError> {
     let id = check_chunk(chunk)?;
-    if state.changes().contains_key(&id) { Err(GateError::Known) } else { Ok(id) }
+    if state.changes().contains_key(&id) { Err(ValidationError::Known) } else { Ok(id) }
 }
 
 /// Reads a change and holds it against the rules.
@@ -174,10 +174,10 @@ fn read(
     id: WriteId,
     envelope: &Arc<Envelope>,
     chunk: &[u8],
-) -> Result<(Change, ExpandedChange, Arc<StoredChange>), GateError> {
+) -> Result<(Change, ExpandedChange, Arc<StoredChange>), ValidationError> {
     let change = parse(chunk)?;
     check_change(state, envelope, &change).map_err(|error| match error {
-        GateError::Missing(_) if snapshot::overrules(state, &change) => GateError::Known,
+        ValidationError::Missing(_) if snapshot::overrules(state, &change) => ValidationError::Known,
         error => error,
     })?;
     let (expanded, stored) = decode(id, envelope, chunk, &change)?;
@@ -185,22 +185,22 @@ fn read(
 }
 
 /// Reads a change that a checkpoint names, and holds it against the rules that need no look at its past.
-pub(crate) fn read_alone(said: &Opened) -> Result<(ExpandedChange, Arc<StoredChange>), GateError> {
-    let Body::Change { chunk, .. } = said.body() else { return Err(GateError::Invalid("not a change")) };
+pub(crate) fn read_alone(said: &Opened) -> Result<(ExpandedChange, Arc<StoredChange>), ValidationError> {
+    let Body::Change { chunk, .. } = said.body() else { return Err(ValidationError::Invalid("not a change")) };
     let (id, change) = (check_chunk(chunk)?, parse(chunk)?);
     check_actor(said.envelope(), &change)?;
     let start_op = change.start_op().get();
     check_counters(&change, start_op - 1)?;
     // Each of its actor's changes before it had an operation.
     if change.seq() > start_op || snapshot::is_one(&change) {
-        return Err(GateError::Invalid("it is no change of a history"));
+        return Err(ValidationError::Invalid("it is no change of a history"));
     }
     decode(id, said.envelope(), chunk, &change)
 }
 
-fn parse(chunk: &[u8]) -> Result<Change, GateError> {
+fn parse(chunk: &[u8]) -> Result<Change, ValidationError> {
     let change = catch_unwind(|| Change::from_bytes(chunk.to_vec()).ok());
-    change.ok().flatten().ok_or(GateError::Invalid("not an Automerge change"))
+    change.ok().flatten().ok_or(ValidationError::Invalid("not an Automerge change"))
 }
 
 fn decode(
@@ -208,33 +208,33 @@ fn decode(
     envelope: &Arc<Envelope>,
     chunk: &[u8],
     change: &Change,
-) -> Result<(ExpandedChange, Arc<StoredChange>), GateError> {
+) -> Result<(ExpandedChange, Arc<StoredChange>), ValidationError> {
     catch_unwind(AssertUnwindSafe(|| {
         let expanded = change.decode();
         stored_change(id, envelope, chunk, change, &expanded).map(|stored| (expanded, Arc::new(stored)))
     }))
-    .map_err(|_| GateError::Invalid("its operations cannot be read"))?
+    .map_err(|_| ValidationError::Invalid("its operations cannot be read"))?
 }
 
 /// Size, magic, type, length and checksum of a chunk, and the hash that names it. Automerge's own reader does not check
 /// the checksum of a single change.
-pub(crate) fn check_chunk(chunk: &[u8]) -> Result<WriteId, GateError> {
+pub(crate) fn check_chunk(chunk: &[u8]) -> Result<WriteId, ValidationError> {
     if chunk.len() > MAX_CHANGE_BYTES {
-        return Err(GateError::Invalid("a change may have at most 64 KB"));
+        return Err(ValidationError::Invalid("a change may have at most 64 KB"));
     }
-    let rest = chunk.strip_prefix(&MAGIC).ok_or(GateError::Invalid("not an Automerge chunk"))?;
-    let (checksum, rest) = rest.split_at_checked(4).ok_or(GateError::Invalid("cut off"))?;
+    let rest = chunk.strip_prefix(&MAGIC).ok_or(ValidationError::Invalid("not an Automerge chunk"))?;
+    let (checksum, rest) = rest.split_at_checked(4).ok_or(ValidationError::Invalid("cut off"))?;
     let hash: [u8; 32] = Sha256::digest(rest).into();
-    let (&kind, rest) = rest.split_first().ok_or(GateError::Invalid("cut off"))?;
+    let (&kind, rest) = rest.split_first().ok_or(ValidationError::Invalid("cut off"))?;
     if kind != CHUNK_TYPE_CHANGE {
-        return Err(GateError::Invalid("not an uncompressed change chunk"));
+        return Err(ValidationError::Invalid("not an uncompressed change chunk"));
     }
-    let (length, body) = leb128(rest).ok_or(GateError::Invalid("its length cannot be read"))?;
+    let (length, body) = leb128(rest).ok_or(ValidationError::Invalid("its length cannot be read"))?;
     if length != body.len() as u64 {
-        return Err(GateError::Invalid("its length is wrong"));
+        return Err(ValidationError::Invalid("its length is wrong"));
     }
     if hash[..4] != *checksum {
-        return Err(GateError::Invalid("its checksum is wrong"));
+        return Err(ValidationError::Invalid("its checksum is wrong"));
     }
     Ok(WriteId(hash))
 }
@@ -263,14 +263,14 @@ fn leb128(bytes: &[u8]) -> Option<(u64, &[u8])> {
 }
 
 /// Author, dependencies, sequence and counters against what the object has.
-fn check_change(state: &ObjectState, envelope: &Envelope, change: &Change) -> Result<(), GateError> {
+fn check_change(state: &ObjectState, envelope: &Envelope, change: &Change) -> Result<(), ValidationError> {
     if state.changes().len() >= MAX_CHANGES && !snapshot::is_one(change) {
-        return Err(GateError::Contradicts("the object has too many changes"));
+        return Err(ValidationError::Contradicts("the object has too many changes"));
     }
     check_actor(envelope, change)?;
     let actor_bytes = change.actor_id().to_bytes();
     if state.has_dropped(actor_bytes, change.seq()) {
-        return Err(GateError::Dropped);
+        return Err(ValidationError::Dropped);
     }
     // Another change has its number, and what it was built on may never be known here again.
     if state.checkpoint().is_some() && change.seq() <= state.seen_of(actor_bytes) {
@@ -285,7 +285,7 @@ fn check_change(state: &ObjectState, envelope: &Envelope, change: &Change) -> Re
         }
     }
     if !missing.is_empty() {
-        return Err(GateError::Missing(missing));
+        return Err(ValidationError::Missing(missing));
     }
     if change.seq() != state.seen_of(actor_bytes) + 1 {
         return Err(NOT_NEXT);
@@ -293,22 +293,22 @@ fn check_change(state: &ObjectState, envelope: &Envelope, change: &Change) -> Re
     check_counters(change, max_op)
 }
 
-fn check_actor(envelope: &Envelope, change: &Change) -> Result<(), GateError> {
+fn check_actor(envelope: &Envelope, change: &Change) -> Result<(), ValidationError> {
     let (named, own) = (change.actor_id().to_bytes(), actor(&envelope.author(), 0));
     if named.len() != own.len() || named[..8] != own[..8] {
-        return Err(GateError::Invalid("its actor is not its author's"));
+        return Err(ValidationError::Invalid("its actor is not its author's"));
     }
     Ok(())
 }
 
 /// `max_op`: the greatest counter of what the change was built on.
-fn check_counters(change: &Change, max_op: u64) -> Result<(), GateError> {
+fn check_counters(change: &Change, max_op: u64) -> Result<(), ValidationError> {
     let operations = change.len();
     if operations == 0 || operations > MAX_OPERATIONS {
-        return Err(GateError::Invalid("it has no or too many operations"));
+        return Err(ValidationError::Invalid("it has no or too many operations"));
     }
     if change.start_op().get() != max_op + 1 || max_op.saturating_add(operations as u64) > MAX_OP_COUNTER {
-        return Err(GateError::Invalid("its operations do not count on from what it was built on"));
+        return Err(ValidationError::Invalid("its operations do not count on from what it was built on"));
     }
     Ok(())
 }
@@ -320,21 +320,23 @@ fn stored_change(
     chunk: &[u8],
     change: &Change,
     expanded: &ExpandedChange,
-) -> Result<StoredChange, GateError> {
+) -> Result<StoredChange, ValidationError> {
     if envelope.end_of_body(chunk.len()) != chunk {
-        return Err(GateError::Invalid("it is not what was signed"));
+        return Err(ValidationError::Invalid("it is not what was signed"));
     }
-    let stamp = u64::try_from(change.timestamp()).map_err(|_| GateError::Invalid("its time is negative"))?;
+    let stamp = u64::try_from(change.timestamp()).map_err(|_| ValidationError::Invalid("its time is negative"))?;
     let mut touches_spec = false;
     for op in &expanded.operations {
-        let Key::Map(path) = &op.key else { return Err(GateError::Invalid("it edits something that is no field")) };
+        let Key::Map(path) = &op.key else {
+            return Err(ValidationError::Invalid("it edits something that is no field"));
+        };
         if op.obj != ObjectId::Root || op.insert || !is_leaf_path(path) {
-            return Err(GateError::Invalid("it edits something that is no field"));
+            return Err(ValidationError::Invalid("it edits something that is no field"));
         }
         match &op.action {
             OpType::Put(value) if from_scalar(value).is_some() => {}
             OpType::Delete => {}
-            _ => return Err(GateError::Invalid("it writes a value of a kind that no field has")),
+            _ => return Err(ValidationError::Invalid("it writes a value of a kind that no field has")),
         }
         touches_spec |= path.as_str() == "spec" || path.starts_with("spec.");
     }
@@ -356,15 +358,15 @@ fn stored_change(
 }
 
 fn merge(
-    memo: &Memo,
+    merge_cache: &MergeCache,
     state: &Arc<ObjectState>,
     change: Change,
     stored: &Arc<StoredChange>,
-) -> Result<Arc<ObjectState>, GateError> {
-    let mut doc = memo.document(state);
-    doc.apply_changes([change]).map_err(|_| GateError::Contradicts("applying it fails"))?;
+) -> Result<Arc<ObjectState>, ValidationError> {
+    let mut doc = merge_cache.document(state);
+    doc.apply_changes([change]).map_err(|_| ValidationError::Contradicts("applying it fails"))?;
     let reloaded =
-        Automerge::load(&doc.save()).map_err(|_| GateError::Contradicts("the result cannot be loaded again"))?;
+        Automerge::load(&doc.save()).map_err(|_| ValidationError::Contradicts("the result cannot be loaded again"))?;
     let sorted = |doc: &Automerge| {
         let mut heads = doc.get_heads();
         heads.sort_unstable();
@@ -372,10 +374,10 @@ fn merge(
     };
     let heads = sorted(&doc);
     if heads != sorted(&reloaded) || !heads.iter().any(|head| head.0 == stored.id.0) {
-        return Err(GateError::Contradicts("the result does not come back as it was"));
+        return Err(ValidationError::Contradicts("the result does not come back as it was"));
     }
     let merged = Arc::new(state.with_change(&doc, stored));
-    memo.keep_document(&merged, doc);
+    merge_cache.keep_document(&merged, doc);
     Ok(merged)
 }
 

@@ -3,7 +3,7 @@ use super::*;
 use crate::Kind;
 use crate::blob::MAX_BLOB_BYTES;
 use crate::exchange::Exchange;
-use crate::store::desk::{NOW, pair, store};
+use crate::store::fixture::{NOW, pair, store};
 use skein_gossip::Now;
 
 /// What a disk holds: by table and key.
@@ -16,7 +16,7 @@ fn secret() -> ObjectKey {
 }
 
 fn write(store: &mut Store, text: &str) -> Vec<Arc<Envelope>> {
-    store.edit(NOW, &secret(), &[Edit::set(PATH, Scalar::Aside(text.into()))], "t").unwrap()
+    store.edit(NOW, &secret(), &[Edit::set(PATH, Scalar::External(text.into()))], "t").unwrap()
 }
 
 fn shown(store: &Store) -> Option<String> {
@@ -129,7 +129,7 @@ fn of_two_texts_written_apart_both_are_kept_until_somebody_settles_it() {
     assert_eq!((shown(&a), a.state_hash()), (shown(&b), b.state_hash()));
     let leaf = a.object(&secret()).unwrap().leaf(PATH).unwrap().clone();
     let text = |value: &Scalar| match a.in_place(&secret(), value) {
-        Scalar::Aside(text) => text.to_string(),
+        Scalar::External(text) => text.to_string(),
         other => panic!("{other:?}"),
     };
     let mut texts: Vec<String> =
@@ -246,7 +246,7 @@ fn a_text_of_a_value_that_lost_keeps_nobody_waiting() {
     both.iter().for_each(|one| drop(b.receive(NOW, one)));
     let apart = write(&mut a, "of a");
     let later = Now { wall_ms: NOW.wall_ms + 1000, ..NOW };
-    b.edit(later, &secret(), &[Edit::set(PATH, Scalar::Aside("of b".into()))], "t").unwrap();
+    b.edit(later, &secret(), &[Edit::set(PATH, Scalar::External("of b".into()))], "t").unwrap();
     // The change comes, its text does not.
     b.receive(later, apart.last().unwrap());
     let object = b.object(&secret()).unwrap().clone();
@@ -285,7 +285,7 @@ fn a_text_that_comes_after_the_end_of_what_nobody_had_seen_is_waited_for() {
         assert_eq!(c.complete(&mut unseen), is_told_of_a_later_life_first);
         late.into_iter().for_each(|text| assert_eq!(c.receive(NOW, text), Received::Known));
         assert!(c.complete(&mut unseen));
-        assert!(unseen.edits().contains(&Edit::set(PATH, Scalar::Aside("of b".into()))));
+        assert!(unseen.edits().contains(&Edit::set(PATH, Scalar::External("of b".into()))));
         c.forget_unseen(&secret());
         c.receive(NOW, &text);
         assert!(c.awaited.is_empty());

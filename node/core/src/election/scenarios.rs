@@ -239,8 +239,8 @@ fn a_disk_that_went_back_in_time_votes_again_only_after_the_voters_went_on_witho
         world.run_ms(200);
         world.hosts[node].disk = old;
         world.start(node);
-        assert!(world.until(1_000, |w| w.hosts[node].disk.unseated).is_some(), "seed {seed}: nobody noticed");
-        let back = |w: &World| w.agree(&[0, 1, 2, 3]) && is_whole(w) && !w.hosts[node].disk.unseated;
+        assert!(world.until(1_000, |w| w.hosts[node].disk.vote_lost).is_some(), "seed {seed}: nobody noticed");
+        let back = |w: &World| w.agree(&[0, 1, 2, 3]) && is_whole(w) && !w.hosts[node].disk.vote_lost;
         assert!(world.until(5_000, back).is_some(), "seed {seed}: it did not come back");
         assert!(world.hosts[node].disk.voters.at.version >= before.version + 2, "seed {seed}: it never left");
     }
@@ -411,7 +411,7 @@ fn a_vote_that_nobody_asked_for_is_an_offence_and_one_that_comes_late_is_none() 
     let me = NodeId([7; 32]);
     let record = VoteRecord { term: 5, ..VoteRecord::founder(me) };
     let machine = Election::new(ElectionConfig::default(), me, record, from_seed(1));
-    let state = State { boot: 1, restored: 0, term: 9, seated: true, retiring: false, set: SetVersion::default() };
+    let state = State { boot: 1, restored: 0, term: 9, vote_counts: true, retiring: false, set: SetVersion::default() };
     let vote = |term, granted| Frame::VoteReply { term, granted, state, leader: None }.encode();
     let offence = |bytes: &[u8]| machine.offence_in(bytes).map(|(offence, _)| offence);
     assert_eq!(offence(&vote(6, true)), Some(Offence::ForgedVote));

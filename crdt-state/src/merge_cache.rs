@@ -1,7 +1,7 @@
 //! What was computed once and is worth keeping: loaded documents, merges and checked signatures.
 //!
-//! Merging is a pure function of (state, change), so in the simulator hundreds of nodes share one memo and each merge is
-//! done once. A memo never changes a result, only how long it takes.
+//! Merging is a pure function of (state, change), so in the simulator hundreds of nodes share one cache and each merge is
+//! done once. A cache never changes a result, only how long it takes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,9 +12,9 @@ use crate::object::ObjectState;
 use crate::opened::Opened;
 use crate::{ObjectKey, WriteId};
 
-/// How much a memo keeps; the oldest falls out.
+/// How much a cache keeps; the oldest falls out.
 #[derive(Debug, Clone, Copy)]
-pub struct MemoLimits {
+pub struct MergeCacheLimits {
     /// Loaded documents, about 20 KB each.
     pub documents: usize,
     /// Results of merges.
@@ -25,20 +25,21 @@ pub struct MemoLimits {
     pub shares_envelopes: bool,
 }
 
-impl MemoLimits {
-    /// For a daemon: documents of objects that were edited apart lately, no merges (each comes once).
-    pub const DAEMON: MemoLimits = MemoLimits { documents: 256, merges: 0, signatures: 4096, shares_envelopes: false };
+impl MergeCacheLimits {
+    /// For a daemon: documents of objects that were edited concurrently lately, no merges (each comes once).
+    pub const DAEMON: MergeCacheLimits =
+        MergeCacheLimits { documents: 256, merges: 0, signatures: 4096, shares_envelopes: false };
     /// For a simulator that many nodes share.
-    pub const SIMULATOR: MemoLimits =
-        MemoLimits { documents: 20_000, merges: 200_000, signatures: 400_000, shares_envelopes: true };
+    pub const SIMULATOR: MergeCacheLimits =
+        MergeCacheLimits { documents: 20_000, merges: 200_000, signatures: 400_000, shares_envelopes: true };
 }
 
 /// A shared, bounded memory of pure results. Clones share it.
 #[derive(Clone)]
-pub struct Memo(Arc<Mutex<Inner>>);
+pub struct MergeCache(Arc<Mutex<Inner>>);
 
 /// What it holds is nobody's business in a log, and much.
-impl std::fmt::Debug for Memo {
+impl std::fmt::Debug for MergeCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Memo(..)")
     }
@@ -47,18 +48,18 @@ impl std::fmt::Debug for Memo {
 type MergeName = (ObjectKey, u64, WriteId);
 
 struct Inner {
-    limits: MemoLimits,
+    limits: MergeCacheLimits,
     documents: Bounded<(ObjectKey, u64), Automerge>,
     merges: Bounded<MergeName, Arc<ObjectState>>,
     signatures: Bounded<[u8; 32], Option<Opened>>,
 }
 
-impl Memo {
-    /// An empty memo.
+impl MergeCache {
+    /// An empty cache.
     #[must_use]
-    pub fn new(limits: MemoLimits) -> Self {
+    pub fn new(limits: MergeCacheLimits) -> Self {
         let (documents, merges, signatures) = (Bounded::default(), Bounded::default(), Bounded::default());
-        Memo(Arc::new(Mutex::new(Inner { limits, documents, merges, signatures })))
+        MergeCache(Arc::new(Mutex::new(Inner { limits, documents, merges, signatures })))
     }
 
     /// The loaded document of a state, a copy.

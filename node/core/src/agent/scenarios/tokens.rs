@@ -1,4 +1,4 @@
-//! Tokens of accounts that pods mount: whose they are, when they are signed anew, and what does without them.
+//! Tokens of accounts that pods mount: whose they are, when they are signed again, and what does without them.
 
 use std::sync::Arc;
 
@@ -87,7 +87,7 @@ fn a_pod_mounts_a_token_of_its_account_in_memory_that_ends_with_it() {
 }
 
 #[test]
-fn a_token_is_asked_for_anew_before_four_fifths_of_its_life_and_after_a_restart() {
+fn a_token_is_asked_for_again_before_four_fifths_of_its_life_and_after_a_restart() {
     let mut world = World::ready();
     let token = json!({"path": "t", "audience": "vault", "expirationSeconds": 600});
     let facts = facts(&with_projected(&token), sources(Some("u7"), "PEM"));
@@ -102,7 +102,7 @@ fn a_token_is_asked_for_anew_before_four_fifths_of_its_life_and_after_a_restart(
 }
 
 #[test]
-fn a_token_that_lasts_is_asked_for_anew_each_day() {
+fn a_token_that_lasts_is_asked_for_again_each_day() {
     let mut world = World::ready();
     let token = json!({"path": "t", "expirationSeconds": 365 * 24 * 3600});
     world.learn(facts(&with_projected(&token), sources(Some("u7"), "PEM")));
@@ -112,11 +112,11 @@ fn a_token_that_lasts_is_asked_for_anew_each_day() {
 }
 
 #[test]
-fn tokens_are_asked_for_anew_when_the_key_is_another_and_when_the_clock_went_elsewhere() {
+fn tokens_are_asked_for_again_when_the_key_is_another_and_when_the_clock_went_elsewhere() {
     let mut world = World::ready();
     world.learn(facts(&with_token(), sources(Some("u7"), "PEM")));
     world.pass(1000);
-    world.give(Input::SignAnew);
+    world.give(Input::SignAgain);
     assert_eq!(asked_within(&mut world, 120_000), 1, "once for each wish");
     world.now.wall_ms += HOUR_MS;
     assert_eq!(asked_within(&mut world, 120_000), 1, "the machine slept");
@@ -125,7 +125,7 @@ fn tokens_are_asked_for_anew_when_the_key_is_another_and_when_the_clock_went_els
 }
 
 #[test]
-fn tokens_are_asked_for_anew_with_the_certificate_and_with_another_life_of_the_account() {
+fn tokens_are_asked_for_again_with_the_certificate_and_with_another_life_of_the_account() {
     let mut world = World::ready();
     world.learn(facts(&with_token(), sources(Some("u7"), "PEM")));
     world.pass(1000);
@@ -178,7 +178,7 @@ fn a_token_that_could_not_be_signed_is_asked_for_again_and_also_while_the_engine
     let mut world = World::ready();
     world.learn(facts(&with_token(), sources(Some("u7"), "PEM")));
     world.pass(1000);
-    world.give(Input::SignAnew);
+    world.give(Input::SignAgain);
     world.carry_out(0, false);
     assert_eq!(asked_within(&mut world, 60_000), 1);
     let away = Capacity { ready: false, ..super::super::fake::capacity() };

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use skein_crdt_state::ObjectKey;
 use skein_gossip::{Instant, NodeId};
 
-use super::draft::Draft;
+use super::builder::PlanBuilder;
 use crate::model::quota::Quota;
 use crate::model::taint::Taint;
 use crate::view::{NodeView, Release, View, VolumeClaims, WorkloadView};
 
 /// The workloads that had nothing to do, and how all else was then.
 #[derive(Debug, Default)]
-pub(super) struct Quiet {
+pub(super) struct Unchanged {
     nodes: Vec<NodeFacts>,
     left: BTreeSet<NodeId>,
     has_half: bool,
@@ -64,7 +64,7 @@ impl NodeFacts {
     }
 }
 
-impl Quiet {
+impl Unchanged {
     /// A plan is made: what was noted counts if what all workloads depend on is as it was.
     pub(super) fn begin(&mut self, view: &View) {
         let facts = || view.nodes.values().map(NodeFacts::of);
@@ -77,7 +77,7 @@ impl Quiet {
             && self.nodes.len() == view.nodes.len()
             && self.nodes.iter().zip(facts()).all(|(before, now)| *before == now);
         if !same {
-            *self = Quiet {
+            *self = Unchanged {
                 nodes: facts().collect(),
                 left: view.left.clone(),
                 has_half: view.has_half(),
@@ -86,7 +86,7 @@ impl Quiet {
                 lingering: view.lingering.clone(),
                 volume_claims: view.volume_claims.clone(),
                 quotas: view.policies.quotas.clone(),
-                ..Quiet::default()
+                ..Unchanged::default()
             };
         }
         self.workloads.sweep(view.workloads.len());
@@ -117,25 +117,25 @@ impl Rested {
 
 impl Resting {
     /// Plans a workload, unless it is known that nothing comes of it but when to look again.
-    pub(super) fn unless_quiet<'v>(
+    pub(super) fn unless_unchanged<'v>(
         &mut self,
-        draft: &mut Draft<'v>,
+        builder: &mut PlanBuilder<'v>,
         workload: &Arc<WorkloadView>,
-        plan: impl FnOnce(&mut Draft<'v>),
+        plan: impl FnOnce(&mut PlanBuilder<'v>),
     ) {
-        let now = draft.view.now.mono;
+        let now = builder.view.now.mono;
         let holds = |until: Option<Instant>| until.is_none_or(|until| until > now);
-        let made = draft.view.made_by(&workload.key);
+        let made = builder.view.made_by(&workload.key);
         let known = self.0.get(&workload.key).filter(|known| known.is_as_it_was(workload, made) && holds(known.until));
         if let Some(known) = known {
-            known.until.iter().for_each(|at| draft.look_again(*at));
+            known.until.iter().for_each(|at| builder.look_again(*at));
             return;
         }
-        let (size, next) = (draft.size(), draft.next.take());
-        plan(draft);
-        let until = std::mem::replace(&mut draft.next, next);
-        until.iter().for_each(|at| draft.look_again(*at));
-        if draft.size() == size && holds(until) {
+        let (size, next) = (builder.size(), builder.next.take());
+        plan(builder);
+        let until = std::mem::replace(&mut builder.next, next);
+        until.iter().for_each(|at| builder.look_again(*at));
+        if builder.size() == size && holds(until) {
             let rested = Rested { workload: workload.clone(), made: made.to_vec(), until };
             self.0.insert(workload.key.clone(), rested);
         } else {

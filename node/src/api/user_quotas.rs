@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Places of one sort.
 #[derive(Debug)]
-pub struct Shares {
+pub struct UserQuotas {
     in_all: usize,
     of_user: usize,
     state: Mutex<State>,
@@ -36,17 +36,17 @@ pub enum Full {
 /// A place. It is free again when this is dropped.
 #[derive(Debug)]
 pub struct Share {
-    shares: Arc<Shares>,
+    user_quotas: Arc<UserQuotas>,
     user: Arc<str>,
     number: u64,
     out: CancellationToken,
 }
 
-impl Shares {
+impl UserQuotas {
     /// So many in all, and so many for each user but administrators.
     #[must_use]
     pub fn new(in_all: usize, of_user: usize) -> Arc<Self> {
-        Arc::new(Shares { in_all, of_user, state: Mutex::default() })
+        Arc::new(UserQuotas { in_all, of_user, state: Mutex::default() })
     }
 
     /// A place for a user.
@@ -66,7 +66,7 @@ impl Shares {
         state.next += 1;
         state.count += 1;
         state.held.entry(Arc::clone(&name)).or_default().insert(number, out.clone());
-        Ok(Share { shares: self.clone(), user: name, number, out })
+        Ok(Share { user_quotas: self.clone(), user: name, number, out })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -108,7 +108,7 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.shares.lock().free(&self.user, self.number);
+        self.user_quotas.lock().free(&self.user, self.number);
     }
 }
 
@@ -122,47 +122,47 @@ mod tests {
         User::new(name, [])
     }
 
-    fn all(shares: &Arc<Shares>, user: &User) -> Vec<Share> {
-        std::iter::from_fn(|| shares.take(user).ok()).collect()
+    fn all(user_quotas: &Arc<UserQuotas>, user: &User) -> Vec<Share> {
+        std::iter::from_fn(|| user_quotas.take(user).ok()).collect()
     }
 
     #[test]
     fn one_user_gets_a_share_and_an_administrator_all() {
-        let shares = Shares::new(8, 2);
-        let alice = all(&shares, &user("alice"));
-        assert_eq!((alice.len(), shares.take(&user("alice")).err()), (2, Some(Full::OfUser)));
-        let admin = all(&shares, &User::new("admin", [MASTERS.to_owned()]));
+        let user_quotas = UserQuotas::new(8, 2);
+        let alice = all(&user_quotas, &user("alice"));
+        assert_eq!((alice.len(), user_quotas.take(&user("alice")).err()), (2, Some(Full::OfUser)));
+        let admin = all(&user_quotas, &User::new("admin", [MASTERS.to_owned()]));
         assert_eq!(admin.len(), 6);
         drop(alice);
-        assert!(shares.take(&user("alice")).is_ok(), "what was given back can be taken again");
+        assert!(user_quotas.take(&user("alice")).is_ok(), "what was given back can be taken again");
         drop(admin);
-        let state = shares.lock();
+        let state = user_quotas.lock();
         assert_eq!((state.count, state.held.len()), (0, 0));
     }
 
     #[test]
     fn when_all_are_taken_the_oldest_of_who_has_most_gives_way_to_who_has_fewer() {
-        let shares = Shares::new(8, 4);
-        let (alice, bob) = (all(&shares, &user("alice")), all(&shares, &user("bob")));
+        let user_quotas = UserQuotas::new(8, 4);
+        let (alice, bob) = (all(&user_quotas, &user("alice")), all(&user_quotas, &user("bob")));
         assert_eq!(alice.len() + bob.len(), 8);
-        let carol = all(&shares, &user("carol"));
-        assert_eq!(shares.take(&user("carol")).err(), Some(Full::InAll), "nobody has more than a place more");
-        let stay = |shares: &[Share]| shares.iter().filter(|share| !share.out().is_cancelled()).count();
+        let carol = all(&user_quotas, &user("carol"));
+        assert_eq!(user_quotas.take(&user("carol")).err(), Some(Full::InAll), "nobody has more than a place more");
+        let stay = |user_quotas: &[Share]| user_quotas.iter().filter(|share| !share.out().is_cancelled()).count();
         assert_eq!((stay(&alice), stay(&bob), stay(&carol)), (3, 3, 2));
         assert!(alice[0].out().is_cancelled() && bob[0].out().is_cancelled());
         // What was taken away is given back once.
         drop((alice, bob, carol));
-        assert_eq!(shares.lock().count, 0);
+        assert_eq!(user_quotas.lock().count, 0);
     }
 
     #[test]
     fn an_administrator_makes_room_and_does_not_take_it_back() {
-        let shares = Shares::new(8, 2);
+        let user_quotas = UserQuotas::new(8, 2);
         let admin = User::new("admin", [MASTERS.to_owned()]);
-        let held = all(&shares, &admin);
-        let alice = shares.take(&user("alice")).unwrap();
+        let held = all(&user_quotas, &admin);
+        let alice = user_quotas.take(&user("alice")).unwrap();
         assert!(held[0].out().is_cancelled());
-        assert_eq!(shares.take(&admin).err(), Some(Full::InAll));
+        assert_eq!(user_quotas.take(&admin).err(), Some(Full::InAll));
         assert!(!alice.out().is_cancelled());
     }
 }

@@ -38,7 +38,7 @@ pub(super) enum Target {
 
 /// A pod that needs a node.
 #[derive(Debug, Clone)]
-pub(super) struct Want<'v> {
+pub(super) struct PendingPod<'v> {
     pub(super) target: Target,
     pub(super) needs: &'v PodNeeds,
     pub(super) group: ObjectKey,
@@ -55,15 +55,15 @@ pub(super) struct Want<'v> {
 
 /// A plan in the making.
 #[derive(Debug)]
-pub(super) struct Draft<'v> {
+pub(super) struct PlanBuilder<'v> {
     pub(super) view: &'v View,
     /// Objects to make before any slot, and edits of objects.
     pub(super) objects: Vec<Step>,
-    /// Objects whose life ends.
+    /// Objects whose incarnation ends.
     pub(super) ending: BTreeSet<ObjectKey>,
     /// Pods to place, the most important first.
-    pub(super) wants: Vec<Want<'v>>,
-    /// Pods whose slots end or are filled anew.
+    pub(super) pending_pods: Vec<PendingPod<'v>>,
+    /// Pods whose slots end or are filled again.
     leaving: Vec<Leaving<'v>>,
     /// How many of the wants make a slot: whether a node is found or not, each is a write.
     new_slots: usize,
@@ -77,13 +77,13 @@ pub(super) struct Draft<'v> {
     pub(super) next: Option<Instant>,
 }
 
-impl<'v> Draft<'v> {
+impl<'v> PlanBuilder<'v> {
     pub(super) fn new(view: &'v View) -> Self {
-        Draft {
+        PlanBuilder {
             view,
             objects: Vec::new(),
             ending: BTreeSet::new(),
-            wants: Vec::new(),
+            pending_pods: Vec::new(),
             leaving: Vec::new(),
             new_slots: 0,
             is_cut: false,
@@ -114,7 +114,7 @@ impl<'v> Draft<'v> {
 
     /// How much was asked for so far: more after each thing that is.
     pub(super) fn size(&self) -> (usize, usize, usize, usize, bool) {
-        (self.objects.len(), self.ending.len(), self.wants.len(), self.events.len(), self.is_cut)
+        (self.objects.len(), self.ending.len(), self.pending_pods.len(), self.events.len(), self.is_cut)
     }
 
     /// Ends a slot; whether it was not to end already.
@@ -185,11 +185,12 @@ impl<'v> Draft<'v> {
         let mut unschedulable = Vec::new();
         let mut volumes = Volumes::new(self.view);
         plan.items.extend(volumes.reconcile());
-        if !self.wants.is_empty() {
+        if !self.pending_pods.is_empty() {
             // The sort is stable: pods of one priority keep their order.
-            self.wants.sort_by_key(|want| Reverse(self.view.policies.priorities.of_pod(want.needs).value));
+            self.pending_pods
+                .sort_by_key(|pending_pod| Reverse(self.view.policies.priorities.of_pod(pending_pod.needs).value));
             let room = Room::new(self.view, self.leaving);
-            unschedulable = place_all(&mut plan, self.view, room, volumes, &self.wants, &mut self.events);
+            unschedulable = place_all(&mut plan, self.view, room, volumes, &self.pending_pods, &mut self.events);
         }
         // The children of what ends are over with it, but they are named all the same: each is one write and no more.
         plan.items.extend(self.ending.into_iter().map(|key| Step::Delete { key }));
@@ -212,17 +213,17 @@ fn place_all(
     view: &View,
     mut room: Room<'_>,
     mut volumes: Volumes<'_>,
-    wants: &[Want<'_>],
+    pending_pods: &[PendingPod<'_>],
     events: &mut Vec<Event>,
 ) -> Vec<Step> {
     let (mut unschedulable, mut bytes) = (Vec::new(), 0);
     let (mut quotas, mut preemptions) = (Quotas::new(view), 0);
-    for want in wants {
-        let (name, place, slot) = match &want.target {
+    for pending_pod in pending_pods {
+        let (name, place, slot) = match &pending_pod.target {
             Target::NewSlot(name) => (name.to_string(), name.name(), None),
             Target::There(key) => (key.name_key().to_string(), key.name(), Some(key)),
         };
-        let (needs, workload) = (want.needs, want.workload);
+        let (needs, workload) = (pending_pod.needs, pending_pod.workload);
         let claimed = volumes.claimed(workload, place, needs);
         // A pod whose claims were cut off from its plan would wait for them for ever.
         let notes = claimed.len() * WRITES_PER_CLAIM;
@@ -230,10 +231,10 @@ fn place_all(
             plan.is_cut = true;
             break;
         }
-        let is_charged = is_charged(view, slot.filter(|_| want.avoid.is_some()));
+        let is_charged = is_charged(view, slot.filter(|_| pending_pod.avoid.is_some()));
         let refusal = if is_charged { quotas.refusal(workload, needs) } else { None };
         let home = refusal.map_or_else(|| volumes.home(workload, &claimed, slot), Home::Nowhere);
-        let mut ask = want.ask(&name, place);
+        let mut ask = pending_pod.ask(&name, place);
         ask.only = home.node_for(&mut room, &ask);
         let has_home = !matches!(home, Home::Nowhere(_));
         let mut node = if has_home { room.place(&ask) } else { None };
@@ -255,9 +256,9 @@ fn place_all(
         if is_charged && node.is_some() {
             quotas.add(workload, needs);
         }
-        plan.items.extend(want.step(node));
+        plan.items.extend(pending_pod.step(node));
         plan.items.extend(node.into_iter().flat_map(|node| volumes.bind(&claimed, node)));
-        if let (None, Target::There(slot)) = (node, &want.target)
+        if let (None, Target::There(slot)) = (node, &pending_pod.target)
             && bytes <= MAX_UNSCHEDULABLE_BYTES
         {
             let message = home.why_not(&room, needs, ask.index).map_or_else(|| room.why_not(&ask), Arc::from);
@@ -270,10 +271,10 @@ fn place_all(
     unschedulable
 }
 
-impl Want<'_> {
+impl PendingPod<'_> {
     /// What the scheduler is asked, its volumes aside. `place`: the name of its slot.
     fn ask<'a>(&'a self, name: &'a str, place: &str) -> Ask<'a> {
-        let Want { needs, workload, avoid, data_nodes, .. } = *self;
+        let PendingPod { needs, workload, avoid, data_nodes, .. } = *self;
         let index = place.parse().unwrap_or(0);
         Ask { name, index, needs, group: &self.group, workload, avoid, only: None, data_nodes }
     }

@@ -10,7 +10,7 @@ const FINALIZERS: &str = "metadata.finalizers";
 
 /// The other finalizers of an object that is on its way out in the foreground; `None`: it is not.
 #[must_use]
-pub fn closing(object: &ObjectState) -> Option<Vec<String>> {
+pub fn terminating(object: &ObjectState) -> Option<Vec<String>> {
     object.get("metadata.deletionTimestamp")?;
     let Scalar::Json(text) = object.get(FINALIZERS)? else { return None };
     let mut finalizers: Vec<String> = serde_json::from_str(text).ok()?;

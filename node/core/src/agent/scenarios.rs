@@ -374,7 +374,7 @@ fn two_pods_of_one_slot_on_this_node_become_one_when_the_winner_is_ready() {
 }
 
 #[test]
-fn a_pod_that_stops_is_not_unstopped_but_may_start_anew_when_it_is_gone() {
+fn a_pod_that_stops_is_not_unstopped_but_may_start_again_when_it_is_gone() {
     let mut world = World::ready();
     world.learn(mine(0));
     world.work();
@@ -580,7 +580,7 @@ fn a_pod_that_the_state_learns_of_again_after_a_restart_goes_on() {
 }
 
 #[test]
-fn a_pod_that_the_state_learns_of_again_too_late_starts_anew_when_it_is_gone() {
+fn a_pod_that_the_state_learns_of_again_too_late_starts_again_when_it_is_gone() {
     let mut world = World::ready();
     world.learn(mine(0));
     world.work();

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_crdt_state::keyring::{DataKey, EpochId, Keyring};
-use skein_crdt_state::memo::MemoLimits;
-use skein_crdt_state::{ClusterId, Edit, Envelope, Kind, Layout, Memo, NameKey, ObjectKey, Operation, Scalar, members};
+use skein_crdt_state::merge_cache::MergeCacheLimits;
+use skein_crdt_state::{
+    ClusterId, Edit, Envelope, Kind, Layout, MergeCache, NameKey, ObjectKey, Operation, Scalar, members,
+};
 use skein_gossip::{Instant, Keypair, Now};
 
 use super::admission::hex;
@@ -50,7 +52,7 @@ pub(super) fn config(n: u16) -> NodeConfig {
         seed: u64::from(n) + 1,
         layout: Layout::default(),
         built_in: Vec::new(),
-        memo: Memo::new(MemoLimits::DAEMON),
+        merge_cache: MergeCache::new(MergeCacheLimits::DAEMON),
         serves_api: false,
         ca_certificate: String::new(),
         keyring: Keyring::new(EpochId([1; 16]), DataKey::new([1; 32])),

@@ -32,7 +32,7 @@ fn expected(web: u32, image: &str) -> Vec<(String, u32, String)> {
 }
 
 #[test]
-fn the_container_is_made_anew_and_the_others_go_on() {
+fn the_container_is_made_again_and_the_others_go_on() {
     let mut world = World::ready();
     world.learn(solo("web:1"));
     world.work();

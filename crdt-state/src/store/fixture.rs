@@ -4,7 +4,7 @@ use skein_gossip::{Instant, Keypair, Now};
 
 use super::{Identity, Store};
 use crate::keyring::{Keyring, founding};
-use crate::memo::{Memo, MemoLimits};
+use crate::merge_cache::{MergeCache, MergeCacheLimits};
 use crate::{ClusterId, members};
 
 /// A moment, where it does not matter which.
@@ -28,7 +28,7 @@ pub(crate) fn identity(n: u8, boot: u64, keyring: Keyring) -> Identity {
 
 /// A node's store at one of its starts, with the founding key.
 pub(crate) fn store(n: u8, boot: u64) -> Store {
-    Store::new(identity(n, boot, founding()), Memo::new(MemoLimits::DAEMON))
+    Store::new(identity(n, boot, founding()), MergeCache::new(MergeCacheLimits::DAEMON))
 }
 
 /// Two members that know of each other.

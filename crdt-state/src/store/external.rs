@@ -13,11 +13,11 @@ use sha2::{Digest, Sha256};
 use super::{
     Body, Envelope, Item, ObjectKey, Opened, Received, Record, Store, StoreChange, change_row, epochs, tables,
 };
-use crate::blob::{self, Blob, BlobId, BlobRef, SetAside};
+use crate::blob::{self, Blob, BlobId, BlobRef, Externalized};
 use crate::keyring::EpochId;
 use crate::leaf::{Edit, LeafPath, Scalar};
 use crate::object::ObjectState;
-use crate::sealed::{Place, SealError, Sealed, Unsealed};
+use crate::sealed::{SealError, Sealed, Unsealed, ValueContext};
 use crate::{Hlc, WriteId, layout};
 
 impl Store {
@@ -66,14 +66,14 @@ impl Store {
     pub fn in_place(&self, key: &ObjectKey, value: &Scalar) -> Scalar {
         match value {
             Scalar::Blob(blob) => {
-                self.text_of(key, blob).map_or_else(|| value.clone(), |text| Scalar::Aside(text.clone()))
+                self.text_of(key, blob).map_or_else(|| value.clone(), |text| Scalar::External(text.clone()))
             }
             value => value.clone(),
         }
     }
 
     /// Takes texts out of edits that are not for the document.
-    pub(super) fn set_aside(&self, state: &ObjectState, edits: &[Edit], stamp: Hlc) -> Option<SetAside> {
+    pub(super) fn externalize(&self, state: &ObjectState, edits: &[Edit], stamp: Hlc) -> Option<Externalized> {
         let key = state.key();
         // Nobody else can sign this, so nobody else knows the salt before it is told with the text; and no randomness is needed.
         let salt = |path: &LeafPath| {
@@ -83,7 +83,7 @@ impl Store {
             salt.copy_from_slice(&digest[..16]);
             salt
         };
-        blob::set_aside(state, edits, |blob| self.text_of(key, blob).cloned(), salt)
+        blob::externalize(state, edits, |blob| self.text_of(key, blob).cloned(), salt)
     }
 
     /// Says the texts of an edit that was taken in.
@@ -105,12 +105,12 @@ impl Store {
         epoch: EpochId,
     ) -> Option<Arc<Envelope>> {
         let id = BlobRef::of(&salt, text).id;
-        let place = Place { cluster: &self.identity.cluster, key };
+        let place = ValueContext { cluster: &self.identity.cluster, key };
         let sealed = Sealed::seal(&self.identity.keyring, epoch, place, &self.me(), &salt, text)?;
         let body = Body::Blob { key: key.clone(), sealed };
         let opened = Opened::new(self.seal(&body), body);
         let envelope = opened.envelope().clone();
-        self.memo.keep_verified(envelope.digest(), &opened);
+        self.merge_cache.keep_verified(envelope.digest(), &opened);
         self.hold(key, id, Blob { text: text.clone(), salt, epoch, envelope: envelope.clone() });
         Some(envelope)
     }
@@ -119,7 +119,7 @@ impl Store {
         if !key.check() {
             return Received::Refused("a value beside a document of a key that no node makes".into());
         }
-        let is_live = self.lives.is_live(key);
+        let is_live = self.incarnations.is_live(key);
         if !is_live && !self.awaited.waits_for(key) {
             return Received::Over;
         }
@@ -149,8 +149,8 @@ impl Store {
         Received::Applied
     }
 
-    pub(super) fn place<'a>(&'a self, key: &'a ObjectKey) -> Place<'a> {
-        Place { cluster: &self.identity.cluster, key }
+    pub(super) fn place<'a>(&'a self, key: &'a ObjectKey) -> ValueContext<'a> {
+        ValueContext { cluster: &self.identity.cluster, key }
     }
 
     /// Whether an object that is here mentions a blob.

@@ -7,7 +7,7 @@ use skein_crdt_state::{Edit, ObjectKey, Scalar};
 
 use super::world::{World, deployment};
 use crate::controllers::may_stop;
-use crate::model::closing::set_finalizers;
+use crate::model::terminating::set_finalizers;
 use crate::request::{WriteOp, grace};
 use crate::slot::Claims;
 use crate::status::Phase;
