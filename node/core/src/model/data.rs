@@ -53,7 +53,9 @@ pub fn warning(workload: &Value) -> Option<&'static str> {
     let names_policy = |metadata: &str| {
         workload.pointer(metadata).and_then(|metadata| metadata.get("annotations")?.get(PARTITION_ANNOTATION)).is_some()
     };
+    // The pods of a DaemonSet stay on their machines anyway.
     let stays = keeps_data(workload.pointer("/spec/template/spec")?)
+        && workload["kind"] != "DaemonSet"
         && !names_policy("/metadata")
         && !names_policy("/spec/template/metadata");
     stays.then_some(
@@ -120,6 +122,9 @@ mod tests {
     fn whoever_lets_pods_write_to_their_machine_is_warned_unless_the_manifest_says_what_is_to_become_of_them() {
         let workload = |metadata: Value| json!({"metadata": metadata, "spec": {"template": {"spec": pod(&json!({"path": "/srv/db"}), false)}}});
         assert!(warning(&workload(json!({}))).is_some());
+        let mut daemons = workload(json!({}));
+        daemons["kind"] = json!("DaemonSet");
+        assert_eq!(warning(&daemons), None);
         assert_eq!(warning(&workload(json!({"annotations": {PARTITION_ANNOTATION: "alive"}}))), None);
         assert_eq!(warning(&json!({"spec": {"template": {"spec": {}}}})), None);
         assert_eq!(warning(&json!({"data": {}})), None);
