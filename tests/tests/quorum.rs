@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use skein_tests::cluster::Cluster;
+use skein_tests::containers::{count_of, running_pods};
 use skein_tests::engine::{Container, Engine};
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::image::services;
 use skein_tests::lab::Lab;
-use skein_tests::manifests::apps;
+use skein_tests::manifests::{apps, sleeper};
 use skein_tests::steps::{rounds, say};
 use skein_tests::turn;
 use skein_tests::wait::{eventually, median_and_worst};
@@ -38,6 +39,26 @@ fn a_database_whose_host_is_cut_off_moves_with_its_rows_and_is_never_up_twice() 
     let (looks, (median, worst)) = (looks?, median_and_worst(times.inspect_err(|_| say(&cluster.evidence()))?));
     say(&format!("quorum: {} cuts, {looks} looks; elsewhere after {median:.1} s, at worst {worst:.1} s", 2 * rounds()));
     Ok(())
+}
+
+#[test]
+fn a_plain_process_is_killed_too_when_its_daemon_stays_dead() -> Outcome<()> {
+    let _turn = turn::of(module_path!());
+    let mut cluster = Cluster::form(Lab::build(0, 1)?, 1)?;
+    let mut singleton = sleeper("one", 1);
+    singleton["metadata"]["annotations"] = json!({"skein.dev/partition": "quorum"});
+    for deployment in [singleton, sleeper("other", 1)] {
+        cluster.api(1).create(&apps("default", "deployments"), &deployment)?;
+    }
+    let runs = |cluster: &Cluster, count: usize| {
+        let pods = running_pods(cluster.lab().host(1))?;
+        ensure((count_of(&pods, "one"), count_of(&pods, "other")) == (count, 1), || format!("these run: {pods:?}"))
+    };
+    eventually("both pods", PATIENCE, || runs(&cluster, 1))?;
+    cluster.daemon(1).kill9();
+    eventually("the end of the one with a lease", Duration::from_secs(12), || runs(&cluster, 0))?;
+    cluster.start_again(1)?;
+    eventually("its return", PATIENCE, || runs(&cluster, 1)).map(drop)
 }
 
 fn deploy(cluster: &Cluster) -> Outcome<()> {
