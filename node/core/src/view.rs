@@ -27,6 +27,7 @@ mod cache;
 mod changes;
 mod failures;
 pub mod images;
+mod lingering;
 mod nodes;
 mod owners;
 mod policies;

@@ -5,11 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skein_crdt_state::{ObjectKey, Store};
-use skein_gossip::{NodeId, Now};
+use skein_gossip::Now;
 
-use super::{Component, SlotView, View, ViewCache, WorkloadView, nodes, owners, volumes, workloads};
-use crate::model::partition::PartitionPolicy;
-use crate::status::PodStatus;
+use super::{Component, View, ViewCache, WorkloadView, lingering, nodes, owners, volumes, workloads};
 
 impl View {
     /// Takes a snapshot.
@@ -50,7 +48,7 @@ impl View {
             terminating: Vec::new(),
             next_orphan: None,
         };
-        view.lingering = lingering(store, &view);
+        view.lingering = lingering::slots(store, &view, &mut cache.pod_reports, &changes);
         let found = owners::orphans(store, now, cache, &changes, &view);
         (view.orphans, view.terminating, view.next_orphan) = (found.orphans, found.terminating, found.next);
         cache.sweep(&changes, |key| store.is_live(key));
@@ -72,47 +70,4 @@ fn made(
         made.entry(key).or_default().push(workload.clone());
     }
     made
-}
-
-/// What waits for the ends of pods that nothing wants any more.
-struct Waiting {
-    /// How the keys of its slots begin.
-    prefix: String,
-    is_one_at_a_time: bool,
-    /// Whether it is deleted in the foreground, and so waits until its pods are not even listed.
-    is_terminating: bool,
-}
-
-/// The slots of pods that still run though nothing wants them any more, for workloads that wait for that.
-fn lingering(store: &Store, view: &View) -> BTreeSet<String> {
-    let waits = |workload: &&Arc<WorkloadView>| workload.spec.is_terminating() || (workload.kind.awaits_ends)(workload);
-    let waiting = view.workloads.iter().filter(waits).map(|workload| Waiting {
-        prefix: format!("{}/", workload.key),
-        // Who deletes it does not wait for a node that may never come back, and neither do pods that wait for a lease.
-        is_one_at_a_time: workload.kind.is_one_at_a_time
-            && !workload.spec.is_terminating()
-            && workload.spec.partition() != PartitionPolicy::Quorum,
-        is_terminating: workload.spec.is_terminating(),
-    });
-    let waiting: Vec<Waiting> = waiting.collect();
-    if waiting.is_empty() {
-        return BTreeSet::new();
-    }
-    let write_of = |slot: &SlotView| slot.pod.as_ref().map(|pod| pod.write.to_string());
-    let wanted: BTreeMap<String, Option<String>> =
-        view.slots().map(|(_, slot)| (slot.key.to_string(), write_of(slot))).collect();
-    let lingers = |node: &NodeId, status: &PodStatus| {
-        let Some(waiting) = waiting.iter().find(|waiting| status.slot.starts_with(&waiting.prefix)) else {
-            return false;
-        };
-        match wanted.get(&status.slot) {
-            _ if status.has_ended() && !waiting.is_terminating => false,
-            None if waiting.is_one_at_a_time => !view.is_gone(node),
-            None => !view.is_lost(node),
-            Some(write) => waiting.is_one_at_a_time && write.as_ref() != Some(&status.write) && !view.is_gone(node),
-        }
-    };
-    let pods = store.reports().filter(|(_, section, _)| section.starts_with("pod/"));
-    let pods = pods.filter_map(|(node, _, report)| Some((node, postcard::from_bytes::<PodStatus>(&report.body).ok()?)));
-    pods.filter(|(node, status)| lingers(node, status)).map(|(_, status)| status.slot).collect()
 }

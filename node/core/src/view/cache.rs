@@ -12,6 +12,7 @@ use skein_gossip::{Instant, NodeId};
 
 use super::changes::Changes;
 use super::failures::Failures;
+use super::lingering::ReportIndex;
 use super::nodes::NodeSpec;
 use super::owners::Dependents;
 use super::{NodeView, Policies, SoloView, VolumeClaims, WorkloadView};
@@ -52,6 +53,7 @@ pub struct ViewCache {
     pub(super) used: BTreeMap<NodeId, Used>,
     /// Sections in which nodes speak of pods, with the pod's workload.
     pub(super) sections: BTreeMap<Arc<str>, ObjectKey>,
+    pub(super) pod_reports: Option<ReportIndex>,
     pub(super) failures: Failures,
     pub(super) dependents: Dependents,
     uids: BTreeMap<ObjectKey, Arc<str>>,

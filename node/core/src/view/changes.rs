@@ -26,7 +26,7 @@ pub(super) struct Changes {
     /// Nodes whose word on themselves is new.
     pub(super) nodes: BTreeSet<NodeId>,
     /// Sections in which nodes speak of pods.
-    pub(super) pods: BTreeSet<Arc<str>>,
+    pub(super) pods: BTreeSet<(NodeId, Arc<str>)>,
 }
 
 impl Changes {
@@ -46,8 +46,8 @@ impl Changes {
                 StoreChange::Report(node, section) if matches!(&**section, "node" | STORAGE) => {
                     self.nodes.insert(*node);
                 }
-                StoreChange::Report(_, section) if section.starts_with("pod/") => {
-                    self.pods.insert(section.clone());
+                StoreChange::Report(node, section) if section.starts_with("pod/") => {
+                    self.pods.insert((*node, section.clone()));
                 }
                 StoreChange::Report(..) | StoreChange::Epochs => {}
                 StoreChange::Members => self.members = true,

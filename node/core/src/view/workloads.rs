@@ -59,7 +59,7 @@ pub(super) fn to_refresh(
         return there.chain(known).filter(|key| key.segments().len() == LINKS).cloned().collect();
     }
     let of_objects = changes.objects.iter().chain(claimed).filter_map(|key| key.outermost(LINKS));
-    let of_pods = changes.pods.iter().filter_map(|section| cache.sections.get(section).cloned());
+    let of_pods = changes.pods.iter().filter_map(|(_, section)| cache.sections.get(section).cloned());
     of_objects.chain(of_pods).collect()
 }
 
