@@ -374,3 +374,9 @@ fn a_daemon_that_has_left_ends_after_its_pods() {
     holds(14_017_452_086);
     is_clean(&Knobs { upgrades: false, ..Knobs::draw(14_017_452_198) });
 }
+
+/// A Job that was recreated after a concurrent delete kept the end of the deleted one, and was complete without having run.
+#[test]
+fn a_recreated_job_runs() {
+    is_clean(&Knobs::draw(145));
+}

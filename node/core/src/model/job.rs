@@ -131,6 +131,13 @@ pub struct JobEnd {
 }
 
 impl JobEnd {
+    /// The edit that takes it off an object, if that has one.
+    #[must_use]
+    pub fn clear(state: &ObjectState) -> Option<Edit> {
+        let path = note();
+        state.get(&path).map(|_| Edit::unset(&path))
+    }
+
     /// The edit that notes it beside the Job's fields: nothing that its pods or its limits become later undoes it.
     #[must_use]
     pub fn edit(&self) -> Edit {

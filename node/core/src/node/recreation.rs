@@ -13,6 +13,7 @@ use skein_gossip::{Instant, NodeId, Now};
 use super::{Node, TOKEN_KIND, Wait};
 use crate::conflicts;
 use crate::controllers::WorkloadKind;
+use crate::model::job::JobEnd;
 use crate::status::Event;
 
 /// How long each peer waits for the one before it in the order.
@@ -98,7 +99,11 @@ impl Node {
         }
         let key = self.store.next_incarnation(&name);
         // Its owner may be over by now; then it is too.
-        let Ok(said) = self.store.make_again(now, &key, unseen, MESSAGE) else { return };
+        let Ok(mut said) = self.store.make_again(now, &key, unseen, MESSAGE) else { return };
+        // A Job's results went with its slots, and may have been those of the one that was deleted.
+        if let Some(edit) = JobEnd::clear(&unseen.object) {
+            said.extend(self.store.edit(now, &key, &[edit], MESSAGE).unwrap_or_default());
+        }
         // No peer has it yet that was to have everything.
         self.hand_off.begin_again();
         self.push(&said);
