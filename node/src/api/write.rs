@@ -93,7 +93,7 @@ pub async fn create_prepared(
     mut prepared: Prepared,
     change: Change,
 ) -> Result<Answer, Status> {
-    prepared.warnings.extend(data::warning(&prepared.object).map(str::to_owned));
+    prepared.warnings.extend(data::warning(resource.stored_kind, &prepared.object).map(str::to_owned));
     let kind = resource.kind();
     let name = match &owner {
         Some(owner) => owner.name_of_child(&kind, &prepared.name),
@@ -268,7 +268,11 @@ pub async fn update(
     let Prepared { object: mut new, mut warnings, dry_run, .. } = prepared;
     let Change { if_heads, notes, operation } = change;
     // Said when it becomes so.
-    warnings.extend(data::warning(&new).filter(|_| data::warning(&current.value).is_none()).map(str::to_owned));
+    warnings.extend(
+        data::warning(resource.stored_kind, &new)
+            .filter(|_| data::warning(resource.stored_kind, &current.value).is_none())
+            .map(str::to_owned),
+    );
     escalate::may_store(shell, &asked.call.caller.user, target, Some(&current.value), &new).await?;
     let Some(key) = current.key.clone() else {
         if derived::is_derived(resource, current) {

@@ -49,13 +49,13 @@ fn holds_data(host_path: &Value) -> bool {
 
 /// What whoever creates a workload should know if its pods keep data on their machine and it names no policy.
 #[must_use]
-pub fn warning(workload: &Value) -> Option<&'static str> {
+pub fn warning(kind: &str, workload: &Value) -> Option<&'static str> {
     let names_policy = |metadata: &str| {
         workload.pointer(metadata).and_then(|metadata| metadata.get("annotations")?.get(PARTITION_ANNOTATION)).is_some()
     };
     // The pods of a DaemonSet stay on their machines anyway.
     let stays = keeps_data(workload.pointer("/spec/template/spec")?)
-        && workload["kind"] != "DaemonSet"
+        && kind != super::DAEMON_SET_KIND
         && !names_policy("/metadata")
         && !names_policy("/spec/template/metadata");
     stays.then_some(
@@ -121,13 +121,14 @@ mod tests {
     #[test]
     fn whoever_lets_pods_write_to_their_machine_is_warned_unless_the_manifest_says_what_is_to_become_of_them() {
         let workload = |metadata: Value| json!({"metadata": metadata, "spec": {"template": {"spec": pod(&json!({"path": "/srv/db"}), false)}}});
-        assert!(warning(&workload(json!({}))).is_some());
-        let mut daemons = workload(json!({}));
-        daemons["kind"] = json!("DaemonSet");
-        assert_eq!(warning(&daemons), None);
-        assert_eq!(warning(&workload(json!({"annotations": {PARTITION_ANNOTATION: "alive"}}))), None);
-        assert_eq!(warning(&json!({"spec": {"template": {"spec": {}}}})), None);
-        assert_eq!(warning(&json!({"data": {}})), None);
+        assert!(warning("Deployment.apps", &workload(json!({}))).is_some());
+        assert_eq!(warning("DaemonSet.apps", &workload(json!({}))), None);
+        assert_eq!(
+            warning("Deployment.apps", &workload(json!({"annotations": {PARTITION_ANNOTATION: "alive"}}))),
+            None
+        );
+        assert_eq!(warning("Deployment.apps", &json!({"spec": {"template": {"spec": {}}}})), None);
+        assert_eq!(warning("Deployment.apps", &json!({"data": {}})), None);
     }
 
     #[test]
