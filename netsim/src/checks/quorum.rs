@@ -50,9 +50,13 @@ pub(super) fn is_stranded(world: &World, key: &ObjectKey) -> bool {
     {
         return false;
     }
-    let workload = key.outermost(2).and_then(|key| node.store().object(&key));
-    let policy =
-        workload.and_then(|workload| workload.get(&format!("metadata.annotations[\"{PARTITION_ANNOTATION}\"]")));
-    policy.and_then(Scalar::as_str) == Some("quorum")
-        || WorkloadKind::owning(key).is_some_and(|kind| kind.name == STATEFUL_SET_KIND || kind.since > node.release())
+    needs_lease(node, key) || WorkloadKind::owning(key).is_some_and(|kind| kind.since > node.release())
+}
+
+/// Whether a workload, or a part of one, has the policy `quorum` at a node.
+pub(super) fn needs_lease(node: &Node, key: &ObjectKey) -> bool {
+    let Some(workload) = key.outermost(2) else { return false };
+    let path = format!("metadata.annotations[\"{PARTITION_ANNOTATION}\"]");
+    let policy = node.store().object(&workload).and_then(|object| object.get(&path)).and_then(Scalar::as_str);
+    policy == Some("quorum") || workload.kind().as_str() == STATEFUL_SET_KIND
 }

@@ -50,9 +50,12 @@ impl Served {
 fn wanted_everywhere(world: &World) -> BTreeMap<ObjectKey, BTreeSet<String>> {
     let slots = |node: &Node| -> BTreeMap<ObjectKey, BTreeSet<String>> {
         let writes = |slot: &ObjectState| slot::values(slot).iter().map(|value| value.write.to_string()).collect();
-        // The pods of Jobs end by themselves.
+        // The pods of Jobs end by themselves, and under `quorum` a gap is the price of at most one.
         let kind = Kind::new(SLOT_KIND);
-        let slots = node.store().live(&kind).filter(|slot| !is_of_job(slot.key()));
+        let slots = node
+            .store()
+            .live(&kind)
+            .filter(|slot| !is_of_job(slot.key()) && !super::quorum::needs_lease(node, slot.key()));
         slots.map(|slot| (slot.key().clone(), writes(slot))).collect()
     };
     let mut all = world.hosts.iter().filter_map(|host| host.node.as_ref()).map(slots);
