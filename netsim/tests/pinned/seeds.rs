@@ -380,3 +380,9 @@ fn a_daemon_that_has_left_ends_after_its_pods() {
 fn a_recreated_job_runs() {
     is_clean(&Knobs::draw(145));
 }
+
+/// A leader in a partition had the slots of a Job and not the Job, and collected them with their results.
+#[test]
+fn the_results_of_a_job_outlive_a_leader_that_lacks_the_job() {
+    is_clean(&Knobs::draw(61_002_361));
+}

@@ -112,9 +112,15 @@ impl Dependents {
     }
 
     /// The slots whose ReplicaSet has been missing for long enough, and when to look again for the others.
-    fn collectable(&mut self, now: Instant) -> (Vec<ObjectKey>, Option<Instant>) {
+    fn collectable(&mut self, now: Instant, view: &View) -> (Vec<ObjectKey>, Option<Instant>) {
         let (mut orphans, mut next) = (Vec::new(), None);
         for (key, since) in &mut self.strays {
+            // The slots of a Job hold its results, and the Job may be on the other side of a cut.
+            let is_of_job = key.owner().is_some_and(|owner| owner.kind().as_str() == crate::model::JOB_KIND);
+            if is_of_job && view.here < view.seen {
+                *since = None;
+                continue;
+            }
             let counts_from = *since.get_or_insert(now) + MISSING_SET_GRACE;
             if counts_from <= now {
                 orphans.push(key.clone());
@@ -154,7 +160,7 @@ pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &
     cache.dependents.refresh(store, changes);
     let mut terminating = cache.dependents.terminating.clone();
     terminating.retain(|key, _| store.is_live(key));
-    let (mut orphans, mut next) = cache.dependents.collectable(now.mono);
+    let (mut orphans, mut next) = cache.dependents.collectable(now.mono, view);
     orphans.extend(cache.dependents.sooner.iter().filter(|note| !is_spoken_of(store, note)).cloned());
     if cache.dependents.owners.is_empty() {
         return Found { orphans, next, terminating: terminating.into_iter().collect() };
