@@ -179,7 +179,7 @@ impl From<io::Error> for Broken {
     }
 }
 
-/// Writes frames from the queue until it is closed and empty, or the stream breaks. `TimedOut`: the other side took nothing
+/// Writes frames from the queue until it is closed and the peer has read them, or the stream breaks. `TimedOut`: the other side took nothing
 /// of it for as long as `patience`.
 pub(crate) async fn write<S: AsyncRead + AsyncWrite + Unpin>(
     lane: Lane,
@@ -192,7 +192,9 @@ pub(crate) async fn write<S: AsyncRead + AsyncWrite + Unpin>(
         Lane::Control => write_control(&mut stream, &mut queue, shared, patience).await?,
         Lane::Bulk => write_bulk(&mut stream, &mut queue, shared, patience).await?,
     }
-    stream.shutdown().await
+    stream.shutdown().await?;
+    // A peer discards unread frames when the connection closes. It drops the stream once it has read them all.
+    taken(patience, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await.map(drop)
 }
 
 async fn write_control<S: AsyncWrite + Unpin>(

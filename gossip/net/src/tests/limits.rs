@@ -175,6 +175,24 @@ async fn a_member_that_floods_is_slowed_and_then_cut_off_while_another_is_heard(
 }
 
 #[tokio::test]
+async fn a_writer_ends_only_when_the_peer_has_read_its_last_frame() {
+    for lane in [Lane::Control, Lane::Bulk] {
+        let (ours, mut theirs) = tokio::io::duplex(1024);
+        let (frames, queue) = mpsc::channel(1);
+        frames.try_send(Bytes::from_static(b"goodbye")).unwrap();
+        drop(frames);
+        let shared = Shared::new(key(1).node_id(), |_| true);
+        let mut writer = Box::pin(lanes::write(lane, ours, queue, &shared, PATIENCE));
+        assert!(futures::poll!(&mut writer).is_pending(), "{lane:?}");
+        let mut read = Vec::new();
+        tokio::io::copy(&mut theirs, &mut read).await.unwrap();
+        assert!(read.ends_with(b"goodbye"));
+        drop(theirs);
+        writer.await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn a_peer_that_takes_nothing_of_what_it_is_sent_is_given_up() {
     for lane in [Lane::Control, Lane::Bulk] {
         let (ours, theirs) = tokio::io::duplex(1024);
