@@ -12,6 +12,8 @@ use crate::{ObjectKey, WriteId, snapshot};
 
 /// After how many changes an object is compacted, and how many of the last ones are kept then.
 pub const COMPACT_AFTER: usize = 32;
+/// How long a change counts as recent, in milliseconds.
+pub const RECENT_MS: u64 = 90 * 24 * 3600 * 1000;
 /// The longest checkpoint, in bytes: some 18 000 changes. An object that needs a longer one is not compacted.
 pub const MAX_CHECKPOINT_BYTES: usize = 1024 * 1024;
 /// What stands for a change's hash in the row of an object's checkpoint.

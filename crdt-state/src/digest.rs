@@ -9,6 +9,7 @@ use sha2::{Digest as _, Sha256};
 use skein_gossip::NodeId;
 
 use crate::blob::BlobId;
+use crate::floor::{Family, FloorId};
 use crate::rotations::RotationName;
 use crate::{NameKey, ObjectKey};
 
@@ -30,6 +31,8 @@ pub enum Item {
     Blob(ObjectKey, BlobId),
     /// That an epoch of the cluster's secrets was begun.
     Rotation(RotationName),
+    /// A floor.
+    Floor(Family, FloorId),
 }
 
 /// Items with their versions. The sum of a bucket does not depend on the order in which items came.

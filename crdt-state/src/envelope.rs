@@ -1,19 +1,30 @@
 //! The envelope: the one signed, versioned form in which everything is stored and sent.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use skein_gossip::{Keypair, NodeId, Signature};
 
 use crate::checkpoint::{Checkpoint, MAX_CHECKPOINT_BYTES};
+use crate::floor::Floor;
 use crate::keyring::EpochId;
 use crate::sealed::Sealed;
-use crate::{ClusterId, Hlc, NameKey, ObjectKey, WriteId};
+use crate::{ClusterId, Hlc, MergeCache, NameKey, ObjectKey, WriteId};
 
-/// The format that this daemon writes. It also reads the previous one, once there is one.
+mod merkle;
+mod wire;
+
+/// The format of an envelope with a signature of its own.
 pub const FORMAT_VERSION: u8 = 1;
+/// The format of an envelope that shares the signature of its batch.
+pub const BATCHED_VERSION: u8 = 2;
+/// The most envelopes under one signature, a power of two. A larger batch takes several signatures.
+pub const MAX_BATCH: usize = 64;
+/// Prefixes that keep signatures for different purposes distinct.
+const ENVELOPE_CONTEXT: &[u8] = b"skein envelope\0";
+const BATCH_CONTEXT: &[u8] = b"skein batch\0";
 /// The longest body, in bytes, before it is even looked at: a change of 64 KB and its key.
 pub const MAX_BODY_BYTES: usize = 72 * 1024;
 /// The longest body of a blob.
@@ -36,14 +47,22 @@ pub struct Sequence {
     pub number: u64,
 }
 
-/// Something that one node said, and proof of it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// A message and its author's signature.
+#[derive(Clone, PartialEq, Eq)]
 pub struct Envelope {
-    version: u8,
     author: NodeId,
     sequence: Sequence,
-    signature: Signature,
     body: Arc<[u8]>,
+    /// Unset only while a local batch is open.
+    proof: OnceLock<Proof>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Proof {
+    version: u8,
+    signature: Signature,
+    /// In a batch: the path from this envelope to the signed root.
+    path: Box<[merkle::Hash]>,
 }
 
 /// What is said.
@@ -56,6 +75,7 @@ pub enum Body {
         /// The layout's version that its paths follow.
         layout: u16,
         /// The uncompressed change chunk.
+        #[serde(with = "wire::block")]
         chunk: Vec<u8>,
     },
     /// One section of what the author says of itself.
@@ -65,6 +85,7 @@ pub enum Body {
         /// When.
         stamp: Hlc,
         /// Opaque here; empty retracts the section.
+        #[serde(with = "wire::block")]
         body: Arc<[u8]>,
     },
     /// All lives of a name up to this one are over.
@@ -134,6 +155,8 @@ pub enum Body {
     },
     /// A state of an object, in place of history that the author has dropped.
     Checkpoint(Checkpoint),
+    /// Replaces the tombstones of many numbered children.
+    Floor(Floor),
 }
 
 /// Why an envelope was not opened; nothing of it was used.
@@ -143,7 +166,7 @@ pub enum EnvelopeError {
     #[error("not an envelope")]
     Malformed,
     /// A format that this daemon does not read.
-    #[error("format version {0}; this daemon reads version {FORMAT_VERSION}: upgrade it")]
+    #[error("format version {0}; this daemon reads up to version {BATCHED_VERSION}: upgrade it")]
     Version(u8),
     /// The signature is not the author's.
     #[error("not signed by its author {0}")]
@@ -160,11 +183,36 @@ impl Envelope {
     /// Signs a body.
     #[must_use]
     pub fn seal(keys: &Keypair, cluster: &ClusterId, sequence: Sequence, body: &Body) -> Self {
-        // Serialising into memory fails for no value of `Body`: it has no maps with unknown length and no custom code.
-        let body: Arc<[u8]> = postcard::to_stdvec(body).unwrap_or_default().into();
-        let author = keys.node_id();
-        let signature = keys.sign(&signed_bytes(cluster, FORMAT_VERSION, &author, sequence, &body));
-        Envelope { version: FORMAT_VERSION, author, sequence, signature, body }
+        let envelope = Envelope::unsigned(keys.node_id(), sequence, body);
+        Envelope::sign_together(keys, cluster, &[&envelope]);
+        envelope
+    }
+
+    pub(crate) fn unsigned(author: NodeId, sequence: Sequence, body: &Body) -> Self {
+        // Serialising into memory fails for no value of `Body`: it has no maps of unknown length.
+        let body = postcard::to_stdvec(body).unwrap_or_default().into();
+        Envelope { author, sequence, body, proof: OnceLock::new() }
+    }
+
+    /// Signs up to [`MAX_BATCH`] unsigned envelopes with one signature.
+    pub(crate) fn sign_together(keys: &Keypair, cluster: &ClusterId, envelopes: &[&Envelope]) {
+        let (version, signed, paths) = if let [alone] = envelopes {
+            (FORMAT_VERSION, alone.signed_bytes(cluster, FORMAT_VERSION), vec![Vec::new()])
+        } else {
+            let leaves: Vec<_> = envelopes.iter().map(|envelope| envelope.leaf(cluster)).collect();
+            let (root, paths) = merkle::build(&leaves);
+            (BATCHED_VERSION, [BATCH_CONTEXT, &root].concat(), paths)
+        };
+        let signature = keys.sign(&signed);
+        for (envelope, path) in envelopes.iter().zip(paths) {
+            envelope.proof.get_or_init(|| Proof { version, signature, path: path.into() });
+        }
+    }
+
+    /// Whether it shares its signature with other envelopes.
+    #[must_use]
+    pub fn is_batched(&self) -> bool {
+        self.proof.get().is_some_and(|proof| proof.version == BATCHED_VERSION)
     }
 
     /// Checks version, length and signature, and reads the body.
@@ -172,12 +220,41 @@ impl Envelope {
     /// # Errors
     /// When any of them does not hold.
     pub fn open(&self, cluster: &ClusterId) -> Result<Body, EnvelopeError> {
-        let signed = signed_bytes(cluster, self.version, &self.author, self.sequence, &self.body);
+        self.open_cached(cluster, None)
+    }
+
+    /// Like [`Envelope::open`]; with a cache, a batch's signature is verified only once.
+    pub(crate) fn open_cached(&self, cluster: &ClusterId, cache: Option<&MergeCache>) -> Result<Body, EnvelopeError> {
         let body = self.open_verified()?;
-        if !self.signature.is_by(&self.author, &signed) {
-            return Err(EnvelopeError::Signature(self.author));
+        if self.is_signed(cluster, cache) { Ok(body) } else { Err(EnvelopeError::Signature(self.author)) }
+    }
+
+    fn is_signed(&self, cluster: &ClusterId, cache: Option<&MergeCache>) -> bool {
+        let Some(Proof { version, signature, path }) = self.proof.get() else { return false };
+        if !self.is_batched() {
+            return signature.is_by(&self.author, &self.signed_bytes(cluster, *version));
         }
-        Ok(body)
+        let signed = [BATCH_CONTEXT, &merkle::root(self.leaf(cluster), path)].concat();
+        // The author is part of the cache key: a tree may hold leaves in other nodes' names.
+        let batch = Sha256::digest([&signed[..], &self.author.0, &signature.0, &signature.1].concat()).into();
+        if cache.is_some_and(|cache| cache.verified(&batch).is_some()) {
+            return true;
+        }
+        let is_valid = signature.is_by(&self.author, &signed);
+        if let Some(cache) = cache.filter(|_| is_valid) {
+            cache.keep_verified_batch(batch);
+        }
+        is_valid
+    }
+
+    fn leaf(&self, cluster: &ClusterId) -> merkle::Hash {
+        merkle::leaf(&self.signed_bytes(cluster, BATCHED_VERSION))
+    }
+
+    /// What a signature covers. It includes the cluster, so a message cannot be replayed in another one.
+    fn signed_bytes(&self, cluster: &ClusterId, version: u8) -> Vec<u8> {
+        let (boot, number) = (self.sequence.boot.to_be_bytes(), self.sequence.number.to_be_bytes());
+        [ENVELOPE_CONTEXT, &[version], &cluster.0, &self.author.0, &boot, &number, &self.body].concat()
     }
 
     /// Reads the body of an envelope whose signature is known to be good.
@@ -185,8 +262,9 @@ impl Envelope {
     /// # Errors
     /// When version or length do not hold or the body is malformed.
     pub fn open_verified(&self) -> Result<Body, EnvelopeError> {
-        if self.version != FORMAT_VERSION {
-            return Err(EnvelopeError::Version(self.version));
+        let version = self.proof.get().map_or(FORMAT_VERSION, |proof| proof.version);
+        if !(FORMAT_VERSION..=BATCHED_VERSION).contains(&version) {
+            return Err(EnvelopeError::Version(version));
         }
         let limit = match self.body.first() {
             Some(&BLOB_TAG) => MAX_BLOB_BODY_BYTES,
@@ -233,7 +311,7 @@ impl Envelope {
     /// About how much memory and wire it takes, in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.body.len() + 128
+        self.body.len() + 128 + self.proof.get().map_or(0, |proof| size_of_val(&*proof.path))
     }
 
     /// The last bytes of its body: of a change the chunk, which comes last in it.
@@ -244,13 +322,17 @@ impl Envelope {
     /// The hash of all of it, signature included.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
+        let Some(Proof { version, signature, path }) = self.proof.get() else { return [0; 32] };
         let mut hash = Sha256::new();
-        hash.update([self.version]);
+        hash.update([*version]);
         hash.update(self.author.0);
         hash.update(self.sequence.boot.to_be_bytes());
         hash.update(self.sequence.number.to_be_bytes());
-        hash.update(self.signature.0);
-        hash.update(self.signature.1);
+        hash.update(signature.0);
+        hash.update(signature.1);
+        if self.is_batched() {
+            hash.update(Sha256::digest(path.as_flattened()));
+        }
         hash.update(&self.body);
         hash.finalize().into()
     }
@@ -267,19 +349,6 @@ impl fmt::Debug for Envelope {
             self.body.len()
         )
     }
-}
-
-/// What the signature covers: everything, and the cluster, so that nothing said in one can be replayed in another.
-fn signed_bytes(cluster: &ClusterId, version: u8, author: &NodeId, sequence: Sequence, body: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(96 + body.len());
-    bytes.extend_from_slice(b"skein envelope\0");
-    bytes.push(version);
-    bytes.extend_from_slice(&cluster.0);
-    bytes.extend_from_slice(&author.0);
-    bytes.extend_from_slice(&sequence.boot.to_be_bytes());
-    bytes.extend_from_slice(&sequence.number.to_be_bytes());
-    bytes.extend_from_slice(body);
-    bytes
 }
 
 #[cfg(test)]
@@ -307,7 +376,7 @@ mod tests {
     #[test]
     fn an_unknown_version_says_so() {
         let (cluster, envelope, _) = sealed();
-        let newer = Envelope { version: 9, ..envelope };
+        let newer = Envelope::decode(&[&[9], &envelope.encode()[1..]].concat()).unwrap();
         assert_eq!(newer.open(&cluster), Err(EnvelopeError::Version(9)));
     }
 

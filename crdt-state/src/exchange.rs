@@ -238,6 +238,7 @@ impl Store {
                 self.members().envelope(&(*node, *kind, *author)).cloned().into_iter().collect()
             }
             Item::Report(node, section) => self.report_envelope(node, section).into_iter().collect(),
+            Item::Floor(family, id) => self.floor_envelope(family, id).into_iter().collect(),
             Item::Rotation(name) => self.rotation_envelope(name).into_iter().collect(),
         }
     }

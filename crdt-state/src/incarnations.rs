@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::envelope::Envelope;
+use crate::floor::{Family, FloorTable};
 use crate::key::Named;
-use crate::{Kind, NameKey, ObjectKey};
+use crate::{Hlc, Kind, NameKey, ObjectKey};
 
 /// What is known of one name.
 #[derive(Debug, Clone, Default)]
@@ -13,6 +14,7 @@ struct Incarnations {
     /// The highest incarnation that somebody deleted, and the statement that says so.
     deleted: u32,
     envelope: Option<Arc<Envelope>>,
+    deleted_at: Hlc,
     /// The highest incarnation that is known to exist, as an object or as an owner of one.
     seen: u32,
 }
@@ -29,21 +31,32 @@ impl Incarnations {
 #[derive(Debug, Clone, Default)]
 pub struct IncarnationTable {
     names: BTreeMap<NameKey, Incarnations>,
+    pub(crate) floors: FloorTable,
 }
 
 impl IncarnationTable {
     /// Whether a key's incarnation and those of its owners go on. Computed from keys and numbers alone.
     #[must_use]
     pub fn is_live(&self, key: &ObjectKey) -> bool {
-        let goes_on =
-            |link: &dyn Named, life: u32| self.names.get(link).is_none_or(|incarnations| life > incarnations.over());
-        self.names.is_empty() || key.links().all(|link| goes_on(&link, link.incarnation()))
+        self.names.is_empty() && self.floors.is_empty()
+            || key.links().all(|link| self.is_link_live(&link, link.incarnation()))
     }
 
-    /// The incarnation that a creation of this name takes now.
+    fn is_link_live(&self, name: &dyn Named, incarnation: u32) -> bool {
+        self.names.get(name).is_none_or(|known| incarnation > known.over())
+            && (self.floors.is_empty() || !self.floors.about(name).any(|floor| floor.ends(name.parts().2, incarnation)))
+    }
+
+    /// The incarnation that this name has, or that a creation takes now. `has_first` tells whether its first incarnation is
+    /// stored, which this table does not track.
     #[must_use]
-    pub fn next(&self, name: &NameKey) -> u32 {
-        self.names.get(name).map_or(1, |incarnations| (incarnations.deleted + 1).max(incarnations.seen))
+    pub fn next(&self, name: &NameKey, has_first: impl FnOnce() -> bool) -> u32 {
+        let (deleted, seen) = self.names.get(name).map_or((0, 0), |known| (known.deleted, known.seen));
+        let own = (deleted + 1).max(seen);
+        let Some(free) = self.floors.about(name).map(|floor| floor.first_free(name.name())).max() else { return own };
+        let spared = self.floors.about(name).flat_map(|floor| floor.spared_of(name.name()));
+        let mut existing = [seen, has_first().into()].into_iter().chain(spared);
+        existing.find(|number| *number > 0 && self.is_link_live(name, *number)).unwrap_or(own.max(free))
     }
 
     /// Learns that a key exists. Returns the names of which an earlier incarnation ended by that.
@@ -65,12 +78,16 @@ impl IncarnationTable {
     }
 
     /// Learns a deletion; whether it was news.
-    pub fn delete(&mut self, name: &NameKey, incarnation: u32, envelope: &Arc<Envelope>) -> bool {
+    pub fn delete(&mut self, name: &NameKey, incarnation: u32, stamp: Hlc, envelope: &Arc<Envelope>) -> bool {
+        if self.floors.about(name).any(|floor| floor.replaces(name.name(), incarnation)) {
+            return false;
+        }
         let incarnations = self.names.entry(name.clone()).or_default();
         if incarnation <= incarnations.deleted {
             return false;
         }
         incarnations.deleted = incarnation;
+        incarnations.deleted_at = stamp;
         incarnations.envelope = Some(envelope.clone());
         true
     }
@@ -94,6 +111,40 @@ impl IncarnationTable {
         gone.into_iter()
             .filter(|name| self.names.remove(name).is_some_and(|incarnations| incarnations.deleted > 0))
             .collect()
+    }
+
+    /// Drops what a family's floors have made redundant. Returns the names that lost their tombstone.
+    pub(crate) fn forget_folded(&mut self, family: &Family) -> Vec<NameKey> {
+        let below = self.names.range(family.0.life(0).name_of_child(&Kind::new(""), "")..);
+        let below = below.map_while(|(name, _)| Some((name, name.owner().filter(|owner| family.spans_key(owner))?)));
+        let mut folded: Vec<_> =
+            below.filter(|(_, owner)| !self.is_live(owner)).map(|(name, _)| name.clone()).collect();
+        folded.retain(|name| self.names.remove(name).is_some_and(|known| known.deleted > 0));
+        let mut empty = Vec::new();
+        for (name, known) in self.names.range_mut(family.0.clone()..).take_while(|(name, _)| family.spans(*name)) {
+            if known.deleted > 0 && self.floors.of(family).any(|floor| floor.replaces(name.name(), known.deleted)) {
+                (known.deleted, known.envelope) = (0, None);
+                folded.push(name.clone());
+            }
+            if self.floors.of(family).any(|floor| floor.ends(name.name(), known.seen)) {
+                known.seen = 0;
+            }
+            empty.extend((known.deleted == 0 && known.seen == 0).then(|| name.clone()));
+        }
+        empty.iter().for_each(|name| drop(self.names.remove(name)));
+        folded
+    }
+
+    /// The number and the time of each tombstone in a family.
+    pub(crate) fn tombstones_of(&self, family: &Family) -> impl Iterator<Item = (u32, Hlc)> {
+        let names = self.names.range(family.0.clone()..).take_while(|(name, _)| family.spans(*name));
+        let deleted = names.filter(|(_, known)| known.deleted > 0);
+        deleted.filter_map(|(name, known)| Some((family.number(name.name(), known.deleted)?, known.deleted_at)))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        self.names.len()
     }
 
     /// All deletion numbers.
@@ -134,9 +185,9 @@ mod tests {
         let pod = namespace().life(1).child(&Kind::new("Pod"), "a", 1);
         incarnations.learn(&pod);
         assert!(incarnations.is_live(&pod));
-        assert!(incarnations.delete(&namespace(), 1, &statement()));
+        assert!(incarnations.delete(&namespace(), 1, Hlc(1), &statement()));
         assert!(!incarnations.is_live(&pod));
-        assert_eq!(incarnations.next(&namespace()), 2);
+        assert_eq!(incarnations.next(&namespace(), || false), 2);
         assert!(incarnations.is_live(&namespace().life(2).child(&Kind::new("Pod"), "a", 1)));
     }
 
@@ -157,17 +208,17 @@ mod tests {
         let deep = namespace().life(1).child(&pod, "b", 1);
         let owners = [other("a"), namespace().life(1), deep, namespace().life(2), namespace().life(3), other("z")];
         let names = owners.map(|owner| owner.name_of_child(&pod, "a"));
-        assert!(names.iter().all(|name| incarnations.delete(name, 1, &statement())));
-        incarnations.delete(&namespace(), 2, &statement());
+        assert!(names.iter().all(|name| incarnations.delete(name, 1, Hlc(1), &statement())));
+        incarnations.delete(&namespace(), 2, Hlc(1), &statement());
         assert_eq!(incarnations.forget_within(&namespace()), names[1..4]);
     }
 
     #[test]
     fn a_deletion_number_never_falls() {
         let mut incarnations = IncarnationTable::default();
-        assert!(incarnations.delete(&namespace(), 3, &statement()));
-        assert!(!incarnations.delete(&namespace(), 2, &statement()));
+        assert!(incarnations.delete(&namespace(), 3, Hlc(1), &statement()));
+        assert!(!incarnations.delete(&namespace(), 2, Hlc(1), &statement()));
         assert!(!incarnations.is_live(&namespace().life(3)));
-        assert_eq!(incarnations.next(&namespace()), 4);
+        assert_eq!(incarnations.next(&namespace(), || false), 4);
     }
 }

@@ -298,6 +298,12 @@ impl Named for NameKey {
     }
 }
 
+impl Named for (&[Segment], &Kind, &str) {
+    fn parts(&self) -> (&[Segment], &Kind, &str) {
+        *self
+    }
+}
+
 /// One link of an owner chain, with those before it.
 pub(crate) struct Link<'a>(&'a [Segment], &'a Segment);
 

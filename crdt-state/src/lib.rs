@@ -9,6 +9,7 @@ pub mod checkpoint;
 pub mod digest;
 pub mod envelope;
 pub mod exchange;
+pub mod floor;
 pub mod hlc;
 pub mod incarnations;
 pub mod key;

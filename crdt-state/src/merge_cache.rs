@@ -41,7 +41,7 @@ pub struct MergeCache(Arc<Mutex<Inner>>);
 /// What it holds is nobody's business in a log, and much.
 impl std::fmt::Debug for MergeCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Memo(..)")
+        f.write_str("MergeCache(..)")
     }
 }
 
@@ -114,6 +114,13 @@ impl MergeCache {
         let mut inner = self.lock();
         let (limit, shares) = (inner.limits.signatures, inner.limits.shares_envelopes);
         inner.signatures.put(digest, shares.then(|| opened.clone()), limit);
+    }
+
+    /// Remembers that a batch's signature is valid; [`MergeCache::verified`] finds it.
+    pub(crate) fn keep_verified_batch(&self, digest: [u8; 32]) {
+        let mut inner = self.lock();
+        let limit = inner.limits.signatures;
+        inner.signatures.put(digest, None, limit);
     }
 
     /// How many documents are kept.

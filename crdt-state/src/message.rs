@@ -55,6 +55,11 @@ pub struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
+    /// Whether a controller or an agent made the change, not a client.
+    pub(crate) fn is_by_skein(&self) -> bool {
+        matches!(self.user, "system:leader" | "system:node")
+    }
+
     /// Reads a message; any text is one.
     #[must_use]
     pub fn parse(text: &'a str) -> Self {

@@ -17,7 +17,10 @@ use crate::leaf::{Edit, LeafPath, Scalar};
 use crate::{Hlc, ObjectKey, WriteId, layout, linear, path};
 
 mod compacted;
+mod history;
 mod merge;
+
+pub use history::FieldEdit;
 
 /// A field's value, who wrote it when, and what was written concurrently with it.
 #[derive(Debug, Clone, PartialEq)]

@@ -20,15 +20,18 @@ use crate::object::{self, Authorship, ObjectState};
 use crate::opened::Opened;
 use crate::rotations::Rotations;
 use crate::validation::{self, ValidationError};
-use crate::{ClusterId, Edit, Hlc, Kind, Message, NameKey, ObjectKey, WriteId, checkpoint, rotations, snapshot};
+use crate::{ClusterId, Edit, Hlc, Kind, Message, NameKey, ObjectKey, WriteId, rotations, snapshot};
 
+mod batch;
 mod clock;
 mod compaction;
 mod decided;
+mod deletion;
 mod epochs;
 mod external;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod folding;
 mod receive;
 mod restore;
 mod statements;
@@ -36,6 +39,7 @@ pub mod tables;
 mod unseen;
 
 pub use clock::MAX_CLOCK_AHEAD_MS;
+pub use folding::FOLD_AFTER;
 pub use receive::Received;
 pub use restore::Damaged;
 pub use unseen::Unseen;
@@ -157,6 +161,9 @@ pub struct Store {
     ended: BTreeMap<ObjectKey, unseen::Last>,
     awaited: unseen::Awaited,
     compaction: compaction::Compaction,
+    fold_after: usize,
+    batch: Option<batch::Batch>,
+    has_format_2: bool,
     records: Vec<Record>,
 }
 
@@ -188,6 +195,9 @@ impl Store {
             awaited: unseen::Awaited::default(),
             ended: BTreeMap::new(),
             compaction: compaction::Compaction::default(),
+            fold_after: FOLD_AFTER,
+            batch: None,
+            has_format_2: false,
             records: Vec::new(),
         }
     }
@@ -263,7 +273,7 @@ impl Store {
     /// The key that a creation of this name takes now.
     #[must_use]
     pub fn next_incarnation(&self, name: &NameKey) -> ObjectKey {
-        name.life(self.incarnations.next(name))
+        name.life(self.incarnations.next(name, || self.objects.contains_key(&name.life(1))))
     }
 
     /// The live object of this name, if there is one.
@@ -345,6 +355,12 @@ impl Store {
         self.drained
     }
 
+    /// Whether the disk holds, or is about to hold, a checkpoint, a floor or a batch. The first release cannot read these.
+    #[must_use]
+    pub fn has_format_2(&self) -> bool {
+        self.has_format_2
+    }
+
     /// Whether anything must be written to disk.
     #[must_use]
     pub fn has_records(&self) -> bool {
@@ -353,6 +369,7 @@ impl Store {
 
     /// What must be written to disk since the last call, in order.
     pub fn drain_records(&mut self) -> Vec<Record> {
+        self.sign_batch();
         std::mem::take(&mut self.records)
     }
 
@@ -399,11 +416,10 @@ impl Store {
         }
         let Some(chunk) = self.author(&state, &edits, by) else { return Ok(Vec::new()) };
         let body = Body::Change { key: key.clone(), layout: self.identity.layout_version, chunk: chunk.clone() };
-        let opened = Opened::new(self.seal(&body), body);
+        let opened = self.wrap_change(body);
         let mut merged = state;
         validation::admit_own(&self.merge_cache, &mut merged, opened.envelope(), &chunk)
             .map_err(|reason| EditError::Refused { key: key.clone(), reason })?;
-        self.merge_cache.keep_verified(opened.envelope().digest(), &opened);
         self.put_object(&merged, &opened);
         said.extend(self.say_texts(key, texts));
         said.push(opened.envelope().clone());
@@ -418,18 +434,6 @@ impl Store {
         // It stands by itself, so it is the first change of an actor of its own.
         by.actor = object::actor(&self.me(), self.identity.nonce ^ by.stamp.0);
         snapshot::author(state, edits, &by)
-    }
-
-    /// Ends an object's incarnation, and with it all that it owns. `None`: it is over already.
-    pub fn delete(&mut self, now: Now, key: &ObjectKey) -> Option<Arc<Envelope>> {
-        if !self.incarnations.is_live(key) {
-            return None;
-        }
-        let stamp = self.tick(now);
-        let seen = self.objects.get(key).map(|object| object.heads().iter().copied().chain(object.births()).collect());
-        let seen = seen.unwrap_or_default();
-        let body = Body::Deletion { name: key.name_key(), incarnation: key.incarnation(), stamp, seen };
-        Some(self.say(now, body))
     }
 
     /// Says something about this node; an empty body retracts the section. `None`: that is what it says already.
@@ -459,9 +463,13 @@ impl Store {
     }
 
     fn seal(&mut self, body: &Body) -> Arc<Envelope> {
-        let sequence = Sequence { boot: self.identity.boot, number: self.next_number };
-        self.next_number += 1;
+        let sequence = self.next_sequence();
         Arc::new(Envelope::seal(&self.identity.keys, &self.identity.cluster, sequence, body))
+    }
+
+    fn next_sequence(&mut self) -> Sequence {
+        self.next_number += 1;
+        Sequence { boot: self.identity.boot, number: self.next_number - 1 }
     }
 
     fn state_of(&self, key: &ObjectKey) -> Arc<ObjectState> {
@@ -482,7 +490,7 @@ impl Store {
         if let Some(id) = id {
             self.compaction.applied(&key, &id);
             let row = said.row_key(|| change_row(&key, &id));
-            self.records.push(Record { table: tables::CHANGES, key: row, value: Some(said.encoded()) });
+            self.record_change(row, said);
         }
         self.forget_replaced(object);
         self.hold_object(object);
@@ -513,46 +521,6 @@ impl Store {
         }
         self.changed.insert(StoreChange::Object(key));
     }
-
-    /// Lets go of everything within the lives of `name` that are over. The deleter, if it is known, with the incarnation that it
-    /// deleted and what it had seen of that.
-    fn sweep(&mut self, name: &NameKey, deleter: Option<(u32, NodeId, &[WriteId])>) {
-        let first = name.life(1);
-        let within = |key: &ObjectKey| {
-            let link = key.segments().get(first.segments().len() - 1);
-            let same_owner = key.segments().starts_with(&first.segments()[..first.segments().len() - 1]);
-            same_owner && link.is_some_and(|link| link.kind == *name.kind() && *link.name == *name.name())
-        };
-        let candidates = self.objects.range(first.clone()..).take_while(|(key, _)| within(key));
-        let over: Vec<ObjectKey> =
-            candidates.map(|(key, _)| key).filter(|key| !self.incarnations.is_live(key)).cloned().collect();
-        for key in &over {
-            let Some(object) = self.objects.remove(key) else { continue };
-            let last = unseen::Last { texts: self.let_go(key, &BTreeSet::new()), object: object.clone() };
-            if let Some(kind) = self.by_kind.get_mut(key.kind()) {
-                kind.remove(key);
-            }
-            self.compaction.forget(key);
-            let rows = object.changes().keys().chain(object.checkpoint().map(|_| &checkpoint::ROW));
-            self.records.extend(rows.map(|id| Record {
-                table: tables::CHANGES,
-                key: change_row(key, id).into(),
-                value: None,
-            }));
-            self.wanted.set(Item::Object(key.clone()), None);
-            self.changed.insert(StoreChange::Object(key.clone()));
-            match deleter {
-                _ if key.name_key() != *name => {}
-                Some((incarnation, by, seen)) if key.incarnation() == incarnation => self.ended_by(last, by, seen),
-                Some((_, by, _)) => drop(self.changed.insert(StoreChange::EditLost(key.clone(), by))),
-                None => self.ended_before_its_deletion(last),
-            }
-        }
-        for name in self.incarnations.forget_within(name) {
-            self.wanted.set(Item::Deletion(name.clone()), None);
-            self.records.push(deletion_record(&name, None));
-        }
-    }
 }
 
 fn change_row(key: &ObjectKey, id: &WriteId) -> Vec<u8> {
@@ -567,10 +535,6 @@ fn member_records((node, kind, author): &members::StatementName, said: &Envelope
     let key: Arc<[u8]> = [&node.0[..], &[*kind], &author.0[..]].concat().into();
     let value: Arc<[u8]> = said.encode().into();
     [tables::MEMBERS, tables::MEMBERS_COPY].map(|table| Record { table, key: key.clone(), value: Some(value.clone()) })
-}
-
-fn deletion_record(name: &NameKey, value: Option<Arc<[u8]>>) -> Record {
-    Record { table: tables::DELETIONS, key: name.to_string().into_bytes().into(), value }
 }
 
 /// Derives a new cluster's id; see [`members::cluster_id`].

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{ObjectState, StoredChange};
-use crate::checkpoint::{Actor, Checkpoint, Kept, Role, VersionVector};
+use crate::checkpoint::{Actor, Checkpoint, Kept, RECENT_MS, Role, VersionVector};
 use crate::{Envelope, WriteId};
 
 /// How many earlier states of an object are remembered by their heads.
@@ -111,7 +111,9 @@ impl ObjectState {
             let role = match change.id {
                 id if self.heads.contains(&id) => Role::Head,
                 id if needed.contains(&id) => Role::Needed,
-                _ if age < recent => Role::Recent,
+                _ if age < recent && self.newest.millis().saturating_sub(change.stamp.millis()) <= RECENT_MS => {
+                    Role::Recent
+                }
                 _ => continue,
             };
             let live = live.remove(&change.id).into_iter().flatten().collect();

@@ -25,7 +25,6 @@ const ASK_AGAIN: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct Compaction {
     after: usize,
-    has_checkpoints: bool,
     due: BTreeSet<ObjectKey>,
     waiting: BTreeMap<ObjectKey, Waiting>,
     /// What was put into `waiting` since it was last empty or cut down.
@@ -42,13 +41,7 @@ struct Waiting {
 
 impl Default for Compaction {
     fn default() -> Self {
-        Compaction {
-            after: COMPACT_AFTER,
-            has_checkpoints: false,
-            due: BTreeSet::new(),
-            waiting: BTreeMap::new(),
-            waiting_bytes: 0,
-        }
+        Compaction { after: COMPACT_AFTER, due: BTreeSet::new(), waiting: BTreeMap::new(), waiting_bytes: 0 }
     }
 }
 
@@ -109,12 +102,6 @@ impl Store {
         !self.compaction.due.is_empty()
     }
 
-    /// Whether a checkpoint was restored or is among the records since: the first release cannot read such a disk.
-    #[must_use]
-    pub fn has_checkpoints(&self) -> bool {
-        self.compaction.has_checkpoints
-    }
-
     /// Drops history of some objects that have too much of it. Fields, versions and digests stay as they are. The records that come
     /// of it must reach the disk all or none, and from then on peers are sent checkpoints.
     pub fn compact(&mut self) {
@@ -164,7 +151,7 @@ impl Store {
             key: change_row(key, id).into(),
             value: said.map(|said| said.encode().into()),
         }));
-        self.compaction.has_checkpoints = true;
+        self.has_format_2 = true;
         self.compaction.due.remove(key);
         Some(Arc::new(after))
     }
@@ -227,7 +214,7 @@ impl Store {
         rows: impl Iterator<Item = &'a Opened>,
     ) -> Option<Arc<ObjectState>> {
         let Body::Checkpoint(checkpoint) = said.body() else { return None };
-        self.compaction.has_checkpoints = true;
+        self.has_format_2 = true;
         let by_hash = |said: &Opened| match said.body() {
             Body::Change { chunk, .. } => Some((validation::check_chunk(chunk).ok()?, said.clone())),
             _ => None,

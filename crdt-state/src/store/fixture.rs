@@ -39,3 +39,14 @@ pub(crate) fn pair(now: Now) -> (Store, Store) {
     }
     (a, b)
 }
+
+/// Runs anti-entropy between two stores until they agree, for a few rounds at most.
+pub(crate) fn sync<'a>(mut from: &'a mut Store, mut to: &'a mut Store) {
+    for _ in 0..4 {
+        let mut messages = vec![from.exchange_root()];
+        while !messages.is_empty() {
+            messages = messages.into_iter().flat_map(|message| to.exchange(NOW, message).replies).collect();
+            std::mem::swap(&mut from, &mut to);
+        }
+    }
+}

@@ -3,9 +3,8 @@
 use super::restore::leap;
 use super::{
     Arc, Body, Envelope, EnvelopeError, Item, Members, NodeId, Now, ObjectKey, Opened, Record, Report, Sequence, Store,
-    StoreChange, ValidationError, WriteId, deletion_record, member_records, members, rotations, tables, validation,
+    StoreChange, ValidationError, WriteId, member_records, members, rotations, tables, validation,
 };
-use crate::NameKey;
 use crate::keyring::EpochId;
 use skein_gossip::Offence;
 use skein_gossip::planted::{self, Bug};
@@ -76,12 +75,13 @@ impl Store {
         match (said.body(), said.report()) {
             (Body::Change { key, chunk, .. }, _) => self.receive_change(now, key, chunk, said),
             (Body::Checkpoint(checkpoint), _) => self.receive_checkpoint(now, checkpoint, said),
+            (Body::Floor(floor), _) => self.receive_floor(now, floor, said),
             (Body::Blob { key, sealed }, _) => self.receive_blob(key, sealed, said),
             (Body::Rotation { stamp, .. }, _) => self.receive_rotation(now, *stamp, said),
             (_, Some(report)) => self.receive_report(now, report, said),
             (Body::Deletion { name, incarnation, stamp, seen }, _) => {
                 self.observe(now, *stamp);
-                self.receive_deletion(name, *incarnation, seen, said)
+                self.receive_deletion(name, *incarnation, *stamp, seen, said)
             }
             (statement, _) => self.receive_statement(now, said.envelope(), statement),
         }
@@ -103,6 +103,10 @@ impl Store {
             }
             Body::Checkpoint(theirs) => {
                 !self.incarnations.is_live(&theirs.key) || self.state_of(&theirs.key).covers(theirs)
+            }
+            Body::Floor(floor) => {
+                self.incarnations.floors.implies(floor)
+                    || floor.family.0.owner().is_some_and(|owner| self.is_over(&owner))
             }
             Body::Blob { key, sealed } => !self.incarnations.is_live(key) || self.includes_blob(key, sealed),
             Body::Rotation { .. } => self.rotations.envelope(&rotations::name_of(envelope)).is_some(),
@@ -134,7 +138,7 @@ impl Store {
         let body = match self.merge_cache.verified(&digest) {
             Some(Some(opened)) => return Ok(opened),
             Some(None) => envelope.open_verified()?,
-            None => envelope.open(&self.identity.cluster)?,
+            None => envelope.open_cached(&self.identity.cluster, Some(&self.merge_cache))?,
         };
         let opened = Opened::new(envelope.clone(), body);
         self.merge_cache.keep_verified(digest, &opened);
@@ -187,32 +191,6 @@ impl Store {
             Err(ValidationError::Invalid(reason)) => Received::Refused(format!("{key}: {reason}")),
             Err(ValidationError::Contradicts(reason)) => Received::Contradicts(format!("{key}: {reason}")),
         }
-    }
-
-    fn receive_deletion(&mut self, name: &NameKey, incarnation: u32, seen: &[WriteId], said: &Opened) -> Received {
-        let envelope = said.envelope();
-        let key = name.life(incarnation);
-        if !key.check() || incarnation == u32::MAX {
-            return Received::Refused("a key that no node makes".into());
-        }
-        if name.owner().is_some_and(|owner| !self.incarnations.is_live(&owner)) {
-            return Received::Known;
-        }
-        if let Some(owner) = name.owner() {
-            for ended in self.incarnations.learn(&owner) {
-                self.sweep(&ended, None);
-            }
-        }
-        if !self.incarnations.delete(name, incarnation, envelope) {
-            return Received::Known;
-        }
-        self.wanted.set(Item::Deletion(name.clone()), Some(u64::from(incarnation)));
-        self.records.push(deletion_record(name, Some(said.encoded())));
-        self.sweep(name, Some((incarnation, envelope.author(), seen)));
-        // The name's next incarnation follows from it, though the object may not be here.
-        self.changed.insert(StoreChange::Object(key));
-        self.deletion_came(name, incarnation, envelope.author(), seen);
-        Received::Applied
     }
 
     fn receive_report(&mut self, now: Now, said: &Arc<Report>, opened: &Opened) -> Received {
@@ -353,7 +331,7 @@ mod tests {
         };
         let stamp = crate::Hlc(5);
         let deletion = Body::Deletion {
-            name: NameKey::root(&crate::Kind::new("ConfigMap"), "c"),
+            name: crate::NameKey::root(&crate::Kind::new("ConfigMap"), "c"),
             incarnation: 1,
             stamp,
             seen: Vec::new(),

@@ -71,6 +71,7 @@ impl Store {
                 Err(error) => damaged.push(damage(&table, (key, value), error.to_string())),
             }
         }
+        self.has_format_2 = by_table.values().flatten().any(|(_, said)| said.envelope().is_batched());
         let kept = [tables::MEMBERS, tables::MEMBERS_COPY].map(|table| by_table.get(table).map_or(0, Vec::len));
         self.outlive_earlier_words(by_table.values().flatten().map(|(_, said)| &**said.envelope()));
         // Members first, since whoever is not known says nothing; deletions before objects, so that the dead stay dead.

@@ -3,7 +3,7 @@
 /// Object's key, a zero byte, the change's hash -> envelope. An object's checkpoint is here too, under
 /// [`checkpoint::ROW`](crate::checkpoint::ROW).
 pub const CHANGES: &str = "changes";
-/// Name -> envelope.
+/// Name -> envelope of its tombstone. Family, a zero byte, the floor's id -> envelope of a floor.
 pub const DELETIONS: &str = "deletions";
 /// Statement -> envelope.
 pub const MEMBERS: &str = "members";

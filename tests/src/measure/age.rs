@@ -16,6 +16,7 @@ use crate::process;
 use crate::steps::say;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 /// How many steps the fresh cluster takes: enough for all the ReplicaSets that a Deployment keeps.
 const FRESH: usize = 20;
@@ -105,12 +106,18 @@ fn edit(number: usize) -> Vec<Request> {
     vec![("PATCH", apps("default", "deployments/web"), patch)]
 }
 
-/// A Job comes and goes, named as a CronJob names them: no CronJob makes more than one a minute.
+/// Creates and deletes one Job of a CronJob. The client does it, since the controller would take a minute for each.
 fn job(number: usize) -> Vec<Request> {
     let name = format!("nightly-{}", 29_000_000 + number);
     let mut template = sleeper("nightly", 0)["spec"]["template"].take();
     template["spec"]["restartPolicy"] = json!("Never");
     let spec = json!({"suspend": true, "template": template});
+    if number == 0 {
+        let spec = json!({"schedule": "* * * * *", "suspend": true, "jobTemplate": {"spec": spec}});
+        let parent =
+            json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "nightly"}, "spec": spec});
+        return vec![("POST", CRON_JOBS.to_owned(), parent)];
+    }
     let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name}, "spec": spec});
     let options = json!({"propagationPolicy": "Background"});
     vec![("POST", JOBS.to_owned(), job), ("DELETE", format!("{JOBS}/{name}"), options)]

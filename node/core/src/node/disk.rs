@@ -167,7 +167,7 @@ impl Node {
         if self.store.is_compaction_due() && self.outbox.unnumbered().is_none() && self.writes_checkpoints() {
             self.store.compact();
         }
-        if self.store.has_checkpoints() && !std::mem::replace(&mut self.outbox.is_marked, true) {
+        if self.store.has_format_2() && !std::mem::replace(&mut self.outbox.is_marked, true) {
             self.outbox.add([meta::boot_row_with_checkpoints(self.store.boot())]);
         }
     }

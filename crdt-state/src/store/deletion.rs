@@ -1,0 +1,111 @@
+//! Writing and applying tombstones, and removing the objects that they end.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use skein_gossip::{NodeId, Now};
+
+use super::{Item, Opened, Received, Record, Store, StoreChange, change_row, tables, unseen};
+use crate::{Body, Envelope, Hlc, NameKey, ObjectKey, WriteId, checkpoint};
+
+impl Store {
+    /// Ends an object's incarnation, and with it all that it owns. `None`: it is over already.
+    pub fn delete(&mut self, now: Now, key: &ObjectKey) -> Option<Arc<Envelope>> {
+        if !self.incarnations.is_live(key) {
+            return None;
+        }
+        let stamp = self.tick(now);
+        let seen = self.objects.get(key).map(|object| object.heads().iter().copied().chain(object.births()).collect());
+        let seen = seen.unwrap_or_default();
+        let body = Body::Deletion { name: key.name_key(), incarnation: key.incarnation(), stamp, seen };
+        Some(self.say(now, body))
+    }
+
+    pub(super) fn receive_deletion(
+        &mut self,
+        name: &NameKey,
+        incarnation: u32,
+        stamp: Hlc,
+        seen: &[WriteId],
+        said: &Opened,
+    ) -> Received {
+        let envelope = said.envelope();
+        let key = name.life(incarnation);
+        if !key.check() || incarnation == u32::MAX {
+            return Received::Refused("a key that no node makes".into());
+        }
+        if name.owner().is_some_and(|owner| !self.incarnations.is_live(&owner)) {
+            return Received::Known;
+        }
+        if let Some(owner) = name.owner() {
+            for ended in self.incarnations.learn(&owner) {
+                self.sweep(&ended, None);
+            }
+        }
+        if !self.incarnations.delete(name, incarnation, stamp, envelope) {
+            return Received::Known;
+        }
+        self.wanted.set(Item::Deletion(name.clone()), Some(u64::from(incarnation)));
+        self.records.push(deletion_record(name, Some(said.encoded())));
+        self.sweep(name, Some((incarnation, envelope.author(), seen)));
+        // The name's next incarnation follows from it, though the object may not be here.
+        self.changed.insert(StoreChange::Object(key));
+        self.deletion_came(name, incarnation, envelope.author(), seen);
+        Received::Applied
+    }
+
+    /// Lets go of everything within the lives of `name` that are over. The deleter, if it is known, with the incarnation that it
+    /// deleted and what it had seen of that.
+    pub(super) fn sweep(&mut self, name: &NameKey, deleter: Option<(u32, NodeId, &[WriteId])>) {
+        let first = name.life(1);
+        let within = |key: &ObjectKey| {
+            let link = key.segments().get(first.segments().len() - 1);
+            let same_owner = key.segments().starts_with(&first.segments()[..first.segments().len() - 1]);
+            same_owner && link.is_some_and(|link| link.kind == *name.kind() && *link.name == *name.name())
+        };
+        let candidates = self.objects.range(first.clone()..).take_while(|(key, _)| within(key));
+        let over: Vec<ObjectKey> =
+            candidates.map(|(key, _)| key).filter(|key| !self.incarnations.is_live(key)).cloned().collect();
+        for key in &over {
+            let Some(last) = self.remove_object(key) else { continue };
+            match deleter {
+                _ if key.name_key() != *name => {}
+                Some((incarnation, by, seen)) if key.incarnation() == incarnation => self.ended_by(last, by, seen),
+                Some((_, by, _)) => drop(self.changed.insert(StoreChange::EditLost(key.clone(), by))),
+                None => self.ended_before_its_deletion(last),
+            }
+        }
+        for name in self.incarnations.forget_within(name) {
+            self.remove_tombstone(&name);
+        }
+        self.remove_floors_within(name, within);
+    }
+
+    /// Removes an object from memory and disk, and returns its last state.
+    pub(super) fn remove_object(&mut self, key: &ObjectKey) -> Option<unseen::Last> {
+        let object = self.objects.remove(key)?;
+        let last = unseen::Last { texts: self.let_go(key, &BTreeSet::new()), object: object.clone() };
+        if let Some(kind) = self.by_kind.get_mut(key.kind()) {
+            kind.remove(key);
+        }
+        self.compaction.forget(key);
+        let rows = object.changes().keys().chain(object.checkpoint().map(|_| &checkpoint::ROW));
+        self.records.extend(rows.map(|id| Record {
+            table: tables::CHANGES,
+            key: change_row(key, id).into(),
+            value: None,
+        }));
+        self.wanted.set(Item::Object(key.clone()), None);
+        self.changed.insert(StoreChange::Object(key.clone()));
+        Some(last)
+    }
+
+    pub(super) fn remove_tombstone(&mut self, name: &NameKey) {
+        self.wanted.set(Item::Deletion(name.clone()), None);
+        self.records.push(deletion_record(name, None));
+    }
+}
+
+fn deletion_record(name: &NameKey, value: Option<Arc<[u8]>>) -> Record {
+    Record { table: tables::DELETIONS, key: name.to_string().into_bytes().into(), value }
+}
