@@ -1,4 +1,4 @@
-//! Letting nodes in and removing others. How this one leaves lives in `departure.rs`.
+//! Admitting nodes, and notifying removed ones. A removal is written in `writer.rs`; leaving is in `departure.rs`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use skein_crdt_state::{Kind, NameKey};
 use skein_gossip::{NodeId, Now};
 
 use super::credentials::{credentials, removals_of, why_out};
-use super::durability::{ReplyTo, Rule, Written, statement_write};
+use super::durability::{ReplyTo, statement_write};
 use super::{Effect, Frame, Node, Wait};
 use crate::request::{AdmissionError, AdmissionRequest, RequestId, WriteError, WriteOp, WriteReply};
 
@@ -15,7 +15,7 @@ use crate::request::{AdmissionError, AdmissionRequest, RequestId, WriteError, Wr
 const MAX_NODE_NAME: usize = 63;
 
 /// How long the connection to a node stays that was just removed.
-const FAREWELL: Duration = Duration::from_millis(100);
+pub(super) const FAREWELL: Duration = Duration::from_millis(100);
 
 impl Node {
     /// Lets a stranger in. Whoever is let in takes the cluster's keys with it, so it is told once the admission is on this disk, and
@@ -31,7 +31,7 @@ impl Node {
         self.members_changed(now);
         let key = NameKey::root(&Kind::new("Node"), &request.name).life(1);
         let write = statement_write(WriteOp::Edit { key: key.clone(), edits: Vec::new(), if_heads: None });
-        self.await_durable(now, ReplyTo::Admission(id, request.node), &write, key, &[envelope], Rule::Disks);
+        self.await_durable(now, ReplyTo::Admission(id, request.node), &write, key, &[envelope]);
     }
 
     /// What became of an admission, in its own words.
@@ -99,40 +99,16 @@ impl Node {
         Ok(())
     }
 
-    /// Removes another node for good. It is told, as far as it can be reached: the code that it runs then stops its pods.
-    pub(super) fn remove(&mut self, now: Now, node: NodeId) -> Written {
-        if node == self.me {
-            return Err(WriteError::Refused("a node does not remove itself: run skein leave on it".into()));
-        }
-        if self.store.members().is_observer(&self.me) {
-            let text =
-                "this node is an observer, which removes nobody; ask a member (skein peers shows which they are)";
-            return Err(WriteError::Refused(text.into()));
-        }
-        let member = self.store.members().get(&node).ok_or(WriteError::NoSuchMember(node))?;
-        let name = NameKey::root(&Kind::new("Node"), &member.name);
-        let object = self.store.current_incarnation(&name);
-        let key = object.clone().unwrap_or_else(|| self.store.next_incarnation(&name));
-        let removal = self.store.remove(now, node);
-        if let Some(removal) = &removal {
-            // Nothing that it says counts from now on, but the connection stays until it may have heard why.
-            self.timers.set(Wait::Members, now.mono + FAREWELL);
-            self.send(node, &Frame::Push { envelopes: vec![removal.clone()], token: None, pass_to: Vec::new() }, None);
-        }
-        if let Some(deletion) = object.and_then(|object| self.store.delete(now, &object)) {
-            self.push(&[deletion]);
-        }
-        Ok((key, removal.into_iter().collect()))
-    }
-
     /// Others say that this node does not belong to the cluster any more: it runs nothing from now on.
     pub(super) fn expelled(&mut self, now: Now, why: &Ended) {
         let text = self.why_out(why);
         self.effects.push_back(Effect::Notice(text));
         let linked: Vec<NodeId> = self.peers.linked.iter().copied().collect();
         linked.into_iter().for_each(|peer| self.tell_why_out(peer));
-        self.go(now);
-        self.is_out_before_leaving(now);
+        self.shut_down(now);
+        if let Some(id) = self.departure.end_retiring(&mut self.timers) {
+            self.leave_again(now, id);
+        }
     }
 
     /// Somebody else has removed nodes that this one has connections to: they are told why these end. Whether there were any; then

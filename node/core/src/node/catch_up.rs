@@ -62,7 +62,7 @@ impl Node {
 
     /// Nobody said for a while that this node knows all. It goes on by its own disk, unless there is nothing on it.
     pub(super) fn waited_to_catch_up(&mut self, now: Now) {
-        if self.left {
+        if self.departure.has_left() {
             return;
         }
         let known = self.store.wanted().len();

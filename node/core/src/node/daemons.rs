@@ -36,7 +36,8 @@ impl Node {
     /// Sees to this node's own pods of all DaemonSets.
     pub(super) fn run_daemons(&mut self, now: Now) {
         let (members, kind) = (self.store.members(), Kind::new(DAEMON_SET_KIND));
-        let may_run = self.store.count(&kind) > 0 && self.catch_up.done && self.has_state() && !self.left;
+        let may_run =
+            self.store.count(&kind) > 0 && self.catch_up.done && self.has_state() && !self.departure.has_left();
         if !may_run || !members.is_active(&self.me) || members.is_observer(&self.me) {
             return;
         }

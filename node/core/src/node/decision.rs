@@ -1,31 +1,31 @@
-//! Writes that depend on what their author saw are decided by one peer, so that of two that saw the same only one is taken. This is
-//! the side of the peer that a client asked: whom it asks in turn, how long it waits, and what it makes of the verdict.
+//! Conditional writes are decided by one node, so that at most one per object version succeeds (invariant 10). This
+//! file is the requesting side: it finds the decider, retries, and turns the verdict into a reply.
 //!
-//! An object's *owner* decides: the first peer alive in an order that follows from the object's name. Apart from each other, two
-//! components have an owner each. A Lease, which clients use as a lock, is decided by the quorate leader or by nobody. What either
-//! does lives in `decider`, what the others are asked to accept in `acceptor`, what is compared before the voters change in `comparison`. Writes without condition need none of this: they
-//! merge.
+//! An object's *coordinator* decides: the first live peer in an order derived from the object's name. During a
+//! partition each component has one. A Lease, which clients use as a lock, is decided only by a quorate leader. See
+//! `decider` for deciding, `acceptor` for accepting, and `comparison` for the check before the voters change.
+//! Unconditional writes need none of this: they merge.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use skein_crdt_state::{ClusterId, Envelope, EpochId, Keyring, NameKey, Sealed, WriteId};
-use skein_gossip::planted::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now};
 
 use super::spread::batches;
-use super::{Effect, Frame, Node, Wait};
+use super::{Effect, Frame, Wait};
 use crate::request::{RequestId, WriteError, WriteOp, WriteReply, WriteRequest};
-use crate::status::NodeStatus;
 
 mod acceptor;
 mod comparison;
+mod context;
 mod decider;
 
 pub(crate) use acceptor::Accept;
+pub(super) use acceptor::{accept, on_quorum_read};
+pub(super) use context::Context;
 
 /// The kind that is decided by a quorate leader alone.
 const LEASE_KIND: &str = skein_crdt_state::snapshot::KIND;
@@ -52,7 +52,7 @@ pub(super) enum By {
 pub(crate) struct Ask {
     /// Names the question among all that its author asks.
     token: u64,
-    /// What is to be written, a [`WriteRequest`]: it may hold values that stand in clear nowhere.
+    /// The [`WriteRequest`], sealed because it may contain secret values.
     request: Sealed,
     /// What the author has of the object, so that it can be told the rest.
     known: Vec<WriteId>,
@@ -72,7 +72,7 @@ impl Ask {
     }
 }
 
-/// What a question is sealed for.
+/// The associated data of a sealed request.
 fn about_question(cluster: &ClusterId, author: &NodeId, token: u64) -> Vec<u8> {
     [&b"decide\0"[..], &cluster.0, &author.0, &token.to_be_bytes()].concat()
 }
@@ -99,7 +99,7 @@ pub(super) enum Origin {
     Peer(NodeId, u64, Vec<WriteId>),
 }
 
-/// Questions and verdicts on their way.
+/// This node's state as a requester and as a decider.
 #[derive(Debug, Default)]
 pub(crate) struct Decisions {
     asked: BTreeMap<u64, Asked>,
@@ -107,22 +107,10 @@ pub(crate) struct Decisions {
     decider: decider::Deciding,
     /// What this leader knows itself, for the set that it is about to change.
     own: Option<comparison::Own>,
-    /// A hash of all that is wanted, and of what is known of Leases then.
+    /// A state hash, and the cached hash of the Leases in that state.
     known_of_leases: Option<([u8; 32], [u8; 32])>,
-    /// What clients are told once what became different has been shown.
+    /// Replies held back until the projection is refreshed.
     concluded: Vec<(RequestId, Result<WriteReply, WriteError>)>,
-}
-
-impl Decisions {
-    /// Nothing is on its way. `first_token` is drawn at each start, so that no peer takes a question for one of an earlier start.
-    pub(super) fn new(first_token: u64) -> Self {
-        Decisions { next_token: first_token, ..Decisions::default() }
-    }
-
-    fn token(&mut self) -> u64 {
-        self.next_token = self.next_token.wrapping_add(1);
-        self.next_token
-    }
 }
 
 /// A client's write that waits for a verdict.
@@ -150,168 +138,141 @@ pub(super) fn decided_by(op: &WriteOp) -> Option<By> {
     }
 }
 
-impl Node {
-    /// Takes a client's write that needs a decision.
-    pub(super) fn ask_decider(&mut self, now: Now, id: RequestId, request: WriteRequest, by: By) {
-        if self.decisions.asked.len() >= MAX_ASKED {
-            return self.effects.push_back(Effect::Written(id, Err(WriteError::Busy)));
-        }
-        let token = self.decisions.token();
-        let (ever, until) = (BTreeSet::new(), now.mono + PATIENCE);
-        let asked = Asked { id, request, by, at: None, ever, may_be_done: false, pushed: false, until };
-        self.decisions.asked.insert(token, asked);
-        self.consult(now, token);
+impl Decisions {
+    /// `first_token` is random at each start, so that peers do not mistake a request for one from before a restart.
+    pub(super) fn new(first_token: u64) -> Self {
+        Decisions { next_token: first_token, ..Decisions::default() }
     }
 
-    /// A question's time has come: ask again, or give up.
-    pub(super) fn consult(&mut self, now: Now, token: u64) {
-        let Some(asked) = self.decisions.asked.get(&token) else { return };
-        if asked.until <= now.mono {
-            return self.give_question_up(token);
+    fn token(&mut self) -> u64 {
+        self.next_token = self.next_token.wrapping_add(1);
+        self.next_token
+    }
+
+    /// Takes a client's write that needs a decision.
+    pub(super) fn ask_decider(&mut self, cx: &mut Context<'_>, now: Now, id: RequestId, request: WriteRequest, by: By) {
+        if self.asked.len() >= MAX_ASKED {
+            return cx.sender.emit(Effect::Written(id, Err(WriteError::Busy)));
         }
-        self.timers.set(Wait::Decision(token), (now.mono + ASK_AGAIN).min(asked.until));
+        let token = self.token();
+        let (ever, until) = (BTreeSet::new(), now.mono + PATIENCE);
+        let asked = Asked { id, request, by, at: None, ever, may_be_done: false, pushed: false, until };
+        self.asked.insert(token, asked);
+        self.consult(cx, now, token);
+    }
+
+    /// Sends or resends a request to its decider, or gives up after the deadline.
+    pub(super) fn consult(&mut self, cx: &mut Context<'_>, now: Now, token: u64) {
+        let Some(asked) = self.asked.get(&token) else { return };
+        if asked.until <= now.mono {
+            return self.give_question_up(cx, token);
+        }
+        cx.timers.set(Wait::Decision(token), (now.mono + ASK_AGAIN).min(asked.until));
         let (by, before) = (asked.by, asked.at);
         let Some(name) = asked.request.op.name() else { return };
-        let Some(decider) = self.decider(by, &name) else { return };
-        if before.is_some() && before == Some(self.me) && decider == self.me {
+        let Some(decider) = cx.decider(by, &name) else { return };
+        if before.is_some() && before == Some(cx.me) && decider == cx.me {
             return;
         }
-        if decider != self.me && !self.peers.linked.contains(&decider) {
+        if decider != cx.me && !cx.peers.linked.contains(&decider) {
             return;
         }
-        let known = self.heads_by_name(&name);
-        let Some(asked) = self.decisions.asked.get_mut(&token) else { return };
+        let known = cx.heads_by_name(&name);
+        let Some(asked) = self.asked.get_mut(&token) else { return };
         asked.may_be_done |= before.is_some_and(|before| before != decider);
         asked.at = Some(decider);
         asked.ever.insert(decider);
         let request = asked.request.clone();
-        if decider == self.me {
-            return self.decide(now, Origin::Here(token), request);
+        if decider == cx.me {
+            return self.decide(cx, now, Origin::Here(token), request);
         }
         // Serialising into memory fails for no request.
         let request = postcard::to_stdvec(&request).unwrap_or_default();
-        let keys = (self.store.keyring(), self.store.current_epoch());
-        let Some(ask) = Ask::sealed(keys, (&self.config.cluster, &self.me), token, &request, known) else { return };
-        self.send(decider, &Frame::Decide(Box::new(ask)), None);
+        let keys = (cx.store.keyring(), cx.store.current_epoch());
+        let Some(ask) = Ask::sealed(keys, (&cx.cluster, &cx.me), token, &request, known) else { return };
+        cx.sender.send(decider, &Frame::Decide(Box::new(ask)), None);
     }
 
     /// A verdict of a peer's, with what this node may lack of the object.
-    pub(super) fn decided(&mut self, now: Now, from: NodeId, token: u64, verdict: Verdict, news: &[Arc<Envelope>]) {
-        if !self.decisions.asked.get(&token).is_some_and(|asked| asked.ever.contains(&from)) {
+    pub(super) fn decided(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Now,
+        from: NodeId,
+        token: u64,
+        verdict: Verdict,
+        news: &[Arc<Envelope>],
+    ) {
+        if !self.asked.get(&token).is_some_and(|asked| asked.ever.contains(&from)) {
             return;
         }
-        self.pushed(now, from, news, None, &[]);
-        self.hear_verdict(now, token, from, verdict);
+        cx.sender.apply_push(cx.store, now, from, news, &[]);
+        self.hear_verdict(cx, now, token, from, verdict);
     }
 
-    pub(super) fn hear_verdict(&mut self, now: Now, token: u64, from: NodeId, verdict: Verdict) {
-        let Some(asked) = self.decisions.asked.get_mut(&token) else { return };
+    fn hear_verdict(&mut self, cx: &mut Context<'_>, now: Now, token: u64, from: NodeId, verdict: Verdict) {
+        let Some(asked) = self.asked.get_mut(&token) else { return };
         match verdict {
-            Verdict::Done(reply) => self.conclude(token, Ok(reply)),
+            Verdict::Done(reply) => self.conclude(cx, token, Ok(reply)),
             Verdict::Failed(WriteError::Conflict(key) | WriteError::AlreadyExists(key) | WriteError::NotFound(key))
                 if asked.may_be_done =>
             {
-                self.conclude(token, Err(WriteError::Uncertain(key.to_string())));
+                self.conclude(cx, token, Err(WriteError::Uncertain(key.to_string())));
             }
-            Verdict::Failed(error) => self.conclude(token, Err(error)),
+            Verdict::Failed(error) => self.conclude(cx, token, Err(error)),
             _ if asked.at != Some(from) => {}
             Verdict::NotMine => {
                 asked.at = None;
-                self.timers.set(Wait::Decision(token), now.mono + SEE_AGAIN);
+                cx.timers.set(Wait::Decision(token), now.mono + SEE_AGAIN);
             }
             Verdict::Behind(heads) => {
-                // Nobody can show the decider a version that it has dropped, and that it is not the last is known here.
+                // A compacted version cannot be sent to the decider, but this node can tell that it is stale.
                 if let WriteOp::Edit { key, if_heads: Some(seen), .. } | WriteOp::Delete { key, if_heads: Some(seen) } =
                     &asked.request.op
-                    && self
+                    && cx
                         .store
                         .object(key)
                         .is_some_and(|object| object.checkpoint().is_some() && object.heads() != seen)
                 {
                     let conflict = Verdict::Failed(WriteError::Conflict(key.clone()));
-                    return self.hear_verdict(now, token, from, conflict);
+                    return self.hear_verdict(cx, now, token, from, conflict);
                 }
                 asked.at = None;
                 let first = !std::mem::replace(&mut asked.pushed, true);
                 let name = asked.request.op.name();
-                let news = name.map(|name| self.store.all_since(&name, &heads)).unwrap_or_default();
+                let news = name.map(|name| cx.store.all_since(&name, &heads)).unwrap_or_default();
                 for envelopes in batches(news) {
-                    self.send(from, &Frame::Push { envelopes, token: None, pass_to: Vec::new() }, None);
+                    cx.sender.send(from, &Frame::Push { envelopes, token: None, pass_to: Vec::new() }, None);
                 }
                 let again = if first { now.mono } else { now.mono + SEE_AGAIN };
-                self.timers.set(Wait::Decision(token), again);
+                cx.timers.set(Wait::Decision(token), again);
             }
         }
     }
 
-    /// Somebody came or went, or leads: whoever waits for a peer that will not answer asks the next.
-    pub(super) fn deciders_changed(&mut self, now: Now) {
-        let waiting: Vec<(u64, By, Option<NameKey>, Option<NodeId>)> = self
-            .decisions
-            .asked
-            .iter()
-            .map(|(token, asked)| (*token, asked.by, asked.request.op.name(), asked.at))
-            .collect();
+    /// The live set or the leader changed: redirects requests whose decider will not answer.
+    pub(super) fn deciders_changed(&mut self, cx: &mut Context<'_>, now: Now) {
+        let waiting: Vec<(u64, By, Option<NameKey>, Option<NodeId>)> =
+            self.asked.iter().map(|(token, asked)| (*token, asked.by, asked.request.op.name(), asked.at)).collect();
         for (token, by, name, at) in waiting {
-            let is_lost = at.is_none_or(|at| !self.peers.alive.contains(&at));
-            let decider = name.and_then(|name| self.decider(by, &name));
+            let is_lost = at.is_none_or(|at| !cx.peers.alive.contains(&at));
+            let decider = name.and_then(|name| cx.decider(by, &name));
             // A leader that was followed by another may have done what it was asked before, and says so if it can.
             if decider.is_some() && decider != at && (is_lost || by == By::Leader) {
-                self.consult(now, token);
+                self.consult(cx, now, token);
             }
         }
     }
 
     /// The link to a peer is gone, and with it perhaps what it answered.
     pub(super) fn decider_unlinked(&mut self, peer: NodeId) {
-        for asked in self.decisions.asked.values_mut().filter(|asked| asked.at == Some(peer)) {
+        for asked in self.asked.values_mut().filter(|asked| asked.at == Some(peer)) {
             (asked.at, asked.may_be_done) = (None, true);
         }
     }
 
-    /// Who decides what is written under this name, as far as this node knows.
-    fn decider(&self, by: By, name: &NameKey) -> Option<NodeId> {
-        match by {
-            _ if planted::is(Bug::LocksDecidedApart) => Some(self.me),
-            By::Coordinator => self.owners(name).next(),
-            By::Leader => self.leadership().leader.filter(|_| self.leadership().quorate),
-        }
-    }
-
-    /// The peers alive that take writes and are no observers, in the order of a name. Every node with the same view computes the same (rendezvous
-    /// hashing).
-    pub(super) fn owners(&self, name: &NameKey) -> impl Iterator<Item = NodeId> + '_ {
-        let text = name.life(1).to_string();
-        let place = |node: &NodeId| {
-            let digest = Sha256::new().chain_update(b"skein owner").chain_update(&text).chain_update(node.0).finalize();
-            <[u8; 32]>::from(digest)
-        };
-        let members = self.store.members();
-        let mut order: Vec<NodeId> = self
-            .peers
-            .alive
-            .iter()
-            .copied()
-            .filter(|node| members.is_active(node) && !members.is_observer(node))
-            .collect();
-        order.sort_by_cached_key(place);
-        order.into_iter().filter(|node| self.takes_writes(node))
-    }
-
-    /// Whether a node has not said that its disk refuses what is to be written.
-    fn takes_writes(&self, node: &NodeId) -> bool {
-        let report = self.store.report(node, "node");
-        report
-            .and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok())
-            .is_none_or(|status| status.disk.is_empty())
-    }
-
-    fn heads_by_name(&self, name: &NameKey) -> Vec<WriteId> {
-        self.store.current_incarnation(name).map(|key| self.heads_of(&key)).unwrap_or_default()
-    }
-
-    fn give_question_up(&mut self, token: u64) {
-        let Some(asked) = self.decisions.asked.get(&token) else { return };
+    fn give_question_up(&mut self, cx: &mut Context<'_>, token: u64) {
+        let Some(asked) = self.asked.get(&token) else { return };
         let what = asked.request.op.name().map(|name| name.life(1).to_string()).unwrap_or_default();
         let error = if asked.may_be_done || asked.at.is_some() {
             WriteError::Uncertain(what)
@@ -321,20 +282,20 @@ impl Node {
                 By::Coordinator => format!("{what}: the peer that decides about it cannot be reached from here; nothing was changed. Ask another peer, or write without a resourceVersion"),
             })
         };
-        self.conclude(token, Err(error));
+        self.conclude(cx, token, Err(error));
     }
 
-    fn conclude(&mut self, token: u64, outcome: Result<WriteReply, WriteError>) {
-        self.timers.clear(&Wait::Decision(token));
-        if let Some(asked) = self.decisions.asked.remove(&token) {
-            self.decisions.concluded.push((asked.id, outcome));
+    fn conclude(&mut self, cx: &mut Context<'_>, token: u64, outcome: Result<WriteReply, WriteError>) {
+        cx.timers.clear(&Wait::Decision(token));
+        if let Some(asked) = self.asked.remove(&token) {
+            self.concluded.push((asked.id, outcome));
         }
     }
 
-    /// Tells clients what became of their writes. A verdict may come with the change itself, and whoever is told of a write must
-    /// find it.
-    pub(super) fn tell_conclusions(&mut self) {
-        let concluded = self.decisions.concluded.drain(..);
-        self.effects.extend(concluded.map(|(id, outcome)| Effect::Written(id, outcome)));
+    /// Replies to clients. Call it after the projection is refreshed: a verdict may arrive together with the change,
+    /// and a client must be able to read its write.
+    pub(super) fn tell_conclusions(&mut self, effects: &mut VecDeque<Effect>) {
+        let concluded = self.concluded.drain(..);
+        effects.extend(concluded.map(|(id, outcome)| Effect::Written(id, outcome)));
     }
 }

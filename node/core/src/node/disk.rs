@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skein_crdt_state::Record;
 use skein_crdt_state::store::Damaged;
+use skein_crdt_state::{Record, Store};
 use skein_gossip::Now;
 use skein_gossip::planted::{self, Bug};
 
 use super::catch_up::HEARS_AGAIN;
+use super::durability::Pending;
 use super::{Effect, Node, Wait, meta};
 use crate::status::Event;
 
@@ -56,11 +57,6 @@ impl Outbox {
         self.on_disk
     }
 
-    /// The last batch that was handed over.
-    pub(crate) fn last_batch(&self) -> u64 {
-        self.batch
-    }
-
     /// The batch that holds the number of this start, until it is on disk. Nothing that is ordered by that number may leave
     /// before: a start that is cut short would be followed by another of the same number.
     pub(crate) fn unnumbered(&self) -> Option<u64> {
@@ -75,6 +71,26 @@ impl Outbox {
     /// Whether nothing waits to be put into the next batch.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.refusal.as_ref().is_none_or(|refusal| refusal.owed.is_empty())
+    }
+
+    /// The batch that will hold the records added so far. A retry in flight was built before they were added.
+    pub(crate) fn coming_batch(&self) -> u64 {
+        self.batch + 1
+    }
+
+    /// The batch that completes the store's current state on disk. It may be written already.
+    pub(crate) fn batch_covering(&self, store: &Store) -> u64 {
+        if self.has_submitted_all(store) { self.batch } else { self.coming_batch() }
+    }
+
+    /// The batch to wait for until the store's current state is on disk; `None` if it already is.
+    pub(crate) fn barrier(&self, store: &Store) -> Option<u64> {
+        let in_flight = (self.batch > self.on_disk).then_some(self.batch);
+        if self.has_submitted_all(store) { in_flight } else { Some(self.coming_batch()) }
+    }
+
+    fn has_submitted_all(&self, store: &Store) -> bool {
+        self.is_empty() && !store.has_records()
     }
 
     pub(crate) fn add(&mut self, records: impl IntoIterator<Item = Record>) {
@@ -150,13 +166,7 @@ impl Refusal {
 }
 
 impl Node {
-    /// The batch that what was said until now will be written in.
-    pub(super) fn coming_batch(&self) -> u64 {
-        // The batch that asks again was made before what was said since.
-        self.outbox.last_batch() + 1
-    }
-
-    /// Objects are compacted after so many changes, see [`Store::set_compact_after`](skein_crdt_state::Store::set_compact_after).
+    /// Objects are compacted after so many changes, see [`Store::set_compact_after`].
     pub fn set_compact_after(&mut self, changes: usize) {
         self.store.set_compact_after(changes);
     }
@@ -199,8 +209,10 @@ impl Node {
             self.election_batches.retain(|of, _| *of > seq);
             self.election.handle(now, crate::election::Input::Persisted(seq));
         }
-        self.own_is_written(now);
-        self.finish_writes(now);
+        if let Some(input) = self.decisions.own_is_written(self.outbox.on_disk(), self.me) {
+            self.election.handle(now, input);
+        }
+        self.with_durability(now, Pending::finish_writes);
     }
 
     /// The disk refuses: writes are refused with it, and all else goes on.
@@ -210,7 +222,7 @@ impl Node {
             return;
         }
         self.timers.set(Wait::Disk, now.mono + TRY_AGAIN);
-        self.refuse_writes_since(now, batch, reason);
+        self.with_durability(now, |pending, cx| pending.refuse_writes_since(cx, batch, reason));
         if is_new {
             reason.clone_into(&mut self.status.disk);
             self.say_status(now);

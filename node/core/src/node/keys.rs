@@ -8,7 +8,7 @@ use skein_crdt_state::{Kind, NameKey};
 use skein_gossip::planted::{self, Bug};
 use skein_gossip::{NodeId, Now};
 
-use super::durability::{ReplyTo, Rule, statement_write};
+use super::durability::{ReplyTo, statement_write};
 use super::spread::{DIRECT, batches};
 use super::{Effect, Node, Wait};
 use crate::request::{RequestId, RotateError, WriteError, WriteOp};
@@ -40,10 +40,10 @@ impl Node {
             // It holds already: whoever asks again after its answer got lost is not told anything else.
             return self.effects.push_back(Effect::Rotated(id, Ok(Vec::new())));
         };
-        self.hand_off.begin_again();
+        self.departure.hand_off().begin_again();
         let node = NameKey::root(&Kind::new("Node"), &self.config.name).life(1);
         let request = statement_write(WriteOp::Delete { key: node.clone(), if_heads: None });
-        self.await_durable(now, ReplyTo::Rotation(id), &request, node, &[said], Rule::Disks);
+        self.await_durable(now, ReplyTo::Rotation(id), &request, node, &[said]);
     }
 
     fn may_rotate(&self, epoch: &EpochId) -> Result<(), RotateError> {
@@ -91,7 +91,7 @@ impl Node {
 
     /// Seals again a part of what is under earlier epochs. Two that lead apart do it both; what they say is alike to everybody.
     pub(super) fn reseal(&mut self, now: Now) {
-        if !self.leadership().mine || self.left || self.outbox.refusal().is_some() {
+        if !self.leadership().mine || self.departure.has_left() || self.outbox.refusal().is_some() {
             return;
         }
         let said = self.store.reseal(RESEAL_BYTES);

@@ -84,7 +84,7 @@ impl Node {
 
     /// The nodes of which must be known what their pods use, so that [`Node::autoscale`] can decide. `None`: it has nothing to decide.
     pub fn nodes_to_measure(&mut self, now: Now) -> Option<BTreeSet<NodeId>> {
-        if !self.leadership().mine || self.left {
+        if !self.leadership().mine || self.departure.has_left() {
             return None;
         }
         if self.store.count(&Kind::new(AUTOSCALER_KIND)) == 0 {
@@ -99,7 +99,7 @@ impl Node {
     /// Gives workloads with an autoscaler as many pods as what they use asks for, if this node leads. `uses` has what containers use, by the
     /// uids of their pods; what could not be measured is not in it.
     pub fn autoscale(&mut self, now: Now, uses: &BTreeMap<String, Uses>) {
-        if !self.leadership().mine || self.left {
+        if !self.leadership().mine || self.departure.has_left() {
             return;
         }
         let view = self.view(now);
@@ -121,7 +121,7 @@ impl Node {
 
     pub(super) fn reconcile(&mut self, now: Now) {
         self.reconcile_wanted = false;
-        if !self.leadership().mine || self.left {
+        if !self.leadership().mine || self.departure.has_left() {
             return;
         }
         self.agree_on_release(now);

@@ -15,7 +15,7 @@ const MIN_VOTERS: usize = 3;
 impl Node {
     /// Sends this node's request to the leader. Without one it is lost, and the next follows.
     pub(super) fn request_leases(&mut self, now: Now, request: Request) {
-        match self.leadership().leader.filter(|_| self.release() >= lease::SINCE && !self.left) {
+        match self.leadership().leader.filter(|_| self.release() >= lease::SINCE && !self.departure.has_left()) {
             Some(leader) if leader == self.me => self.leases_requested(now, leader, &request),
             Some(leader) => self.send(leader, &Frame::LeaseRequest(request), None),
             None => {}
@@ -54,12 +54,12 @@ impl Node {
     #[must_use]
     pub fn is_spare_voter(&self) -> bool {
         let voters = self.leadership().voters;
-        voters.me && voters.count > MIN_VOTERS && !self.left
+        voters.me && voters.count > MIN_VOTERS && !self.departure.has_left()
     }
 
     /// A daemon that stops asks to leave the voters, and takes that back when others have left first.
     pub(super) fn resign_vote(&mut self, now: Now) {
-        if !self.is_stopping || self.retiring.is_some() {
+        if !self.is_stopping || self.departure.is_retiring() {
             return;
         }
         let stays = self.leadership().voters.me && !self.is_spare_voter();

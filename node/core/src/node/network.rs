@@ -204,7 +204,10 @@ impl Node {
         if let Some(subnet) = all.get(&self.me) {
             return Some(subnet);
         }
-        let may_take = self.catch_up.done && self.has_state() && !self.left && self.store.members().is_active(&self.me);
+        let may_take = self.catch_up.done
+            && self.has_state()
+            && !self.departure.has_left()
+            && self.store.members().is_active(&self.me);
         let key = self.own_node_object().filter(|_| may_take)?;
         let kept = self.store.object(&key).filter(|_| planted::is(Bug::LocksDecidedApart));
         if let Some((_, subnet)) = kept.and_then(|object| said_by(object)) {

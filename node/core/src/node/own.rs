@@ -16,7 +16,7 @@ impl Node {
 
     /// Reports this node's ephemeral storage. `false`: it is too early, as while not all members understand that.
     pub fn report_storage(&mut self, now: Now, bytes: u64) -> bool {
-        let may_say = self.catch_up.done && !self.left && self.release() >= SECOND_RELEASE;
+        let may_say = self.catch_up.done && !self.departure.has_left() && self.release() >= SECOND_RELEASE;
         if may_say {
             self.say(now, STORAGE, &postcard::to_stdvec(&bytes).unwrap_or_default());
             self.settle(now);
@@ -108,7 +108,7 @@ impl Node {
     /// its name are over, and what it wrote into one of these would be lost.
     pub(super) fn ensure_node_object(&mut self, now: Now) {
         let name = NameKey::root(&Kind::new("Node"), &self.config.name);
-        let is_ready = self.catch_up.done && !self.left && self.store.members().is_active(&self.me);
+        let is_ready = self.catch_up.done && !self.departure.has_left() && self.store.members().is_active(&self.me);
         if !is_ready || self.store.current_incarnation(&name).is_some() {
             return;
         }

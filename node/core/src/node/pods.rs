@@ -114,7 +114,7 @@ impl Node {
     }
 
     pub(super) fn refresh_slots(&mut self, now: Now, slots: &BTreeSet<ObjectKey>) {
-        if slots.is_empty() || self.left {
+        if slots.is_empty() || self.departure.has_left() {
             return;
         }
         let (mut changed, mut removed) = (Vec::new(), Vec::new());

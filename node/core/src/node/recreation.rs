@@ -105,7 +105,7 @@ impl Node {
             said.extend(self.store.edit(now, &key, &[edit], MESSAGE).unwrap_or_default());
         }
         // No peer has it yet that was to have everything.
-        self.hand_off.begin_again();
+        self.departure.hand_off().begin_again();
         self.push(&said);
         if !is_complete {
             // What it mentions nobody has who could be asked, so it is made without.

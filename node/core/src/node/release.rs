@@ -2,7 +2,7 @@
 //! frame or a form of shared state that is new is used once every member that was seen lately has said that it understands it, and
 //! from then on for good. Until then each machine can go back.
 
-use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
+use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar, Store};
 use skein_gossip::{NodeId, Now};
 
 use super::Node;
@@ -27,22 +27,13 @@ impl Node {
     /// What all members understand, as far as this node knows.
     #[must_use]
     pub fn release(&self) -> u32 {
-        let object = self.store.current_incarnation(&name()).and_then(|key| self.store.object(&key).cloned());
-        let Some(leaf) = object.as_ref().and_then(|object| object.leaf(LEAF)) else { return FIRST };
-        let values = std::iter::once(&leaf.value).chain(leaf.others.iter().map(|other| &other.value));
-        // What was agreed on concurrently holds together: nobody forgets what it understands.
-        values.filter_map(Scalar::as_int).filter_map(|value| u32::try_from(value).ok()).fold(FIRST, u32::max)
+        agreed(&self.store)
     }
 
     /// Since when they do, in milliseconds since the Unix epoch; 0: they never said so.
     pub(super) fn release_since_ms(&self) -> u64 {
         let object = self.store.current_incarnation(&name()).and_then(|key| self.store.object(&key));
         object.and_then(|object| object.leaf(LEAF)).map_or(0, |leaf| leaf.stamp.millis())
-    }
-
-    /// Whether a decision on a Lease takes the place of all before it.
-    pub(super) fn writes_snapshots(&self) -> bool {
-        self.config.speaks >= SNAPSHOTS && self.release() >= SNAPSHOTS
     }
 
     /// Whether history may be dropped: then peers must understand what is sent in its place.
@@ -113,6 +104,20 @@ impl Node {
             });
         }
     }
+}
+
+/// The release that all members support, according to this store.
+fn agreed(store: &Store) -> u32 {
+    let object = store.current_incarnation(&name()).and_then(|key| store.object(&key).cloned());
+    let Some(leaf) = object.as_ref().and_then(|object| object.leaf(LEAF)) else { return FIRST };
+    let values = std::iter::once(&leaf.value).chain(leaf.others.iter().map(|other| &other.value));
+    // Of concurrent values the highest counts: support for a release is never withdrawn.
+    values.filter_map(Scalar::as_int).filter_map(|value| u32::try_from(value).ok()).fold(FIRST, u32::max)
+}
+
+/// Whether a decision on a Lease replaces all earlier ones, on a node that supports release `speaks`.
+pub(super) fn writes_snapshots(speaks: u32, store: &Store) -> bool {
+    speaks >= SNAPSHOTS && agreed(store) >= SNAPSHOTS
 }
 
 fn name() -> NameKey {

@@ -1,17 +1,19 @@
-//! The one file that carries what each machine says to the others.
+//! Dispatches inputs, frames and timers, and carries each state machine's outputs to the others. Parts that borrow a
+//! context are reached through `wiring.rs`.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use skein_crdt_state::StoreChange;
 use skein_gossip::membership::{self, Input as ToMembership};
 use skein_gossip::{NodeId, Now, Offence};
 
-use super::decision::decided_by;
-use super::durability::{ReplyTo, Rule};
+use super::decision::{self, decided_by};
+use super::departure::Departure;
+use super::durability::{Pending, ReplyTo};
 use super::spread::DIRECT;
-use super::{Effect, Frame, Input, Lane, MAX_CONTROL_BYTES, Node, Wait};
+use super::writer::unchanged;
+use super::{Effect, Frame, Input, Node, Wait};
 use crate::agent;
 use crate::election::{self, Input as ToElection};
 use crate::project::Sources;
@@ -30,7 +32,7 @@ const NOT_IN_ANY_MORE: &str = "this node does not belong to the cluster any more
 
 impl Node {
     pub(super) fn route(&mut self, now: Now, input: Input) {
-        if self.left && !self.is_heard_after_leaving(&input) {
+        if self.departure.has_left() && !self.is_heard_after_leaving(&input) {
             return self.refuse_after_leaving(now, &input);
         }
         match input {
@@ -44,9 +46,9 @@ impl Node {
             }
             Input::LinkDown(peer) => {
                 self.peers.linked.remove(&peer);
-                self.hand_off.forget(&peer);
+                self.departure.hand_off().forget(&peer);
                 self.out_of_reach(now, peer);
-                self.decider_unlinked(peer);
+                self.decisions.decider_unlinked(peer);
                 self.membership.handle(now, ToMembership::LinkDown(peer));
             }
             Input::Frame { from, bytes } => self.frame(now, from, &bytes),
@@ -106,32 +108,20 @@ impl Node {
                 quiet = false;
             }
             quiet &= !self.grant_leases(now);
-            quiet &= !self.depart_when_ready(now);
+            quiet &= !self.try_depart(now, Departure::depart_when_ready);
             if quiet {
                 break;
             }
         }
-        self.tell_conclusions();
+        self.decisions.tell_conclusions(&mut self.effects);
         self.persist(now);
-    }
-
-    /// Sends a frame by the lane that fits its length.
-    pub(super) fn send(&mut self, to: NodeId, frame: &Frame, after: Option<u64>) {
-        // Serialising into memory fails for no frame.
-        let bytes: Arc<[u8]> = postcard::to_stdvec(frame).unwrap_or_default().into();
-        self.send_bytes(to, bytes, after.or_else(|| self.outbox.unnumbered().filter(|_| frame.holds_words())));
-    }
-
-    pub(super) fn send_bytes(&mut self, to: NodeId, bytes: Arc<[u8]>, after: Option<u64>) {
-        let lane = if bytes.len() <= MAX_CONTROL_BYTES { Lane::Control } else { Lane::Bulk };
-        self.effects.push_back(Effect::Send { to, lane, bytes, after });
     }
 
     fn frame(&mut self, now: Now, from: NodeId, bytes: &[u8]) {
         if !self.store.members().is_active(&from) {
             return self.answer_leaver(from, bytes);
         }
-        if self.left && !matches!(postcard::from_bytes::<Frame>(bytes), Ok(Frame::Stored { .. })) {
+        if self.departure.has_left() && !matches!(postcard::from_bytes::<Frame>(bytes), Ok(Frame::Stored { .. })) {
             return;
         }
         let Ok((frame, [])) = postcard::take_from_bytes::<Frame>(bytes) else {
@@ -149,14 +139,22 @@ impl Node {
             Frame::Exchange(message) => self.exchange(now, from, message),
             Frame::Push { envelopes, token, pass_to } => self.pushed(now, from, &envelopes, token, &pass_to),
             Frame::Stored { token } => self.stored(now, from, token),
-            Frame::Decide(ask) => self.asked_to_decide(now, from, *ask),
-            Frame::Decided { token, verdict, news } => self.decided(now, from, token, verdict, &news),
-            Frame::Accept(decision) => self.accept(now, from, &decision),
-            Frame::Accepted { token } => self.accepted(now, from, token),
-            Frame::Stale { token } => self.stale(now, from, token),
-            Frame::QuorumRead { token, term, name, heads } => self.on_quorum_read(from, (token, term), &name, &heads),
-            Frame::QuorumReadReply { token, known } => self.quorum_read_done(now, from, token, &known),
-            Frame::Compare { at, known } => self.asked_to_compare(from, at, &known),
+            Frame::Decide(ask) => self.with_decisions(|decisions, cx| decisions.asked_to_decide(cx, now, from, *ask)),
+            Frame::Decided { token, verdict, news } => {
+                self.with_decisions(|decisions, cx| decisions.decided(cx, now, from, token, verdict, &news));
+            }
+            Frame::Accept(decision) => self.with_decisions(|_, cx| decision::accept(cx, now, from, &decision)),
+            Frame::Accepted { token } => self.with_durability(now, |pending, cx| pending.accepted(cx, from, token)),
+            Frame::Stale { token } => self.with_durability(now, |pending, cx| pending.stale(cx, from, token)),
+            Frame::QuorumRead { token, term, name, heads } => {
+                self.with_decisions(|_, cx| decision::on_quorum_read(cx, from, (token, term), &name, &heads));
+            }
+            Frame::QuorumReadReply { token, known } => {
+                self.with_decisions(|decisions, cx| decisions.quorum_read_done(cx, now, from, token, &known));
+            }
+            Frame::Compare { at, known } => {
+                self.with_decisions(|decisions, cx| decisions.asked_to_compare(cx, from, at, &known));
+            }
             Frame::Alike { at, whole } => self.election.handle(now, ToElection::Alike { peer: from, at, whole }),
             Frame::LeaseRequest(request) => self.leases_requested(now, from, &request),
             Frame::LeaseGrant(grant) => self.agent.handle(now, agent::Input::Granted(grant)),
@@ -200,8 +198,8 @@ impl Node {
                 Wait::Disk => self.ask_disk_again(),
                 Wait::Reconcile => self.reconcile(now),
                 Wait::Durable(token) => self.durable_late(now, token),
-                Wait::Decision(token) => self.consult(now, token),
-                Wait::QuorumRead(token) => self.quorum_read(now, token),
+                Wait::Decision(token) => self.with_decisions(|decisions, cx| decisions.consult(cx, now, token)),
+                Wait::QuorumRead(token) => self.with_decisions(|decisions, cx| decisions.quorum_read(cx, now, token)),
                 Wait::Project => self.project(now, &BTreeSet::new()),
                 Wait::Recreation => self.recreations_due(now),
                 Wait::Handover => self.look_at_handovers(now),
@@ -266,28 +264,29 @@ impl Node {
         self.want_reconcile(now);
         self.refresh_pods_of(now, &changed);
         self.look_at_handovers(now);
-        self.acceptors_changed(now);
-        self.deciders_changed(now);
+        self.with_durability(now, Pending::acceptors_changed);
+        self.with_decisions(|decisions, cx| decisions.deciders_changed(cx, now));
     }
 
     fn hear_election(&mut self, now: Now, output: election::Output) {
         match output {
             election::Output::Send { to, bytes, after } => {
-                let after = after.map(|seq| self.election_batches.get(&seq).copied().unwrap_or(self.coming_batch()));
+                let after =
+                    after.map(|seq| self.election_batches.get(&seq).copied().unwrap_or(self.outbox.coming_batch()));
                 let after = after.filter(|batch| *batch > self.outbox.on_disk());
                 self.send(to, &Frame::Election(bytes), after);
             }
             election::Output::Persist { seq, record } => {
                 self.outbox.add([super::meta::vote_row(&record)]);
-                self.election_batches.insert(seq, self.coming_batch());
+                self.election_batches.insert(seq, self.outbox.coming_batch());
             }
             election::Output::Compare { peer, at } => self.compare_decisions(now, peer, at),
             election::Output::Changed(leadership) => {
                 self.effects.push_back(Effect::Leadership(leadership));
                 self.leadership_changed(now);
-                self.leadership_lost(now);
+                self.with_durability(now, Pending::leadership_lost);
                 self.resign_vote(now);
-                self.deciders_changed(now);
+                self.with_decisions(|decisions, cx| decisions.deciders_changed(cx, now));
             }
         }
     }
@@ -362,7 +361,9 @@ impl Node {
     }
 
     pub(super) fn members_changed(&mut self, now: Now) {
-        if let Some(ended) = self.store.members().get(&self.me).and_then(|member| member.ended).filter(|_| !self.left) {
+        if let Some(ended) =
+            self.store.members().get(&self.me).and_then(|member| member.ended).filter(|_| !self.departure.has_left())
+        {
             return self.expelled(now, &ended);
         }
         self.timers.clear(&Wait::Members);
@@ -435,11 +436,14 @@ impl Node {
             return self.effects.push_back(Effect::Written(id, Err(WriteError::Lost)));
         }
         if let Some(by) = decided_by(&request.op) {
-            return self.ask_decider(now, id, request, by);
+            return self.with_decisions(|decisions, cx| decisions.ask_decider(cx, now, id, request, by));
         }
-        match self.write_if_able(now, &request, None) {
-            Ok((key, said)) if said.is_empty() => self.unchanged(id, key),
-            Ok((key, said)) => self.await_durable(now, ReplyTo::Client(id), &request, key, &said, Rule::Disks),
+        match self.writer().write_if_able(now, &request, None) {
+            Ok((key, said)) if said.is_empty() => {
+                let reply = unchanged(&self.store, key);
+                self.effects.push_back(Effect::Written(id, Ok(reply)));
+            }
+            Ok((key, said)) => self.await_durable(now, ReplyTo::Client(id), &request, key, &said),
             Err(error) => self.effects.push_back(Effect::Written(id, Err(error))),
         }
     }

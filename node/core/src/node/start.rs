@@ -7,7 +7,7 @@ use skein_crdt_state::store::Damaged;
 use skein_crdt_state::{ClusterId, Edit, Identity, Kind, NameKey, Scalar, Store};
 use skein_gossip::membership::{Membership, MembershipConfig};
 use skein_gossip::planted::{self, Bug};
-use skein_gossip::{Instant, Now, Timers};
+use skein_gossip::{Now, Timers};
 
 use super::admission::check_name;
 use super::catch_up::HEARS_AGAIN;
@@ -136,8 +136,6 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         status,
         events: Events::default(),
         events_unsaid: false,
-        retiring: None,
-        engine_awaited_until: Instant::ZERO,
         said_unschedulable: BTreeMap::new(),
         durable: durability::Pending::new(rng_for(seed ^ boot, 9).random()),
         decisions: super::decision::Decisions::new(rng_for(seed ^ boot, 5).random()),
@@ -147,11 +145,7 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         handovers: BTreeMap::new(),
         recreations: BTreeMap::new(),
         reach: super::reach::Reach::default(),
-        leaving: None,
-        departure_told: 0,
-        hand_off: super::departure::HandOff::default(),
-        known_elsewhere: BTreeSet::new(),
-        left: false,
+        departure: super::departure::Departure::default(),
         outbox: super::disk::Outbox::default(),
         election_batches: BTreeMap::new(),
         effects: VecDeque::new(),
@@ -204,7 +198,7 @@ impl Node {
             self.events = postcard::from_bytes(&report.body).unwrap_or_default();
         }
         if let Some(why) = self.store.members().get(&self.me).and_then(|member| member.ended) {
-            self.left = true;
+            self.departure.mark_left();
             let text = self.why_out(&why);
             self.effects.push_back(Effect::Notice(text));
         }
@@ -214,7 +208,7 @@ impl Node {
         self.effects.push_back(Effect::Rotations(self.store.rotations()));
         self.members_changed(now);
         self.restore_pods(now);
-        if self.left {
+        if self.departure.has_left() {
             self.agent.handle(now, crate::agent::Input::Leave);
         }
         self.begin_catching_up(now);

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::members::{Ended, Role};
-use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, Scalar, WriteId};
+use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, Scalar, Store, WriteId};
 use skein_gossip::{NodeId, Now};
 
 use super::Node;
@@ -130,16 +130,6 @@ impl Node {
         object.changes().values().all(|change| may(change.envelope.author()))
     }
 
-    /// Whether a write of a token says of it what this node knows already, or less: nobody gives uses back. Of a state of the token that is
-    /// not the present one nothing is said here: such a write conflicts.
-    pub(super) fn gives_uses_back(&self, op: &WriteOp) -> bool {
-        let WriteOp::Edit { key, if_heads, .. } = op else { return false };
-        let token = self.store.object(key).filter(|_| *key.kind() == Kind::new(TOKEN_KIND));
-        let Some(token) = token.filter(|token| if_heads.as_deref() == Some(token.heads())) else { return false };
-        let known = token.get("spec.clients").and_then(count).unwrap_or(0);
-        uses_said(op).is_some_and(|said| said <= known)
-    }
-
     fn known_token(&self, object: &ObjectState) -> Option<KnownToken> {
         if !self.is_vouched_for(object) {
             return None;
@@ -150,6 +140,16 @@ impl Node {
         let used = nodes.saturating_add(spec.clients.max(0));
         Some(KnownToken { key: object.key().clone(), heads: object.heads().to_vec(), spec, used })
     }
+}
+
+/// Whether a write fails to raise a token's use count. False for a write based on another version, which conflicts
+/// anyway.
+pub(super) fn gives_uses_back(store: &Store, op: &WriteOp) -> bool {
+    let WriteOp::Edit { key, if_heads, .. } = op else { return false };
+    let token = store.object(key).filter(|_| *key.kind() == Kind::new(TOKEN_KIND));
+    let Some(token) = token.filter(|token| if_heads.as_deref() == Some(token.heads())) else { return false };
+    let known = token.get("spec.clients").and_then(count).unwrap_or(0);
+    uses_said(op).is_some_and(|said| said <= known)
 }
 
 /// Whether a peer may have this write decided. Of a join token it may only say how often it was used: whoever decides signs the write, so

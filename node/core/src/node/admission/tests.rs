@@ -8,6 +8,7 @@ use skein_crdt_state::{Edit, Envelope, Scalar};
 use super::*;
 use crate::node::admission::hex;
 use crate::node::fixture::*;
+use crate::node::token::gives_uses_back;
 use crate::node::token::is_fit_to_decide;
 use crate::node::{Frame, Input, KnownToken, TOKEN_KIND};
 use crate::request::WriteRequest;
@@ -179,14 +180,14 @@ fn of_a_token_peers_have_nothing_decided_but_that_it_was_used() {
         founder.node.tokens().iter().map(clients).sum::<i64>()
     };
     assert_eq!(verdict(&mut founder, &used), 1);
-    assert!(is_fit_to_decide(&used) && !founder.node.gives_uses_back(&used), "its state is over: it conflicts");
+    assert!(is_fit_to_decide(&used) && !gives_uses_back(&founder.node.store, &used), "its state is over: it conflicts");
     let heads = founder.node.store().object(&key).unwrap().heads().to_vec();
     let again = |count| WriteOp::Edit {
         key: key.clone(),
         edits: vec![Edit::set("spec.clients", Scalar::Int(count))],
         if_heads: Some(heads.clone()),
     };
-    assert!(founder.node.gives_uses_back(&again(0)) && !founder.node.gives_uses_back(&again(2)));
+    assert!(gives_uses_back(&founder.node.store, &again(0)) && !gives_uses_back(&founder.node.store, &again(2)));
     assert_eq!(verdict(&mut founder, &again(0)), 1, "nobody gives uses back");
     assert_eq!(verdict(&mut founder, &again(2)), 2);
 }

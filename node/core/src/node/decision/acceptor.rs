@@ -8,8 +8,9 @@ use skein_crdt_state::{Envelope, NameKey, ObjectKey, WriteId};
 use skein_gossip::planted::{self, Bug};
 use skein_gossip::{NodeId, Now};
 
+use super::super::Frame;
 use super::super::spread::batches;
-use super::super::{Frame, Node};
+use super::Context;
 
 /// "I decided this: accept it."
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -28,63 +29,61 @@ pub(crate) struct Accept {
     pub(in super::super) envelopes: Vec<Arc<Envelope>>,
 }
 
-impl Node {
-    /// Upholds a decision once it is on this disk, unless another one is known here that was made without it. Who cannot say
-    /// either yet says nothing, and is asked again.
-    pub(in super::super) fn accept(&mut self, now: Now, from: NodeId, asked: &Accept) {
-        let Accept { token, term, key, heads, ends, envelopes } = asked;
-        match term.map(|term| self.takes_part_in(term)) {
-            Some(Part::Later) => return self.send(from, &Frame::Stale { token: *token }, None),
-            Some(Part::NotYet) => return,
-            // What it has accepted may be what it has lost, and would be forgotten by a majority.
-            Some(Part::Now) if !ends && self.store.has_lost_changes(key) => return,
-            Some(Part::Now) | None => {}
-        }
-        // After a deletion nothing is there to compare.
-        let mut apart = *ends && self.store.is_decided_concurrently(key, heads, *term);
-        if !apart {
-            self.pushed(now, from, envelopes, None, &[]);
-            if self.outbox.refusal().is_some() || !self.store.includes(envelopes) {
-                return;
-            }
-            apart = !ends && self.store.is_decided_concurrently(key, heads, *term);
-        }
-        if apart {
-            return self.send(from, &Frame::Stale { token: *token }, None);
-        }
-        let after = self.batch_of_last_word().filter(|_| !planted::is(Bug::PromiseBeforeDisk));
-        self.send(from, &Frame::Accepted { token: *token }, after);
+/// Accepts a decision once it is on this disk, unless a concurrent one is known. A node that cannot tell yet does
+/// not reply, and is asked again.
+pub(in super::super) fn accept(cx: &mut Context<'_>, now: Now, from: NodeId, asked: &Accept) {
+    let Accept { token, term, key, heads, ends, envelopes } = asked;
+    match term.map(|term| takes_part_in(cx, term)) {
+        Some(Part::Later) => return cx.sender.send(from, &Frame::Stale { token: *token }, None),
+        Some(Part::NotYet) => return,
+        // What it has accepted may be what it has lost, and would be forgotten by a majority.
+        Some(Part::Now) if !ends && cx.store.has_lost_changes(key) => return,
+        Some(Part::Now) | None => {}
     }
-
-    /// Says what is known here of a name to a leader in whose term this voter takes part. That it does is on its disk before.
-    pub(in super::super) fn on_quorum_read(
-        &mut self,
-        from: NodeId,
-        (token, term): (u64, u64),
-        name: &NameKey,
-        heads: &[WriteId],
-    ) {
-        let is_hurt = self.store.has_lost_changes(&self.store.next_incarnation(name));
-        if self.takes_part_in(term) != Part::Now || self.outbox.refusal().is_some() || is_hurt {
+    // After a deletion nothing is there to compare.
+    let mut is_concurrent = *ends && cx.store.is_decided_concurrently(key, heads, *term);
+    if !is_concurrent {
+        cx.sender.apply_push(cx.store, now, from, envelopes, &[]);
+        if cx.outbox.refusal().is_some() || !cx.store.includes(envelopes) {
             return;
         }
-        let mut news = batches(self.store.all_since(name, heads));
-        let last = news.pop().unwrap_or_default();
-        let after = self.batch_of_last_word();
-        for envelopes in news {
-            self.send(from, &Frame::Push { envelopes, token: None, pass_to: Vec::new() }, after);
-        }
-        self.send(from, &Frame::QuorumReadReply { token, known: last }, after);
+        is_concurrent = !ends && cx.store.is_decided_concurrently(key, heads, *term);
     }
+    if is_concurrent {
+        return cx.sender.send(from, &Frame::Stale { token: *token }, None);
+    }
+    let after = cx.outbox.barrier(cx.store).filter(|_| !planted::is(Bug::PromiseBeforeDisk));
+    cx.sender.send(from, &Frame::Accepted { token: *token }, after);
+}
 
-    /// Where this voter stands to a leader's term. One whose disk has gone back in time may have taken part in any.
-    fn takes_part_in(&self, term: u64) -> Part {
-        let record = self.election.record();
-        match record.term.cmp(&term) {
-            std::cmp::Ordering::Greater => Part::Later,
-            std::cmp::Ordering::Equal if !record.vote_lost => Part::Now,
-            _ => Part::NotYet,
-        }
+/// Answers a quorum read from the leader of this voter's term. The term reaches disk before the reply leaves.
+pub(in super::super) fn on_quorum_read(
+    cx: &mut Context<'_>,
+    from: NodeId,
+    (token, term): (u64, u64),
+    name: &NameKey,
+    heads: &[WriteId],
+) {
+    let is_hurt = cx.store.has_lost_changes(&cx.store.next_incarnation(name));
+    if takes_part_in(cx, term) != Part::Now || cx.outbox.refusal().is_some() || is_hurt {
+        return;
+    }
+    let mut news = batches(cx.store.all_since(name, heads));
+    let last = news.pop().unwrap_or_default();
+    let after = cx.outbox.barrier(cx.store);
+    for envelopes in news {
+        cx.sender.send(from, &Frame::Push { envelopes, token: None, pass_to: Vec::new() }, after);
+    }
+    cx.sender.send(from, &Frame::QuorumReadReply { token, known: last }, after);
+}
+
+/// Compares this voter's term with a leader's. A voter that lost its vote record may have been in any term.
+fn takes_part_in(cx: &Context<'_>, term: u64) -> Part {
+    let record = cx.election.record();
+    match record.term.cmp(&term) {
+        std::cmp::Ordering::Greater => Part::Later,
+        std::cmp::Ordering::Equal if !record.vote_lost => Part::Now,
+        _ => Part::NotYet,
     }
 }
 

@@ -3,14 +3,14 @@
 //! they know. Where they differ they exchange what they have, as peers always do, and are asked again.
 
 use skein_crdt_state::Kind;
+use skein_gossip::NodeId;
 use skein_gossip::planted::{self, Bug};
-use skein_gossip::{NodeId, Now};
 
-use super::super::{Frame, Node};
-use super::LEASE_KIND;
+use super::super::Frame;
+use super::{Context, Decisions, LEASE_KIND};
 use crate::election::{self, SetVersion};
 
-/// That this node knows itself what it compares with others, once that is on its disk.
+/// The leader's own part in a comparison, which counts once its batch is on disk.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Own {
     at: SetVersion,
@@ -18,66 +18,76 @@ pub(super) struct Own {
     batch: u64,
 }
 
-impl Node {
-    /// This leader is about to change the voters.
-    pub(in super::super) fn compare_decisions(&mut self, now: Now, peer: NodeId, at: SetVersion) {
-        // What it has learned in this term it must not forget with its power, once that counts.
-        let after = self.batch_of_last_word();
-        if peer != self.me {
-            let known = self.known_of_leases();
-            return self.send(peer, &Frame::Compare { at, known }, after);
+impl Decisions {
+    /// This leader is about to change the voters. Returns an input for the election if it can count itself already.
+    pub(in super::super) fn compare_decisions(
+        &mut self,
+        cx: &mut Context<'_>,
+        peer: NodeId,
+        at: SetVersion,
+    ) -> Option<election::Input> {
+        // What the leader learned in this term must survive a power loss before it counts.
+        let after = cx.outbox.barrier(cx.store);
+        if peer != cx.me {
+            let known = self.known_of_leases(cx);
+            cx.sender.send(peer, &Frame::Compare { at, known }, after);
+            return None;
         }
-        if self.decisions.own.is_some_and(|own| own.at == at) {
-            // With a batch that is later each time it is asked, a disk that takes long would never come to an end. What is learned
-            // meanwhile counts with the voters that are sent it, which happens once it is on this disk.
-            return self.own_is_written(now);
+        if self.own.is_some_and(|own| own.at == at) {
+            // Keep the first batch, or a slow disk would never catch up. Later changes count through the voters that
+            // receive them, which happens once they are on this disk.
+            return self.own_is_written(cx.outbox.on_disk(), cx.me);
         }
-        let whole = self.has_lost_nothing();
-        self.decisions.own = Some(Own { at, whole, batch: after.unwrap_or_default() });
-        self.own_is_written(now);
+        let whole = has_lost_nothing(cx);
+        self.own = Some(Own { at, whole, batch: after.unwrap_or_default() });
+        self.own_is_written(cx.outbox.on_disk(), cx.me)
     }
 
-    /// More is on this disk.
-    pub(in super::super) fn own_is_written(&mut self, now: Now) {
-        let on_disk = self.outbox.on_disk();
-        if let Some(own) = self.decisions.own.take_if(|own| own.batch <= on_disk) {
-            self.election.handle(now, election::Input::Alike { peer: self.me, at: own.at, whole: own.whole });
-        }
+    /// The input by which the leader counts itself in the election, once what it compared is on its disk.
+    pub(in super::super) fn own_is_written(&mut self, on_disk: u64, me: NodeId) -> Option<election::Input> {
+        let own = self.own.take_if(|own| own.batch <= on_disk)?;
+        Some(election::Input::Alike { peer: me, at: own.at, whole: own.whole })
     }
 
-    /// A leader compares what is known here. Who accepts decisions of earlier terms still does not answer.
-    pub(in super::super) fn asked_to_compare(&mut self, from: NodeId, at: SetVersion, known: &[u8; 32]) {
-        let record = self.election.record();
+    /// Answers a leader's comparison, unless this node still accepts decisions of earlier terms.
+    pub(in super::super) fn asked_to_compare(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: NodeId,
+        at: SetVersion,
+        known: &[u8; 32],
+    ) {
+        let record = cx.election.record();
         let takes_part = record.term == at.term || (record.vote_lost && record.term < at.term);
-        if !takes_part || self.outbox.refusal().is_some() {
+        if !takes_part || cx.outbox.refusal().is_some() {
             return;
         }
-        if self.known_of_leases() != *known {
-            return self.open_exchange_with(from);
+        if self.known_of_leases(cx) != *known {
+            return cx.sender.open_exchange_with(cx.store, from);
         }
-        let whole = self.has_lost_nothing();
-        let after = self.batch_of_last_word().filter(|_| !planted::is(Bug::PromiseBeforeDisk));
-        self.send(from, &Frame::Alike { at, whole }, after);
+        let whole = has_lost_nothing(cx);
+        let after = cx.outbox.barrier(cx.store).filter(|_| !planted::is(Bug::PromiseBeforeDisk));
+        cx.sender.send(from, &Frame::Alike { at, whole }, after);
     }
 
     /// A hash of what is known of Leases. A leader compares with many voters at once, and there may be many Leases: it is found once for
     /// each state.
-    fn known_of_leases(&mut self) -> [u8; 32] {
-        let state = self.store.state_hash();
-        match self.decisions.known_of_leases {
+    fn known_of_leases(&mut self, cx: &Context<'_>) -> [u8; 32] {
+        let state = cx.store.state_hash();
+        match self.known_of_leases {
             Some((of, known)) if of == state => known,
             _ => {
-                let known = self.store.hash_of(&Kind::new(LEASE_KIND));
-                self.decisions.known_of_leases = Some((state, known));
+                let known = cx.store.hash_of(&Kind::new(LEASE_KIND));
+                self.known_of_leases = Some((state, known));
                 known
             }
         }
     }
+}
 
-    /// Whether this disk has neither damaged what it knew of Leases nor gone back in time.
-    fn has_lost_nothing(&self) -> bool {
-        !self.election.record().vote_lost && !self.store.has_lost_changes_of(&Kind::new(LEASE_KIND))
-    }
+/// Whether this disk has neither damaged what it knew of Leases nor gone back in time.
+fn has_lost_nothing(cx: &Context<'_>) -> bool {
+    !cx.election.record().vote_lost && !cx.store.has_lost_changes_of(&Kind::new(LEASE_KIND))
 }
 
 #[cfg(test)]

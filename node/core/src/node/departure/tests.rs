@@ -3,8 +3,9 @@
 
 use super::*;
 use crate::node::Input;
+use crate::node::durability::statement_write;
 use crate::node::fixture::*;
-use crate::request::WriteRequest;
+use crate::request::{WriteOp, WriteRequest};
 
 /// A founder that makes ready to leave, and the two that it let in, of whom others know.
 fn retiring() -> (Host, [NodeId; 2]) {
@@ -13,7 +14,7 @@ fn retiring() -> (Host, [NodeId; 2]) {
         host.answer(n, &format!("n{n}"), TOKEN).unwrap();
         keys(n).node_id()
     });
-    host.node.known_elsewhere.extend(peers);
+    host.node.departure.known_elsewhere.extend(peers);
     host.node.leave(now(0), 9);
     (host, peers)
 }
@@ -30,11 +31,11 @@ fn a_peer_is_the_hand_off_target_once_its_disk_has_what_it_knows() {
     let (mut host, [peer, other]) = retiring();
     host.node.knows_as_much(peer);
     assert_eq!(host.node.hand_off_target(), None, "it may have it in memory alone");
-    let token = host.node.hand_off.token;
-    host.node.may_be_hand_off_target(other, token);
-    host.node.may_be_hand_off_target(peer, token + 1);
+    let token = host.node.departure.hand_off.token;
+    host.node.departure.may_be_hand_off_target(other, token);
+    host.node.departure.may_be_hand_off_target(peer, token + 1);
     assert_eq!(host.node.hand_off_target(), None, "one was not asked, and one has answered something else");
-    host.node.may_be_hand_off_target(peer, token);
+    host.node.departure.may_be_hand_off_target(peer, token);
     assert_eq!(host.node.hand_off_target(), Some(peer));
 }
 
@@ -42,14 +43,14 @@ fn a_peer_is_the_hand_off_target_once_its_disk_has_what_it_knows() {
 fn an_answer_to_what_was_asked_before_a_write_does_not_count() {
     let (mut host, [peer, _]) = retiring();
     host.node.knows_as_much(peer);
-    let before = host.node.hand_off.token;
+    let before = host.node.departure.hand_off.token;
     writes(&mut host);
-    host.node.may_be_hand_off_target(peer, before);
+    host.node.departure.may_be_hand_off_target(peer, before);
     assert_eq!(host.node.hand_off_target(), None, "what was written no peer has said to have");
     host.node.knows_as_much(peer);
-    host.node.may_be_hand_off_target(peer, before);
+    host.node.departure.may_be_hand_off_target(peer, before);
     assert_eq!(host.node.hand_off_target(), None, "the earlier answer came late");
-    host.node.may_be_hand_off_target(peer, host.node.hand_off.token);
+    host.node.departure.may_be_hand_off_target(peer, host.node.departure.hand_off.token);
     assert_eq!(host.node.hand_off_target(), Some(peer));
 }
 
@@ -58,7 +59,7 @@ fn a_peer_whose_link_was_lost_must_be_asked_again() {
     let (mut host, [peer, _]) = retiring();
     host.node.knows_as_much(peer);
     host.input(Input::LinkDown(peer));
-    host.node.may_be_hand_off_target(peer, host.node.hand_off.token);
+    host.node.departure.may_be_hand_off_target(peer, host.node.departure.hand_off.token);
     assert_eq!(host.node.hand_off_target(), None, "it may have been started anew, without what it was asked about");
 }
 
@@ -72,7 +73,7 @@ fn who_leaves_again_leaves_later_than_somebody_can_have_let_it_in_meanwhile() {
     let first = stamp(&host);
     host.write_down();
     host.node.handle(now(60_000), Input::Leave(2));
-    assert!(stamp(&host) > first && host.node.departure().is_some());
+    assert!(stamp(&host) > first && host.node.store.members().departure_of(&me).is_some());
     assert!(stamp(&host) >= skein_crdt_state::Hlc::default().next(WALL_MS + 60_000), "by its clock");
 }
 
@@ -104,8 +105,8 @@ fn whoever_leaves_hears_at_once_that_a_peer_knows() {
     host.input(Input::LinkUp(me));
     leaver.input(Input::LinkUp(peer));
     leaver.node.peers.alive.insert(peer);
-    leaver.node.retiring = Some(7);
-    leaver.node.depart(now(0));
+    leaver.node.departure.retiring = Some(7);
+    leaver.node.try_depart(now(0), Departure::depart);
     leaver.node.settle(now(0));
     leaver.speak_to(&mut host);
     assert!(!host.node.store.members().is_active(&me));
@@ -176,12 +177,12 @@ fn who_leaves_waits_for_a_silent_engine_and_says_what_runs_on_if_that_stays_so()
         host.engine_answers(false);
         host.node.leave(now(0), 1);
         host.node.depart_or_stay(now(5_000));
-        assert!(!host.node.left, "nobody could stop its pod");
+        assert!(!host.node.departure.left, "nobody could stop its pod");
         if comes_back {
             host.engine_answers(true);
         }
         host.node.depart_or_stay(now(if comes_back { 10_000 } else { 30_000 }));
-        assert!(host.node.left);
+        assert!(host.node.departure.left);
         let said = host.node.left_running();
         assert_eq!(said.is_none(), comes_back, "{said:?}");
         let stops = host.node.stopping_pods();

@@ -119,7 +119,7 @@ fn who_was_removed_while_it_was_away_hears_it_from_whoever_refuses_it() {
     remove(&mut founder, 1);
     assert!(meet(&mut first, 1, &mut founder).is_ok());
     assert!(matches!(ended(&first), Some(Ended::Removed { by, .. }) if by == founder.node.me()));
-    assert!(first.node.left, "it runs nothing any more");
+    assert!(first.node.departure.has_left(), "it runs nothing any more");
 }
 
 #[test]

@@ -1,3 +1,4 @@
+//! When a cluster agrees on a release.
 #![allow(clippy::unwrap_used)]
 use super::super::fixture::{config, keys, now};
 use super::super::{Effect, Input, NodeConfig, founding_row};
@@ -34,7 +35,7 @@ fn a_new_cluster_begins_with_all_that_its_founder_understands_and_one_of_before_
     let rows = vec![founding_row(config(0).cluster)];
     assert_eq!(Node::start(config(0), now(0), rows).unwrap().0.release(), SPEAKS);
     let node = founder_of_the_first_release();
-    assert!(node.release() == FIRST && !node.writes_snapshots());
+    assert!(node.release() == FIRST && !writes_snapshots(node.config.speaks, &node.store));
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn set_of(voter: &Host) -> SetVersion {
 /// What a voter answers to a leader that knows this.
 fn answers(voter: &mut Host, at: SetVersion, known: &[u8; 32]) -> Vec<Frame> {
     voter.hear();
-    voter.node.asked_to_compare(keys(7).node_id(), at, known);
+    voter.node.with_decisions(|decisions, cx| decisions.asked_to_compare(cx, keys(7).node_id(), at, known));
     let mut answers = Vec::new();
     while let Some(effect) = voter.node.poll_effect() {
         if let Effect::Send { to, bytes, .. } = effect {
@@ -43,7 +43,7 @@ fn writes_lease(host: &mut Host) {
         operation: skein_crdt_state::Operation::Update,
         request_id: String::new(),
     };
-    host.node.write_if_able(now(0), &request, Some(1)).unwrap();
+    host.node.writer().write_if_able(now(0), &request, Some(1)).unwrap();
 }
 
 #[test]

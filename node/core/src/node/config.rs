@@ -1,0 +1,52 @@
+//! The settings that a node starts with.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use skein_crdt_state::keyring::Keyring;
+use skein_crdt_state::{ClusterId, Layout, MergeCache};
+use skein_gossip::{Keypair, planted};
+
+/// A node's settings.
+#[derive(Debug, Clone)]
+pub struct NodeConfig {
+    /// Its key.
+    pub keys: Keypair,
+    /// Its cluster.
+    pub cluster: ClusterId,
+    /// On the founder, the nonce that the cluster id was derived from. The node founds the cluster if its disk holds no
+    /// metadata but [`founding_record`](super::founding_record), or a valid vote and no members.
+    pub found: Option<[u8; 32]>,
+    /// Its name.
+    pub name: String,
+    /// Where peers and users reach it, without port.
+    pub address: String,
+    /// Where peers connect to it, with ports.
+    pub peer_addresses: Vec<String>,
+    /// Where users reach its API, with port.
+    pub api_address: String,
+    /// The daemon's version.
+    pub version: String,
+    /// The release that it supports: [`SPEAKS`](super::SPEAKS), or less to simulate an earlier one.
+    pub speaks: u32,
+    /// Labels that it gives itself.
+    pub labels: BTreeMap<String, String>,
+    /// Seeds all its random choices.
+    pub seed: u64,
+    /// How objects become leaves.
+    pub layout: Layout,
+    /// Built-in cluster-scoped objects, as clients see them.
+    pub built_in: Vec<serde_json::Value>,
+    /// The cache of merge results.
+    pub merge_cache: MergeCache,
+    /// Whether to keep the API's objects rendered.
+    pub serves_api: bool,
+    /// The API's CA certificate as PEM, published in a ConfigMap in each namespace. Empty if there is none.
+    pub ca_certificate: String,
+    /// The encryption keys that this node has.
+    pub keyring: Keyring,
+    /// How long a leader serves before leadership rotates.
+    pub tenure: Duration,
+    /// The injected bug, in builds that support them.
+    pub planted: Option<planted::Bug>,
+}

@@ -1,0 +1,80 @@
+//! What the node lends to its decisions for one step.
+
+use skein_crdt_state::{ClusterId, NameKey, Store, WriteId};
+use skein_gossip::planted::{self, Bug};
+use skein_gossip::{NodeId, Now, Timers};
+
+use super::By;
+use crate::election::Election;
+use crate::node::departure::HandOff;
+use crate::node::disk::Outbox;
+use crate::node::durability::{self, Completed, Pending, Write};
+use crate::node::quorum::Quorum;
+use crate::node::sender::Sender;
+use crate::node::writer::{Writer, heads_of};
+use crate::node::{Peers, Wait};
+use crate::request::RequestId;
+
+/// What it takes to route a conditional write, apply it and wait until it is durable.
+pub(in crate::node) struct Context<'a> {
+    pub(in crate::node) me: NodeId,
+    pub(in crate::node) cluster: ClusterId,
+    /// The release that this node supports.
+    pub(in crate::node) speaks: u32,
+    /// The request that this node's departure answers, once it is signed.
+    pub(in crate::node) leave_request: Option<RequestId>,
+    pub(in crate::node) peers: &'a Peers,
+    pub(in crate::node) outbox: &'a Outbox,
+    pub(in crate::node) election: &'a Election,
+    pub(in crate::node) store: &'a mut Store,
+    pub(in crate::node) durable: &'a mut Pending,
+    pub(in crate::node) hand_off: &'a mut HandOff,
+    pub(in crate::node) timers: &'a mut Timers<Wait>,
+    pub(in crate::node) sender: Sender<'a>,
+}
+
+impl Context<'_> {
+    pub(super) fn quorum(&self) -> Quorum<'_> {
+        Quorum { me: self.me, store: self.store, peers: self.peers, election: self.election }
+    }
+
+    pub(super) fn writer(&mut self) -> Writer<'_> {
+        Writer {
+            me: self.me,
+            speaks: self.speaks,
+            outbox: self.outbox,
+            durable: self.durable,
+            store: self.store,
+            hand_off: self.hand_off,
+            timers: self.timers,
+            sender: self.sender.reborrow(),
+        }
+    }
+
+    pub(super) fn await_durable(&mut self, now: Now, write: Write<'_>) -> Option<Completed> {
+        let mut cx = durability::Context {
+            me: self.me,
+            leave_request: self.leave_request,
+            store: self.store,
+            peers: self.peers,
+            outbox: self.outbox,
+            election: self.election,
+            timers: self.timers,
+            sender: self.sender.reborrow(),
+        };
+        self.durable.await_durable(&mut cx, now, write)
+    }
+
+    /// Who decides what is written under this name, as far as this node knows.
+    pub(super) fn decider(&self, by: By, name: &NameKey) -> Option<NodeId> {
+        match by {
+            _ if planted::is(Bug::LocksDecidedApart) => Some(self.me),
+            By::Coordinator => self.quorum().coordinators(name).next(),
+            By::Leader => self.election.leadership().leader.filter(|_| self.election.leadership().quorate),
+        }
+    }
+
+    pub(super) fn heads_by_name(&self, name: &NameKey) -> Vec<WriteId> {
+        self.store.current_incarnation(name).map(|key| heads_of(self.store, &key)).unwrap_or_default()
+    }
+}

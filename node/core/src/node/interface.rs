@@ -1,0 +1,179 @@
+//! The inputs and effects that a node exchanges with its driver, the daemon or the simulator.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use skein_crdt_state::keyring::{EpochId, Keyring};
+use skein_crdt_state::rotations::Rotation;
+use skein_crdt_state::{Envelope, Record};
+use skein_gossip::{NodeId, Offence};
+
+use crate::election::Leadership;
+use crate::lease::Fence;
+use crate::network::hold::Host;
+use crate::project::ProjectedChange;
+use crate::request::{
+    AdmissionError, AdmissionRequest, LeaveError, RequestId, RotateError, WriteError, WriteReply, WriteRequest,
+};
+use crate::runtime::{RuntimeAction, RuntimeEvent};
+
+/// The largest control frame, in bytes; what is longer goes by the bulk lane.
+pub const MAX_CONTROL_BYTES: usize = 16 * 1024;
+
+/// Which of a connection's lanes a frame takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lane {
+    /// Small and urgent: probes, votes, acknowledgements, single writes.
+    Control,
+    /// Catching up.
+    Bulk,
+}
+
+/// What happens to a node.
+#[derive(Debug)]
+pub enum Input {
+    /// A member connected.
+    LinkUp(NodeId),
+    /// The last connection to a member is gone.
+    LinkDown(NodeId),
+    /// A frame from a member.
+    Frame {
+        /// The authenticated sender.
+        from: NodeId,
+        /// What it holds.
+        bytes: Arc<[u8]>,
+    },
+    /// The API wants something written.
+    Write(RequestId, Box<WriteRequest>),
+    /// A node asks to join.
+    Admit(RequestId, AdmissionRequest),
+    /// A peer rejected a connection because it does not know this node as a member.
+    Unwelcome(NodeId),
+    /// An unknown peer presents proof of its membership.
+    Introduced {
+        /// Identifies the reply.
+        id: RequestId,
+        /// The authenticated peer.
+        stranger: NodeId,
+        /// The signed membership records.
+        said: Vec<Arc<Envelope>>,
+    },
+    /// A peer's reply to this node's introduction: why this node is not a member.
+    Acquainted {
+        /// The authenticated peer.
+        peer: NodeId,
+        /// The signed membership records.
+        said: Vec<Arc<Envelope>>,
+    },
+    /// The user wants this node to leave the cluster for good.
+    Leave(RequestId),
+    /// The cluster keys or the API's CA certificate changed.
+    Keys {
+        /// The keys.
+        keyring: Keyring,
+        /// See [`NodeConfig::ca_certificate`](super::NodeConfig::ca_certificate).
+        ca_certificate: String,
+    },
+    /// Rotate to this epoch, whose key is in the keyring. Credentials of earlier epochs stay valid until the given
+    /// time, in milliseconds since the Unix epoch.
+    Rotate(RequestId, EpochId, u64),
+    /// An event from the container runtime.
+    Runtime(RuntimeEvent),
+    /// The machine has other addresses now; see [`NodeConfig`](super::NodeConfig) for each.
+    Addresses {
+        /// Where peers and users reach it, without port.
+        address: String,
+        /// Where peers connect to it, with ports.
+        peers: Vec<String>,
+        /// Where users reach its API, with port.
+        api: String,
+    },
+    /// The host's pod network, or why it has none. Given right after the start and on every change; pods that start
+    /// earlier keep the container engine's network.
+    Network(Result<Box<Host>, String>),
+    /// The addresses in the pod network at which no other node answers; again for as long as there are any.
+    TunnelsBlocked(BTreeSet<Ipv4Addr>),
+    /// The signing key changed: reissue the service account tokens of this node's pods.
+    SignAgain,
+    /// The last [`Effect::Fences`] of an earlier run of the daemon, by this run's clock. Given right after the start.
+    Fences(Vec<Fence>),
+    /// The daemon is about to stop: the voters are asked to go on without this node until it is back.
+    Stopping,
+    /// All records up to this batch are on disk.
+    Persisted(u64),
+    /// This batch failed, and so will all later ones until a retry.
+    PersistFailed(u64, String),
+    /// The deadline has come.
+    Timeout,
+}
+
+/// What a node asks for.
+#[derive(Debug)]
+pub enum Effect {
+    /// Send a frame. It may be lost.
+    Send {
+        /// To whom.
+        to: NodeId,
+        /// How.
+        lane: Lane,
+        /// The frame.
+        bytes: Arc<[u8]>,
+        /// The batch that must be on disk before it leaves, since it promises what is in there.
+        after: Option<u64>,
+    },
+    /// Write records atomically and durably, then give [`Input::Persisted`]. Batch numbers ascend. After
+    /// [`Input::PersistFailed`] the disk must reject every batch until a retry, which holds all rejected records.
+    Persist {
+        /// Names the batch.
+        batch: u64,
+        /// What to write.
+        records: Arc<[Record]>,
+        /// Whether this is a retry after a failure.
+        again: bool,
+    },
+    /// Ask the container runtime for something.
+    Act(RuntimeAction),
+    /// Have something outside the daemon kill the containers of these pods when their leases end, and no others. It must be in force
+    /// before the next effect is carried out.
+    Fences(Vec<Fence>),
+    /// The outcome of a write.
+    Written(RequestId, Result<WriteReply, WriteError>),
+    /// The outcome of a join request: the signed records that prove the new membership.
+    Admitted(RequestId, Result<Vec<Arc<Envelope>>, AdmissionError>),
+    /// Send a peer proof of membership over the protocol open to non-members; then [`Input::Acquainted`]. It may be
+    /// lost.
+    Introduce {
+        /// Whom.
+        to: NodeId,
+        /// The signed membership records.
+        said: Vec<Arc<Envelope>>,
+    },
+    /// The reply to an introduction: empty for a member, the reason for a former member, otherwise an error.
+    Acquainted(RequestId, Result<Vec<Arc<Envelope>>, AdmissionError>),
+    /// This node has left, as far as it can tell its peers, and may stop; or it has not and goes on as before.
+    Left(RequestId, Result<(), LeaveError>),
+    /// The outcome of a key rotation. On success it is on two disks, unless the warnings say otherwise.
+    Rotated(RequestId, Result<Vec<String>, RotateError>),
+    /// The epochs that were begun, in their order: at the start, and when they change. The founding one is not among them.
+    Rotations(Vec<Rotation>),
+    /// Connect to a member, wherever it is thought to be.
+    Dial(NodeId),
+    /// Who may connect, from now on.
+    Members(BTreeSet<NodeId>),
+    /// Objects visible to clients changed.
+    Changed(Vec<ProjectedChange>),
+    /// Leadership changed.
+    Leadership(Leadership),
+    /// A peer sent what no honest peer sends: drop its connections, count it, log it once.
+    Offence {
+        /// Who.
+        peer: NodeId,
+        /// Of what kind.
+        offence: Offence,
+        /// What it sent.
+        what: String,
+    },
+    /// Something an operator should know; logged once.
+    Notice(String),
+}

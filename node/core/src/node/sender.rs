@@ -1,0 +1,259 @@
+//! A node's output: frames to one peer, broadcasts, and other effects. What to send is decided elsewhere.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use rand::seq::SliceRandom;
+use skein_crdt_state::exchange::{Exchange, Refusal};
+use skein_crdt_state::{Envelope, Store};
+use skein_gossip::planted::{self, Bug};
+use skein_gossip::{NodeId, Now, Rng};
+
+use super::disk::Outbox;
+use super::spread::{DIRECT, ShortId};
+use super::{Effect, Frame, Lane, MAX_CONTROL_BYTES, Peers};
+
+/// How many peers relay a large broadcast; each gets a full copy.
+const BULK_WIDTH: usize = 4;
+/// How many independent paths lead to each peer, so that a slow or dead relay does no harm. Reports need fewer than
+/// writes, since the next report is often on its way already.
+const PATHS: usize = 3;
+const PATHS_FOR_REPORTS: usize = 2;
+/// The fewest peers asked to acknowledge a write, if there are that many: some may have died undetected.
+const ASKED_TO_STORE: usize = 7;
+/// The most relay targets accepted in one frame.
+const MAX_PASS_TO: usize = 4096;
+
+/// Appends to the node's effects, in the order of the calls.
+pub(super) struct Sender<'a> {
+    me: NodeId,
+    peers: &'a Peers,
+    outbox: &'a Outbox,
+    /// Whether this node has signed its departure.
+    has_departed: bool,
+    rng: &'a mut Rng,
+    effects: &'a mut VecDeque<Effect>,
+}
+
+impl<'a> Sender<'a> {
+    pub(super) fn new(
+        me: NodeId,
+        peers: &'a Peers,
+        outbox: &'a Outbox,
+        has_departed: bool,
+        rng: &'a mut Rng,
+        effects: &'a mut VecDeque<Effect>,
+    ) -> Self {
+        Sender { me, peers, outbox, has_departed, rng, effects }
+    }
+
+    /// The same sender with a shorter lifetime, for a nested context.
+    pub(super) fn reborrow(&mut self) -> Sender<'_> {
+        Sender::new(self.me, self.peers, self.outbox, self.has_departed, self.rng, self.effects)
+    }
+
+    pub(super) fn emit(&mut self, effect: Effect) {
+        self.effects.push_back(effect);
+    }
+
+    /// How many effects have not been polled yet.
+    pub(super) fn queued(&self) -> usize {
+        self.effects.len()
+    }
+
+    /// Sends a frame by the lane that fits its length.
+    pub(super) fn send(&mut self, to: NodeId, frame: &Frame, after: Option<u64>) {
+        // Serialising into memory fails for no frame.
+        let bytes: Arc<[u8]> = postcard::to_stdvec(frame).unwrap_or_default().into();
+        self.send_bytes(to, bytes, after.or_else(|| self.outbox.unnumbered().filter(|_| frame.holds_words())));
+    }
+
+    fn send_bytes(&mut self, to: NodeId, bytes: Arc<[u8]>, after: Option<u64>) {
+        let lane = if bytes.len() <= MAX_CONTROL_BYTES { Lane::Control } else { Lane::Bulk };
+        self.effects.push_back(Effect::Send { to, lane, bytes, after });
+    }
+
+    /// Broadcasts to the live peers.
+    pub(super) fn push(&mut self, store: &Store, envelopes: &[Arc<Envelope>]) {
+        self.push_by(store, envelopes, None, PATHS);
+    }
+
+    /// Broadcasts to the live peers, and asks `needed` of them plus some spares to acknowledge `token` once the
+    /// envelopes are on their disks. Returns how many were asked.
+    pub(super) fn push_to_store(
+        &mut self,
+        store: &Store,
+        envelopes: &[Arc<Envelope>],
+        token: u64,
+        needed: usize,
+    ) -> usize {
+        self.push_by(store, envelopes, Some(AckRequests { token, left: (needed + 2).max(ASKED_TO_STORE) }), PATHS)
+    }
+
+    /// Broadcasts this node's own reports.
+    pub(super) fn push_reports(&mut self, store: &Store, envelopes: &[Arc<Envelope>]) {
+        self.push_by(store, envelopes, None, PATHS_FOR_REPORTS);
+    }
+
+    fn push_by(
+        &mut self,
+        store: &Store,
+        envelopes: &[Arc<Envelope>],
+        mut asks: Option<AckRequests>,
+        paths: usize,
+    ) -> usize {
+        if envelopes.is_empty() {
+            return 0;
+        }
+        let me = self.me;
+        let mut peers: Vec<NodeId> = self.peers.alive.iter().copied().filter(|peer| *peer != me).collect();
+        let bytes: usize = envelopes.iter().map(|envelope| envelope.size()).sum();
+        // Only direct recipients can acknowledge.
+        let all_are_asked = asks.as_ref().is_some_and(|asks| asks.left > DIRECT / 2);
+        let (width, paths) = match peers.len() {
+            count if count <= DIRECT || all_are_asked => (count, 1),
+            _ if bytes > MAX_CONTROL_BYTES => (BULK_WIDTH, PATHS_FOR_REPORTS),
+            count => (width(count), paths),
+        };
+        let mut asked = 0;
+        for _ in 0..paths {
+            peers.shuffle(self.rng);
+            let routes = self.routes(&peers, width);
+            asked += self.send_along(store, envelopes, asks.as_mut(), routes);
+        }
+        asked
+    }
+
+    /// Picks the first `width` connected peers as relays and divides the rest among them.
+    fn routes(&self, peers: &[NodeId], width: usize) -> Vec<(NodeId, Vec<ShortId>)> {
+        let linked = peers.iter().filter(|peer| self.peers.linked.contains(*peer)).take(width);
+        let mut routes: Vec<(NodeId, Vec<ShortId>)> = linked.map(|peer| (*peer, Vec::new())).collect();
+        if routes.is_empty() {
+            return routes;
+        }
+        let chosen: BTreeSet<NodeId> = routes.iter().map(|(peer, _)| *peer).collect();
+        let count = routes.len();
+        for (number, peer) in peers.iter().filter(|peer| !chosen.contains(peer)).enumerate() {
+            routes[number % count].1.push(short(peer));
+        }
+        routes
+    }
+
+    /// Sends along these routes. Returns how many direct recipients were asked to acknowledge.
+    fn send_along(
+        &mut self,
+        store: &Store,
+        envelopes: &[Arc<Envelope>],
+        mut asks: Option<&mut AckRequests>,
+        routes: Vec<(NodeId, Vec<ShortId>)>,
+    ) -> usize {
+        // A departure must be on disk before it is sent. Peers reject a departed node, so one that forgot its
+        // departure in a restart could neither rejoin nor leave.
+        let after = self.outbox.unnumbered().or_else(|| self.outbox.barrier(store).filter(|_| self.has_departed));
+        let mut asked = 0;
+        let mut frame = Frame::Push { envelopes: envelopes.to_vec(), token: None, pass_to: Vec::new() };
+        let mut plain: Option<Arc<[u8]>> = None;
+        for (peer, rest) in routes {
+            let asks = asks.as_mut().and_then(|asks| asks.one());
+            asked += usize::from(asks.is_some());
+            let is_plain = asks.is_none() && rest.is_empty();
+            if let Some(bytes) = plain.clone().filter(|_| is_plain) {
+                self.send_bytes(peer, bytes, after);
+                continue;
+            }
+            if let Frame::Push { token, pass_to, .. } = &mut frame {
+                (*token, *pass_to) = (asks, rest);
+            }
+            // Serialising into memory fails for no frame.
+            let bytes: Arc<[u8]> = postcard::to_stdvec(&frame).unwrap_or_default().into();
+            plain = plain.or_else(|| is_plain.then(|| bytes.clone()));
+            self.send_bytes(peer, bytes, after);
+        }
+        asked
+    }
+
+    /// Applies a peer's push, replies if something is missing, and relays it to `pass_to`.
+    pub(super) fn apply_push(
+        &mut self,
+        store: &mut Store,
+        now: Now,
+        from: NodeId,
+        envelopes: &[Arc<Envelope>],
+        pass_to: &[ShortId],
+    ) {
+        let outcome = store.exchange(now, Exchange::Give { envelopes: envelopes.to_vec(), answer: false });
+        self.note_offence(from, outcome.refused);
+        for reply in outcome.replies {
+            self.send(from, &Frame::Exchange(reply), None);
+        }
+        // Relay only validated envelopes: the sender is blamed for invalid ones (invariant 16).
+        let valid: Vec<_> = outcome.applied.into_iter().chain(outcome.known).collect();
+        if !pass_to.is_empty() && !valid.is_empty() {
+            self.pass_on(store, &valid, from, pass_to);
+        }
+    }
+
+    /// Relays to those of the named peers that are connected members.
+    fn pass_on(&mut self, store: &Store, envelopes: &[Arc<Envelope>], from: NodeId, pass_to: &[ShortId]) {
+        let bytes: usize = envelopes.iter().map(|envelope| envelope.size()).sum();
+        let named = pass_to.iter().take(MAX_PASS_TO).filter_map(|short| member_by_short_id(store, short));
+        let peers: Vec<NodeId> = named.filter(|peer| *peer != from && *peer != self.me).collect();
+        let width = match peers.len() {
+            _ if bytes > MAX_CONTROL_BYTES => BULK_WIDTH,
+            count if count <= 2 * DIRECT => count,
+            count => width(count),
+        };
+        let routes = self.routes(&peers, width);
+        self.send_along(store, envelopes, None, routes);
+    }
+
+    /// Reports the first offence in a message. An invalid change is blamed on its sender, contradictory signed messages
+    /// on their author (invariant 16).
+    pub(super) fn note_offence(&mut self, sender: NodeId, refused: Vec<Refusal>) {
+        if let Some(Refusal { by, offence, reason }) = refused.into_iter().next() {
+            let peer = by.filter(|by| *by != self.me).unwrap_or(sender);
+            self.effects.push_back(Effect::Offence { peer, offence, what: reason });
+        }
+    }
+
+    pub(super) fn open_exchange_with(&mut self, store: &Store, peer: NodeId) {
+        if planted::is(Bug::NoAntiEntropy) {
+            return;
+        }
+        let root = store.exchange_root();
+        self.send(peer, &Frame::Exchange(root), None);
+    }
+}
+
+fn member_by_short_id(store: &Store, short: &ShortId) -> Option<NodeId> {
+    let mut first = [0; 32];
+    first[..8].copy_from_slice(short);
+    let peer = store.members().active().range(NodeId(first)..).next()?;
+    (peer.0[..8] == *short).then_some(*peer)
+}
+
+/// The number of relays for `count` peers: about as many as each relay has targets.
+fn width(count: usize) -> usize {
+    count.isqrt().max(1)
+}
+
+/// Requests to acknowledge that a broadcast is on disk.
+#[derive(Debug)]
+struct AckRequests {
+    token: u64,
+    /// How many peers are to be asked still.
+    left: usize,
+}
+
+impl AckRequests {
+    fn one(&mut self) -> Option<u64> {
+        self.left = self.left.checked_sub(1)?;
+        Some(self.token)
+    }
+}
+
+fn short(peer: &NodeId) -> ShortId {
+    let mut short = [0; 8];
+    short.copy_from_slice(&peer.0[..8]);
+    short
+}

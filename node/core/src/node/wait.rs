@@ -1,0 +1,40 @@
+//! The keys of a node's timers. `route.rs` dispatches them when they fire.
+
+/// A timer of the node itself; the failure detector, the election and the agent have their own.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Wait {
+    /// To run anti-entropy with a random peer.
+    Exchange,
+    /// To run the controllers.
+    Reconcile,
+    /// To retry a failed disk write.
+    Disk,
+    /// To give up on a second disk for a write, or to ask again who must accept it.
+    Durable(u64),
+    /// To ask the decider of a write again.
+    Decision(u64),
+    /// To retry a quorum read.
+    QuorumRead(u64),
+    /// To process peers that became live.
+    Aliveness,
+    /// To process membership changes.
+    Members,
+    /// To broadcast this node's reports.
+    Reports,
+    /// To refresh time-dependent fields of API objects.
+    Project,
+    /// To start pods from local state although no peer answered.
+    CatchUp,
+    /// To recreate objects after a concurrent delete.
+    Recreation,
+    /// To stop a pod though nothing else of its workload serves.
+    Handover,
+    /// To re-encrypt values of earlier epochs.
+    Reseal,
+    /// To leave though the voters have not gone on without this node.
+    Depart,
+    /// To plan the host's pod network.
+    Network,
+    /// To try a pod of a DaemonSet again that failed here.
+    Daemons,
+}

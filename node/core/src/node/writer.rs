@@ -1,0 +1,138 @@
+//! Applies a write request to the local store. `decision.rs` says which node does so, `durability.rs` when to reply.
+
+use std::sync::Arc;
+
+use skein_crdt_state::snapshot::KIND as LEASE_KIND;
+use skein_crdt_state::{Edit, Envelope, Kind, Message, NameKey, ObjectKey, Store, WriteId};
+use skein_gossip::{NodeId, Now, Timers};
+
+use super::admission::FAREWELL;
+use super::departure::HandOff;
+use super::disk::Outbox;
+use super::durability::Pending;
+use super::release::writes_snapshots;
+use super::sender::Sender;
+use super::{Frame, Wait};
+use crate::request::{WriteError, WriteOp, WriteReply, WriteRequest};
+
+/// The key that was written and the envelopes to broadcast; none if nothing changed.
+pub(super) type Written = Result<(ObjectKey, Vec<Arc<Envelope>>), WriteError>;
+
+/// What a write borrows from the node.
+pub(super) struct Writer<'a> {
+    pub(super) me: NodeId,
+    /// The release that this node supports.
+    pub(super) speaks: u32,
+    pub(super) outbox: &'a Outbox,
+    pub(super) durable: &'a Pending,
+    pub(super) store: &'a mut Store,
+    pub(super) hand_off: &'a mut HandOff,
+    pub(super) timers: &'a mut Timers<Wait>,
+    pub(super) sender: Sender<'a>,
+}
+
+impl Writer<'_> {
+    /// Applies the request unless the node is busy or its disk fails. `decided` marks it as a decision of that term.
+    pub(super) fn write_if_able(&mut self, now: Now, request: &WriteRequest, decided: Option<u64>) -> Written {
+        if self.durable.is_full() {
+            return Err(WriteError::Busy);
+        }
+        if let Some(reason) = self.outbox.refusal() {
+            return Err(WriteError::Disk(reason.to_owned()));
+        }
+        // No peer has this write yet.
+        self.hand_off.begin_again();
+        let (manager, user, operation) = (request.manager.as_str(), request.user.as_str(), request.operation);
+        let is_lease = request.op.name().is_some_and(|name| name.kind().as_str() == LEASE_KIND);
+        let snapshot = decided.is_some() && is_lease && writes_snapshots(self.speaks, self.store);
+        let message = Message { manager, user, operation, decided, snapshot }.to_string();
+        match &request.op {
+            WriteOp::Create { name, edits } => self.create(now, name, edits, &message),
+            WriteOp::Edit { key, edits, if_heads } => self.edit(now, key, edits, if_heads.as_deref(), &message),
+            WriteOp::Delete { key, if_heads } => self.delete(now, key, if_heads.as_deref()),
+            WriteOp::Remove { node } => self.remove(now, *node),
+        }
+    }
+
+    fn create(&mut self, now: Now, name: &NameKey, edits: &[Edit], message: &str) -> Written {
+        if let Some(owner) = name.owner().filter(|owner| !self.store.is_live(owner)) {
+            return Err(WriteError::OwnerGone(owner));
+        }
+        if let Some(key) = self.store.current_incarnation(name) {
+            return Err(WriteError::AlreadyExists(key));
+        }
+        let key = self.store.next_incarnation(name);
+        self.edit_store(now, &key, edits, message)
+    }
+
+    fn edit(
+        &mut self,
+        now: Now,
+        key: &ObjectKey,
+        edits: &[Edit],
+        if_heads: Option<&[WriteId]>,
+        message: &str,
+    ) -> Written {
+        self.check_lock(key, if_heads)?;
+        self.edit_store(now, key, edits, message)
+    }
+
+    fn delete(&mut self, now: Now, key: &ObjectKey, if_heads: Option<&[WriteId]>) -> Written {
+        self.check_lock(key, if_heads)?;
+        Ok((key.clone(), self.store.delete(now, key).into_iter().collect()))
+    }
+
+    fn check_lock(&self, key: &ObjectKey, if_heads: Option<&[WriteId]>) -> Result<(), WriteError> {
+        let object = self.store.object(key).filter(|_| self.store.is_live(key));
+        let object = object.ok_or_else(|| WriteError::NotFound(key.clone()))?;
+        match if_heads {
+            Some(heads) if heads != object.heads() => Err(WriteError::Conflict(key.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    fn edit_store(&mut self, now: Now, key: &ObjectKey, edits: &[Edit], message: &str) -> Written {
+        let envelopes =
+            self.store.edit(now, key, edits, message).map_err(|error| WriteError::Refused(error.to_string()))?;
+        Ok((key.clone(), envelopes))
+    }
+
+    /// Removes another node permanently, and notifies it if it is reachable, so that it stops its pods.
+    fn remove(&mut self, now: Now, node: NodeId) -> Written {
+        if node == self.me {
+            return Err(WriteError::Refused("a node does not remove itself: run skein leave on it".into()));
+        }
+        if self.store.members().is_observer(&self.me) {
+            let text =
+                "this node is an observer, which removes nobody; ask a member (skein peers shows which they are)";
+            return Err(WriteError::Refused(text.into()));
+        }
+        let member = self.store.members().get(&node).ok_or(WriteError::NoSuchMember(node))?;
+        let name = NameKey::root(&Kind::new("Node"), &member.name);
+        let object = self.store.current_incarnation(&name);
+        let key = object.clone().unwrap_or_else(|| self.store.next_incarnation(&name));
+        let removal = self.store.remove(now, node);
+        if let Some(removal) = &removal {
+            // Its messages are ignored from now on, but the connection stays long enough for it to learn why.
+            self.timers.set(Wait::Members, now.mono + FAREWELL);
+            self.sender.send(
+                node,
+                &Frame::Push { envelopes: vec![removal.clone()], token: None, pass_to: Vec::new() },
+                None,
+            );
+        }
+        if let Some(deletion) = object.and_then(|object| self.store.delete(now, &object)) {
+            self.sender.push(self.store, &[deletion]);
+        }
+        Ok((key, removal.into_iter().collect()))
+    }
+}
+
+/// The reply to a write that changed nothing: it is as durable as the state that it found.
+pub(super) fn unchanged(store: &Store, key: ObjectKey) -> WriteReply {
+    WriteReply { heads: heads_of(store, &key), key, warnings: Vec::new(), changed: false }
+}
+
+pub(super) fn heads_of(store: &Store, key: &ObjectKey) -> Vec<WriteId> {
+    store.object(key).map(|object| object.heads().to_vec()).unwrap_or_default()
+}
