@@ -1,0 +1,363 @@
+//! Starts the daemon's parts, connects them, and stops them in order. What they decide does not live here.
+
+use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use skein_core::node::{Input, Node, NodeConfig, SPEAKS};
+use skein_crdt_state::merge_cache::MergeCacheLimits;
+use skein_crdt_state::{ClusterId, MergeCache};
+use skein_gossip::{Keypair, NodeId};
+use skein_net::{NetEvent, NetHandle};
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info};
+
+use super::account_tokens::AccountTokens;
+use super::addresses::Own;
+use super::admission::AdmissionService;
+use super::backend::Daemon;
+use super::background::{follow_addresses, remember, revoke_guessed};
+use super::clock::Clock;
+use super::core_task::{Access, Shell};
+use super::enter::Entry;
+use super::events::{Streams, forward};
+use super::identity::{AddressBook, ClusterFile, IdentityError};
+use super::keys::Keeper;
+use super::network::Network;
+use super::outbound::Outbound;
+use super::{
+    DaemonConfig, DaemonError, autoscaling, claims, core_task, departure, identity, lan_names, machine, network,
+};
+use crate::api;
+use crate::api::remote_logs::LogServer;
+use crate::api::streams::node_side::SessionServer;
+use crate::core_handle::CoreHandle;
+use crate::disk::{Disk, Rows, Written};
+use crate::joining::host::Host;
+use crate::metrics::Metrics;
+use crate::pki::ServerIdentity;
+use crate::pki::epochs::Turn;
+use crate::pki::seal::Seal;
+use crate::runtime::{self, LinkRequest, RuntimeConfig, RuntimeHandle, RuntimeKind};
+use crate::usage::Meter;
+
+/// How long a leader serves before leadership rotates.
+const TENURE: Duration = Duration::from_secs(600);
+/// How long the pod network may take to shut down. It is removed entirely if the node has left its cluster.
+const NETWORK_END_LIMIT: Duration = Duration::from_secs(10);
+
+/// What a daemon has once it has founded, joined or reopened its cluster.
+pub(super) struct Startup {
+    pub(super) keys: Keypair,
+    pub(super) seal: Seal,
+    pub(super) entry: Entry,
+    pub(super) database: redb::Database,
+    pub(super) rows: Rows,
+    pub(super) access: Access,
+    pub(super) net: NetHandle,
+    pub(super) stop: CancellationToken,
+}
+
+/// The running core, and the parts that carry out its effects.
+struct Running {
+    me: NodeId,
+    cluster: ClusterId,
+    clock: Clock,
+    addresses: Own,
+    metrics: Arc<Metrics>,
+    handle: CoreHandle,
+    net: NetHandle,
+    runtime: RuntimeHandle,
+    keeper: Arc<Keeper>,
+    book: Arc<Mutex<AddressBook>>,
+    stop: CancellationToken,
+    core_task: JoinHandle<()>,
+    runtime_task: JoinHandle<()>,
+    network_task: Option<JoinHandle<()>>,
+}
+
+/// The key rotations that the core knows of.
+type Rotations = watch::Receiver<Option<Vec<Turn>>>;
+
+/// Starts all parts, serves until the daemon is told to stop, and shuts them down.
+pub(super) async fn assemble(
+    config: DaemonConfig,
+    startup: Startup,
+    events: mpsc::Receiver<NetEvent>,
+) -> Result<(), DaemonError> {
+    let name = startup.entry.file.name.clone();
+    let (running, rotations) = Box::pin(start_core(&config, startup)).await?;
+    let opened = Arc::new(OnceLock::new());
+    let (daemon, tasks) = start_services(&config, &running, rotations, events, &opened);
+    let result = match start_api(&config, running.keeper.identity(), daemon, running.metrics.clone(), &opened).await {
+        Ok(api) => {
+            info!(peers = %config.listen, api = %api.address(), runtime = running.runtime.description(), %name, "skein is up");
+            running.stop.cancelled().await;
+            info!("stopping; containers keep running");
+            departure::resign_vote(&running.handle).await;
+            api.shutdown().await;
+            Ok(())
+        }
+        Err(error) => Err(error),
+    };
+    shut_down(running, tasks).await;
+    result
+}
+
+/// Starts the node with its disk, container runtime and pod network.
+async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running, Rotations), DaemonError> {
+    let Startup { keys, seal, entry, database, rows, access, net, stop } = startup;
+    let me = keys.node_id();
+    let clock = Clock::start();
+    let addresses = Own::of(config);
+    let node_config = node_config(config, &keys, &entry, &addresses)?;
+    let runtime_kind = machine::runtime(config.runtime, entry.file.runtime.as_deref(), &rows);
+    let (mut node, damaged) = Node::start(node_config, clock.now(), rows)?;
+    let metrics = Arc::new(Metrics::default());
+    metrics.damaged_records.set(damaged.len() as u64);
+    for record in damaged {
+        error!(table = %record.table, key = %record.key, reason = %record.reason, "a record on disk is damaged; it is set aside and taken from the peers again");
+    }
+    let (handle, receiver) = CoreHandle::new();
+    let disk = start_disk(&config.data_dir, database, &handle)?;
+    let keeper = keeper(config, &entry, seal, me, &handle, &net, &access)?;
+    let (links, links_asked) = mpsc::channel(network::LINKS_WAITING);
+    let (runtime, runtime_task) =
+        start_runtime(config, runtime_kind, &entry, &keys, keeper.identity(), links, &handle).await?;
+    note_runtime(config, &entry.file, runtime.kind())?;
+    let (wants_network, wanted) = watch::channel(network::Wanted::default());
+    let parts = network::Parts {
+        core: handle.clone(),
+        runtime: runtime.clone(),
+        wanted,
+        links: links_asked,
+        stop: stop.clone(),
+    };
+    let (network, found) = Box::pin(Network::begin(config, &keys, &entry.cluster, parts)).await;
+    node.handle(clock.now(), found);
+    let network_task = network.map(|network| tokio::spawn(network.run()));
+    let (turns, rotations) = watch::channel(None);
+    let book = Arc::new(Mutex::new(entry.book));
+    let shell = Shell {
+        clock,
+        handle: handle.clone(),
+        net: net.clone(),
+        disk,
+        runtime: runtime.clone(),
+        access,
+        book: book.clone(),
+        turns,
+        network: wants_network,
+    };
+    let core_task = tokio::spawn(core_task::run(node, receiver, shell));
+    let running = Running {
+        me,
+        cluster: entry.cluster,
+        clock,
+        addresses,
+        metrics,
+        handle,
+        net,
+        runtime,
+        keeper,
+        book,
+        stop,
+        core_task,
+        runtime_task,
+        network_task,
+    };
+    Ok((running, rotations))
+}
+
+/// Builds the API's backend and spawns the background tasks. They have nothing to finish, so shutdown aborts them.
+fn start_services(
+    config: &DaemonConfig,
+    running: &Running,
+    rotations: Rotations,
+    events: mpsc::Receiver<NetEvent>,
+    opened: &Arc<OnceLock<Arc<api::shell::Shell>>>,
+) -> (Arc<Daemon>, JoinSet<()>) {
+    let Running { me, cluster, clock, .. } = *running;
+    let Running { addresses, metrics, handle, net, runtime, keeper, book, stop, .. } = running;
+    let mut tasks = JoinSet::new();
+    tasks.spawn(keeper.clone().run(rotations));
+    let sessions = Arc::new(SessionServer::new(Arc::new(runtime.clone()), stop.clone()));
+    let (host, guessed) = Host::new(me, cluster, metrics.clone());
+    tasks.spawn(revoke_guessed(guessed, handle.clone()));
+    let daemon = Arc::new(Daemon {
+        core: handle.clone(),
+        net: net.clone(),
+        runtime: runtime.clone(),
+        sessions: sessions.clone(),
+        meter: Meter::new(runtime.clone()),
+        keeper: keeper.clone(),
+        me,
+        cluster,
+        addresses: addresses.clone(),
+        stop: stop.clone(),
+        host: host.clone(),
+        outbound: Outbound::default(),
+        has_state: AtomicBool::default(),
+    });
+    let admission = AdmissionService {
+        cluster,
+        core: handle.clone(),
+        keeper: keeper.clone(),
+        me,
+        addresses: addresses.clone(),
+        book: book.clone(),
+        metrics: metrics.clone(),
+        said: Arc::default(),
+        clock,
+        host,
+        api: opened.clone(),
+    };
+    let logs = Arc::new(LogServer::new(daemon.clone()));
+    tasks.spawn(forward(
+        events,
+        handle.clone(),
+        admission,
+        Streams { logs, sessions, usage: daemon.clone(), keeper: keeper.clone() },
+        book.clone(),
+    ));
+    tasks.spawn(lan_names::run(handle.clone(), book.clone()));
+    tasks.spawn(remember(config.data_dir.clone(), handle.clone(), book.clone()));
+    tasks.spawn(follow_addresses(addresses.clone(), handle.clone()));
+    tasks.spawn(claims::run(config.data_dir.clone(), handle.clone()));
+    tasks.spawn(autoscaling::run(daemon.clone()));
+    (daemon, tasks)
+}
+
+async fn shut_down(running: Running, mut tasks: JoinSet<()>) {
+    let Running { handle, net, runtime, stop, core_task, runtime_task, network_task, .. } = running;
+    // Not cancelled yet if the API failed to start.
+    stop.cancel();
+    if let Some(task) = network_task {
+        let _ = tokio::time::timeout(NETWORK_END_LIMIT, task).await;
+    }
+    tasks.abort_all();
+    handle.stop().await;
+    // The core's task drops the disk, which writes what is on its way first.
+    let _ = core_task.await;
+    runtime.shutdown().await;
+    runtime_task.abort();
+    net.shutdown().await;
+}
+
+/// Starts the API over this daemon.
+async fn start_api(
+    config: &DaemonConfig,
+    identity: Arc<ServerIdentity>,
+    daemon: Arc<Daemon>,
+    metrics: Arc<Metrics>,
+    opened: &OnceLock<Arc<api::shell::Shell>>,
+) -> Result<api::server::Server, DaemonError> {
+    let cluster = daemon.cluster.to_string();
+    let addresses = daemon.addresses.clone();
+    let url = move || addresses.api().first().map(|at| format!("https://{at}")).unwrap_or_default();
+    let shell = Arc::new(api::shell::Shell::new(daemon, metrics, identity, cluster, Box::new(url)));
+    // The admission service needs the API to issue credentials to clients with a token.
+    let _ = opened.set(shell.clone());
+    Ok(api::server::listen(shell, config.api, &config.data_dir).await?)
+}
+
+fn node_config(
+    config: &DaemonConfig,
+    keys: &Keypair,
+    entry: &Entry,
+    addresses: &Own,
+) -> Result<NodeConfig, DaemonError> {
+    let seed = u64::from_be_bytes(identity::random_bytes(&config.data_dir)?);
+    let (peer_addresses, api) = (addresses.peers(), addresses.api());
+    let name = entry.file.name.clone();
+    Ok(NodeConfig {
+        keys: keys.clone(),
+        cluster: entry.cluster,
+        found: entry.file.founding_nonce(),
+        address: peer_addresses.first().map(|address| address.ip().to_string()).unwrap_or_default(),
+        peer_addresses: peer_addresses.iter().map(ToString::to_string).collect(),
+        api_address: api.first().map(ToString::to_string).unwrap_or_default(),
+        version: config.version.clone(),
+        speaks: SPEAKS,
+        labels: machine::labels(&name),
+        seed,
+        layout: skein_kube::schema::layout(),
+        built_in: skein_kube::built_in::all(),
+        merge_cache: MergeCache::new(MergeCacheLimits::DAEMON),
+        serves_api: true,
+        ca_certificate: entry.epochs.authorities(api::shell::now_ms()),
+        keyring: entry.epochs.keyring(),
+        tenure: TENURE,
+        planted: config.planted,
+        name,
+    })
+}
+
+fn start_disk(dir: &Path, database: redb::Database, handle: &CoreHandle) -> Result<Disk, DaemonError> {
+    let written = handle.clone();
+    Ok(Disk::start(dir, database, move |done| {
+        written.input_blocking(match done {
+            Written::Until(batch) => Input::Persisted(batch),
+            Written::Failed(batch, reason) => Input::PersistFailed(batch, reason),
+        });
+    })?)
+}
+
+/// Records the container runtime, so that the next start uses the same one.
+fn note_runtime(config: &DaemonConfig, file: &ClusterFile, kind: &str) -> Result<(), IdentityError> {
+    if file.runtime.as_deref() == Some(kind) {
+        return Ok(());
+    }
+    if config.runtime == RuntimeKind::Auto && kind == "process" {
+        info!(
+            "no Docker engine answers: containers run as plain processes here, also at later starts; to change that, use --runtime docker"
+        );
+    }
+    ClusterFile { runtime: Some(kind.to_owned()), ..file.clone() }.store(&config.data_dir)
+}
+
+async fn start_runtime(
+    config: &DaemonConfig,
+    kind: RuntimeKind,
+    entry: &Entry,
+    keys: &Keypair,
+    identity: Arc<ServerIdentity>,
+    links: mpsc::Sender<LinkRequest>,
+    handle: &CoreHandle,
+) -> Result<(RuntimeHandle, JoinHandle<()>), DaemonError> {
+    let (sender, mut events) = mpsc::channel(1024);
+    let mut runtime_config =
+        RuntimeConfig::new(kind, entry.cluster.to_string(), keys.node_id().to_string(), config.data_dir.clone());
+    runtime_config.docker_host.clone_from(&config.docker_host);
+    runtime_config.tokens = Some(Arc::new(AccountTokens::new(identity)));
+    runtime_config.links = Some(links);
+    let runtime = runtime::start(runtime_config, sender).await?;
+    let handle = handle.clone();
+    let task = tokio::spawn(async move {
+        while let Some(event) = events.recv().await {
+            if handle.input(Input::Runtime(event)).await.is_err() {
+                return;
+            }
+        }
+    });
+    Ok((runtime, task))
+}
+
+/// Builds the holder of the cluster keys and of the server certificate derived from them.
+fn keeper(
+    config: &DaemonConfig,
+    entry: &Entry,
+    seal: Seal,
+    me: NodeId,
+    core: &CoreHandle,
+    net: &NetHandle,
+    access: &Access,
+) -> Result<Arc<Keeper>, DaemonError> {
+    let own = Own::of(config).api().into_iter().map(|address| address.ip());
+    let identity = Arc::new(ServerIdentity::new(entry.epochs.clone(), [entry.file.name.clone()], own)?);
+    let (dir, core, net, access) = (config.data_dir.clone(), core.clone(), net.clone(), access.clone());
+    Ok(Arc::new(Keeper::new(dir, seal, entry.cluster, me, identity, core, net, access)))
+}

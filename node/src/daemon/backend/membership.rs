@@ -1,0 +1,94 @@
+//! The `leave` and `remove` commands. The core makes the change; this waits for it and words the result.
+
+use std::time::Duration;
+
+use skein_core::node::Node;
+use skein_core::request as core;
+use skein_crdt_state::members::{Ended, Member};
+use skein_crdt_state::{Hlc, Operation};
+use skein_gossip::NodeId;
+
+use super::{Daemon, stopped};
+use crate::api::backend::{AdminError, Removal, Stopped};
+use crate::daemon::departure;
+
+impl Daemon {
+    /// Leaves the cluster and schedules the shutdown. Returns a warning about pods that still run.
+    pub(super) async fn leave_cluster(&self) -> Result<Option<String>, AdminError> {
+        let left = self.core.leave().await.map_err(|_| stopped(Stopped))?;
+        left.map_err(|error| AdminError(error.to_string()))?;
+        let stopping = departure::pods_stop(&self.core, departure::USUAL).await;
+        // The node has left, so a failure of this query is not an error.
+        let left_running = self.ask(|node, _| node.left_running()).await.unwrap_or_default();
+        let (core, stop) = (self.core.clone(), self.stop.clone());
+        // The answer goes out first.
+        tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            departure::wait_or_warn(&core).await;
+            stop.cancel();
+        });
+        let still =
+            || format!("these pods have longer to stop, and the daemon ends after them: {}", stopping.join(", "));
+        Ok(left_running.or_else(|| (!stopping.is_empty()).then(still)))
+    }
+
+    /// Removes the member with this name or id.
+    pub(super) async fn remove_member(&self, peer: String) -> Result<Removal, AdminError> {
+        let found = self.ask(move |node, _| member_called(node, &peer)).await.map_err(stopped)?;
+        let Called { id, name, removed } = found.map_err(AdminError)?;
+        if let Some(knows_keys) = removed {
+            self.keeper.has_removed(id);
+            return Ok(Removal { name, again: true, knows_keys, warnings: Vec::new() });
+        }
+        let request = core::WriteRequest {
+            op: core::WriteOp::Remove { node: id },
+            durability: core::Durability::One,
+            user: "root".into(),
+            manager: "skein-remove".into(),
+            operation: Operation::Update,
+            request_id: id.to_string(),
+        };
+        let written = self.core.write(request).await.map_err(|_| stopped(Stopped))?;
+        let reply = written.map_err(|error| AdminError(error.to_string()))?;
+        self.keeper.has_removed(id);
+        Ok(Removal { name, again: false, knows_keys: true, warnings: reply.warnings })
+    }
+}
+
+/// A node that a user named.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::daemon) struct Called {
+    pub(in crate::daemon) id: NodeId,
+    pub(in crate::daemon) name: String,
+    /// If it was removed, whether it knows the keys that are in force.
+    pub(in crate::daemon) removed: Option<bool>,
+}
+
+/// Finds a member by name or id. If no active member has the name, removed ones are searched.
+pub(in crate::daemon) fn member_called(node: &Node, text: &str) -> Result<Called, String> {
+    let members = node.store().members();
+    let by_id = text.parse().ok().and_then(|id: NodeId| members.get(&id));
+    let named = |member: &&Member| member.name == text;
+    let active = members.iter().filter(named).filter(|member| member.is_active());
+    let mut found: Vec<&Member> = by_id.into_iter().chain(active).collect();
+    if found.is_empty() {
+        found.extend(members.iter().filter(named).filter(|member| member.is_removed()));
+    }
+    match found[..] {
+        [] => Err(format!("no member of this cluster is called \"{text}\"; skein peers lists them, each with its id")),
+        [member] => {
+            let removed = match member.ended {
+                Some(Ended::Removed { stamp, .. }) => Some(stamp),
+                _ => None,
+            };
+            // A node knows the keys of a rotation that it started.
+            let changed_since = |at: Hlc| {
+                let rotations = node.store().rotations();
+                rotations.iter().any(|rotation| rotation.by != member.id && rotation.stamp > at)
+            };
+            let removed = removed.map(|at| !changed_since(at));
+            Ok(Called { id: member.id, name: member.name.clone(), removed })
+        }
+        _ => Err(format!("several nodes are called \"{text}\"; say which by its id, see skein peers")),
+    }
+}

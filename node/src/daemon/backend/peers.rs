@@ -1,0 +1,86 @@
+//! Read-only queries about members: their addresses, their status and the leader.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use skein_core::node::Node;
+use skein_core::status::NodeStatus;
+use skein_crdt_state::members::{Ended, Member};
+use skein_gossip::{NodeId, Now};
+
+use crate::api::backend::{LeaderInfo, PeerInfo};
+use crate::daemon::MAX_ADDRESSES;
+use crate::daemon::identity::AddressBook;
+use crate::daemon::token::MAX_TOKEN_PEERS;
+
+/// The addresses that members report.
+pub(crate) fn reported_addresses(node: &Node) -> AddressBook {
+    let mut book = AddressBook::new();
+    for member in node.store().members().iter().filter(|member| member.is_active() && member.id != node.me()) {
+        let Some(status) = status_of(node, &member.id) else { continue };
+        let addresses = status.peer_addresses.iter().filter_map(|text| text.parse().ok());
+        book.insert(member.id, addresses.take(MAX_ADDRESSES).collect());
+    }
+    book
+}
+
+/// The status that a member reports.
+pub(in crate::daemon) fn status_of(node: &Node, id: &NodeId) -> Option<NodeStatus> {
+    postcard::from_bytes(&node.store().report(id, "node")?.body).ok()
+}
+
+/// This node first, then the other live members that can admit nodes.
+pub(in crate::daemon) fn token_peers(node: &Node, me: NodeId, own: Vec<SocketAddr>) -> Vec<(NodeId, Vec<SocketAddr>)> {
+    let others = reported_addresses(node)
+        .into_iter()
+        .filter(|(id, _)| node.alive().contains(id) && !node.store().members().is_observer(id));
+    std::iter::once((me, own)).chain(others).take(MAX_TOKEN_PEERS).collect()
+}
+
+pub(super) fn peers(node: &Node, refused: &[NodeId]) -> Vec<PeerInfo> {
+    let leader = node.leadership().leader;
+    let info = |member: &Member| {
+        let status = status_of(node, &member.id).unwrap_or_default();
+        // A node that is no longer a member tells the user how to rejoin.
+        let remedy = match &member.ended {
+            Some(Ended::Removed { .. }) => "; it runs nothing: skein join TOKEN --data-dir ANOTHER",
+            Some(_) => "; it runs nothing: skein join TOKEN --discard",
+            None => "",
+        };
+        let remedy = if member.id == node.me() { remedy } else { "" };
+        let state = match (&member.ended, node.alive().contains(&member.id)) {
+            (Some(Ended::Left(_)), _) => "left",
+            (Some(Ended::Removed { .. }), _) => "removed",
+            (Some(Ended::Unvouched), _) => "unvouched",
+            (None, _) if refused.contains(&member.id) => "refused",
+            (None, true) => "alive",
+            (None, false) => "down",
+        };
+        PeerInfo {
+            name: member.name.clone(),
+            id: member.id.to_string(),
+            address: status.peer_addresses.first().cloned().unwrap_or_default(),
+            state: format!("{state}{remedy}"),
+            leader: leader == Some(member.id),
+            version: status.version,
+            role: member.role.as_str().to_owned(),
+        }
+    };
+    let mut peers: Vec<PeerInfo> = node.store().members().iter().map(info).collect();
+    peers.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+    peers
+}
+
+pub(super) fn leader(node: &Node, now: Now) -> Option<LeaderInfo> {
+    let leadership = node.leadership();
+    let id = leadership.leader?;
+    let name = node.store().members().get(&id).map_or_else(|| id.short(), |member| member.name.clone());
+    let ends = leadership.tenure_ends.map_or(Duration::ZERO, |at| at.since(now.mono));
+    Some(LeaderInfo {
+        name,
+        id: id.to_string(),
+        term: leadership.term,
+        quorate: leadership.quorate,
+        tenure_ends_in_seconds: ends.as_secs_f64(),
+    })
+}
