@@ -18,10 +18,8 @@ pub mod partition;
 pub mod persistent_volume;
 pub mod pod;
 pub mod priority;
-pub mod quantity;
 pub mod quota;
 pub mod schedule;
-pub mod selector;
 pub mod source;
 pub mod spec;
 pub mod stateful;
@@ -32,30 +30,17 @@ pub mod terminating;
 pub mod volume_claim;
 pub mod workload;
 
-/// The kind of a namespace.
-pub const NAMESPACE_KIND: &str = "Namespace";
-/// The kind of a node's object: what people want of it.
-pub const NODE_KIND: &str = "Node";
-/// The kind of a pod that nothing owns.
-pub const POD_KIND: &str = "Pod";
+pub use skein_values::kind::{
+    CRON_JOB_KIND, DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND, NAMESPACE_KIND, NODE_KIND, POD_KIND, REPLICA_SET_KIND,
+    REVISION_KIND, STATEFUL_SET_KIND,
+};
+pub use skein_values::quantity::unsigned as quantity;
+pub use skein_values::selector::lenient as selector;
+
 /// The ConfigMap with the cluster's certificate, which every namespace has.
 pub const ROOT_CA_NAME: &str = "kube-root-ca.crt";
 /// Its key.
 pub const ROOT_CA_KEY: &str = "ca.crt";
-/// The kind of a Deployment.
-pub const DEPLOYMENT_KIND: &str = "Deployment.apps";
-/// The kind of a ReplicaSet.
-pub const REPLICA_SET_KIND: &str = "ReplicaSet.apps";
-/// The kind of a StatefulSet.
-pub const STATEFUL_SET_KIND: &str = "StatefulSet.apps";
-/// The kind of a DaemonSet.
-pub const DAEMON_SET_KIND: &str = "DaemonSet.apps";
-/// The kind of a template that a StatefulSet or a DaemonSet has or had.
-pub const REVISION_KIND: &str = "ControllerRevision.apps";
-/// The kind of a Job.
-pub const JOB_KIND: &str = "Job.batch";
-/// The kind of a CronJob.
-pub const CRON_JOB_KIND: &str = "CronJob.batch";
 /// The leaf of a node's object that ties it to the node.
 pub const PROVIDER_ID_LEAF: &str = "spec.providerID";
 /// What the leaf [`PROVIDER_ID_LEAF`] starts with; the node's id follows.

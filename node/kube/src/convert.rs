@@ -1,6 +1,7 @@
 //! Objects in another version of their resource than the one that they are stored in.
 
 use serde_json::{Map, Value, json};
+use skein_values::kind;
 
 use crate::resource::{self, Resource};
 
@@ -35,8 +36,8 @@ pub fn from_stored(resource: &Resource, object: &Value) -> Option<Value> {
         return None;
     }
     let mut shown = match resource.stored_kind {
-        "Event" => return Some(event(resource, object)),
-        "HorizontalPodAutoscaler.autoscaling" => autoscaler_v1(object.clone()),
+        kind::EVENT_KIND => return Some(event(resource, object)),
+        kind::AUTOSCALER_KIND => autoscaler_v1(object.clone()),
         _ => object.clone(),
     };
     if let Value::Object(fields) = &mut shown {
@@ -50,8 +51,8 @@ pub fn from_stored(resource: &Resource, object: &Value) -> Option<Value> {
 #[must_use]
 pub(crate) fn to_stored(resource: &Resource, old: Option<&Value>, object: Value) -> Value {
     match (resource.stored_kind, resource.version) {
-        ("HorizontalPodAutoscaler.autoscaling", "v1") => autoscaler_v2(old, object),
-        ("Event", _) if resource.group == "events.k8s.io" => core_event(object),
+        (kind::AUTOSCALER_KIND, "v1") => autoscaler_v2(old, object),
+        (kind::EVENT_KIND, _) if resource.group == "events.k8s.io" => core_event(object),
         _ => object,
     }
 }

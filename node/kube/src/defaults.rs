@@ -4,6 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value, json};
+use skein_values::kind;
 
 use crate::resource::Resource;
 use crate::schema::{Field, Support, Ty, TypeSchema};
@@ -18,12 +19,12 @@ const TOLERATED_SECONDS: i64 = 300;
 pub fn fill(resource: &Resource, object: &mut Map<String, Value>) {
     fields(resource.schema, object);
     match resource.stored_kind {
-        "Pod" => bare_pod(object),
-        "Namespace" => namespace(object),
+        kind::POD_KIND => bare_pod(object),
+        kind::NAMESPACE_KIND => namespace(object),
         "Secret" => secret(object),
-        "Job.batch" => stored::job(object),
+        kind::JOB_KIND => stored::job(object),
         "ReplicationController" => stored::replication_controller(object),
-        "HorizontalPodAutoscaler.autoscaling" if resource.version == "v2" => stored::autoscaler(object),
+        kind::AUTOSCALER_KIND if resource.version == "v2" => stored::autoscaler(object),
         _ => {}
     }
 }

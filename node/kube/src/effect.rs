@@ -1,6 +1,8 @@
 //! What writing an object of a kind brings about, where that is less than its author may think: kinds that are stored and
 //! that nothing acts on yet. The status that says the same of a workload is made where objects are shown.
 
+use skein_values::kind;
+
 use crate::resource::Resource;
 
 /// What a client is told that creates such an object.
@@ -39,20 +41,20 @@ pub fn warning_without_network(resource: &Resource) -> Option<String> {
 #[must_use]
 pub fn derives_status(resource: &Resource) -> bool {
     const DERIVED: [&str; 14] = [
-        "CronJob.batch",
-        "DaemonSet.apps",
-        "Deployment.apps",
-        "HorizontalPodAutoscaler.autoscaling",
-        "Job.batch",
-        "Namespace",
-        "Node",
-        "PersistentVolume",
-        "PersistentVolumeClaim",
-        "Pod",
-        "PodDisruptionBudget.policy",
-        "ReplicaSet.apps",
-        "ResourceQuota",
-        "StatefulSet.apps",
+        kind::CRON_JOB_KIND,
+        kind::DAEMON_SET_KIND,
+        kind::DEPLOYMENT_KIND,
+        kind::AUTOSCALER_KIND,
+        kind::JOB_KIND,
+        kind::NAMESPACE_KIND,
+        kind::NODE_KIND,
+        kind::VOLUME_KIND,
+        kind::VOLUME_CLAIM_KIND,
+        kind::POD_KIND,
+        kind::BUDGET_KIND,
+        kind::REPLICA_SET_KIND,
+        kind::QUOTA_KIND,
+        kind::STATEFUL_SET_KIND,
     ];
     DERIVED.contains(&resource.stored_kind)
 }

@@ -1,6 +1,7 @@
 //! Field selectors: objects by a few of their fields, each kind by its own.
 
 use serde_json::Value;
+use skein_values::kind;
 
 use crate::resource::Resource;
 
@@ -190,13 +191,13 @@ static JOB_FIELDS: [SelectableField; 1] =
 
 fn own_fields(kind: &str) -> &'static [SelectableField] {
     match kind {
-        "Pod" => &POD_FIELDS,
-        "Event" => &EVENT_FIELDS,
-        "Node" => &NODE_FIELDS,
-        "Namespace" => &NAMESPACE_FIELDS,
-        "ReplicaSet.apps" => &REPLICA_SET_FIELDS,
-        "Service" => &SERVICE_FIELDS,
-        "Job.batch" => &JOB_FIELDS,
+        kind::POD_KIND => &POD_FIELDS,
+        kind::EVENT_KIND => &EVENT_FIELDS,
+        kind::NODE_KIND => &NODE_FIELDS,
+        kind::NAMESPACE_KIND => &NAMESPACE_FIELDS,
+        kind::REPLICA_SET_KIND => &REPLICA_SET_FIELDS,
+        kind::SERVICE_KIND => &SERVICE_FIELDS,
+        kind::JOB_KIND => &JOB_FIELDS,
         _ => &[],
     }
 }

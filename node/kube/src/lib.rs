@@ -17,16 +17,15 @@ pub mod negotiate;
 pub mod openapi;
 pub mod patch;
 pub mod protobuf;
-pub mod quantity;
 pub mod resource;
 pub mod review;
 pub mod schema;
-pub mod selector;
 mod sidecar;
 pub mod status;
 pub mod structure;
 pub mod table;
-pub mod time;
 pub mod tolerated;
 pub mod usage;
 pub mod validate;
+
+pub use skein_values::{quantity, selector, time};

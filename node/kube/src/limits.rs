@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use skein_values::kind;
 
 use crate::quantity::Quantity;
 use crate::resource::Resource;
@@ -30,11 +31,13 @@ struct Demand {
 /// Where objects of a resource say what their pods are; `None`: they have none.
 fn spec_of_pods(resource: &Resource) -> Option<&'static str> {
     Some(match resource.stored_kind {
-        "Pod" => "/spec",
-        "DaemonSet.apps" | "Deployment.apps" | "Job.batch" | "ReplicaSet.apps" | "StatefulSet.apps" => {
-            "/spec/template/spec"
-        }
-        "CronJob.batch" => "/spec/jobTemplate/spec/template/spec",
+        kind::POD_KIND => "/spec",
+        kind::DAEMON_SET_KIND
+        | kind::DEPLOYMENT_KIND
+        | kind::JOB_KIND
+        | kind::REPLICA_SET_KIND
+        | kind::STATEFUL_SET_KIND => "/spec/template/spec",
+        kind::CRON_JOB_KIND => "/spec/jobTemplate/spec/template/spec",
         _ => return None,
     })
 }
@@ -42,7 +45,7 @@ fn spec_of_pods(resource: &Resource) -> Option<&'static str> {
 /// Whether ranges say anything of objects of a resource.
 #[must_use]
 pub fn concern(resource: &Resource) -> bool {
-    resource.stored_kind == "PersistentVolumeClaim" || spec_of_pods(resource).is_some()
+    resource.stored_kind == kind::VOLUME_CLAIM_KIND || spec_of_pods(resource).is_some()
 }
 
 /// Gives the containers of an object what the ranges of its namespace give them, and looks whether they may have all that they ask for. `old`

@@ -2,6 +2,7 @@
 //! in keys all follow from it. The rows live in the modules below.
 
 use skein_crdt_state::Kind;
+use skein_values::kind;
 
 use crate::schema::{self, TypeSchema};
 
@@ -133,13 +134,13 @@ impl Resource {
     #[must_use]
     pub fn shows_what_is_deleted(&self) -> bool {
         const SHOWN: [&str; 7] = [
-            "PersistentVolume",
-            "PersistentVolumeClaim",
-            "Pod",
-            "ResourceQuota",
-            "Service",
-            "ServiceAccount",
-            "StorageClass.storage.k8s.io",
+            kind::VOLUME_KIND,
+            kind::VOLUME_CLAIM_KIND,
+            kind::POD_KIND,
+            kind::QUOTA_KIND,
+            kind::SERVICE_KIND,
+            kind::ACCOUNT_KIND,
+            kind::STORAGE_CLASS_KIND,
         ];
         SHOWN.contains(&self.stored_kind)
     }

@@ -2,6 +2,7 @@
 //! demands. All that is wrong is found at once. Types and unknown fields were checked before.
 
 use serde_json::{Map, Value};
+use skein_values::kind;
 
 use crate::resource::Resource;
 use crate::schema::{Check, Field, Support, Ty, TypeSchema};
@@ -30,7 +31,7 @@ pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> 
     let object = Value::Object(object.clone());
     metadata::check(resource, &object, &mut problems);
     match resource.stored_kind {
-        "Pod" => {
+        kind::POD_KIND => {
             metadata::partition_policy(&object["metadata"], "metadata", &mut problems);
             // The pod of a workload shows the annotations of its template.
             if object["metadata"]["ownerReferences"].is_null() {
@@ -38,15 +39,15 @@ pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> 
             }
             pod::spec(&object["spec"], &Value::Null, "spec", &mut problems);
         }
-        "Deployment.apps" => workload::deployment(&object, &mut problems),
-        "ReplicaSet.apps" => workload::replica_set(&object, &mut problems),
-        "Service" => service::service(&object, &mut problems),
+        kind::DEPLOYMENT_KIND => workload::deployment(&object, &mut problems),
+        kind::REPLICA_SET_KIND => workload::replica_set(&object, &mut problems),
+        kind::SERVICE_KIND => service::service(&object, &mut problems),
         "ConfigMap" => objects::config_map(&object, &mut problems),
         "Secret" => objects::secret(&object, &mut problems),
-        "StatefulSet.apps" => workload::stateful_set(&object, &mut problems),
-        "DaemonSet.apps" => workload::daemon_set(&object, &mut problems),
-        "Job.batch" => batch::job(&object, &mut problems),
-        "CronJob.batch" => batch::cron_job(&object, &mut problems),
+        kind::STATEFUL_SET_KIND => workload::stateful_set(&object, &mut problems),
+        kind::DAEMON_SET_KIND => workload::daemon_set(&object, &mut problems),
+        kind::JOB_KIND => batch::job(&object, &mut problems),
+        kind::CRON_JOB_KIND => batch::cron_job(&object, &mut problems),
         _ => stored_only(resource, &object, &mut problems),
     }
     // Where nothing is done at all, nothing of it is missed.
@@ -59,23 +60,23 @@ pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> 
 
 fn stored_only(resource: &Resource, object: &Value, problems: &mut Vec<Problem>) {
     match resource.stored_kind {
-        "Event" => objects::event(object, problems),
-        "HorizontalPodAutoscaler.autoscaling" => policy::autoscaler(object, problems),
-        "PodDisruptionBudget.policy" => policy::disruption_budget(object, problems),
-        "ResourceQuota" => policy::resource_quota(object, problems),
-        "PriorityClass.scheduling.k8s.io" => policy::priority_class(object, problems),
+        kind::EVENT_KIND => objects::event(object, problems),
+        kind::AUTOSCALER_KIND => policy::autoscaler(object, problems),
+        kind::BUDGET_KIND => policy::disruption_budget(object, problems),
+        kind::QUOTA_KIND => policy::resource_quota(object, problems),
+        kind::PRIORITY_CLASS_KIND => policy::priority_class(object, problems),
         "LimitRange" => policy::limit_range(object, problems),
-        "PersistentVolumeClaim" => objects::claim(&object["spec"], "spec", problems),
+        kind::VOLUME_CLAIM_KIND => objects::claim(&object["spec"], "spec", problems),
         "ReplicationController" => workload::replication_controller(object, problems),
-        "PersistentVolume" => extension::volume(object, problems),
+        kind::VOLUME_KIND => extension::volume(object, problems),
         "APIService.apiregistration.k8s.io" => extension::api_service(object, problems),
         kind if kind.ends_with("WebhookConfiguration.admissionregistration.k8s.io") => {
             extension::webhooks(object, problems);
         }
-        "Endpoints" => network::endpoints(object, problems),
-        "EndpointSlice.discovery.k8s.io" => network::endpoint_slice(object, problems),
+        kind::ENDPOINTS_KIND => network::endpoints(object, problems),
+        kind::SLICE_KIND => network::endpoint_slice(object, problems),
         "Ingress.networking.k8s.io" => network::ingress(object, problems),
-        "NetworkPolicy.networking.k8s.io" => network::policy(object, problems),
+        kind::POLICY_KIND => network::policy(object, problems),
         "Role.rbac.authorization.k8s.io" => rbac::role(object, true, problems),
         "ClusterRole.rbac.authorization.k8s.io" => rbac::role(object, false, problems),
         "RoleBinding.rbac.authorization.k8s.io" => rbac::binding(object, true, problems),
@@ -99,16 +100,16 @@ pub fn update(resource: &Resource, old: &Map<String, Value>, new: &Map<String, V
     }
     unchanged(resource.schema, old, new, "", &mut problems);
     match resource.stored_kind {
-        "Pod" => pod::change(old, new, &mut problems),
-        "Service" => service::change(old, new, &create(resource, old), &mut problems),
+        kind::POD_KIND => pod::change(old, new, &mut problems),
+        kind::SERVICE_KIND => service::change(old, new, &create(resource, old), &mut problems),
         "ConfigMap" | "Secret" => objects::declared_immutable(old, new, &mut problems),
-        "StatefulSet.apps" => workload::stateful_set_change(old, new, &mut problems),
-        "Job.batch" => batch::job_change(old, new, &mut problems),
-        "PersistentVolumeClaim" => objects::claim_change(old, new, &mut problems),
-        "StorageClass.storage.k8s.io" => {
+        kind::STATEFUL_SET_KIND => workload::stateful_set_change(old, new, &mut problems),
+        kind::JOB_KIND => batch::job_change(old, new, &mut problems),
+        kind::VOLUME_CLAIM_KIND => objects::claim_change(old, new, &mut problems),
+        kind::STORAGE_CLASS_KIND => {
             stay(&["provisioner", "parameters", "reclaimPolicy", "volumeBindingMode"], old, new, &mut problems);
         }
-        "PriorityClass.scheduling.k8s.io" if old.get("value") != new.get("value") => {
+        kind::PRIORITY_CLASS_KIND if old.get("value") != new.get("value") => {
             problems.push(Problem::forbidden("value", "may not be changed in an update."));
         }
         _ => {}

@@ -7,11 +7,10 @@
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 use skein_crdt_state::ObjectKey;
+pub use skein_values::kind::ACCOUNT_KIND;
 
 use super::{ROOT_CA_KEY, ROOT_CA_NAME};
 
-/// The kind of an account.
-pub const ACCOUNT_KIND: &str = "ServiceAccount";
 /// The account that pods have in their namespace unless they name another.
 pub const DEFAULT_ACCOUNT: &str = "default";
 /// Where clients in pods look for their token.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use skein_values::selector::lenient::Condition;
 
 /// What a pod says about nodes; by default nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -19,14 +20,6 @@ struct Term {
     labels: Vec<Condition>,
     /// On the name.
     fields: Vec<Condition>,
-}
-
-/// What a label's value must be, or a name.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Condition {
-    pub(super) key: String,
-    operator: String,
-    values: Vec<String>,
 }
 
 impl NodeAffinity {
@@ -76,29 +69,6 @@ impl Term {
         !(self.labels.is_empty() && self.fields.is_empty())
             && self.labels.iter().all(|condition| condition.holds(labels.get(&condition.key).map(String::as_str)))
             && self.fields.iter().all(|condition| condition.holds(of_field(&condition.key)))
-    }
-}
-
-impl Condition {
-    pub(super) fn of(requirement: &Value) -> Self {
-        let text = |field: &str| requirement[field].as_str().unwrap_or_default().to_owned();
-        let values = list(&requirement["values"]).filter_map(Value::as_str).map(str::to_owned).collect();
-        Condition { key: text("key"), operator: text("operator"), values }
-    }
-
-    pub(super) fn holds(&self, value: Option<&str>) -> bool {
-        let among = |value: &str| self.values.iter().any(|known| known == value);
-        let number = |text: &str| text.parse::<i64>().ok();
-        let limit = || self.values.first().and_then(|limit| number(limit));
-        match self.operator.as_str() {
-            "In" => value.is_some_and(among),
-            "NotIn" => value.is_none_or(|value| !among(value)),
-            "Exists" => value.is_some(),
-            "DoesNotExist" => value.is_none(),
-            "Gt" => value.and_then(number).zip(limit()).is_some_and(|(value, limit)| value > limit),
-            "Lt" => value.and_then(number).zip(limit()).is_some_and(|(value, limit)| value < limit),
-            _ => false,
-        }
     }
 }
 

@@ -3,11 +3,10 @@
 use serde::Deserialize as _;
 use serde_json::Value;
 use skein_crdt_state::ObjectState;
+pub use skein_values::kind::AUTOSCALER_KIND;
 
 use super::quantity::Quantity;
 
-/// The kind of an autoscaler.
-pub const AUTOSCALER_KIND: &str = "HorizontalPodAutoscaler.autoscaling";
 /// The section of a leader's report that says how all autoscalers do.
 pub(crate) const AUTOSCALING: &str = "autoscaling";
 /// How far from its goal a use may be before anything is scaled, in thousandths, as in Kubernetes.

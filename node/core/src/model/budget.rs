@@ -6,13 +6,12 @@ use std::collections::BTreeMap;
 use skein_crdt_state::layout::NOTE_PREFIX;
 use skein_crdt_state::path::{self, Step};
 use skein_crdt_state::{Edit, Leaf, LeafPath, ObjectState, Scalar};
+pub use skein_values::kind::BUDGET_KIND;
 
 use super::inter_pod::{INDEX_LABELS, InterPod, Replica};
 use super::selector::LabelSelector;
 use super::workload::IntOrPercent;
 
-/// The kind of a budget.
-pub const BUDGET_KIND: &str = "PodDisruptionBudget.policy";
 /// How long a pod counts as gone that was evicted and is still there, in milliseconds, as in Kubernetes.
 pub const GONE_FOR_MS: u64 = 120_000;
 /// The name of the notes, without [`NOTE_PREFIX`]: one for each pod that was evicted lately, by its uid.

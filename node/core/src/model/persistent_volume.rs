@@ -10,6 +10,7 @@ use serde_json::Value;
 use skein_crdt_state::layout::NOTE_PREFIX;
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
+pub use skein_values::kind::STORAGE_CLASS_KIND;
 
 use super::affinity::{NodeAffinity, list};
 use super::needs::text_map;
@@ -19,8 +20,6 @@ use super::selector::LabelSelector;
 use super::volume_claim::{self, LOCAL_CLASS, VOLUME_CLAIM_KIND, VOLUME_KIND, VolumeClaim};
 use crate::runtime::storage::NfsExport;
 
-/// The kind of a class of volumes.
-pub const STORAGE_CLASS_KIND: &str = "StorageClass.storage.k8s.io";
 /// The note with the key of the claim that a volume is bound to, without [`NOTE_PREFIX`].
 const CLAIM_NOTE: &str = "claim";
 

@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 
 use skein_crdt_state::{ObjectState, Scalar};
+pub use skein_values::kind::PRIORITY_CLASS_KIND;
 
 use super::needs::PodNeeds;
 
-/// The kind of a PriorityClass.
-pub const PRIORITY_CLASS_KIND: &str = "PriorityClass.scheduling.k8s.io";
 /// The classes that every cluster has, with Kubernetes' values.
 const SYSTEM_CLASSES: [(&str, i64); 2] =
     [("system-cluster-critical", 2_000_000_000), ("system-node-critical", 2_000_001_000)];

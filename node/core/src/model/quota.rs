@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+pub use skein_values::kind::QUOTA_KIND;
+use skein_values::selector::lenient::Condition;
 
 use super::POD_KIND;
-use super::affinity::{Condition, list};
+use super::affinity::list;
 use super::needs::{EPHEMERAL_STORAGE, PodNeeds};
 use super::persistent_volume::VolumeRequest;
 use super::quantity::{Quantity, format_bytes};
 use super::volume_claim::{LOCAL_CLASS, VOLUME_CLAIM_KIND};
 use crate::network::service::SERVICE_KIND;
 
-/// The kind of a quota.
-pub const QUOTA_KIND: &str = "ResourceQuota";
 /// What every container must specify if a quota limits it.
 const MANDATORY: [(&str, &str); 4] =
     [("limits", "cpu"), ("limits", "memory"), ("requests", "cpu"), ("requests", "memory")];

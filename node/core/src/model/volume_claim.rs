@@ -5,14 +5,11 @@ use serde_json::Value;
 use skein_crdt_state::layout::NOTE_PREFIX;
 use skein_crdt_state::{ClusterId, Edit, Hlc, ObjectKey, ObjectState, Scalar};
 use skein_gossip::NodeId;
+pub use skein_values::kind::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 
 use super::owner::OwnerReference;
 use super::persistent_volume::{PersistentVolume, VolumeRequest};
 
-/// The kind of a claim.
-pub const VOLUME_CLAIM_KIND: &str = "PersistentVolumeClaim";
-/// The kind of what a claim is given.
-pub const VOLUME_KIND: &str = "PersistentVolume";
 /// The class of volumes that are folders of one machine.
 pub const LOCAL_CLASS: &str = "local";
 /// What that class is called where manifests come from that name one: by k3s, minikube and kind, Docker Desktop, and MicroK8s.

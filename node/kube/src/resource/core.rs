@@ -1,11 +1,13 @@
 //! The core group: namespaces, nodes, pods, and what they are given. Events live in `events`.
 
+use skein_values::kind;
+
 use super::{ALL_VERBS, NAMESPACED, Resource, STATUS, Subresource, SubresourceInfo};
 use crate::schema;
 
 /// Namespaces.
 pub static NAMESPACES: Resource = Resource {
-    stored_kind: "Namespace",
+    stored_kind: kind::NAMESPACE_KIND,
     group: "",
     version: "v1",
     plural: "namespaces",
@@ -22,7 +24,7 @@ pub static NAMESPACES: Resource = Resource {
 
 /// Nodes. They come by joining and go by leaving, so nobody creates or deletes them here.
 pub static NODES: Resource = Resource {
-    stored_kind: "Node",
+    stored_kind: kind::NODE_KIND,
     group: "",
     version: "v1",
     plural: "nodes",
@@ -38,7 +40,7 @@ pub static NODES: Resource = Resource {
 
 /// Pods.
 pub static PODS: Resource = Resource {
-    stored_kind: "Pod",
+    stored_kind: kind::POD_KIND,
     group: "",
     version: "v1",
     plural: "pods",
@@ -103,7 +105,7 @@ pub static CONFIG_MAPS: Resource = Resource {
 
 /// Services.
 pub static SERVICES: Resource = Resource {
-    stored_kind: "Service",
+    stored_kind: kind::SERVICE_KIND,
     group: "",
     version: "v1",
     plural: "services",
@@ -129,7 +131,7 @@ pub static SECRETS: Resource = Resource {
 
 /// Endpoints.
 pub static ENDPOINTS: Resource = Resource {
-    stored_kind: "Endpoints",
+    stored_kind: kind::ENDPOINTS_KIND,
     plural: "endpoints",
     singular: "endpoints",
     kind_name: "Endpoints",
@@ -140,7 +142,7 @@ pub static ENDPOINTS: Resource = Resource {
 
 /// Service accounts.
 pub static SERVICE_ACCOUNTS: Resource = Resource {
-    stored_kind: "ServiceAccount",
+    stored_kind: kind::ACCOUNT_KIND,
     plural: "serviceaccounts",
     singular: "serviceaccount",
     kind_name: "ServiceAccount",
@@ -157,7 +159,7 @@ pub static SERVICE_ACCOUNTS: Resource = Resource {
 
 /// Claims of volumes; they are stored only.
 pub static PERSISTENT_VOLUME_CLAIMS: Resource = Resource {
-    stored_kind: "PersistentVolumeClaim",
+    stored_kind: kind::VOLUME_CLAIM_KIND,
     plural: "persistentvolumeclaims",
     singular: "persistentvolumeclaim",
     kind_name: "PersistentVolumeClaim",
@@ -169,7 +171,7 @@ pub static PERSISTENT_VOLUME_CLAIMS: Resource = Resource {
 
 /// Quotas; they are stored only.
 pub static RESOURCE_QUOTAS: Resource = Resource {
-    stored_kind: "ResourceQuota",
+    stored_kind: kind::QUOTA_KIND,
     plural: "resourcequotas",
     singular: "resourcequota",
     kind_name: "ResourceQuota",

@@ -1,11 +1,13 @@
 //! Events, in both groups: what nodes report, and what clients tell.
 
+use skein_values::kind;
+
 use super::{ALL_VERBS, Resource};
 use crate::schema;
 
 /// Events, as the core group shows them.
 pub static EVENTS: Resource = Resource {
-    stored_kind: "Event",
+    stored_kind: kind::EVENT_KIND,
     group: "",
     version: "v1",
     plural: "events",
@@ -21,7 +23,7 @@ pub static EVENTS: Resource = Resource {
 
 /// The same events, as their own group shows them.
 pub static EVENTS_GROUP_EVENTS: Resource = Resource {
-    stored_kind: "Event",
+    stored_kind: kind::EVENT_KIND,
     group: "events.k8s.io",
     version: "v1",
     plural: "events",

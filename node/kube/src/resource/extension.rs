@@ -1,12 +1,14 @@
 //! What charts bring along for those who extend Kubernetes: volumes and their drivers, webhooks, servers of other groups. All of it is
 //! stored only.
 
+use skein_values::kind;
+
 use super::{CLUSTER, NAMESPACED, Resource, STATUS};
 use crate::schema::{extension, persistent};
 
 /// Volumes that outlive their pods.
 pub static PERSISTENT_VOLUMES: Resource = Resource {
-    stored_kind: "PersistentVolume",
+    stored_kind: kind::VOLUME_KIND,
     plural: "persistentvolumes",
     singular: "persistentvolume",
     kind_name: "PersistentVolume",

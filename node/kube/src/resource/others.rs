@@ -1,5 +1,7 @@
 //! What is stored for others to act on: disruption budgets, networking, roles, slices, Leases and classes.
 
+use skein_values::kind;
+
 use super::{CLUSTER, NAMESPACED, Resource, STATUS};
 use crate::schema;
 
@@ -11,7 +13,7 @@ pub static POD_DISRUPTION_BUDGETS_V1BETA1: Resource =
     Resource { version: "v1beta1", schema: &schema::policy::POD_DISRUPTION_BUDGET_V1BETA1, ..BUDGET_ROW };
 
 const BUDGET_ROW: Resource = Resource {
-    stored_kind: "PodDisruptionBudget.policy",
+    stored_kind: kind::BUDGET_KIND,
     group: "policy",
     plural: "poddisruptionbudgets",
     singular: "poddisruptionbudget",
@@ -24,7 +26,7 @@ const BUDGET_ROW: Resource = Resource {
 
 /// Slices of endpoints.
 pub static ENDPOINT_SLICES: Resource = Resource {
-    stored_kind: "EndpointSlice.discovery.k8s.io",
+    stored_kind: kind::SLICE_KIND,
     group: "discovery.k8s.io",
     plural: "endpointslices",
     singular: "endpointslice",
@@ -70,7 +72,7 @@ pub static INGRESS_CLASSES: Resource = Resource {
 
 /// Network policies; they are stored only.
 pub static NETWORK_POLICIES: Resource = Resource {
-    stored_kind: "NetworkPolicy.networking.k8s.io",
+    stored_kind: kind::POLICY_KIND,
     group: "networking.k8s.io",
     plural: "networkpolicies",
     singular: "networkpolicy",
@@ -126,7 +128,7 @@ pub static CLUSTER_ROLE_BINDINGS: Resource = Resource {
 
 /// Classes of volumes; they are stored only.
 pub static STORAGE_CLASSES: Resource = Resource {
-    stored_kind: "StorageClass.storage.k8s.io",
+    stored_kind: kind::STORAGE_CLASS_KIND,
     group: "storage.k8s.io",
     plural: "storageclasses",
     singular: "storageclass",
@@ -138,7 +140,7 @@ pub static STORAGE_CLASSES: Resource = Resource {
 
 /// Priorities by name; they are stored only.
 pub static PRIORITY_CLASSES: Resource = Resource {
-    stored_kind: "PriorityClass.scheduling.k8s.io",
+    stored_kind: kind::PRIORITY_CLASS_KIND,
     group: "scheduling.k8s.io",
     plural: "priorityclasses",
     singular: "priorityclass",

@@ -1,11 +1,13 @@
 //! Workloads: `apps`, `batch` and `autoscaling`.
 
+use skein_values::kind;
+
 use super::{ALL_VERBS, NAMESPACED, Resource, SCALE, STATUS};
 use crate::schema;
 
 /// Deployments.
 pub static DEPLOYMENTS: Resource = Resource {
-    stored_kind: "Deployment.apps",
+    stored_kind: kind::DEPLOYMENT_KIND,
     group: "apps",
     version: "v1",
     plural: "deployments",
@@ -21,7 +23,7 @@ pub static DEPLOYMENTS: Resource = Resource {
 
 /// ReplicaSets.
 pub static REPLICA_SETS: Resource = Resource {
-    stored_kind: "ReplicaSet.apps",
+    stored_kind: kind::REPLICA_SET_KIND,
     group: "apps",
     version: "v1",
     plural: "replicasets",
@@ -50,7 +52,7 @@ pub static REPLICATION_CONTROLLERS: Resource = Resource {
 
 /// StatefulSets; they are stored only.
 pub static STATEFUL_SETS: Resource = Resource {
-    stored_kind: "StatefulSet.apps",
+    stored_kind: kind::STATEFUL_SET_KIND,
     group: "apps",
     plural: "statefulsets",
     singular: "statefulset",
@@ -64,7 +66,7 @@ pub static STATEFUL_SETS: Resource = Resource {
 
 /// DaemonSets; they are stored only.
 pub static DAEMON_SETS: Resource = Resource {
-    stored_kind: "DaemonSet.apps",
+    stored_kind: kind::DAEMON_SET_KIND,
     group: "apps",
     plural: "daemonsets",
     singular: "daemonset",
@@ -78,7 +80,7 @@ pub static DAEMON_SETS: Resource = Resource {
 
 /// What workloads were at one time.
 pub static CONTROLLER_REVISIONS: Resource = Resource {
-    stored_kind: "ControllerRevision.apps",
+    stored_kind: kind::REVISION_KIND,
     group: "apps",
     plural: "controllerrevisions",
     singular: "controllerrevision",
@@ -89,7 +91,7 @@ pub static CONTROLLER_REVISIONS: Resource = Resource {
 
 /// Jobs; they are stored only.
 pub static JOBS: Resource = Resource {
-    stored_kind: "Job.batch",
+    stored_kind: kind::JOB_KIND,
     group: "batch",
     plural: "jobs",
     singular: "job",
@@ -104,7 +106,7 @@ pub static JOBS: Resource = Resource {
 pub static CRON_JOBS: Resource = CRON_JOB_ROW;
 
 const CRON_JOB_ROW: Resource = Resource {
-    stored_kind: "CronJob.batch",
+    stored_kind: kind::CRON_JOB_KIND,
     group: "batch",
     plural: "cronjobs",
     singular: "cronjob",
@@ -124,7 +126,7 @@ pub static CRON_JOBS_V1BETA1: Resource =
 pub static HORIZONTAL_POD_AUTOSCALERS: Resource = AUTOSCALER_ROW;
 
 const AUTOSCALER_ROW: Resource = Resource {
-    stored_kind: "HorizontalPodAutoscaler.autoscaling",
+    stored_kind: kind::AUTOSCALER_KIND,
     group: "autoscaling",
     version: "v2",
     plural: "horizontalpodautoscalers",

@@ -1,8 +1,10 @@
-//! Label selectors: which labels an object must have. The text form of queries, and the form that workloads hold.
+//! Label selectors from clients, as query strings or objects. Invalid ones are rejected; [`lenient`] reads stored ones.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+
+pub mod lenient;
 
 /// The most conditions of one selector.
 pub const MAX_CONDITIONS: usize = 256;
@@ -29,7 +31,7 @@ enum Test {
     Below(i64),
 }
 
-/// A text that is no selector.
+/// An invalid selector.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unable to parse requirement: {0}")]
 pub struct SelectorError(String);
@@ -85,7 +87,7 @@ impl LabelSelector {
         self.conditions.is_empty()
     }
 
-    /// Whether labels (a map of texts, or nothing) fulfil it.
+    /// Whether it matches these labels, a map of strings or null.
     #[must_use]
     pub fn matches(&self, labels: &Value) -> bool {
         self.conditions.iter().all(|condition| condition.holds(labels.get(&condition.key).and_then(Value::as_str)))

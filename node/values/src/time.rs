@@ -11,6 +11,12 @@ pub fn rfc3339(ms: u64) -> String {
     format!("{}Z", to_second(ms))
 }
 
+/// Like [`rfc3339`], but a time after the year 9999 is written as that year's last second.
+#[must_use]
+pub fn rfc3339_clamped(ms: u64) -> String {
+    rfc3339(ms.min(253_402_300_799_000))
+}
+
 /// A time as `2026-01-31T12:00:00.000000Z`.
 #[must_use]
 pub fn rfc3339_micro(ms: u64) -> String {

@@ -1,12 +1,9 @@
-//! Selectors by labels, as policies and workloads have them.
+//! Label selectors read from stored objects. Reading never fails, because a merge may produce an invalid selector.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-
-use super::affinity::Condition;
-use super::needs::text_map;
 
 /// Conditions on labels that must hold together. Without any it selects everything.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -16,12 +13,13 @@ pub struct LabelSelector {
 }
 
 impl LabelSelector {
-    /// Reads `matchLabels` and `matchExpressions`. A condition that makes no sense holds nowhere.
+    /// Reads `matchLabels` and `matchExpressions`. An invalid condition matches nothing.
     #[must_use]
     pub fn of(selector: &Value) -> Self {
         let conditions = selector["matchExpressions"].as_array().into_iter().flatten();
+        let labels = selector["matchLabels"].as_object().into_iter().flatten();
         LabelSelector {
-            labels: text_map(selector.get("matchLabels")),
+            labels: labels.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect(),
             conditions: conditions.map(Condition::of).collect(),
         }
     }
@@ -33,14 +31,51 @@ impl LabelSelector {
     }
 
     /// The same for labels that are looked up one by one.
-    pub(super) fn holds_by<'a>(&self, label: impl Fn(&str) -> Option<Cow<'a, str>>) -> bool {
+    pub fn holds_by<'a>(&self, label: impl Fn(&str) -> Option<Cow<'a, str>>) -> bool {
         self.labels.iter().all(|(key, value)| label(key).as_deref() == Some(value))
             && self.conditions.iter().all(|condition| condition.holds(label(&condition.key).as_deref()))
     }
 
     /// Whether it looks at a label.
-    pub(super) fn mentions(&self, key: &str) -> bool {
+    pub fn mentions(&self, key: &str) -> bool {
         self.labels.contains_key(key) || self.conditions.iter().any(|condition| condition.key == key)
+    }
+}
+
+/// A requirement on one label or field.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Condition {
+    /// The label or field to test.
+    pub key: String,
+    operator: String,
+    values: Vec<String>,
+}
+
+impl Condition {
+    /// Reads one entry of `matchExpressions` or `matchFields`.
+    #[must_use]
+    pub fn of(requirement: &Value) -> Self {
+        let text = |field: &str| requirement[field].as_str().unwrap_or_default().to_owned();
+        let values = requirement["values"].as_array().into_iter().flatten();
+        let values = values.filter_map(Value::as_str).map(str::to_owned).collect();
+        Condition { key: text("key"), operator: text("operator"), values }
+    }
+
+    /// Whether the key's value matches; `None` if the key is absent. An unknown operator matches nothing.
+    #[must_use]
+    pub fn holds(&self, value: Option<&str>) -> bool {
+        let among = |value: &str| self.values.iter().any(|known| known == value);
+        let number = |text: &str| text.parse::<i64>().ok();
+        let limit = || self.values.first().and_then(|limit| number(limit));
+        match self.operator.as_str() {
+            "In" => value.is_some_and(among),
+            "NotIn" => value.is_none_or(|value| !among(value)),
+            "Exists" => value.is_some(),
+            "DoesNotExist" => value.is_none(),
+            "Gt" => value.and_then(number).zip(limit()).is_some_and(|(value, limit)| value > limit),
+            "Lt" => value.and_then(number).zip(limit()).is_some_and(|(value, limit)| value < limit),
+            _ => false,
+        }
     }
 }
 

@@ -1,9 +1,11 @@
-//! Amounts as Kubernetes writes them (`500m`, `1.5`, `64Mi`, `1e3`), exactly, in one canonical form; and counts that
-//! may be percentages. What they are amounts of does not live here.
+//! Kubernetes quantities (`500m`, `1.5`, `64Mi`, `1e3`): signed, exact and with a canonical form, as the API needs
+//! them. Also counts that may be percentages. [`unsigned`] uses the same parser for resource accounting.
 
 use std::fmt;
 use std::ops::Add;
 use std::str::FromStr;
+
+pub mod unsigned;
 
 const NANO: i128 = 1_000_000_000;
 /// The longest text that is read.
@@ -26,7 +28,7 @@ enum Format {
     Exponent,
 }
 
-/// A text that is no amount.
+/// The string is not a quantity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("must be an amount such as 500m, 1.5, 64Mi or 1e3")]
 pub struct ParseQuantityError;
@@ -51,7 +53,7 @@ impl Quantity {
     }
 }
 
-/// Written as the first of both.
+/// The sum keeps the format of the left operand.
 impl Add for Quantity {
     type Output = Self;
 
@@ -124,25 +126,32 @@ fn parse(text: &str) -> Option<Quantity> {
         b'+' => (false, &text[1..]),
         _ => (false, text),
     };
-    let end = unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len());
-    let (number, suffix) = unsigned.split_at(end);
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
+    if unsigned.matches('.').count() > 1 {
         return None;
     }
-    let (format, factor, power) = scale_of(suffix)?;
-    // What is below a billionth of a billionth is not told apart.
-    let fraction = &fraction[..fraction.len().min(18)];
-    let mantissa: i128 = format!("{whole}{fraction}").parse().ok()?;
-    let power = power + 9 - i32::try_from(fraction.len()).ok()?;
-    let ten = 10_i128.checked_pow(power.unsigned_abs())?;
-    let scaled = mantissa.checked_mul(factor)?;
-    let nanos = if power >= 0 { scaled.checked_mul(ten)? } else { div_up(scaled, ten) };
+    let (magnitude, format) = parse_magnitude(unsigned, 9, i128::MAX.unsigned_abs())?;
+    let nanos = i128::try_from(magnitude).ok()?;
     Some(Quantity { nanos: if negative { -nanos } else { nanos }, format })
 }
 
+/// Parses an unsigned number and its suffix into units of 10^-`decimals`, rounded up. Fails on overflow, or if its
+/// digits times its binary factor exceed `limit`.
+fn parse_magnitude(text: &str, decimals: i32, limit: u128) -> Option<(u128, Format)> {
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    let (number, suffix) = text.split_at(end);
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let (format, factor, power) = scale_of(suffix)?;
+    // Anything after the 18th decimal place is ignored.
+    let fraction = &fraction[..fraction.len().min(18)];
+    let mantissa: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let power = power + decimals - i32::try_from(fraction.len()).ok()?;
+    let ten = 10_u128.checked_pow(power.unsigned_abs())?;
+    let scaled = mantissa.checked_mul(factor).filter(|scaled| *scaled <= limit)?;
+    Some((if power >= 0 { scaled.checked_mul(ten)? } else { scaled.div_ceil(ten) }, format))
+}
+
 /// A suffix as a format, a factor and a power of ten.
-fn scale_of(suffix: &str) -> Option<(Format, i128, i32)> {
+fn scale_of(suffix: &str) -> Option<(Format, u128, i32)> {
     if let Some((_, bits)) = BINARY.iter().find(|(name, _)| *name == suffix) {
         return Some((Format::Binary, 1 << bits, 0));
     }
@@ -157,12 +166,12 @@ fn div_up(a: i128, b: i128) -> i128 {
     a / b + i128::from(a % b > 0)
 }
 
-/// A count, or a share of one: what `maxSurge` and `maxUnavailable` hold.
+/// A count or a percentage, as in `maxSurge` and `maxUnavailable`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CountOrPercent {
-    /// So many.
+    /// An absolute count.
     Count(u32),
-    /// So many in a hundred.
+    /// A percentage.
     Percent(u32),
 }
 
@@ -196,7 +205,7 @@ impl CountOrPercent {
         }
     }
 
-    /// Whether it is nothing, whatever the total.
+    /// Whether it is zero for any total.
     #[must_use]
     pub fn is_zero(self) -> bool {
         matches!(self, CountOrPercent::Count(0) | CountOrPercent::Percent(0))

@@ -1,4 +1,5 @@
-//! Kubernetes' quantities: `500m`, `1.5`, `64Mi`, `1e3`. What they are quantities of does not live here.
+//! Quantities for resource accounting, in thousandths. Unlike the API's, they take no sign and may be surrounded by
+//! whitespace.
 
 use std::str::FromStr;
 
@@ -35,7 +36,7 @@ pub fn format_bytes(bytes: u128) -> String {
     exact.unwrap_or_else(|| bytes.to_string())
 }
 
-/// A text that is no quantity, or a negative one.
+/// The string is not a quantity, or has a sign.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{0}\" is not a quantity (expected a number such as 500m, 1.5 or 64Mi)")]
 pub struct ParseQuantityError(pub String);
@@ -61,40 +62,7 @@ impl<'de> Deserialize<'de> for Quantity {
 }
 
 fn parse(text: &str) -> Option<u128> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, suffix) = text.split_at(digits);
-    let (scale, power_of_ten) = scale_of(suffix)?;
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    // More than 18 digits after the point are below what any quantity tells apart.
-    let fraction: String = fraction.chars().take(18).collect();
-    let mantissa: u128 = format!("{whole}{fraction}").parse().ok()?;
-    let power = power_of_ten + 3 - i32::try_from(fraction.len()).ok()?;
-    let scaled = mantissa.checked_mul(scale)?;
-    let ten = 10_u128.checked_pow(power.unsigned_abs())?;
-    if power >= 0 { scaled.checked_mul(ten) } else { Some(scaled.div_ceil(ten)) }
-}
-
-/// A suffix as a factor and a power of ten.
-fn scale_of(suffix: &str) -> Option<(u128, i32)> {
-    Some(match suffix {
-        "" => (1, 0),
-        "n" => (1, -9),
-        "u" => (1, -6),
-        "m" => (1, -3),
-        "k" => (1, 3),
-        "M" => (1, 6),
-        "G" => (1, 9),
-        "T" => (1, 12),
-        "P" => (1, 15),
-        "E" => (1, 18),
-        "Ki" => (1 << 10, 0),
-        "Mi" => (1 << 20, 0),
-        "Gi" => (1 << 30, 0),
-        "Ti" => (1 << 40, 0),
-        "Pi" => (1 << 50, 0),
-        "Ei" => (1 << 60, 0),
-        other => (1, other.strip_prefix(['e', 'E'])?.parse().ok().filter(|power| (-18..=18).contains(power))?),
-    })
+    super::parse_magnitude(text, 3, u128::MAX).map(|(thousandths, _)| thousandths)
 }
 
 #[cfg(test)]
