@@ -8,14 +8,12 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use serde_json::Value;
+pub use skein_values::kind::POLICY_KIND;
 
 use super::endpoints::{Endpoints, NameIn, PodFacts};
 use super::plan::{Allowed, Block, Name, Peers, Policy, PortRange, Protocol};
 use super::service::{list, number, protocol};
 use crate::model::selector::LabelSelector;
-
-/// The kind of a network policy.
-pub const POLICY_KIND: &str = "NetworkPolicy.networking.k8s.io";
 
 /// Pods that somebody selects.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use serde_json::Value;
+pub use skein_values::kind::SERVICE_KIND;
 
 use super::plan::{Protocol, Reach};
 use crate::model::needs::text_map;
 
-/// The kind of a Service.
-pub const SERVICE_KIND: &str = "Service";
 /// The annotation with further names of a Service in its namespace, parted by commas. They may hold what Kubernetes takes for no
 /// name, such as `_`.
 const NAMES: &str = "skein.dev/names";

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 use skein_crdt_state::{ClusterId, Kind, ObjectKey};
+pub(super) use skein_values::kind::{ENDPOINTS_KIND, SLICE_KIND};
 
 use super::facts::POD_KIND;
 use super::metadata::api_names;
@@ -14,10 +15,6 @@ use crate::network::address::API_SERVICE;
 use crate::network::endpoints::{Endpoint, Endpoints, NameIn};
 use crate::network::service::{SERVICE_KIND, ServiceSpec, ServiceType, protocol_name};
 
-/// The kind that has all in one object.
-pub(super) const ENDPOINTS_KIND: &str = "Endpoints";
-/// The kind that has some.
-pub(super) const SLICE_KIND: &str = "EndpointSlice.discovery.k8s.io";
 /// The label that says whose slice it is.
 pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// The most addresses that the one object has, as in Kubernetes.

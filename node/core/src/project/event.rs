@@ -4,13 +4,12 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use skein_crdt_state::Kind;
 use skein_gossip::NodeId;
+pub(super) use skein_values::kind::EVENT_KIND;
 
 use super::ApiRef;
 use super::metadata::{api_names, time};
 use crate::status::Event;
 
-/// The kind of an event.
-pub(super) const EVENT_KIND: &str = "Event";
 /// The leaf with the name that an event is shown by which a client told: it is stored by another one.
 pub const SHOWN_NAME_LEAF: &str = "$name";
 /// Where events about objects without a namespace are shown.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use skein_crdt_state::{Hlc, Kind, NameKey, ObjectKey, ObjectState, Scalar, StoreChange, WriteId};
 use skein_gossip::NodeId;
+pub(super) use skein_values::kind::POD_KIND;
 
 use super::autoscaling::Autoscaling;
 use super::budgets::Budgets;
@@ -34,8 +35,6 @@ use crate::status::{Claim, Events, NodeStatus, PodStatus, STORAGE, storage_of};
 
 /// What a Node object's `spec.providerID` starts with; the node's id follows.
 const PROVIDER_PREFIX: &str = "skein://";
-/// The kind of a pod that nothing owns.
-pub(super) const POD_KIND: &str = "Pod";
 
 #[derive(Debug, Default)]
 pub(super) struct Facts {

@@ -4,6 +4,7 @@
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use skein_crdt_state::{ClusterId, Hlc, Kind, Leaf, ObjectKey, ObjectState, Scalar, Store};
+pub use skein_values::time::rfc3339_clamped as rfc3339;
 
 /// Says which values of an object no peer that is here can give.
 const MISSING_ANNOTATION: &str = "skein.dev/missing-values";
@@ -92,26 +93,6 @@ pub(crate) fn controller(owner: &ObjectKey, cluster: &ClusterId) -> Value {
 /// A moment as Kubernetes writes it, in whole seconds; `null` for zero, which says "never".
 pub(crate) fn time(ms: u64) -> Value {
     if ms == 0 { Value::Null } else { Value::String(rfc3339(ms)) }
-}
-
-/// RFC 3339 in UTC. A year past 9999 is written as the last moment of it.
-pub fn rfc3339(ms: u64) -> String {
-    let seconds = (ms / 1000).min(253_402_300_799);
-    let (days, of_day) = (seconds / 86_400, seconds % 86_400);
-    let (year, month, day) = civil(days);
-    format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z", of_day / 3600, of_day / 60 % 60, of_day % 60)
-}
-
-/// Year, month and day so many days after 1970-01-01, counted in years that begin with March so that the leap day is last.
-fn civil(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted = (5 * day_of_year + 2) / 153;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    (year, month, day_of_year - (153 * shifted + 2) / 5 + 1)
 }
 
 /// The stamp of a value whose newest contribution is from `newest_ms`.

@@ -3,14 +3,12 @@
 use serde_json::{Map, Value, json};
 use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState};
 use skein_gossip::NodeId;
+pub(super) use skein_values::kind::NODE_KIND;
 
 use super::metadata::{self, time};
 use crate::model::needs::EPHEMERAL_STORAGE;
 use crate::runtime::Capacity;
 use crate::status::NodeStatus;
-
-/// The kind of a node's object.
-pub(super) const NODE_KIND: &str = "Node";
 
 /// What is known of one node.
 pub(super) struct About<'a> {
