@@ -1,6 +1,6 @@
-//! The container runtimes as the daemon sees them: one handle that takes [`RuntimeAction`]s, sends [`RuntimeEvent`]s and
-//! reads logs. Which engine carries an action out is decided here once, at the start; how it does so lives in
-//! `docker` and `process`. What should run is decided elsewhere, by the agent in skein-core.
+//! The daemon's interface to the container runtimes: one handle that takes [`RuntimeAction`]s, emits [`RuntimeEvent`]s
+//! and reads logs. The engine, `docker` or `process`, is chosen once at startup. The agent in skein-core decides what
+//! should run.
 
 mod attached;
 mod boot;
@@ -85,7 +85,7 @@ pub struct ShimCommand {
     pub args: Vec<String>,
 }
 
-/// What a runtime needs to know. Nothing of it changes while the daemon runs.
+/// The runtime's configuration, fixed while the daemon runs.
 #[derive(Debug, Clone)]
 pub struct RuntimeConfig {
     /// Which runtime.
@@ -104,9 +104,9 @@ pub struct RuntimeConfig {
     pub max_pods: u32,
     /// When a log file of the `process` runtime is rotated, in bytes. Three files are kept.
     pub log_max_bytes: u64,
-    /// Who signs the tokens that pods are given; `None`: nobody, and what needs one is not laid out.
+    /// Signs pods' tokens. With `None`, volumes that need one are not set up.
     pub tokens: Option<Arc<dyn TokenSigner>>,
-    /// Who links pods that have a network of their own with the others; `None`: nobody, and none has one.
+    /// Receives requests to attach pods to the pod network. `None`: there is no pod network.
     pub links: Option<mpsc::Sender<LinkRequest>>,
 }
 
@@ -130,8 +130,8 @@ impl RuntimeConfig {
     }
 }
 
-/// Why a runtime could not be started at all. An engine that is merely away is no error: it is reported as capacity
-/// that is not ready, and looked for again.
+/// Why a runtime could not be started at all. An engine that is down is no error: it is reported as capacity that is
+/// not ready, and retried.
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeError {
     /// The engine's address makes no sense.
@@ -165,8 +165,8 @@ enum Backend {
     Process(Arc<ProcessEngine>),
 }
 
-/// Starts the runtime that `config` asks for. Everything it has to say goes to `events`; a receiver that does not keep
-/// up slows the runtime down, a dropped one silences it.
+/// Starts the runtime that `config` asks for. All events go to `events`; a receiver that does not keep up slows the
+/// runtime down, a dropped one silences it.
 pub async fn start(config: RuntimeConfig, events: mpsc::Sender<RuntimeEvent>) -> Result<RuntimeHandle, RuntimeError> {
     let (use_docker, why) = match config.kind {
         RuntimeKind::Docker => (true, String::new()),
@@ -236,7 +236,7 @@ impl RuntimeHandle {
         }
     }
 
-    /// The ports of this host that the runtime leads to containers, be they ours or not.
+    /// The host ports that the runtime publishes, for any container, ours or not.
     ///
     /// # Errors
     /// When the engine does not answer; the text is for a person.
@@ -327,7 +327,7 @@ impl RuntimeHandle {
     pub async fn shutdown(&self) {
         self.stop.cancel();
         self.tasks.close();
-        // Whoever is still at it after that is left behind; the next start adopts what it has begun.
+        // Unfinished tasks are abandoned; the next run adopts their work.
         let _ = timeout(Duration::from_secs(2), self.tasks.wait()).await;
     }
 }

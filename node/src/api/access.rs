@@ -1,4 +1,4 @@
-//! Who asks, and whether they may: the caller of a request, what its route asks for, and the decision. The rules are
+//! Authentication and authorization: a request's caller, the action its route needs, and the decision. The rules are
 //! Kubernetes' and live in `skein-kube`.
 
 use axum::http::Method;
@@ -19,30 +19,30 @@ pub mod known;
 pub mod pod_account;
 pub mod tokens;
 
-/// Who asks, as what follows takes them, and who they are besides if they act as somebody else.
+/// The effective user of a request, and the impersonator if there is one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// Whose rights count.
+    /// The user whose permissions apply.
     pub user: User,
-    /// Who acts as that user.
+    /// The impersonator.
     pub by: Option<User>,
 }
 
 impl Caller {
-    /// Somebody who is themselves.
+    /// A caller without impersonation.
     #[must_use]
     pub fn of(user: User) -> Self {
         Caller { user, by: None }
     }
 
-    /// Who they are themselves.
+    /// The authenticated user, ignoring impersonation.
     #[must_use]
     pub fn own(&self) -> &User {
         self.by.as_ref().unwrap_or(&self.user)
     }
 }
 
-/// Refuses what somebody may not do.
+/// Authorizes an action for a user.
 ///
 /// # Errors
 /// 403 in the words of a real server.
@@ -72,7 +72,7 @@ pub async fn permit_route(shell: &Shell, asked: &Asked<'_>, route: &Route) -> Re
     }
     let action = action_of(asked, route);
     permit(shell, user, &action).await?;
-    // A WebSocket cannot be opened by a POST. Who opens one to run a command must be allowed to run it.
+    // A WebSocket cannot be opened by a POST. A user who opens one to run a command must be allowed to run it.
     match (route, action) {
         (
             Route::Object { part: Some(Subresource::Exec | Subresource::Attach | Subresource::PortForward), .. },
@@ -85,7 +85,7 @@ pub async fn permit_route(shell: &Shell, asked: &Asked<'_>, route: &Route) -> Re
     }
 }
 
-/// What a request asks for.
+/// The RBAC action of a request.
 #[must_use]
 pub fn action_of<'a>(asked: &'a Asked<'_>, route: &'a Route) -> Action<'a> {
     let method = &asked.call.method;
@@ -111,7 +111,7 @@ pub fn action_of<'a>(asked: &'a Asked<'_>, route: &'a Route) -> Action<'a> {
                 "delete" => ("deletecollection", ""),
                 other => (other, ""),
             };
-            // What is selected by name is listed where the path says, also of namespaces: no role within one allows that.
+            // A list by name is authorized in the path's scope. This includes namespaces, so no namespaced role allows listing them.
             on(resource, verb, namespace.as_deref().unwrap_or_default(), name, None)
         }
         Route::Object { resource, namespace, name, part } => {
@@ -120,7 +120,7 @@ pub fn action_of<'a>(asked: &'a Asked<'_>, route: &'a Route) -> Action<'a> {
     }
 }
 
-/// What a request for a path asks for that is no resource's.
+/// The RBAC action for a non-resource URL.
 #[must_use]
 pub fn path_action<'a>(method: &Method, path: &'a str) -> Action<'a> {
     let verb = match *method {
@@ -131,7 +131,7 @@ pub fn path_action<'a>(method: &Method, path: &'a str) -> Action<'a> {
         Method::PATCH => "patch",
         Method::DELETE => "delete",
         Method::OPTIONS => "options",
-        // Only who may do everything may do this.
+        // Only a wildcard rule matches this.
         _ => "",
     };
     Action::Path { verb, path: if path.is_empty() { "/" } else { path } }
@@ -146,7 +146,7 @@ pub fn on_object<'a>(
     name: &'a str,
     part: Option<Subresource>,
 ) -> Action<'a> {
-    // A namespace is in itself, so that who has a role in it may be allowed to see it.
+    // A namespace counts as inside itself, so that a role in it can grant reading it.
     let namespace = if *resource == resource::NAMESPACES { name } else { namespace };
     on(resource, verb, namespace, name, part)
 }
@@ -182,13 +182,13 @@ fn verb_of(method: &Method) -> &'static str {
     }
 }
 
-/// The one object that a list or a watch is about, as its field selector says: the very one that then selects. One that cannot
-/// be read names nothing, and is refused once the caller may list everything.
+/// The object name in the field selector of a list or watch; the same parsed selector later filters. An invalid
+/// selector yields no name, and is rejected once the caller is authorized to list everything.
 fn selected_name<'a>(asked: &'a Asked<'_>) -> &'a str {
     asked.fields.as_ref().ok().and_then(FieldSelector::name).unwrap_or_default()
 }
 
-/// The list of kinds of users' own, which is a document here and a resource to clients.
+/// The list of CustomResourceDefinitions: a static document here, a resource to clients.
 fn definitions_of(path: &str) -> Option<&'static str> {
     let group = "apiextensions.k8s.io";
     path.strip_prefix("/apis/")?.strip_prefix(group)?.ends_with("/customresourcedefinitions").then_some(group)

@@ -1,5 +1,5 @@
-//! skein's own verbs below `/skein/v1/`: what the command line asks of its daemon. Those that give out secrets or end the
-//! node's membership exist on the Unix socket alone.
+//! The admin endpoints under `/skein/v1/`, used by the CLI. Those that return secrets or end the node's membership are
+//! served only on the Unix socket.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,19 +17,19 @@ use super::query::Query;
 use super::shell::{Call, Origin, Shell, now_ms};
 use super::{access, users, why_way};
 
-/// How often a join token may be used when nothing is said, and at most.
+/// The default and maximum number of uses of a join token.
 const DEFAULT_USES: u32 = 1;
 const MAX_USES: u32 = 10_000;
-/// How long a join token is valid when nothing is said, and at most, in seconds.
+/// A join token's default and maximum lifetime, in seconds.
 const DEFAULT_TTL_SECONDS: u64 = 3600;
 const MAX_TTL_SECONDS: u64 = 365 * 24 * 3600;
-/// How long what was issued before a rotation counts when nothing is said, and at most, in seconds.
+/// The default and maximum grace period for credentials issued before a rotation, in seconds.
 const DEFAULT_GRACE_SECONDS: u64 = 24 * 3600;
 const MAX_GRACE_SECONDS: u64 = 365 * 24 * 3600;
 
-/// The most that may come with one code.
+/// The maximum number of uses of one invitation code.
 const MAX_INVITED: u32 = 64;
-/// How long an invitation counts at most, in seconds: whoever is invited is there.
+/// An invitation's maximum lifetime, in seconds. The invitee is expected to be present.
 const MAX_INVITATION_SECONDS: u64 = 24 * 3600;
 
 #[derive(Deserialize)]
@@ -51,7 +51,7 @@ struct RevokeTokenRequest {
 #[serde(deny_unknown_fields)]
 struct RemoveRequest {
     peer: String,
-    /// How long what was issued before counts still.
+    /// How long earlier credentials stay valid.
     #[serde(default)]
     grace_seconds: u64,
     /// Whether the keys stay as they are, which the removed node knows.
@@ -143,7 +143,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     }
 }
 
-/// What is asked of a token, or of an invitation, within these limits.
+/// Parses the options of a token or invitation and checks them against these limits.
 async fn token_ask(shell: &Arc<Shell>, call: &Call, max_uses: u32, max_seconds: u64) -> Result<TokenAsk, Status> {
     let body: &[u8] = if call.body.is_empty() { b"{}" } else { &call.body };
     let request: TokenRequest = serde_json::from_slice(body).map_err(|error| {
@@ -191,14 +191,14 @@ async fn remove(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
         .map_err(|error| Status::bad_request(format!("a removal needs {{\"peer\": NAME or ID}}: {error}")))?;
     let grace = grace(request.grace_seconds)?;
     let shell = shell.clone();
-    // Whoever hangs up ends the request. What is begun here does not end with it: between a removal and its rotation the removed
-    // node knows the keys that are in force.
+    // Spawned, so that a client disconnect cannot cancel it: until the rotation, the removed node knows the current
+    // keys.
     let both = tokio::spawn(async move { remove_and_rotate(&shell, request, grace).await });
     both.await.unwrap_or_else(|error| Err(Status::new(500, "InternalError", error.to_string())))
 }
 
-/// Removes a node and changes the keys that it knew. Of one that was removed already, by a request that was cut short, the keys are
-/// changed if nobody has done it.
+/// Removes a node and rotates the keys. If an interrupted request already removed it, rotates unless that was done
+/// since.
 async fn remove_and_rotate(shell: &Shell, request: RemoveRequest, grace: Duration) -> Result<Answer, Status> {
     let mut removed = shell.backend.remove(request.peer).await?;
     if removed.again && (request.keep_keys || !removed.knows_keys) {
@@ -207,7 +207,7 @@ async fn remove_and_rotate(shell: &Shell, request: RemoveRequest, grace: Duratio
     }
     let rotated = if request.keep_keys { None } else { Some(shell.backend.rotate(grace).await) };
     let rotated = rotated.transpose().unwrap_or_else(|error| {
-        // The node is removed; that it knows the keys still must not go under.
+        // The removal succeeded, so the caller must learn that the node still knows the keys.
         removed
             .warnings
             .push(format!("the removed node still knows the cluster's keys: {error}; run skein rotate --grace 0s"));

@@ -1,4 +1,4 @@
-//! Answers: objects, lists, texts and failures as HTTP responses. Which answer is right is decided by the routes.
+//! Builds HTTP responses from objects, lists, text and errors. The routes choose the response.
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -48,7 +48,7 @@ impl From<Stopped> for Status {
     }
 }
 
-/// A write that was not taken, in Kubernetes' words.
+/// Converts a rejected write to a Kubernetes Status.
 #[must_use]
 pub fn refused(resource: &Resource, name: &str, error: &WriteError) -> Status {
     let message = error.to_string();
@@ -69,7 +69,7 @@ pub fn refused(resource: &Resource, name: &str, error: &WriteError) -> Status {
 /// A JSON answer. It ends with a line, as Kubernetes' do.
 #[must_use]
 pub fn json_answer(code: StatusCode, value: &impl Serialize) -> Answer {
-    // Serialising into memory fails only for maps whose keys are no texts, which no answer has.
+    // Serialising into memory fails only for maps whose keys are not strings, which no answer has.
     let mut bytes = serde_json::to_vec(value).unwrap_or_default();
     bytes.push(b'\n');
     bytes_answer(code, "application/json", bytes)

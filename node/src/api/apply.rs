@@ -1,5 +1,5 @@
-//! Server-side apply: what a tool applies is laid onto what is there, and written together with the note of what it owns.
-//! The rules are Kubernetes' and live in `skein-kube`.
+//! Server-side apply: merges the applied configuration into the live object and writes it with the manager's field
+//! ownership. The rules are Kubernetes' and live in `skein-kube`.
 
 use std::sync::Arc;
 
@@ -19,9 +19,7 @@ use super::write::{self, Change, RACES_LIMIT};
 
 /// Answers an apply.
 ///
-/// # Errors
-/// When it cannot be read, the result is not valid, others own what it has other values for, or somebody else was always
-/// faster.
+/// # Errors When the body or the result is invalid, other managers own conflicting fields, or every retry lost a race.
 pub async fn apply(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
     let options = ApplyOptions::of_query(asked.query.iter())?;
     let (namespace, name) = (&*target.object.namespace, target.name());
@@ -59,7 +57,7 @@ pub async fn apply_read(
     Err(Status::conflict(target.resource, target.name()))
 }
 
-/// A write that is worked out.
+/// A computed write.
 struct Step {
     /// What it replaces. `None`: it creates.
     current: Option<Rendered>,
@@ -71,7 +69,7 @@ impl Step {
     async fn carry_out(self, shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
         let Step { current, prepared, change } = self;
         let Some(current) = current else {
-            // Who may change what is there may not for that reason make what is not.
+            // Permission to patch does not imply permission to create.
             let namespace = &target.object.namespace;
             let creates = access::on_object(target.resource, "create", namespace, target.name(), None);
             access::permit(shell, &asked.call.caller.user, &creates).await?;
@@ -102,7 +100,7 @@ fn update(
     let owners = owners::owners(resource, &authored);
     let prepared = onto(resource, &current.value, applied, &owners, options)?;
     let mut notes = owners::note_applied(resource, &authored, &owners, &options.manager, &applied.fields)?;
-    // Who owns what holds for what was read.
+    // Field ownership was computed for the version that was read.
     let if_heads = Some(current.heads.clone());
     notes.extend(owners::confirmations(resource, &authored, &applied.fields));
     let change = Change { if_heads, notes, operation: Operation::Apply };

@@ -1,9 +1,9 @@
-//! The audit log: who asked for what, from where, and what came of it; one line of JSON for each request, in the form of
-//! Kubernetes' audit events of level Metadata. Bodies, queries and credentials are never in it. What a line says is in `entry`.
+//! The audit log: one JSON line per request, as a Kubernetes audit event of level Metadata. It never contains bodies,
+//! queries or credentials. `entry` defines the fields.
 //!
-//! A thread of its own writes. A request waits for no disk: what finds the queue full is dropped, counted, and the log says
-//! how many are missing. Health checks are not written down. Whoever does not show who they are is written down once a minute
-//! for each address, and so often in all: what strangers can do as often as they like must not push out what others did.
+//! A dedicated thread writes, so requests never wait for the disk. When the queue is full, entries are dropped and the
+//! log records how many. Health checks are skipped. Unauthenticated requests are logged once a minute per address, up
+//! to a global limit, so that they cannot push out other entries.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write as _};
@@ -32,13 +32,13 @@ pub const AUDIT_FILE: &str = "audit.log";
 pub const FILE_BYTES_LIMIT: u64 = 16 << 20;
 /// How many files there are, with the one that is written to.
 pub const FILES_LIMIT: u32 = 4;
-/// How many requests of those who do not show who they are, are written down in a minute. Whoever has many addresses would fill the
-/// log otherwise.
+/// The maximum number of unauthenticated requests logged per minute. A client with many addresses could otherwise fill
+/// the log.
 const STRANGERS_LIMIT: u32 = 10;
 /// How many requests may wait to be written down.
 const QUEUE_LIMIT: usize = 4096;
 
-/// Where requests are written down.
+/// A handle to the audit log.
 #[derive(Debug)]
 pub struct Audit {
     queue: SyncSender<Entry>,
@@ -47,15 +47,15 @@ pub struct Audit {
     strangers: Mutex<Strangers>,
 }
 
-/// Of whom that did not show who they are something was written down lately.
+/// The rate limiter for logging unauthenticated requests.
 #[derive(Debug)]
 struct Strangers {
     started: Instant,
     once: Once<IpAddr>,
-    /// The minute that is counted in, and what was written down in it.
+    /// The current minute, and the entries logged in it.
     minute: u64,
     written: u32,
-    /// What was not, since too much was.
+    /// The number of suppressed entries.
     unsaid: u64,
 }
 
@@ -66,7 +66,7 @@ impl Default for Strangers {
 }
 
 impl Strangers {
-    /// Whether a request from an address is to be written down, and how many were not since the last one that was.
+    /// Whether to log a request from this address; if so, how many were suppressed since the last entry.
     fn say(&mut self, elapsed: Duration, address: IpAddr) -> Option<u64> {
         let minute = elapsed.as_secs() / 60;
         if minute != self.minute {
@@ -102,7 +102,7 @@ impl Audit {
         Audit { queue, dropped, metrics, strangers: Mutex::default() }
     }
 
-    /// Has a request written down, if there is room and if it is one of those that are. Never waits.
+    /// Queues an entry, unless it is filtered out or the queue is full. Never blocks.
     pub fn write(&self, entry: Entry) {
         if entry.is_about_health() {
             return;
@@ -132,7 +132,7 @@ fn write_all(mut log: Log, entries: &Receiver<Entry>, dropped: &AtomicU64, metri
             Ok(entry) => entry,
             Err(TryRecvError::Disconnected) => return log.flush(),
             Err(TryRecvError::Empty) => {
-                // Whoever looks at the log sees all that there is once nothing more comes.
+                // Flush when idle, so that readers see every entry.
                 log.flush();
                 match entries.recv() {
                     Ok(entry) => entry,

@@ -1,4 +1,4 @@
-//! What the API needs of the node behind it, as one trait, so that every route can be tested without a cluster.
+//! The API's interface to the node: one trait, so that every route can be tested without a cluster.
 //!
 //! How requests become these calls does not live here; the daemon implements [`Backend`] over its core, its network and
 //! its runtime.
@@ -31,7 +31,7 @@ pub use crate::usage::{ContainerUsage, NodeUsage, Used};
 #[error("this node is stopping; ask another peer")]
 pub struct Stopped;
 
-/// A verb of skein's own that failed; the text is for the person who asked.
+/// An admin command failed. The message is for the user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct AdminError(pub String);
@@ -45,18 +45,18 @@ pub struct Removal {
     pub again: bool,
     /// Whether it knows the keys that are in force: nobody has changed them since it was removed.
     pub knows_keys: bool,
-    /// What whoever asked should know, such as that only one disk holds it yet.
+    /// Warnings for the user, such as that only one disk holds the change so far.
     pub warnings: Vec<String>,
 }
 
 /// A rotation of the cluster's keys that was made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotated {
-    /// What names the new set of keys.
+    /// The id of the new epoch.
     pub epoch: String,
-    /// When what was issued before counts no more, in milliseconds since the Unix epoch.
+    /// When earlier credentials expire, in milliseconds since the Unix epoch.
     pub lapse_ms: u64,
-    /// What whoever asked should know, such as that only one disk holds it yet.
+    /// Warnings for the user, such as that only one disk holds the change so far.
     pub warnings: Vec<String>,
 }
 
@@ -69,8 +69,8 @@ pub struct PeerInfo {
     pub id: String,
     /// The address that it is reached at; empty when none is known.
     pub address: String,
-    /// `alive`, `down`, `left`, `removed`, `unvouched`, or `refused`: this node does not hear it for a while, since it broke
-    /// rules of the protocol again and again.
+    /// `alive`, `down`, `left`, `removed`, `unvouched`, or `refused`: temporarily ignored after repeated protocol
+    /// violations.
     pub state: String,
     /// Whether it leads now.
     pub leader: bool,
@@ -80,12 +80,12 @@ pub struct PeerInfo {
     pub role: String,
 }
 
-/// What is asked of a token or an invitation.
+/// Options for a new token or invitation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenAsk {
     /// How often it may be used.
     pub uses: u32,
-    /// How long it counts.
+    /// Its lifetime.
     pub ttl: Duration,
     /// What it is for.
     pub role: TokenRole,
@@ -104,7 +104,7 @@ pub struct TokenInfo {
     pub used: i64,
     /// How often it may be used.
     pub uses: i64,
-    /// For how long it still counts, in seconds; less than 0: it is over since then.
+    /// Seconds until it expires; negative once it has.
     pub seconds_left: i64,
 }
 
@@ -131,7 +131,7 @@ pub struct LogRequest {
     pub uid: String,
     /// The container's name.
     pub container: String,
-    /// Which start of it, from 0.
+    /// The container's attempt number, from 0.
     pub attempt: u32,
     /// Go on until the container ends.
     pub follow: bool,
@@ -157,7 +157,7 @@ pub trait Duplex: AsyncRead + AsyncWrite + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Send> Duplex for T {}
 
-/// Why a log cannot be had; the text is for the person who asked.
+/// Why a log is unavailable. The message is for the user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
     /// There is no such container, or no such start of it.
@@ -174,7 +174,7 @@ pub trait LogSource: Send + Sync + 'static {
     fn open(&self, request: LogRequest) -> BoxFuture<'_, Result<LogStream, LogError>>;
 }
 
-/// Says what this node uses.
+/// Reports this node's resource usage.
 pub trait UsageSource: Send + Sync + 'static {
     /// What it and its containers use now. It may take a second or two.
     fn usage(&self) -> BoxFuture<'_, NodeUsage>;
@@ -195,7 +195,7 @@ pub trait Backend: LogSource + UsageSource {
     /// All objects of a kind, in one namespace or in all, in the order of namespace and name.
     fn list(&self, kind: Kind, namespace: Option<Arc<str>>) -> BoxFuture<'_, Result<Vec<Arc<Rendered>>, Stopped>>;
 
-    /// Those of a kind of which a field below this path was set to different values apart, and nobody has settled it.
+    /// Objects of a kind with an unresolved conflict in a field below this path.
     fn contested(&self, kind: Kind, below: &'static str) -> BoxFuture<'_, Result<Vec<ApiRef>, Stopped>>;
 
     /// The leaves' edits that lead from one form of a stored object to another. Both are what clients may set: neither
@@ -237,13 +237,13 @@ pub trait Backend: LogSource + UsageSource {
     /// All tokens, those that are over included.
     fn tokens(&self) -> BoxFuture<'_, Result<Vec<TokenInfo>, AdminError>>;
 
-    /// Lets a token let nobody in any more, by its id or the beginning of it; its whole id.
+    /// Revokes a token by id or id prefix. Returns the full id.
     fn revoke_token(&self, id: String) -> BoxFuture<'_, Result<String, AdminError>>;
 
-    /// Invites somebody with a code: the code, which this node alone knows.
+    /// Creates an invitation and returns its code, which only this node knows.
     fn invite(&self, ask: TokenAsk) -> BoxFuture<'_, Result<String, AdminError>>;
 
-    /// How an invitation of this node's stands, by its number; nothing of one that is forgotten.
+    /// The status of this node's invitation with that number; `None` once it is forgotten.
     fn invitation(&self, number: u8) -> BoxFuture<'_, Result<Option<Standing>, AdminError>>;
 
     /// All members, those that left included.
@@ -258,8 +258,8 @@ pub trait Backend: LogSource + UsageSource {
     /// Removes a member for good, by its name or its id. One that was removed already stays so.
     fn remove(&self, peer: String) -> BoxFuture<'_, Result<Removal, AdminError>>;
 
-    /// Makes new keys for the cluster: its authority, its tokens' key, the administrator's token, the key of its data. What
-    /// was issued before counts for as long as the grace.
+    /// Makes new keys for the cluster: its authority, its tokens' key, the administrator's token, the key of its data.
+    /// Earlier credentials stay valid for the grace period.
     fn rotate(&self, grace: Duration) -> BoxFuture<'_, Result<Rotated, AdminError>>;
 
     /// Why an object is as it is, line by line: a pod by its name, anything else as `KIND/NAME`.
@@ -268,11 +268,11 @@ pub trait Backend: LogSource + UsageSource {
     /// The hash of everything that is replicated, in hexadecimal.
     fn state_hash(&self) -> BoxFuture<'_, Result<String, AdminError>>;
 
-    /// Brings the numbers up to date that are counted behind the API: who is alive, who leads, what the network did.
+    /// Refreshes the metrics that come from the node: membership, leadership and network.
     fn measure<'a>(&'a self, metrics: &'a Metrics) -> BoxFuture<'a, ()>;
 
-    /// Whether this node knows its cluster: not one whose disk was lost, before it has heard of it again. What it would show is empty,
-    /// which a client would take for everything being deleted.
+    /// Whether this node has the cluster state: false from a disk loss until the resync. Clients would mistake empty
+    /// lists for deletions.
     fn has_state(&self) -> BoxFuture<'_, bool>;
 
     /// Whether this node takes requests: its state is loaded and its core runs.

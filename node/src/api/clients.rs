@@ -1,5 +1,5 @@
-//! Clients that come with a token: a user of the name that they ask for, a role for them, and their kubeconfig. Whether the
-//! token counts is decided before.
+//! Client enrollment by token: creates the requested user, a role binding and a kubeconfig. The caller has validated
+//! the token.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,8 +17,7 @@ use super::audit::Entry;
 use super::shell::{Call, Origin, Shell};
 use super::users::{UserRequest, bind, binding_name, check_new_user, issue, unbind};
 
-/// Whether somebody may become a user of this name: the name can be one, and nobody has given it a role yet, who would then
-/// share it with a stranger.
+/// Checks that a user name is valid and not yet in any binding, whose permissions the new client would inherit.
 ///
 /// # Errors
 /// When not, or the daemon stops.
@@ -47,7 +46,7 @@ fn taken(user: &str) -> Status {
     Status::bad_request(message)
 }
 
-/// Who wants to become a client.
+/// A client that asks to enroll.
 #[derive(Debug, Clone, Copy)]
 pub struct Guest<'a> {
     /// The key that it came with.
@@ -58,8 +57,8 @@ pub struct Guest<'a> {
     pub user: &'a str,
 }
 
-/// Gives a role to a user; their kubeconfig. Others may have taken the same name since it was looked at: then nothing is given. The audit
-/// log says whom who let in.
+/// Binds a role to the user and returns a kubeconfig. Grants nothing if the name was taken since the check. The
+/// enrollment is audited.
 ///
 /// # Errors
 /// When there is no such role, the binding could not be written, or somebody else has the name.
@@ -88,7 +87,7 @@ async fn give(shell: &Arc<Shell>, Guest { node, user, .. }: Guest<'_>, role: &st
         return Err(taken(user));
     }
     if let Err(status) = check_that_nobody_has(shell, user, Some(&binding_name(user, role))).await {
-        // It would be a gift to whoever has the name.
+        // The binding would grant the role to the other user of that name.
         unbind(shell, &call, &request).await?;
         return Err(status);
     }

@@ -1,5 +1,5 @@
-//! Objects that are there without being written: what every namespace is given, roles that are built in, the Service that leads to the API,
-//! and where Services lead. What may be done to them, and what whoever tries is told.
+//! Derived objects, which exist without being stored: per-namespace defaults, built-in roles, the API's Service and
+//! endpoints. Decides which writes to them are allowed, and the error messages.
 
 use std::sync::Arc;
 
@@ -32,15 +32,15 @@ const DERIVED: [&Resource; 10] = [
     &PRIORITY_CLASSES,
     &PERSISTENT_VOLUMES,
 ];
-/// What is said of a volume that a claim was given.
+/// The message for a volume provisioned for a claim.
 const OF_CLAIM: &str = "it follows from its claim: change or delete that";
 
-/// Whether objects of a kind may be there without being written.
+/// Whether objects of this kind can be derived.
 pub(super) fn may_be(resource: &Resource) -> bool {
     DERIVED.contains(&resource)
 }
 
-/// Whether an object follows from another one and is there without being written.
+/// Whether an object is derived rather than stored.
 pub(super) fn is_derived(resource: &Resource, object: &Rendered) -> bool {
     may_be(resource) && object.key.is_none()
 }
@@ -93,7 +93,7 @@ pub(super) fn unbind_volume(resource: &Resource, current: &Rendered, old: &mut V
     Some(PersistentVolume::unbind())
 }
 
-/// Writes an object for the first time that was there without being written.
+/// Stores a previously derived object for the first time.
 ///
 /// # Errors
 /// When it cannot be written over, or the write was not taken.

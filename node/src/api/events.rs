@@ -1,8 +1,8 @@
-//! Events that clients tell, as every operator's recorder does. Those that nodes tell are in their reports and not here.
+//! Events created by clients, such as operators' recorders. Nodes' events are in their reports instead.
 //!
-//! They are objects that come and go all the time, and of each name that was ever deleted something stays. So they are not stored by their own names
-//! but by those of a ring: each peer has [`RING`] of them in a namespace. The oldest makes room for a new one, and what nobody has changed for
-//! [`KEPT_FOR`] goes by itself, as with Kubernetes.
+//! Events are short-lived, and every deleted name leaves a tombstone. So they are stored under reused names: a ring of
+//! [`RING`] per peer and namespace. A new event replaces the oldest, and one unchanged for [`KEPT_FOR`] expires, as in
+//! Kubernetes.
 
 use std::time::Duration;
 
@@ -21,11 +21,11 @@ use super::write::{random_bytes, send, send_as};
 pub const RING: usize = 100;
 /// How long an event is kept that nobody changes.
 pub const KEPT_FOR: Duration = Duration::from_secs(3600);
-/// How much longer those of other peers are kept, which these see to themselves while they are there.
+/// Extra retention for other peers' events, which those peers normally expire themselves.
 const LEFT_TO_OTHERS: Duration = Duration::from_secs(600);
-/// How often a place is looked for that somebody else takes meanwhile.
+/// The maximum number of attempts when concurrent writes take the chosen name.
 const RACES_LIMIT: usize = 8;
-/// Who deletes events that are old.
+/// The user recorded for deleting expired events.
 const SWEEPER: &str = "system:event-ttl";
 
 /// Whether a resource's objects are events.
@@ -58,12 +58,12 @@ pub async fn tell(
             [] => {
                 let Some(oldest) = mine.iter().min_by_key(|event| event.stamp) else { break };
                 if let Some(key) = oldest.key.clone() {
-                    // Whoever was faster has made room, too.
+                    // A concurrent delete frees the name just as well.
                     drop(send(shell, asked, target, WriteOp::Delete { key, if_heads: None }).await);
                 }
                 named(oldest).to_owned()
             }
-            // Not the first one: somebody else may be looking for a place, too.
+            // Chosen at random, to avoid colliding with a concurrent request.
             free => format!("{prefix}{}", free[usize::from(random_bytes::<1>()?[0]) % free.len()]),
         };
         let name = namespace.name_of_child(&Kind::new(EVENTS.stored_kind), &name);

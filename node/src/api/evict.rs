@@ -1,7 +1,7 @@
-//! Evictions: deletions of pods that ask nicely. A disruption budget may say no, and `kubectl drain` asks again then.
+//! Evictions: pod deletions subject to disruption budgets. `kubectl drain` retries refused ones.
 //!
-//! What a budget allows is written into it with each eviction, on the version that said yes. So of two evictions at two peers one is held to
-//! what the other has left, as with any write on a version; parts of a cluster that do not hear each other count apart.
+//! Each eviction is recorded in its budget by a conditional write, which serializes evictions across peers. The sides
+//! of a partition count separately.
 
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ pub(super) async fn evict(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target
     Ok(answer)
 }
 
-/// Whether a pod may serve: one that waits, has ended or is on its way out is missed by nobody.
+/// Whether a pod may be serving: it is not pending, finished or terminating.
 fn is_of_use(pod: &Value) -> bool {
     let phase = pod["status"]["phase"].as_str();
     !pod["metadata"]["deletionTimestamp"].is_string() && !matches!(phase, Some("Pending" | "Succeeded" | "Failed"))
@@ -82,7 +82,7 @@ async fn ask_budget(
             }
             // It was deleted meanwhile.
             Err(failure) if failure.code == 404 => return Ok(()),
-            // Nobody can say now what others have evicted: whoever drains a node asks again.
+            // Concurrent evictions are unknown for now; the draining client retries.
             Err(failure) if matches!(failure.code, 409 | 503 | 504) => {
                 return Err(Status::new(429, "TooManyRequests", failure.message));
             }
@@ -115,7 +115,7 @@ fn selects(budget: &Value, pod: &Value) -> bool {
         && LabelSelector::of(selector).is_ok_and(|selector| selector.matches(&pod["metadata"]["labels"]))
 }
 
-/// Whether a pod does not serve and may go, whatever its budget has left: where enough others do, or where its author says so.
+/// Whether a pod is unready and evictable whatever the budget has left: enough others are healthy, or its policy allows it.
 fn is_spare(budget: &Value, pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     let mut ready = conditions.filter(|condition| condition["type"] == "Ready");
@@ -127,7 +127,7 @@ fn is_spare(budget: &Value, pod: &Value) -> bool {
     budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow" || (desired > 0 && healthy >= desired)
 }
 
-/// 429 in the words that `kubectl drain` waits at.
+/// 429 with the message that makes `kubectl drain` retry.
 fn refused(budget: &Value) -> Status {
     let (name, status) = (budget["metadata"]["name"].as_str().unwrap_or_default(), &budget["status"]);
     let count = |field: &str| status[field].as_i64().unwrap_or(0);

@@ -1,6 +1,6 @@
-//! Connections: how many strangers may have, by address and in all, and for how long; and how many those have whose client has
-//! shown who they are, by user, by address and in all. A newcomer finds a place, if need be that of the oldest of who holds
-//! most: who holds all that can be held keeps out nobody but itself. What is proved is decided in `shell`.
+//! Connection limits. Unauthenticated connections are limited per address, in total and in lifetime; authenticated ones
+//! per user, per address and in total. At a limit, a new connection evicts the oldest of the heaviest client, so no
+//! client can starve others. `shell` authenticates.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,14 +14,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::server::CONNECTIONS_LIMIT;
 
-/// How many connections may be open at once that have not carried a request of somebody known yet.
+/// The maximum number of open connections that have not yet carried an authenticated request.
 pub(super) const UNAUTHENTICATED_LIMIT: usize = 1024;
 /// The same from one address.
 pub(super) const UNAUTHENTICATED_OF_ADDRESS_LIMIT: usize = 256;
 /// How long a connection may go on without such a request.
 pub(super) const UNAUTHENTICATED_LIFETIME: Duration = Duration::from_secs(30);
-/// How many connections of known clients one address may have. A thousand watches from one machine are no attack, and others must
-/// find room within [`CONNECTIONS_LIMIT`].
+/// How many connections of authenticated clients one address may have. A thousand watches from one machine are no
+/// attack, and others must find room within [`CONNECTIONS_LIMIT`].
 pub(super) const CONNECTIONS_OF_ADDRESS_LIMIT: usize = 1500;
 /// How many connections one user may have who is no administrator.
 pub(super) const CONNECTIONS_OF_USER_LIMIT: usize = CONNECTIONS_LIMIT / 4;
@@ -34,7 +34,7 @@ pub(super) struct ConnectionLimits(Mutex<State>);
 struct State {
     places: Places<IpAddr, u64>,
     guests: BTreeMap<u64, Arc<Open>>,
-    /// Those of known clients, in the order in which they were opened.
+    /// Authenticated connections, oldest first.
     known: BTreeMap<u64, Known>,
     next: u64,
 }
@@ -50,14 +50,14 @@ struct Known {
 /// What is shared with the task that serves a connection.
 #[derive(Debug, Default)]
 struct Open {
-    /// Cancelled when it has to go.
+    /// Cancelled on eviction.
     out: CancellationToken,
     why: OnceLock<&'static str>,
     /// How many requests are being answered, watches among them.
     busy: AtomicUsize,
 }
 
-/// A connection. It gives its place free when it is dropped.
+/// A connection's permit, released on drop.
 #[derive(Debug)]
 pub(super) struct Guest {
     guests: Arc<ConnectionLimits>,
@@ -67,11 +67,11 @@ pub(super) struct Guest {
     is_known: AtomicBool,
 }
 
-/// A request that is being answered, until the end of the answer.
+/// Marks a request as in flight until dropped.
 #[derive(Debug)]
 pub(super) struct Busy(Arc<Open>);
 
-/// There is no place for one more connection of this client.
+/// The connection limit is reached for this client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Crowded;
 
@@ -105,7 +105,7 @@ impl State {
     fn make_room(&mut self, user: &User, address: IpAddr) -> Result<(), Crowded> {
         let own = |known: &Known| *known.user == *user.name;
         if !user.is_master() && self.count(own) >= CONNECTIONS_OF_USER_LIMIT {
-            // Somebody's own oldest makes room whatever it does.
+            // The user's own oldest connection is evicted even if busy.
             let gone = self.oldest(own).ok_or(Crowded)?;
             self.send_away(gone, "connections-of-user");
         }
@@ -125,15 +125,15 @@ impl State {
         self.known.values().filter(|known| which(known)).count()
     }
 
-    /// The oldest of some that answers nothing now, or else the oldest.
+    /// The oldest idle matching connection, or else the oldest matching one.
     fn oldest(&self, which: impl Fn(&Known) -> bool) -> Option<u64> {
         let mut of = self.known.iter().filter(|(_, known)| which(known));
         let first = of.clone().next();
         of.find(|(_, known)| known.is_idle()).or(first).map(|(id, _)| *id)
     }
 
-    /// Which of some gives way to a user: the oldest of whoever has most. What an administrator is being answered goes on, and so
-    /// does what those are being answered who have no more than the user would have then.
+    /// Picks a connection to evict for `user`: the oldest of the user with the most. Spares busy connections of
+    /// administrators, and of users who have no more than `user` would then have.
     fn spare(&self, user: &User, which: impl Fn(&Known) -> bool) -> Option<u64> {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for known in self.known.values().filter(|known| which(known)) {
@@ -161,17 +161,16 @@ impl Known {
 
 impl Open {
     fn must_go(&self, why: &'static str) {
-        // Of two reasons the first is the one.
+        // The first reason wins.
         let _ = self.why.set(why);
         self.out.cancel();
     }
 }
 
 impl Guest {
-    /// Its client has shown who it is: it stays as long as it likes, unless others need its place.
+    /// Marks the connection as authenticated. It no longer times out, but can still be evicted.
     ///
-    /// # Errors
-    /// When there is no place for one more; then it is still a guest.
+    /// # Errors When the limit is reached; the connection then stays unauthenticated.
     pub(super) fn is_known_now(&self, user: &User) -> Result<(), Crowded> {
         if self.is_known.load(Ordering::Relaxed) {
             return Ok(());
@@ -197,7 +196,7 @@ impl Guest {
         Busy(self.open.clone())
     }
 
-    /// Waits until it has to go; why, as metrics name it.
+    /// Waits until the connection must close. Returns the reason as a metric label.
     pub(super) async fn must_go(&self) -> &'static str {
         let out = self.open.out.cancelled();
         tokio::pin!(out);
@@ -292,7 +291,7 @@ mod tests {
             busy.push(guest.busy());
             held.push(guest);
         }
-        // Nothing is idle, and still there is room for whoever has fewer.
+        // Nothing is idle, and still there is room for a user with fewer connections.
         let alice: Vec<_> = (0..100).map(|_| enter(&guests, 7, &user("alice")).unwrap()).collect();
         let root: Vec<_> = (0..100).map(|_| enter(&guests, 7, &admin()).unwrap()).collect();
         assert_eq!((staying(&alice), staying(&root), staying(&held)), (100, 100, CONNECTIONS_LIMIT - 200));

@@ -1,8 +1,8 @@
-//! The watch log: what changed for clients, in the order in which this daemon learned it, and who waits for it.
+//! The watch log: client-visible changes in the order this daemon learned of them, and their subscribers.
 //!
-//! A client's place in the log is a resourceVersion: the stamp of the entry (the same at all peers) and the tag of this
-//! log, drawn when it began. Another peer's tag, or a place that fell out of the log, is answered with "expired", and the
-//! client lists again. How a watch is written to its client does not live here.
+//! A client's position in the log is a resourceVersion: the stamp of the entry (the same at all peers) and the tag of
+//! this log, drawn when it began. Another peer's tag, or a position that fell out of the log, is answered with
+//! "expired", and the client lists again. How a watch is written to its client does not live here.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,11 +26,11 @@ const STAMP_BITS: u32 = 47;
 /// One change in the log.
 #[derive(Debug)]
 pub struct Entry {
-    /// Its place, counted from 1.
+    /// Its position, counted from 1.
     pub position: u64,
-    /// The place as a resourceVersion: the one that the object has now, or that its deletion got.
+    /// The position as a resourceVersion: the one that the object has now, or that its deletion got.
     pub version: u64,
-    /// A stamp that this entry alone has: its own, or where that came before, a new one. Lists stand there.
+    /// A stamp unique to this entry: its own, or a new one if that was used before. Lists use it as their version.
     cursor: u64,
     /// Which object.
     pub object: ApiRef,
@@ -52,14 +52,14 @@ pub enum Start {
 /// Why a watch could not begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
-    /// This log does not know the place (any more).
+    /// The position is not, or no longer, in this log.
     Expired,
 }
 
-/// A watch's end of the log.
+/// A watch's subscription to the log.
 #[derive(Debug)]
 pub struct Subscription {
-    /// What had happened since the place the client named, the oldest first.
+    /// What had happened since the position the client named, the oldest first.
     pub backlog: VecDeque<Arc<Entry>>,
     /// What happens from now on. Ends when the watch is cut off or the daemon stops.
     pub queue: mpsc::Receiver<Arc<Entry>>,
@@ -95,7 +95,7 @@ struct Inner {
 struct Watcher {
     namespace: Option<Arc<str>>,
     queue: mpsc::Sender<Arc<Entry>>,
-    /// Cancelled when the watch's place was given to another, also if its client reads nothing and does not notice.
+    /// Cancelled when the watch is evicted, even if its client is not reading.
     out: CancellationToken,
 }
 
@@ -160,8 +160,7 @@ impl Hub {
 
     /// Begins a watch.
     ///
-    /// # Errors
-    /// When the place is not in this log, or too many watches are open; then nothing was changed.
+    /// # Errors When the position is not in this log, or too many watches are open; then nothing was changed.
     pub fn subscribe(
         &self,
         kind: &Kind,
@@ -212,7 +211,7 @@ impl Hub {
     fn reset(&self, tag: u16) {
         self.metrics.watch_resets.increment();
         let mut inner = self.lock();
-        // A tag that has just been in use must not be believed.
+        // Never reuse the previous tag.
         inner.tag = if tag == inner.tag { tag.wrapping_add(1) } else { tag };
         inner.log.clear();
         inner.watchers.clear();
@@ -248,7 +247,7 @@ impl Inner {
     fn append(&mut self, change: &ProjectedChange, metrics: &Metrics) {
         let stamp = match &change.new {
             Some(rendered) => rendered.stamp,
-            // A deletion has a version of its own, so that who saw it can resume after it.
+            // A deletion has a version of its own, so that a client that saw it can resume after it.
             None => self.highest_stamp + 1,
         };
         let position = self.next;
@@ -305,7 +304,7 @@ impl Inner {
         });
     }
 
-    /// What came after a place, or `None` if the log cannot tell.
+    /// The entries after a position, or `None` if the log cannot tell.
     fn since(&self, version: u64, kind: &Kind, namespace: Option<&str>) -> Option<VecDeque<Arc<Entry>>> {
         if version & ((1 << TAG_BITS) - 1) != u64::from(self.tag) {
             return None;

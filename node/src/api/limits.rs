@@ -1,4 +1,4 @@
-//! The LimitRanges of a namespace, which are asked when pods, templates of pods and claims are written. What they say does not live here.
+//! LimitRange admission for pods, pod templates and PersistentVolumeClaims. The rules are evaluated elsewhere.
 
 use serde_json::Value;
 use skein_kube::limits;
@@ -9,7 +9,7 @@ use super::backend::Rendered;
 use super::routes::Target;
 use super::shell::Shell;
 
-/// Gives the containers of an object what its namespace says; `current` is what the object was.
+/// Applies the namespace's LimitRanges to an object's containers. `current` is the previous version.
 ///
 /// # Errors
 /// 403 when it asks for more than may be, or less.

@@ -21,8 +21,8 @@ use super::shell::{Call, Shell, now_ms};
 use super::unread::{UNREAD_LIMIT, log_while_read};
 use super::user_quotas::Full;
 
-/// How many logs may be read through this peer at once, those that are followed among them. When all are, a further one takes the
-/// place of the oldest of who has most, or is answered 429.
+/// The maximum number of concurrent log reads through this peer, including followed ones. At the limit, a new read
+/// evicts the oldest of the heaviest user or gets 429.
 pub const LOGS_LIMIT: usize = 256;
 /// How many of them one user may read that is no administrator; further ones are answered 429.
 pub const LOGS_OF_USER_LIMIT: usize = LOGS_LIMIT / 4;
@@ -153,8 +153,7 @@ pub(super) async fn node_id(shell: &Shell, node: &str, pod: &Value) -> Result<No
     id.ok_or_else(|| Status::unavailable(format!("node {node} is not known (any more), and what ran there with it"), 0))
 }
 
-/// Why something that is on a node cannot be had, for a person: who reads it knows nodes by their names, and not by the ids that the
-/// network's errors have.
+/// A user-facing error about a node. It uses the node's name, since network errors only have its id.
 pub(super) async fn on_node(backend: &dyn Backend, node: NodeId, what: &str, why: &str) -> String {
     let nodes = backend.list(Kind::new("Node"), None).await.unwrap_or_default();
     let object = nodes.iter().find(|object| id_of_node(&object.value) == Some(node));
@@ -165,7 +164,7 @@ pub(super) async fn on_node(backend: &dyn Backend, node: NodeId, what: &str, why
     format!("{what} is on node {name}: {why}")
 }
 
-/// The id that a Node object tells.
+/// The node id in a Node object.
 pub(super) fn id_of_node(node: &Value) -> Option<NodeId> {
     node["spec"]["providerID"].as_str()?.strip_prefix(PROVIDER_PREFIX)?.parse().ok()
 }

@@ -1,4 +1,4 @@
-//! Where a path leads: to a document, to a question about somebody's rights, to all objects of a resource or to one of them.
+//! Parses URL paths into routes: a static document, an access review, a collection or one object.
 
 use std::sync::{Arc, OnceLock};
 
@@ -11,12 +11,12 @@ use skein_kube::status::Status;
 
 use super::query::decode_part;
 
-/// Where a path leads.
+/// The target of a URL path.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Route {
     /// A document that is the same for all who ask for it in the same form: its content type and its text.
     Document(String, Vec<u8>),
-    /// A question that is posted and answered at once.
+    /// A review: posted and answered immediately.
     Review {
         /// Which.
         resource: &'static Resource,
@@ -38,7 +38,7 @@ pub enum Route {
         namespace: Arc<str>,
         /// Its name.
         name: Arc<str>,
-        /// A part of it.
+        /// The subresource.
         part: Option<Subresource>,
     },
 }
@@ -89,7 +89,7 @@ fn document(parts: &[&str], accept: &[AcceptEntry]) -> Option<Document> {
     }
 }
 
-/// There are no kinds of users' own. Older kubectl asks for them before it says that a kind does not exist.
+/// There are no CustomResourceDefinitions. Older kubectl lists them before reporting an unknown kind.
 fn no_definitions(version: &str) -> Route {
     let list = json!({
         "kind": "CustomResourceDefinitionList",
@@ -100,7 +100,7 @@ fn no_definitions(version: &str) -> Route {
     Route::Document("application/json".to_owned(), list.to_string().into_bytes())
 }
 
-/// The document of all kinds, made once: for who asks for protobuf, as older kubectl does, and as JSON for all others.
+/// The OpenAPI v2 document, built once: protobuf on request (older kubectl), otherwise JSON.
 fn openapi_v2(accept: &[AcceptEntry]) -> Route {
     static PROTOBUF: OnceLock<Vec<u8>> = OnceLock::new();
     static JSON: OnceLock<Vec<u8>> = OnceLock::new();
@@ -112,7 +112,7 @@ fn openapi_v2(accept: &[AcceptEntry]) -> Route {
     Route::Document("application/json".to_owned(), text)
 }
 
-/// What a person sees who asks for `/`.
+/// The response for `/`.
 fn roots() -> Value {
     json!({"paths": ["/api", "/api/v1", "/apis", "/healthz", "/livez", "/metrics", "/openapi/v2", "/openapi/v3", "/readyz", "/version"]})
 }

@@ -1,4 +1,4 @@
-//! The ResourceQuotas of a namespace, which are asked when an object is created or grows. What they say does not live here.
+//! ResourceQuota admission, when an object is created or grows. The rules are evaluated elsewhere.
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -15,7 +15,7 @@ use super::shell::Shell;
 /// How many locks all namespaces share. Two that have the same one wait for each other's writes.
 const LOCKS: usize = 32;
 
-/// Lets the writes that a quota covers take turns, so that two at this peer do not both get the last of its room.
+/// Serializes this peer's writes under a quota, so that two cannot both use its last capacity.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     hasher: RandomState,

@@ -207,8 +207,8 @@ pub async fn watch(
         selects: selects(selector),
         shape: shape(resource, form),
         begin,
-        // A client that begins with what is there and knows bookmarks learns at once where it stands, since the versions
-        // of old objects are no places in the log.
+        // A client that takes initial events and bookmarks gets a bookmark at once, since old objects' versions are not
+        // log positions.
         mark: (bookmarks && begin == Begin::Present).then_some(sends_initial),
         bookmarks,
         timeout: asked.query.number("timeoutSeconds")?.filter(|s| *s > 0).map(Duration::from_secs),

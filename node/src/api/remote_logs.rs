@@ -83,7 +83,7 @@ async fn ask(backend: &dyn Backend, peer: NodeId, request: LogRequest) -> Result
     }
 }
 
-/// The side that has the logs.
+/// Serves this node's logs to peers.
 pub struct LogServer {
     source: Arc<dyn LogSource>,
     room: Semaphore,
@@ -130,8 +130,8 @@ impl LogServer {
     }
 }
 
-/// Copies a log to a peer. The peer sends nothing, so that whatever its side says means that it went away; without that
-/// a log that says nothing would be followed for ever.
+/// Copies a log to a peer. The peer sends nothing, so any completed read means it disconnected. Without this check, a
+/// silent log would be followed forever.
 async fn copy(mut log: LogStream, stream: &mut PeerStream) {
     let (mut from_peer, mut to_peer) = tokio::io::split(stream);
     let mut nothing = [0; 1];

@@ -1,4 +1,4 @@
-//! Delete. That ends a life; what it owned ends with it, since children are named by their owner.
+//! Deletion. It ends an incarnation and everything that it owned, since a child's key includes its owner.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,9 +26,9 @@ use super::routes::{Asked, Target};
 use super::shell::{Shell, now_ms};
 use super::write::{Change, lock, send, update};
 
-/// How long a pod has that does not say, in seconds.
+/// A pod's default termination grace period, in seconds.
 const DEFAULT_GRACE_S: u64 = 30;
-/// What is said to who would end a pod sooner of which nothing is left but what its node says.
+/// The warning for shortening the grace period of a pod that only exists in its node's report.
 const NOBODY_TO_TELL: &str = "the pod is being stopped already, and as long as its node does not answer nobody can end it sooner; \
                               if the node never comes back, skein remove takes it and its pods out of the cluster";
 /// Namespaces that a cluster cannot be without.
@@ -73,7 +73,7 @@ pub async fn collection(
         let reference = ApiRef { kind: resource.kind(), namespace, name };
         let target = Target { resource, object: reference };
         match remove(shell, asked, &target, &object, &options).await {
-            // Somebody else was faster: it is gone, as was asked.
+            // Deleted concurrently, which counts as success.
             Err(failure) if failure.code == 404 => {}
             other => drop(other?),
         }
@@ -154,8 +154,8 @@ pub(super) async fn remove(
     Ok(deleted(shell, target, current, options, &warnings))
 }
 
-/// Answers a deletion of what follows from other objects. With Kubernetes a controller makes it again, under another uid, by which clients that
-/// wait for the end know that it has come; here it was never gone, and the answer names no life that ended.
+/// Handles deleting a derived object. In Kubernetes a controller recreates it with a new uid, which tells waiting
+/// clients that the deletion finished. Here it never disappears, so the response names no deleted incarnation.
 fn there_again(shell: &Shell, target: &Target, current: &Rendered) -> Answer {
     let mut value = (*current.value).clone();
     if let Some(metadata) = value["metadata"].as_object_mut() {
@@ -166,8 +166,8 @@ fn there_again(shell: &Shell, target: &Target, current: &Rendered) -> Answer {
     deleted(shell, target, &nobody, &DeleteOptions::default(), &[warning])
 }
 
-/// Writes into the document of a pod that nothing owns how long it has, before the document goes: its node reads it there. Returns the
-/// heads that the deletion is held to.
+/// Writes the grace period into an unowned pod's document before deletion, for its node to read. Returns the heads on
+/// which the deletion is conditional.
 async fn give_grace(
     shell: &Shell,
     asked: &Asked<'_>,
@@ -224,7 +224,7 @@ fn runs(target: &Target, current: &Rendered) -> bool {
     *target.resource == resource::PODS && current.value["spec"]["nodeName"].is_string() && !is_over
 }
 
-/// How long an object has that is deleted, in seconds: a pod as long as it is given, or else as it says itself.
+/// The grace period in seconds: for a pod, from the delete options or else from its spec.
 fn given_s(target: &Target, current: &Rendered, options: &DeleteOptions) -> u32 {
     if !runs(target, current) {
         return 0;
@@ -237,8 +237,8 @@ fn uid_of(object: &Rendered) -> &str {
     object.value["metadata"]["uid"].as_str().unwrap_or_default()
 }
 
-/// The finalizers that an object waits for once it is deleted. Whoever does not care any more what goes first takes away the one
-/// that an earlier deletion left.
+/// The finalizers that an object waits for once it is deleted. A deletion that no longer asks for ordering removes the
+/// finalizer left by an earlier one.
 fn finalizers_for(current: &Rendered, goes_last: bool, propagation: Propagation) -> Vec<String> {
     let known = current.value["metadata"]["finalizers"].as_array().into_iter().flatten();
     let mut finalizers: Vec<String> = known.filter_map(|text| text.as_str().map(str::to_owned)).collect();
@@ -363,7 +363,7 @@ fn deleted(shell: &Shell, target: &Target, current: &Rendered, options: &DeleteO
     answer
 }
 
-/// An object as it is once it was told to go. What runs of a pod goes on for a while.
+/// The object as shown after deletion. A pod's containers keep running for a while.
 fn at_its_end(target: &Target, current: &Rendered, options: &DeleteOptions) -> Rendered {
     if !runs(target, current) {
         return current.clone();

@@ -1,4 +1,4 @@
-//! Which verb a request is: the path's meaning and the method, to the function that carries it out.
+//! Dispatches a request to its handler by route and method.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub struct Asked<'a> {
     pub query: Query,
     /// Its `Accept` header; empty when there is none.
     pub accept: &'a str,
-    /// The fields by which it selects, read once: whether it is allowed is decided on what is then carried out.
+    /// The field selector, parsed once so that authorization and execution use the same one.
     pub fields: Result<FieldSelector, FieldSelectorError>,
 }
 
@@ -38,8 +38,7 @@ impl Asked<'_> {
 
     /// How the client wants its write to be taken.
     ///
-    /// # Errors
-    /// When it says what cannot be.
+    /// # Errors When the options are invalid.
     pub fn write_options(&self) -> Result<WriteOptions, Status> {
         WriteOptions::of_query(self.query.iter())
     }

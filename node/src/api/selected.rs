@@ -1,5 +1,5 @@
-//! Pods of a workload keep the labels by which it selects them. Kubernetes lets a pod go whose labels are changed, and makes another; here a
-//! pod is a place of its workload, so it cannot go on without it.
+//! Pods of a workload keep the labels by which it selects them. Kubernetes orphans and replaces a relabelled pod; here
+//! a pod fills a slot of its workload and cannot exist without it.
 
 use std::sync::Arc;
 

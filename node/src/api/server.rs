@@ -35,8 +35,8 @@ use crate::pki::client::{Shown, Subject};
 pub const SOCKET_FILE: &str = "skein.sock";
 /// Where the socket is made. The path of a socket must be short: this one is no longer than that of the socket itself.
 const MAKING_DIRECTORY: &str = ".making";
-/// How many connections may be open at once, TLS (of clients who have shown who they are) and socket each; over TLS a further one
-/// takes the place of another, on the socket it is closed at once.
+/// The maximum number of open connections, for authenticated TLS and for the socket each. At the limit, a new TLS
+/// connection evicts another; a new socket connection is closed.
 pub const CONNECTIONS_LIMIT: usize = 2000;
 /// How many requests one HTTP/2 connection may have open at once. A client's watches share one connection.
 const STREAMS_LIMIT: u32 = 500;
@@ -55,7 +55,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(3);
 const BACKLOG: u32 = 1024;
 /// How often the server certificate is made again.
 const RENEW_EVERY: Duration = Duration::from_secs(30 * 24 * 3600);
-/// How often changes of objects are looked through for roles while nobody asks for any.
+/// How often the RBAC cache drains its changes while unused.
 const SETTLE_EVERY: Duration = Duration::from_secs(5);
 /// How often events of clients that are too old are looked for.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
@@ -81,7 +81,7 @@ pub enum ListenError {
         /// Why.
         source: io::Error,
     },
-    /// Requests cannot be written down.
+    /// The audit log cannot be opened.
     #[error("the audit log in {dir} cannot be written: {source}", dir = dir.display())]
     Audit {
         /// The data directory.
@@ -135,7 +135,7 @@ pub async fn listen(shell: Arc<Shell>, api: SocketAddr, data_dir: &Path) -> Resu
 }
 
 impl Server {
-    /// Where TLS is spoken.
+    /// The TLS listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -154,7 +154,7 @@ impl Server {
     }
 }
 
-/// How TLS is spoken: as the sets of secrets say that are known when a connection is opened.
+/// The TLS configuration, following the epochs known when a connection opens.
 struct Tls {
     identity: Arc<ServerIdentity>,
     made: Mutex<(u64, TlsAcceptor)>,
@@ -179,7 +179,7 @@ impl Tls {
         made.1.clone()
     }
 
-    /// Whom a connection's certificate is of, and which set stands behind it.
+    /// The subject of a connection's client certificate, and the epoch that signed it.
     fn shown(&self, stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<Arc<Shown>> {
         let certificate = stream.get_ref().1.peer_certificates()?.first()?;
         let epoch = self.identity.signer_of(certificate)?;
@@ -291,7 +291,7 @@ async fn serve_tls(stream: TcpStream, from: SocketAddr, tls: &Tls, guest: &Arc<G
     }
 }
 
-/// Begins to speak TLS. `None`: the client only looked whether somebody listens, as balancers and the pod network do all the time.
+/// Runs the TLS handshake. `None`: only a TCP health check, as load balancers and the pod network send constantly.
 async fn handshake(
     stream: TcpStream,
     tls: &TlsAcceptor,

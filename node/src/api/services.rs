@@ -1,4 +1,4 @@
-//! Services: what they are given when they are written, and the one that leads to the API. How addresses are chosen lives in the node.
+//! Service admission, and the API's own Service. The node allocates the addresses.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -60,8 +60,8 @@ pub(super) async fn admit(
     }))
 }
 
-/// Refuses a name for the LAN that a Service or a node has already, unless the Service has asked for it before: then it came about apart, and a
-/// fixed order says whose it is.
+/// Rejects a LAN name that another Service or a node has, unless this Service already requested it: the requests were
+/// then concurrent, and a fixed order picks the winner.
 async fn check_lan_name(shell: &Shell, target: &Target, current: Option<&Rendered>, new: &Value) -> Result<(), Status> {
     let asked_before = current.and_then(|current| lan_names::asked_by(&current.value));
     let Some(name) = lan_names::asked_by(new).filter(|name| asked_before != Some(*name)) else { return Ok(()) };
@@ -84,7 +84,7 @@ async fn check_lan_name(shell: &Shell, target: &Target, current: Option<&Rendere
     Err(Status::invalid(SERVICES.group, SERVICES.kind_name, target.name(), &[problem]))
 }
 
-/// What is to be said to who creates an object that does nothing without a pod network, if the cluster has none.
+/// The warning for creating an object that needs a pod network, if the cluster has none.
 ///
 /// # Errors
 /// When the node stops.

@@ -1,5 +1,4 @@
-//! One request, from its head to its answer: who asks, how long it may take, what happens when a handler fails, and the
-//! line in the log. Where it leads is decided in `routes` and `admin`.
+//! The request pipeline: authentication, timeout, handler failures and logging. `routes` and `admin` dispatch.
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -55,45 +54,45 @@ const STAMP_COUNTER_BITS: u32 = 6;
 /// Where a request came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Origin {
-    /// Over TLS: it must say who it is from.
+    /// Over TLS; must authenticate.
     Network(SocketAddr),
     /// Over the socket, which only this node's administrator can open.
     #[default]
     Socket,
-    /// Over what peers speak: somebody showed a token to become a client.
+    /// Over the peer protocol: a client enrolling with a token.
     Peer(NodeId),
 }
 
 /// Where clients reach the API now.
 pub type ServerUrl = Box<dyn Fn() -> String + Send + Sync>;
 
-/// What the API is made of. One for the daemon.
+/// The API server's shared state. One per daemon.
 pub struct Shell {
     /// The node behind it.
     pub backend: Arc<dyn Backend>,
     /// The watch log.
     pub hub: Hub,
-    /// The numbers.
+    /// The metrics.
     pub metrics: Arc<Metrics>,
     /// The certificate, and what tokens are signed with.
     pub identity: Arc<ServerIdentity>,
-    /// Who may do what.
+    /// The RBAC cache.
     pub known: Cache,
-    /// Where requests are written down, once the API is open.
+    /// The audit log, once the API listens.
     pub audit: OnceLock<Audit>,
     /// The cluster's name, for the kubeconfig.
     pub cluster: String,
     /// Gives the URL that the kubeconfig names, such as `https://192.0.2.7:7443`: the machine's address may change.
     pub server_url: ServerUrl,
-    /// Room for watches.
+    /// Quotas for watches.
     pub watches: Arc<UserQuotas>,
-    /// Room for logs that are read.
+    /// Quotas for log reads.
     pub logs: Arc<UserQuotas>,
-    /// Room for clients that have sessions with pods.
+    /// Permits for clients with pod sessions.
     pub sessions: Arc<Semaphore>,
     /// Their sessions, which go on when their connections are no HTTP any more.
     pub session_tasks: TaskTracker,
-    /// What was refused to whom, so that the log says it once in a minute.
+    /// Recent refusals by source and reason, so that each is logged once a minute.
     pub said: Mutex<Once<(String, &'static str)>>,
     /// Cancelled when the daemon stops.
     pub stop: CancellationToken,
@@ -122,9 +121,9 @@ pub struct Call {
     pub origin: Origin,
     /// Who sent it.
     pub caller: Caller,
-    /// By what they showed it. An answer that goes on ends when that counts no more.
+    /// The caller's credential. A streaming response ends when it becomes invalid.
     pub credential: Arc<Credential>,
-    /// Its connection, for who may go over to another protocol.
+    /// The connection, for handlers that upgrade it.
     pub upgrade: Option<OnUpgrade>,
 }
 
@@ -141,7 +140,7 @@ impl Call {
         self.uri.path().trim_end_matches('/')
     }
 
-    /// Who asks, for blame: of somebody who acts as somebody else both.
+    /// The user recorded as a write's author; with impersonation, both users.
     #[must_use]
     pub fn user(&self) -> String {
         let name = match &self.caller.by {
@@ -151,8 +150,8 @@ impl Call {
         name.chars().map(|c| if c.is_control() { ' ' } else { c }).take(USER_LIMIT).collect()
     }
 
-    /// Waits until an answer that goes on has to end, whatever its client wants: when what the caller showed counts no more, or
-    /// its place was given to another. The place is held until this is dropped.
+    /// Resolves when a streaming response must end: the credential became invalid or the permit was evicted. Holds the
+    /// permit until dropped.
     #[must_use]
     pub fn while_counts(&self, shell: &Arc<Shell>, share: Share) -> BoxFuture<'static, ()> {
         let over = self.credential.clone().over(shell.clone());
@@ -264,7 +263,7 @@ impl Shell {
             return Ok(answer);
         }
         let (user, credential) = self.user(origin, certificate, request.headers()).await?;
-        // Before it is asked whom they may act as: who is refused that is known all the same.
+        // Recorded first, so that a refused impersonation is still attributed.
         line.entry().is_from(&Caller::of(user.clone()));
         if let Some(guest) = request.extensions().get::<Arc<Guest>>() {
             let crowded = |_| too_many("too many connections are open to this peer; try again, or ask another peer", 5);
@@ -298,7 +297,7 @@ impl Shell {
         routes::serve(self, call).await
     }
 
-    /// Who sends a request, and by what they show it.
+    /// Authenticates a request: its user and credential.
     async fn user(
         &self,
         origin: Origin,
@@ -335,7 +334,7 @@ impl Line {
         &mut self.entry
     }
 
-    /// Says what the answer is; how long it took.
+    /// Records the status code and returns the duration.
     fn end(mut self, code: u16) -> Duration {
         self.write(code)
     }

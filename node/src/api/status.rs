@@ -1,5 +1,5 @@
-//! Writes of `/status`, by which controllers say what became of an object: MetalLB of a Service, ingress-nginx of an Ingress. The status is kept
-//! in the object's document. Of kinds of which skein itself says how they are, nothing is kept but the conditions of a pod's readiness gates.
+//! Writes of `/status`, by which controllers report on an object: MetalLB of a Service, ingress-nginx of an Ingress. The status is kept in
+//! the object's document. For kinds whose status skein derives, nothing is stored except the conditions of a pod's readiness gates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -121,7 +121,7 @@ fn with_conditions(pod: &Value, changes: BTreeMap<String, Option<Value>>) -> Val
     pod
 }
 
-/// A status as a part of its object; one that says nothing is none.
+/// Wraps a status in its object; an empty status is omitted.
 fn form(status: &Value) -> Value {
     let says_something = status.as_object().is_some_and(|fields| !fields.is_empty());
     if says_something { json!({"status": status}) } else { json!({}) }

@@ -1,5 +1,5 @@
-//! `exec`, `attach` and `portforward`: checks what is asked, finds the node that has the pod, and hands the client's
-//! connection over to the dialect that it speaks. The same session then crosses peers, whatever the dialect.
+//! `exec`, `attach` and `portforward`: validates the request, finds the pod's node, and upgrades the connection to the
+//! client's protocol. Between peers, all sessions use one protocol.
 //!
 //! | client | asks by | dialect |
 //! |---|---|---|
@@ -96,7 +96,7 @@ enum Client {
     Ports(Arc<Target>, Vec<u16>),
 }
 
-/// To what a client's connection goes over.
+/// The protocol that a client's connection upgrades to.
 enum Upgrade {
     WebSocket(Box<WebSocketUpgrade>),
     Spdy(OnUpgrade, &'static str),
@@ -137,7 +137,7 @@ impl Upgrade {
         }
     }
 
-    /// The answer by which the connection goes over; what comes after it is served beside.
+    /// Returns the upgrade response and serves the session in a separate task.
     fn begin(self, shell: &Arc<Shell>, call: &Call, client: Client, permit: OwnedSemaphorePermit) -> Answer {
         let is_spdy = self.is_spdy();
         let (stop, tasks) = (shell.stop.child_token(), shell.session_tasks.clone());
@@ -171,7 +171,7 @@ impl Upgrade {
     }
 }
 
-/// Carries a session on, and has it end when what its client showed counts no more.
+/// Runs a session, and ends it when the client's credential becomes invalid.
 async fn until_over(over: impl Future<Output = ()>, stop: &CancellationToken, session: impl Future<Output = ()>) {
     let mut session = std::pin::pin!(session);
     tokio::select! {
@@ -192,7 +192,7 @@ async fn websocket(call: &Call, on: OnUpgrade, protocols: &[&'static str]) -> Re
     let upgrade = upgrade.max_message_size(MESSAGE_LIMIT).max_frame_size(MESSAGE_LIMIT).read_buffer_size(READ_BYTES);
     let upgrade = upgrade.protocols(protocols.iter().copied());
     let offered: Vec<&str> = upgrade.requested_protocols().filter_map(|name| name.to_str().ok()).collect();
-    // Who names none gets channels, as of a kubelet.
+    // Channels are the default subprotocol, as in the kubelet.
     if upgrade.selected_protocol().is_some() || offered.is_empty() {
         return Ok(upgrade);
     }

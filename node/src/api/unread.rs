@@ -1,4 +1,4 @@
-//! A connection whose client does not read: after a while nothing more is kept for it.
+//! Write timeouts for clients that stop reading.
 
 use std::io;
 use std::pin::Pin;

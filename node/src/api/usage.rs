@@ -1,6 +1,5 @@
-//! `metrics.k8s.io`: what nodes and pods use now. Each node is asked at the time of the request, as no node tells of its own
-//! accord what it uses. Those that do not answer are left out, as Kubernetes' own server of metrics does. How they are asked
-//! lives in `peers`.
+//! `metrics.k8s.io`: current resource usage of nodes and pods. Nodes do not push usage, so each request queries them
+//! (see `peers`). Unresponsive nodes are omitted, as by metrics-server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +22,7 @@ use super::shell::Shell;
 
 pub mod peers;
 
-/// What nodes said, by their ids.
+/// Usage reports by node id.
 type Answers = BTreeMap<NodeId, NodeUsage>;
 
 /// Answers a list: all that a selector selects and whose use is known.
@@ -77,7 +76,7 @@ pub(crate) async fn by_pod(backend: &dyn Backend, nodes: BTreeSet<NodeId>) -> BT
     pods
 }
 
-/// Whose use it is; of what is no use of anything, itself.
+/// The resource that a metrics resource describes; any other resource maps to itself.
 pub(super) fn measured(resource: &'static Resource) -> &'static Resource {
     match resource {
         _ if *resource == NODE_METRICS => &NODES,

@@ -1,6 +1,5 @@
-//! Places for answers that go on, such as watches and logs: so many in all, and a share of them for each user. When all are
-//! taken, whoever has fewer than another gets the place that the other has had for the longest time: who holds all that can be
-//! held keeps out nobody but itself. What an answer is does not live here.
+//! Quotas for streaming responses such as watches and logs, in total and per user. When all permits are taken, a user
+//! with fewer evicts the oldest permit of the heaviest user, so no user can starve others.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use skein_kube::authorize::User;
 use tokio_util::sync::CancellationToken;
 
-/// Places of one sort.
+/// The quotas for one kind of streaming response.
 #[derive(Debug)]
 pub struct UserQuotas {
     in_all: usize,
@@ -20,11 +19,11 @@ pub struct UserQuotas {
 struct State {
     next: u64,
     count: usize,
-    /// Who holds what; a user's oldest place has the lowest number.
+    /// Permits by user; the oldest has the lowest number.
     held: BTreeMap<Arc<str>, BTreeMap<u64, CancellationToken>>,
 }
 
-/// Why there is no place.
+/// Why no permit is available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Full {
     /// The user has as many as one may have.
@@ -33,7 +32,7 @@ pub enum Full {
     InAll,
 }
 
-/// A place. It is free again when this is dropped.
+/// A permit, released on drop.
 #[derive(Debug)]
 pub struct Share {
     user_quotas: Arc<UserQuotas>,
@@ -49,7 +48,7 @@ impl UserQuotas {
         Arc::new(UserQuotas { in_all, of_user, state: Mutex::default() })
     }
 
-    /// A place for a user.
+    /// Acquires a permit for a user.
     ///
     /// # Errors
     /// When there is none for them.
@@ -75,8 +74,8 @@ impl UserQuotas {
 }
 
 impl State {
-    /// Takes the oldest place of whoever has most, if that is more than somebody else would then have. So two that are alike do
-    /// not take one place from each other in turn.
+    /// Evicts the oldest permit of the heaviest user, if that user has more than the requester would then have. This
+    /// keeps equal users from evicting each other in turn.
     fn give_way(&mut self, own: usize) -> bool {
         let most = self.held.iter().max_by_key(|(_, places)| places.len());
         let Some((user, places)) = most.filter(|(_, places)| places.len() > own + 1) else { return false };
@@ -99,7 +98,7 @@ impl State {
 }
 
 impl Share {
-    /// Cancelled when the place was given to another.
+    /// Cancelled on eviction.
     #[must_use]
     pub fn out(&self) -> &CancellationToken {
         &self.out

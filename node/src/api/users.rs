@@ -1,5 +1,5 @@
-//! skein's verbs about users: a kubeconfig for somebody with a role, and the end of all that was issued to somebody. What it
-//! takes of Kubernetes' API is asked of that, in the name of whoever asked for it.
+//! User management: issuing a kubeconfig with a role, and revoking a user's credentials. Both call the Kubernetes API
+//! as the requester.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use super::shell::{Call, Shell, now_ms};
 use crate::pki::token::{Claims, MAX_TTL_S};
 use crate::pki::{Credential, client, kubeconfig};
 
-/// How long credentials are valid when nothing is said, in seconds: thirty days.
+/// The default lifetime of credentials, in seconds: thirty days.
 const DEFAULT_TTL_S: u64 = 30 * 24 * 3600;
 /// The longest name of a user or a group, in characters, and the most groups.
 const MAX_NAME_CHARS: usize = 128;
@@ -69,7 +69,7 @@ struct RevokeRequest {
     user: String,
 }
 
-/// Answers a request for a user's kubeconfig: binds the role, if one is named, and issues what the user shows.
+/// Answers a request for a user's kubeconfig: binds the role, if one is named, and issues a credential.
 ///
 /// # Errors
 /// When a name cannot be, there is no such role, or the binding could not be written.
@@ -96,7 +96,7 @@ pub async fn create(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     Ok(text_answer(StatusCode::CREATED, issue(shell, &request).await?))
 }
 
-/// Answers a request to let nothing count any more that was issued to a user.
+/// Handles a request to revoke all of a user's credentials.
 ///
 /// # Errors
 /// When that could not be written.
@@ -199,7 +199,7 @@ async fn is_bound(shell: &Shell, wanted: &Value, namespace: &str, taken: Status)
     if same("roleRef") && same("subjects") { Ok(()) } else { Err(taken) }
 }
 
-/// Asks Kubernetes' API for something in the name of whoever sent a request.
+/// Calls the Kubernetes API as the sender of a request.
 async fn ask(shell: &Arc<Shell>, call: &Call, method: Method, path: &str, body: &Value) -> Result<Answer, Status> {
     let uri: Uri = path.parse().map_err(|_| Status::bad_request(format!("{path:?} cannot be in a path")))?;
     let patch = method == Method::PATCH;
@@ -212,8 +212,8 @@ async fn ask(shell: &Arc<Shell>, call: &Call, method: Method, path: &str, body: 
     routes::serve(shell, Call { method, uri, headers, body, origin, caller, credential, upgrade: None }).await
 }
 
-/// Whether somebody new may be called that: also not as the administrator is, and whoever asks on the node itself. What they do
-/// would stand in the audit log as done by these.
+/// Validates a new user's name. The names of the administrator and the socket's user are reserved, or the audit log
+/// would misattribute requests.
 pub(super) fn check_new_user(name: &str) -> Result<(), Status> {
     check_name("user", name)?;
     if [ADMIN, ROOT].contains(&name) {

@@ -23,17 +23,16 @@ use super::shell::{Call, Shell};
 use super::user_quotas::Full;
 use crate::metrics::Metrics;
 
-/// How many watches may be open at once. When all are, a further one takes the place of the oldest of who has most, or is
-/// answered 429.
+/// How many watches may be open at once. At the limit, a new watch evicts the oldest of the heaviest user or gets 429.
 pub const WATCHES_LIMIT: usize = 1000;
 /// How many of them one user may have that is no administrator; further ones are answered 429.
 pub const WATCHES_OF_USER_LIMIT: usize = WATCHES_LIMIT / 4;
-/// How long a watch goes on at least whose client does not say how long, and twice that at most. That differs from watch to
-/// watch, so that not all clients come back at once.
+/// The minimum default timeout of a watch; the maximum is twice that. The jitter keeps clients from reconnecting all at
+/// once.
 const SHORTEST: Duration = Duration::from_secs(30 * 60);
 /// The longest that a client may ask for.
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
-/// How often a client that wants bookmarks hears where it stands.
+/// The bookmark interval.
 pub const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
 /// How many events go into one piece of the answer.
 const BATCH_LIMIT: usize = 64;
@@ -64,7 +63,7 @@ pub struct WatchRequest {
     pub mark: Option<bool>,
     /// Whether to send bookmarks now and then.
     pub bookmarks: bool,
-    /// How long it is to go on, if the client said so.
+    /// The client's timeout, if any.
     pub timeout: Option<Duration>,
 }
 
@@ -81,9 +80,8 @@ pub enum Begin {
 
 /// Starts a watch.
 ///
-/// # Errors
-/// When too many are open, or the daemon stops. A place that is not in the log (any more) is no error here: the answer
-/// is a stream that says so, since that is what clients recover from.
+/// # Errors When too many are open, or the daemon stops. A position that is not in the log (any more) is no error here:
+/// the answer is a stream that reports it, since that is what clients recover from.
 pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Result<Answer, Status> {
     let share = shell.watches.take(call.caller.own()).map_err(|full| {
         let message = match full {
@@ -118,7 +116,7 @@ fn stream_answer(body: Body) -> Answer {
     answer
 }
 
-/// How long a watch goes on whose client does not say.
+/// A jittered default timeout.
 fn some_while() -> Duration {
     let mut drawn = [0; 2];
     // Without randomness all of them are as short.
@@ -194,7 +192,7 @@ impl Watch {
                     Woken::TimeOver => self.over = true,
                     Woken::CutOff => {
                         self.over = true;
-                        // A daemon that stops only ends the stream: the place is gone with it, and the next peer says so.
+                        // On shutdown just end the stream; the next peer reports the position as expired.
                         if !self.shell.hub.is_closed() {
                             piece.extend(error_event(&expired()));
                         }
@@ -268,8 +266,8 @@ impl Watch {
         self.first = false;
     }
 
-    /// Says where the watch stands, if all that happened up to there has been sent. The place is read before the queue
-    /// is looked at: what came to that place is in the queue by then.
+    /// Writes a bookmark if all earlier events were sent. The position is read before the queue is checked, so every
+    /// event up to it is queued by then.
     fn write_bookmark_if_drained(&mut self, piece: &mut Vec<u8>) {
         let version = self.shell.hub.version();
         match self.subscription.queue.try_recv() {

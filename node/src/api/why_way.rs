@@ -1,5 +1,5 @@
-//! Where the way from a pod to another one, or to a name, ends: there is no such name, no pod is ready, a policy is in between, a node has
-//! no pod network. It is worked out from what the API shows, and nothing is sent anywhere.
+//! Diagnoses why a pod cannot reach another pod or a name: unknown name, no ready pod, a NetworkPolicy, or a node
+//! without pod network. Uses only API objects and sends no packets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -27,7 +27,7 @@ const MAX_LISTED: usize = 5;
 /// A node's condition that says why it has no pod network, or whom its tunnel does not reach.
 const NETWORK_CONDITION: &str = "NetworkUnavailable";
 
-/// Says where the way from a pod of this namespace to another end of it is over, sentence by sentence.
+/// Explains, in sentences, what blocks the path from a pod of this namespace to a destination.
 ///
 /// # Errors
 /// When there is no such pod, or the port is none.
@@ -37,7 +37,7 @@ pub(super) async fn way(shell: &Shell, namespace: &str, from: &str, to: &str) ->
     Ok(seen.way(&(namespace.into(), from.into()), to).map_err(AdminError)?)
 }
 
-/// What is shown that matters here.
+/// The API objects relevant to the diagnosis.
 #[derive(Default)]
 struct Seen {
     endpoints: Endpoints,
@@ -62,7 +62,7 @@ impl Seen {
         let value: &Value = &shown.value;
         let text = |field: &str| value["metadata"][field].as_str().unwrap_or_default();
         let name: NameIn = (text("namespace").into(), text("name").into());
-        // What follows from others is no word of anybody's.
+        // Derived objects were not written by a user.
         let is_written = shown.key.is_some();
         if *resource == PODS {
             self.endpoints.pod(&name, PodFacts::of(value));
@@ -138,7 +138,7 @@ impl Seen {
         })
     }
 
-    /// What two nodes say of the tunnel between them.
+    /// What two nodes report about the tunnel between them.
     fn cut_between(&self, one: &str, other: &str) -> Vec<String> {
         let complaint = |from: &str, to: &str| {
             let words = format!(" from {from} to {to} seems blocked");
@@ -152,7 +152,7 @@ impl Seen {
     }
 }
 
-/// A way from a pod.
+/// A network path from a pod.
 struct Way<'a> {
     seen: &'a Seen,
     from: &'a NameIn,
@@ -310,7 +310,7 @@ fn declared(pod: &Value, number: u16) -> Protocol {
     }
 }
 
-/// Whether a pod asks others for names than the servers of the cluster.
+/// Whether a pod uses DNS servers other than the cluster's.
 fn asks_elsewhere(pod: &Value, name: &str) -> Option<String> {
     let spec = &pod["spec"];
     if spec["hostNetwork"] == true {
@@ -324,7 +324,7 @@ fn asks_elsewhere(pod: &Value, name: &str) -> Option<String> {
     ))
 }
 
-/// What a node says of its part of the pod network.
+/// The pod network problem that a node reports.
 fn network_trouble(node: &Value) -> Option<&str> {
     let mut conditions = node["status"]["conditions"].as_array()?.iter();
     let condition = conditions.find(|condition| condition["type"] == NETWORK_CONDITION)?;

@@ -1,5 +1,4 @@
-//! A process that somebody is connected to while it runs: a command in a container, or a container's own process. Here are
-//! the words that are the same for all engines; how an engine connects is its own matter.
+//! Engine-independent types for exec and attach sessions. Each engine implements the connection itself.
 
 use std::io;
 use std::pin::Pin;
@@ -14,7 +13,7 @@ use tokio::io::AsyncWrite;
 /// How much of a process's output is read at once, in bytes.
 pub(super) const CHUNK_BYTES: usize = 16 << 10;
 
-/// What of a process is connected.
+/// Which of a process's streams are attached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Wires {
@@ -38,7 +37,7 @@ pub struct Size {
     pub height: u16,
 }
 
-/// A piece of what a process says.
+/// A chunk of process output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// On its standard output, or on its terminal.
@@ -50,7 +49,7 @@ pub enum Output {
 /// Where a process's input is written to; shutting it down is the input's end.
 pub type Input = Pin<Box<dyn AsyncWrite + Send>>;
 
-/// Tells a terminal its size.
+/// Resizes a terminal.
 pub type Resizer = Box<dyn Fn(Size) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The connection with a process. Dropping it ends what can be ended: its input, and where the engine can do that, a
@@ -58,7 +57,7 @@ pub type Resizer = Box<dyn Fn(Size) -> BoxFuture<'static, ()> + Send + Sync>;
 pub struct Attached {
     /// Its input, if it is connected.
     pub stdin: Option<Input>,
-    /// What it says, until it has ended.
+    /// Its output, until it exits.
     pub output: BoxStream<'static, io::Result<Output>>,
     /// Its terminal, if it has one.
     pub resize: Option<Resizer>,
@@ -66,17 +65,17 @@ pub struct Attached {
     pub outcome: BoxFuture<'static, Result<i32, String>>,
 }
 
-/// Why nobody can be connected. Also travels to the peer that asked.
+/// Why a session cannot be opened. Also sent to the requesting peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum SessionError {
-    /// The container is not on this node, or does not run. The words are kubelet's.
+    /// The container is not on this node, or does not run. The message is the kubelet's.
     #[error("container not found (\"{0}\")")]
     NotRunning(String),
     /// Too much at once.
     #[error("{0}")]
     Busy(String),
-    /// All else, in words for a person.
+    /// Any other failure, with a user-facing message.
     #[error("{0}")]
     Failed(String),
 }

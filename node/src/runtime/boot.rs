@@ -1,20 +1,20 @@
-//! Which start of the machine this is. A container remembers the one that it was made in, since what it left in memory goes
-//! with it.
+//! The machine's boot id. A container records the boot it was created in, since its in-memory files do not survive a
+//! reboot.
 
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 use skein_gossip::Instant;
 
-/// Where Linux says it.
+/// Where Linux exposes the boot id.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The name of this start of the machine; empty where the system does not say it, and then none is known from another.
+/// The current boot id. Empty if unavailable; reboots are then not detected.
 pub(super) fn id() -> String {
     std::fs::read_to_string(BOOT_ID).map(|text| text.trim().to_owned()).unwrap_or_default()
 }
 
-/// Whether what was made in one start was made before the other. What is not known to be older is not.
+/// Whether `made` is an earlier boot than `now`. False if unknown.
 pub(super) fn is_before(made: &str, now: &str) -> bool {
     !made.is_empty() && !now.is_empty() && made != now
 }

@@ -10,12 +10,12 @@ use super::attached::SessionError;
 /// How long a pod may take to accept a connection.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
-/// Connects to a port. Failures are told in the words of kubelet and its runtimes, which people search for.
+/// Connects to a port. Errors use the messages of the kubelet and its runtimes, which people search for.
 pub(super) async fn dial(address: &str, port: u16) -> Result<TcpStream, SessionError> {
     let failed = |why: &str| SessionError::failed(format!("failed to connect to {address}:{port}: {why}"));
     match tokio::time::timeout(CONNECT_LIMIT, TcpStream::connect((address, port))).await {
         Ok(Ok(stream)) => {
-            // What is forwarded is often typed by a person; without it only small pieces come later.
+            // Forwarded traffic is often interactive. A failure only delays small packets.
             let _ = stream.set_nodelay(true);
             Ok(stream)
         }

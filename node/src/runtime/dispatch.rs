@@ -44,13 +44,13 @@ const VOLUMES_LIMIT: Duration = Duration::from_secs(60);
 /// What a stop may take beyond the grace, and a probe beyond its timeout.
 const SLACK: Duration = Duration::from_secs(20);
 
-/// Kubernetes' reason for what is to be said of a probe that succeeded.
+/// Kubernetes' event reason for a probe that succeeded with a warning.
 const PROBE_WARNING: &str = "ProbeWarning";
-/// What a pod with volumes is told where there is no isolation.
+/// The error for a pod with volumes on a runtime without isolation.
 const NO_VOLUMES: &str = "this node runs host processes without isolation, which cannot mount volumes; run the pod on a \
     node with Docker";
 
-/// What a runtime is asked for.
+/// A request to the runtime.
 #[derive(Debug)]
 pub(super) enum Order {
     /// Something of a container, an image or a volume.
@@ -219,7 +219,7 @@ impl<E: Engine> Dispatcher<E> {
         }
     }
 
-    /// What is being stopped already may be given less time. The answer is given in its turn, when the first stop is over.
+    /// Shortens the grace period of a stop in progress. The reply is sent in order, after the first stop ends.
     fn hasten(&mut self, id: ContainerRef, grace: Duration) {
         self.waiting += 1;
         let work = Arc::clone(&self.work);
@@ -263,7 +263,7 @@ struct Work<E> {
     ledger: Arc<Ledger>,
     /// `None`: the engine cannot show a container other files than the host's.
     volumes: Option<Arc<VolumeStore>>,
-    /// `None`: nobody makes links of pods.
+    /// `None`: there is no pod network.
     links: Option<mpsc::Sender<LinkRequest>>,
     events: mpsc::Sender<RuntimeEvent>,
     starts: Semaphore,
@@ -279,7 +279,7 @@ impl<E: Engine> Work<E> {
         match action {
             RuntimeAction::List => self.list().await,
             RuntimeAction::EnsureImage { image, policy, logins } => {
-                // One that is there does not wait for others, which may take hours.
+                // A present image does not queue behind pulls, which may take hours.
                 let is_there = policy != PullPolicy::Always && self.engine.has_image(&image).await;
                 let answer = match is_there {
                     true => Ok(()),
@@ -298,7 +298,7 @@ impl<E: Engine> Work<E> {
             }
             RuntimeAction::WriteVolumes { uid, volumes } => {
                 let pod = uid.clone();
-                // What pods get without asking they do without where nothing can be mounted.
+                // Automatically added volumes are skipped if the runtime cannot mount.
                 let is_missed = self.volumes.is_some() || volumes.iter().any(|volume| !is_given(&volume.name));
                 let written = match is_missed {
                     true => self.with_volumes(move |store| store.write(&pod, &volumes)).await,
@@ -361,7 +361,7 @@ impl<E: Engine> Work<E> {
         answer.unwrap_or_else(|_| Err(format!("no answer within {} ms", limit.as_millis())))
     }
 
-    /// One that cannot begin in its time is not run any more: nobody waits for it.
+    /// A hook that cannot start within its timeout is skipped: nothing waits for it any more.
     async fn run_hook(
         &self,
         id: &ContainerRef,
@@ -375,7 +375,7 @@ impl<E: Engine> Work<E> {
         self.probe(id, action, limit.saturating_sub(begun.elapsed())).await
     }
 
-    /// Lets the file system work without making others wait.
+    /// Runs file system work without blocking other tasks.
     async fn with_volumes(
         &self,
         work: impl FnOnce(&VolumeStore) -> Result<(), String> + Send + 'static,

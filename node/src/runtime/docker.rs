@@ -68,10 +68,10 @@ const INSPECTIONS_LIMIT: usize = 8;
 const REMOVALS_LIMIT: usize = 8;
 /// What the engine may take beyond the grace to stop a container.
 const KILL_LIMIT: Duration = Duration::from_secs(15);
-/// The most that is kept of what a probe's command says, in bytes.
+/// The maximum output kept from an exec probe, in bytes.
 const PROBE_OUTPUT_BYTES: usize = 4096;
 
-/// An engine's images, and the containers of a whole cluster on it: for who sets up a cluster and takes it down again.
+/// Manages an engine's images and a whole cluster's containers, for cluster setup and teardown.
 #[derive(Debug, Clone)]
 pub struct DockerClient(Connection);
 
@@ -81,7 +81,7 @@ impl DockerClient {
         Connection::new(host).map(DockerClient)
     }
 
-    /// Whether an engine answers within `limit`; if not, why, in words for a person.
+    /// Whether an engine answers within `limit`; if not, a user-facing reason.
     pub async fn answers(&self, limit: Duration) -> Result<(), String> {
         match timeout(limit, self.0.connect()).await {
             Ok(answer) => answer.map(drop),
@@ -160,16 +160,16 @@ pub(super) struct DockerEngine {
     owner: NodeLabels,
     max_pods: u32,
     volumes: Arc<VolumeStore>,
-    /// The engine's ids of our containers, to find them without a search. What it says is checked by the labels.
+    /// The engine's ids of our containers, to find them without a search. Entries are verified against the labels.
     ids: Mutex<BTreeMap<ContainerRef, String>>,
-    /// Where the kernel counts what those use that run, as far as somebody asked; `None`: that is not seen from here.
+    /// The cgroups of running containers, filled on demand. `None`: not visible from here.
     groups: Mutex<BTreeMap<ContainerRef, Option<Group>>>,
     images: Images,
     /// The first processes of the containers that hold pods' networks.
     holders: Mutex<BTreeMap<ContainerRef, i64>>,
-    /// Held by who gives the engine the image of those containers.
+    /// Held while importing the pause image.
     importing: tokio::sync::Mutex<()>,
-    /// Whether the engine runs without root, and whether it has no control groups, as it said last.
+    /// Whether the engine is rootless, and whether it lacks cgroups, as last reported.
     is_rootless: AtomicBool,
     is_groupless: AtomicBool,
     /// Whether it is Podman, and whether its processes are not seen from here.
@@ -319,7 +319,7 @@ impl DockerEngine {
         found.and_then(|found| found.id).ok_or_else(gone).map(Some)
     }
 
-    /// Where the mounts lead to. Lets the file system work without making others wait.
+    /// Resolves mount sources without blocking other tasks.
     async fn mounts(&self, spec: &ContainerSpec) -> Result<Vec<Mount>, StartError> {
         let (volumes, uid, mounts) = (Arc::clone(&self.volumes), Arc::clone(&spec.id.uid), spec.mounts.clone());
         let sources = spawn_blocking(move || -> Result<Vec<PathBuf>, String> {
@@ -406,7 +406,7 @@ impl Engine for DockerEngine {
         let ids = listed.into_iter().filter_map(|summary| summary.id);
         let inspected: Vec<Result<Option<ContainerInfo>, String>> = stream::iter(ids)
             .map(|engine_id| async move {
-                // One that is removed meanwhile is none.
+                // Skip containers removed in the meantime.
                 let Some(found) = self.inspect(docker, &engine_id).await? else { return Ok(None) };
                 Ok(self.info(docker, &found).await)
             })
@@ -551,7 +551,7 @@ async fn remove(docker: &Docker, engine_id: &str) -> Result<(), String> {
     }
 }
 
-/// How the engine is told who sees what is mounted below a volume later; `None`: nobody does.
+/// The engine's options for mount propagation; `None`: no propagation.
 fn propagation(asked: Propagation) -> Option<MountBindOptions> {
     let propagation = match asked {
         Propagation::None => return None,

@@ -1,4 +1,4 @@
-//! What an engine must be able to do. Queues, limits and the order of events are the dispatcher's, not the engine's.
+//! The container engine trait. Queues, limits and the order of events are the dispatcher's, not the engine's.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use super::ledger::Ledger;
 use super::logs::{LogError, LogOptions, LogStream};
 
-/// An image that cannot be had.
+/// A failure to get an image.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(super) struct ImageError {
@@ -35,7 +35,7 @@ impl StartError {
         StartError { reason: "CreateContainerError", message: message.into() }
     }
 
-    /// What it is to be is not allowed.
+    /// Its configuration is not allowed.
     pub(super) fn configure(message: impl Into<String>) -> StartError {
         StartError { reason: "CreateContainerConfigError", message: message.into() }
     }

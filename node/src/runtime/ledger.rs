@@ -1,5 +1,5 @@
-//! What the agent has been told about each container, so that the end of one is told once, and never before its start.
-//! Not a cache of the engine's state: only of what was said about it.
+//! Tracks what was reported to the agent per container, so that an exit is reported once and never before the start. It
+//! is not a cache of the engine's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -8,14 +8,14 @@ use skein_core::lease::{Fence, START_MARGIN};
 use skein_core::runtime::{ContainerInfo, ContainerRef, ContainerState};
 use tokio::sync::Notify;
 
-/// Where the conversation about a container stands.
+/// A container's last reported state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// An action is under way whose answer tells how it went; the watcher keeps silent.
+    /// An action is in progress and will report the result; the watcher stays silent.
     Busy,
-    /// Told as running: its end is news.
+    /// Reported as running; its exit must be reported.
     Running,
-    /// Its end was told.
+    /// Its exit was reported.
     Ended,
 }
 
@@ -25,7 +25,7 @@ pub(super) struct Ledger {
     /// The pods that need a lease, and why no watchdog enforces that, if none does.
     fences: Mutex<(Vec<Fence>, Option<String>)>,
     phases: Mutex<BTreeMap<ContainerRef, Phase>>,
-    /// Those of them whose probes' warning was told.
+    /// The containers whose probe warning was reported.
     warned: Mutex<BTreeSet<ContainerRef>>,
     changed: Notify,
 }
@@ -61,18 +61,18 @@ impl Ledger {
         self.set(id, Phase::Busy);
     }
 
-    /// It was told as running. Wakes the watcher, since it may have ended meanwhile.
+    /// It was reported as running. Wakes the watcher, since it may have ended meanwhile.
     pub(super) fn running(&self, id: &ContainerRef) {
         self.set(id, Phase::Running);
         self.changed.notify_one();
     }
 
-    /// Whether it was told as running.
+    /// Whether it was reported as running.
     pub(super) fn is_running(&self, id: &ContainerRef) -> bool {
         self.lock().get(id) == Some(&Phase::Running)
     }
 
-    /// Its end was told.
+    /// Its exit was reported.
     pub(super) fn ended(&self, id: &ContainerRef) {
         self.set(id, Phase::Ended);
     }
@@ -83,13 +83,13 @@ impl Ledger {
         self.lock_warned().remove(id);
     }
 
-    /// Takes the right to tell a warning of its probes; `false` if one was told already, or if it is gone.
+    /// Takes the right to report a warning of its probes; `false` if one was reported already, or if it is gone.
     pub(super) fn warns(&self, id: &ContainerRef) -> bool {
         let is_there = self.lock().contains_key(id);
         is_there && self.lock_warned().insert(id.clone())
     }
 
-    /// A list was told: what it says of containers that nobody spoke of before counts as told.
+    /// Records a reported list. Only containers without an entry are added.
     pub(super) fn listed(&self, infos: &[ContainerInfo]) {
         let mut phases = self.lock();
         for info in infos {
@@ -104,7 +104,7 @@ impl Ledger {
         self.changed.notify_one();
     }
 
-    /// Takes the right to tell that it ended; `false` if that is not news, or if an action's answer will tell it.
+    /// Takes the right to report an exit; `false` if it was reported already, or an action's reply will report it.
     pub(super) fn claim_exit(&self, id: &ContainerRef) -> bool {
         match self.lock().get_mut(id) {
             Some(phase @ Phase::Running) => {
@@ -115,12 +115,12 @@ impl Ledger {
         }
     }
 
-    /// All that were told as running.
+    /// All that were reported as running.
     pub(super) fn all_running(&self) -> Vec<ContainerRef> {
         self.lock().iter().filter(|(_, phase)| **phase == Phase::Running).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Waits until another container was told as running.
+    /// Waits until another container was reported as running.
     pub(super) async fn changed(&self) {
         self.changed.notified().await;
     }

@@ -1,14 +1,14 @@
-//! What a runtime asks of whoever makes the links of pods: it has a container that holds a pod's network, and nothing leads there yet.
+//! The runtime's request to connect a new pod sandbox to the pod network.
 
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-/// The link of a pod is wanted, to the address that the last plan of the node's network has for it.
+/// A request for a pod's link, with the address in the node's latest network plan.
 #[derive(Debug)]
 pub struct LinkRequest {
     /// The pod's uid.
     pub uid: Arc<str>,
-    /// Takes the answer: the pod reaches others now, or why not, for a person. Whoever waits may have given up.
+    /// Receives success or a user-facing error. The receiver may have given up.
     pub done: oneshot::Sender<Result<(), String>>,
 }

@@ -1,14 +1,14 @@
-//! What systemd takes from an ordinary user who logs out: the files in memory, and with them the Secrets of the pods that run. There
-//! is no other place in memory that such a user has and keeps, so it is said at the start how to keep this one.
+//! Warns at startup that systemd removes a non-system user's in-memory files at logout, including running pods'
+//! Secrets. Such a user has no other lasting tmpfs, so the warning explains how to keep this one.
 
 use std::fs;
 use std::path::Path;
 
 use nix::unistd::{User, geteuid};
 
-/// Users below are the system's own, from whom nothing is taken.
+/// Lower uids are system users, which are exempt.
 const FIRST_ORDINARY: u32 = 1000;
-/// Where systemd notes who is logged in, and who stays although he logs out.
+/// Where systemd records logged-in and lingering users.
 const USERS: &str = "/run/systemd/users";
 const LINGER: &str = "/var/lib/systemd/linger";
 const SETTINGS: &str = "/etc/systemd/logind.conf";

@@ -1,4 +1,4 @@
-//! How logs are asked for and handed out, the same for all engines. Where they come from is the engines' matter.
+//! Engine-independent log options and streams. The engines supply the data.
 
 use std::io;
 use std::pin::Pin;

@@ -78,7 +78,7 @@ pub(super) async fn tcp_connect(host: &str, port: u16, limit: Duration) -> Resul
     }
 }
 
-/// Succeeds when the server says by gRPC's health protocol that `service` is served.
+/// Succeeds when the server reports by gRPC's health protocol that `service` is served.
 pub(super) async fn grpc(host: &str, port: u16, service: &str, limit: Duration) -> Result<(), String> {
     match tokio::time::timeout(limit, grpc::check(host, port, service)).await {
         Ok(answer) => answer,

@@ -39,7 +39,7 @@ use super::logs::{LineFilter, LogError, LogOptions, LogStream};
 use super::usage::{Counters, Processes};
 use super::{RuntimeConfig, RuntimeError, ShimCommand, probe, timestamp};
 
-/// What the daemon may have been told in its environment that opens its data directory or lets somebody in.
+/// The daemon's environment variables that may hold a passphrase or a join token.
 pub(super) const SECRET_VARIABLES: [&str; 2] = ["SKEIN_PASSPHRASE", "SKEIN_TOKEN"];
 /// How long a shim may take to start its process.
 const SHIM_LIMIT: Duration = Duration::from_secs(10);
@@ -49,7 +49,7 @@ const KILL_LIMIT: Duration = Duration::from_secs(10);
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a container is looked at although nothing was heard of it.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The most that is kept of what a probe's command says, in bytes.
+/// The maximum output kept from an exec probe, in bytes.
 const PROBE_OUTPUT_BYTES: u64 = 4096;
 
 /// The `process` runtime.
@@ -131,7 +131,7 @@ impl ProcessEngine {
             ("HOSTNAME".to_owned(), if spec.hostname.is_empty() { &spec.pod } else { &spec.hostname }.clone()),
         ];
         env.extend(ip.clone().map(|ip| ("POD_IP".to_owned(), ip)));
-        // A later one counts, so the pod's own words come last.
+        // Later entries win, so the pod's variables come last.
         env.extend(spec.env.iter().cloned());
         let (cluster, node) = (self.cluster.clone(), self.node.clone());
         let log_max_bytes = self.log_max_bytes;
@@ -394,7 +394,7 @@ fn beyond(spec: &ContainerSpec) -> Option<&'static str> {
             Some("mount volumes")
         }
         spec if !spec.host_aliases.is_empty() => Some("honour hostAliases"),
-        // That they see the host's processes is no wish but a fact.
+        // They share the host's PID namespace in any case.
         spec if spec.security != see_and_nothing_else => Some("honour a securityContext"),
         _ => None,
     }

@@ -1,9 +1,9 @@
-//! Who signs the tokens that pods are given. Which tokens these are and when they are signed again is decided by the agent; how
-//! they come into a volume is in `volumes`.
+//! The signer of pods' service account tokens. The agent decides which to issue and when to renew; `volumes` writes
+//! them.
 
 use skein_core::runtime::TokenSpec;
 
-/// Signs tokens of accounts. It is asked again for each, so that no key is used any more once another one has taken its place.
+/// Signs service account tokens. Called for every token, so that a rotated key is never used again.
 pub trait TokenSigner: std::fmt::Debug + Send + Sync {
     /// Signs a token that is valid from now on.
     ///

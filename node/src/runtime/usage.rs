@@ -1,5 +1,4 @@
-//! What containers and the machine have used so far, as the kernel counts it. What follows from two such looks is made in
-//! `crate::usage`.
+//! Cumulative kernel usage counters of containers and the machine. `crate::usage` computes rates from two samples.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,14 +10,14 @@ use tokio::time::Instant;
 /// The kernel's unit of processor time in `/proc`: a hundredth of a second on all machines that this runs on.
 const TICK: Duration = Duration::from_millis(10);
 
-/// What something has used so far.
+/// One sample of cumulative usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Counter {
     /// When this was seen.
     pub seen: Instant,
     /// Processor time since it began, in nanoseconds of one core.
     pub cpu_ns: u64,
-    /// Memory that it holds now and that could not be taken away from it at once, in bytes.
+    /// The working set (memory that is not immediately reclaimable), in bytes.
     pub memory_bytes: u64,
 }
 
@@ -34,7 +33,7 @@ pub fn of_machine() -> Option<Counter> {
     Some(Counter { seen, cpu_ns, memory_bytes })
 }
 
-/// The processor time of all that is not idle. What guests take is part of `user` and `nice` already.
+/// The processor time of all that is not idle. VM guest time is part of `user` and `nice` already.
 fn machine_ns(stat: &str) -> Option<u64> {
     let line = stat.lines().find_map(|line| line.strip_prefix("cpu "))?;
     let fields: Vec<u64> = line.split_ascii_whitespace().map_while(|field| field.parse().ok()).collect();

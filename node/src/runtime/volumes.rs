@@ -39,7 +39,7 @@ pub(super) struct VolumeStore {
 impl VolumeStore {
     /// The volumes of one node. Makes nothing yet.
     pub(super) fn new(data_dir: &Path, node: &str) -> VolumeStore {
-        // Short, and no other's: many nodes may share one machine.
+        // Short and unique: many nodes may share one machine.
         let digest = Sha256::new().chain_update(data_dir.as_os_str().as_encoded_bytes()).chain_update(node).finalize();
         let name: String = digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
         let memory = Path::new(MEMORY_ROOT).join(format!("skein-{name}"));
@@ -47,7 +47,7 @@ impl VolumeStore {
         VolumeStore { data, disk, memory, touched: Mutex::default(), signer: None }
     }
 
-    /// The same, with somebody who signs the tokens among the files.
+    /// Sets the signer for projected tokens.
     pub(super) fn signed_by(self, signer: Option<Arc<dyn TokenSigner>>) -> VolumeStore {
         VolumeStore { signer, ..self }
     }
@@ -230,7 +230,7 @@ fn empty(dir: &Path, group: Option<u32>) -> io::Result<()> {
     fs::set_permissions(dir, Permissions::from_mode(if group.is_some() { 0o2777 } else { 0o777 }))
 }
 
-/// A uid or a name that is one directory and no other.
+/// Checks that a uid or name is a single path component.
 fn sound(name: &str) -> Result<&str, String> {
     let is_sound = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
     match !name.is_empty() && name.len() <= 253 && name.bytes().all(is_sound) {

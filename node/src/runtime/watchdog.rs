@@ -20,7 +20,7 @@ pub use process::watchdog_main;
 /// The hidden verb that runs [`watchdog_main`] with the path that follows it.
 pub const WATCHDOG_VERB: &str = "__watchdog";
 
-/// What the watchdog is told. It may be of another version than the daemon: fields are only ever added, with defaults.
+/// The watchdog's instructions. The watchdog may be of another version than the daemon: fields are only ever added, with defaults.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Orders {
     cluster: String,
@@ -57,7 +57,7 @@ impl Watchdog {
         Watchdog { program: config.shim.program.clone(), lock: directory.join("watchdog.lock"), orders }
     }
 
-    /// What it was told last, by this daemon or an earlier one.
+    /// The fences last set, by this daemon or an earlier one.
     pub(super) fn fences(&self) -> Vec<Fence> {
         let is_ours = |orders: &Orders| (&orders.cluster, &orders.node) == (&self.orders.cluster, &self.orders.node);
         whole::read(&self.lock).filter(is_ours).map(|orders| orders.fences).unwrap_or_default()

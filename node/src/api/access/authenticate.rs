@@ -1,4 +1,4 @@
-//! Who somebody is, as their certificate or their token says. What they may do does not live here.
+//! Authentication by client certificate or bearer token. Authorization is elsewhere.
 
 use axum::http::{HeaderMap, header};
 use skein_kube::authorize::{MASTERS, User, account_of};
@@ -11,28 +11,27 @@ use crate::pki::token::{API_AUDIENCE, Claims};
 
 /// The administrator's name: the user of the one token that never ends.
 pub const ADMIN: &str = "admin";
-/// Who asks through the socket, which only the owner of the data directory can open.
+/// The user of requests on the Unix socket, which only the owner of the data directory can open.
 pub const ROOT: &str = "root";
 
-/// Somebody whose token was verified.
+/// The result of verifying a token.
 #[derive(Debug, Clone)]
 pub struct Verified {
-    /// Who.
+    /// The token's user.
     pub user: User,
-    /// Whom the token may be shown to.
+    /// The token's audiences.
     pub audiences: Vec<String>,
-    /// What was verified, for who is to be asked again.
+    /// The credential, for later revalidation.
     pub credential: Credential,
 }
 
-/// Somebody who may do everything.
+/// A superuser.
 #[must_use]
 pub fn master(name: &str) -> User {
     User::new(name, [MASTERS.to_owned()])
 }
 
-/// Who sends a request over the network, whom the certificate of the connection names or whom the token does; and which of
-/// them it was.
+/// Authenticates a network request by client certificate or token. Returns the user and the credential used.
 ///
 /// # Errors
 /// 401 when neither names anybody, and 503 when the daemon stops.
@@ -44,7 +43,7 @@ pub async fn caller(
     if let Some(shown) = certificate {
         let Subject { user, groups, .. } = &shown.subject;
         let credential = Credential::Certificate(shown.clone());
-        // A connection may be older than a rotation, and than the certificate's end: what it is worth is asked each time.
+        // A connection can outlive a key rotation or its certificate, so the credential is checked on every request.
         match credential.check(shell).await? {
             Ok(()) => return Ok((User::new(user.as_str(), groups.iter().cloned()), credential)),
             Err(why) => tracing::debug!(%why, "a certificate was refused"),
@@ -59,7 +58,7 @@ pub async fn caller(
     })
 }
 
-/// Whose a token is, if it may be shown to one of these audiences; otherwise why it counts for nothing.
+/// Verifies a token for one of these audiences. Returns its user, or why it is invalid.
 ///
 /// # Errors
 /// 503 when the daemon stops.
@@ -87,7 +86,7 @@ pub async fn verify(shell: &Shell, token: &str, audiences: &[&str]) -> Result<Re
 
 fn user_of(claims: &Claims) -> Result<User, String> {
     match &claims.account {
-        // An account's name without an account in it was made by nobody here.
+        // skein never issues a service account's name without account claims.
         None if account_of(&claims.sub).is_some() => Err("the token names an account and is not one's".to_owned()),
         None => Ok(User::new(claims.sub.as_str(), claims.groups.iter().cloned())),
         Some(account) => {

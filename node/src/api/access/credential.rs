@@ -1,5 +1,5 @@
-//! What somebody showed, and until when it counts: asked at each request, and again and again while an answer goes on (a watch,
-//! a log, a session with a pod). This is the one place that knows what ends a credential.
+//! Credential validity, checked on every request and periodically during watches, logs and pod sessions. Only this
+//! module knows what invalidates a credential.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,25 +13,24 @@ use super::super::shell::{Shell, now_ms};
 use crate::pki::client::Shown;
 use crate::pki::token::{AccountClaims, Claims, Life, TokenError};
 
-/// How often it is looked whether what somebody showed counts still, while an answer to them goes on. Ends that are known before,
-/// and rotations, are noticed at once.
+/// The revalidation interval during a streaming response. Expiry and key rotation take effect immediately.
 pub const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// What somebody showed.
+/// The credential a client presented.
 #[derive(Debug, Clone)]
 pub enum Credential {
-    /// That they can open the node's own socket.
+    /// Access to the node's Unix socket.
     Socket,
     /// A certificate of one of the cluster's authorities.
     Certificate(Shown),
-    /// The administrator's token of a set.
+    /// The administrator's token of an epoch.
     Admin(EpochId),
-    /// A token that was signed with a set's key.
+    /// A token signed with an epoch's key.
     Token(Box<Claims>, EpochId),
 }
 
 impl Credential {
-    /// Whether it counts now, as far as this peer knows; otherwise why not.
+    /// Checks that the credential is still valid in this peer's view; otherwise gives the reason.
     ///
     /// # Errors
     /// 503 when the daemon stops.
@@ -56,7 +55,7 @@ impl Credential {
         Ok(if revoked { Err(format!("what was issued to {user} before has been revoked")) } else { Ok(()) })
     }
 
-    /// Waits until it counts no more, or the daemon stops.
+    /// Waits until the credential becomes invalid or the daemon stops.
     pub async fn over(self: Arc<Self>, shell: Arc<Shell>) {
         let mut rotations = shell.identity.changes();
         loop {
@@ -74,7 +73,7 @@ impl Credential {
         }
     }
 
-    /// How long it may be believed without another look.
+    /// The time until the next check.
     fn pause(&self, shell: &Shell) -> Duration {
         let lapse_ms = self.epoch().and_then(|epoch| shell.identity.lapse_ms(epoch));
         let end_ms = [lapse_ms, self.end_ms()].into_iter().flatten().min();
@@ -90,7 +89,7 @@ impl Credential {
         }
     }
 
-    /// When it ends by itself: the first millisecond in which it counts no more.
+    /// The expiry: the first millisecond at which the credential is invalid.
     fn end_ms(&self) -> Option<u64> {
         match self {
             Credential::Socket | Credential::Admin(_) => None,
@@ -101,7 +100,7 @@ impl Credential {
     }
 }
 
-/// Whether the account of a token and what the token is bound to are there still, in the lives that it names.
+/// Whether the token's service account and bound object still exist, in the incarnations that it names.
 async fn is_anybody_s(shell: &Shell, account: &AccountClaims) -> Result<Result<(), String>, Status> {
     let lives: [(&Resource, Option<&Life>); 3] = [
         (&SERVICE_ACCOUNTS, Some(&account.serviceaccount)),

@@ -1,5 +1,5 @@
-//! Nobody gives away more than they have: who writes a role must hold all that is in it, and who binds one all that is in
-//! that, unless the verbs `escalate` and `bind` are allowed to them.
+//! Privilege escalation prevention: writing or binding a role requires all of its permissions, unless the user has the
+//! `escalate` or `bind` verb.
 
 use serde_json::Value;
 use skein_kube::authorize::{Action, Rule, User, cover};
@@ -54,14 +54,13 @@ async fn may_store_role(
     let mut wanted: Vec<Rule> = new["rules"].as_array().into_iter().flatten().map(Rule::of).collect();
     let is_aggregated = |role: &Value| !role["aggregationRule"].is_null();
     if is_cluster_role && (is_aggregated(new) || old.is_some_and(is_aggregated)) {
-        // What it is or will be made of nobody knows.
+        // An aggregated role may come to contain any rule.
         wanted.extend([everything(), every_path()]);
     }
     covered(shell, user, target, &wanted).await
 }
 
-/// Whether nothing changed by which a role gives anything. A ClusterRole also gives what is in it to those roles that are made
-/// of all that bear its labels.
+/// Whether a role's grants are unchanged. A ClusterRole's labels count too, since they select it for aggregation.
 fn gives_the_same(is_cluster_role: bool, old: &Value, new: &Value) -> bool {
     let nothing = |labels: &Value| labels.as_object().is_none_or(serde_json::Map::is_empty);
     let (before, now) = (&old["metadata"]["labels"], &new["metadata"]["labels"]);
@@ -74,7 +73,7 @@ fn gives_the_same(is_cluster_role: bool, old: &Value, new: &Value) -> bool {
 async fn may_bind(shell: &Shell, user: &User, target: &Target, old: Option<&Value>, new: &Value) -> Result<(), Status> {
     let same = |field: &str| old.is_some_and(|old| old[field] == new[field]);
     let known = shell.known.now(&*shell.backend).await?;
-    // Who writes one again of which nobody has settled what it gives makes it give that.
+    // Rewriting a binding with an unresolved conflict puts it into effect.
     if same("roleRef") && same("subjects") && !known.is_contested(&target.object) {
         return Ok(());
     }

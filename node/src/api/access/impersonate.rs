@@ -1,5 +1,4 @@
-//! Acting as somebody else (`kubectl --as`): who may impersonate whom is asked like anything else, for each name and each
-//! group that a request takes on.
+//! Impersonation (`kubectl --as`), authorized like any other action for each user name and group.
 
 use axum::http::HeaderMap;
 use skein_kube::authorize::{Action, User, account_of};
@@ -12,16 +11,15 @@ const USER: &str = "impersonate-user";
 const GROUP: &str = "impersonate-group";
 const UID: &str = "impersonate-uid";
 const EXTRA: &str = "impersonate-extra-";
-/// The most groups that are taken on at once.
+/// The maximum number of impersonated groups.
 const MAX_GROUPS: usize = 64;
-/// The user that nobody is, and its group.
+/// The anonymous user and its group.
 const ANONYMOUS: &str = "system:anonymous";
 const UNAUTHENTICATED: &str = "system:unauthenticated";
 
-/// Who a request is to be taken for.
+/// Resolves the effective caller of a request.
 ///
-/// # Errors
-/// 403 when its sender may not act as somebody, 400 when the headers make no sense or ask for what is not kept here.
+/// # Errors 403 when impersonation is forbidden, 400 when the headers are invalid or unsupported.
 pub async fn caller(shell: &Shell, user: User, headers: &HeaderMap) -> Result<Caller, Status> {
     let texts = |name: &str| headers.get_all(name).iter().map(|value| value.to_str().map(str::to_owned));
     let wrong = |_| Status::bad_request("an Impersonate header is not text");

@@ -1,5 +1,5 @@
-//! What this peer knows of roles, bindings and revoked credentials, compiled once for each change of them. A decision is a
-//! lookup; a request that comes after a write of a binding was answered is decided by it.
+//! A cache of roles, bindings and revocations, compiled once per change, so that authorization is a lookup. A request
+//! sees every binding write acknowledged before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,15 +17,15 @@ use super::super::backend::{ApiRef, Backend, ProjectedChange, Rendered, Stopped}
 /// Where revocations are kept: a ConfigMap, whose every value is `TIME USER`.
 pub const REVOKED: (&str, &str) = ("kube-system", "skein-revoked");
 
-/// What is known at one moment.
+/// A snapshot of the authorization state.
 #[derive(Debug, Default)]
 pub struct Known {
     /// Who may do what.
     pub policy: Policy,
-    /// Bindings that were made concurrently with one name and different roles. Their roles and subjects merge one by one, so what they say
-    /// together nobody was ever allowed to say: they give nothing until somebody settles it who may.
+    /// Bindings created concurrently with the same name and different roles. Roles and subjects merge separately, so
+    /// the result was never authorized: they grant nothing until an authorized user resolves the conflict.
     contested: BTreeSet<ApiRef>,
-    /// Users, and the moment (in seconds since the Unix epoch) up to which what was issued to them counts no more.
+    /// Per user: credentials issued up to this time (seconds since the Unix epoch) are revoked.
     revoked_s: BTreeMap<String, u64>,
 }
 
@@ -36,18 +36,18 @@ impl Known {
         self.contested.contains(binding)
     }
 
-    /// Whether what was issued to a user then counts no more.
+    /// Whether a user's credential issued at that time is revoked.
     #[must_use]
     pub fn is_revoked(&self, user: &str, issued_s: u64) -> bool {
         self.revoked_s.get(user).is_some_and(|until_s| issued_s <= *until_s)
     }
 }
 
-/// The latest that is known, and what may have changed since.
+/// The latest snapshot and the changes that may invalidate it.
 #[derive(Debug)]
 pub struct Cache {
     state: Mutex<State>,
-    /// Held by who compiles, so that many requests after a change do it once.
+    /// Held while compiling, so that many requests after a change do it once.
     compiling: tokio::sync::Mutex<()>,
 }
 
@@ -58,13 +58,13 @@ struct State {
 }
 
 impl Cache {
-    /// Knows nothing yet. `changes` must be what the backend says from now on.
+    /// An empty cache. `changes` must carry all of the backend's changes from now on.
     #[must_use]
     pub fn new(changes: broadcast::Receiver<Arc<Vec<ProjectedChange>>>) -> Self {
         Cache { state: Mutex::new(State { changes, current: None }), compiling: tokio::sync::Mutex::default() }
     }
 
-    /// What is known now.
+    /// The current snapshot.
     ///
     /// # Errors
     /// When the daemon stops.
@@ -85,7 +85,7 @@ impl Cache {
         Ok(known)
     }
 
-    /// Takes in what changed, so that a peer that nobody but the administrator asks holds no old changes.
+    /// Drains pending changes, so that they do not pile up on a peer that only the administrator uses.
     pub fn settle(&self) {
         self.lock().take_in();
     }
@@ -102,7 +102,7 @@ impl Cache {
 }
 
 impl State {
-    /// Whether nothing of what came since the last call matters here; otherwise what was known is forgotten.
+    /// Drains pending changes. Returns true if none was relevant; otherwise drops the snapshot.
     fn take_in(&mut self) -> bool {
         let mut same = true;
         loop {

@@ -1,4 +1,4 @@
-//! The account of a pod that is created. What a pod gets by it follows where pods are shown and run; it is not stored.
+//! Checks a new pod's service account. What the pod gets from it is derived when the pod is shown or run, not stored.
 
 use serde_json::Value;
 use skein_core::model::account::{DEFAULT_ACCOUNT, name_of};

@@ -1,4 +1,4 @@
-//! Tokens of accounts: making one (TokenRequest), and saying whose one is (TokenReview).
+//! Service account tokens: TokenRequest and TokenReview.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use super::super::shell::{Shell, now_ms};
 use super::authenticate::verify;
 use crate::pki::token::{API_AUDIENCE, AccountClaims, Claims, Life, MAX_TTL_S};
 
-/// How long a token is valid when nothing is said, and at least, in seconds: as a real server has it.
+/// A token's default and minimum lifetime in seconds, as in kube-apiserver.
 pub const DEFAULT_TTL_S: u64 = 3600;
 const MIN_TTL_S: u64 = 600;
 /// The longest that may be asked for; more than [`MAX_TTL_S`] is cut down to that.
@@ -25,7 +25,7 @@ const MAX_ASKED_S: u64 = 1 << 32;
 /// The most audiences of one token, and the longest name of one in bytes.
 const MAX_AUDIENCES: usize = 16;
 const MAX_AUDIENCE_BYTES: usize = 512;
-/// The kind of what answers.
+/// The kind of the response.
 const TOKEN_REQUEST: &str = "TokenRequest";
 
 /// Answers a request for a token of an account.
@@ -67,7 +67,7 @@ pub async fn create(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> R
     Ok(json_answer(StatusCode::CREATED, &request))
 }
 
-/// Answers a question whose a token is.
+/// Handles a TokenReview.
 ///
 /// # Errors
 /// When there is no token in it.
@@ -125,7 +125,7 @@ fn problems_of(spec: &Value) -> Vec<Problem> {
     problems
 }
 
-/// What a token is to end with.
+/// Resolves the object that a token is bound to.
 async fn bound(shell: &Shell, account: &Target, reference: &Value) -> Result<(Option<Life>, Option<Life>), Status> {
     if reference.is_null() || reference.as_object().is_some_and(serde_json::Map::is_empty) {
         return Ok((None, None));

@@ -1,5 +1,5 @@
-//! One request as a line of the audit log: who asked, from where, for what, and what came of it. What it asked for is read as
-//! the routes read it, decoded and in parts, so that no way of writing a path hides an object.
+//! One audit log entry: user, source, target and outcome. The path is decoded and split as the routes do it, so that no
+//! encoding can hide an object.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -17,16 +17,16 @@ use super::super::shell::{Origin, now_ms};
 
 /// The longest path and user agent that are kept, in characters.
 const TEXT_LIMIT: usize = 512;
-/// The same of who does not show who they are.
+/// The same limit for unauthenticated requests.
 const STRANGER_LIMIT: usize = 64;
 /// The longest part of a path that is kept of what it is about: the longest name that an object can have.
 const PART_LIMIT: usize = 253;
 /// The longest method that is kept: clients may send any word.
 const METHOD_LIMIT: usize = 16;
-/// What is said of a request whose client went away before it was answered, as nginx says it.
+/// nginx's status code for a client that disconnected before the response.
 pub const HUNG_UP: u16 = 499;
 
-/// One request, as it will be written down.
+/// The audit record of one request.
 #[derive(Debug, Default)]
 pub struct Entry {
     received_ms: u64,
@@ -41,7 +41,7 @@ pub struct Entry {
     is_about_health: bool,
     code: u16,
     took: Duration,
-    /// How many requests of strangers were not written down before it.
+    /// The number of unauthenticated requests suppressed before this one.
     unsaid: u64,
 }
 
@@ -80,7 +80,7 @@ impl Entry {
         }
     }
 
-    /// Somebody who becomes a client by a token, of which this is what `skein token list` shows.
+    /// An entry for a client enrolling with a token. `token` is the id shown by `skein token list`.
     #[must_use]
     pub fn of_client(stranger: NodeId, token: &str, user: &str, role: &str) -> Self {
         Entry {
@@ -93,13 +93,13 @@ impl Entry {
         }
     }
 
-    /// Says who it is from.
+    /// Records the caller.
     pub fn is_from(&mut self, caller: &Caller) {
         self.user = Some(caller.user.clone());
         self.by.clone_from(&caller.by);
     }
 
-    /// Says that it asked for the node's health, and got it.
+    /// Marks the request as a served health check.
     pub fn was_about_health(&mut self) {
         self.is_about_health = true;
     }
@@ -110,7 +110,7 @@ impl Entry {
         Entry { code, took, ..self }
     }
 
-    /// The request of a stranger, before which so many were not written down. It led nowhere, so that little is kept of it.
+    /// Truncates the entry of a rejected unauthenticated request, and records how many were suppressed before it.
     #[must_use]
     pub fn in_short(self, unsaid: u64) -> Self {
         let (path, agent) = (cut(&self.path, STRANGER_LIMIT), cut(&self.agent, STRANGER_LIMIT));
@@ -123,7 +123,7 @@ impl Entry {
         self.is_about_health
     }
 
-    /// Where it came from, if it did not show who it is from.
+    /// The source address, if the request was unauthenticated.
     #[must_use]
     pub fn stranger(&self) -> Option<IpAddr> {
         match (&self.user, self.origin) {
@@ -140,7 +140,7 @@ impl Entry {
             Origin::Peer(node) => format!("peer {node}"),
         };
         let took_ms = u64::try_from(self.took.as_millis()).unwrap_or(u64::MAX);
-        // Of somebody who acts as another, `user` is themselves and `impersonatedUser` the other.
+        // With impersonation, `user` is the authenticated user and `impersonatedUser` the effective one.
         let (user, acts_as) = match &self.by {
             Some(by) => (Some(by), self.user.as_ref()),
             None => (self.user.as_ref(), None),
@@ -237,7 +237,7 @@ fn cut(text: &str, limit: usize) -> String {
     text.chars().take(limit).collect()
 }
 
-/// A path as it was sent. Of one that is too long both ends: what it leads to stands at the last.
+/// The raw path. An overlong one keeps both ends, because the target is named last.
 fn both_ends(path: &str) -> String {
     let count = path.chars().count();
     if count <= TEXT_LIMIT {

@@ -1,7 +1,7 @@
-//! `v4.channel.k8s.io` and `v5.channel.k8s.io`: the streams of a session as WebSocket messages whose first byte says which
-//! stream. Version 5 adds the message that closes one stream. Before version 4, and where a client names no protocol, the last word
-//! is a plain text, and there is none when all went well. Consoles in browsers ask for the same in letters: the number of the stream as a digit,
-//! and the rest in base64.
+//! `v4.channel.k8s.io` and `v5.channel.k8s.io`: the streams of a session as WebSocket messages whose first byte says
+//! which stream. Version 5 adds the message that closes one stream. Before version 4, and where a client names no
+//! protocol, the final status is plain text, and there is none when all went well. Consoles in browsers use a text
+//! variant: the number of the stream as a digit, and the rest in base64.
 
 use std::io;
 
@@ -15,7 +15,7 @@ use futures::{SinkExt as _, StreamExt as _};
 use super::request::Outcome;
 use super::session::{ClientReader, ClientWriter, FromClient};
 
-/// The protocols, the better one first.
+/// The subprotocols, in order of preference.
 pub const PROTOCOLS: [&str; 5] =
     ["v5.channel.k8s.io", "v4.channel.k8s.io", FIRST, "v4.base64.channel.k8s.io", "base64.channel.k8s.io"];
 /// The protocol before it had versions.
@@ -33,7 +33,7 @@ const CLOSE: u8 = 255;
 pub enum Coding {
     /// As they are.
     Bytes,
-    /// In letters.
+    /// As base64 text.
     Base64,
 }
 
@@ -45,7 +45,7 @@ impl Coding {
         if name.contains("base64") { Coding::Base64 } else { Coding::Bytes }
     }
 
-    /// What a message carries: the stream's number and what is said on it. `None` for what is the WebSocket's own, or cannot be read.
+    /// Decodes a message to its stream number and payload. `None` for control frames and invalid data.
     #[must_use]
     pub fn read(self, message: Message) -> Option<Bytes> {
         let bytes = payload(message)?;
@@ -104,7 +104,7 @@ pub fn close() -> Message {
     Message::Close(Some(CloseFrame { code: close_code::NORMAL, reason: "".into() }))
 }
 
-/// Both sides of a client that speaks this dialect.
+/// Splits a WebSocket into its reader and writer.
 #[must_use]
 pub fn split(socket: WebSocket) -> (SocketReader, SocketWriter) {
     let speaks_plainly = socket.protocol().is_none_or(|name| !name.as_bytes().starts_with(b"v"));
@@ -113,19 +113,19 @@ pub fn split(socket: WebSocket) -> (SocketReader, SocketWriter) {
     (SocketReader { stream, coding }, SocketWriter { sink, coding, speaks_plainly })
 }
 
-/// What the client says.
+/// Reads from the client.
 #[derive(Debug)]
 pub struct SocketReader {
     stream: SplitStream<WebSocket>,
     coding: Coding,
 }
 
-/// What the client hears.
+/// Writes to the client.
 #[derive(Debug)]
 pub struct SocketWriter {
     sink: SplitSink<WebSocket, Message>,
     coding: Coding,
-    /// Whether the last word is a text and no Status.
+    /// Whether the final status is plain text instead of a Status.
     speaks_plainly: bool,
 }
 

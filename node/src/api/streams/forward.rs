@@ -1,5 +1,5 @@
-//! `portforward`: connections to ports of a pod, each a session of its own with the node that has the pod. How a client's
-//! dialect tells them apart lives in the modules below.
+//! `portforward`: connections to ports of a pod, each a session of its own with the node that has the pod. The
+//! submodules multiplex them for each client protocol.
 
 mod channels;
 mod spdy;
@@ -35,22 +35,22 @@ pub(super) struct Target {
     pub(super) pod: SessionRequest,
 }
 
-/// What a client says on a connection.
+/// Client input on a forwarded connection.
 #[derive(Debug)]
 enum Piece {
     Bytes(Bytes),
     End,
 }
 
-/// What a client hears of a connection. Errors mean that it is gone.
+/// The client-bound side of a forwarded connection. Errors mean that the client disconnected.
 trait Lane: Send {
-    /// What the pod said.
+    /// Sends data from the pod.
     fn data(&mut self, bytes: Bytes) -> impl Future<Output = io::Result<()>> + Send;
-    /// What went wrong, for a person. Said once at most.
+    /// Sends a user-facing error, at most once.
     fn error(&mut self, text: String) -> impl Future<Output = io::Result<()>> + Send;
-    /// Nothing; whether somebody listens is noticed by it.
+    /// Sends a keep-alive, to detect a disconnect.
     fn alive(&mut self) -> impl Future<Output = io::Result<()>> + Send;
-    /// The connection is over. Said last.
+    /// Ends the connection. Called last.
     fn end(&mut self) -> impl Future<Output = io::Result<()>> + Send;
 }
 
@@ -87,7 +87,7 @@ async fn talk(
                 Piece::End => Frame::InputEnd,
             };
             if to_node.send(&frame).await.is_err() {
-                // Why is heard on the other half.
+                // The read half reports the reason.
                 std::future::pending::<()>().await;
             }
         }

@@ -1,8 +1,8 @@
-//! How two peers speak about one session, over a byte stream of their own: a request, then frames in both directions.
-//! What a frame leads to does not live here.
+//! The peer-to-peer session protocol, on a dedicated stream: a request, then frames in both directions. Frames are
+//! handled elsewhere.
 //!
-//! A frame is a kind (one byte), a length (two bytes, big-endian) and so many bytes. The stream below holds back who sends
-//! faster than is read, so nothing here queues.
+//! A frame is a kind (one byte), a length (two bytes, big-endian) and so many bytes. The underlying stream applies
+//! backpressure, so nothing here queues.
 
 use std::io;
 
@@ -20,7 +20,7 @@ pub const PAYLOAD_LIMIT: usize = 16 << 10;
 pub const REQUEST_LIMIT: usize = 256 << 10;
 const HEAD: usize = 3;
 
-/// One thing that is said about a session.
+/// One message of a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
     /// To the node: input of the process, or bytes for the port.
@@ -29,19 +29,19 @@ pub enum Frame {
     InputEnd,
     /// To the node: the terminal's size.
     Resize(Size),
-    /// To the node: whoever asked is connected, so begin.
+    /// To the node: the client is connected, so start.
     Start,
-    /// From the node: what was asked for can be had.
+    /// From the node: the request is accepted.
     Opened,
-    /// From the node: it cannot, and why.
+    /// From the node: the request is refused, and why.
     Refused(SessionError),
     /// From the node: output, or bytes from the port.
     Output(Bytes),
-    /// From the node: what the process says on its standard error.
+    /// From the node: the process's stderr.
     ErrorOutput(Bytes),
     /// From the node, last of all: how it ended.
     Outcome(Outcome),
-    /// From the node: there is nothing to say; whoever is gone is noticed by it.
+    /// From the node: a keep-alive, to detect a disconnect.
     Alive,
 }
 
@@ -143,7 +143,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         self.stream.flush().await
     }
 
-    /// Says that no more comes.
+    /// Closes the write side.
     ///
     /// # Errors
     /// When the stream breaks.

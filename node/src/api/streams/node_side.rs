@@ -1,5 +1,5 @@
-//! The side that has the pod: serves sessions to peers, and to this node's own API, until they end, whoever asked goes
-//! away, or the daemon stops.
+//! The side that has the pod: serves sessions to peers, and to this node's own API, until they end, the requester
+//! disconnects, or the daemon stops.
 
 use std::io;
 use std::pin::pin;
@@ -22,13 +22,13 @@ use crate::runtime::{Attached, Input, Output, SessionError};
 /// What a peer's stream begins with when it is a session. The request follows in the stream: a command may be longer than
 /// a header.
 pub const HEADER: &[u8] = br#"{"session":{}}"#;
-/// How many sessions (commands, attachments, forwarded connections) this node serves at once, whoever asks; further ones are
+/// How many sessions (commands, attachments, forwarded connections) this node serves at once in total; further ones are
 /// told to try again.
 pub const SESSIONS_LIMIT: usize = 256;
-/// How long a request, and then the word to begin, may take.
+/// The timeouts for the request and for the start frame.
 const REQUEST_WAIT: Duration = Duration::from_secs(10);
 const START_WAIT: Duration = Duration::from_secs(60);
-/// How often something is said although there is nothing to say: only who is written to is noticed to be gone.
+/// The keep-alive interval. Only a write detects a disconnect.
 const ALIVE_EVERY: Duration = Duration::from_secs(15);
 const STOPPING: &str = "the node that runs it is stopping";
 
@@ -68,7 +68,7 @@ impl SessionServer {
         SessionServer { source, room: Semaphore::new(SESSIONS_LIMIT), stop, alive_every: ALIVE_EVERY }
     }
 
-    /// The same, saying that it is there so often while there is nothing else to say.
+    /// Sets the keep-alive interval.
     #[must_use]
     pub fn alive_every(self, alive_every: Duration) -> Self {
         SessionServer { alive_every, ..self }
@@ -95,7 +95,7 @@ impl SessionServer {
                 Wanted::Exec { .. } | Wanted::Attach { .. } => self.process(request, &mut from, &mut to).await,
             },
         };
-        // An error means that whoever asked is gone.
+        // An error means that the requester disconnected.
         if served.is_ok() {
             let _ = to.shutdown().await;
         }
@@ -106,7 +106,7 @@ impl SessionServer {
             return to.send(&Frame::Refused(cut(why))).await;
         }
         to.send(&Frame::Opened).await?;
-        // The command does not run before there is somebody to see it: until then the client may still turn away.
+        // Start the command only once the client is connected; until then it may still give up.
         match timeout(START_WAIT, from.next()).await {
             Ok(Ok(Some(Frame::Start))) => {}
             _ => return Err(io::ErrorKind::TimedOut.into()),
@@ -145,7 +145,7 @@ impl SessionServer {
         let connection = match self.source.dial(request, port).await {
             Ok(connection) => connection,
             Err(why) => {
-                // These are kubelet's words.
+                // The same message as the kubelet's.
                 let (pod, uid) = (&request.pod, &request.uid);
                 let why = format!("error forwarding port {port} to pod {pod}, uid {uid}: {why}");
                 return to.send(&Frame::Refused(cut(SessionError::Failed(why)))).await;
@@ -194,7 +194,7 @@ async fn said(
     }
 }
 
-/// What something comes to. Until then says now and then that it is there. An error means that nobody listens.
+/// Awaits a future while sending keep-alives. An error means that the requester disconnected.
 async fn or_alive<T>(what: impl Future<Output = T>, to: &mut ToAsker, alive_every: Duration) -> io::Result<T> {
     let mut what = pin!(what);
     loop {
@@ -205,7 +205,7 @@ async fn or_alive<T>(what: impl Future<Output = T>, to: &mut ToAsker, alive_ever
     }
 }
 
-/// Carries out what whoever asked says, until he is gone.
+/// Handles the requester's frames until it disconnects.
 async fn heard(from: &mut FromAsker, mut stdin: Option<Input>, resize: Option<&crate::runtime::Resizer>) {
     loop {
         match from.next().await {

@@ -1,4 +1,4 @@
-//! What is asked of the node that runs a pod, and how a command's end is told to clients.
+//! Session requests to a pod's node, and command outcomes as reported to clients.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use crate::runtime::Wires;
 /// The longest text of a failure that travels, in characters.
 const MESSAGE_CHARS: usize = 2000;
 
-/// What is wanted of a pod.
+/// The kind of session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Wanted {
@@ -16,12 +16,12 @@ pub enum Wanted {
     Exec {
         /// The command and its arguments.
         command: Vec<String>,
-        /// What of it is connected.
+        /// The attached streams.
         wires: Wires,
     },
     /// To be connected with a container's own process.
     Attach {
-        /// What of it is connected.
+        /// The attached streams.
         wires: Wires,
     },
     /// One connection to a TCP port.
@@ -31,7 +31,7 @@ pub enum Wanted {
     },
 }
 
-/// What the node that runs a pod is asked for.
+/// A session request to the node that runs a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SessionRequest {
@@ -41,7 +41,7 @@ pub struct SessionRequest {
     pub pod: String,
     /// The container's name.
     pub container: String,
-    /// Which start of it, from 0.
+    /// The container's attempt number, from 0.
     pub attempt: u32,
     /// What is wanted of it.
     pub wanted: Wanted,
@@ -53,7 +53,7 @@ pub struct SessionRequest {
 pub enum Outcome {
     /// With this exit code.
     Exited(i32),
-    /// It could not be run, or it is not known how it ended; in words for a person.
+    /// It could not be run, or it is not known how it ended. The message is for the user.
     Failed(String),
 }
 

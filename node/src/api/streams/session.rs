@@ -1,5 +1,5 @@
-//! The side that a client asked: opens a session on the node that has the pod, and carries what client and process say to
-//! each other. In which dialect the client speaks is behind two small traits.
+//! The client-facing side: opens a session on the pod's node and relays between client and process. Two small traits
+//! hide the client's protocol.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,30 +20,30 @@ use crate::api::backend::{Backend, LogError, PeerStream};
 use crate::api::logs;
 use crate::runtime::{SessionError, Size};
 
-/// How long a session may go on in which nobody says anything: as long as kubelet lets it.
+/// The idle timeout of a session, as in the kubelet.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(4 * 3600);
 /// How long the node may take to say whether it has the container, or to connect to the port.
 const OPEN_WAIT: Duration = Duration::from_secs(20);
 /// How long a client may take to close its side after it was told how the session ended.
 const LINGER: Duration = Duration::from_secs(5);
-/// What is said to a client whose session ends before its process.
+/// The message for a client whose session ends before its process.
 const STOPPED: &str =
     "this peer is stopping, or what you showed of yourself counts no more; ask again, or another peer";
-/// How often it is looked whether a session is idle.
+/// The interval of idle checks.
 const IDLE_EVERY: Duration = Duration::from_secs(60);
 
 /// A session that the node has opened.
 pub struct Session {
-    /// What the node says.
+    /// Frames from the node.
     pub from_node: FrameReader<ReadHalf<PeerStream>>,
-    /// What it is told.
+    /// Frames to the node.
     pub to_node: FrameWriter<WriteHalf<PeerStream>>,
 }
 
 /// Why there is no session.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// The node said no.
+    /// The node refused.
     #[error(transparent)]
     Refused(SessionError),
     /// The node cannot be reached, or answers nonsense.
@@ -96,7 +96,7 @@ async fn ask(backend: &dyn Backend, node: NodeId, request: &SessionRequest) -> R
     }
 }
 
-/// What a client says to a process.
+/// Client input for a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FromClient {
     /// Input.
@@ -107,26 +107,26 @@ pub enum FromClient {
     Resize(Size),
 }
 
-/// The side of a client that speaks. `None`: it went away. May be dropped while it waits, without loss.
+/// Reads from a client. `None`: it disconnected. Cancel safe.
 pub trait ClientReader: Send {
-    /// What it says next.
+    /// The next input.
     fn next(&mut self) -> impl Future<Output = Option<FromClient>> + Send;
 }
 
-/// The side of a client that listens. Errors mean that it went away.
+/// Writes to a client. Errors mean that it disconnected.
 pub trait ClientWriter: Send {
-    /// What the process said.
+    /// Sends the process's stdout.
     fn output(&mut self, bytes: Bytes) -> impl Future<Output = io::Result<()>> + Send;
-    /// What it said on its standard error.
+    /// Sends the process's stderr.
     fn error_output(&mut self, bytes: Bytes) -> impl Future<Output = io::Result<()>> + Send;
-    /// Nothing; whether somebody listens is noticed by it.
+    /// Sends a keep-alive, to detect a disconnect.
     fn alive(&mut self) -> impl Future<Output = io::Result<()>> + Send;
-    /// How it ended. Nothing is said after that.
+    /// Sends the outcome. Called last.
     fn end(&mut self, outcome: &Outcome) -> impl Future<Output = io::Result<()>> + Send;
 }
 
-/// Lets a process begin, and carries what both sides say until the process has ended, the client or the node is gone, nobody
-/// says anything for [`IDLE_LIMIT`], or it is to stop.
+/// Starts the process and relays both ways until it exits, the client or node disconnects, the session is idle for
+/// [`IDLE_LIMIT`], or it is cancelled.
 pub async fn run(
     session: Session,
     mut reader: impl ClientReader,
@@ -168,7 +168,7 @@ async fn up(
             FromClient::Resize(size) => Frame::Resize(size),
         };
         if to_node.send(&frame).await.is_err() {
-            // The node has ended the session, and says so, or is gone, which is heard on the other half.
+            // The node ended the session or disconnected; the read half reports which.
             std::future::pending::<()>().await;
         }
     }
@@ -198,7 +198,7 @@ async fn down(
     }
 }
 
-/// When somebody last said something.
+/// The time of a session's last activity.
 #[derive(Debug)]
 pub struct Activity {
     begun: Instant,
@@ -212,12 +212,12 @@ impl Activity {
         Activity { begun: Instant::now(), last_seconds: AtomicU64::new(0) }
     }
 
-    /// Somebody said something now.
+    /// Records activity.
     pub fn seen(&self) {
         self.last_seconds.store(self.begun.elapsed().as_secs(), Ordering::Relaxed);
     }
 
-    /// Waits until nobody has said anything for [`IDLE_LIMIT`].
+    /// Waits until the session has been idle for [`IDLE_LIMIT`].
     pub async fn idle(&self) {
         loop {
             tokio::time::sleep(IDLE_EVERY).await;

@@ -1,4 +1,4 @@
-//! SPDY/3.1 as far as kubectl speaks it: frames taken apart and put together, without IO. Older kubectl speaks it after an
+//! SPDY/3.1 as far as kubectl speaks it: frame parsing and encoding, without IO. Older kubectl speaks it after an
 //! upgrade, newer kubectl forwards ports by it inside a WebSocket.
 //!
 //! There is no flow control beyond that of the connection below: clients neither send window updates nor wait for them.
@@ -35,14 +35,14 @@ const HEADERS: u16 = 8;
 /// Headers of a stream: names in lower case with their values, in their order.
 pub type Headers = Vec<(String, String)>;
 
-/// What one side says to the other.
+/// An SPDY frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
     /// A stream is opened.
     Open {
         /// Its number.
         stream: u32,
-        /// Whether nothing will come on it from who opens it.
+        /// Whether the opener will send no data on it.
         fin: bool,
         /// What it is for.
         headers: Headers,
@@ -75,7 +75,7 @@ pub enum Frame {
     GoAway,
 }
 
-/// What is no SPDY/3. The connection cannot go on.
+/// A violation of SPDY/3, fatal to the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SpdyError {
     /// Another version.
@@ -92,7 +92,7 @@ pub enum SpdyError {
     Headers,
 }
 
-/// Takes a connection's bytes apart.
+/// An incremental frame parser.
 #[derive(Debug, Default)]
 pub struct Parser {
     buffer: BytesMut,
@@ -109,7 +109,7 @@ struct DataFrame {
 }
 
 impl Parser {
-    /// Adds what has arrived. Before more is added, [`Parser::frame`] should have said `None`: then at most
+    /// Adds what has arrived. Before more is added, [`Parser::frame`] should have returned `None`: then at most
     /// [`CONTROL_LIMIT`] wait.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
@@ -195,7 +195,7 @@ impl Parser {
     }
 }
 
-/// Puts frames together.
+/// A frame encoder.
 #[derive(Debug)]
 pub struct Encoder {
     deflate: Deflate,

@@ -1,5 +1,5 @@
-//! What peers use, asked over a byte stream of its own: the header is [`HEADER`], and the answer is one document of JSON until
-//! the end of the stream. What it means for nodes and pods does not live here.
+//! Queries peers' resource usage over a dedicated stream: the header is [`HEADER`], and the answer is one document of
+//! JSON until the end of the stream. What it means for nodes and pods does not live here.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::api::backend::{Backend, NodeUsage, PeerStream, UsageSource};
 pub const HEADER: &[u8] = br#"{"usage":{}}"#;
 /// The longest answer, in bytes; a longer one is none.
 const ANSWER_LIMIT: u64 = 1 << 20;
-/// How long a node may take. One that was not asked lately looks twice, with a second in between.
+/// The timeout per node. A node not queried recently takes two samples, a second apart.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// How many nodes are asked at once.
 const ASKED_AT_ONCE: usize = 64;
@@ -52,10 +52,10 @@ pub fn takes(header: &[u8]) -> bool {
     header == HEADER
 }
 
-/// Answers a peer. However many ask, a node looks once a second at most.
+/// Answers a peer. A node samples at most once a second, however many ask.
 pub async fn serve(source: &dyn UsageSource, mut stream: PeerStream) {
     let answer = serde_json::to_vec(&source.usage().await).unwrap_or_default();
-    // An error means that whoever asked is gone.
+    // An error means that the requester disconnected.
     let _ = stream.write_all(&answer).await;
     let _ = stream.shutdown().await;
 }

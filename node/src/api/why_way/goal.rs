@@ -1,4 +1,4 @@
-//! What is meant where somebody names the other end of a way: a Service, a pod, or something outside of the cluster.
+//! Resolves the destination of a network path: a Service, a pod, or something outside the cluster.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skein_core::network::endpoints::{Endpoints, NameIn};
 use skein_core::network::names::{Record, ZONE, Zone};
 
-/// The other end.
+/// The destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Goal {
     /// A Service.
@@ -46,7 +46,7 @@ pub(super) fn find(
 fn resolve(endpoints: &Endpoints, namespace: &str, text: &str) -> Option<Goal> {
     let zone = Zone::of(endpoints);
     let ends = [format!(".{namespace}.svc.{ZONE}"), format!(".svc.{ZONE}"), format!(".{ZONE}"), String::new()];
-    // A dot at its end says that it is the whole of a name.
+    // A trailing dot marks a fully qualified name.
     let ends = ends.iter().filter(|end| end.is_empty() || !text.ends_with('.'));
     for whole in ends.map(|end| format!("{}{end}", text.trim_end_matches('.'))) {
         // A headless Service without a ready pod has a name, and no address.

@@ -13,7 +13,7 @@ impl<E: Engine> Work<E> {
     pub(super) async fn hold(&self, network: &PodNetwork) {
         let _permit = self.starts.acquire().await;
         let id = &network.id;
-        // One that runs already is only to have another address, and others are in it: it stays, whatever comes of that.
+        // A running sandbox is only changing its address, and containers use it: keep it even on failure.
         let was_running = self.ledger.is_running(id);
         self.ledger.busy(id);
         let error = match timeout(START_LIMIT, self.make(network)).await {

@@ -1,4 +1,4 @@
-//! Measures what a pod takes of the disk. What it may take is the agent's matter.
+//! Measures a pod's disk usage. The agent enforces the limits.
 
 use std::sync::Arc;
 

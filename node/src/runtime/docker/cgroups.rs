@@ -1,9 +1,9 @@
-//! What the kernel counts of a container: the files of its control group, in either version of them and wherever the engine's
-//! driver has put it. Reading them costs next to nothing, while some engines take a second for each container. Of an engine without
-//! control groups the processes are added up; what it says itself is the whole machine's.
+//! Reads a container's usage from its cgroup (v1 or v2, any cgroup driver). This is nearly free, while some engines
+//! take a second per container. Without cgroups the processes are summed, because the engine then reports the whole
+//! machine.
 //!
-//! Where the group is says the container's first process. An engine on another machine has other processes, so only a group that
-//! bears the container's id is taken for its own.
+//! The cgroup is found through the container's init process. A remote engine's pids mean nothing here, so the cgroup's
+//! path must contain the container id.
 
 use std::cell::LazyCell;
 use std::fs;
@@ -13,14 +13,14 @@ use tokio::time::Instant;
 
 use super::super::usage::{Counter, Processes};
 
-/// Where a container is counted.
+/// A container's cgroup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Group {
-    /// The first version has one for each resource.
+    /// cgroup v1: one directory per controller.
     First { processor: PathBuf, memory: PathBuf },
-    /// The second has one for all.
+    /// cgroup v2: one unified directory.
     Second(PathBuf),
-    /// There is none, and this is its first process.
+    /// No cgroup; holds the pid of the init process.
     Missing(i32),
 }
 
@@ -50,7 +50,7 @@ impl Group {
             ),
             Group::Missing(pid) => return Some(processes.used_by(*pid)),
         };
-        // What could be taken away from it at once does not count.
+        // Immediately reclaimable memory does not count.
         let files = field(&fs::read_to_string(stat).ok()?, files).unwrap_or(0);
         Some(Counter { seen: Instant::now(), cpu_ns, memory_bytes: memory.saturating_sub(files) })
     }

@@ -1,4 +1,4 @@
-//! The way to the engine: where it listens, which version of its API it speaks, and whether it answers.
+//! The connection to the engine: address, API version and reachability.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,7 +15,7 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 const REQUEST_SECONDS: u64 = 60;
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 
-/// An address that no engine can listen on.
+/// An invalid engine address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{0}\" is no address of a Docker engine: give unix:///path/to/docker.sock or tcp://host:port")]
 pub struct DockerHostError(pub String);
@@ -91,8 +91,8 @@ impl Connection {
     }
 }
 
-/// Puts into a request what bollard leaves out: the version of the API, which it drops from the path, and the alphabet in which
-/// engines read logins, which is that for URLs.
+/// Puts into a request what bollard leaves out: the version of the API, which it drops from the path, and the URL-safe
+/// base64 that engines expect for registry credentials.
 fn mend<B>(mut request: Request<B>, version: &str) -> Request<B> {
     let mut uri = request.uri().clone().into_parts();
     let path = uri.path_and_query.as_ref().map_or("/", |path| path.as_str());

@@ -1,4 +1,4 @@
-//! Between the agent's words for a container and the engine's: what is created, and how what is there is read.
+//! Converts between the agent's and the engine's container types, for creating and inspecting.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -16,11 +16,11 @@ const LABEL_CONTAINER: &str = "skein.dev/container";
 const LABEL_ATTEMPT: &str = "skein.dev/attempt";
 const LABEL_SLOT: &str = "skein.dev/slot";
 const LABEL_WRITE: &str = "skein.dev/write";
-/// Which start of the machine it was made in.
+/// The boot id at the container's creation.
 const LABEL_BOOT: &str = "skein.dev/boot";
 const LABEL_POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 const LABEL_POD_NAME: &str = "io.kubernetes.pod.name";
-/// How often a container's processor time is given out again, in microseconds, as by a kubelet.
+/// The CFS period in microseconds, as in the kubelet.
 const CPU_PERIOD_US: i64 = 100_000;
 /// The most of it for each period, in microseconds: more than any machine has, and what the kernel still takes.
 const CPU_QUOTA_LIMIT_US: i64 = 1 << 40;
@@ -29,12 +29,12 @@ const LEAST_MEMORY_BYTES: u64 = 6 << 20;
 /// The longest host name that Linux takes, in bytes.
 const HOSTNAME_BYTES: usize = 63;
 
-/// Whose containers are meant. Nothing without both labels is ever listed or touched.
+/// The labels of this node's containers. Nothing without both labels is ever listed or touched.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NodeLabels {
     pub(super) cluster: String,
     pub(super) node: String,
-    /// This start of the machine.
+    /// The current boot id.
     pub(super) boot: String,
 }
 
@@ -162,7 +162,7 @@ pub(super) fn with_group(of_image: &str, group: u32) -> String {
     format!("{user}:{group}")
 }
 
-/// Whether the image's user is surely not the superuser; if not, why, in the words of the kubelet.
+/// Checks that the image's user is certainly not root. Errors use the kubelet's messages.
 pub(super) fn check_non_root(spec: &ContainerSpec, of_image: &str) -> Result<(), String> {
     let about =
         format!("(pod: \"{}_{}({})\", container: {})", spec.pod, spec.namespace, spec.id.uid, spec.id.container);
@@ -176,7 +176,7 @@ pub(super) fn check_non_root(spec: &ContainerSpec, of_image: &str) -> Result<(),
     }
 }
 
-/// What it may do on its node. What it does not ask for is left to the engine.
+/// The container's privileges. Unspecified ones keep the engine's defaults.
 fn powers(spec: &ContainerSpec, network_of: Option<&str>) -> HostConfig {
     let security = &spec.security;
     let words = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
@@ -185,7 +185,7 @@ fn powers(spec: &ContainerSpec, network_of: Option<&str>) -> HostConfig {
     let seccomp = security.seccomp_unconfined.then(|| "seccomp=unconfined".to_owned());
     let options: Vec<String> = no_new_privileges.into_iter().chain(seccomp).collect();
     let own_ipc = security.host_ipc.then(|| "host".to_owned());
-    // What holds a pod's network holds its memory segments and queues, too.
+    // The sandbox also holds the pod's IPC namespace.
     let shares_ipc = spec.network_of.as_ref().is_some_and(holder::is_holder);
     let ipc_of_pod = network_of.filter(|_| shares_ipc).map(|other| format!("container:{other}"));
     let hosts = spec.host_aliases.iter().filter(|_| network_of.is_none()).map(|(name, ip)| format!("{name}:{ip}"));
@@ -217,7 +217,7 @@ fn ports(spec: &ContainerSpec) -> (Vec<String>, PortMap) {
     (exposed, bindings.into_iter().map(|(key, bindings)| (key, Some(bindings))).collect())
 }
 
-/// What the agent is told of a container. `None` for one that is not ours.
+/// A container's info for the agent. `None` if the container is not ours.
 pub(super) fn info(owner: &NodeLabels, found: &ContainerInspectResponse, ip: Option<String>) -> Option<ContainerInfo> {
     let config = found.config.as_ref()?;
     let id = owner.container(config.labels.as_ref())?;

@@ -1,5 +1,5 @@
-//! Images go when the engine's disk is full. Which of them is decided in `skein_core::runtime::garbage`; here the disk is looked at,
-//! and what this node has pulled is written down, so that a later life of the daemon knows it.
+//! Image garbage collection when the engine's disk is full. `skein_core::runtime::garbage` picks the images; this
+//! module checks the disk and persists what this node pulled, for later runs of the daemon.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use super::{DockerEngine, image, words};
 
 /// How often the disk is looked at, as by a kubelet.
 const LOOK_EVERY: Duration = Duration::from_secs(300);
-/// The file in the data directory that says what was pulled.
+/// The file in the data directory that lists pulled images.
 const FILE: &str = "images.json";
 
 /// The images that this node has pulled.

@@ -1,4 +1,4 @@
-//! Connections that go over from HTTP to a process's own bytes, and how its two outputs are told apart on them.
+//! Hijacked HTTP connections that carry a process's raw streams, and the demultiplexing of stdout and stderr.
 //!
 //! bollard offers these too, but guesses from the first byte of what arrives whether there is a terminal: a program could
 //! make it wait for a piece of 4 GB by printing a few bytes. Here it is known.
@@ -20,7 +20,7 @@ use tokio_util::io::ReaderStream;
 use super::super::attached::{CHUNK_BYTES, Output};
 use super::connection::Address;
 
-/// How long the engine may take to go over.
+/// The timeout for the upgrade.
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 /// The most that is read of an engine's refusal, in bytes.
 const REFUSAL_LIMIT: usize = 64 << 10;
@@ -49,7 +49,7 @@ pub(super) async fn hijack(
     tokio::time::timeout(ANSWER_LIMIT, opened).await.map_err(late)?
 }
 
-/// What a process says, from a connection of the engine's.
+/// A process's output, read from a hijacked connection.
 pub(super) fn output<R>(connection: R, has_terminal: bool) -> BoxStream<'static, io::Result<Output>>
 where
     R: AsyncRead + Send + Unpin + 'static,
@@ -95,7 +95,7 @@ where
     Err(said["message"].as_str().map_or_else(|| format!("the engine answered {status}"), str::to_owned))
 }
 
-/// Tells a process's two outputs apart.
+/// Demultiplexes stdout and stderr.
 #[derive(Debug, Default)]
 struct Demux {
     buffer: BytesMut,

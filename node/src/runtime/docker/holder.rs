@@ -1,5 +1,5 @@
-//! The container that holds a pod's network, in the place of the engine's own: it does nothing, and the pod's others join it. Which links lead
-//! into it is the daemon's to say. Its address is what the kernel says that it has, since an engine's labels never change.
+//! The pod sandbox: an idle container that holds the network namespace, instead of the engine's networking. The pod's containers
+//! join it, and the daemon creates its links. Its address is read from the kernel, since an engine's labels are immutable.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,11 +24,11 @@ use super::{DockerEngine, installed, pause, words};
 
 /// The address that it was made for.
 const LABEL_ADDRESS: &str = "skein.dev/address";
-/// How often, and how many times, it is looked whether the program runs that an engine says that it has started.
+/// The interval and number of polls for a process that the engine reports as started.
 const APPEARS_EVERY: Duration = Duration::from_millis(5);
 const APPEARS_TRIES: u32 = 1000;
 
-/// Whether a container is one of these.
+/// Whether a container is a sandbox.
 pub(super) fn is_holder(id: &ContainerRef) -> bool {
     *id.container == *HOLDER
 }
@@ -88,7 +88,7 @@ fn spec(network: &PodNetwork) -> ContainerSpec {
         slot: network.slot.clone(),
         write: network.write.clone(),
         image: pause::IMAGE.to_owned(),
-        // The program reads none of it. By the uid it is known among all processes, by the rest people know it.
+        // The program ignores its arguments. The uid identifies the process; the rest is for people.
         command: vec![
             pause::PATH.to_owned(),
             format!("{}/{}", network.namespace, network.pod),
@@ -119,7 +119,7 @@ fn create_body(owner: &NodeLabels, network: &PodNetwork) -> ContainerCreateBody 
     let said = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
     body.host_config = body.host_config.map(|host| HostConfig {
         network_mode: Some("none".to_owned()),
-        // The others join its memory segments and queues, too.
+        // The pod's containers join its IPC namespace too.
         ipc_mode: Some("shareable".to_owned()),
         dns: said(&network.dns.servers),
         dns_search: said(&network.dns.searches),
@@ -193,7 +193,7 @@ impl DockerEngine {
         self.holder_of(uid).map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net")))
     }
 
-    /// Why pods cannot have a network of their own with this engine, as far as it has said yet.
+    /// Why pods cannot have a network of their own with this engine, by its reports so far.
     pub(in super::super) fn lacks_network(&self) -> Option<String> {
         let at = self.connection.address();
         if pause::program().is_none() {
@@ -222,7 +222,7 @@ impl DockerEngine {
         Ok(())
     }
 
-    /// The first processes of those that run, as far as the engine has told of them.
+    /// The pids of running sandboxes, as reported by the engine.
     pub(super) fn holders(&self) -> std::sync::MutexGuard<'_, BTreeMap<ContainerRef, i64>> {
         // Single insertions and removals cannot be left half done.
         self.holders.lock().unwrap_or_else(PoisonError::into_inner)

@@ -24,8 +24,8 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(10 * 60);
 /// Where Docker keeps the logins of a user, below its home directory.
 const CONFIG: &str = ".docker/config.json";
 
-/// Makes sure that an image is there. The pod's logins are tried one after the other, then those of this daemon's user, and the
-/// last failure is told. Says whether it was pulled.
+/// Makes sure that an image is there. The pod's logins are tried one after the other, then those of this daemon's user,
+/// and the last failure is returned. The result is whether it was pulled.
 pub(super) async fn ensure(
     docker: &Docker,
     image: &str,
@@ -173,7 +173,7 @@ impl std::fmt::Display for Reference {
         match (&self.tag, &self.digest) {
             (None, None) => f.write_str(":latest"),
             (Some(tag), None) => write!(f, ":{tag}"),
-            // The digest says it all, and some engines take no tag beside it.
+            // The digest is sufficient, and some engines take no tag beside it.
             (_, Some(digest)) => write!(f, "@{digest}"),
         }
     }

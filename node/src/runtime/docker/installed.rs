@@ -1,7 +1,7 @@
-//! What an engine cannot do because of how it was installed: it is said at the start, and where something can be done about it, it is.
+//! Limitations of an engine's installation. They are logged at startup and worked around where possible.
 //!
-//! One that runs without root keeps its pods' addresses in a network of its own, which this host does not reach. So their ports are not
-//! asked; the kernel says who listens.
+//! A rootless engine keeps pod addresses in a network that this host cannot reach. Probes therefore read the kernel's
+//! socket table instead of connecting.
 
 use std::fs;
 
@@ -26,7 +26,7 @@ pub(super) fn is_podman(version: &SystemVersion) -> bool {
     version.components.iter().flatten().any(|part| part.name.starts_with("Podman"))
 }
 
-/// What people should know of it, with what to do.
+/// User-facing warnings about the engine, with remedies.
 pub(super) fn shortcomings(info: &SystemInfo) -> Vec<String> {
     let mut found = Vec::new();
     if is_rootless(info) {

@@ -1,4 +1,4 @@
-//! What the watchdog needs of an engine: which containers of some pods run, and their end at once.
+//! The watchdog's engine operations: listing and killing the running containers of given pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

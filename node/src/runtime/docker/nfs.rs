@@ -26,8 +26,8 @@ pub(super) fn mount(export: &NfsExport, path: &str, target: &str, read_only: boo
     Ok(Mount {
         typ: Some(MountType::VOLUME),
         target: Some(target.to_owned()),
-        // Docker refuses `ReadOnly` of a volume without a name, so the option `ro` says it. Without `no_copy` it would fill an empty
-        // export with the image's files.
+        // Docker refuses `ReadOnly` of a volume without a name, so the option `ro` is used. Without `no_copy` it would
+        // fill an empty export with the image's files.
         volume_options: Some(MountVolumeOptions {
             no_copy: Some(true),
             driver_config: Some(driver),

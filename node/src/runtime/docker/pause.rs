@@ -1,5 +1,5 @@
-//! The program that holds a pod's network, and an image of it that comes from no registry. It sleeps until it is told to end, and takes
-//! leave of children that nobody else waits for.
+//! The pause program, which holds a pod's network namespace, and its locally built image. It sleeps until signalled and
+//! reaps orphans.
 //!
 //! There is one of it for each pod, so it has some 200 bytes of machine code rather than this whole executable with its libraries.
 

@@ -1,4 +1,4 @@
-//! The ports of this host that the engine leads to containers. It may do so without a process that listens there, so nobody else sees them.
+//! The host ports that the engine publishes. It may do so without a listening process, so only the engine knows them.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,8 @@
-//! Connections with processes in containers of an engine: a command that is run beside the container's own, the container's
-//! own, and its ports.
+//! Exec, attach and port-forward for Docker containers.
 //!
-//! The engine's API has no way to end a command that was started in a container. When whoever asked goes away, its
-//! input ends and nobody reads its output any more, which ends most commands; the rest end with the container. Kubernetes
-//! does no better.
+//! The engine's API has no way to end a command that was started in a container. When the client disconnects, the
+//! command's input ends and nobody reads its output any more, which ends most commands; the rest end with the
+//! container. Kubernetes does no better.
 
 use std::io;
 use std::pin::Pin;
@@ -125,8 +124,8 @@ impl DockerEngine {
     }
 }
 
-/// The input of a container that reads from whoever comes next, too. Were its end told to the engine, that would end the whole
-/// attachment, with output that is still to come.
+/// A container's stdin that stays open for the next client. Passing EOF to the engine would end the whole attachment
+/// and lose later output.
 struct StaysOpen(Input);
 
 impl AsyncWrite for StaysOpen {

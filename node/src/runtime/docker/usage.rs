@@ -1,5 +1,4 @@
-//! What the containers of an engine have used so far: as the kernel counts it where that is seen from here, and as the engine
-//! says of the others.
+//! Cumulative resource usage of Docker containers: from cgroups where visible, otherwise from the engine's stats.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
@@ -23,7 +22,7 @@ use super::{DockerEngine, words};
 
 /// How many containers are asked about at once. An answer may take an engine a second, however many it gives.
 const ASKED_AT_ONCE: usize = 128;
-/// How long a look at all of them may take. One that the engine has not told of by then is left out.
+/// The timeout for sampling all containers. Those without stats by then are omitted.
 const ANSWERS_LIMIT: Duration = Duration::from_millis(1400);
 
 impl DockerEngine {
@@ -87,7 +86,7 @@ impl DockerEngine {
 }
 
 async fn counter(docker: &Docker, id: ContainerRef, engine_id: &str) -> Option<(ContainerRef, Counter)> {
-    // One look, at once: otherwise the engine itself waits for a second one.
+    // One-shot, or the engine waits for a second sample.
     let options = StatsOptions { stream: false, one_shot: true };
     let mut answers = Box::pin(docker.stats(engine_id, Some(options)));
     let stats = answers.next().await?.ok()?;
@@ -100,7 +99,7 @@ fn read(stats: &ContainerStatsResponse) -> Option<Counter> {
     Some(Counter { seen: Instant::now(), cpu_ns, memory_bytes })
 }
 
-/// What could not be taken away from it at once: all but the files that it has not touched lately.
+/// The working set: memory usage minus inactive file pages.
 fn working_set(memory: &ContainerMemoryStats) -> Option<u64> {
     let none = HashMap::new();
     let counted = memory.stats.as_ref().unwrap_or(&none);

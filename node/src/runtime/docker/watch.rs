@@ -1,5 +1,5 @@
-//! Watches the engine: tells what it has, when it goes and comes, and which containers ended. Its event stream is
-//! prompt but may lose events, and the engine may be restarted, so a list from time to time makes sure.
+//! Watches the engine and reports its capacity, availability and container exits. The event stream is prompt but lossy,
+//! and the engine may restart, so containers are also relisted periodically.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -38,7 +38,7 @@ pub(super) async fn watch(engine: &DockerEngine, ledger: &Ledger, events: &mpsc:
             Err(message) => message,
         };
         watcher.tell_away(message).await;
-        // One that answered for a while is tried again at once; one that is away, less and less often.
+        // Retry at once after a stable connection; otherwise back off.
         pause = if begun.elapsed() > REFRESH_INTERVAL { FIRST_PAUSE } else { (pause * 2).min(LAST_PAUSE) };
         sleep(pause).await;
     }
@@ -48,14 +48,14 @@ struct Watcher<'a> {
     engine: &'a DockerEngine,
     ledger: &'a Ledger,
     events: &'a mpsc::Sender<RuntimeEvent>,
-    /// The capacity that was told last.
+    /// The last reported capacity.
     told: Option<Capacity>,
-    /// What the log says that the engine cannot do.
+    /// The engine limitations already logged.
     shortcomings: Vec<String>,
 }
 
 impl Watcher<'_> {
-    /// Follows the engine until it goes away; says why.
+    /// Follows the engine until it becomes unavailable, and returns the reason.
     async fn follow(&mut self, docker: &Docker) -> String {
         let mut filters = self.engine.owner.filter(None);
         filters.insert("type".to_owned(), vec!["container".to_owned()]);
@@ -99,7 +99,7 @@ impl Watcher<'_> {
         format!("no Docker engine answers at {}: {why}", self.engine.connection.address())
     }
 
-    /// Tells the ends that no event told.
+    /// Reports exits that the event stream missed.
     async fn reconcile(&mut self, docker: &Docker) -> Result<(), bollard::errors::Error> {
         // Before the list: what is started after it may be missing there.
         let running = self.ledger.all_running();
@@ -133,7 +133,7 @@ impl Watcher<'_> {
         Ok(())
     }
 
-    /// Looks at one container, and tells its end if it has ended.
+    /// Inspects one container and reports its exit, if any.
     async fn look_after(&mut self, id: &ContainerRef) {
         let exit = match self.engine.find(id).await {
             Ok(Some(found)) => match container::state(found.state.as_ref()) {

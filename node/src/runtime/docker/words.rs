@@ -1,5 +1,5 @@
-//! What the engine says, in words for a person. Engines answer with the text of their inner errors, which is long and
-//! ends in what matters; what is known is told plainly, the rest is shortened.
+//! Turns engine errors into user-facing messages. Engines return long error chains with the cause at the end; known
+//! errors are reworded and the rest shortened.
 
 use std::error::Error as _;
 
@@ -27,17 +27,17 @@ pub(crate) fn of(error: &Error) -> String {
     }
 }
 
-/// Whether the engine says that what was named does not exist.
+/// Whether the error is "not found".
 pub(crate) fn is_missing(error: &Error) -> bool {
     status(error) == Some(404)
 }
 
-/// Whether the engine says that a name is taken, or that something is in the wrong state.
+/// Whether the error is a name or state conflict.
 pub(crate) fn is_conflict(error: &Error) -> bool {
     status(error) == Some(409)
 }
 
-/// Why an image cannot be had. Its name is said by whoever tells it.
+/// Why a pull failed. The caller adds the image's name.
 pub(crate) fn of_pull(error: &Error) -> String {
     const REFUSED: [&str; 8] = [
         "manifest unknown",
@@ -113,8 +113,8 @@ fn plain(message: &str) -> String {
     cut(told.trim().trim_end_matches(": unknown"))
 }
 
-/// The port of this host that somebody else has, if that is what the engine says. Its versions have different words for it, which
-/// have in common that the host's address and port come first.
+/// The host port in a "port in use" error. The wording varies by engine version, but the host's address and port always
+/// come first.
 fn taken_port(message: &str) -> Option<u16> {
     const BEFORE: [&str; 7] = [
         "Bind for ",

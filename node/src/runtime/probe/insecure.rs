@@ -1,4 +1,4 @@
-//! TLS without a look at the certificate, for probes alone: Kubernetes' HTTPS probes ask whether a server answers, and
+//! TLS without certificate verification, for probes alone: Kubernetes' HTTPS probes ask whether a server answers, and
 //! its certificate is rarely made out to a pod's address.
 
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Where an HTTP probe asks, and where an answer's `Location` leads to from there (RFC 3986, as far as HTTP needs it).
+//! The URL of an HTTP probe, and the resolution of a redirect's `Location` (RFC 3986, as far as HTTP needs it).
 
-/// A page of a server.
+/// A probe's URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ProbeUrl {
     pub(super) https: bool,
@@ -76,7 +76,7 @@ fn scheme(location: &str) -> Option<(&str, &str)> {
     is_scheme.then_some((scheme, rest))
 }
 
-/// Servers write into it what a request may not have.
+/// Escapes characters that servers send but a request may not contain.
 fn escaped(location: &str) -> String {
     let mut out = String::with_capacity(location.len());
     for byte in location.trim().bytes() {
@@ -88,7 +88,7 @@ fn escaped(location: &str) -> String {
     out
 }
 
-/// A path, perhaps with a query, without steps to where it is and above.
+/// Removes `.` and `..` segments from a path, which may have a query.
 fn without_dots(path: &str) -> String {
     let (path, query) = path.split_at(path.find('?').unwrap_or(path.len()));
     let mut kept: Vec<&str> = Vec::new();

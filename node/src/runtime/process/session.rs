@@ -1,5 +1,5 @@
-//! Connections with processes of the `process` runtime: a command that is run as the container would run it, the
-//! container's own output, and its ports. There are no terminals, and a container's own process has no input.
+//! Exec, attach and port-forward for the `process` runtime. There are no terminals, and a container's own process has
+//! no input.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -56,7 +56,7 @@ impl ProcessEngine {
         Ok(Attached { stdin, output: stream::select(stdout, stderr).boxed(), resize: None, outcome })
     }
 
-    /// Follows what a container says from now on.
+    /// Follows a container's output from now on.
     pub(in super::super) async fn open_attach(
         &self,
         id: &ContainerRef,

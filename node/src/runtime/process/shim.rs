@@ -1,5 +1,5 @@
-//! The process that holds one container's process: starts it, keeps its log, ends it on request, and writes down how it
-//! ended. It outlives the daemon, and needs nothing of it.
+//! The shim: starts one container's process, writes its log, stops it on request and records its exit. It outlives the
+//! daemon and does not depend on it.
 //!
 //! One thread, one `poll`; only published ports have threads of their own. No runtime: there is one shim for each container.
 
@@ -27,7 +27,7 @@ use super::forward;
 use super::log_writer::{LogWriter, Source};
 use super::state::{Ended, Record, Started, StateDir, identify};
 
-/// What a shim that is asked to end by a signal, not by the daemon, gives its container.
+/// The container's grace period when a signal, rather than the daemon, stops the shim.
 const SIGNAL_GRACE: Duration = Duration::from_secs(10);
 /// How long output is still read after the container has ended, should somebody who escaped hold the pipe.
 const DRAIN_LIMIT: Duration = Duration::from_millis(500);
@@ -57,7 +57,7 @@ pub fn shim_main(dir: &Path) -> i32 {
 
 /// A container that runs.
 struct Shim {
-    // Fields are dropped in this order: who sees the end of `alive` must find the lock free.
+    // Fields are dropped in this order: a reader that sees EOF on `alive` must find the lock free.
     _lock: Flock<File>,
     _alive: File,
     _address: Option<std::net::UdpSocket>,
@@ -128,7 +128,7 @@ impl Shim {
         self.sweep();
         self.drain();
         self.log.finish();
-        // A full disk loses the code: the daemon then says that nobody saw it.
+        // A full disk loses the code: the daemon then reports it as unknown.
         let _ = self.dir.write_ended(&ended);
     }
 
@@ -182,7 +182,7 @@ impl Shim {
         }
     }
 
-    /// Asks the container to end, and sets the time for the end without asking. A second request can only hasten it.
+    /// Asks the container to stop and sets the kill deadline. A second request can only shorten it.
     fn stop(&mut self, grace: Duration) {
         if !grace.is_zero() {
             self.kill_group(Signal::SIGTERM);
@@ -293,7 +293,7 @@ fn readable(fds: [Option<BorrowedFd<'_>>; 4], timeout: PollTimeout) -> [bool; 4]
     fds.map(|fd| fd.is_some() && answers.next().unwrap_or(false))
 }
 
-/// Who looks whether the lock is held may hold it for a moment, so one failure says nothing.
+/// A liveness check may hold the lock briefly, so one failure is not conclusive.
 fn take_lock(dir: &StateDir) -> io::Result<Flock<File>> {
     let mut tries = 0;
     loop {

@@ -23,7 +23,7 @@ use skein_core::runtime::{ContainerInfo, ContainerRef, ContainerSpec, ContainerS
 use super::super::boot;
 use super::whole;
 
-/// What the daemon tells the shim.
+/// The daemon's instructions to the shim.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) cluster: String,
@@ -39,7 +39,7 @@ pub(crate) struct Record {
     pub(crate) log_max_bytes: u64,
 }
 
-/// What the shim says once the process runs. Pid, start time and boot together name one process for ever.
+/// Written by the shim once the process runs. Pid, start time and boot together name one process for ever.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Started {
     pub(crate) pid: i32,
@@ -68,10 +68,10 @@ pub(crate) struct Ended {
     pub(crate) message: String,
 }
 
-/// What a state directory amounts to.
+/// The container state found in a state directory.
 #[derive(Debug, Clone)]
 pub(crate) enum Found {
-    /// Its shim lives, and says so or will in a moment.
+    /// Its shim is alive and about to report the start.
     Starting,
     /// It runs.
     Running(Box<Record>, Started),
@@ -180,7 +180,7 @@ impl StateDir {
     /// which nothing needs any more then.
     pub(crate) fn record(&self) -> io::Result<Record> {
         let told: Record = self.read("spec.json")?;
-        // One that another node left in a place of the same name says nothing of this one.
+        // Ignore a record that another node left under the same name.
         let whole =
             whole::read(&self.0).filter(|whole: &Record| whole.spec.id == told.spec.id && whole.node == told.node);
         Ok(whole.unwrap_or(told))
@@ -194,7 +194,7 @@ impl StateDir {
         self.write("exit.json", ended)
     }
 
-    /// Takes the lock that says that a shim lives.
+    /// Takes the shim's liveness lock.
     pub(crate) fn lock(&self) -> io::Result<Flock<File>> {
         let file = OpenOptions::new().write(true).open(self.0.join("lock"))?;
         Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, error)| error.into())
@@ -241,7 +241,7 @@ impl StateDir {
         control.write_all(format!("stop {grace_ms}\n").as_bytes())
     }
 
-    /// The shim is gone without a word: killed, or the machine was restarted. What it held must not go on unseen.
+    /// The shim recorded no exit: it was killed, or the machine rebooted. Its process must not keep running unsupervised.
     fn abandoned(&self, started: &Started) -> io::Result<Ended> {
         started.kill();
         let message = "the process that held it is gone, so nobody saw how it ended".to_owned();
@@ -267,7 +267,7 @@ impl StateDir {
     }
 }
 
-/// What the agent is told about a container.
+/// A container's info for the agent.
 pub(crate) fn info(record: &Record, started: Option<&Started>, ended: Option<&Ended>) -> ContainerInfo {
     let spec = &record.spec;
     let state = match ended {
@@ -290,7 +290,7 @@ pub(crate) fn info(record: &Record, started: Option<&Started>, ended: Option<&En
     }
 }
 
-/// The end of a container in the agent's words.
+/// Converts an exit to the agent's type.
 pub(crate) fn exit(ended: &Ended) -> Exit {
     Exit { code: ended.code, oom_killed: false, finished_at_ms: ended.finished_at_ms, message: ended.message.clone() }
 }

@@ -1,6 +1,6 @@
-//! What a container of the `process` runtime was given, whole: in memory, since it may hold values of Secrets, which are on
-//! no disk in clear. The daemon writes it, the shim and later daemons read it; a restart of the machine ends it, and the
-//! container as well. What else is known of a container is in `state`. The watchdog's orders are kept the same way.
+//! The full record of a `process` container, kept in tmpfs because Secret values never reach a disk in plaintext. The
+//! daemon writes it; the shim and later daemons read it. A reboot ends it along with the container. The rest is in
+//! `state`. The watchdog's orders are stored the same way.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
@@ -14,10 +14,10 @@ use sha2::{Digest as _, Sha256};
 /// Where Linux keeps files in memory.
 const MEMORY_ROOT: &str = "/dev/shm";
 
-/// Where it is of a container with this directory.
+/// The record's path for a container with this state directory.
 pub(super) fn place(dir: &Path) -> PathBuf {
     let (root, name) = (dir.parent().unwrap_or(dir), dir.file_name().unwrap_or_default());
-    // Short, and no other's: many nodes may share one machine.
+    // Short and unique: many nodes may share one machine.
     let digest = Sha256::digest(root.as_os_str().as_encoded_bytes());
     let hash: String = digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
     Path::new(MEMORY_ROOT).join(format!("skein-process-{hash}")).join(name)

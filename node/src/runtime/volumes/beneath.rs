@@ -14,7 +14,7 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
 
-/// Why a path below a volume cannot be had.
+/// Why a path below a volume cannot be resolved.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BeneathError {
     /// It, or a link in it, leads elsewhere.
@@ -29,7 +29,7 @@ pub(super) enum BeneathError {
     /// The kernel is older than Linux 5.6.
     #[error("this node's kernel cannot keep a path within its volume: it needs Linux 5.6 or later")]
     OldKernel,
-    /// The file system says no.
+    /// A file system error.
     #[error(transparent)]
     System(#[from] Errno),
 }

@@ -1,6 +1,6 @@
-//! Files of a volume that change all at once, as the kubelet does it: they are in a directory of their own, the link `..data`
-//! leads to it, and each file's name leads through that link. A new directory is written beside the old one, and the link
-//! is replaced by a rename.
+//! Atomic updates of a volume's files, as the kubelet does it: the files are in a directory of their own, the link
+//! `..data` leads to it, and each file's name leads through that link. A new directory is written beside the old one,
+//! and the link is replaced by a rename.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
@@ -17,8 +17,7 @@ const NEXT: &str = "..data_tmp";
 
 /// Makes a volume hold exactly these files. If it does already nothing is touched.
 ///
-/// # Errors
-/// When the file system says so, or a path leads out of the volume. Then the volume holds what it held.
+/// # Errors When the file system fails, or a path leads out of the volume. Then the volume holds what it held.
 pub(super) fn write(dir: &Path, files: &BTreeMap<String, FileSpec>, group: Option<u32>) -> io::Result<()> {
     if files.keys().any(|path| !is_within(path)) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "a file's path leads out of the volume"));

@@ -95,7 +95,7 @@ pub(in super::super) async fn over_channels(
     }
 }
 
-/// Says the port on both channels and carries its connection.
+/// Sends the port on both channels and carries its connection.
 async fn connection(target: &Target, input: mpsc::Receiver<Piece>, lane: Channels, activity: &Activity) {
     let port = lane.port;
     for channel in [lane.data, lane.data + 1] {
@@ -106,7 +106,7 @@ async fn connection(target: &Target, input: mpsc::Receiver<Piece>, lane: Channel
     carry(target, port, input, lane, activity).await;
 }
 
-/// The channel that a message is for, and what it says.
+/// A message's channel and content.
 fn decode(message: &Bytes) -> Option<(u8, Piece)> {
     match *message.first()? {
         CLOSE => Some((*message.get(1)?, Piece::End)),
@@ -142,7 +142,7 @@ impl Lane for Channels {
     }
 
     async fn end(&mut self) -> io::Result<()> {
-        // This dialect has no word for the end of one of several connections.
+        // This protocol cannot signal the end of a single connection.
         Ok(())
     }
 }

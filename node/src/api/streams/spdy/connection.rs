@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::{Encoder, Frame, PIECE_LIMIT, Parser};
 
-/// Frames that wait to be written; at the limit whoever has one waits. With the longest pieces they are 64 KB.
+/// Frames that wait to be written; at the limit senders wait. With the longest pieces they are 64 KB.
 const QUEUE_LIMIT: usize = 4;
 /// How long what is queued at the end may take to be written.
 const FLUSH_LIMIT: Duration = Duration::from_secs(2);
@@ -92,6 +92,6 @@ async fn write_all<S: AsyncWrite>(mut io: WriteHalf<S>, mut frames: mpsc::Receiv
             return;
         }
     }
-    // Whoever is gone needs no goodbye.
+    // The client may have disconnected already.
     let _ = io.shutdown().await;
 }

@@ -1,5 +1,5 @@
-//! Headers of SPDY streams: pairs of counted texts, packed with zlib, primed with the protocol's dictionary. All headers that
-//! one side of a connection sends are one zlib stream, flushed after each block.
+//! Headers of SPDY streams: pairs of length-prefixed strings, compressed with zlib, primed with the protocol's
+//! dictionary. All headers that one side of a connection sends are one zlib stream, flushed after each block.
 
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 

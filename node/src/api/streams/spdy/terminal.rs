@@ -28,7 +28,7 @@ pub(in super::super) struct Expected {
     pub(in super::super) resize: bool,
 }
 
-/// What the client says.
+/// Reads from the client.
 #[derive(Debug)]
 pub(in super::super) struct TerminalReader<S> {
     reader: Reader<S>,
@@ -37,7 +37,7 @@ pub(in super::super) struct TerminalReader<S> {
     size: Vec<u8>,
 }
 
-/// What the client hears.
+/// Writes to the client.
 #[derive(Debug)]
 pub(in super::super) struct TerminalWriter {
     out: Sender,

@@ -1,4 +1,4 @@
-//! Frames and headers of SPDY, there and back, cut anywhere, and nonsense.
+//! SPDY frames and headers: round trips, arbitrary splits and invalid input.
 
 #![allow(clippy::unwrap_used)]
 
