@@ -1,5 +1,4 @@
-//! The command line: which verbs there are, their flags, and their help. What settings of a daemon come to is decided in
-//! `settings`.
+//! The command line: verbs, flags and help texts. `settings` resolves the daemon's settings.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Asks a daemon over the Unix socket in its data directory: one HTTP/1.1 request on a connection of its own, and its
-//! answer. What is asked lives in the verbs.
+//! An HTTP/1.1 client for the Unix socket in a daemon's data directory, with one connection per request. The verbs
+//! build the requests.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,48 +17,48 @@ use tokio::net::UnixStream;
 use crate::failure::Failure;
 use crate::settings::ROOT_DATA_DIR;
 
-/// How long an answer's head may take; the daemon itself gives up after a minute.
+/// The timeout for response headers; the daemon itself gives up after a minute.
 const ANSWER_LIMIT: Duration = Duration::from_secs(65);
 /// The largest answer that is read, in bytes: a table of 100 000 pods has about 40 MB.
 const ANSWER_BYTES: usize = 256 << 20;
 /// The longest line of a stream, in bytes.
 const LINE_BYTES: usize = 4 << 20;
 
-/// What a table asks to be written as: rows with the cells that people read.
+/// The `Accept` header that requests a server-rendered Table.
 pub(crate) const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const JSON: &str = "application/json";
 
-/// Why a daemon did not answer as asked.
+/// Why a request to the daemon failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClientError {
-    /// Nobody listens.
+    /// No daemon is listening.
     #[error("no skein daemon answers on {path} ({source})", path = socket.display())]
     NoDaemon {
         /// The socket.
         socket: PathBuf,
-        /// What the system says.
+        /// The OS error.
         source: io::Error,
     },
-    /// The socket belongs to somebody else.
+    /// The socket belongs to another user.
     #[error("the socket {path} may not be used by this user", path = socket.display())]
     Denied {
         /// The socket.
         socket: PathBuf,
     },
-    /// It said no.
+    /// The daemon returned an error status.
     #[error("{message}")]
     Refused {
         /// The HTTP status.
         code: u16,
-        /// In the daemon's words.
+        /// The daemon's message.
         message: String,
-        /// After how many seconds it may be asked again, if it says so; else 0.
+        /// The retry delay in seconds; 0 if none was given.
         retry_after_s: u64,
     },
-    /// The connection broke, or the answer is none.
+    /// The connection broke, or the response is invalid.
     #[error("the daemon's answer was cut off: {0}")]
     Broken(String),
-    /// Its answer is whole, and not as this program reads it.
+    /// The response is complete, but not in the format that this version expects.
     #[error("this skein and the daemon do not understand each other ({0}): they are of different versions")]
     OtherVersion(serde_json::Error),
     /// It did not answer in time.
@@ -89,8 +89,8 @@ impl From<ClientError> for Failure {
     }
 }
 
-/// What to do where no daemon answers. A node that runs as root keeps its data elsewhere than other users' nodes: who forgets `sudo`
-/// must not be told to start a second one.
+/// Advice for when no daemon answers. Root's node has a different data directory, so a user who forgets `sudo` must not
+/// be told to start a second node.
 fn remedy(dir: &Path, is_elsewhere: bool) -> String {
     let start = format!("start it with `skein up --data-dir {}`", dir.display());
     let root = if is_elsewhere {
@@ -101,7 +101,7 @@ fn remedy(dir: &Path, is_elsewhere: bool) -> String {
     format!("{root}{start}, or name the right one with --data-dir DIR")
 }
 
-/// Where a daemon is asked.
+/// A client of one daemon.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     socket: PathBuf,
@@ -114,20 +114,19 @@ impl Client {
         Client { socket: data_dir.join(SOCKET_FILE), limit: ANSWER_LIMIT }
     }
 
-    /// The same, with less patience.
+    /// A copy with a shorter timeout.
     pub(crate) fn within(&self, limit: Duration) -> Self {
         Client { limit, ..self.clone() }
     }
 
     /// Reads JSON.
     ///
-    /// # Errors
-    /// When nobody answers, or not as asked.
+    /// # Errors When the daemon is unreachable or the request fails.
     pub(crate) async fn get(&self, path: &str) -> Result<Value, ClientError> {
         self.get_as(path, JSON).await
     }
 
-    /// Reads JSON of some kind of its own.
+    /// Reads JSON with a custom `Accept` header.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -213,7 +212,7 @@ impl Client {
         })?;
         let broken = |error: hyper::Error| ClientError::Broken(error.to_string());
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        // It ends with the answer's body; what is wrong with it is told there.
+        // The connection ends with the response body, which reports its errors.
         tokio::spawn(async move { drop(connection.await) });
         let answer = tokio::time::timeout(self.limit, sender.send_request(request)).await;
         answer.map_err(|_| ClientError::Late(self.limit))?.map_err(broken)
@@ -228,10 +227,9 @@ pub(crate) struct Lines {
 }
 
 impl Lines {
-    /// The next value; `None` at the end. A call that is dropped loses nothing.
+    /// The next value; `None` at the end. Cancel safe.
     ///
-    /// # Errors
-    /// When the stream breaks, or a line is none.
+    /// # Errors When the stream breaks, or a line is invalid.
     pub(crate) async fn next(&mut self) -> Result<Option<Value>, ClientError> {
         loop {
             if let Some(end) = self.read.iter().position(|&byte| byte == b'\n') {
@@ -270,7 +268,7 @@ fn parse(bytes: &[u8]) -> Result<Value, ClientError> {
     serde_json::from_slice(bytes).map_err(ClientError::OtherVersion)
 }
 
-/// What a failed answer says: the message of its Status, or its text.
+/// Converts an error response, using its Status message or else its text.
 fn refused(code: u16, body: &[u8]) -> ClientError {
     let status: Value = serde_json::from_slice(body).unwrap_or_default();
     let text = String::from_utf8_lossy(body);
@@ -290,7 +288,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::UnixListener;
 
-    /// A daemon that says one thing and hangs up.
+    /// A fake daemon that sends one response and disconnects.
     async fn says(answer: &'static str) -> (tempfile::TempDir, Client) {
         let dir = tempfile::tempdir().unwrap();
         let listener = UnixListener::bind(dir.path().join(SOCKET_FILE)).unwrap();

@@ -1,5 +1,4 @@
-//! `skein demo`: sets the stage for three nodes on this machine, has the story told on it, and removes all of it again,
-//! however the story ended. What is told lives in `story`.
+//! `skein demo`: sets up three nodes on this machine, runs the scenario in `story`, and cleans up whatever the outcome.
 
 use std::future::Future;
 use std::time::Duration;
@@ -25,14 +24,13 @@ use containers::Containers;
 use manifest::Manifest;
 use stage::Stage;
 
-/// How long an engine may take to say that it is there.
+/// The timeout for detecting an engine.
 const ENGINE_LIMIT: Duration = Duration::from_secs(2);
 
 /// Runs the demo.
 ///
-/// # Errors
-/// When the cluster did not do what it should, or when it was interrupted. Nothing is left of it then either, unless the
-/// failure says so.
+/// # Errors When the cluster misbehaved or the demo was interrupted. Everything is still cleaned up, unless the error
+/// reports otherwise.
 pub(crate) async fn run(flags: DemoFlags) -> Result<(), Failure> {
     let interrupted = interrupted()?;
     let (containers, why) = choose(flags.runtime).await?;
@@ -66,7 +64,7 @@ async fn play(stage: &mut Stage, why: &str) -> Result<(), Failure> {
     story::tell(stage, &manifest, image).await
 }
 
-/// What runs the containers, and a sentence that says so and why.
+/// Chooses the runtime, with a sentence that explains the choice.
 async fn choose(asked: Runtime) -> Result<(Containers, String), Failure> {
     let processes =
         |why: String| (Containers::Processes, format!("Pods run as plain processes of this machine: {why}."));
@@ -86,7 +84,7 @@ async fn choose(asked: Runtime) -> Result<(Containers, String), Failure> {
     }
 }
 
-/// Begins to make the image that the manifest names, where images count.
+/// Starts building the manifest's image, if the runtime uses images.
 async fn make_image(
     stage: &mut Stage,
     manifest: &Manifest,
@@ -109,7 +107,7 @@ async fn make_image(
     })
 }
 
-/// Waits for somebody to end the demo. From the first call on, signals no longer end this program by themselves.
+/// Waits for a signal that ends the demo. From the first call on, signals no longer end this program by themselves.
 fn interrupted() -> Result<impl Future<Output = &'static str>, Failure> {
     let refused = |error| Failure::new(format!("signals cannot be received: {error}"));
     let mut interrupt = signal(SignalKind::interrupt()).map_err(refused)?;

@@ -1,5 +1,4 @@
-//! Why a verb failed, as a person reads it: one line that says what is wrong and one that says what to do next. Where
-//! failures come from does not live here.
+//! User-facing CLI errors: one line for the problem and one for the next step.
 
 use std::fmt::Display;
 use std::io::Write as _;
@@ -10,7 +9,7 @@ pub(crate) const FAILED: u8 = 1;
 /// The exit code of a command line or of settings that make no sense.
 pub(crate) const USAGE: u8 = 2;
 
-/// A failure, ready to be told.
+/// A user-facing error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
 pub(crate) struct Failure {
@@ -20,29 +19,29 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// Something did not work.
+    /// A runtime failure.
     pub(crate) fn new(what: impl Display) -> Self {
         Failure { what: what.to_string(), next: None, code: FAILED }
     }
 
-    /// Something was asked for in a way that makes no sense.
+    /// A usage error.
     pub(crate) fn usage(what: impl Display) -> Self {
         Failure { code: USAGE, ..Failure::new(what) }
     }
 
-    /// The same, with what to do next.
+    /// Adds the suggested next step.
     #[must_use]
     pub(crate) fn next(mut self, next: impl Display) -> Self {
         self.next = Some(next.to_string());
         self
     }
 
-    /// Whoever read the output has gone away, and needs not be told.
+    /// Stdout was closed by its reader; nothing is printed.
     pub(crate) fn unread() -> Self {
         Failure::new("")
     }
 
-    /// Says it on stderr; the result is the program's exit code.
+    /// Prints the error to stderr and returns the exit code.
     pub(crate) fn tell(&self) -> ExitCode {
         if self.what.is_empty() {
             return ExitCode::from(self.code);
@@ -51,13 +50,13 @@ impl Failure {
         if let Some(next) = &self.next {
             text.push_str(&format!("       {}\n", one_line(next)));
         }
-        // Whoever closed stderr does not want to know.
+        // Stderr may be closed.
         let _ = std::io::stderr().write_all(text.as_bytes());
         ExitCode::from(self.code)
     }
 }
 
-/// What others say may have several lines; ours is one.
+/// Joins a multi-line message into one line.
 fn one_line(text: &str) -> String {
     text.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("; ")
 }

@@ -1,4 +1,4 @@
-//! Which kinds a cluster has and where they are served, as its discovery says. What is done with them lives in the verbs.
+//! API discovery: the kinds that a cluster serves, and their paths.
 
 use serde_json::Value;
 
@@ -49,7 +49,7 @@ impl Resource {
     }
 }
 
-/// Whether it is objects, not a part of them such as `deployments/scale`.
+/// Whether it is a resource rather than a subresource such as `deployments/scale`.
 fn is_whole(resource: &Value) -> bool {
     resource["name"].as_str().is_some_and(|name| !name.contains('/'))
 }

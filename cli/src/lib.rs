@@ -26,7 +26,7 @@ use failure::Failure;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The whole of the program.
+/// The program's entry point.
 #[must_use]
 pub fn main() -> ExitCode {
     logging::tell_panics_in_one_line();
@@ -47,7 +47,7 @@ pub fn main() -> ExitCode {
         return serve_network(words.next().as_deref().map(Path::new));
     }
     let args = args::Args::parse();
-    // A defect is a failure like any other to whoever asked: the hook has said it in one line already.
+    // To the user a panic is an ordinary failure; the hook has already printed it in one line.
     let outcome = std::panic::catch_unwind(move || verbs::run(args));
     match outcome {
         Ok(Ok(())) => ExitCode::SUCCESS,
@@ -56,7 +56,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Serves the pod network of this machine, for the daemon: what it says goes where that has it written.
+/// Runs this machine's network process. The daemon decides where its output goes.
 fn serve_network(directory: Option<&Path>) -> ExitCode {
     let Some(directory) = directory else {
         let what = format!("{PROCESS_COMMAND} needs a directory");

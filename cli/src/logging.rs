@@ -1,4 +1,4 @@
-//! What the daemon says on stderr: which lines, and what a panic looks like among them.
+//! The daemon's logging to stderr: the level filter and the panic hook.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::panic::PanicHookInfo;
@@ -9,9 +9,9 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::failure::Failure;
 
-/// The crates whose panics on hostile bytes are contained by whoever calls them: nothing is wrong with this node then.
+/// Crates whose panics on malicious input are caught by their callers, and do not indicate a fault in this node.
 const CONTAINED: [&str; 2] = ["automerge-", "hexane-"];
-/// What libraries say at a level that was meant for skein.
+/// The libraries' log levels when a bare level is given.
 const QUIET: &str =
     "libp2p=error,yamux=error,multistream=error,hyper=error,h2=error,rustls=error,bollard=error,boringtun=off";
 
@@ -24,9 +24,9 @@ pub(crate) fn start(level: &str) -> Result<(), Failure> {
         .with_env_filter(filter(level)?)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
-        // Where a line comes from helps only those who look closer.
+        // The target only helps when debugging.
         .with_target(level != "info" && level != "warn" && level != "error");
-    // It fails only when somebody logs already, and then they go on.
+    // Fails only if a subscriber is already installed, which then stays.
     let _ = subscriber.try_init();
     Ok(())
 }
@@ -45,7 +45,7 @@ pub(crate) fn tell_panics_in_one_line() {
     }));
 }
 
-/// A bare level is meant for skein itself: of the libraries below only what is wrong matters then.
+/// A bare level applies to skein itself; libraries then log only problems.
 fn filter(level: &str) -> Result<EnvFilter, Failure> {
     let wrong = |why: String| {
         Failure::usage(format!("log: {why}"))

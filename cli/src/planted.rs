@@ -1,5 +1,5 @@
-//! Which rule the daemon is to break: `SKEIN_PLANTED` in the environment says it, in builds with the feature `planted-bugs`. The
-//! rules and where they are broken live in skein-gossip's `planted`.
+//! Reads the bug to inject from `SKEIN_PLANTED`, in builds with the feature `planted-bugs`. skein-gossip defines the
+//! bugs.
 
 use skein_gossip::planted::Bug;
 use tracing::warn;

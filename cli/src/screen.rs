@@ -1,5 +1,4 @@
-//! Where lines go: to stdout, one after the other, or on a terminal also into a block that is drawn again in place. What
-//! they say does not live here.
+//! Output to stdout: appended lines, and on a terminal also a block that is redrawn in place.
 
 use std::io::{self, IsTerminal as _, Write as _};
 

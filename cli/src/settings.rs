@@ -1,6 +1,6 @@
-//! What a daemon runs with: each setting from its flag, else from the environment, else from the settings' file, else a
-//! default. Flags and most of the environment are read by clap; the file is read here, and of the environment what opens a data
-//! directory: a flag takes the place of whatever variable says how, and clap would call the two a conflict.
+//! The daemon's settings, by precedence: flag, environment, settings file, default. clap reads the flags and most
+//! variables. This module reads the file and the variables that unseal the data directory: any such flag overrides them
+//! all, which clap would treat as a conflict.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -14,16 +14,16 @@ use crate::args::{DaemonFlags, OpenerFlags, Runtime};
 use crate::failure::Failure;
 use crate::units;
 
-/// The ports when nothing is said.
+/// The default ports.
 const PEER_PORT: u16 = 7311;
 const API_PORT: u16 = 7443;
-/// Where a node keeps everything that runs as root.
+/// The default data directory for root.
 pub(crate) const ROOT_DATA_DIR: &str = "/var/lib/skein";
 /// The file in the data directory that is read if it is there.
 const FILE_NAME: &str = "skein.toml";
-/// What the file may hold.
+/// The keys allowed in the file.
 const KEYS: &str = "listen, api, advertise, runtime, docker-host, pod-range, name, log, seal-key, passphrase-file";
-/// Where a passphrase may stand that no file holds.
+/// The environment variable for the passphrase.
 const PASSPHRASE: &str = "SKEIN_PASSPHRASE";
 /// The variables for the flags of the same names.
 const PASSPHRASE_FILE: &str = "SKEIN_PASSPHRASE_FILE";
@@ -32,9 +32,9 @@ const SEAL_KEY: &str = "SKEIN_SEAL_KEY";
 /// All settings of a daemon.
 #[derive(Debug, Clone)]
 pub(crate) struct Settings {
-    /// What the daemon itself is told.
+    /// The daemon's configuration.
     pub(crate) daemon: DaemonConfig,
-    /// How much it logs.
+    /// The log filter.
     pub(crate) log: String,
 }
 
@@ -59,8 +59,7 @@ pub(crate) fn data_dir(asked: Option<PathBuf>) -> Result<PathBuf, Failure> {
 
 /// Puts the settings together.
 ///
-/// # Errors
-/// When the file cannot be read or holds what no setting is.
+/// # Errors When the file cannot be read or has an invalid setting.
 pub(crate) fn resolve(flags: DaemonFlags, data_dir: PathBuf) -> Result<Settings, Failure> {
     let file = read_file(flags.config.as_deref(), &data_dir)?;
     let opener = opener(&flags.opener, &OpenerVars::read(), &file)?;
@@ -84,8 +83,8 @@ pub(crate) fn resolve(flags: DaemonFlags, data_dir: PathBuf) -> Result<Settings,
     Ok(Settings { daemon, log: flags.log.or(file.log).unwrap_or_else(|| "info".to_owned()) })
 }
 
-/// What opens a data directory, of what was said in flags, in the environment or in the settings' file; the key beside it
-/// if nothing was.
+/// The key or passphrase of a data directory, from flags, environment or settings file. The default is the key file
+/// beside it.
 ///
 /// # Errors
 /// When a file cannot be read, or there is no place beside the directory.
@@ -97,7 +96,7 @@ pub(crate) fn opener_of(flags: &OpenerFlags, config: Option<&Path>, data_dir: &P
     }
 }
 
-/// What skein-node says in one sentence: what is wrong and, after a semicolon, what to do.
+/// Converts a skein-node error of the form "problem; next step".
 pub(crate) fn failure(error: &dyn std::error::Error) -> Failure {
     let text = error.to_string();
     match text.rsplit_once("; ") {
@@ -106,7 +105,7 @@ pub(crate) fn failure(error: &dyn std::error::Error) -> Failure {
     }
 }
 
-/// What the environment says of what opens a data directory.
+/// The environment variables that unseal a data directory.
 #[derive(Debug, Default)]
 struct OpenerVars {
     seal_key: Option<PathBuf>,
@@ -125,7 +124,7 @@ impl OpenerVars {
         .settled()
     }
 
-    /// The same without an empty passphrase where something else opens the directory: in a unit's file that is one left out.
+    /// Drops an empty passphrase if another method is set: in a systemd unit, empty means unset.
     fn settled(self) -> Self {
         let is_else = self.seal_key.is_some() || self.passphrase_file.is_some();
         OpenerVars { passphrase: self.passphrase.filter(|text| !(is_else && text.is_empty())), ..self }
@@ -179,7 +178,7 @@ fn read_file(config: Option<&Path>, data_dir: &Path) -> Result<FileSettings, Fai
     }
 }
 
-/// What a settings' file says.
+/// The contents of a settings file.
 #[derive(Debug, Default, PartialEq)]
 struct FileSettings {
     listen: Option<SocketAddr>,

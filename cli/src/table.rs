@@ -1,6 +1,6 @@
-//! Tables: columns and rows of text, and how wide they are. Where rows come from and where they are drawn lives elsewhere.
+//! Lays out text tables: columns, rows and widths.
 
-/// What stands between two columns.
+/// The column separator.
 const GAP: &str = "   ";
 
 /// A table.

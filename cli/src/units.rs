@@ -1,4 +1,4 @@
-//! Values that people write and that need reading with care: durations and node names.
+//! Parsers for durations and node names.
 
 use std::time::Duration;
 
@@ -7,8 +7,7 @@ const NAME_LIMIT: usize = 63;
 
 /// Reads a duration such as `90s`, `30m`, `1h30m` or `7d`.
 ///
-/// # Errors
-/// When it is none, is nothing at all, or is too long to count.
+/// # Errors When it is invalid, zero or too large.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("\"{text}\" is no duration; write it like 90s, 30m, 1h30m or 7d");
     let mut seconds: u64 = 0;
@@ -38,7 +37,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs(seconds))
 }
 
-/// Reads how long something goes on that may also end at once: a duration, or `0`.
+/// Parses a grace period: a duration or `0`.
 ///
 /// # Errors
 /// As [`duration`].
@@ -46,7 +45,7 @@ pub(crate) fn grace(text: &str) -> Result<Duration, String> {
     if matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { duration(text) }
 }
 
-/// Reads a node's name: what a Kubernetes object may be called.
+/// Parses a node name, which must be a valid Kubernetes object name.
 ///
 /// # Errors
 /// When it is not such a name.
@@ -63,7 +62,7 @@ pub(crate) fn node_name(text: &str) -> Result<String, String> {
     ))
 }
 
-/// A duration in few letters, such as `9m50s`: its two largest units.
+/// A duration in short form, such as `9m50s`: its two largest units.
 pub(crate) fn short(duration: Duration) -> String {
     let seconds = duration.as_secs();
     match seconds {

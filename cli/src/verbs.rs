@@ -1,5 +1,4 @@
-//! Each verb's own work, and what all of them need: the data directory and a runtime. What the daemon does lives in
-//! skein-node.
+//! Dispatches the verbs, and provides the data directory and an async runtime. The daemon itself is in skein-node.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -20,10 +19,10 @@ mod invite;
 mod join;
 mod seal;
 
-/// How long what the daemon left running in the background may take to end.
+/// How long the daemon's background tasks may take to finish.
 const END_LIMIT: Duration = Duration::from_secs(3);
 
-/// Does what was asked for.
+/// Runs the requested verb.
 ///
 /// # Errors
 /// What is wrong, and what to do next.
@@ -62,7 +61,7 @@ fn up(flags: crate::args::DaemonFlags, data_dir: Option<PathBuf>, join: Option<j
     result
 }
 
-/// Runs what needs no second thread.
+/// Runs a future on a single-threaded runtime.
 fn alone(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = started(Builder::new_current_thread())?;
     let result = runtime.block_on(work);

@@ -1,4 +1,4 @@
-//! Gives the network's process a revision: a daemon replaces one that runs only if its own code, or what it is built on, differs.
+//! Computes the network process's revision. A daemon replaces a running process only if its code or dependencies differ.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The door to the core: other tasks ask questions of it and give it inputs, one at a time.
+//! The handle through which other tasks query the core and send it inputs, one at a time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,25 +12,25 @@ use skein_crdt_state::{Envelope, EpochId};
 use skein_gossip::{NodeId, Now};
 use tokio::sync::{broadcast, mpsc, oneshot};
 
-/// The most inputs and questions that wait for the core; whoever brings one more waits.
+/// The capacity of the core's queue; senders wait when it is full.
 pub const MAX_WAITING: usize = 4096;
-/// The most batches of changes that a slow listener may be behind; then it misses some and is told so.
+/// How many batches of changes a subscriber may lag; beyond that it misses some and is notified.
 const MAX_CHANGES_BEHIND: usize = 1024;
 
-/// Something to run on the core's task.
+/// A closure to run on the core's task.
 type Question = Box<dyn FnOnce(&mut Node, Now) + Send>;
 
-/// What the core's task receives.
+/// A message to the core's task.
 pub(crate) enum ToCore {
-    /// Something happened.
+    /// An input for the state machine.
     Input(Box<Input>),
-    /// Somebody wants to know something, or to have the core do something that is no input of a peer's.
+    /// A read, or a local operation that is not a peer's input.
     Query(Question),
     /// The daemon stops.
     Stop,
 }
 
-/// What waits for the answer to a request.
+/// The reply channel of a pending request.
 pub(crate) enum Waiter {
     Write(oneshot::Sender<Result<WriteReply, WriteError>>),
     Admit(oneshot::Sender<Result<Vec<Arc<Envelope>>, AdmissionError>>),
@@ -75,14 +75,14 @@ impl CoreHandle {
     ) -> Result<T, Stopped> {
         let (answer, answered) = oneshot::channel();
         let ask = move |node: &mut Node, now: Now| {
-            // Whoever asked may have gone away; then nobody needs the answer.
+            // The caller may have stopped waiting.
             let _ = answer.send(question(node, now));
         };
         self.sender.send(ToCore::Query(Box::new(ask))).await.map_err(|_| Stopped)?;
         answered.await.map_err(|_| Stopped)
     }
 
-    /// Writes, and returns when the write is as safe as it asks to be.
+    /// Writes, and returns when the write has the requested durability.
     ///
     /// # Errors
     /// When it was not done, or the daemon is stopping (`None`): then it may or may not have been done.
@@ -93,7 +93,7 @@ impl CoreHandle {
         answered.await.map_err(|_| Stopped)
     }
 
-    /// Asks to admit a stranger.
+    /// Asks to admit a joining node.
     ///
     /// # Errors
     /// When the daemon is stopping.
@@ -107,7 +107,7 @@ impl CoreHandle {
         answered.await.map_err(|_| Stopped)
     }
 
-    /// Shows the core what a stranger says makes it a member; why it is none any more, or nothing if it is one.
+    /// Passes an unknown peer's membership proof to the core. Returns why its membership ended, or `None` if it is a member.
     ///
     /// # Errors
     /// When the daemon is stopping; inside, when it never was one.
@@ -133,7 +133,7 @@ impl CoreHandle {
         answered.await.map_err(|_| Stopped)
     }
 
-    /// Has the cluster turn to an epoch whose key the core holds; returns the warnings when that is as safe as a write.
+    /// Rotates the cluster to an epoch whose key the core holds. Returns the warnings once that is as durable as a write.
     ///
     /// # Errors
     /// When the daemon is stopping; inside, when it was not done.
@@ -144,7 +144,7 @@ impl CoreHandle {
         answered.await.map_err(|_| Stopped)
     }
 
-    /// What changes for clients from now on.
+    /// Subscribes to client-visible changes.
     #[must_use]
     pub fn changes(&self) -> broadcast::Receiver<Arc<Vec<ProjectedChange>>> {
         self.changes.subscribe()
@@ -155,7 +155,7 @@ impl CoreHandle {
         self.sender.send(ToCore::Input(Box::new(input))).await.map_err(|_| Stopped)
     }
 
-    /// The same from a thread that is no task.
+    /// The blocking variant, for threads outside the async runtime.
     pub(crate) fn input_blocking(&self, input: Input) {
         // Without a core nobody needs it.
         let _ = self.sender.blocking_send(ToCore::Input(Box::new(input)));

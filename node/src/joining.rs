@@ -12,6 +12,6 @@ mod words;
 pub use code::{Code, ParseCodeError};
 pub use invitations::{Over, Standing};
 
-/// For the fuzzer alone: how a member takes a stranger's question about a code, and reads it.
+/// Only for the fuzzer: a member's parsing and handling of join requests.
 #[doc(hidden)]
 pub mod fuzz;

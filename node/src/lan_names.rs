@@ -17,18 +17,18 @@ use skein_kube::validate::LAN_NAME_ANNOTATION;
 /// The most names that one node announces. Those beyond, the youngest, are not found.
 pub const MAX_ANNOUNCED: usize = 64;
 
-/// A Service that asks for a name.
+/// A Service's request for a name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Asking {
     /// When it was created: of several that ask for one name the oldest has it, which all peers see alike.
     born: Hlc,
     service: NameIn,
     name: String,
-    /// Whether the addresses of this node lead to it.
+    /// Whether it is reachable at this node's addresses.
     is_served: bool,
 }
 
-/// What becomes of the names, as one node sees it.
+/// The assignment of names, in one node's view.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names {
     /// The names that this node announces, each with its Service.
@@ -45,7 +45,7 @@ pub fn asked_by(service: &Value) -> Option<&str> {
     name.filter(|name| is_balanced && check::dns_label(name).is_none())
 }
 
-/// The names, as a node knows them. One without a part of the pod network leads nobody to a Service, and announces none.
+/// Computes the names for a node. A node without pod network cannot route to Services and announces none.
 #[must_use]
 pub fn of(node: &Node) -> Names {
     if node.status().network.address.is_none() {
@@ -66,7 +66,7 @@ fn asking_one(node: &Node, object: &ApiRef, shown: &Rendered) -> Option<Asking> 
     Some(Asking { born, service, name, is_served })
 }
 
-/// Whether this node's own addresses lead to a Service: at one of its ports at least, and to a pod here if it goes to no others.
+/// Whether a Service is reachable at this node's addresses: on at least one port, and with a local pod if it only routes locally.
 fn is_served(node: &Node, service: &NameIn, spec: &ServiceSpec) -> bool {
     let refused: BTreeSet<u16> =
         node.refused_ports().filter(|refusal| refusal.service == *service).map(|refusal| refusal.port).collect();
@@ -79,7 +79,7 @@ fn is_served(node: &Node, service: &NameIn, spec: &ServiceSpec) -> bool {
     has_port && (spec.external == Reach::Cluster || has_pod())
 }
 
-/// Gives each name to one Service. A machine may call itself by its node's name, so that one is no Service's.
+/// Gives each name to one Service. Node names are reserved, since a machine may announce its own.
 fn decide(mut asking: Vec<Asking>, nodes: &BTreeSet<String>) -> Names {
     asking.sort_unstable();
     let mut names = Names::default();

@@ -1,6 +1,6 @@
 //! The daemon: drives the pure parts with libp2p, disk, containers and HTTPS.
 //!
-//! What it decides does not live here: that is `skein-core`, and what Kubernetes' API means is `skein-kube`.
+//! Decisions are made in `skein-core`; the semantics of the Kubernetes API are in `skein-kube`.
 
 pub mod api;
 pub mod core_handle;

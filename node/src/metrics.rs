@@ -1,12 +1,11 @@
-//! The daemon's own numbers, in Prometheus' text format. What they are counted from lives where it happens; here is only
-//! the table of names and how it is written.
+//! The daemon's metrics: their names and Prometheus' text format. Other modules update them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// A number that only rises.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
@@ -21,7 +20,7 @@ impl Counter {
         self.0.fetch_add(n, Ordering::Relaxed);
     }
 
-    /// Takes over a total that somebody else counts.
+    /// Sets a total that is counted elsewhere.
     pub fn set_total(&self, total: u64) {
         self.0.store(total, Ordering::Relaxed);
     }
@@ -33,7 +32,7 @@ impl Counter {
     }
 }
 
-/// A number that rises and falls.
+/// A gauge.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
 
@@ -66,7 +65,7 @@ impl Gauge {
     }
 }
 
-/// One thing that a [`Gauge`] counts; dropping it takes it off again.
+/// A guard that decrements its [`Gauge`] on drop.
 #[derive(Debug)]
 pub struct Held<'a>(&'a Gauge);
 
@@ -76,7 +75,7 @@ impl Drop for Held<'_> {
     }
 }
 
-/// Numbers that only rise, one for each reason. Reasons are known words, never a client's.
+/// Counters labelled by reason. Reasons are constants, never client input.
 #[derive(Debug, Default)]
 pub struct Reasons(Mutex<BTreeMap<&'static str, u64>>);
 
@@ -86,7 +85,7 @@ impl Reasons {
         *self.lock().entry(reason).or_default() += 1;
     }
 
-    /// Takes over totals that somebody else counts.
+    /// Sets totals that are counted elsewhere.
     pub fn set_totals(&self, totals: impl IntoIterator<Item = (&'static str, u64)>) {
         self.lock().extend(totals);
     }
@@ -111,7 +110,7 @@ impl Reasons {
 /// Upper ends of the buckets of [`Histogram`], in milliseconds; the last bucket has no end.
 pub const BUCKETS_MS: [u64; 12] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 10_000];
 
-/// How long things took.
+/// A histogram of durations.
 #[derive(Debug, Default)]
 pub struct Histogram {
     buckets: [AtomicU64; BUCKETS_MS.len()],
@@ -144,17 +143,17 @@ impl Histogram {
     }
 }
 
-/// Declares the table: one field for each number, its name in the output and what it says, in one place.
+/// Declares each metric's field, exported name and help text in one place.
 macro_rules! table {
     ($( $(#[doc = $doc:literal])+ $field:ident: $type:ident, $kind:literal, $name:literal; )*) => {
-        /// All numbers of the daemon.
+        /// All of the daemon's metrics.
         #[derive(Debug, Default)]
         pub struct Metrics {
             $( $(#[doc = $doc])+ pub $field: $type, )*
         }
 
         impl Metrics {
-            /// The numbers in Prometheus' text format, version 0.0.4.
+            /// The metrics in Prometheus' text format, version 0.0.4.
             #[must_use]
             pub fn render(&self) -> String {
                 let mut text = String::with_capacity(8 << 10);

@@ -1,7 +1,6 @@
-//! What the members of a cluster hold in common, as one set (an epoch): the certificate authority, the administrator's
-//! token, the key of the data; and the kubeconfig that is made of it. Which sets there are and which of them count is in
-//! `epochs`, what a node shows and believes in `server`, how it is kept on disk in `file` and `seal`. Other users' tokens
-//! and certificates are in the modules below.
+//! The cluster's shared secrets, one set per epoch: the CA, the administrator's token and the data key; and kubeconfigs
+//! built from them. `epochs` tracks which sets are valid, `server` handles TLS and client verification, and `file` and
+//! `seal` store them. Other submodules issue users' tokens and certificates.
 //!
 //! A set is made by the founder of a cluster, and another by each rotation. Sets travel from member to member alone: in
 //! the admission reply and over streams between linked members; they are never an object.
@@ -33,18 +32,18 @@ pub use server::ServerIdentity;
 const MAX_SECRETS_BYTES: usize = 16 << 10;
 /// The longest name of an authority, in bytes.
 const MAX_AUTHORITY_NAME_BYTES: usize = 256;
-/// How many earlier authorities vouch for the current one, one for the next, in the chain that a server shows. Clients that
-/// trust an older one than these must be given the current one.
+/// The maximum number of earlier CAs in the server's chain, each cross-signing the next. Clients that trust only an
+/// older CA need the current one.
 pub const MAX_VOUCHING: u8 = 4;
-/// Certificates are valid from here on: a machine without a battery wakes up in the past, and must still be believed.
+/// The start of certificates' validity. A machine without a clock battery boots in the past and must still work.
 const FIRST_YEAR: i32 = 2020;
 /// The authority lives until a rotation ends it.
 const LAST_YEAR: i32 = 2119;
-/// What the hashes are for that are made of a set.
+/// Domain separators for the hashes derived from a set.
 const ID_PURPOSE: &[u8] = b"skein epoch 1\0";
 const DATA_PURPOSE: &[u8] = b"skein data key 1\0";
 
-/// What every member of a cluster knows so that each can serve the API and read the cluster's data.
+/// The secrets that every member needs to serve the API and read the cluster's data.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterSecrets {
@@ -54,8 +53,8 @@ pub struct ClusterSecrets {
     pub ca_key: String,
     /// The administrator's bearer token, 64 hexadecimal digits.
     pub admin_token: String,
-    /// What values are sealed with, 64 hexadecimal digits. Sets that versions before it made have none; there it follows
-    /// from the authority's key.
+    /// The key that seals values, 64 hexadecimal digits. Sets from older versions lack it, and derive it from the CA
+    /// key.
     #[serde(default)]
     pub data_key: String,
 }
@@ -79,7 +78,7 @@ pub enum PkiError {
         /// Why it failed.
         source: rcgen::Error,
     },
-    /// The secrets are not what a founder makes.
+    /// The secrets are malformed.
     #[error("the cluster's API secrets in {from} cannot be used: {why}")]
     Malformed {
         /// The file, or "the admission reply".
@@ -101,7 +100,7 @@ pub enum PkiError {
     /// The TLS library refused the key.
     #[error("the server's key cannot be used for TLS: {0}")]
     Tls(#[from] rustls::Error),
-    /// What is on disk cannot be opened.
+    /// The file cannot be unsealed.
     #[error(transparent)]
     Seal(#[from] seal::SealError),
 }
@@ -113,7 +112,7 @@ impl ClusterSecrets {
     /// When the operating system gives no randomness.
     pub fn found(cluster: &str) -> Result<Self, PkiError> {
         let key = KeyPair::generate().map_err(certificate("making the authority's key"))?;
-        // A name of its own for each: clients look for an issuer by its name.
+        // Each CA needs a unique name, because clients look up issuers by name.
         let public = Sha256::digest(rcgen::PublicKeyData::der_bytes(&key));
         let params = authority(&format!("skein cluster {cluster} {}", hex(public.get(..4).unwrap_or_default())));
         let signed = params.self_signed(&key).map_err(certificate("signing the authority's certificate"))?;
@@ -125,7 +124,7 @@ impl ClusterSecrets {
         Ok(ClusterSecrets { ca_certificate: signed.pem(), ca_key: key.serialize_pem(), admin_token, data_key })
     }
 
-    /// Which set it is. Whoever knows the id and is given a set knows whether it is the one.
+    /// The set's id, against which a received set can be verified.
     #[must_use]
     pub fn epoch(&self) -> EpochId {
         let mut hash = Sha256::new();
@@ -140,7 +139,7 @@ impl ClusterSecrets {
         EpochId(id)
     }
 
-    /// What the cluster's values are sealed with in this epoch.
+    /// The key that seals the cluster's values in this epoch.
     #[must_use]
     pub fn data_key(&self) -> DataKey {
         // A set was checked when it was read.
@@ -150,7 +149,7 @@ impl ClusterSecrets {
     /// The form that travels in the admission reply.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        // Three texts always have a JSON form.
+        // Strings always serialize to JSON.
         serde_json::to_vec(self).unwrap_or_default()
     }
 
@@ -184,7 +183,7 @@ impl ClusterSecrets {
         Ok(secrets)
     }
 
-    /// Does once what a server does with a set: a set that a member made up is not to be found out when it is needed.
+    /// Exercises a set as a server would, so that a forged one is rejected on receipt rather than on first use.
     fn check_use(&self) -> Result<(), PkiError> {
         let authority = self.authority_der()?;
         let named = client::Subject::of(&authority).map_or(0, |subject| subject.user.len());
@@ -196,7 +195,7 @@ impl ClusterSecrets {
         self.vouch_for(self).map(drop)
     }
 
-    /// Whether a client's token is the administrator's. Takes the same time wherever they differ.
+    /// Whether a client's token is the administrator's. Compares in constant time.
     #[must_use]
     pub fn is_admin(&self, token: &[u8]) -> bool {
         let expected = self.admin_token.as_bytes();
@@ -204,15 +203,15 @@ impl ClusterSecrets {
         expected.len() == token.len() && differences == 0
     }
 
-    /// A kubeconfig for the administrator, as YAML. `server` is a URL such as `https://192.0.2.7:7443`, `authorities` are
-    /// the certificates by which it is known.
+    /// A kubeconfig for the administrator, as YAML. `server` is a URL such as `https://192.0.2.7:7443`, `authorities`
+    /// are the CA certificates to trust.
     #[must_use]
     pub fn kubeconfig(&self, cluster: &str, server: &str, authorities: &str) -> String {
         let user = format!("{cluster}-admin");
         kubeconfig(cluster, server, authorities, (&user, &Credential::Token(&self.admin_token)), "")
     }
 
-    /// This authority's word for another's key: whoever trusts this one can go on to what the other one signed.
+    /// Cross-signs the next CA, so that clients that trust this one accept its certificates.
     fn vouch_for(&self, next: &Self) -> Result<CertificateDer<'static>, PkiError> {
         let doing = || certificate("vouching for the next authority");
         let key = KeyPair::from_pem(&next.ca_key).map_err(doing())?;
@@ -239,8 +238,7 @@ impl ClusterSecrets {
         Issuer::from_ca_cert_pem(&self.ca_certificate, key).map_err(certificate("reading the authority's certificate"))
     }
 
-    /// Whether the authority's certificate was made for the authority's key: the certificate holds the public half as
-    /// it is.
+    /// Whether the CA certificate matches the CA key: it contains the public key verbatim.
     fn belong_together(&self) -> bool {
         let key = KeyPair::from_pem(&self.ca_key);
         let certificate = CertificateDer::from_pem_slice(self.ca_certificate.as_bytes());
@@ -250,7 +248,7 @@ impl ClusterSecrets {
     }
 }
 
-/// How a client shows who it is.
+/// A client's credential.
 pub enum Credential<'a> {
     /// By a token.
     Token(&'a str),
@@ -290,7 +288,7 @@ pub fn kubeconfig(
     )
 }
 
-/// What an authority's certificate says, its own and what an earlier one says of it.
+/// The parameters of a CA certificate, self-signed or cross-signed.
 fn authority(named: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = name(named);

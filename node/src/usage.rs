@@ -1,7 +1,7 @@
-//! What this node and its containers use now: the difference of two looks at what they have used so far.
+//! Current resource usage of this node and its containers: the difference between two samples of cumulative counters.
 //!
-//! Nobody looks as long as nobody asks, so a cluster whose use nobody wants to know pays nothing for it. The last look is kept,
-//! so that whoever asks again is answered at once, and for all the time since.
+//! Sampling is on demand, so unused metrics cost nothing. The last sample is kept, so the next request is answered at
+//! once and covers the time since.
 
 use std::collections::btree_map::Entry;
 use std::time::Duration;
@@ -14,16 +14,16 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::runtime::RuntimeHandle;
 use crate::runtime::usage::{Counter, Counters, of_machine};
 
-/// The shortest time that is looked at. An answer is given again to who asks before so much has gone by.
+/// The shortest window. Requests within it get the cached result.
 const SHORTEST: Duration = Duration::from_secs(1);
-/// The longest: what was used before says nothing about now.
+/// The longest window; older samples are stale.
 const LONGEST: Duration = Duration::from_secs(60);
-/// How long the engine may take for one look. Both together, and the time between, are less than a peer waits.
+/// The engine's timeout per sample. Two samples and the gap between them fit within a peer's timeout.
 const LOOK_LIMIT: Duration = Duration::from_millis(1500);
-/// The most containers that are told of.
+/// The maximum number of containers reported.
 const CONTAINERS_LIMIT: usize = 4096;
 
-/// What something uses.
+/// CPU and memory usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Used {
@@ -33,13 +33,13 @@ pub struct Used {
     pub memory_bytes: u64,
 }
 
-/// What a node and its containers use. It travels to the peer that asks.
+/// The usage of a node and its containers, as sent to the requesting peer.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeUsage {
-    /// At the end of the time that was looked at, in milliseconds since the Unix epoch.
+    /// The end of the window, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// How long that was, in milliseconds.
+    /// The window's length, in milliseconds.
     pub window_ms: u64,
     /// The whole machine; nothing where that cannot be known.
     pub machine: Option<Used>,
@@ -47,7 +47,7 @@ pub struct NodeUsage {
     pub containers: Vec<ContainerUsage>,
 }
 
-/// What a container uses.
+/// A container's usage.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ContainerUsage {
@@ -55,19 +55,19 @@ pub struct ContainerUsage {
     pub uid: String,
     /// Its name in the pod.
     pub container: String,
-    /// Which start of it.
+    /// Its attempt number.
     pub attempt: u32,
     /// What it uses.
     pub used: Used,
 }
 
-/// What is looked at.
+/// A source of samples.
 pub trait Gauge: Send + Sync + 'static {
-    /// What everything has used so far.
+    /// Takes a sample.
     fn look(&self) -> BoxFuture<'_, Look>;
 }
 
-/// What everything has used so far.
+/// A sample of all cumulative counters.
 #[derive(Debug, Clone, Default)]
 pub struct Look {
     /// The machine.
@@ -90,7 +90,7 @@ impl Gauge for RuntimeHandle {
     }
 }
 
-/// Answers what is used.
+/// Computes usage from samples.
 pub struct Meter<G> {
     gauge: G,
     shortest: Duration,
@@ -104,12 +104,12 @@ struct Kept {
 }
 
 impl<G: Gauge> Meter<G> {
-    /// Looks at a gauge whenever somebody asks.
+    /// A meter that samples on demand.
     pub fn new(gauge: G) -> Self {
         Meter { gauge, shortest: SHORTEST, last: Mutex::new(None) }
     }
 
-    /// What is used now. Who asks while others are being answered gets their answer.
+    /// The current usage. Concurrent callers share one result.
     pub async fn usage(&self) -> NodeUsage {
         let mut last = self.last.lock().await;
         if let Some(kept) = last.as_ref().filter(|kept| kept.at.elapsed() < self.shortest) {
@@ -135,7 +135,7 @@ impl<G> std::fmt::Debug for Meter<G> {
 }
 
 impl Look {
-    /// Takes over what is new. Whether there was anything, which has to be looked at a second time.
+    /// Adds new entries. Returns whether there were any, since they need a second sample.
     fn fill(&mut self, now: &Look) -> bool {
         let mut filled = false;
         if self.machine.is_none() && now.machine.is_some() {
@@ -170,8 +170,8 @@ fn difference(before: &Look, now: &Look) -> NodeUsage {
     }
 }
 
-/// What was used between two looks. Processor time that seems to run backwards, as when a process ends whose time nobody takes
-/// over, was none.
+/// The usage between two samples. A decrease in CPU time, as when an exited process's time is not inherited, counts as
+/// zero.
 fn used(before: &Counter, now: &Counter) -> Used {
     let window = now.seen.duration_since(before.seen).as_nanos().max(1);
     let cores = u128::from(now.cpu_ns.saturating_sub(before.cpu_ns)) * 1_000_000_000 / window;
@@ -185,8 +185,8 @@ mod tests {
     use skein_core::runtime::ContainerRef;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    /// A machine that uses half a core, and containers that use a quarter each: one from the first look on, another one from
-    /// the second.
+    /// A machine that uses half a core, and containers that use a quarter each: one from the first sample on, another
+    /// one from the second.
     struct Steady {
         begun: Instant,
         looks: AtomicU64,
@@ -225,7 +225,7 @@ mod tests {
         let first = meter.usage().await;
         assert!((cores(first.machine.unwrap()) - 0.5).abs() < 0.01, "{first:?}");
         assert!(first.window_ms >= 50 && first.at_ms > 0, "{first:?}");
-        // What was there at one look alone is not told of.
+        // A container seen in only one sample is not reported.
         assert_eq!(first.containers.len(), 1);
         assert!((cores(first.containers[0].used) - 0.25).abs() < 0.01, "{first:?}");
         assert_eq!((meter.usage().await, meter.gauge.looks.load(Ordering::SeqCst)), (first, 2));

@@ -117,7 +117,7 @@ async fn a_container_lives_as_its_pod_says() {
     let (_, exit) = runtime.exit().await;
     assert!(exit.oom_killed && exit.code == Some(137), "{exit:?}");
 
-    // A container that hears nothing is killed after the grace, one that was never there has ended.
+    // A container that ignores SIGTERM is killed after the grace period; a missing one counts as exited.
     runtime.run(script("a3", "trap '' TERM; while :; do sleep 1; done")).await;
     let begun = Instant::now();
     runtime.handle.act(RuntimeAction::Stop { id: id("a3"), grace: Duration::from_secs(1) });
@@ -374,7 +374,7 @@ async fn people_are_connected_with_commands_containers_and_ports() {
     runtime.clean_up().await;
 }
 
-/// What a process says on each of its outputs, and its exit code.
+/// A process's stdout, stderr and exit code.
 async fn hear(attached: Attached) -> (String, String, Result<i32, String>) {
     let (mut out, mut errors) = (Vec::new(), Vec::new());
     let Attached { mut output, outcome, .. } = attached;
@@ -480,7 +480,7 @@ async fn a_pods_containers_share_its_volumes_and_see_changes_and_nothing_is_left
     runtime.event(|event| matches!(event, RuntimeEvent::VolumesRemoved { .. })).await;
     assert!(!held.exists());
 
-    // What an earlier life left of a pod without containers goes with the first list.
+    // The first list removes what an earlier run left of a pod without containers.
     lay_out(&mut runtime, "v2", volumes("one")).await.unwrap();
     runtime.handle.shutdown().await;
     let mut later = Runtime::start(config(&engine, "n1")).await;

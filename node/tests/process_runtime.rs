@@ -130,7 +130,7 @@ async fn a_stop_asks_first_and_then_kills_all_of_it() {
     let log = read(&runtime, &id("c1"), LogOptions::default()).await;
     assert!(log.starts_with("up\n") && log.contains("bye\n"), "{log}");
 
-    // One that hears nothing, with a child that left its group.
+    // A process that ignores SIGTERM, with a child that left its group.
     let script = "trap '' TERM; setsid sleep 1000 & echo $!; while :; do sleep 1; done";
     let info = runtime.run(shell("c2", script)).await;
     let mut follow = runtime.handle.logs(id("c2"), LogOptions { follow: true, ..LogOptions::default() }).await.unwrap();
@@ -174,7 +174,7 @@ async fn a_restarted_daemon_finds_what_runs_and_what_ended_meanwhile() {
     let adopted = second.run(shell("d1", "another command")).await;
     assert_eq!(adopted, running, "a start adopts what is there");
 
-    // The end of one that it only found is told as well: here of one whose shim was killed with it.
+    // An adopted container's exit is reported too; here its shim is killed with it.
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid_of(&running))).unwrap();
     let shim: i32 = stat.rsplit(") ").next().unwrap().split(' ').nth(1).unwrap().parse().unwrap();
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(shim), nix::sys::signal::Signal::SIGKILL).unwrap();
@@ -210,9 +210,8 @@ async fn logs_are_followed_through_rotations_to_the_end() {
     runtime.clean_up().await;
 }
 
-/// Starts a container whose port 8080 is published at a port of this host that nobody has. Only the bind itself tells
-/// which one that is: what a look finds free, another process may have taken since. The system gives none below 32768
-/// to whoever asks for any port.
+/// Starts a container whose port 8080 is published at a port of this host that nobody has. Only binding proves a port
+/// free, since another process may take it after a check. Ephemeral ports start at 32768.
 async fn publish(runtime: &mut Runtime, spec: ContainerSpec) -> (Port, ContainerInfo) {
     let first = 20_000 + u16::try_from(std::process::id() % 10_000).unwrap();
     for host_port in first..first + 20 {
@@ -280,7 +279,7 @@ async fn a_published_port_leads_to_the_address_of_the_pod() {
     runtime.clean_up().await;
 }
 
-/// Everything that a process says on both its outputs, sorted since they may overtake each other, and its exit code.
+/// A process's stdout and stderr, sorted since they may interleave, and its exit code.
 async fn hear(attached: Attached) -> (Vec<String>, Result<i32, String>) {
     let mut all = Vec::new();
     let Attached { stdin, mut output, outcome, .. } = attached;

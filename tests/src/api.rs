@@ -1,4 +1,4 @@
-//! The API of one peer, spoken to from the host that the peer is on: one request, one answer, never a retry.
+//! A client for one peer's API, connecting from that peer's host. It never retries.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};

@@ -1,5 +1,5 @@
-//! A hostile host: what somebody may send who is on the same network, with no key, with a key that is out, or with a
-//! member's. What must come of it is in `tests/attacker.rs`.
+//! A hostile host on the same network, with no key, a removed node's key, or a member's. `tests/attacker.rs` has the
+//! assertions.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -68,8 +68,8 @@ pub fn ask_admission(
     })
 }
 
-/// Guesses once at the code of an invitation, as whoever does not know its words can: with a hello that is none's and a proof of
-/// nothing. What the member makes of it; `None`: it did not answer.
+/// Makes one guess at an invitation without its code, using a made-up hello and proof. Returns the member's response,
+/// or `None` without one.
 ///
 /// # Errors
 /// When the attacker itself cannot be run.
@@ -108,7 +108,7 @@ pub enum Guessed {
     NoMore,
 }
 
-/// The third kind of question: it begins an exchange about a code, with a point of the curve as the first word.
+/// The third request variant: it starts an exchange, with a curve point as the hello.
 fn hello_to(number: u8) -> Outcome<Vec<u8>> {
     let mut point = vec![0x66; 32];
     point[0] = 0x58;
@@ -171,7 +171,7 @@ fn push(envelope: Envelope) -> Outcome<Vec<u8>> {
     Ok(postcard::to_stdvec(&(3u8, vec![envelope], None::<u64>, Vec::<[u8; 8]>::new()))?)
 }
 
-/// Words that `thief` signs and that say they are `victim`'s.
+/// A message signed by `thief` that names `victim` as its author.
 fn forge(thief: &Keypair, victim: NodeId, cluster: ClusterId, body: &Body) -> Outcome<Vec<u8>> {
     let place = Sequence { boot: 1 << 20, number: 1 };
     let mut bytes = Envelope::seal(thief, &cluster, place, body).encode();
@@ -181,7 +181,7 @@ fn forge(thief: &Keypair, victim: NodeId, cluster: ClusterId, body: &Body) -> Ou
     push(Envelope::decode(&bytes)?)
 }
 
-/// News that another member is said to have written: it deletes something.
+/// A deletion forged in another member's name.
 ///
 /// # Errors
 /// Never, in fact.
@@ -190,7 +190,7 @@ pub fn forged_author(thief: &Keypair, victim: NodeId, cluster: ClusterId) -> Out
     forge(thief, victim, cluster, &Body::Deletion { name, incarnation: 1, stamp: Hlc(1), seen: Vec::new() })
 }
 
-/// A report that another member is said to have made of itself.
+/// A report forged in another member's name.
 ///
 /// # Errors
 /// Never, in fact.
@@ -260,7 +260,7 @@ pub fn noise_on_mdns(from: &Netns, to: SocketAddr, count: usize, seed: &mut u64)
     Ok(())
 }
 
-/// Opens connections and says nothing, as many as there may be within a time. They are closed when they are dropped.
+/// Opens as many idle connections as possible within a time limit. They close on drop.
 ///
 /// # Errors
 /// When the namespace is gone.

@@ -1,4 +1,4 @@
-//! A headless browser that opens one page: what its scripts made of it, and what they complained of.
+//! Opens a page in a headless browser, and returns the rendered result and script errors.
 
 use std::path::Path;
 use std::process::Command;

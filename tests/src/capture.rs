@@ -1,5 +1,4 @@
-//! What goes over the wires of a lab: all frames in a network namespace, put together again as far as they are TCP. What is
-//! to be seen in them, and what is not, does not live here.
+//! Packet capture in a lab's network namespace, with TCP reassembly. The tests make the assertions.
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -64,7 +63,7 @@ impl Capture {
         Ok(Capture { stop, thread })
     }
 
-    /// Ends, and says what was heard.
+    /// Stops and returns the captured traffic.
     ///
     /// # Errors
     /// When the thread that recorded panicked.

@@ -1,4 +1,4 @@
-//! A cluster on a lab: a daemon on each of its first hosts, all members of one cluster, and the ways to ask them things.
+//! A cluster on a lab: a daemon on each of its first hosts, all members of one cluster, and clients for them.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -42,7 +42,7 @@ impl Cluster {
         Self::form_of(lab, members, Start::on)
     }
 
-    /// As [`Cluster::form`], with daemons that `start` says how to start.
+    /// As [`Cluster::form`], with daemons configured by `start`.
     ///
     /// # Errors
     /// As [`Cluster::form`].
@@ -256,8 +256,8 @@ impl Cluster {
         let mut process = command.spawn()?;
         let stdin = process.stdin.take();
         let output = std::thread::scope(|scope| {
-            // Beside the reading, since what goes in may come out again. A kubectl that fails before it has read everything
-            // says so by its exit code.
+            // Write concurrently, since input may be echoed. If kubectl fails before reading it all, its exit code
+            // shows that.
             scope.spawn(move || stdin.map(|mut stdin| stdin.write_all(input.as_bytes())));
             process.wait_with_output()
         })?;
@@ -267,8 +267,7 @@ impl Cluster {
 
     /// As [`Cluster::run_kubectl`] for a command that must succeed; returns its stdout.
     ///
-    /// # Errors
-    /// When it exits with anything but 0: what it said.
+    /// # Errors On a non-zero exit, with its output.
     pub fn kubectl_says(&self, number: usize, arguments: &[&str], input: &str) -> Outcome<String> {
         let (code, said, error) = self.run_kubectl(number, arguments, input)?;
         ensure(code == 0, || format!("h{number}: kubectl {}: exit {code}: {said} {error}", arguments.join(" ")))?;
@@ -350,8 +349,7 @@ impl Cluster {
 
     /// The hash of everything that a member holds, as it reports it itself.
     ///
-    /// # Errors
-    /// When it does not answer or says none.
+    /// # Errors When it does not answer or reports none.
     pub fn state_hash(&self, number: usize) -> Outcome<String> {
         let answer = self.api(number).get("/skein/v1/state-hash")?;
         let hash = answer["hash"].as_str().filter(|hash| !hash.is_empty());

@@ -1,4 +1,4 @@
-//! What runs on a host, asked from the host itself: its engine, or, without one, its processes. Never asked from skein.
+//! The containers on a host, read from its engine or else its process list, never from skein.
 
 use std::collections::BTreeMap;
 

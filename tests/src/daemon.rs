@@ -119,7 +119,7 @@ impl Start {
         self.spawn(&["join", token])
     }
 
-    /// Runs a daemon that is expected to refuse to start, and returns what it said and its exit code.
+    /// Runs a daemon that is expected to refuse to start, and returns its output and its exit code.
     ///
     /// # Errors
     /// When it still runs after the time in which daemons get ready; it is killed then.
@@ -142,8 +142,7 @@ impl Start {
 
     /// As [`Start::skein`], for a command that must succeed; returns its stdout without the last newline.
     ///
-    /// # Errors
-    /// When it exits with anything but 0: what it said.
+    /// # Errors On a non-zero exit, with its output.
     pub fn skein_says(&self, arguments: &[&str]) -> Outcome<String> {
         let output = self.skein(arguments)?;
         let said = String::from_utf8_lossy(&output.stdout).trim_end().to_owned();
@@ -154,7 +153,7 @@ impl Start {
         Ok(said)
     }
 
-    /// Begins the command line against this data directory; what it says is read as it comes.
+    /// Spawns the CLI against this data directory, with streamed output.
     ///
     /// # Errors
     /// When there is no binary.
@@ -168,7 +167,7 @@ impl Start {
         let log = OpenOptions::new().create(true).append(true).open(&self.log)?;
         let mut command = self.netns.command(self.program()?);
         command.args(verb).args(&self.flags).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        // An interrupt at the terminal is for whoever holds the lab.
+        // Ctrl-C should reach only the process that owns the lab.
         command.process_group(0);
         let process = command.env("HOME", self.directory.parent().unwrap_or(&self.directory)).spawn()?;
         let process = Process::of(process);
@@ -273,20 +272,20 @@ pub fn log_end(path: &Path, count: usize) -> String {
 
 static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
 
-/// Makes `path` the `skein` under test, whatever the environment says.
+/// Makes `path` the `skein` under test, overriding the environment.
 ///
 /// # Errors
 /// When it is no file.
 pub fn use_binary(path: &Path) -> Outcome<()> {
     ensure(path.is_file(), || format!("{} is no file; name a skein that is built", path.display()))?;
     let path = std::fs::canonicalize(path)?;
-    // Whoever was first has said it already.
+    // The first call wins.
     let _ = BINARY.set(Ok(path));
     Ok(())
 }
 
-/// The `skein` under test: what `SKEIN_BIN` names, or else the one in the target directory that this test was built into,
-/// built again if need be. Says once which one it is.
+/// The `skein` under test: what `SKEIN_BIN` names, or else the one in the target directory that this test was built
+/// into, built again if need be. Prints once which one it is.
 ///
 /// # Errors
 /// When it cannot be built.

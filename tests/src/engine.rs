@@ -1,5 +1,5 @@
 //! One host's Docker engine: started in the host's namespace on directories of its own, and asked over its socket what
-//! it runs. What the tests say about containers they have from here, never from skein.
+//! it runs. Tests read container state from here, never from skein.
 
 use std::fs::File;
 use std::io;
@@ -92,7 +92,7 @@ impl Engine {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // An interrupt at the terminal is for whoever holds the lab.
+            // Ctrl-C should reach only the process that owns the lab.
             .process_group(0)
             .spawn()?;
         let process = Process::of(process);
@@ -236,8 +236,7 @@ impl Engine {
 
     /// Asks the engine anything of its API. Null for an answer without a body.
     ///
-    /// # Errors
-    /// What the engine says, or when it does not answer in time.
+    /// # Errors When the engine fails or times out.
     pub fn ask(&self, method: &str, path: &str, body: Option<&Value>, within: Duration) -> Outcome<Value> {
         let answer = accepted(call(&self.socket(), method, path, body, within)?, path)?;
         Ok(if answer.body.is_empty() {
@@ -338,7 +337,7 @@ fn stop_engine(host: &Path) {
     }
     let pid = std::fs::read_to_string(host.join("engine.pid")).ok().and_then(|text| text.trim().parse().ok());
     let Some(pid) = pid.map(Pid::from_raw) else { return };
-    // The pid in the file may belong to somebody else by now, unless the process says that this is its directory.
+    // The pid may have been reused, so check that its command line names this directory.
     let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     if !command.contains(&*host.to_string_lossy()) || kill(pid, Signal::SIGTERM).is_err() {
         return;

@@ -1,16 +1,15 @@
-//! The one error of the harness: a sentence for whoever reads the test's output. No program decides by it, so it has no
-//! variants.
+//! The harness's only error type: a message for the test's output. No code matches on it, so it has no variants.
 
 use std::fmt;
 
-/// What went wrong, in words.
+/// An error message.
 pub struct Failure(String);
 
 /// What every fallible step of the lab returns.
 pub type Outcome<T> = Result<T, Failure>;
 
 impl Failure {
-    /// A failure that says `text`.
+    /// A failure with this message.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }

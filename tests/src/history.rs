@@ -1,6 +1,6 @@
-//! Histories: what clients at every peer asked for and were answered while things broke, written down line by line, and the
-//! judge that decides from the lines alone whether the promises held. A history is made in `run`; `check` shares no code
-//! with skein, and needs no lab: it reads what is in `entry`.
+//! Histories: a line-by-line record of clients' requests and responses at every peer under faults, and a checker (the
+//! judge) that decides from it alone whether the guarantees held. `run` records a history. `check` reads the types in
+//! `entry`, shares no code with skein and needs no lab.
 
 pub mod chance;
 pub mod check;

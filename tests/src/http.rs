@@ -100,9 +100,8 @@ impl Connection {
 
     /// Sends `request` and reads the whole answer.
     ///
-    /// # Errors
-    /// `TimedOut` when `within` is over before the last byte came; what the socket says; `InvalidData` for an answer that
-    /// is no HTTP. Afterwards the connection is not reusable.
+    /// # Errors `TimedOut` when `within` is over before the last byte came; socket errors; `InvalidData` for an answer
+    /// that is no HTTP. Afterwards the connection is not reusable.
     pub fn call(&mut self, request: &Request<'_>, within: Duration) -> io::Result<Response> {
         let (mut response, framing) = self.begin(request, within)?;
         response.body = match framing {
@@ -175,7 +174,7 @@ impl Connection {
         bytes.extend_from_slice(request.body);
         let wire = self.reader.get_mut();
         let sent = wire.write_all(&bytes).and_then(|()| wire.flush());
-        // Whoever refuses a long body may stop reading it, and has said why.
+        // A server that rejects a long body may stop reading, but has sent a response.
         if sent.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::BrokenPipe) {
             sent?;
         }

@@ -75,7 +75,7 @@ fn write(path: &Path, below: Option<&Path>, scripts: &[(&str, &str)], stand_ins:
         take_in(&mut tree, below, "")?;
     }
     for directory in ["bin", "www", "tmp", "etc", "proc", "sys", "dev"] {
-        // Whoever runs in a container may write there.
+        // Any user in a container may write there.
         tree.insert(directory.to_owned(), Entry::Directory(if directory == "tmp" { 0o1777 } else { 0o755 }));
     }
     tree.insert("bin/busybox".to_owned(), Entry::File(0o755, BUSYBOX.into()));

@@ -1,5 +1,5 @@
-//! A peer that keeps to no rule: plain libp2p, which shares no code with skein. It opens any protocol by its name at a peer's
-//! port, says what it likes, and keeps every byte that it hears.
+//! A misbehaving peer on plain libp2p, sharing no code with skein. It opens any protocol by name, sends arbitrary bytes
+//! and records all it receives.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -45,11 +45,11 @@ pub struct Knock {
 /// What came of it.
 #[derive(Debug, Default)]
 pub struct Heard {
-    /// The protocols that the peer says it speaks.
+    /// The protocols that the peer advertises.
     pub protocols: Vec<String>,
     /// Whether the protocol was opened to us.
     pub opened: bool,
-    /// What was said on it.
+    /// The bytes received on it.
     pub bytes: Vec<u8>,
     /// Whether the peer dropped the connection.
     pub dropped: bool,
@@ -132,7 +132,7 @@ async fn identified(swarm: &mut Swarm<Seen>, heard: &mut Heard) -> Outcome<()> {
     }
 }
 
-/// Says its piece, then listens until nothing more comes.
+/// Sends the payload, then reads until nothing more arrives.
 async fn talk(stream: &mut Stream, knock: &Knock, heard: &mut Vec<u8>) {
     // A peer that hangs up on the first byte is as good as one that does so on the last.
     let _ = stream.write_all(&knock.bytes).await;

@@ -211,8 +211,7 @@ impl Lab {
 
     /// Switches a host off as a power cut would: no packet, and all that ran on it is gone. What is on its disk stays.
     ///
-    /// # Errors
-    /// What iproute2 says, or when something outlived it.
+    /// # Errors When iproute2 fails, or when something outlived it.
     pub fn power_off(&mut self, number: usize) -> Outcome<()> {
         self.cut(number)?;
         let host = &mut self.hosts[number - 1];
@@ -231,10 +230,9 @@ impl Lab {
         ensure(left.is_empty(), || format!("all hosts were killed, and these still run: {left:?}"))
     }
 
-    /// Switches a host on: its cable, and its engine if it ever had one. Its daemon is started by whoever holds it.
+    /// Switches a host on: its cable, and its engine if it ever had one. The caller starts its daemon.
     ///
-    /// # Errors
-    /// What iproute2 says, or when the engine does not start.
+    /// # Errors When iproute2 fails, or when the engine does not start.
     pub fn power_on(&mut self, number: usize) -> Outcome<()> {
         self.heal(number)?;
         self.start_engine(number)

@@ -1,4 +1,4 @@
-//! Asks for a name as a phone does that knows of no server: by multicast DNS, from a port of its own.
+//! Resolves a name by multicast DNS from an ephemeral port, like a phone without a DNS server.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,4 +1,4 @@
-//! Taking a lab away: its processes, mounts, namespaces, control groups and files, whether the test ended, panicked, was
+//! Lab cleanup: its processes, mounts, namespaces, control groups and files, whether the test ended, panicked, was
 //! interrupted, or was killed and another lab finds what it left. Only what lives in the lab's own namespaces, or was
 //! started by something that does, is ever killed, by its pid.
 
@@ -51,8 +51,8 @@ pub fn make_directory() -> std::io::Result<PathBuf> {
     Ok(directory)
 }
 
-/// Makes `directory` that of a lab which is to outlive this process, once [`release`] says so. Until then it is taken away
-/// when this process is interrupted.
+/// Makes `directory` that of a lab which is to outlive this process, once [`release`] is called. Until then it is
+/// removed when this process is interrupted.
 ///
 /// # Errors
 /// When something is there already, which is left alone, or the directory cannot be made.
@@ -81,7 +81,7 @@ pub fn namespace_name(directory: &Path, host: &str) -> String {
     format!("{}-{host}", name_of(directory))
 }
 
-/// Takes away everything that belongs to the lab in `directory`. Says on stderr what it could not take away.
+/// Removes everything that belongs to the lab in `directory`, and prints failures to stderr.
 pub fn remove(directory: &Path) {
     engine::stop_gently(directory);
     let namespaces = namespaces_of(directory);

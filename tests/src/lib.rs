@@ -1,6 +1,6 @@
 //! The lab: hosts that are network namespaces, each with a Docker engine of its own, and real `skein` daemons on them.
-//! Here live the means to build one, to cut it apart, to ask what runs in it, and to take it away without leftovers.
-//! What is asserted about skein is in `tests/tests/*.rs`, one file for each theme.
+//! This crate builds, partitions, inspects and removes labs. What is asserted about skein is in `tests/tests/*.rs`, one
+//! file for each theme.
 
 pub mod api;
 pub mod attacker;

@@ -21,7 +21,7 @@ pub const CREATE_WITHIN: Duration = Duration::from_secs(3);
 /// What became of all writes.
 #[derive(Default)]
 pub struct Account {
-    /// Every write that was not answered with success in time, in words.
+    /// Descriptions of the writes that failed or timed out.
     pub failed: Vec<String>,
     /// The ConfigMaps whose creation was acknowledged.
     pub created: Vec<String>,

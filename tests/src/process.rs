@@ -1,5 +1,4 @@
-//! One process of the lab, whether this program started it or finds it running, and what /proc says about processes. What
-//! a process is for is not known here.
+//! A lab process, spawned or found running, and helpers that read /proc.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,5 +1,5 @@
-//! Requests to web servers at a steady rate, each on a connection of its own, while something happens: what a user of a Service meets. Who
-//! serves, and what happens, is not known here.
+//! A steady stream of HTTP requests, one connection each, to measure what a Service's user sees during a disruption.
+//! The caller supplies the servers and the disruption.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,8 +47,8 @@ pub struct Failures {
     pub last: Duration,
 }
 
-/// Has all clients ask for `/` while `work` is done, and on until none has failed for a while. Returns how many requests there were and how
-/// many failed, in words.
+/// Has all clients ask for `/` while `work` is done, and on until none has failed for a while. Returns how many
+/// requests there were and how many failed, as text.
 ///
 /// # Errors
 /// When a request failed that was sent before the work began or later than `within` after that, or when the work failed.
@@ -126,7 +126,7 @@ fn ask_until(stop: &AtomicBool, client: &Client, account: &Mutex<Account>) {
     std::thread::scope(|scope| {
         let mut due = Instant::now();
         while !stop.load(Ordering::Relaxed) {
-            // One that waits for its answer holds up no other.
+            // A slow request must not delay the others.
             scope.spawn(|| {
                 let sent = Instant::now();
                 let outcome = ask(client, "/");

@@ -1,4 +1,4 @@
-//! What the machine must have before a lab can be built, checked up front so that a missing program is named as such.
+//! The lab's prerequisites, checked up front so that a missing program is named as such.
 
 use std::path::PathBuf;
 

@@ -1,6 +1,6 @@
-//! A lab that stands after the program which built it has ended: brought up, found again by the next command, taken down.
-//! What is done to it lives in `faults`, what is seen of it in `status`, `watch` and `timeline`, programs run on its hosts in
-//! `inside`. How hosts, engines and daemons work is not known here: see `lab` and `cluster`.
+//! A persistent lab, which outlives the command that built it: brought up, found again by the next command, taken down.
+//! What is done to it lives in `faults`, what is seen of it in `status`, `watch` and `timeline`, programs run on its
+//! hosts in `inside`. How hosts, engines and daemons work is not known here: see `lab` and `cluster`.
 
 pub mod faults;
 pub mod inside;
@@ -20,9 +20,9 @@ use crate::failure::{Failure, Outcome, ensure};
 use crate::lab::{Host, Lab};
 use crate::leftovers;
 
-/// Where a lab stands when nothing else is said.
+/// The default lab directory.
 pub const DIRECTORY: &str = "/tmp/skein-lab";
-/// The file in a lab's directory that says what it is. A directory without it was never finished.
+/// The file in a lab's directory that describes it. A directory without it was never finished.
 const RECORD: &str = "lab.json";
 
 /// What runs the containers on the hosts of a lab.

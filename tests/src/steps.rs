@@ -1,6 +1,5 @@
-//! Named steps of one test that share a lab, since forming one is dear: each says its name, how long it took and whether
-//! it held; a step that fails does not keep the later ones from being tried, and the test fails at the end with the names
-//! of all that did.
+//! Named steps of one test that share a lab, since labs are expensive. Each prints its name, duration and result. Later
+//! steps run after a failure, and the test fails at the end, listing the failed steps.
 
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -55,7 +54,7 @@ impl Steps {
     }
 }
 
-/// How often what breaks a cluster is done to it: once, or as often as `SKEIN_ROUNDS` says, which `tests/long` sets.
+/// How often to repeat a fault: once, or `SKEIN_ROUNDS` times, which `tests/long` sets.
 pub fn rounds() -> usize {
     std::env::var("SKEIN_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
 }

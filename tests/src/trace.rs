@@ -1,5 +1,4 @@
-//! What a process asks of the kernel, watched by strace: enough of it to say in which order a disk was flushed and an
-//! answer was sent.
+//! Traces a process's system calls with strace, to check the order of disk flushes and responses.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -78,7 +77,7 @@ impl Trace {
         let mut lines = BufReader::new(stderr).lines().map_while(Result::ok);
         let attached = lines.find(|line| line.contains("attached"));
         attached.ok_or_else(|| Failure::new(format!("strace did not attach to {pid}")))?;
-        // It announces each thread; whoever stops reading would stop it.
+        // strace announces each thread, and would stall if its output were not drained.
         std::thread::spawn(move || lines.for_each(drop));
         Ok(Self { process, path: path.to_owned() })
     }

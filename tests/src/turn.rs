@@ -1,5 +1,5 @@
-//! Who may use the machine: the tests of one file at a time. Files whose tests would disturb each other's labs, or what they measure, so
-//! wait for each other, and the tests of one file run beside each other, as if each file were a program of its own.
+//! A lock that lets only one file's tests run at a time, so that files do not disturb each other's labs or
+//! measurements. Tests within a file run concurrently, as if each file were its own binary.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;

@@ -1,5 +1,5 @@
-//! Others than the administrator, with an unmodified kubectl: what they may do is the same at every peer, also at one that
-//! is cut off, and what is taken back is taken back everywhere.
+//! Non-administrators with an unmodified kubectl: permissions are the same at every peer, even a partitioned one, and
+//! revocations apply everywhere.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ fn kubeconfig(cluster: &mut Cluster, host: usize, user: &str, flags: &[&str]) ->
     Ok(path.display().to_string())
 }
 
-/// Runs kubectl with a user's kubeconfig, which [`kubeconfig`] wrote; the exit code, and all that it says.
+/// Runs kubectl with a user's kubeconfig, which [`kubeconfig`] wrote; the exit code, and its output.
 fn kubectl(cluster: &Cluster, host: usize, user: &str, words: &str) -> Outcome<(i32, String)> {
     let path = cluster.lab().host(host).directory.join(format!("kubeconfig-{user}")).display().to_string();
     let arguments: Vec<&str> = ["--kubeconfig", &path].into_iter().chain(words.split_whitespace()).collect();

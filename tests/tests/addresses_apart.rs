@@ -1,6 +1,6 @@
-//! Two sides of a cut each let a machine in, and each gives an address away. Both machines take the one subnet that is left to them, and two
-//! Services have one address. After the heal each has its own, all reach all, and nothing was started again but the containers that had been told
-//! the address which their pod lost.
+//! Both sides of a partition admit a node and allocate an address, so two nodes get the last subnet and two Services
+//! the same IP. After the heal all are unique and reachable, and only containers that were given their pod's old
+//! address have restarted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -127,7 +127,7 @@ fn same_subnet(story: &mut Story) -> Outcome<String> {
         let (subnet, _) = eventually(&format!("a subnet of h{host}"), PATIENCE, || story.subnet_of(host, member))?;
         ensure(subnet == story.subnet, || format!("h{host} has {subnet}, not {}", story.subnet))?;
     }
-    // Whoever has to move may go anywhere now.
+    // The node that has to move may go anywhere now.
     for (_, host) in SIDES {
         lans(story.cluster.lab().host(host), "delete", &free)?;
     }

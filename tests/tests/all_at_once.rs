@@ -1,4 +1,4 @@
-//! The power of the whole house fails while clients write at every peer: all daemons, engines and containers are killed in the same
+//! A total power failure while clients write at every peer: all daemons, engines and containers are killed in the same
 //! instant. Once they are started again every acknowledged write is there, and every pod runs once.
 
 use std::cell::RefCell;

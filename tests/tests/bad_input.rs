@@ -1,4 +1,4 @@
-//! What people and strangers get wrong: each mistake is refused with what is wrong, where, and what to do, and changes
+//! Bad input from users and non-members: each mistake is refused with what is wrong, where, and what to do, and changes
 //! nothing.
 
 #![allow(clippy::unwrap_used)]
@@ -303,7 +303,7 @@ fn the_last_machine(story: &mut Story) -> Outcome<String> {
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure(output.status.code() == Some(1), || format!("{}: {said}", output.status))?;
     let said = names(&said, &["last machine", "--yes"])?;
-    // It goes on as if nothing had been said.
+    // The daemon is unaffected.
     daemon.wait_ready()?;
     start.skein_says(&["leave", "--yes"])?;
     let ended = || ensure(!daemon.is_running(), || "it still runs".to_owned());

@@ -1,5 +1,5 @@
-//! Two machines and one cable between them: no router, no DHCP server, nothing configured, and no addresses but those that each machine
-//! gives itself. They form a cluster by a code, run a Deployment, are cut apart and heal.
+//! Two machines and one cable between them: no router, no DHCP server, nothing configured, and no addresses but those
+//! that each machine gives itself. They form a cluster by a code, run a Deployment, are partitioned and heal.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const BOTH: [usize; 2] = [1, 2];
 const REPLICAS: usize = 4;
 /// How long what was just done may take to show.
 const SOON: Duration = Duration::from_secs(30);
-/// How long both stay apart.
+/// How long the partition lasts.
 const APART: Duration = Duration::from_secs(10);
 /// How long a number of pods must stay the same to be believed.
 const STEADY: Duration = Duration::from_secs(3);
@@ -62,8 +62,8 @@ fn story(theme: &'static str, addresses: SelfGiven) -> Outcome<()> {
 }
 
 impl Laptops {
-    /// As a person starts it who says nothing. The name is said since both hosts have this machine's, and the runtime since their engine
-    /// would be this machine's.
+    /// Default settings, except for the name and runtime: both hosts would otherwise use this machine's hostname and
+    /// engine.
     fn start(&self, number: usize) -> Start {
         Start::on(self.lab.host(number)).without("listen").without("api")
     }

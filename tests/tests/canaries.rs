@@ -1,7 +1,7 @@
 //! A whole session of a cluster is recorded on the wires between its hosts: joining, applying, Secrets written in every
-//! way, commands, logs, watches, a rotation. Nothing of what was planted is seen there, nor any object's name; and a copy
-//! of a data directory without its sealing key holds no value of a Secret. What was sent and written in clear, as a
-//! control, is found by the same search.
+//! way, commands, logs, watches, a rotation. No canary is seen there, nor any object's name; and a copy of a data
+//! directory without its sealing key holds no value of a Secret. What was sent and written in clear, as a control, is
+//! found by the same search.
 
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
@@ -102,7 +102,7 @@ fn write_secrets(cluster: &Cluster) -> Outcome<String> {
     Ok(format!("{} values", VALUES.len()))
 }
 
-/// One pod on each host, which is given a Secret in its environment and in a volume, and says something else.
+/// One pod on each host, which is given a Secret in its environment and in a volume, and prints something else.
 fn run_pods(cluster: &Cluster) -> Outcome<String> {
     let mut deployment = sleeper("canary-deployment", 3);
     let template = &mut deployment["spec"]["template"]["spec"];

@@ -1,5 +1,5 @@
-//! The judge can fail: for each promise that is broken on purpose in real daemons it says which one, from what real clients were
-//! answered under real faults.
+//! The judge can fail: for each bug injected into real daemons it names the broken guarantee, from real clients'
+//! responses under real faults.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -10,7 +10,7 @@ use skein_tests::daemon::binary;
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::turn;
 
-/// The variable of the environment that says which rule daemons break.
+/// The environment variable that selects the injected bug.
 const VARIABLE: &str = "SKEIN_PLANTED";
 /// How long the peers may take to agree in the end: some of what is broken here never ends.
 const SETTLE_SECONDS: &str = "12";
@@ -26,7 +26,7 @@ struct Planted {
     seconds: &'static str,
     /// The promise that it breaks.
     promise: &'static str,
-    /// What the judge says of it, among other things.
+    /// Expected fragments of the judge's output.
     says: &'static [&'static str],
     /// Other promises that may break with it.
     along: &'static [&'static str],
@@ -92,8 +92,8 @@ fn a_daemon_breaks_no_rule_that_it_does_not_know_and_none_at_all_unless_it_was_b
     })
 }
 
-/// Has the judge run the seeds on daemons that break the rule, and fails unless it says that the promise was broken, and of the
-/// others that they held. A seed draws faults and not what the machine does meanwhile, so it is tried a few times.
+/// Has the judge run the seeds on daemons that break the rule, and fails unless it reports that the promise was broken, and of
+/// the others that they held. A seed draws faults and not what the machine does meanwhile, so it is tried a few times.
 fn caught(planted: &Planted) -> Outcome<()> {
     let mut missed = None;
     for _ in 0..ATTEMPTS {

@@ -1,4 +1,4 @@
-//! `skein demo` tells its story to the end and cleans up behind itself: with an engine, without one, and interrupted.
+//! `skein demo` runs to the end and cleans up behind itself: with an engine, without one, and interrupted.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -38,7 +38,7 @@ fn to_the_end(host: &Host, runtime: &str) -> Outcome<String> {
     let before = leftovers::living_in(&host.netns);
     let begun = Instant::now();
     let mut demo = start(host)?;
-    // The patience is more than the promise, so that a slow demo is told from one that hangs.
+    // The timeout exceeds the promised time, to distinguish a slow demo from a hung one.
     let look = || demo.try_wait()?.ok_or_else(|| Failure::new("it still runs"));
     let (status, took) = eventually("the demo's end", OVER * 3, look)?;
     let said = std::fs::read_to_string(host.directory.join("demo.log"))?;

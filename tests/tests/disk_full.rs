@@ -32,7 +32,7 @@ const FULL: Duration = Duration::from_secs(8);
 /// How soon after there is room writes must be taken again.
 const TAKEN_AGAIN: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How a refused write says why.
+/// The message of a refused write.
 const REFUSED: &str = "disk does not take writes";
 /// The size of a large ConfigMap, in bytes.
 const LARGE: usize = 200_000;
@@ -80,7 +80,7 @@ impl Story {
         self.cluster.lab().host(SMALL).directory.join("skein/filler")
     }
 
-    /// Whether the small disk's peer takes a ConfigMap of that many bytes, or what it says. What was refused may be at others.
+    /// Writes a ConfigMap of that size at the peer with the small disk. A refused write may still reach other peers.
     fn takes(&self, bytes: usize) -> Outcome<()> {
         let name = format!("one-of-{}", self.asked.replace(self.asked.get() + 1));
         let map = config_map(&name, "k", &"x".repeat(bytes));

@@ -1,5 +1,5 @@
-//! What is asserted about real daemons, one file for each theme. They are one program, since each program would link the whole
-//! daemon again: `cargo test -p skein-tests --test end_to_end -- access::` runs the tests of `access.rs`.
+//! End-to-end tests of real daemons, one file for each theme. They are one program, since each program would link the
+//! whole daemon again: `cargo test -p skein-tests --test end_to_end -- access::` runs the tests of `access.rs`.
 
 mod access;
 mod addresses_apart;

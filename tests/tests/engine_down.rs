@@ -1,5 +1,5 @@
-//! The engine of one host is stopped for a minute while pods run on all: its node says so, its pods are replaced once and not again
-//! and again, and the node takes pods again when the engine is back, without anybody restarting anything.
+//! The engine of one host is stopped for a minute while pods run on all: its node reports it, its pods are replaced once and not
+//! again and again, and the node takes pods again when the engine is back, without anybody restarting anything.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -79,7 +79,7 @@ impl Story {
     }
 }
 
-/// Whether a pod is ready, as its status says.
+/// Whether a pod's status is ready.
 fn is_ready(pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
     conditions.into_iter().any(|condition| condition["type"] == "Ready" && condition["status"] == "True")

@@ -1,4 +1,4 @@
-//! Five hosts, five engines, and what the cluster on them promises while they are cut apart, crash and come back.
+//! Five hosts, five engines, and what the cluster on them promises while they are partitioned, crash and come back.
 
 #![allow(clippy::unwrap_used)]
 
@@ -254,7 +254,7 @@ fn one_hash(cluster: &Cluster) -> Outcome<String> {
     Ok(hashes[0].clone())
 }
 
-/// The paths of everything that can be listed, as the API itself says.
+/// The paths of everything that can be listed, from API discovery.
 fn listed_resources(cluster: &Cluster) -> Outcome<Vec<String>> {
     let api = cluster.api(1);
     let groups = api.get("/apis")?;
@@ -379,7 +379,7 @@ fn without(gone: &[usize]) -> Vec<usize> {
     ALL.into_iter().filter(|number| !gone.contains(number)).collect()
 }
 
-/// The hosts whose cable is in, as their own network says.
+/// The hosts whose cable is in, as their own network reports.
 fn connected(cluster: &Cluster) -> Outcome<Vec<usize>> {
     let all = ALL.into_iter().map(|number| Ok((number, cluster.lab().is_connected(number)?)));
     let all = all.collect::<Outcome<Vec<_>>>()?;

@@ -1,5 +1,5 @@
-//! A node that nobody takes for a member says why it is one, and hears why it is none: one that was let in by a member that is lost,
-//! and one that was away when it was removed.
+//! An unrecognized node proves its membership, or learns why it has ended: a node admitted by a member that is now
+//! lost, and a node removed while offline.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -43,7 +43,7 @@ fn who_is_refused_introduces_itself() -> Outcome<()> {
     steps.end()
 }
 
-/// Waits until a host's list of peers says this of another.
+/// Waits until a host's peer list shows this text for another host.
 fn shows(cluster: &mut Cluster, at: usize, of: usize, word: &str, within: Duration) -> Outcome<()> {
     let look = || {
         let peers = cluster.daemon(at).start().skein_says(&["peers"])?;

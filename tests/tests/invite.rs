@@ -1,5 +1,4 @@
-//! Machines on one network come in by a code that a person reads aloud, without an address; what they may then be, and who stays
-//! out.
+//! Machines on one network join by a spoken code, without an address: their roles, and who is rejected.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::time::Duration;
@@ -71,7 +70,7 @@ impl World {
         log_end(&self.cluster.lab().host(number).directory.join("skein.log"), 500)
     }
 
-    /// A guest's API, asked by the founder's user.
+    /// A joined node's API, asked by the founder's user.
     fn api(&self, number: usize) -> Api {
         let host = self.cluster.lab().host(number);
         Api::new(&host.netns, host.api_socket(), self.cluster.credentials())

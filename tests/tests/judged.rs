@@ -1,5 +1,5 @@
-//! Histories of real clusters under faults, and what the judge says of them: that every promise held, and that it is broken
-//! once the history says something else. Daemons that break a promise live in `caught`.
+//! The judge on histories of real clusters under faults: all guarantees hold, and a tampered history fails. Injected
+//! bugs are tested in `caught`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

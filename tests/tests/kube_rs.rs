@@ -115,7 +115,7 @@ async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Outcome<T>) ->
     }
 }
 
-/// Fails unless the server refused with that code. Returns what it said.
+/// Fails unless the server refused with that code. Returns its message.
 fn refused<T: std::fmt::Debug>(answer: kube::Result<T>, code: u16) -> Outcome<String> {
     match answer {
         Err(kube::Error::Api(status)) => {

@@ -1,5 +1,5 @@
-//! The lab as a person uses it: the real tool brings hosts up, cuts, heals, kills and starts them, says what is so, and
-//! leaves nothing behind, also when it is killed half-way.
+//! The lab as a person uses it: the real tool brings hosts up, cuts, heals, kills and starts them, reports their
+//! status, and leaves nothing behind, also when it is killed half-way.
 
 #![allow(clippy::unwrap_used)]
 
@@ -225,7 +225,7 @@ impl Drop for Tool {
     }
 }
 
-/// How many pods run on each host, as the status says.
+/// How many pods run on each host, as the status reports.
 fn pods(status: &str) -> Vec<usize> {
     let column = status.lines().next().and_then(|titles| titles.find("PODS")).unwrap_or(0);
     let cells = status.lines().skip(1).map(|line| line[column..].split_whitespace().next().unwrap());

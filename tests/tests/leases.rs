@@ -1,5 +1,5 @@
-//! Clients that rely on what they saw: of two writes that depend on one version one is taken, also at different peers at once, and
-//! of candidates for a Lease one holds it, whatever is cut meanwhile.
+//! Optimistic concurrency: of two writes conditional on one version, one succeeds, even at different peers; and a Lease
+//! has one holder, whatever is cut.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

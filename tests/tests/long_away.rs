@@ -1,5 +1,5 @@
-//! A host is away while the others edit an object far more often than its history is kept, and comes back with edits of its own:
-//! each is in force or told as a conflict, and the host is soon up to date.
+//! A host is offline while the others edit an object far more often than its history is kept, and comes back with edits
+//! of its own: each is applied or reported as a conflict, and the host is soon up to date.
 
 use std::time::Duration;
 

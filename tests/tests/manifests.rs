@@ -198,8 +198,8 @@ impl Bench<'_> {
         Ok(serde_json::from_str(&self.kubectl(turn, &format!("get {line} -o json"), "")?)?)
     }
 
-    /// All Deployments are rolled out, as many pods are ready and as many containers run as the manifest says, and those of the
-    /// first Deployment with images of that edition.
+    /// All Deployments are rolled out, as many pods are ready and as many containers run as the manifest specifies, and
+    /// those of the first Deployment with images of that edition.
     fn rolled_out(&self, turn: usize, edition: usize) -> Outcome<()> {
         for (name, ..) in self.project.deployments {
             let line = format!("rollout status deployment/{name} --timeout={}s", ROLLED_OUT.as_secs());
@@ -308,7 +308,7 @@ fn unchanged(bench: &Bench<'_>) -> Outcome<String> {
     }
     let before = generations(bench)?;
     let said = bench.kubectl(0, "apply -f -", &manifest)?;
-    // Of a Deployment that names a part of its strategy kubectl says each time which parts stay, and calls that "configured".
+    // For a Deployment with a partial strategy, kubectl always sends the keys to retain and prints "configured".
     let has_changed = |line: &&str| !line.ends_with(" unchanged") && !line.starts_with("deployment.apps/");
     let other = said.lines().find(has_changed);
     ensure(other.is_none() && generations(bench)? == before, || format!("not all of it is unchanged: {said}"))?;

@@ -1,5 +1,5 @@
-//! Two clients edit one Deployment on the two sides of a cut: after the heal edits of different fields both stand, and where
-//! both set one field, people are told of the value that is not in force, by whom it was set, where and when.
+//! Two clients edit one Deployment across a partition. After the heal, edits to different fields both survive; for a
+//! conflicting field, the losing value is reported with its author, node and time.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use skein_tests::wait::eventually;
 const ALL: [usize; 3] = [1, 2, 3];
 /// How long news may take between hosts that hear each other.
 const SOON: Duration = Duration::from_secs(10);
-/// How long hosts that were apart may take to find each other again and to hear what they missed.
+/// How long partitioned hosts may take to reconnect and catch up.
 const AFTER_A_HEAL: Duration = Duration::from_secs(30);
 /// How long a cut takes to be noticed.
 const NOTICED: Duration = Duration::from_secs(4);
@@ -75,7 +75,7 @@ fn edited_concurrently(cluster: &mut Cluster) -> Outcome<String> {
     std::thread::sleep(NOTICED);
     let patch = |at: usize, text: &str| cluster.kubectl_says(at, &["patch", "deployment", "web", "-p", text], "");
     patch(1, r#"{"spec": {"minReadySeconds": 5, "revisionHistoryLimit": 4}}"#)?;
-    // The later one of the two, so that it is the one that stands.
+    // Makes this the later write, so that it wins.
     std::thread::sleep(Duration::from_millis(1500));
     patch(3, r#"{"spec": {"minReadySeconds": 8, "progressDeadlineSeconds": 99}}"#)?;
     for at in [1, 3] {

@@ -187,7 +187,7 @@ fn names_are_answered(cluster: &mut Cluster) -> Outcome<String> {
     Ok(format!("{whole} is {address}"))
 }
 
-/// What a command says in a pod, or in one of a Deployment, asked at this member.
+/// A command's output in a pod, or in one of a Deployment, asked at this member.
 fn in_pod(cluster: &Cluster, at: usize, pod: &str, command: &[&str]) -> Outcome<String> {
     cluster.kubectl_says(at, &[&["-n", NAMESPACE, "exec", pod, "--"], command].concat(), "")
 }

@@ -75,7 +75,7 @@ fn run(cluster: &Cluster, name: &str, more: &Value) -> Outcome<()> {
     .map(|_| ())
 }
 
-/// Runs a command in a pod; its exit code, and all that it says.
+/// Runs a command in a pod; its exit code, and its output.
 fn inside(cluster: &Cluster, pod: &str, command: &[&str]) -> Outcome<(i32, String)> {
     let arguments = [&["-n", NAMESPACE, "exec", pod, "--"], command].concat();
     let (code, said, error) = cluster.run_kubectl(1, &arguments, "")?;
@@ -114,7 +114,7 @@ fn program(cluster: &mut Cluster) -> Outcome<String> {
     kubectl(&["create", "serviceaccount", "robot"])?;
     kubectl(&["create", "rolebinding", "robots", "--clusterrole=view", "--serviceaccount=shop:robot"])?;
     run(cluster, "program", &json!({"serviceAccountName": "robot"}))?;
-    // Neither server nor namespace nor credentials are said: all of them are found.
+    // Neither server nor namespace nor credentials are given: all of them are found.
     let look = || says(cluster, "program", &["/kubectl", "get", "configmaps"], "colours");
     eventually("the account's role", SOON, look)?;
     let who = "User \"system:serviceaccount:shop:robot\" cannot delete resource \"configmaps\"";

@@ -1,5 +1,5 @@
-//! What was released goes on working: `tests/released/check.py` holds the skein under test against what earlier releases stored and
-//! offered.
+//! Backward compatibility: `tests/released/check.py` checks the skein under test against what earlier releases stored
+//! and offered.
 
 use skein_tests::daemon::binary;
 use skein_tests::failure::{Outcome, ensure};

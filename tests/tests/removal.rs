@@ -1,4 +1,4 @@
-//! A member is removed against its will: it stops, its key stays out, and a partition makes no difference to that.
+//! A member is forcibly removed: it stops, its key stays out, and a partition makes no difference to that.
 
 use std::path::PathBuf;
 use std::time::Duration;

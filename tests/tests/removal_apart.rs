@@ -1,5 +1,5 @@
-//! Removals on both sides of a cut: the leader, a node that lets somebody in meanwhile, and two that remove each other. After the
-//! heal all of them are out at every peer, and the rest goes on.
+//! Removals on both sides of a partition: the leader, a node that admits another meanwhile, and two that remove each
+//! other. After the heal all of them are out at every peer, and the rest goes on.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use skein_tests::wait::eventually;
 
 /// How long news may take between hosts that hear each other.
 const SOON: Duration = Duration::from_secs(10);
-/// How long hosts that were apart may take to find each other again, and pods to start.
+/// How long partitioned hosts may take to reconnect, and pods to start.
 const AFTER_A_HEAL: Duration = Duration::from_secs(45);
 /// How long a cut takes to be noticed.
 const NOTICED: Duration = Duration::from_secs(4);
@@ -175,10 +175,10 @@ fn each_other(story: &mut Story) -> Outcome<String> {
     let removal = std::thread::spawn(move || second.skein_says(&["remove", &one]).map_err(|error| error.to_string()));
     let first = story.skein(a, &["remove", &other]);
     let second = removal.join().map_err(|_| Failure::new("the thread panicked"))?;
-    // Whoever hears of its own removal first cannot remove the other any more.
+    // A node that learns of its own removal first cannot remove the other any more.
     ensure(first.is_ok() || second.is_ok(), || format!("{first:?} {second:?}"))?;
     story.cluster.lab().heal_all()?;
-    // Both are out, unless one was removed before anybody had heard what it said of the other: then that stays with it.
+    // Both are out, unless one was removed before its own removal of the other reached any peer.
     let mut out = Vec::new();
     let look = || {
         out.clear();

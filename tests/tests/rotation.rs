@@ -1,5 +1,5 @@
-//! The keys that members hold in common are changed by one command while pods run, clients watch and clients write at
-//! every peer: nothing fails while the grace lasts, and after it what was issued before opens nothing anywhere.
+//! One command rotates the cluster keys while pods run and clients watch and write at every peer. Nothing fails during
+//! the grace period; afterwards old credentials are rejected everywhere.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

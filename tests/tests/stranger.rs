@@ -1,4 +1,4 @@
-//! A stranger who reaches every port and tries every protocol and every URL never receives a planted canary, nor any other
+//! A non-member that reaches every port and tries every protocol and every URL never receives a canary, nor any other
 //! byte of what the cluster holds.
 
 #![allow(clippy::unwrap_used)]
@@ -186,7 +186,7 @@ fn plain_http(cluster: &Cluster) -> Outcome<String> {
     Ok(String::new())
 }
 
-/// Says nothing, or the beginnings of some protocols, and listens to what comes.
+/// Sends nothing, or the openings of some protocols, and records the response.
 fn raw_connections(cluster: &Cluster) -> Outcome<String> {
     let openings: [&[u8]; 5] =
         [b"", b"\x13/multistream/1.0.0\n", b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\x00\x05hello", &[0; 64]];
@@ -207,14 +207,14 @@ fn raw_connections(cluster: &Cluster) -> Outcome<String> {
 fn answer_to(cluster: &Cluster, to: SocketAddr, opening: &[u8]) -> Outcome<Vec<u8>> {
     let mut stream = cluster.lab().host(3).netns.connect(to, PATIENCE)?;
     stream.set_read_timeout(Some(LISTEN))?;
-    // Who hangs up at once has said nothing.
+    // The peer may disconnect at once without sending anything.
     let _ = stream.write_all(opening);
     let mut bytes = Vec::new();
     let _ = stream.read_to_end(&mut bytes);
     Ok(bytes)
 }
 
-/// Opens each protocol by its name and says nothing, nonsense, an empty frame and a long one's beginning.
+/// Opens each protocol by its name and sends nothing, nonsense, an empty frame and a long one's beginning.
 fn every_protocol(cluster: &Cluster) -> Outcome<String> {
     let openings: [&[u8]; 4] = [b"", b"\x00\x00\x00\x00", b"\x00\x00\x00\x05hello", &[0xff; 300]];
     let (mut knocks, mut heard_bytes) = (0, 0);

@@ -177,7 +177,7 @@ fn in_order(story: &mut Story) -> Outcome<String> {
     Ok(format!("started at {}", started.join(", ")))
 }
 
-/// Waits until a pod's volume says that the pod was started so many times, and no other.
+/// Waits until a pod's volume records that the pod was started so many times, and no other.
 fn was_started(cluster: &Cluster, name: &str, times: usize) -> Outcome<()> {
     let look = || {
         let said = kubectl(cluster, 1, &["exec", name, "--", "cat", "/data/starts"])?;

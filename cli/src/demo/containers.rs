@@ -1,4 +1,4 @@
-//! The demo's containers as they really are, asked of the engine or of the process list, never of skein.
+//! The demo's actual containers, read from the engine or the process list, never from skein.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use super::nodes::Node;
 use super::processes;
 use crate::failure::Failure;
 
-/// How often it is looked for what is left, and how often in a row nothing must be found.
+/// The maximum number of cleanup passes, and how many in a row must find nothing.
 const SWEEPS_LIMIT: usize = 40;
 const CLEAN_SWEEPS: usize = 2;
 const SWEEP_PAUSE: Duration = Duration::from_millis(150);
 
-/// What runs the containers.
+/// The container runtime of the demo.
 #[derive(Debug, Clone)]
 pub(crate) enum Containers {
     /// A Docker engine, which all nodes share.
@@ -33,7 +33,7 @@ impl Containers {
         }
     }
 
-    /// Who counted, for a sentence.
+    /// The source of the count, for messages.
     pub(crate) fn witness(&self) -> &'static str {
         match self {
             Containers::Docker(_) => "counted by Docker",
@@ -91,7 +91,7 @@ impl Containers {
                 })?;
             }
             clean = if found == 0 { clean + 1 } else { 0 };
-            // What a dying daemon had asked for may come into being a moment later.
+            // A container requested by a dying daemon may appear a moment later.
             if clean == CLEAN_SWEEPS {
                 return Ok(());
             }

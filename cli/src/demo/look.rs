@@ -1,4 +1,4 @@
-//! One look at the cluster through one peer: who is alive, who leads, and which pods are where. And how that is shown.
+//! A snapshot of the cluster from one peer (live nodes, leader, pod placement), and its rendering.
 
 use serde_json::Value;
 
@@ -6,12 +6,12 @@ use super::manifest::NAMESPACE;
 use crate::client::{Client, ClientError};
 use crate::table::Table;
 
-/// What one peer says at one moment.
+/// One peer's view of the cluster at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Look {
     /// The nodes, by name.
     pub(crate) nodes: Vec<NodeLook>,
-    /// Who leads, if that is known.
+    /// The leader, if known.
     pub(crate) leader: Option<String>,
     /// All pods.
     pub(crate) pods: Vec<PodLook>,
@@ -37,7 +37,7 @@ pub(crate) struct PodLook {
     pub(crate) node: String,
     /// Its address; empty while it has none.
     pub(crate) ip: String,
-    /// Whether it is ready, and not on its way out.
+    /// Whether it is ready, and not terminating.
     pub(crate) ready: bool,
 }
 
@@ -102,7 +102,7 @@ impl Look {
         words.collect::<Vec<_>>().join("   ")
     }
 
-    /// What tells a node's pods apart of each other: the ends of their names. Those that are not ready are in brackets.
+    /// The name suffixes of a node's pods. Unready ones are in brackets.
     fn names_on(&self, node: &str) -> String {
         let of_node = self.pods.iter().filter(|pod| pod.node == node);
         let names = of_node.map(|pod| {
@@ -113,7 +113,7 @@ impl Look {
     }
 }
 
-/// Who leads, as a peer says; `None` while it knows nobody.
+/// The leader that a peer reports, if any.
 ///
 /// # Errors
 /// When it does not answer.
@@ -125,7 +125,7 @@ pub(crate) async fn leader(client: &Client) -> Result<Option<String>, ClientErro
     }
 }
 
-/// The names of the nodes that are ready to run pods, as a peer says.
+/// The names of the nodes that are ready to run pods, as a peer reports.
 ///
 /// # Errors
 /// When it does not answer.

@@ -1,4 +1,4 @@
-//! The manifest that the demo applies: the one in `examples/`, built in. What becomes of it does not live here.
+//! The demo's manifest, embedded from `examples/`.
 
 use serde::Deserialize as _;
 use serde_json::Value;

@@ -35,7 +35,7 @@ pub(crate) struct Node {
     daemon: Option<Child>,
 }
 
-/// What all nodes have in common.
+/// The configuration shared by all nodes.
 #[derive(Debug)]
 pub(crate) struct Common<'a> {
     /// Where their directories are.
@@ -96,8 +96,7 @@ impl Node {
 
     /// `skein token create`.
     ///
-    /// # Errors
-    /// What it says.
+    /// # Errors The command's error output.
     pub(crate) async fn create_token(&self, uses: usize) -> Result<String, Failure> {
         let mut command = self.command();
         command.arg("--data-dir").arg(&self.dir).args(["token", "create", "--uses", &uses.to_string()]);
@@ -124,7 +123,7 @@ impl Node {
     /// Kills its daemon as a power cut would.
     pub(crate) async fn kill(&mut self) {
         if let Some(mut daemon) = self.daemon.take() {
-            // One that has ended already is as dead as it should be.
+            // It may have exited already.
             let _ = daemon.kill().await;
         }
     }
@@ -142,17 +141,17 @@ impl Node {
         let log = log.map_err(|error| Failure::new(format!("{}: {error}", self.log.display())))?;
         let mut command = self.command();
         command.args(verb).args(&self.flags).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
-        // Whoever interrupts the demo at the terminal means the demo: it ends its nodes itself.
+        // A separate process group, so that Ctrl-C reaches only the demo, which stops its nodes itself.
         let mut daemon = command.process_group(0).spawn().map_err(|error| self.unstarted(&error))?;
         if let Some(mut stdin) = daemon.stdin.take() {
-            // A daemon that does not read has ended, which is looked for.
+            // A failed write means that the daemon exited, which is checked separately.
             let _ = stdin.write_all(input.as_bytes()).await;
         }
         self.daemon = Some(daemon);
         Ok(())
     }
 
-    /// The program, with nothing of this environment that would be taken for a setting.
+    /// The command, without environment variables that would act as settings.
     fn command(&self) -> Command {
         let mut command = Command::new(&self.executable);
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("SKEIN_")) {
@@ -167,7 +166,7 @@ impl Node {
     }
 }
 
-/// Addresses of this machine alone with ports that nobody uses now.
+/// Loopback addresses with currently free ports.
 ///
 /// # Errors
 /// When there is no loopback.

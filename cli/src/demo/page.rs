@@ -1,4 +1,4 @@
-//! The page that the demo's pods serve: it says which pod on which node answered. What runs in them, not what runs them.
+//! The web server inside the demo's pods. Its page names the pod and node that answered.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};

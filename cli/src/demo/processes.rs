@@ -75,12 +75,12 @@ fn all() -> Vec<Pid> {
     entries.filter_map(|entry| Some(Pid::from_raw(entry.file_name().to_str()?.parse().ok()?))).collect()
 }
 
-/// What /proc says; nothing of a process that is gone or somebody else's.
+/// Reads a file in /proc; empty if the process is gone or another user's.
 fn read(pid: Pid, file: &str) -> Vec<u8> {
     std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default()
 }
 
-/// Whose child it is, and whether it is more than a zombie.
+/// The parent's pid, and whether the process is alive (not a zombie).
 fn parent_and_incarnation(pid: Pid) -> Option<(Pid, bool)> {
     let stat = read(pid, "stat");
     let stat = String::from_utf8_lossy(&stat);
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn a_container_is_found_by_its_shim_and_killed_with_it() {
         let dir = tempfile::tempdir().unwrap();
-        // A shell that runs a script of that name has the words of a shim.
+        // A shell that runs a script of that name has the command line of a shim.
         std::fs::write(dir.path().join(SHIM_VERB), "/bin/sleep 60 & wait\n").unwrap();
         let mut shim = Command::new("/bin/sh");
         shim.arg(SHIM_VERB).arg(dir.path().join("n1/process/x")).current_dir(dir.path());

@@ -1,5 +1,4 @@
-//! What the story is told on: the nodes, what runs their containers, the screen and the clock. And how all of it is
-//! removed again.
+//! The demo's environment (nodes, runtime, screen and clock) and its cleanup.
 
 use std::ffi::OsString;
 use std::os::unix::fs::symlink;
@@ -18,12 +17,12 @@ use crate::screen::Screen;
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// How the program is called in the manifest.
 const PROGRAM: &str = "skein";
-/// How often it is looked at the cluster.
+/// The interval for polling the cluster.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(150);
-/// How many lines of each log are shown when the story failed.
+/// How many lines of each log are shown when the demo failed.
 const LOG_LINES: usize = 6;
 
-/// The stage.
+/// The demo's environment.
 #[derive(Debug)]
 pub(crate) struct Stage {
     /// The three nodes.
@@ -33,7 +32,7 @@ pub(crate) struct Stage {
     base: TempDir,
     screen: Screen,
     begun: Instant,
-    /// What was last shown of the cluster: drawn in place below what is said, or said in a line.
+    /// The last cluster view shown: redrawn below the messages, or printed as a line.
     block: Vec<String>,
     last_line: String,
 }
@@ -80,7 +79,7 @@ impl Stage {
         self.image = Some(image.to_owned());
     }
 
-    /// Says what will happen, before the clock begins.
+    /// Prints the introduction, before the clock starts.
     ///
     /// # Errors
     /// When nobody reads.
@@ -97,7 +96,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Says one thing, with the time.
+    /// Prints a timestamped message.
     ///
     /// # Errors
     /// When nobody reads.
@@ -107,7 +106,7 @@ impl Stage {
         if self.block.is_empty() { Ok(()) } else { self.screen.draw(&self.block) }
     }
 
-    /// Says lines as they are.
+    /// Prints lines verbatim.
     ///
     /// # Errors
     /// When nobody reads.
@@ -158,7 +157,7 @@ impl Stage {
             lines.push(format!("The end of the log of {}:", node.name));
             lines.extend(node.log_end(LOG_LINES).into_iter().map(|line| format!("  {line}")));
         }
-        // Whoever went away does not read them.
+        // Stdout may be closed.
         let _ = self.screen.say(lines);
     }
 

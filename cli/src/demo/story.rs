@@ -1,5 +1,5 @@
-//! The story: a cluster forms, runs six pods, loses its leader with all that ran there, carries on, and has its node back.
-//! Each act says what it waits for, measures it, and gives up after a while.
+//! The demo's scenario: a cluster forms, runs six pods, loses the leader and its pods, recovers, and the node returns.
+//! Each act prints what it waits for, measures it, and has a timeout.
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -16,13 +16,13 @@ use crate::failure::Failure;
 const ACT_LIMIT: Duration = Duration::from_secs(30);
 /// How long what is shown stays before the next act.
 const PAUSE: Duration = Duration::from_millis(1500);
-/// How long exactly the asked-for pods must run to be believed.
+/// How long exactly the desired pods must run to count as stable.
 const STEADY: Duration = Duration::from_secs(2);
 
-/// What was measured: what, and how long it took.
+/// Measurements: a label and a duration each.
 type Measured = Vec<(String, Duration)>;
 
-/// Tells the whole story.
+/// Runs the whole scenario.
 ///
 /// # Errors
 /// What did not happen.
@@ -243,7 +243,7 @@ fn first_write(first: &Outcome, killed: Instant) -> String {
     }
 }
 
-/// Says what became of all writes.
+/// Prints the outcome of all writes.
 ///
 /// # Errors
 /// When one failed: none should have.
@@ -320,7 +320,7 @@ fn shown(took: Duration) -> String {
     }
 }
 
-/// The patience of one act.
+/// The deadline of one act.
 struct Deadline {
     what: &'static str,
     begun: Instant,

@@ -20,7 +20,7 @@ const READ_PAUSE: Duration = Duration::from_millis(10);
 /// The most outcomes that wait to be looked at; then the writer waits.
 const WAITING_LIMIT: usize = 1024;
 
-/// What became of one write.
+/// The result of one write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Outcome {
     /// Where it was sent to.

@@ -13,13 +13,13 @@ use crate::screen::{Screen, print};
 use crate::table::Table;
 use crate::units;
 
-/// Prints who leads, the name first.
+/// Prints the leader, name first.
 ///
 /// # Errors
 /// While no leader is known, or when nobody answers.
 pub(crate) async fn leader(client: Client) -> Result<(), Failure> {
     let leader: LeaderInfo = read(client.get("/skein/v1/leader").await?)?;
-    // What comes from a peer may be anything.
+    // Values from a peer are untrusted.
     let ends = Duration::try_from_secs_f64(leader.tenure_ends_in_seconds).unwrap_or_default();
     let backed = if leader.quorate { "backed by most voters" } else { "not backed by most voters" };
     print(&format!("{}  (term {}, {backed}, for another {})\n", leader.name, leader.term, units::short(ends)))
@@ -80,7 +80,7 @@ pub(crate) async fn kubeconfig(client: Client, flags: KubeconfigFlags) -> Result
     print(&client.post_for_text("/skein/v1/users", &asked).await?)
 }
 
-/// Ends all that was issued to a user.
+/// Revokes all of a user's credentials.
 ///
 /// # Errors
 /// When nobody answers, or it could not be written.
@@ -104,7 +104,7 @@ pub(crate) async fn leave(client: Client, yes: bool) -> Result<(), Failure> {
     Screen::stdout().say(left_lines(&client.post("/skein/v1/leave", &json!({})).await?))
 }
 
-/// What there is to say once a node has left.
+/// The output after a node has left.
 fn left_lines(answer: &Value) -> Vec<String> {
     let left_running = answer["warning"].as_str().map(|warning| format!("warning: {warning}"));
     std::iter::once("this node has left its cluster, and its daemon ends".to_owned()).chain(left_running).collect()
@@ -115,7 +115,7 @@ fn is_last(peers: &[PeerInfo]) -> bool {
     peers.iter().filter(|peer| !["left", "removed", "unvouched"].contains(&&*peer.state)).count() <= 1
 }
 
-/// Removes another node, and changes the keys that it knew.
+/// Removes another node, and rotates the keys that it knew.
 ///
 /// # Errors
 /// When nobody answers, or there is no such node.
@@ -146,7 +146,7 @@ pub(crate) async fn remove(client: Client, flags: &RemoveFlags) -> Result<(), Fa
     Screen::stdout().say(lines)
 }
 
-/// Changes the keys that members hold in common.
+/// Rotates the cluster keys.
 ///
 /// # Errors
 /// When nobody answers, or they could not be changed.
@@ -155,7 +155,7 @@ pub(crate) async fn rotate(client: Client, grace: Duration) -> Result<(), Failur
     Screen::stdout().say(rotated_lines(&rotated, now_ms()))
 }
 
-/// What a rotation means for whoever asked for it.
+/// The output after a rotation.
 fn rotated_lines(rotated: &Rotated, now_ms: u64) -> Vec<String> {
     let left = Duration::from_millis(rotated.lapse_ms.saturating_sub(now_ms));
     let mut lines =
@@ -180,7 +180,7 @@ fn now_ms() -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Prints why an object is as it is, or what is between a pod and whom it does not reach.
+/// Explains an object's state, or why a pod cannot reach a destination.
 ///
 /// # Errors
 /// When nobody answers, or there is no such object.

@@ -82,7 +82,7 @@ async fn follow(mut lines: Lines, mut objects: Objects, screen: &mut Screen) -> 
     }
 }
 
-/// Says the rows that are not as they were said before; the headings the first time.
+/// Prints the changed rows, and the headings the first time.
 fn say_new(screen: &mut Screen, before: Option<&Objects>, now: &Objects) -> Result<(), Failure> {
     let Some(before) = before else { return screen.say(now.table().lines()) };
     let widths = now.table().widths();

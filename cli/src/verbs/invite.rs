@@ -1,4 +1,4 @@
-//! `invite`: prints a code, says until when it counts, and tells what becomes of it.
+//! `invite`: prints a code and its expiry, then reports its use.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::failure::Failure;
 use crate::screen::{Screen, print};
 use crate::units;
 
-/// How often it is asked what has become of the code.
+/// The interval for polling the invitation's status.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// Invites somebody, and waits until they have come or the code counts no more.
+/// Creates an invitation and waits until it is used or invalid.
 ///
 /// # Errors
 /// When nobody answers, the invitation is refused, or wrong codes or its time have ended it.
@@ -48,7 +48,7 @@ pub(crate) async fn invite(client: Client, flags: InviteFlags) -> Result<(), Fai
     wait(&client, &number, flags.uses, &mut screen).await
 }
 
-/// Tells what becomes of an invitation until it is over or as many have come as were invited.
+/// Reports an invitation's progress until it ends or is used up.
 async fn wait(client: &Client, number: &str, uses: u32, screen: &mut Screen) -> Result<(), Failure> {
     let (mut came, mut tries_left) = (0, None);
     loop {

@@ -1,5 +1,5 @@
-//! `join`: what somebody was given is read, a code is made a token of, and a client gets a kubeconfig. A node's daemon then goes
-//! on in `daemon`.
+//! `join`: reads a code or token, exchanges a code for a token, and gives a client its kubeconfig. A node continues in
+//! `daemon`.
 
 use std::io::Read as _;
 use std::net::SocketAddr;
@@ -19,12 +19,12 @@ use crate::settings::failure;
 
 /// More than any token has.
 const TICKET_BYTES: u64 = 64 << 10;
-/// Where a token may stand that no argument and no file holds.
+/// The environment variable for the token.
 const TOKEN_VAR: &str = "SKEIN_TOKEN";
 /// What every token begins with.
 const TOKEN: &str = "skein1-";
 
-/// What somebody joins with.
+/// The parsed arguments of `join`.
 #[derive(Debug)]
 pub(crate) struct Joining {
     ticket: Ticket,
@@ -41,7 +41,7 @@ enum Ticket {
 }
 
 impl Joining {
-    /// Reads what somebody was given.
+    /// Reads the code or token.
     ///
     /// # Errors
     /// When there is nothing, or it is neither a code nor a token.
@@ -68,7 +68,7 @@ impl Joining {
     pub(crate) async fn token(&self, data_dir: &Path, opener: &Opener) -> Result<Option<String>, Failure> {
         let wrong = |error: &dyn std::error::Error| failure(error);
         let is_code = matches!(self.ticket, Ticket::Code(_));
-        // The code would be used up before this came out.
+        // Check first, or the code would be used up before the error.
         if is_code && !self.discard && self.user.is_none() && belongs_to_a_cluster(data_dir) {
             let what = format!("{} belongs to a cluster already", data_dir.display());
             return Err(Failure::new(what).next("go on with it with skein up, or give it up with --discard"));
@@ -97,7 +97,7 @@ impl Joining {
             let what = format!("--user is for clients, and this lets somebody in as {}", token.role.as_str());
             return Err(Failure::usage(what).next("leave it out"));
         }
-        // The code was shown by this key: it may be shown once more if what follows fails.
+        // Keep the key that redeemed the code: it may redeem it again if joining fails.
         identity::adopt(data_dir, opener, &keys).map_err(|error| wrong(&error))?;
         Ok(Some(token.to_string()))
     }
@@ -123,7 +123,7 @@ fn read(from: impl std::io::Read) -> std::io::Result<String> {
     from.take(TICKET_BYTES).read_to_string(&mut text).map(|_| text)
 }
 
-/// Whoever runs this program.
+/// The current user's login name.
 fn login() -> Option<String> {
     let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok()??;
     Some(user.name).filter(|name| !name.is_empty())

@@ -1,4 +1,4 @@
-//! `seal`: changes what opens the data directory, while no daemon uses it.
+//! `seal`: changes the data directory's key file or passphrase, while no daemon uses it.
 
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -13,8 +13,7 @@ use crate::settings;
 
 /// Seals the data directory's key again.
 ///
-/// # Errors
-/// When a daemon runs there, or what opens the directory now is not what was given.
+/// # Errors When a daemon runs there, or the current key or passphrase is wrong.
 pub(crate) fn change(flags: SealFlags, dir: &Path) -> Result<(), Failure> {
     if UnixStream::connect(dir.join(SOCKET_FILE)).is_ok() {
         let what = format!("a daemon runs in {}", dir.display());

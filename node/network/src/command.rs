@@ -1,4 +1,4 @@
-//! Programs of the host that this crate runs: where they are, and what becomes of them when they take too long.
+//! Finds and runs host programs, with a timeout.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -10,16 +10,16 @@ use tokio::time::timeout;
 
 /// How long a program may take. The largest table that was tried takes 5 seconds on a busy machine.
 const LIMIT: Duration = Duration::from_secs(60);
-/// How much of what a program complains about is told, in bytes.
+/// The maximum stderr output included in an error, in bytes.
 const COMPLAINT_BYTES: usize = 2000;
 
-/// Why a program did not do what it was asked for.
+/// Why a program failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// It is not on this host.
+    /// It is not installed.
     #[error("there is no program `{0}` on this host; `apt install {1}` brings it")]
     Missing(&'static str, &'static str),
-    /// It said no.
+    /// It ran and failed.
     #[error("`{program}` failed: {complaint}")]
     Failed {
         /// Its name and arguments.
@@ -37,7 +37,7 @@ pub(crate) const NFT: Program = Program("nft", "nftables");
 pub(crate) const IPTABLES: Program = Program("iptables", "iptables");
 
 impl Program {
-    /// Where it is: on the PATH, or where Debian keeps what root calls.
+    /// Looks it up on the PATH and in Debian's sbin directories.
     pub(crate) fn find(self) -> Option<PathBuf> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let administrative = ["/usr/sbin", "/sbin", "/usr/local/sbin"].map(PathBuf::from);

@@ -1,8 +1,7 @@
-//! The packet filter of this host: our table in it, and a way through the rules of others.
+//! The host's packet filter: our table, and accept rules in other programs' chains.
 //!
-//! What the table says is decided in [`crate::rules`]; here `nft` is run. Docker, and firewalls that drop what they do not know,
-//! have chains of their own, and an accept in one table does not undo a drop in another. So pods' links are let through there
-//! as well.
+//! [`crate::rules`] generates the table; this module runs `nft`. Docker and default-deny firewalls have their own
+//! chains, and an accept in one table does not override a drop in another, so pod interfaces are accepted there too.
 
 use std::io;
 
@@ -18,20 +17,19 @@ pub(crate) const ENTRY_CHAIN: &str = "nat-pre";
 #[derive(Debug, Default)]
 pub struct Firewall {
     written: Option<Table>,
-    /// Where UDP was last led.
+    /// The last applied UDP endpoints.
     datagrams: Option<Endpoints>,
 }
 
 impl Firewall {
-    /// Makes the table as `plan` asks for: all of it or, if something is refused, none. Connections that are open go on.
+    /// Applies `plan` to the table atomically. Established connections continue.
     ///
-    /// # Errors
-    /// What `nft` says. The next call writes the whole table.
+    /// # Errors When `nft` fails. The next call writes the whole table.
     pub async fn apply(&mut self, plan: &Plan) -> Result<(), CommandError> {
         let table = Table::of(plan);
         let old = match self.written.take() {
             Some(old) => old,
-            // A daemon before this one may have left a table, and with it the memory of which client went where.
+            // An earlier daemon may have left a table, including session affinity state.
             None => self.listed().await?,
         };
         let change = table.change_from(&old);
@@ -44,7 +42,7 @@ impl Firewall {
         Ok(())
     }
 
-    /// UDP clients that ask on and on go to the endpoints of now.
+    /// Deletes stale conntrack entries, so that active UDP clients move to current endpoints.
     async fn forget_flows(&mut self, plan: &Plan) {
         let datagrams = flows::endpoints(plan);
         if self.datagrams.as_ref() == Some(&datagrams) {
@@ -64,8 +62,8 @@ impl Firewall {
         Ok(Table::listed(&chains, &NFT.run(&["list", "sets", "ip"], "").await?))
     }
 
-    /// Looks whether somebody took our rules away, as the reload of a firewall does, and puts them back. Call it every few seconds.
-    /// The result says whether something was missing.
+    /// Restores our rules if they were removed, as by a firewall reload. Call it every few seconds. Returns whether any
+    /// were missing.
     ///
     /// # Errors
     /// What `nft` or `iptables` says.
@@ -87,7 +85,7 @@ impl Firewall {
         Ok(missing)
     }
 
-    /// Takes our table and the ways through others away.
+    /// Removes our table and our accept rules in other chains.
     ///
     /// # Errors
     /// What `nft` or `iptables` says.
@@ -121,12 +119,12 @@ fn ways_through(listing: &str) -> Vec<String> {
     wanted
 }
 
-/// What comes from pods and other nodes, and what goes to them.
+/// Accepts forwarded traffic from and to pods and other nodes.
 fn forwarded(chain: &str) -> [String; 2] {
     [format!("{chain} -i sk+ -j ACCEPT"), format!("{chain} -o sk+ -j ACCEPT")]
 }
 
-/// What pods ask this host itself, names above all. Written as `iptables -S` does, so that it is found again.
+/// Accepts pods' traffic to this host, mainly DNS. Written as `iptables -S` does, so that it is found again.
 fn names() -> String {
     format!("INPUT -d {GATEWAY}/32 -i sk+ -j ACCEPT")
 }

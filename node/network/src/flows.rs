@@ -1,5 +1,4 @@
-//! Where the kernel remembers that packets go: UDP has no end, so a client that goes on asking would be led to an endpoint that is
-//! gone for as long as it does.
+//! Conntrack cleanup. UDP flows never close, so a client that keeps sending would stay pinned to a removed endpoint.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -22,7 +21,7 @@ const ANSWERED: u16 = 2;
 const STATUS: u16 = 3;
 const ZONE: u16 = 18;
 const ID: u16 = 12;
-/// `IPS_DST_NAT`: it was led somewhere else than it asked.
+/// `IPS_DST_NAT`: the destination was translated.
 const LED: u32 = 0x20;
 const UDP: u8 = 17;
 
@@ -42,8 +41,7 @@ pub(crate) fn endpoints(plan: &Plan) -> Endpoints {
     services.chain(host).collect()
 }
 
-/// Forgets where clients were led that is no endpoint any more. `cluster` is the range in which pods and Services are; what
-/// others lead elsewhere stays.
+/// Deletes flows to former endpoints. `cluster` is the range of pods and Services; other programs' DNAT flows are kept.
 pub(crate) fn forget(cluster: Ipv4Net, endpoints: &Endpoints) -> io::Result<()> {
     let connection = Connection::open(NETLINK_NETFILTER)?;
     let mut stale = Vec::new();
@@ -63,17 +61,17 @@ pub(crate) fn forget(cluster: Ipv4Net, endpoints: &Endpoints) -> io::Result<()> 
     Ok(())
 }
 
-/// Packets from one client that were led to one endpoint.
+/// A conntrack entry from one client to one endpoint.
 #[derive(Debug, PartialEq, Eq)]
 struct Flow {
-    /// The address that the client asked.
+    /// The original destination.
     asked: Ipv4Addr,
-    /// Who answers.
+    /// The translated destination.
     end: (Ipv4Addr, u16),
 }
 
 impl Flow {
-    /// Reads a UDP flow that was led elsewhere than it asked.
+    /// Parses a UDP flow with DNAT.
     fn read(attributes: &[u8]) -> Option<Self> {
         let status = u32::from_be_bytes(*find(attributes, STATUS)?.first_chunk()?);
         let (_, asked, protocol, _) = tuple(find(attributes, ASKED)?)?;
@@ -96,7 +94,7 @@ fn tuple(attributes: &[u8]) -> Option<(Ipv4Addr, Ipv4Addr, u8, u16)> {
     Some((address(1)?, address(2)?, *find(protocol, 1)?.first()?, port))
 }
 
-/// What deletes exactly this flow, and not one that took its place.
+/// The message that deletes exactly this flow, and not a successor with the same tuple.
 fn deletion(attributes: &[u8]) -> Message {
     let mut message = Message::new(DELETE, ASK, &HEAD);
     for kind in [ASKED, ZONE, ID] {

@@ -1,7 +1,7 @@
-//! The pod network of one node, made so in the kernel: routes and links, the tunnel to other nodes, the way to Services, names.
+//! Programs one node's pod network in the kernel: routes, links, the tunnel, Service load balancing and DNS.
 //!
-//! Nothing is decided here. Whoever decides hands over a [`plan::Plan`] as plain data; the modules make the kernel and the files
-//! so, and change only what differs.
+//! This crate makes no decisions. The caller passes a [`plan::Plan`] as plain data, and the modules reconcile the
+//! kernel and files with it.
 
 mod command;
 pub mod firewall;

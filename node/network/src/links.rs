@@ -1,8 +1,7 @@
-//! Links, addresses, routes and routing rules of this host, and the links of its pods: made as a plan says, by netlink.
+//! Links, addresses, routes and routing rules of this host, and the links of its pods: reconciled with a plan over netlink.
 //!
-//! Each call looks at what is there and changes only what differs, so it may be called again at any time, also by a daemon that
-//! has just started. All of it works in the network namespace of the thread that calls. What packets may do does not live
-//! here.
+//! Calls are idempotent: each reads the current state and changes only what differs, also after a daemon restart. They
+//! act in the calling thread's network namespace. Packet filtering is elsewhere.
 
 mod device;
 mod pods;
@@ -23,7 +22,7 @@ use crate::plan::{DEVICE, GATEWAY, Name, POD_LINK_PREFIX, Plan};
 
 pub use self::device::open as open_device;
 
-/// What could not be done to a link, an address or a route. What came before it stays done; the next call goes on from there.
+/// A failed change to a link, address or route. Earlier changes stay; the next call resumes from there.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {doing}: {reason}")]
 pub struct LinkError {
@@ -37,7 +36,7 @@ impl LinkError {
     }
 }
 
-/// Says what was tried when something fails.
+/// Adds the attempted operation to an error.
 trait While<T> {
     fn while_doing(self, doing: impl FnOnce() -> String) -> Result<T, LinkError>;
 }
@@ -52,13 +51,13 @@ impl<T, E: ToString> While<T> for Result<T, E> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Link {
     index: u32,
-    /// What was noted at it: which pod it leads to.
+    /// Its alias, which identifies the pod.
     alias: String,
     up: bool,
     mtu: u32,
 }
 
-/// Makes links, addresses, routes and rules as `plan` says. The result names the pods that got no link, and why.
+/// Reconciles links, addresses, routes and rules with `plan`. The result names the pods that got no link, and why.
 ///
 /// # Errors
 /// When something that all pods need cannot be made.
@@ -174,7 +173,7 @@ async fn remove_addresses(handle: &Handle, link: u32, but: &[Ipv4Addr]) -> Resul
     Ok(())
 }
 
-/// The range that holds one address.
+/// The /32 of an address.
 fn alone(address: Ipv4Addr) -> Ipv4Net {
     Ipv4Net::from(address)
 }

@@ -1,6 +1,6 @@
 //! Notices at once that the pod network may be damaged: the packet filter was reloaded, or the network's process has ended.
 //!
-//! It only says when to look. What it misses, such as changes by the legacy `iptables`, the daemon's periodic look finds.
+//! It only triggers checks. The daemon's periodic check finds what it misses, such as changes by the legacy `iptables`.
 
 use std::io::{self, PipeReader, PipeWriter};
 use std::os::fd::AsFd as _;
@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep_until};
 use crate::firewall::ENTRY_CHAIN;
 use crate::{netlink, process, rules};
 
-/// How long further events are gathered after the first one. The delay doubles while events keep coming, so that a process in a
-/// crash loop, or a program that changes rules without end, costs one look each [`MAX_DELAY`].
+/// How long further events are gathered after the first one. The delay doubles while events keep coming, so that a
+/// process in a crash loop, or a program that changes rules without end, costs one check per [`MAX_DELAY`].
 const MIN_DELAY: Duration = Duration::from_millis(25);
 const MAX_DELAY: Duration = Duration::from_secs(1);
 
@@ -66,7 +66,7 @@ impl Monitor {
         Ok(monitor)
     }
 
-    /// Waits until a look is due. Cancel safe: what was noticed is kept for the next call.
+    /// Waits until a check is due. Cancel safe: what was noticed is kept for the next call.
     pub async fn damaged(&mut self) {
         loop {
             let due = self.debounce.due;
@@ -125,7 +125,7 @@ fn process_ended(files: &Inotify) -> io::Result<bool> {
     Ok(files.read_events()?.iter().any(|event| event.name.as_deref().is_none_or(|name| name == process::LOG)))
 }
 
-/// Makes one look of many events.
+/// Coalesces many events into one check.
 #[derive(Debug, Default)]
 struct Debounce {
     due: Option<Instant>,

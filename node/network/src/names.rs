@@ -1,8 +1,8 @@
-//! The names of the cluster, answered on every node as Kubernetes' specification of DNS-based service discovery has them; all
-//! else is asked upstream.
+//! Cluster DNS, served on every node per Kubernetes' specification of DNS-based service discovery. Other queries are
+//! forwarded upstream.
 //!
-//! What names there are is decided in skein-core. Here is what the daemon says of them, as plain data; `zone` has their records,
-//! `answer` what is answered, `server` and `upstream` the sockets.
+//! skein-core decides which names exist. This file has the configuration from the daemon; `zone` holds the records,
+//! `answer` builds responses, and `server` and `upstream` own the sockets.
 
 mod answer;
 mod server;
@@ -21,10 +21,10 @@ use crate::plan::GATEWAY;
 
 pub(crate) use self::server::Server;
 
-/// The port for names, and where they are answered if the host needs that one itself. The packet filter leads pods there.
+/// The DNS port, and fallbacks if the host uses it. The packet filter redirects pods to the chosen one.
 const PORTS: [u16; 4] = [53, 7353, 7354, 7355];
 
-/// All that the server of names needs to know.
+/// The DNS server's configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Names {
@@ -34,14 +34,14 @@ pub struct Names {
     pub cluster: Ipv4Net,
     /// The port of [`GATEWAY`] to answer at.
     pub port: u16,
-    /// What each pod here appends to a name, by the pod's address, in its order. With that a name is found in one round that the
-    /// pod would ask for in several.
+    /// Each local pod's search list, by pod address. It lets the server resolve in one round trip what would take the
+    /// pod several.
     pub search: BTreeMap<Ipv4Addr, Vec<String>>,
-    /// Who is asked for all else, in this order.
+    /// The upstream servers, in order.
     pub upstream: Vec<SocketAddr>,
 }
 
-/// The port of [`GATEWAY`] at which names can be answered on this host: 53, unless another program has that one. To be given to
+/// The port of [`GATEWAY`] that is free for DNS on this host: 53, unless another program has that one. To be given to
 /// [`Names::port`] and to [`crate::plan::Node::names_port`].
 pub fn free_port() -> u16 {
     let free = |port: &u16| {

@@ -1,12 +1,12 @@
-//! Netlink messages for the parts of the kernel that no crate here speaks with: a header, and attributes that may hold others.
+//! Netlink messages for kernel subsystems that no dependency covers: a header and nested attributes.
 
 use std::io;
 
 use rtnetlink::sys::{Socket, SocketAddr};
 
-/// The flags of a request that is answered with an error or the lack of one.
+/// The flags of a request that expects an ack or an error.
 pub(crate) const ASK: u16 = 0x5;
-/// The flags of a request for a list.
+/// The flags of a dump request.
 pub(crate) const LIST: u16 = 0x301;
 
 const HEADER_BYTES: usize = 16;
@@ -15,7 +15,7 @@ const DONE: u16 = 3;
 /// Marks an attribute that holds others.
 const NESTED: u16 = 0x8000;
 
-/// One message, while it is written.
+/// A message builder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Message(Vec<u8>);
 
@@ -79,11 +79,11 @@ pub(crate) fn find(bytes: &[u8], kind: u16) -> Option<&[u8]> {
     attributes(bytes).find_map(|(found, value)| (found == kind).then_some(value))
 }
 
-/// A connection to one part of the kernel, in the network namespace of the thread that opens it.
+/// A connection to one kernel subsystem, in the network namespace of the thread that opens it.
 pub(crate) struct Connection(Socket);
 
 impl Connection {
-    /// `protocol` is the number of that part.
+    /// `protocol` is the subsystem's netlink protocol number.
     pub(crate) fn open(protocol: isize) -> io::Result<Self> {
         let mut socket = Socket::new(protocol)?;
         socket.bind_auto()?;
@@ -91,7 +91,7 @@ impl Connection {
         Ok(Self(socket))
     }
 
-    /// Sends a message and gives each answer to `read`: its kind, and what follows the header. Ends with the kernel's last word.
+    /// Sends a message and gives each answer to `read`: its kind, and what follows the header. Ends with the kernel's final message.
     pub(crate) fn ask(&self, message: Message, mut read: impl FnMut(u16, &[u8])) -> io::Result<()> {
         self.0.send(&message.finish(), 0)?;
         loop {

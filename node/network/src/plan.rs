@@ -1,4 +1,4 @@
-//! What the pod network of one node shall be. It is decided in skein-core, and made so by the rest of this crate.
+//! The desired state of one node's pod network. skein-core computes it, and this crate applies it.
 
 mod key;
 

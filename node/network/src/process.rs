@@ -1,8 +1,8 @@
-//! The network's process: the tunnel and the names of one node, in a program of their own, so that neither a restart nor an
-//! upgrade of the daemon drops a packet.
+//! The network process: runs a node's tunnel and DNS separately from the daemon, so that restarts and upgrades drop no
+//! packets.
 //!
-//! The daemon writes files into a directory, each replaced as a whole, and sees that a process runs there. The process follows
-//! the files. When the daemon brings newer code, a successor starts beside the process and takes over before that one ends.
+//! The daemon atomically replaces files in a directory and keeps a process running that watches them. When the daemon
+//! has newer code, a successor starts alongside and takes over before the old process exits.
 
 mod api;
 mod moves;
@@ -31,29 +31,29 @@ use crate::tunnel::{Kernel, Mesh, Own, Tunnel};
 
 pub use self::api::Api;
 
-/// What the process runs: equal as long as neither its code nor what that is built on differs.
+/// The process's revision. It changes only with its code or dependencies.
 pub const REVISION: &str = env!("SKEIN_NETWORK_REVISION");
 
-/// The file that says what the tunnel shall be.
+/// The tunnel's configuration file.
 const MESH: &str = "mesh.json";
-/// The file that says what names lead to.
+/// The DNS configuration file.
 const NAMES: &str = "names.json";
-/// The file that says where the cluster's API is.
+/// The file with the API's endpoints.
 const API: &str = "api.json";
-/// What the process is called in lists: it is started by a path that says nothing. And what it is called in those with its arguments.
+/// The process's name and `argv[0]`, set because the path that starts it is uninformative.
 const CALLED: (&CStr, &str) = (c"skein-network", "skein");
 /// Settings of the program's allocator. With huge pages, and with freed memory kept, the process's threads hold some 40 MB.
 const ALLOCATOR: [(&str, &str); 2] = [("MIMALLOC_ALLOW_THP", "0"), ("MIMALLOC_PURGE_DELAY", "0")];
-/// What the process complains about, since it was started.
+/// The process's error log since its start.
 pub(crate) const LOG: &str = "process.log";
-/// How long a process that has a successor still takes what is under way to it.
+/// How long a replaced process keeps receiving in-flight traffic.
 const SETTLE: Duration = Duration::from_secs(1);
-/// How long what has come by then may take.
+/// How long it then has to finish handling that traffic.
 const DRAIN: Duration = Duration::from_millis(50);
-/// How long a process may take until it has its place.
+/// How long a process may take until it holds its lock.
 const START_LIMIT: Duration = Duration::from_secs(5);
 
-/// Tells the process what the tunnel shall be.
+/// Writes the tunnel's configuration.
 ///
 /// # Errors
 /// When the file cannot be written. The process goes on with what it had.
@@ -61,7 +61,7 @@ pub fn write_mesh(directory: &Path, mesh: &Mesh) -> io::Result<()> {
     write(directory, MESH, mesh)
 }
 
-/// Tells the process what names lead to.
+/// Writes the DNS configuration.
 ///
 /// # Errors
 /// When the file cannot be written. The process goes on with what it had.
@@ -69,7 +69,7 @@ pub fn write_names(directory: &Path, names: &Names) -> io::Result<()> {
     write(directory, NAMES, names)
 }
 
-/// Tells the process where the cluster's API is, for when this node's own is silent.
+/// Writes the API's endpoints, for failover when this node's API is down.
 ///
 /// # Errors
 /// When the file cannot be written. The process goes on with what it had.
@@ -77,7 +77,7 @@ pub fn write_api(directory: &Path, api: &Api) -> io::Result<()> {
     write(directory, API, api)
 }
 
-/// Replaces a file as a whole. Only root reads it: there are keys in one.
+/// Replaces a file atomically. Only root reads it: there are keys in one.
 fn write(directory: &Path, name: &str, content: &impl Serialize) -> io::Result<()> {
     let new = directory.join(format!("{name}.new"));
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
@@ -88,12 +88,11 @@ fn write(directory: &Path, name: &str, content: &impl Serialize) -> io::Result<(
 /// Sees to it that a process with this program's code serves `directory`. `command` is this program and what makes it call
 /// [`run`]; the directory comes after that. Call it at the start, and again every few seconds.
 ///
-/// # Errors
-/// When no process can be started, or it ends at once: then with what it said.
+/// # Errors When no process can be started, or it ends at once: then with its output.
 pub fn ensure(directory: &Path, command: &[&str]) -> io::Result<()> {
     let running = seat::taken(directory)?;
     let current = running.iter().any(|about| about.split(' ').nth(1) == Some(REVISION));
-    // Of two the older one is about to end. The next call sees what has come of it.
+    // With two running, the older is about to exit. The next call checks the result.
     if current || running.len() > 1 {
         return Ok(());
     }
@@ -117,13 +116,13 @@ pub fn ensure(directory: &Path, command: &[&str]) -> io::Result<()> {
         }
         thread::sleep(Duration::from_millis(10));
     }
-    // Whoever starts a process must hear of its end, or it stays as a shadow.
+    // Reap the child, or it stays a zombie.
     thread::spawn(move || child.wait());
     Ok(())
 }
 
-/// Ends whoever serves `directory`, and removes what it was told: the tunnel's key is among it. Pods reach no other node then, unless the
-/// kernel has the tunnel, and no names.
+/// Stops the processes serving `directory` and removes their configuration, including the tunnel's key. Pods then lose
+/// DNS and, unless the tunnel is in the kernel, other nodes.
 ///
 /// # Errors
 /// When the directory cannot be read or written.
@@ -197,7 +196,7 @@ pub fn run(directory: &Path) -> io::Result<Infallible> {
     }
 }
 
-/// Hears what the process before or after this one says, until that one has taken over.
+/// Handles messages from the predecessor or successor, until a successor has taken over.
 fn listen(seat: &Seat, own: &OnceLock<Own>, names: &Arc<OnceLock<Server>>) {
     let mut room = Vec::new();
     loop {
@@ -222,7 +221,7 @@ fn listen(seat: &Seat, own: &OnceLock<Own>, names: &Arc<OnceLock<Server>>) {
     }
 }
 
-/// What this process serves.
+/// The state of this process's services.
 struct Serving {
     directory: PathBuf,
     seat: Arc<Seat>,
@@ -230,12 +229,12 @@ struct Serving {
     succeeds: bool,
     names: Arc<OnceLock<Server>>,
     tunnel: Option<Box<dyn Tunnel>>,
-    /// The tunnel, if it is this process's own.
+    /// The userspace tunnel, if used.
     own: Arc<OnceLock<Own>>,
 }
 
 impl Serving {
-    /// Answers names as their file says. Without the file there are none yet.
+    /// Applies the DNS configuration, if its file exists yet.
     fn follow_names(&self) -> io::Result<()> {
         let Some(names) = read::<Names>(&self.directory, NAMES)? else { return Ok(()) };
         match self.names.get().map(|server| server.set(&names)) {
@@ -248,12 +247,12 @@ impl Serving {
         }
     }
 
-    /// Makes the tunnel as its file says. Without the file there is none yet.
+    /// Applies the tunnel's configuration, if its file exists yet.
     fn follow_mesh(&mut self) -> io::Result<()> {
         let Some(mesh) = read::<Mesh>(&self.directory, MESH)? else { return Ok(()) };
         if let Some(tunnel) = &mut self.tunnel {
             return match tunnel.set(&mesh) {
-                // Another key or port: one that starts with it takes over.
+                // The key or port changed, so a new process must take over.
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => self.succeed(),
                 other => other,
             };
@@ -277,7 +276,7 @@ impl Serving {
         Ok(())
     }
 
-    /// Starts this very program again beside itself.
+    /// Starts this same executable as a successor.
     fn succeed(&self) -> io::Result<()> {
         // A predecessor is about to end. A successor read the files later than this process, and ends it.
         while self.seat.has_company() {

@@ -1,4 +1,4 @@
-//! What a host lacks for the pod network, in words for its user.
+//! Checks the host's prerequisites for the pod network.
 
 use std::path::Path;
 
@@ -7,8 +7,7 @@ use crate::command::{IPTABLES, NFT};
 /// The oldest `nft` that is known to work. 0.9.8, which Debian 11 has, crashes on such tables.
 const OLDEST_NFT: (u32, u32, u32) = (1, 0, 1);
 
-/// Looks at this host. The result has one sentence for each thing that is missing, with what to do about it; without any, the
-/// pod network can be had.
+/// Returns one sentence, with a remedy, per missing prerequisite. Empty if the pod network can run.
 pub async fn missing() -> Vec<String> {
     let mut missing = Vec::new();
     if !nix::unistd::geteuid().is_root() {
@@ -30,7 +29,7 @@ pub async fn missing() -> Vec<String> {
     missing
 }
 
-/// What is wrong with an `nft` that says this of itself.
+/// The problem with an `nft` that prints this version, if any.
 fn too_old(said: &str) -> Option<String> {
     let number = said.split_whitespace().find_map(|word| word.strip_prefix('v'))?;
     let mut parts = number.split('.').map(|part| part.parse().unwrap_or(0));

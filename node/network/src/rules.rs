@@ -1,8 +1,8 @@
-//! The packet filter's table for a plan, and the text that leads from one table to the next.
+//! Generates the nftables table for a plan, and the script that turns one table into the next.
 //!
-//! All of it is text for `nft -f -`, which applies it as a whole or not at all. Running `nft` does not live here. What the
-//! parts of the table are for is said where they are made: `base` has what is there always, `services` and `policies` the
-//! rest. `nft list table ip skein` shows the same names.
+//! The output is for `nft -f -`, which applies it atomically and is run elsewhere. Each part is documented where it is
+//! built: `base` has the static rules, `services` and `policies` the rest. `nft list table ip skein` shows the same
+//! names.
 
 mod base;
 mod policies;
@@ -24,11 +24,11 @@ const NAMED: [(&str, &str, &str); 7] = [
     ("map", WHOLE, "ipv4_addr . inet_proto : verdict"),
     // The same for the ports of all addresses that the host has.
     ("map", NODE_PORTS, "inet_proto . inet_service : verdict"),
-    // Outer addresses that lead nowhere.
+    // External addresses without endpoints.
     ("map", REFUSED, "ipv4_addr . inet_proto . inet_service : verdict"),
-    // The pods here, each as its own client.
+    // Hairpin pairs: each local pod as its own client.
     ("set", LOOPS, "ipv4_addr . ipv4_addr"),
-    // The pods here that policies guard, as servers and as clients.
+    // Local pods isolated by policies, for ingress and egress.
     ("map", INGRESS, "ipv4_addr : verdict"),
     ("map", EGRESS, "ipv4_addr : verdict"),
 ];
@@ -43,7 +43,7 @@ const EGRESS: &str = "egress";
 /// One chain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Chain {
-    /// Where in a packet's way it stands. Empty: other chains lead to it.
+    /// Its netfilter hook. Empty for a regular chain.
     hook: &'static str,
     rules: Vec<String>,
 }
@@ -54,9 +54,9 @@ pub struct Table {
     /// Only the names of chains and sets are known, not what they hold.
     listed: bool,
     chains: BTreeMap<String, Chain>,
-    /// What stands in the maps and sets that are always there: the key, and for maps the value.
+    /// The elements of the static maps and sets: the key, and for maps the value.
     elements: BTreeMap<&'static str, BTreeMap<String, String>>,
-    /// Sets that the kernel fills: which client was last sent where. A change of the table leaves them as they are.
+    /// Session affinity sets, filled by the kernel and preserved across updates.
     memories: BTreeMap<String, String>,
 }
 
@@ -75,7 +75,7 @@ impl Table {
         table
     }
 
-    /// What is there, when nobody remembers having written it: read from `nft list chains ip` and `nft list sets ip`.
+    /// An existing table that this process did not write: read from `nft list chains ip` and `nft list sets ip`.
     pub fn listed(chains: &str, sets: &str) -> Self {
         let names = |text: &str, kind: &str| -> Vec<String> {
             let own = text.lines().skip_while(|line| line.trim_end() != format!("table {TABLE} {{")).skip(1);
@@ -95,14 +95,14 @@ impl Table {
         }
     }
 
-    /// Builds the table whatever was there. Nothing of it stays, also not which client was last sent where.
+    /// The script that rebuilds the table from scratch. Session affinity state is lost.
     pub fn whole(&self) -> String {
-        // Deleting what is not there is an error; adding what is there is none.
+        // Add first: deleting a missing table is an error, while adding an existing one is not.
         format!("add table {TABLE}\ndelete table {TABLE}\n{}", self.change_from(&Self::default()))
     }
 
-    /// What makes `old` this table. Empty, if it is this already. It fails, and changes nothing, where the kernel's table is not
-    /// `old`.
+    /// The script that turns `old` into this table; empty if they are equal. It fails without effect if the kernel's
+    /// table is not `old`.
     pub fn change_from(&self, old: &Self) -> String {
         let mut text = String::new();
         // A table that was built by this very program has all that is always there.
@@ -132,7 +132,7 @@ impl Table {
         text
     }
 
-    /// What is always there. To say it again changes nothing.
+    /// Declares the static parts. Idempotent.
     fn declare(&self, text: &mut String) {
         line(text, format_args!("add table {TABLE}"));
         for (kind, name, of) in NAMED {
@@ -168,7 +168,7 @@ impl Table {
         }
     }
 
-    /// Deletes what nothing leads to any more. Chains that lead to one another must all be empty first.
+    /// Deletes what is no longer referenced. Chains that reference each other must all be flushed first.
     fn clear_away(&self, old: &Self, text: &mut String) {
         let gone: Vec<_> = old.chains.keys().filter(|name| !self.chains.contains_key(*name)).collect();
         for verb in ["flush", "delete"] {
@@ -181,12 +181,12 @@ impl Table {
         }
     }
 
-    /// Adds a chain that others lead to. The first one of a name stays.
+    /// Adds a regular chain. The first one of a name stays.
     fn chain(&mut self, name: String, rules: Vec<String>) {
         self.chains.entry(name).or_insert(Chain { hook: "", rules });
     }
 
-    /// Adds a chain that packets pass by themselves.
+    /// Adds a base chain, attached to a hook.
     fn hook(&mut self, name: &str, hook: &'static str, rules: Vec<String>) {
         self.chains.insert(name.to_owned(), Chain { hook, rules });
     }
@@ -197,8 +197,7 @@ impl Table {
     }
 }
 
-/// The text that leads the connections of a Service which is in the table to the endpoints that it has here, and changes nothing
-/// else.
+/// The script that updates only the endpoints of a Service already in the table.
 pub fn endpoints_of(service: &Service) -> String {
     let mut text = String::new();
     for (name, chain) in services::spread(service).chains {

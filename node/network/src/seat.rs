@@ -1,7 +1,7 @@
-//! The places for the network's process: one that works, and one for a successor that takes over from it.
+//! Handover between network processes. There are two seats: one for the active process and one for its successor.
 //!
-//! Whoever has a place holds its lock, which the system takes away when it ends, however that comes. The two speak by datagrams
-//! in the same directory. What they have to say to each other about the tunnel does not live here.
+//! A seat is a file lock, which the kernel releases however the process exits. The two processes exchange datagrams in
+//! the same directory. The tunnel interprets them.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -16,40 +16,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::PublicKey;
 
-/// The longest word, in bytes: a packet and its sender, or where so many peers are that a node may have.
+/// The maximum datagram size in bytes: enough for a packet and its sender, or the endpoints of the most peers a node can have.
 const WORD_BYTES: usize = 200_000;
 
-/// How long what is said waits for the other one to listen: it may be stuck, and packets wait meanwhile.
+/// The send timeout. The other process may be stuck, and packets wait meanwhile.
 const PATIENCE: Duration = Duration::from_millis(50);
 /// How often a lock is tried, a millisecond apart.
 const TRIES: usize = 5;
 
-/// What the two say to each other.
+/// A control message between the two processes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Word {
     /// The successor is there.
     Hello,
-    /// The peers with which the older one is in touch, and where they are.
+    /// The predecessor's connected peers and their endpoints.
     Known(Vec<(PublicKey, SocketAddr)>),
     /// All is taken over: the older one may end.
     End,
 }
 
-/// What is read from the other one.
+/// A datagram from the other process.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Heard<'a> {
     Word(Word),
     /// A packet that came to the wrong one of the two, and its sender.
     Packet(SocketAddr, &'a [u8]),
-    /// An opened packet for this node, of one that has left the device already.
+    /// A decrypted packet for this node, from a process that has already closed the device.
     Opened(&'a [u8]),
 }
 
-/// The first byte of what is said; any other one is the length of a sender before its packet.
+/// Tags in a datagram's first byte. Any other value is the length of the sender address before a packet.
 const WORD: u8 = 0;
 const OPENED: u8 = u8::MAX;
 
-/// One of the two places.
+/// One of the two seats.
 pub(crate) struct Seat {
     directory: PathBuf,
     /// Which of the two it is.
@@ -66,7 +66,7 @@ fn socket_of(directory: &Path, second: bool) -> PathBuf {
     directory.join(if second { "second.socket" } else { "first.socket" })
 }
 
-/// Takes the lock of a place; `None` if somebody has it.
+/// Locks a seat; `None` if it is taken.
 fn lock(directory: &Path, second: bool) -> io::Result<Option<Flock<File>>> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -76,13 +76,13 @@ fn lock(directory: &Path, second: bool) -> io::Result<Option<Flock<File>>> {
             Ok(lock) => return Ok(Some(lock)),
             Err((back, _)) => file = back,
         }
-        // Whoever only looks whether a place is free has its lock for a moment.
+        // A check for a free seat holds the lock briefly.
         std::thread::sleep(Duration::from_millis(1));
     }
     Ok(None)
 }
 
-/// What whoever runs in `directory` wrote into its lock: the older and the newer one, if any.
+/// The lock file contents of the processes running in `directory`: the older and the newer, if any.
 pub(crate) fn taken(directory: &Path) -> io::Result<Vec<String>> {
     let mut found = Vec::new();
     for second in [false, true] {
@@ -94,7 +94,7 @@ pub(crate) fn taken(directory: &Path) -> io::Result<Vec<String>> {
 }
 
 impl Seat {
-    /// Takes a free place in `directory`, and writes `about` into its lock.
+    /// Takes a free seat in `directory`, and writes `about` into its lock.
     ///
     /// # Errors
     /// When there is none: a successor is at work already.
@@ -104,7 +104,7 @@ impl Seat {
             lock.set_len(0)?;
             lock.write_all(about.as_bytes())?;
             let at = socket_of(directory, second);
-            // Left by one that ended: nobody else has this place.
+            // A stale socket: no other process has this seat.
             let _ = std::fs::remove_file(&at);
             let socket = UnixDatagram::bind(at)?;
             socket.set_write_timeout(Some(PATIENCE))?;
@@ -116,15 +116,15 @@ impl Seat {
         ))
     }
 
-    /// Whether the other place is taken.
+    /// Whether the other seat is taken.
     pub(crate) fn has_company(&self) -> bool {
         lock(&self.directory, !self.second).is_ok_and(|free| free.is_none())
     }
 
-    /// Says a word to the other one; `false` if there is none.
+    /// Sends a message to the other process; `false` if there is none.
     pub(crate) fn say(&self, word: &Word) -> bool {
         let mut bytes = vec![WORD];
-        // A word is plain data, which always has a form as text.
+        // Messages are plain data and always serialize.
         serde_json::to_writer(&mut bytes, word).is_ok() && self.send(&bytes)
     }
 
@@ -136,7 +136,7 @@ impl Seat {
         self.send(&[&[length], from.as_bytes(), packet].concat())
     }
 
-    /// Gives the other one an opened packet for this node.
+    /// Passes a decrypted packet for this node to the other process.
     pub(crate) fn hand_over(&self, packet: &[u8]) -> bool {
         self.send(&[&[OPENED], packet].concat())
     }
@@ -145,7 +145,7 @@ impl Seat {
         self.socket.send_to(bytes, socket_of(&self.directory, !self.second)).is_ok()
     }
 
-    /// Waits for the other one to say something.
+    /// Waits for a datagram from the other process.
     pub(crate) fn hear<'a>(&self, room: &'a mut Vec<u8>) -> io::Result<Heard<'a>> {
         room.resize(WORD_BYTES, 0);
         let length = self.socket.recv(room)?;

@@ -1,7 +1,7 @@
 //! The tunnel between nodes: WireGuard, in the kernel where it has it, else in this process.
 //!
-//! Both ways are one trait, and the device says which one it is: [`crate::links`] makes it. Which packets go into the tunnel is
-//! said by routes, and does not live here.
+//! Both implement one trait; the device that [`crate::links`] creates determines which is used. Routes decide which
+//! packets enter the tunnel.
 
 mod ends;
 mod kernel;
@@ -23,7 +23,7 @@ pub(crate) use self::wire::packets_per_batch;
 /// The UDP port of the tunnel, unless the user chose another: the one that must be open between nodes.
 pub const PORT: u16 = 7311;
 
-/// What the tunnel needs to know.
+/// The tunnel's configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Mesh {
@@ -31,16 +31,16 @@ pub struct Mesh {
     pub secret: SecretKey,
     /// The UDP port to listen on.
     pub port: u16,
-    /// The other nodes. Whoever is not among them is not let in, from the moment on that this is set.
+    /// The other nodes. Any other key is rejected as soon as this is applied.
     pub peers: Vec<Peer>,
 }
 
-/// One of the two ways.
+/// A kernel or userspace tunnel.
 pub trait Tunnel: Send {
-    /// Makes the tunnel as `mesh` says. Sessions with peers that stay go on.
+    /// Applies `mesh`. Sessions with remaining peers continue.
     ///
-    /// # Errors
-    /// When the kernel refuses. `Unsupported` when this way cannot change its key or port while it runs.
+    /// # Errors When the kernel refuses. `Unsupported` when this implementation cannot change its key or port while it
+    /// runs.
     fn set(&mut self, mesh: &Mesh) -> io::Result<()>;
 }
 

@@ -1,5 +1,5 @@
-//! The pod network in real network namespaces: hosts that are joined by a LAN, pods in them, and what is asked from one to the
-//! other. As root, with `ip`, `nft` and `iptables`; everything that is made has a name of its own and goes at the end.
+//! The pod network in real network namespaces: hosts on a LAN, their pods, and traffic between them. Needs root, `ip`,
+//! `nft` and `iptables`. All resources have unique names and are removed afterwards.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,4 @@
-//! Codes: what a person reads aloud from one machine to another. How two machines find out that they have the same one lives
-//! in `exchange`.
+//! Invitation codes, made to be read aloud. `exchange` verifies that two machines have the same code.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,15 +12,14 @@ pub(crate) const NUMBERS: u8 = 100;
 /// The longest text that is read as a code, in bytes.
 const MAX_CODE: usize = 256;
 
-/// A code, such as `42-amber-tiger-lemon-piano`: a number that says which invitation is meant, which everybody may know, and
-/// words that only the two people who use it know.
+/// A code, such as `42-amber-tiger-lemon-piano`: a public invitation number and secret words.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Code {
     number: u8,
     words: [u8; CODE_WORDS],
 }
 
-/// A text that is no code.
+/// An invalid code.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this is not a code ({0}); a code is two digits and four words, such as 42-amber-tiger-lemon-piano, and comes from `skein invite`"
@@ -35,13 +33,13 @@ impl Code {
         Code { number: number % NUMBERS, words }
     }
 
-    /// Which invitation is meant: no secret.
+    /// The invitation's number, which is not secret.
     #[must_use]
     pub fn number(&self) -> u8 {
         self.number
     }
 
-    /// The code in the one form that both machines use.
+    /// The canonical form of the code.
     pub(super) fn secret(&self) -> Vec<u8> {
         self.to_string().into_bytes()
     }
@@ -81,7 +79,7 @@ impl FromStr for Code {
         for place in &mut words {
             let Some(word) = parts.next() else { return wrong(format!("it has fewer than {CODE_WORDS} words")) };
             let Some(known) = place_of(word) else {
-                // What was typed may be a slip of somebody who has the right code: it is not repeated.
+                // The input may be a typo of the right code, so it is not echoed.
                 return wrong("one of its words is none that codes have".into());
             };
             *place = known;

@@ -1,6 +1,6 @@
-//! How two machines find out that they were given the same code, without telling anybody else what it is: SPAKE2, with both
-//! nodes and the cluster as the identities, and a proof from both sides. Whoever has the wrong code learns nothing but that, and
-//! the other side knows that there was a guess. How often somebody may guess is decided in `invitations`.
+//! The password-authenticated key exchange for codes: SPAKE2, with both nodes and the cluster as identities, and mutual
+//! key confirmation. A wrong guess reveals only that it was wrong, and the other side notices it. `invitations` limits
+//! the guesses.
 
 use chacha20poly1305::aead::Aead as _;
 use chacha20poly1305::{ChaCha20Poly1305, KeyInit as _, Nonce};
@@ -12,14 +12,14 @@ use spake2::{Ed25519Group, Identity, Password, Spake2};
 
 use super::code::Code;
 
-/// What the proof of whoever joins holds: that it can be opened is the proof.
+/// The plaintext of the joiner's proof. Successful decryption is the proof.
 const PROOF: &[u8] = b"skein joins";
 
-/// Names one exchange: drawn by the member.
+/// The id of an exchange, chosen at random by the member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct SessionId(pub(crate) [u8; 16]);
 
-/// Between whom an exchange is, as both connections have proved it, and about which cluster.
+/// The two parties, as authenticated by the connection, and the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ends {
     pub(crate) joiner: NodeId,
@@ -27,13 +27,13 @@ pub(crate) struct Ends {
     pub(crate) cluster: ClusterId,
 }
 
-/// Why an exchange came to nothing.
+/// Why an exchange failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ExchangeError {
-    /// The other side sent what nobody sends who follows the protocol.
+    /// The other side violated the protocol.
     #[error("the other side does not follow the protocol")]
     Malformed,
-    /// The other side has another code, or is not who it says it is.
+    /// The other side has a different code or a false identity.
     #[error("the codes differ")]
     OtherCode,
 }
@@ -47,11 +47,11 @@ impl Ends {
     }
 }
 
-/// The side of whoever joins, once it has said hello.
+/// The joiner's state after sending its hello.
 pub(crate) struct Joiner(Spake2<Ed25519Group>);
 
 impl Joiner {
-    /// Begins; what to say to the member.
+    /// Starts an exchange and returns the hello for the member.
     pub(crate) fn new(code: &Code, ends: &Ends) -> (Self, Vec<u8>) {
         let (joiner, member) = ends.identities();
         let (state, hello) = Spake2::<Ed25519Group>::start_a(&Password::new(code.secret()), &joiner, &member);
@@ -64,7 +64,7 @@ impl Joiner {
     }
 }
 
-/// The member's side: takes the hello of whoever joins; what both have agreed on if they have the same code, and what to say.
+/// The member's side: takes the joiner's hello, and returns the keys (shared if the codes match) and the reply.
 pub(crate) fn answer(
     code: &Code,
     ends: &Ends,
@@ -77,7 +77,7 @@ pub(crate) fn answer(
     Ok((Keys::of(&agreed, session), answer))
 }
 
-/// What both sides have agreed on if they have the same code: a key for each direction, used once each.
+/// The session keys, shared if the codes match: one per direction, each used once.
 pub(crate) struct Keys {
     to_member: [u8; 32],
     to_joiner: [u8; 32],
@@ -92,31 +92,31 @@ impl Keys {
         Keys { to_member: derive(b"to member\0"), to_joiner: derive(b"to joiner\0") }
     }
 
-    /// What proves to the member that whoever joins has the code.
+    /// The joiner's proof that it has the code.
     pub(crate) fn proof(&self) -> Vec<u8> {
         seal(&self.to_member, PROOF)
     }
 
-    /// Whether that was proved.
+    /// Verifies the joiner's proof.
     pub(crate) fn check(&self, proof: &[u8]) -> Result<(), ExchangeError> {
         let opened = open(&self.to_member, proof)?;
         if opened == PROOF { Ok(()) } else { Err(ExchangeError::OtherCode) }
     }
 
-    /// Closes up what the member gives: that it can be opened proves that the member has the code.
+    /// Encrypts the member's payload. Successful decryption proves that the member has the code.
     pub(crate) fn give(&self, secret: &[u8]) -> Vec<u8> {
         seal(&self.to_joiner, secret)
     }
 
-    /// Opens what the member gave.
+    /// Decrypts the member's payload.
     pub(crate) fn take(&self, sealed: &[u8]) -> Result<Vec<u8>, ExchangeError> {
         open(&self.to_joiner, sealed)
     }
 }
 
-/// Each key closes up one message, so the nonce may be the same.
+/// Each key encrypts one message, so the nonce may be the same.
 fn seal(key: &[u8; 32], text: &[u8]) -> Vec<u8> {
-    // It fails for texts of hundreds of gigabytes alone.
+    // Fails only for inputs of hundreds of gigabytes.
     ChaCha20Poly1305::new(key.into()).encrypt(&Nonce::default(), text).unwrap_or_default()
 }
 

@@ -1,4 +1,4 @@
-//! What the fuzzer drives: a member with one open invitation, and a stranger that sends whatever it likes.
+//! The fuzz target: a member with one open invitation, receiving arbitrary input from a non-member.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ const CLUSTER: ClusterId = ClusterId([3; 16]);
 const NONCE: [u8; 32] = [7; 32];
 const NOW: Now = Now { mono: skein_gossip::Instant::ZERO, wall_ms: 1_790_000_000_000 };
 
-/// A member that has invited somebody with a code that nobody was told.
+/// A member with an open invitation whose code was never shared.
 pub struct Door {
     members: Store,
     invitations: Invitations,
@@ -44,7 +44,7 @@ impl Default for Door {
     }
 }
 
-/// What a founder knows of who is a member.
+/// A founder's membership state.
 fn founder() -> Store {
     let keys = Keypair::from_secret([7; 32]);
     let cluster = new_cluster(&keys, &NONCE);
@@ -55,14 +55,14 @@ fn founder() -> Store {
     store
 }
 
-/// Statements that it has made and that the one of the door has not heard.
+/// Signed messages from the founder that the member under test has not seen.
 fn admitted_by_founder() -> Vec<Arc<Envelope>> {
     let mut store = founder();
     [5, 6].map(|n| store.admit(NOW, NodeId([n; 32]), "n5", [9; 32])).into()
 }
 
 impl Door {
-    /// Questions as honest strangers ask them.
+    /// Valid requests, as seeds.
     #[must_use]
     pub fn seeds() -> Vec<Vec<u8>> {
         let ends = Ends { joiner: STRANGER, member: NodeId([2; 32]), cluster: CLUSTER };
@@ -90,10 +90,9 @@ impl Door {
         self.number = code.map(|code| code.number()).unwrap_or_default();
     }
 
-    /// Takes a question; what came of it, in a word.
+    /// Handles a request and returns a label for the outcome.
     ///
-    /// # Panics
-    /// When a stranger that does not know the code is given what only whoever knows it may have.
+    /// # Panics When a sender without the code is given the invitation's secret.
     pub fn hear(&mut self, bytes: &[u8]) -> &'static str {
         // A joiner reads what a member answers, which may be anything as well.
         let _ = read::<Result<Began, Refusal>>(bytes);

@@ -1,5 +1,5 @@
-//! The side of a machine that wants in: it finds the member that has invited it, by mDNS or at addresses that it is given, shows
-//! the code and is handed a token. It dials and listens to nobody.
+//! The joiner's side: finds the inviting member by mDNS or at given addresses, proves the code and receives a token. It
+//! only dials and never listens.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,27 +20,25 @@ use super::wire::{Began, Question, Refusal, read};
 use crate::daemon::JoinError;
 use crate::daemon::token::JoinToken;
 
-/// How long a member is looked for that has such an invitation.
+/// The timeout for finding a member with this invitation.
 pub const FIND_LIMIT: Duration = Duration::from_secs(20);
-/// How long another one is looked for once a member has refused the code.
+/// How long to search for another member after one rejected the code.
 const ANOTHER_LIMIT: Duration = Duration::from_secs(2);
-/// How often an address that was given is asked again until then.
+/// The retry interval for explicit addresses.
 const MEET_AGAIN: Duration = Duration::from_secs(2);
-/// The most peers that are asked whether they have such an invitation: whoever is on the network can say that it is a peer.
+/// The maximum number of peers queried for the invitation. Any host on the network can claim to be a peer.
 const MAX_ASKED: usize = 64;
 /// The most addresses at which one of them is asked.
 const MAX_ADDRESSES: usize = 8;
-/// The most members that the code is shown to. Each that has not made it is a guess at it.
+/// The maximum number of members to run the exchange with. Each impostor gets one guess at the code.
 const MAX_SHOWN: usize = 3;
 
-/// A member that says that it has such an invitation.
+/// A member that claims to have the invitation.
 type Found = Option<(NodeId, Vec<SocketAddr>, ClusterId)>;
 
-/// Finds the member that has made a code, and shows it the code: the token that it stands for. `addresses` are asked as well as
-/// whom mDNS finds.
+/// Finds the inviting member and exchanges the code for a token. Tries `addresses` as well as peers found by mDNS.
 ///
-/// # Errors
-/// When nobody is found, or the code is wrong or counts no more.
+/// # Errors When no member is found, or the code is wrong or no longer valid.
 pub async fn redeem(code: &Code, keys: &Keypair, addresses: &[SocketAddr]) -> Result<JoinToken, JoinError> {
     let config = NetConfig { mdns: true, tells_strangers: true, ..NetConfig::new(keys.clone(), Vec::new()) };
     let started = Net::start(config, |_| false).await;
@@ -58,7 +56,7 @@ pub async fn redeem(code: &Code, keys: &Keypair, addresses: &[SocketAddr]) -> Re
 pub async fn become_client(token: &JoinToken, keys: &Keypair, user: &str) -> Result<String, JoinError> {
     let started = Net::start(NetConfig::new(keys.clone(), Vec::new()), |_| false).await;
     let (net, mut events) = started.map_err(|error| JoinError::NotFound(error.to_string()))?;
-    // Nothing that happens on this network concerns anybody, but it must be read.
+    // The network's events are irrelevant here, but must be drained.
     let reading = tokio::spawn(async move { while events.recv().await.is_some() {} });
     let answer = crate::daemon::become_client(&net, token, user).await;
     net.shutdown().await;
@@ -69,7 +67,7 @@ pub async fn become_client(token: &JoinToken, keys: &Keypair, user: &str) -> Res
 struct Search {
     net: NetHandle,
     number: u8,
-    /// Whoever was found, with the addresses at which it was asked.
+    /// Discovered peers, with the addresses already tried.
     asked: BTreeMap<NodeId, Vec<SocketAddr>>,
     given: Vec<SocketAddr>,
     asking: FuturesUnordered<BoxFuture<'static, Found>>,
@@ -133,7 +131,7 @@ impl Search {
         }
     }
 
-    /// Somebody says by mDNS that it is a peer.
+    /// Handles a peer announced by mDNS.
     fn found(&mut self, peer: NodeId, address: SocketAddr) {
         if self.asked.len() >= MAX_ASKED && !self.asked.contains_key(&peer) {
             return;
@@ -165,7 +163,7 @@ impl Search {
     }
 }
 
-/// Asks whoever is at an address, time and again until the search is over.
+/// Polls an address until the search ends.
 async fn ask_at(net: NetHandle, address: SocketAddr, number: u8) -> Found {
     loop {
         match net.meet(address).await {
@@ -184,7 +182,7 @@ async fn ask_whether_open(net: NetHandle, peer: NodeId, addresses: Vec<SocketAdd
     Some((peer, addresses, cluster))
 }
 
-/// Shows a member the code; the token that it gives.
+/// Runs the exchange with a member and returns its token.
 async fn show(net: &NetHandle, code: &Code, ends: &Ends, addresses: Vec<SocketAddr>) -> Result<JoinToken, JoinError> {
     let (joiner, hello) = Joiner::new(code, ends);
     let begin = Question::Begin { number: code.number(), hello };

@@ -1,4 +1,4 @@
-//! A member's side: the invitations with a clock, randomness and a log.
+//! The inviting member's side: wraps the invitations with a clock, randomness and logging.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use super::wire::{Began, Refusal};
 use crate::daemon::token::JoinToken;
 use crate::metrics::Metrics;
 
-/// Tokens that wait to be revoked, since their codes were guessed at too often; there are fewer invitations than that.
+/// The capacity of the queue of tokens to revoke after too many wrong guesses. It exceeds the number of invitations.
 const GUESSED_WAITING: usize = 64;
 
 /// The invitations of this node.
@@ -24,12 +24,12 @@ pub(crate) struct Host {
     cluster: ClusterId,
     invitations: Mutex<Invitations>,
     guessed: mpsc::Sender<JoinToken>,
-    /// The daemon's numbers.
+    /// The daemon's metrics.
     pub(crate) metrics: Arc<Metrics>,
 }
 
 impl Host {
-    /// A host without invitations, and the tokens of those that guesses end.
+    /// A host without invitations, and a receiver of tokens to revoke after wrong guesses.
     pub(crate) fn new(me: NodeId, cluster: ClusterId, metrics: Arc<Metrics>) -> (Arc<Self>, mpsc::Receiver<JoinToken>) {
         let (guessed, ended) = mpsc::channel(GUESSED_WAITING);
         (Arc::new(Host { me, cluster, invitations: Mutex::default(), guessed, metrics }), ended)
@@ -48,7 +48,7 @@ impl Host {
         Ok(code)
     }
 
-    /// How an invitation stands.
+    /// An invitation's status.
     pub(crate) fn standing(&self, number: u8) -> Option<Standing> {
         let standing = self.book().standing(Instant::now(), number);
         self.tell_guessed();
@@ -62,7 +62,7 @@ impl Host {
         is_open.then_some(self.cluster)
     }
 
-    /// Somebody begins to show a code.
+    /// Starts an exchange with a joiner.
     pub(crate) fn begin(self: &Arc<Self>, stranger: NodeId, number: u8, hello: &[u8]) -> Result<Began, Refusal> {
         let mut session = SessionId([0; 16]);
         getrandom::fill(&mut session.0).map_err(|_| Refusal::Busy)?;
@@ -70,7 +70,7 @@ impl Host {
         let began = self.book().begin(Instant::now(), &ends, number, session, hello);
         self.tell_guessed();
         if began.is_ok() {
-            // Whether it was proved is looked at once its time is over, also when nobody asks again.
+            // Check for the proof at the timeout, even if no further request arrives.
             let host = self.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(SESSION_LIFETIME + Duration::from_millis(100)).await;
@@ -80,7 +80,7 @@ impl Host {
         began
     }
 
-    /// Somebody shows a code; what it is for, closed up.
+    /// Verifies a joiner's proof and returns the encrypted token.
     pub(crate) fn prove(&self, stranger: NodeId, session: SessionId, proof: &[u8]) -> Result<Vec<u8>, Refusal> {
         let given = self.book().prove(Instant::now(), stranger, session, proof);
         match &given {
@@ -95,7 +95,7 @@ impl Host {
         given
     }
 
-    /// Says once of each invitation that guesses have ended it, and has its token revoked.
+    /// Logs each invitation ended by wrong guesses once, and has its token revoked.
     fn tell_guessed(&self) {
         let (guessed, unproved) = {
             let mut book = self.book();

@@ -1,5 +1,5 @@
-//! The invitations that a member has open, in its memory alone: which codes count, how many tries are left, and which exchanges
-//! are under way. It sends nothing and reads no clock.
+//! A member's open invitations, in memory only: valid codes, remaining tries and exchanges in progress. No IO and no
+//! clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -13,50 +13,50 @@ use super::exchange::{Ends, Keys, SessionId, answer};
 use super::wire::{Began, Refusal};
 use crate::daemon::token::JoinToken;
 
-/// How many wrong guesses end an invitation, from whoever they come.
+/// The number of wrong guesses, from any source, that ends an invitation.
 pub const TRIES: u8 = 3;
 /// The most invitations that one member has open at a time; one more is refused.
 pub const MAX_INVITATIONS: usize = 16;
-/// How long an exchange may take. One that is not proved by then was a wrong guess.
+/// The timeout of an exchange. Timing out counts as a wrong guess.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(30);
-/// The most names that are remembered of those who came with one code.
+/// The maximum number of joiners recorded per code.
 const MAX_CAME: usize = 64;
 
-/// What somebody is invited with.
+/// The terms of an invitation.
 #[derive(Debug, Clone)]
 pub(crate) struct Offer {
-    /// What is handed over to whoever has the code.
+    /// The token handed to a joiner that proves the code.
     pub(crate) token: JoinToken,
-    /// How many may come.
+    /// The maximum number of joiners.
     pub(crate) uses: u32,
 }
 
-/// How an invitation stands, for the person who made it.
+/// An invitation's status, for its creator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
     /// Its number, which the code begins with.
     pub number: u8,
-    /// What whoever comes with the code becomes.
+    /// The role that joiners get.
     pub role: String,
-    /// For how long it still counts, in seconds.
+    /// Seconds until it expires.
     pub seconds_left: u64,
     /// How many more wrong guesses end it, those that are under way not counted.
     pub tries_left: u8,
-    /// Who has shown the code, by the ends of their ids.
+    /// The id suffixes of the nodes that proved the code.
     pub came: Vec<String>,
-    /// Why it does not count any more, if it does not.
+    /// Why it ended, if it has.
     pub over: Option<Over>,
 }
 
-/// Why an invitation does not count any more.
+/// Why an invitation ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Over {
-    /// As many came as were invited.
+    /// All uses are spent.
     UsedUp,
-    /// Its time was over.
+    /// It expired.
     Expired,
-    /// There were as many wrong guesses as it stands.
+    /// Too many wrong guesses.
     Guessed,
 }
 
@@ -81,9 +81,9 @@ struct Session {
 pub(crate) struct Invitations {
     open: BTreeMap<u8, Invitation>,
     sessions: BTreeMap<SessionId, Session>,
-    /// Ended by guesses and not yet told.
+    /// Ended by guesses and not yet reported.
     guessed: Vec<(u8, JoinToken)>,
-    /// Of which invitations exchanges were not proved in time, each once and not yet told.
+    /// The invitation of each timed-out exchange that is not yet reported.
     unproved: Vec<u8>,
 }
 
@@ -119,7 +119,7 @@ impl Invitations {
         self.open.get(&number).is_some_and(|known| known.over.is_none())
     }
 
-    /// How an invitation stands, if it is known still.
+    /// An invitation's status, if it is still known.
     pub(crate) fn standing(&mut self, now: Instant, number: u8) -> Option<Standing> {
         self.sweep(now);
         let known = self.open.get(&number)?;
@@ -136,10 +136,9 @@ impl Invitations {
         })
     }
 
-    /// Somebody says hello: a guess, until it is proved to be none.
+    /// Handles a joiner's hello, which counts as a wrong guess until the proof arrives.
     ///
-    /// # Errors
-    /// When there is no such invitation, no try is left, or the hello is none.
+    /// # Errors When there is no such invitation, no try is left, or the hello is invalid.
     pub(crate) fn begin(
         &mut self,
         now: Instant,
@@ -153,7 +152,7 @@ impl Invitations {
         // Those that are under way may all turn out to be wrong.
         known.tries_left = known.tries_left.checked_sub(1).ok_or(Refusal::Busy)?;
         let Ok((keys, hello)) = answer(&known.code, ends, &session, hello) else {
-            // Nothing was said that a guess could be compared with.
+            // No reply was sent, so no guess could be tested.
             known.tries_left += 1;
             return Err(Refusal::Malformed);
         };
@@ -162,11 +161,9 @@ impl Invitations {
         Ok(Began { session, hello })
     }
 
-    /// Somebody proves to have the code, and is given what the invitation is for. A session is over after this, whatever comes
-    /// of it.
+    /// Verifies a joiner's proof and returns the encrypted token. Ends the session either way.
     ///
-    /// # Errors
-    /// When the code was another, or there is no such session of this node's.
+    /// # Errors When the code is wrong, or that node has no such session.
     pub(crate) fn prove(
         &mut self,
         now: Instant,
@@ -186,7 +183,7 @@ impl Invitations {
             return Err(Refusal::OtherCode { tries_left });
         }
         invitation.tries_left = (invitation.tries_left + 1).min(TRIES);
-        // Who comes once more, since what followed went wrong, is no other guest.
+        // A node that retries after a failed join does not count twice.
         let is_room = invitation.came.len() < MAX_CAME.min(invitation.offer.uses as usize);
         if invitation.over.is_some() || !(invitation.came.contains(&joiner) || is_room) {
             return Err(Refusal::None);
@@ -196,13 +193,13 @@ impl Invitations {
         Ok(known.keys.give(&given))
     }
 
-    /// The invitations that guesses have ended since this was last asked, each once: their tokens are to be revoked.
+    /// Drains the invitations ended by wrong guesses. Their tokens must be revoked.
     pub(crate) fn take_guessed(&mut self, now: Instant) -> Vec<(u8, JoinToken)> {
         self.sweep(now);
         std::mem::take(&mut self.guessed)
     }
 
-    /// The invitations of which exchanges were not proved in time since this was last asked, once for each.
+    /// Drains the invitation numbers of timed-out exchanges, one per exchange.
     pub(crate) fn take_unproved(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.unproved)
     }
@@ -223,7 +220,7 @@ impl Invitations {
         }
     }
 
-    /// Ends an invitation that has no try left, once no exchange is under way that could still prove to be none.
+    /// Ends an invitation that has no try left, once no exchange is under way that could still succeed.
     fn end_if_guessed(&mut self, number: u8) {
         let is_under_way = self.sessions.values().any(|session| session.number == number);
         let Some(known) = self.open.get_mut(&number) else { return };
@@ -234,7 +231,7 @@ impl Invitations {
     }
 }
 
-/// What a token lets people be, in words for the log and for people.
+/// A token's role, as text for logs and users.
 pub(crate) fn as_whom(role: TokenRole) -> &'static str {
     match role {
         TokenRole::Member => "a member",

@@ -1,4 +1,4 @@
-//! What a machine that wants in and a member say to each other: one question and one answer a stream. Reading is total.
+//! The join protocol between a joiner and a member: one request and one response per stream. Parsing is total.
 
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ const MAX_WORD: usize = 256;
 /// The longest name of a user, in bytes.
 const MAX_USER: usize = 512;
 
-/// What a machine asks a member.
+/// A request to a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Question {
-    /// To be let in with a token.
+    /// Join with a token.
     Admit {
         /// The token's cluster.
         cluster: ClusterId,
         /// Its secret.
         secret: [u8; 16],
-        /// What the machine wants to be called.
+        /// The requested node name.
         name: String,
     },
     /// Whether an invitation of this number is open.
@@ -34,10 +34,10 @@ pub(crate) enum Question {
     Begin {
         /// The number.
         number: u8,
-        /// The first word of the exchange.
+        /// The first SPAKE2 message.
         hello: Vec<u8>,
     },
-    /// To be given what the invitation is for.
+    /// Prove the code and receive the token.
     Prove {
         /// Which exchange.
         session: SessionId,
@@ -53,25 +53,25 @@ pub(crate) enum Question {
         /// What the user is called.
         user: String,
     },
-    /// To be taken for the member that it is, or to hear why it is none.
+    /// Prove membership, or learn why it has ended.
     Introduce {
         /// The cluster of which it is a member.
         cluster: ClusterId,
-        /// What makes it one.
+        /// The signed messages that prove it.
         said: Vec<Arc<Envelope>>,
     },
 }
 
-/// An exchange that has begun.
+/// The response that starts an exchange.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Began {
-    /// Its name.
+    /// Its id.
     pub(crate) session: SessionId,
-    /// The member's word.
+    /// The member's SPAKE2 message.
     pub(crate) hello: Vec<u8>,
 }
 
-/// Why a code was not taken. The text is for the person who has it.
+/// Why a code was rejected. The message is for the joining user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub(crate) enum Refusal {
     /// There is no such invitation, or not any more.
@@ -82,7 +82,7 @@ pub(crate) enum Refusal {
     /// All tries are being made, or as many invitations are open as may be.
     #[error("others are trying the same number now, or too many invitations are open; try again in half a minute")]
     Busy,
-    /// The code was another.
+    /// The code was wrong.
     #[error("the code is wrong, and {tries_left} more wrong one(s) end the invitation; look at it again")]
     OtherCode {
         /// How many more tries there are.
@@ -91,7 +91,7 @@ pub(crate) enum Refusal {
     /// The exchange is not known, or was another node's.
     #[error("the exchange took too long; begin again")]
     NoSession,
-    /// It was no question that this version reads.
+    /// This version cannot parse the request.
     #[error("the question cannot be read; run the same version of skein on both machines")]
     Malformed,
 }
@@ -102,7 +102,7 @@ impl Question {
         postcard::to_stdvec(self).unwrap_or_default()
     }
 
-    /// Reads a question; `None`: it is none of this version's, or has a part that no honest one has.
+    /// Parses a request. `None`: it is unknown to this version, or has a field that no honest sender produces.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (question, rest) = postcard::take_from_bytes::<Question>(bytes).ok()?;
         let is_sane = match &question {
@@ -115,7 +115,7 @@ impl Question {
     }
 }
 
-/// Reads an answer; what follows it makes it none.
+/// Parses a response, rejecting trailing bytes.
 pub(crate) fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     match postcard::take_from_bytes(bytes) {
         Ok((answer, [])) => Some(answer),

@@ -28,14 +28,14 @@ pub(super) const WORDS: [&str; 256] = [
     "waffle", "walnut", "walrus", "whisper", "willow", "window", "winter", "wizard", "yogurt", "zebra", "zipper",
 ];
 
-/// How many letters say which word it is.
+/// The length of the prefix that identifies a word.
 const TELLING: usize = 4;
 
-/// The place of a word, of which the first four letters count; capitals are read as well.
+/// A word's index, matched case-insensitively by its first four letters.
 pub(super) fn place_of(word: &str) -> Option<u8> {
     let told = |word: &str| word.chars().take(TELLING).flat_map(char::to_lowercase).collect::<String>();
     let wanted = told(word);
-    // Nobody says a word by fewer letters than tell it apart, unless it has no more.
+    // A shorter prefix matches only a word that is itself that short.
     let found = WORDS.iter().position(|known| told(known) == wanted)?;
     u8::try_from(found).ok()
 }

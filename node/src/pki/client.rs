@@ -1,5 +1,5 @@
-//! Certificates of clients: who somebody is, as the certificate's subject says (the common name is the user, each
-//! organization a group), signed by the cluster's authority. TLS has verified the signature before a subject is read.
+//! Client certificates, signed by the cluster's CA. The subject's common name is the user and each organization a
+//! group. TLS verifies the signature before a subject is read.
 
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose, date_time_ymd};
 use skein_crdt_state::keyring::EpochId;
@@ -13,7 +13,7 @@ const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 const ORGANIZATION: &[u8] = &[0x55, 4, 10];
 /// The most groups of one certificate; further ones are not read.
 const MAX_GROUPS: usize = 64;
-/// How long before its making a certificate is valid already, in seconds: the clocks of peers differ.
+/// How far certificates are backdated to allow for clock skew, in seconds.
 const BACKDATED_S: u64 = 300;
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
@@ -21,7 +21,7 @@ const OBJECT_IDENTIFIER: u8 = 6;
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
 
-/// Who a certificate is of.
+/// A certificate's subject and validity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subject {
     /// The user.
@@ -34,12 +34,12 @@ pub struct Subject {
     pub until_s: u64,
 }
 
-/// A certificate that was shown when a connection was opened.
+/// The certificate that a client presented in the handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shown {
-    /// Who it is of.
+    /// Its subject.
     pub subject: Subject,
-    /// Which set's authority signed it. Whether that counts is asked at each request, however old the connection is.
+    /// The epoch whose CA signed it. The epoch's validity is checked on every request.
     pub epoch: EpochId,
 }
 
@@ -79,13 +79,13 @@ pub fn issue(
 }
 
 impl Subject {
-    /// When it was made, which is later than since when it is valid.
+    /// The issue time, which is after the backdated start of validity.
     #[must_use]
     pub fn issued_s(&self) -> u64 {
         self.since_s.saturating_add(BACKDATED_S)
     }
 
-    /// Reads who a certificate is of. `None`: it is damaged, or names no user.
+    /// Parses a certificate's subject. `None`: it is damaged, or names no user.
     #[must_use]
     pub fn of(der: &[u8]) -> Option<Self> {
         let mut certificate = Der(Der(der).within(SEQUENCE)?);
@@ -117,7 +117,7 @@ impl Subject {
     }
 }
 
-/// What is left of a piece of DER.
+/// A cursor over DER input.
 struct Der<'a>(&'a [u8]);
 
 impl<'a> Der<'a> {
@@ -155,7 +155,7 @@ impl<'a> Der<'a> {
         };
         let part = |at: usize| rest.get(at..at + 2);
         let text = format!("{year}-{}-{}T{}:{}:{}Z", part(0)?, part(2)?, part(4)?, part(6)?, part(8)?);
-        // What is older than 1970 is as old as that.
+        // Times before 1970 are clamped.
         Some(parse_rfc3339(&text).unwrap_or(0) / 1000)
     }
 }

@@ -1,5 +1,5 @@
-//! Which sets of common secrets there are, which one is the current one, and until when what the others gave out counts.
-//! No clock and no disk: times are told, in milliseconds since the Unix epoch.
+//! Key epochs: the known sets of secrets, the current one, and when the others' credentials expire. No clock and no
+//! disk: callers pass times in milliseconds since the Unix epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const MAX_FOR_STRANGERS: usize = 8;
 pub struct Turn {
     /// The set that it leads to.
     pub epoch: EpochId,
-    /// When what all earlier sets gave out ends.
+    /// When the credentials of all earlier epochs expire.
     pub lapse_ms: u64,
 }
 
@@ -37,13 +37,13 @@ pub struct Epochs {
     turns: Vec<Turn>,
 }
 
-/// The form in which sets are kept and travel.
+/// The serialized form, for disk and network.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Document {
     founding: String,
     sets: Vec<ClusterSecrets>,
-    /// The rotations that were known of: until the core has read its own disk or heard from a peer these are all there is.
+    /// The known rotations; the only source until the core has loaded its state or synced with a peer.
     #[serde(default)]
     turns: Vec<(EpochId, u64)>,
 }
@@ -61,7 +61,7 @@ impl Epochs {
     pub fn to_bytes(&self) -> Vec<u8> {
         let sets = self.sets.values().map(|set| (**set).clone()).collect();
         let turns = self.turns.iter().map(|turn| (turn.epoch, turn.lapse_ms)).collect();
-        // Texts and numbers always have a JSON form.
+        // Strings and numbers always serialize to JSON.
         serde_json::to_vec(&Document { founding: self.founding.to_string(), sets, turns }).unwrap_or_default()
     }
 
@@ -91,7 +91,7 @@ impl Epochs {
         Self::read(bytes, from, |_| Ok(()))
     }
 
-    /// `unusable` says whether a set that cannot be used is an error.
+    /// `unusable` decides whether a set that cannot be used is an error.
     fn read(bytes: &[u8], from: &str, unusable: impl Fn(PkiError) -> Result<(), PkiError>) -> Result<Self, PkiError> {
         let malformed = |why: String| PkiError::Malformed { from: from.to_owned(), why };
         if bytes.len() > MAX_SETS_BYTES {
@@ -128,8 +128,8 @@ impl Epochs {
         Ok(Epochs { founding, sets, turns })
     }
 
-    /// Takes a set in. `false`: it is here already. Of more than [`MAX_EPOCHS`] sets one goes that no rotation names, or the
-    /// one of an early rotation.
+    /// Adds a set; `false` if already present. Beyond [`MAX_EPOCHS`], evicts a set that no rotation names, or that of
+    /// an early rotation.
     pub fn insert(&mut self, secrets: ClusterSecrets) -> bool {
         let id = secrets.epoch();
         if self.sets.contains_key(&id) {
@@ -149,7 +149,7 @@ impl Epochs {
         &self.turns
     }
 
-    /// Takes over what rotations there are, the earliest first.
+    /// Replaces the known rotations, earliest first.
     pub fn set_turns(&mut self, turns: Vec<Turn>) {
         self.turns = turns;
     }
@@ -167,8 +167,8 @@ impl Epochs {
         held.map_or(self.founding, |turn| turn.epoch)
     }
 
-    /// When what a set gave out ends: never (`u64::MAX`) unless a later rotation says so. `None`: no rotation led to
-    /// it, so it gave out nothing that counts. A rotation whose set is not here yet ends what is before it all the same.
+    /// When an epoch's credentials expire: never (`u64::MAX`) unless a later rotation sets a time, even one whose set
+    /// has not arrived. `None`: no rotation led to this epoch, so its credentials were never valid.
     #[must_use]
     pub fn lapse_ms(&self, id: &EpochId) -> Option<u64> {
         let last = self.turns.iter().rposition(|turn| turn.epoch == *id);
@@ -180,14 +180,13 @@ impl Epochs {
         Some(later.iter().map(|turn| turn.lapse_ms).min().unwrap_or(u64::MAX))
     }
 
-    /// Whether what a set gave out counts at a time.
+    /// Whether an epoch's credentials are valid at that time.
     #[must_use]
     pub fn counts(&self, id: &EpochId, now_ms: u64) -> bool {
         self.lapse_ms(id).is_some_and(|lapse_ms| now_ms < lapse_ms)
     }
 
-    /// The sets that are here and that a rotation or the founder made the cluster's, the current one first, then back in
-    /// time.
+    /// The held sets that were activated by a rotation or the founder, newest first.
     #[must_use]
     pub fn newest_first(&self) -> Vec<EpochId> {
         let mut ids: Vec<EpochId> = Vec::new();
@@ -199,14 +198,14 @@ impl Epochs {
         ids
     }
 
-    /// The sets whose authorities vouch for the next one each until the current one: the current one first.
+    /// The sets in the cross-signing chain, the current one first.
     #[must_use]
     pub(super) fn vouching(&self) -> Vec<&Arc<ClusterSecrets>> {
         self.newest_first().iter().take(usize::from(MAX_VOUCHING) + 1).filter_map(|id| self.sets.get(id)).collect()
     }
 
-    /// The certificates by which the cluster is known at a time, PEM: the current authority's, then those of earlier ones
-    /// whose credentials count still. A member that has not heard of a rotation shows one of those.
+    /// The CA bundle at a given time, as PEM: the current CA, then earlier ones that are still valid. A member that has
+    /// not seen a rotation presents one of those.
     #[must_use]
     pub fn authorities(&self, now_ms: u64) -> String {
         let (current, mut all) = (self.current(), String::new());
@@ -219,7 +218,7 @@ impl Epochs {
         all
     }
 
-    /// The next time at which something that counts now ends.
+    /// The next time at which a valid epoch expires.
     #[must_use]
     pub fn next_lapse_ms(&self, now_ms: u64) -> Option<u64> {
         let ends = self.sets.keys().filter_map(|id| self.lapse_ms(id));

@@ -12,7 +12,7 @@ use super::seal::{Seal, SealError, write_private};
 pub const EPOCHS_FILE: &str = "api-epochs.sealed";
 /// The file in which versions before this one kept the only set there was, in clear.
 pub const PLAIN_FILE: &str = "api-secrets.json";
-/// More than a sealed file is longer than its text.
+/// An upper bound on the overhead of sealing, in bytes.
 const SEALED_MORE: usize = 256;
 
 /// Reads the sets of a data directory; `None` when it has none yet. What an earlier version kept in clear is sealed, and the

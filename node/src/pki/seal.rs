@@ -1,6 +1,6 @@
-//! Sealing what is secret in a data directory, so that a copy of the directory tells nothing: each file is sealed by the
-//! directory's own key, and that key, in `seal.json`, by a key file that is kept elsewhere or by a passphrase. So either
-//! can be changed without writing the other files again. What is in the files does not live here.
+//! Encryption at rest, so that a copy of the data directory reveals no secrets. Each file is sealed with the
+//! directory's key. That key is in `seal.json`, sealed with an external key file or a passphrase, so either can change
+//! without rewriting the other files.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -18,23 +18,23 @@ use super::{hex, unhex};
 
 /// The file in the data directory that holds the directory's key, sealed.
 pub const SEAL_FILE: &str = "seal.json";
-/// What a sealed file begins with; no file that this program writes in clear does.
+/// The prefix of sealed files. No plaintext file of this program starts with it.
 const MAGIC: &[u8; 8] = b"skeinS1\n";
 const NONCE_BYTES: usize = 24;
 /// The name under which the directory's own key is sealed.
 const OWN_KEY: &str = "the directory's key";
-/// What the hash is for that names a key.
+/// The domain separator for key fingerprints.
 const NAME_PURPOSE: &[u8] = b"skein seal key 1\0";
 /// The largest file of this module, and the largest file with a passphrase, in bytes.
 const MAX_SEAL_BYTES: u64 = 4 << 10;
-/// What a passphrase costs to try: memory in KiB (64 MiB) and passes over it. Written down beside the salt.
+/// Argon2 costs: memory in KiB (64 MiB) and passes. Stored with the salt.
 const ARGON_KIB: u32 = 64 << 10;
 const ARGON_PASSES: u32 = 3;
-/// The most of both that is read from a file: one that somebody changed must not take all memory.
+/// Upper bounds for stored costs, so that a tampered file cannot exhaust memory.
 const MAX_ARGON_KIB: u32 = 1 << 20;
 const MAX_ARGON_PASSES: u32 = 64;
 
-/// What opens a data directory.
+/// The secret that unseals a data directory.
 #[derive(Clone)]
 pub enum Opener {
     /// A file with 32 random bytes, made if the directory is not sealed yet and it is not there.
@@ -87,12 +87,12 @@ pub enum SealError {
         dir: PathBuf,
         /// The key file.
         path: PathBuf,
-        /// What names its key.
+        /// The fingerprint of its key.
         found: String,
-        /// What names the directory's.
+        /// The expected fingerprint.
         wanted: String,
     },
-    /// The key file is no key.
+    /// The key file does not hold a key.
     #[error("{path} is no sealing key: a key has 32 bytes, it has {bytes}; put the key back there, or say where it is with --seal-key FILE", path = path.display())]
     NotAKey {
         /// The key file.
@@ -112,22 +112,22 @@ pub enum SealError {
         /// The data directory.
         dir: PathBuf,
     },
-    /// The passphrase is another one.
+    /// The passphrase is wrong.
     #[error("the passphrase is not the one that {dir} is sealed with; give the right one with --passphrase-file FILE or in SKEIN_PASSPHRASE", dir = dir.display())]
     WrongPassphrase {
         /// The data directory.
         dir: PathBuf,
     },
-    /// There is nothing in the passphrase.
+    /// The passphrase is empty.
     #[error("the passphrase is empty; write one of several words")]
     EmptyPassphrase,
-    /// The data directory has no place beside it.
+    /// The data directory has no sibling path for a key file.
     #[error("there is no place beside {dir} for its sealing key; say where it is to be with --seal-key FILE", dir = dir.display())]
     NoPlace {
         /// The data directory.
         dir: PathBuf,
     },
-    /// A file does not hold what it should.
+    /// A file is corrupt.
     #[error("{path} is damaged: {why}; restore it from a backup, or start with another --data-dir and join again", path = path.display())]
     Damaged {
         /// Which.
@@ -135,7 +135,7 @@ pub enum SealError {
         /// What is wrong.
         why: String,
     },
-    /// There is nothing to change.
+    /// The directory is not sealed yet.
     #[error("{dir} is not sealed yet; start its daemon once, or say with --data-dir which directory is meant", dir = dir.display())]
     NotSealed {
         /// The data directory.
@@ -157,11 +157,11 @@ impl std::fmt::Debug for Seal {
     }
 }
 
-/// What `seal.json` says.
+/// The contents of `seal.json`.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Document {
-    /// What opens it.
+    /// The unsealing method.
     by: By,
     /// The directory's key, sealed by that, in hexadecimal.
     sealed: String,
@@ -170,14 +170,14 @@ struct Document {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 enum By {
-    /// A key file: what names its key.
+    /// A key file, with its fingerprint.
     KeyFile(String),
     /// A passphrase, by Argon2id.
     Passphrase { salt: String, kib: u32, passes: u32 },
 }
 
 impl Opener {
-    /// The key file that is taken when nothing is said: beside the directory, so that no copy of the directory has it.
+    /// The default key file: beside the directory, so that no copy of the directory has it.
     ///
     /// # Errors
     /// When the directory has no name.
@@ -231,8 +231,8 @@ impl Seal {
         }
     }
 
-    /// Changes what opens a data directory. The files in it stay as they are: who has an earlier copy of `seal.json` and
-    /// what opened it can open them still.
+    /// Changes the key file or passphrase. Files are not re-encrypted: an old copy of `seal.json` with its old secret
+    /// still opens them.
     ///
     /// # Errors
     /// When the old does not open it; then all stays as it was. When the new key file cannot be made.
@@ -242,20 +242,20 @@ impl Seal {
         Document::make(dir, new, &seal)?.store(dir)
     }
 
-    /// The sealed form of a file's text. Its name in the directory is sealed with it: no file can take another's place.
+    /// Seals a file's contents. Its name is authenticated too, so files cannot be swapped.
     ///
     /// # Errors
     /// When the operating system gives no randomness.
     pub fn seal(&self, name: &str, text: &[u8]) -> Result<Vec<u8>, SealError> {
         let nonce: [u8; NONCE_BYTES] = random()?;
         let payload = Payload { msg: text, aad: name.as_bytes() };
-        // It fails only for texts of many gigabytes.
+        // It fails only for inputs of many gigabytes.
         let sealed = cipher(&self.0).encrypt(XNonce::from_slice(&nonce), payload);
         let sealed = sealed.map_err(|_| SealError::Damaged { path: name.into(), why: "it is too long".to_owned() })?;
         Ok([&MAGIC[..], &nonce, &sealed].concat())
     }
 
-    /// The text of a sealed file. `None`: it is not as this directory's key sealed it under that name.
+    /// Unseals a file. `None`: it was not sealed with this key and name, or was modified.
     #[must_use]
     pub fn unseal(&self, name: &str, bytes: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let (nonce, sealed) = bytes.strip_prefix(MAGIC)?.split_at_checked(NONCE_BYTES)?;
@@ -270,7 +270,7 @@ pub fn is_sealed(bytes: &[u8]) -> bool {
     bytes.starts_with(MAGIC)
 }
 
-/// Writes a file whole or not at all, for its owner alone: beside it, synced, renamed, and the directory synced.
+/// Writes an owner-only file atomically: temporary file, fsync, rename, directory fsync.
 ///
 /// # Errors
 /// When the disk refuses; the file is then what it was.
@@ -363,7 +363,7 @@ fn random<const N: usize>() -> Result<[u8; N], SealError> {
     Ok(bytes)
 }
 
-/// What names a key without telling it.
+/// A key's fingerprint.
 fn named(key: &[u8; 32]) -> String {
     let mut hash = Sha256::new();
     hash.update(NAME_PURPOSE);
@@ -371,7 +371,7 @@ fn named(key: &[u8; 32]) -> String {
     hex(hash.finalize().get(..8).unwrap_or_default())
 }
 
-/// The key that follows from a passphrase; `None` when the costs cannot be.
+/// Derives a key from a passphrase; `None` if the costs are invalid.
 fn stretched(text: &str, salt: &[u8; 32], kib: u32, passes: u32) -> Option<Zeroizing<[u8; 32]>> {
     if kib > MAX_ARGON_KIB || passes > MAX_ARGON_PASSES {
         return None;

@@ -1,6 +1,5 @@
-//! What this node shows to clients and what it believes of them: the server's certificate with the word of earlier
-//! authorities for the current one, and which set's authority or key stands behind what a client shows. It changes while
-//! the daemon runs, when a rotation is heard of. Which sets count is decided in `epochs`.
+//! The API server's TLS identity and client verification: its certificate with the cross-signed CA chain, and the epoch
+//! that issued a client's credential. Updated at runtime on rotation. `epochs` decides which epochs are valid.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,37 +20,37 @@ use super::{ClusterSecrets, FIRST_YEAR, LAST_YEAR, PkiError, certificate, name};
 
 /// The most names and addresses in one server certificate; further ones are not added.
 pub const MAX_SUBJECT_NAMES: usize = 64;
-/// What pods call the API, whatever their search lists complete.
+/// The API's in-cluster DNS names, in every form that a search list completes.
 const API_NAMES: [&str; 4] =
     ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local"];
 /// A server certificate is valid to the end of the year after next; it is made again at each start and each renewal.
 const SERVER_YEARS: i32 = 3;
 
-/// The certificate that this node shows, made again when a client arrives at an address that it does not name yet, and
-/// what it verifies clients by.
+/// This node's server certificate and client verifiers. The certificate is reissued when a client connects to an
+/// address that it lacks.
 ///
 /// A laptop changes its address while the daemon runs; a certificate made at start would then be refused.
 pub struct ServerIdentity {
     known: RwLock<Arc<Known>>,
     shown: Mutex<Shown>,
-    /// Says that what counts may have changed, with the generation.
+    /// Publishes the generation whenever credential validity may have changed.
     changed: watch::Sender<u64>,
 }
 
-/// All that follows from the sets and rotations that this node knows of.
+/// The state derived from the known sets and rotations.
 struct Known {
     epochs: Epochs,
     /// The current one first.
     by_age: Vec<Arc<Held>>,
-    /// What stands behind the server's certificate: earlier authorities' words, one for the next, the latest first.
+    /// The cross-signed CA certificates behind the server's, newest first.
     chain: Vec<CertificateDer<'static>>,
-    /// Verifies by all authorities; which one it was, and whether it counts, is asked for each request.
+    /// Accepts any of the CAs; the issuing epoch's validity is checked per request.
     verifier: Arc<dyn ClientCertVerifier>,
     /// Rises with each change.
     generation: u64,
 }
 
-/// A set with what is made of it.
+/// A set and the state derived from it.
 struct Held {
     id: EpochId,
     secrets: Arc<ClusterSecrets>,
@@ -115,7 +114,7 @@ impl ServerIdentity {
         Ok(())
     }
 
-    /// Makes the certificate again, with a later end.
+    /// Reissues the certificate with a later expiry.
     ///
     /// # Errors
     /// When it could not be signed; the old one stays in use.
@@ -125,7 +124,7 @@ impl ServerIdentity {
         Ok(())
     }
 
-    /// Changes what is known of sets and rotations, and shows a certificate of the current authority from now on.
+    /// Updates the known sets and rotations, and switches to a certificate from the current CA.
     ///
     /// # Errors
     /// When a set cannot be used; then all stays as it was.
@@ -143,7 +142,7 @@ impl ServerIdentity {
         Ok(())
     }
 
-    /// Whether a change could be made: for whoever writes it down first.
+    /// A dry run of a change, for callers that persist it first.
     ///
     /// # Errors
     /// As [`ServerIdentity::change`], which would end with it.
@@ -158,13 +157,13 @@ impl ServerIdentity {
         certify(&Known::of(epochs, before.generation + 1)?, &names, &addresses).map(drop)
     }
 
-    /// Tells of each change of sets and rotations.
+    /// Subscribes to changes of sets and rotations.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// Takes over what rotations there are, the earliest first.
+    /// Replaces the known rotations, earliest first.
     ///
     /// # Errors
     /// As [`ServerIdentity::change`].
@@ -178,7 +177,7 @@ impl ServerIdentity {
         self.known().epochs.clone()
     }
 
-    /// Rises whenever sets or rotations change: what was made of them before is to be made again.
+    /// Increases whenever sets or rotations change, invalidating derived state.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.known().generation
@@ -198,13 +197,13 @@ impl ServerIdentity {
         known.current().secrets.clone()
     }
 
-    /// The certificates by which the cluster is known at a time, PEM, the current authority's first.
+    /// The CA bundle at a time, PEM, the current authority's first.
     #[must_use]
     pub fn authorities(&self, now_ms: u64) -> String {
         self.known().epochs.authorities(now_ms)
     }
 
-    /// Of which set a token is the administrator's, if that set counts. Which it is may show in the time that it takes.
+    /// The epoch of an administrator's token, if that epoch is valid. Timing may reveal which epoch matched.
     #[must_use]
     pub fn admin_of(&self, token: &[u8], now_ms: u64) -> Option<EpochId> {
         let known = self.known();
@@ -212,10 +211,9 @@ impl ServerIdentity {
         known.by_age.iter().find(is_admin).map(|held| held.id)
     }
 
-    /// Reads a token that a set signed which counts, and says which.
+    /// Verifies a token against the valid epochs. Returns its claims and epoch.
     ///
-    /// # Errors
-    /// When it is another text, or it or its set has ended.
+    /// # Errors When the token is invalid, or it or its epoch has expired.
     pub fn verify_token(&self, token: &str, now_ms: u64) -> Result<(Claims, EpochId), TokenError> {
         let known = self.known();
         for held in &known.by_age {
@@ -235,25 +233,25 @@ impl ServerIdentity {
         self.known().by_age.iter().find(by).map(|held| held.id)
     }
 
-    /// Whether what a set gave out counts at a time.
+    /// Whether an epoch's credentials are valid at that time.
     #[must_use]
     pub fn counts(&self, epoch: &EpochId, now_ms: u64) -> bool {
         self.known().epochs.counts(epoch, now_ms)
     }
 
-    /// When what a set gave out ends, as far as is known now; `None`: it counts no more, or never did.
+    /// When an epoch's credentials expire, as far as is known. `None`: they are no longer valid, or never were.
     #[must_use]
     pub fn lapse_ms(&self, epoch: &EpochId) -> Option<u64> {
         self.known().epochs.lapse_ms(epoch)
     }
 
-    /// How TLS is spoken from now on. Connections that are open go on as they began.
+    /// The TLS configuration for new connections. Open ones are unaffected.
     ///
     /// # Errors
     /// When the TLS library refuses.
     pub fn tls(self: &Arc<Self>) -> Result<rustls::ServerConfig, rustls::Error> {
         let builder = rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-        // A certificate of the cluster's authority says who a client is; who shows none must bring a token.
+        // A certificate from the cluster's CA authenticates a client; without one it needs a token.
         let verifier = self.known().verifier.clone();
         let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(self.clone());
         // HTTP/1.1 is what upgrades (exec, port-forward) need; all else may share one connection.
@@ -296,7 +294,7 @@ impl Known {
         Ok(Known { epochs, by_age, chain, verifier, generation })
     }
 
-    /// The set that is the cluster's now.
+    /// The current set.
     #[expect(clippy::indexing_slicing, reason = "the founding set is always among them")]
     fn current(&self) -> &Held {
         &self.by_age[0]

@@ -1,9 +1,8 @@
-//! Signed tokens: who somebody is, until when, and what ends the token sooner. They have the shape of a JSON Web Token
-//! (RFC 7519, signed as RFC 8037 says), so that clients that look into theirs find what they expect.
+//! Signed bearer tokens with a subject, an expiry and bound objects. They are JSON Web Tokens (RFC 7519, signed per RFC
+//! 8037), so clients that inspect them find the usual claims.
 //!
-//! The key follows from that of the authority, which all members share: every peer makes them and every peer verifies
-//! them, whoever else it can reach. A rotation brings another key. Nothing is stored, so there is no list of them. Whether an account or a user that a
-//! token speaks of is still there is asked by the API.
+//! The key derives from the shared CA key, so every peer can issue and verify tokens, even in a partition. A rotation
+//! changes it. Tokens are not stored and cannot be listed. The API checks that the account or user still exists.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
@@ -13,44 +12,44 @@ use skein_gossip::{Keypair, Signature};
 
 use super::ClusterSecrets;
 
-/// Who makes tokens, and for whom when nothing is said: this API, by the name that pods know it by.
+/// The issuer and default audience: the API's in-cluster URL.
 pub const API_AUDIENCE: &str = "https://kubernetes.default.svc.cluster.local";
-/// The longest that a token is valid, in seconds: a year. Whoever asks for longer gets this.
+/// A token's maximum lifetime in seconds: a year. Longer requests are capped.
 pub const MAX_TTL_S: u64 = 365 * 24 * 3600;
 /// The longest token that is read, in bytes.
 const MAX_TOKEN_BYTES: usize = 8 << 10;
-/// What a key is made for: others may be made from the same secret.
+/// The domain separator; other keys may derive from the same secret.
 const PURPOSE: &[u8] = b"skein api tokens 1\0";
 
 /// Signs and verifies tokens.
 pub struct TokenKey(Keypair);
 
-/// What a token says. Times are in seconds since the Unix epoch.
+/// A token's claims. Times are in seconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims {
-    /// Who made it.
+    /// The issuer.
     pub iss: String,
-    /// Who it is of: a user's name.
+    /// The subject: a user name.
     pub sub: String,
-    /// Whom it may be shown to.
+    /// The audiences.
     pub aud: Vec<String>,
-    /// When it ends.
+    /// The expiry.
     pub exp: u64,
-    /// When it was made.
+    /// The issue time.
     pub iat: u64,
-    /// Since when it is valid. Not looked at: the clocks of peers differ, and nothing is lost by a token that is early.
+    /// The start of validity. Not checked: peers' clocks differ, and an early token does no harm.
     pub nbf: u64,
-    /// What tells it from others.
+    /// The token's unique id.
     pub jti: String,
     /// The user's groups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// The account that it is of, if it is one's.
+    /// Set for service account tokens.
     #[serde(rename = "kubernetes.io", default, skip_serializing_if = "Option::is_none")]
     pub account: Option<AccountClaims>,
 }
 
-/// What the token of an account ends with.
+/// The objects that a service account token is bound to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountClaims {
     /// The namespace of all of it.
@@ -65,7 +64,7 @@ pub struct AccountClaims {
     pub secret: Option<Life>,
 }
 
-/// One life of an object.
+/// One incarnation of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Life {
     /// Its name.
@@ -74,13 +73,13 @@ pub struct Life {
     pub uid: String,
 }
 
-/// Why a text is no token that counts.
+/// Why a token is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// It is no token, or somebody else signed it.
+    /// It is malformed or signed by another key.
     #[error("the token is not one of this cluster's")]
     Foreign,
-    /// It has ended.
+    /// It has expired.
     #[error("the token has expired")]
     Expired,
     /// It was signed before a rotation of the cluster's keys whose grace is over.
@@ -131,10 +130,9 @@ impl TokenKey {
         Ok(format!("{signed}.{}", BASE64.encode([r, s].concat())))
     }
 
-    /// Reads a token of this cluster that has not ended.
+    /// Verifies a token's signature and expiry.
     ///
-    /// # Errors
-    /// When it is another text, or has ended.
+    /// # Errors When it is invalid or expired.
     pub fn verify(&self, token: &str, now_s: u64) -> Result<Claims, TokenError> {
         if token.len() > MAX_TOKEN_BYTES {
             return Err(TokenError::Foreign);
@@ -149,7 +147,7 @@ impl TokenKey {
         let signature: [u8; 64] = BASE64.decode(signature).ok()?.try_into().ok()?;
         let (r, s) = signature.split_at(32);
         let signature = Signature(r.try_into().ok()?, s.try_into().ok()?);
-        // The key decides how it is verified, never what the token says of itself.
+        // The key determines the algorithm; the token's header never does.
         if BASE64.decode(header).ok()? != self.header().as_bytes()
             || !signature.is_by(&self.0.node_id(), signed.as_bytes())
         {
@@ -214,7 +212,7 @@ mod tests {
             let at = at % bytes.len();
             bytes[at] = bytes[at].wrapping_add(by);
             if let Ok(text) = String::from_utf8(bytes) {
-                // The last letter of a part has bits that say nothing; those that say something are all signed.
+                // A part's last character has unused bits; all significant bits are signed.
                 let read = key().verify(&text, NOW);
                 prop_assert!(read.is_err() || read.unwrap().sub == "alice");
             }

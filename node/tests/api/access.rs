@@ -1,4 +1,4 @@
-//! Who may do what: what somebody who is not the administrator is answered, and what they cannot give themselves.
+//! Authorization of non-administrators, and the permissions they cannot grant themselves.
 
 use serde_json::{Value, json};
 use skein_node::pki::client::issue;

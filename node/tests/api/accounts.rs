@@ -1,4 +1,4 @@
-//! Tokens of accounts: who gets one, whose it is, and what it ends with.
+//! Service account tokens: issuing, review and invalidation.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Server-side apply over HTTP: what is written, who is told to own it, and what is refused.
+//! Server-side apply over HTTP: writes, field ownership and rejections.
 
 use serde_json::{Value, json};
 use skein_core::request::WriteOp;

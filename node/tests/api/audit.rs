@@ -1,4 +1,4 @@
-//! What the audit log says of those who would rather not be in it.
+//! Attempts to evade the audit log.
 
 use std::time::Duration;
 

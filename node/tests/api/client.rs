@@ -264,7 +264,7 @@ impl Lines {
         Lines { body: response.into_body(), buffer: Vec::new() }
     }
 
-    /// Waits for the end of the stream, whatever it says until then; how long that took.
+    /// Drains the stream to its end and returns how long that took.
     pub async fn ended(&mut self) -> Duration {
         let start = std::time::Instant::now();
         let end = async { while let Some(Ok(_)) = self.body.frame().await {} };

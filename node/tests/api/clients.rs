@@ -1,4 +1,4 @@
-//! Who is let in as a client, and under which names nobody is.
+//! Client enrollment, and the user names that it rejects.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use skein_node::api::shell::Shell;
 
 use crate::client::World;
 
-/// What a member has behind its door.
+/// A member's API state, as admission uses it.
 fn shell(world: &World) -> Arc<Shell> {
     let (fake, metrics, identity) = (world.fake.clone(), world.metrics.clone(), world.identity.clone());
     Arc::new(Shell::new(fake, metrics, identity, "home".to_owned(), Box::new(|| "https://127.0.0.1:7443".to_owned())))

@@ -1,4 +1,4 @@
-//! Deletions: what they answer, and how long what runs has.
+//! Deletions: responses and grace periods.
 
 use serde_json::json;
 use skein_core::request::WriteOp;

@@ -1,4 +1,4 @@
-//! What nobody can give themselves or others through roles that are made of others, by whatever verb they write.
+//! Privilege escalation through aggregated roles is prevented for every write verb.
 
 use serde_json::{Value, json};
 
@@ -110,7 +110,7 @@ async fn what_a_role_is_made_of_is_said_by_those_alone_who_hold_everything() {
     ] {
         assert_eq!(merged(&world, "made-of", &patch).await.status.as_u16(), 403, "{patch}");
     }
-    // Who holds everything, or may escalate, says what they like.
+    // A user with all permissions, or with `escalate`, may write any rule.
     let may = json!({"rules": [{"verbs": ["escalate"], "apiGroups": ["*"], "resources": ["clusterroles"]}]});
     world.fake.put(ROLE, "", "escalator", &may);
     world.bind("alice", "escalator", "");

@@ -1,4 +1,4 @@
-//! Events that clients tell: taken in both groups, shown by their own names, and bounded in number and age.
+//! Events from clients: accepted in both groups, shown by their own names, and bounded in number and age.
 
 use serde_json::{Value, json};
 use skein_crdt_state::Kind;

@@ -46,7 +46,7 @@ pub struct Fake {
     inner: Arc<Mutex<Inner>>,
     changes: broadcast::Sender<Arc<Vec<ProjectedChange>>>,
     layout: Layout,
-    /// What runs in pods, wherever they are said to be.
+    /// Serves the sessions of all pods, on any node.
     sessions: Arc<SessionServer>,
     /// Held by a test, writes are done and not answered.
     pub answering: tokio::sync::RwLock<()>,
@@ -70,13 +70,13 @@ struct Inner {
     contested: BTreeSet<ApiRef>,
     lives: BTreeMap<NameKey, u32>,
     clock: u64,
-    /// What each change says of who asked for it.
+    /// Each change's message, which names its requester.
     messages: BTreeMap<WriteId, Arc<str>>,
-    /// What the change says that is being made.
+    /// The message of the change in progress.
     message: Arc<str>,
     /// All writes, for tests that look at them.
     writes: Vec<WriteRequest>,
-    /// Whether a peer's deletion and its next life arrive before the next edit is answered.
+    /// Whether a peer's deletion and its next incarnation arrive before the next edit is answered.
     next_incarnation_comes: bool,
 }
 
@@ -164,7 +164,7 @@ impl Fake {
         inner.held_back.insert(object.clone(), now);
     }
 
-    /// Different values of an object were set concurrently. Whoever asked before is told of a change.
+    /// Marks an object as having conflicting values, and notifies subscribers.
     pub fn contest(&self, object: &ApiRef) {
         self.inner.lock().unwrap().contested.insert(object.clone());
     }

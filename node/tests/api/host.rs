@@ -1,4 +1,4 @@
-//! What runs in the pods of the node in memory: commands of this machine, and its ports.
+//! The fake node's pod sessions, backed by this machine's commands and ports.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,9 +17,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::process::Command;
 use tokio_util::io::ReaderStream;
 
-/// A container that its pod says to run and that is gone.
+/// A container that its pod reports as running, but that is gone.
 pub const GONE: &str = "gone";
-/// Below this one are ports where somebody listens who takes no byte and says none.
+/// Ports below this accept connections but never read or write.
 pub const DEAF_BELOW: u16 = 10;
 
 /// How many connections to each deaf port have ended.

@@ -57,7 +57,7 @@ impl Kubectl {
     async fn run(&self, line: &[&str], input: &str) -> Said {
         let mut child = self.command(line).spawn().unwrap();
         let (mut stdin, input) = (child.stdin.take().unwrap(), input.to_owned());
-        // Beside the reading: what kubectl is sent may come back before it has taken all. One that fails takes nothing.
+        // Write concurrently: kubectl may echo input before it has read all of it, or fail without reading.
         tokio::spawn(async move { stdin.write_all(input.as_bytes()).await });
         let limit = std::time::Duration::from_secs(PATIENCE_S);
         let ended = tokio::time::timeout(limit, child.wait_with_output()).await;
@@ -66,7 +66,7 @@ impl Kubectl {
         Said { code: ended.status.code().unwrap_or(-1), out: text(ended.stdout), error: text(ended.stderr) }
     }
 
-    /// Runs a command that must succeed, and returns what it says.
+    /// Runs a command that must succeed, and returns its output.
     async fn says(&self, line: &str) -> String {
         self.says_with(line, "").await
     }

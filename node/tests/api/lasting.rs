@@ -1,4 +1,4 @@
-//! Answers that go on, and connections that stay open, end with what their client showed.
+//! Streaming responses and open connections end when their credential becomes invalid.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Who opens connections without saying who they are, from addresses of their own on loopback.
+//! Connection limits, tested with unauthenticated clients on distinct loopback addresses.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

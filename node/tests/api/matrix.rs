@@ -1,5 +1,5 @@
-//! Every verb on every kind that is served, by users with different roles: what reviews say that they may do is what they are
-//! answered.
+//! Every verb on every kind that is served, by users with different roles: access reviews agree with the actual
+//! responses.
 
 use serde_json::{Value, json};
 use skein_kube::authorize::{Action, Rule};

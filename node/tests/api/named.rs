@@ -1,5 +1,4 @@
-//! Rights to objects by their names (`resourceNames`), and what a request selects: whether it is allowed is decided on the
-//! selector that is then carried out.
+//! `resourceNames` and field selectors: a request is authorized on the same selector that is then executed.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Pods of workloads: what may be changed of one, and what becomes of one that waits; and what clients are warned of that write pods.
+//! Pods of workloads: allowed changes, pending pods, and warnings for clients that write pods.
 
 use serde_json::{Value, json};
 use skein_core::request::WriteOp;

@@ -1,5 +1,5 @@
-//! What clients get wrong, case by case: each is refused with the code, the reason and the causes that a Kubernetes API server
-//! gives, and nothing is written. The cases are in tests/fixtures, where the tests against real daemons take them from, too.
+//! Invalid requests, case by case: each is refused with the code, the reason and the causes that a Kubernetes API server gives,
+//! and nothing is written. The cases are in tests/fixtures, where the tests against real daemons take them from, too.
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};

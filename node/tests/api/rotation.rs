@@ -1,4 +1,4 @@
-//! What counts after the cluster's keys were rotated: on new connections and on those that were open before.
+//! Credential validity after the cluster's keys were rotated: on new connections and on those that were open before.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

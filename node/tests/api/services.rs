@@ -1,4 +1,4 @@
-//! Services: the addresses that they are given, the one that leads to the API, and where Services lead.
+//! Services: address allocation, the API's Service, and endpoints.
 
 use std::time::Duration;
 
@@ -97,7 +97,7 @@ async fn a_name_for_the_lan_is_one_services_alone_and_no_nodes() {
     refused(&create("other", "shop").await, 422, "another Service has this name");
     refused(&create("other", "goose").await, 422, "a node of this cluster is called so");
     refused(&create("other", "shop.local").await, 422, "a lowercase RFC 1123 label");
-    // Who has it changes what else there is to change, and who came to it apart does too.
+    // The name's owner can still be updated, and so can a Service that requested it concurrently.
     let metadata = json!({"annotations": {"skein.dev/lan-name": "shop"}});
     let spec = json!({"type": "LoadBalancer", "ports": [{"port": 81, "protocol": "TCP"}]});
     world.fake.put("Service", "default", "apart", &json!({"metadata": metadata, "spec": spec}));

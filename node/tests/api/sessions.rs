@@ -1,4 +1,4 @@
-//! Sessions with pods in every dialect that clients speak, with pods of this node and of another one.
+//! Sessions with pods in every client protocol, with pods of this node and of another one.
 
 use std::time::{Duration, Instant};
 
@@ -69,7 +69,7 @@ pub async fn dial_as(world: &World, token: &str, path: &str, protocols: &str) ->
     Ok(socket)
 }
 
-/// What a session over channels said until its end: stdout, stderr and the status.
+/// A channel session's output until its end: stdout, stderr and the status.
 pub async fn hear(socket: &mut Socket) -> (Vec<u8>, Vec<u8>, Value) {
     let (mut out, mut errors, mut status) = (Vec::new(), Vec::new(), Value::Null);
     loop {
@@ -340,7 +340,7 @@ impl Spdy {
         self.encoder.encode(&Frame::Data { stream, bytes: Bytes::from_static(bytes), fin })
     }
 
-    /// The streams of one forwarded connection, and all that is said on it.
+    /// The streams of one forwarded connection, and all data on it.
     fn connection(&mut self, first: u32, port: u16, says: &'static [u8]) -> Vec<u8> {
         let mut all = self.halves(first, port);
         all.extend(self.data(first + 2, says, true));

@@ -1,4 +1,4 @@
-//! Who is let in, what is too much, and skein's own verbs.
+//! Authentication, request limits and the admin endpoints.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Writes of `/status`: what controllers say of an object is kept, and nothing else of what they send.
+//! Writes of `/status`: only the status is stored, and the rest of the body is ignored.
 
 use serde_json::{Value, json};
 
@@ -32,7 +32,7 @@ async fn a_balancer_says_where_a_service_is_and_changes_nothing_else_of_it() {
     assert!(now["metadata"].get("labels").is_none());
     let late = world.request("PUT", &status).json(&seen).send().await;
     assert_eq!(late.status.as_u16(), 409, "somebody wrote since it was read: {}", late.text);
-    // Whoever changes the rest says nothing of the status.
+    // A write to the main resource does not change the status.
     let port = json!({"spec": {"ports": [{"port": 82}]}, "status": at("10.0.0.9")});
     world.request("PATCH", &service).patch("merge-patch+json", &port).send().await;
     assert_eq!(world.request("GET", &service).send().await.json()["status"], at("10.0.0.1"));

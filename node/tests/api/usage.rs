@@ -1,4 +1,4 @@
-//! What nodes and pods use, as `kubectl top` asks for it.
+//! Resource usage of nodes and pods, as `kubectl top` asks for it.
 
 use serde_json::json;
 use skein_gossip::NodeId;

@@ -1,4 +1,4 @@
-//! Create, read, change, scale, delete: what a client sends, what it is told, and what is written.
+//! Create, read, change, scale, delete: requests, responses and the resulting writes.
 
 use serde_json::{Value, json};
 use skein_core::request::{Durability, WriteOp};

@@ -1,4 +1,4 @@
-//! Watches: what is there, what comes, where a client resumes, and when it has to list again.
+//! Watches: initial events, changes, resuming and relisting.
 
 use serde_json::{Value, json};
 

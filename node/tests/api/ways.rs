@@ -1,4 +1,4 @@
-//! Where the way from a pod to another one, or to a name, ends.
+//! Diagnosis of the network path from a pod to another pod or a name.
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,4 @@
-//! A Docker engine of a test's own, in a network namespace of its own that leads nowhere. Both go with the value, also
-//! when the test fails.
+//! A per-test Docker engine in an isolated network namespace. Both are removed on drop, even if the test fails.
 #![allow(unreachable_pub)]
 
 use std::fs::{self, File};

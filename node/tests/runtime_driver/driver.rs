@@ -14,7 +14,7 @@ use skein_core::runtime::{
 use skein_node::runtime::{LogOptions, RuntimeConfig, RuntimeHandle, start};
 use tokio::sync::mpsc;
 
-/// A runtime on a data directory, and what it says.
+/// A runtime on a data directory, and its events.
 pub struct Runtime {
     data_dir: PathBuf,
     pub handle: RuntimeHandle,
@@ -40,7 +40,7 @@ impl Drop for Runtime {
 }
 
 impl Runtime {
-    /// Starts the runtime and waits for its first word on capacity.
+    /// Starts the runtime and waits for its first capacity report.
     pub async fn start(config: RuntimeConfig) -> Runtime {
         let (sender, events) = mpsc::channel(100);
         let data_dir = config.data_dir.clone();
@@ -49,7 +49,7 @@ impl Runtime {
         runtime
     }
 
-    /// The next word on capacity.
+    /// The next capacity report.
     pub async fn capacity(&mut self) -> Capacity {
         match self.event(|event| matches!(event, RuntimeEvent::Capacity(_))).await {
             RuntimeEvent::Capacity(capacity) => capacity,

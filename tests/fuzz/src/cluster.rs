@@ -1,4 +1,4 @@
-//! A small cluster in one process: valid frames, words and records to begin with, and nodes to give hostile ones to.
+//! A small in-process cluster: valid frames, signed messages and records as seeds, and nodes to feed mutated ones to.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};

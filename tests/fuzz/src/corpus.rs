@@ -1,4 +1,4 @@
-//! Inputs that are kept: in memory while a target runs, and as files between runs.
+//! The corpus: in memory while a target runs, and as files between runs.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};

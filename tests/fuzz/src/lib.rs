@@ -1,8 +1,8 @@
-//! Hostile bytes: inputs that are mutated from valid ones, for every decoder and parser that meets bytes from outside.
+//! A mutation fuzzer for every decoder and parser of external input.
 //!
-//! What must hold of each is that it returns: no panic, no endless work. It runs in one process on a stable compiler. Instead of
-//! the branches of the code it follows the answers: an input whose answer is of a kind that was not seen before is kept and
-//! mutated further. What is right of the answers is the unit and property tests' matter.
+//! Each target must return without panicking or hanging. The fuzzer runs in one process on stable Rust. It is guided by
+//! outcomes instead of coverage: an input with a new kind of outcome is kept and mutated further. Unit and property
+//! tests check correctness.
 
 pub mod cluster;
 pub mod corpus;

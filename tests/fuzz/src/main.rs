@@ -1,4 +1,4 @@
-//! `fuzz`: gives hostile bytes to every decoder and parser that meets bytes from outside, and says how many and what came of it.
+//! `fuzz`: fuzzes every decoder and parser of external input, and prints counts and results.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

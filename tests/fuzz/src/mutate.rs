@@ -1,4 +1,4 @@
-//! How an input becomes another one: bits, bytes, numbers and pieces are changed, and pieces of other inputs come in.
+//! Mutations: changes to bits, bytes, numbers and ranges, and splices from other inputs.
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;

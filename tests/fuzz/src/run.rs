@@ -1,4 +1,4 @@
-//! One target's run: executions, what was new, and what broke.
+//! One target's run: executions, new outcomes and failures.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,4 +1,4 @@
-//! What hostile bytes are given to, each by a name.
+//! The fuzz targets, by name.
 
 mod joining;
 mod kube;
@@ -15,7 +15,7 @@ pub trait Target {
     /// Valid inputs to begin with.
     fn seeds(&self) -> Vec<Vec<u8>>;
 
-    /// Gives it an input. The answer says what became of it, so that inputs of other kinds are told apart.
+    /// Runs one input. The result describes the outcome, which is used to classify inputs.
     fn execute(&mut self, input: &[u8]) -> String;
 
     /// Forgets what earlier inputs have left behind.

@@ -1,5 +1,5 @@
-//! `judge`: makes histories of clusters under faults, and decides about them. The verbs and their flags are here; what they do
-//! lives in `skein_tests::history`.
+//! `judge`: records histories of clusters under faults, and checks them. The verbs and their flags are here; what they
+//! do lives in `skein_tests::history`.
 
 use std::io::Write as _;
 use std::ops::Range;
@@ -126,6 +126,6 @@ fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
 }
 
 fn print(text: &str) {
-    // Nobody reads it any more; the exit code says the rest.
+    // Stdout may be closed; the exit code still gives the result.
     let _ = std::io::stdout().write_all(text.as_bytes());
 }

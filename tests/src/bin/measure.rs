@@ -1,5 +1,5 @@
-//! `measure`: what skein costs and how soon it acts, beside what people would pick instead. The verbs and their flags are here;
-//! what they do lives in `skein_tests::measure`.
+//! `measure`: benchmarks skein's cost and latency against alternatives. The verbs and their flags are here; what they
+//! do lives in `skein_tests::measure`.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -129,6 +129,6 @@ fn write(path: &Path, text: &str) -> Outcome<()> {
 }
 
 fn print(text: &str) {
-    // Nobody reads it any more; the exit code says the rest.
+    // Stdout may be closed; the exit code still gives the result.
     let _ = std::io::stdout().write_all(text.as_bytes());
 }

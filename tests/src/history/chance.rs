@@ -1,4 +1,4 @@
-//! Numbers drawn from a seed: the same ones for the same seed, on every machine.
+//! A seeded random number generator, deterministic across machines.
 
 /// A stream of numbers (`SplitMix64`).
 #[derive(Debug, Clone)]

@@ -1,5 +1,5 @@
-//! The clients of a history: at every peer one that works on ConfigMaps and one that works on Deployments. What they ask is
-//! drawn from the seed; each asks one thing after the other and never twice.
+//! The clients of a history: at every peer one that works on ConfigMaps and one that works on Deployments. Their
+//! operations are drawn from the seed, run sequentially and never retried.
 //!
 //! Every value is written once only, so that it tells who wrote it. Numbers of replicas cannot be: each peer has some of its
 //! own, and takes one that the object cannot have now. To set what is there already is no write, and would not count as a
@@ -213,7 +213,7 @@ fn understand(op: &mut Op, response: &Response) {
     op.answer = match response.status {
         200..300 if response.header("warning").is_some() => Answer::Warned,
         200..300 => Answer::Ok,
-        // A peer that says 5xx does not promise that nothing was done.
+        // A peer that returns 5xx does not promise that nothing was done.
         500.. => Answer::Unknown,
         _ => Answer::Refused,
     };
@@ -222,7 +222,7 @@ fn understand(op: &mut Op, response: &Response) {
         return;
     }
     op.detail = response.header("warning").unwrap_or_default().to_owned();
-    // A deletion is answered with a status that names whose life ended.
+    // A deletion is answered with a status that names the deleted incarnation.
     let uid = body["metadata"]["uid"].as_str().or(body["details"]["uid"].as_str());
     op.uid = uid.unwrap_or_default().to_owned();
     if op.ask == Ask::Read {

@@ -21,7 +21,7 @@ pub enum Line {
     Fault(Fault),
     /// What one peer holds after all is healed and quiet.
     Final(Final),
-    /// How many containers of a workload run on a host then, as the host says.
+    /// How many containers of a workload run on a host then, as the host reports.
     Running(Running),
     /// The last line.
     Ended {
@@ -66,9 +66,9 @@ pub enum Answer {
     Ok,
     /// Done, with a Warning that fewer disks have it than was asked for.
     Warned,
-    /// Not done, and certainly so: the peer said why, or was never reached.
+    /// Definitely not applied: the peer rejected it or was never reached.
     Refused,
-    /// Nobody can tell: no answer in time, the connection broke, or the peer said that it does not know.
+    /// Indeterminate: a timeout, a broken connection, or the peer reported an unknown outcome.
     Unknown,
 }
 
@@ -92,14 +92,14 @@ pub struct Op {
     /// What was to be written, or was read.
     #[serde(default, skip_serializing_if = "Fields::is_empty")]
     pub fields: Fields,
-    /// The uid of the object's life that the answer was about; empty when the answer names none.
+    /// The uid of the object's incarnation that the answer was about; empty when the answer names none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub uid: String,
     /// What became of it.
     pub answer: Answer,
     /// The HTTP status; 0 without one.
     pub code: u16,
-    /// The Warning, or what went wrong, in words.
+    /// The Warning or error message.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
 }
@@ -107,7 +107,7 @@ pub struct Op {
 /// What was broken.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
-    /// In words.
+    /// A description.
     pub what: String,
     /// The hosts that it happened to; the others only missed them.
     pub hosts: Vec<usize>,
@@ -129,7 +129,7 @@ pub struct Final {
     pub peer: usize,
     /// All objects that the judge's clients may write.
     pub objects: Objects,
-    /// What the peer says is the hash of everything that it holds.
+    /// The state hash that the peer reports.
     pub hash: String,
 }
 

@@ -1,4 +1,4 @@
-//! Writing a history down: a file of lines, a clock, and numbers for operations and values. Many threads write to it.
+//! The history recorder: a file of lines, a clock, and numbers for operations and values. Many threads write to it.
 
 use std::fs::File;
 use std::io::Write as _;

@@ -1,4 +1,4 @@
-//! Making a history: a cluster of its own, clients at every peer, the faults of a seed, and the end of all of it.
+//! Produces a history: a dedicated cluster, clients at every peer, a seed's faults, and teardown.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,5 +1,5 @@
-//! What breaks when, drawn from a seed: cuts, one-way cuts, lossy links, partitions, daemons killed, hosts switched off, also
-//! ones that nobody hears any more. Faults may overlap, but never at one host. How they are done lives in `run`.
+//! The fault schedule, drawn from a seed: cuts, one-way cuts, lossy links, partitions, daemons killed, hosts switched
+//! off, also while cut off. Faults may overlap, but never at one host. How they are done lives in `run`.
 
 use super::chance::Chance;
 
@@ -32,7 +32,7 @@ pub enum Kind {
     Killed,
     /// The host is switched off, and on again.
     Off,
-    /// The cable is pulled, and so many ms later the host is switched off: what it said meanwhile is on its disk or nowhere.
+    /// The cable is pulled, and so many ms later the host is switched off: what it wrote meanwhile is on its disk or nowhere.
     Stranded(u64),
     /// The host is switched off in the end and never comes back, nor does its disk.
     Lost,
@@ -52,7 +52,7 @@ pub struct Planned {
 }
 
 impl Planned {
-    /// What it is, in words.
+    /// A description of the fault.
     pub fn in_words(&self) -> String {
         let hosts: Vec<String> = self.hosts.iter().map(|host| format!("h{host}")).collect();
         let hosts = hosts.join(", ");
@@ -81,10 +81,10 @@ impl Planned {
     }
 }
 
-/// Draws the faults of a run of `busy_ms` on `hosts` hosts, in the order of their beginnings. All are over when it ends.
-/// A third of the runs end with the loss of a host for good: what was acknowledged at that one must be elsewhere. A third end
-/// with a host that is cut off and then switched off, whose last words nobody overwrites; it comes back. The others end with a
-/// host cut from the others for so long that both sides do without the other. `busy_ms` must be 5000 or more.
+/// Draws the faults of a run of `busy_ms` on `hosts` hosts, in the order of their beginnings. All are over when it ends. A third
+/// of the runs end with the loss of a host for good: what was acknowledged at that one must be elsewhere. A third end with a host
+/// that is cut off and then switched off, whose last writes nobody overwrites; it comes back. The others end with a host cut from
+/// the others for so long that both sides do without the other. `busy_ms` must be 5000 or more.
 pub fn draw(seed: u64, hosts: usize, busy_ms: u64) -> Vec<Planned> {
     let mut chance = Chance::new(seed, "faults");
     let mut faults: Vec<Planned> = Vec::new();

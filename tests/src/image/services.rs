@@ -52,7 +52,7 @@ while :; do
 done
 "#;
 
-/// Greets as the Service `db` says, and counts visitors in the Service `redis`.
+/// Reads its greeting from the Service `db`, and counts visitors in the Service `redis`.
 const PAGE: &str = r#"#!/bin/sh
 visits="$(redis-cli -h redis incr visits 2>&1)"
 greeting="$(psql -h db -U postgres -tAc 'select greeting from greetings' 2>&1)"

@@ -1,5 +1,5 @@
-//! The cables between a lab's hosts: pulling them, closing one direction, separating groups, losing a share of the packets,
-//! and what is wrong with them now, asked from the kernel and not remembered. The hosts themselves live in `lab`.
+//! Link faults between a lab's hosts: unplugging, one-way cuts, partitions and packet loss. The current faults are read
+//! from the kernel, not cached. The hosts are in `lab`.
 //!
 //! A host's filter has a table for what comes from each other host, and one for what comes from anywhere. Each holds one
 //! rule: the newest.
@@ -60,7 +60,7 @@ impl Lab {
         self.hosts().iter().try_for_each(|host| self.heal(host.number))
     }
 
-    /// Whether a host's cable is in, as its own network says.
+    /// Whether a host's cable is in, as its own network reports.
     ///
     /// # Errors
     /// When iproute2 cannot be started.
@@ -119,7 +119,7 @@ impl Lab {
         self.others(number).into_iter().try_for_each(|other| self.drop_at(other, From::Host(number), Some(percent)))
     }
 
-    /// What is wrong now with what arrives at a host, each in a few words; empty when nothing is.
+    /// Short descriptions of the faults on a host's inbound traffic; empty if there are none.
     ///
     /// # Errors
     /// When iproute2 or nft cannot be started.

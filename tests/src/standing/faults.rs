@@ -1,5 +1,5 @@
-//! What a person does to a lab that stands: cut, heal, kill, start. Each says in a sentence what is so now, and enters it in
-//! the timeline. How it is done lives in `lab` and `cluster`.
+//! Manual faults on a persistent lab: cut, heal, kill, start. Each describes the new state and adds it to the timeline.
+//! `lab` and `cluster` implement them.
 
 use super::{Runtime, Standing};
 use crate::failure::{Failure, Outcome, ensure};
@@ -20,9 +20,9 @@ pub enum Cut {
     Each {
         /// Which hosts.
         hosts: Vec<usize>,
-        /// Which way; both when not said.
+        /// The direction; both by default.
         way: Option<Way>,
-        /// How many of a hundred packets are lost; all when not said.
+        /// The packet loss in percent; total by default.
         loss: Option<u8>,
     },
     /// Two groups from each other.
@@ -32,8 +32,7 @@ pub enum Cut {
 impl Cut {
     /// Reads `3`, `1,2` or `1,2 from 3,4,5`.
     ///
-    /// # Errors
-    /// What is wrong with the words, or that they do not go with a way or a loss.
+    /// # Errors When the arguments are invalid, or incompatible with a direction or loss.
     pub fn parse(words: &[String], way: Option<Way>, loss: Option<u8>) -> Outcome<Self> {
         match words {
             [hosts] => Ok(Self::Each { hosts: numbers(hosts)?, way, loss }),

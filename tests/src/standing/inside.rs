@@ -1,5 +1,5 @@
-//! Programs that a person runs on a host of a lab that stands: a command, a shell, a look at its logs. They take the place of
-//! the tool's own process, so that terminals, signals and exit codes are theirs.
+//! Runs a command, shell or log viewer on a host of a persistent lab. They replace this process, so they own the
+//! terminal, signals and exit code.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;

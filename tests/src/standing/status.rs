@@ -1,6 +1,5 @@
-//! What a lab that stands looks like now: each host's daemon and engine, what its peer says, what runs on it, what is cut. All
-//! of it is looked at, nothing is remembered, except which hosts were switched off; what the peers said goes into the timeline,
-//! so that nothing is shown that the timeline does not tell.
+//! The status of a persistent lab: each host's daemon, engine, cluster view, containers and cuts. Everything is queried
+//! live, except which hosts are off. The peers' views are added to the timeline, so that it covers everything shown.
 
 use super::{Runtime, Standing, watch};
 use crate::containers::running_pods;
@@ -39,7 +38,7 @@ impl Standing {
             (Runtime::Docker, Ok(_)) => "running",
             (Runtime::Docker, Err(_)) => "not running",
         };
-        // An engine that does not answer says nothing of what it runs.
+        // An unresponsive engine's containers are unknown.
         let pods = if off { Ok(Vec::new()) } else { running_pods(host) };
         let pods = pods.map_or_else(|_| "?".to_owned(), |pods| pods.len().to_string());
         let sees = watch::ask(&self.cluster.api(number));

@@ -1,5 +1,5 @@
-//! What was done to a lab and what its peers saw, in the order of time: a file of JSON lines that every command appends to,
-//! and how it is printed.
+//! A lab's timeline of actions and peer observations: a JSON lines file that every command appends to, and its
+//! rendering.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -16,7 +16,7 @@ pub struct Timeline {
     file: PathBuf,
 }
 
-/// What a peer said of its cluster.
+/// A peer's reported view of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
     /// Whether it answered at all.
@@ -59,7 +59,7 @@ impl Timeline {
         self.enter(What::Did(what.to_owned()))
     }
 
-    /// Enters what a host's peer says from now on.
+    /// Records a peer's new view.
     ///
     /// # Errors
     /// When the file cannot be written.
@@ -80,7 +80,7 @@ impl Timeline {
         entries.sort_by_key(|entry| entry.at_ms);
         let begun = entries.first().map_or(0, |entry| entry.at_ms);
         let mut last = BTreeMap::new();
-        // The watch and a status each enter what they saw: what a host says once more is no news.
+        // Both the watcher and `status` record views, so drop repeats.
         entries.retain(|entry| match &entry.what {
             What::Did(_) => true,
             What::Saw { host, seen } => last.insert(*host, seen.clone()).as_ref() != Some(seen),
@@ -109,7 +109,7 @@ impl Entry {
 }
 
 impl Seen {
-    /// What it said, in a few words.
+    /// A short description of the view.
     pub fn in_words(&self) -> String {
         if !self.answers {
             return "no answer".to_owned();

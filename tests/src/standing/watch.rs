@@ -1,5 +1,5 @@
-//! A small program in the background of a lab that stands: it asks every peer once a second who leads and how many are alive,
-//! and enters what has changed in the timeline. It lives in the lab's own network, so it goes when the lab goes.
+//! A persistent lab's background watcher: it asks every peer once a second who leads and how many are alive, and enters
+//! what has changed in the timeline. It lives in the lab's own network, so it goes when the lab goes.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt as _;
@@ -55,14 +55,14 @@ pub fn run(record: &Path) -> Outcome<()> {
     Ok(())
 }
 
-/// What a peer says now.
+/// A peer's current view.
 pub(super) fn ask(api: &Api) -> Seen {
     let get = |path: &str| -> Option<Value> {
         let answer = api.call(("GET", path), ("", &[]), PATIENCE).ok()?;
         serde_json::from_slice(&answer.body).ok()
     };
     let Some(peers) = get("/skein/v1/peers") else { return Seen::default() };
-    // While nobody leads it says so with a status that has no term.
+    // Without a leader, the response is a Status with no term.
     let leader = get("/skein/v1/leader").unwrap_or_default();
     let peers = peers["peers"].as_array().into_iter().flatten();
     Seen {

@@ -1,4 +1,4 @@
-//! What programs on kube-rs do to objects.
+//! Object operations with kube-rs.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What programs on kube-rs do with containers: all at a peer that does not run them.
+//! Container sessions with kube-rs, all through a peer that does not run the container.
 
 use futures::{AsyncBufReadExt as _, StreamExt as _};
 use k8s_openapi::api::core::v1::Pod;
@@ -108,7 +108,7 @@ pub(super) fn forwarded(cluster: &mut Cluster) -> Outcome<String> {
         stream.read_to_end(&mut said).await?;
         let said = String::from_utf8_lossy(&said).into_owned();
         ensure(said.starts_with("HTTP/1") && said.ends_with("ok\n"), || format!("it said {said:?}"))?;
-        // Where the other side closed first, kube-rs says of itself that it closes once more.
+        // Where the other side closed first, kube-rs reports its own second close.
         forwarder.abort();
         Ok(String::new())
     })

@@ -28,7 +28,7 @@ use super::{NAMESPACE, Programs, eventually};
 const LEASE: &str = "leader";
 /// How long a leader counts as one after it was last heard of, in the eyes of the others.
 const LEASE_LASTS: Duration = Duration::from_secs(2);
-/// How long it takes itself for the leader after it last said so: shorter, so that there are never two.
+/// How long a candidate considers itself leader after its last renewal: shorter, so that there are never two.
 const LEADS: Duration = Duration::from_millis(1500);
 const RENEWED_EVERY: Duration = Duration::from_millis(300);
 
@@ -53,8 +53,7 @@ pub(super) fn awaited(cluster: &mut Cluster) -> Outcome<String> {
     })
 }
 
-/// A balancer in front of the peers, as a name or an address is that several of them share: whoever connects to it is led
-/// to the peer that is open.
+/// A load balancer in front of the peers, like a shared name or address. It forwards connections to the selected peer.
 struct Door {
     address: SocketAddr,
     open: watch::Sender<SocketAddr>,
@@ -218,7 +217,7 @@ pub(super) fn elected(cluster: &mut Cluster) -> Outcome<String> {
         let begun = Instant::now();
         leads("second").await?;
         let took = begun.elapsed();
-        // One that comes back finds another one in its place.
+        // A returning candidate finds another leader.
         let again = tokio::spawn(stand(programs.api(3).await?, "first", Arc::clone(&reigns)));
         tokio::time::sleep(2 * LEASE_LASTS).await;
         leads("second").await?;

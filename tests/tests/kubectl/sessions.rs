@@ -1,5 +1,4 @@
-//! What goes into pods and comes out of them: commands, files, attachments, ports. Always a pod that another peer runs than
-//! the one that is asked.
+//! exec, cp, attach and port-forward, always through a peer that does not run the pod.
 
 use std::io::{Read as _, Write as _};
 use std::time::Duration;
@@ -11,7 +10,7 @@ use tungstenite::Message;
 
 use super::{PATIENCE, Stream, contains, kubectl, space};
 
-/// Where the pods' web server listens, and what its page says.
+/// Where the pods' web server listens, and its page's content.
 const PORT: u16 = 8080;
 const PAGE: &str = "ok\n";
 
@@ -127,7 +126,7 @@ fn serve_page(cluster: &Cluster, peer: usize, pod: &str) -> Outcome<()> {
     Ok(())
 }
 
-/// What was said on each channel until the server closed.
+/// The data received on each channel until the server closed.
 fn hear(socket: &mut skein_tests::api::Socket, channels: usize) -> Outcome<Vec<Vec<u8>>> {
     let mut said = vec![Vec::new(); channels];
     loop {

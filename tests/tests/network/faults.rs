@@ -1,4 +1,4 @@
-//! What happens to machines while requests come, and how long they may fail: the table of docs/network.md.
+//! Host faults under load, and how long requests may fail: the table of docs/network.md.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What is between two pods: a policy, a firewall; and that skein says so.
+//! A policy or firewall blocks two pods, and skein diagnoses it.
 
 use serde_json::json;
 use skein_tests::cluster::Cluster;
@@ -17,7 +17,7 @@ pub(super) const STEPS: [(&str, Step); 2] = [
     ("a firewall between two hosts is found out", a_firewall_is_between),
 ];
 
-/// What skein says at the first member of the way from a pod.
+/// The first member's diagnosis of the network path from a pod.
 fn why(cluster: &Cluster, from: &str, to: &str) -> Outcome<String> {
     let answer = cluster.api(1).get(&format!("/skein/v1/why?namespace={NAMESPACE}&object={from}&to={to}"))?;
     Ok(answer["lines"].to_string())

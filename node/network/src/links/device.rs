@@ -1,4 +1,4 @@
-//! The device that leads to other nodes, and what the kernel must be told before it passes packets on.
+//! The tunnel device, and the sysctls needed for forwarding.
 //!
 //! With WireGuard in the kernel the device is the tunnel. Without it the device hands packets to a process, and stays when that
 //! one ends, so that addresses and routes do.
@@ -13,7 +13,7 @@ use crate::plan::DEVICE;
 use super::{LinkError, While as _};
 
 pub(super) async fn create(handle: &Handle) -> Result<(), LinkError> {
-    // Refused where the kernel has no WireGuard: that is how it is asked.
+    // Fails if the kernel lacks WireGuard, which is how support is detected.
     if handle.link().add(LinkWireguard::new(DEVICE).build()).execute().await.is_ok() {
         return Ok(());
     }
@@ -22,26 +22,26 @@ pub(super) async fn create(handle: &Handle) -> Result<(), LinkError> {
     })
 }
 
-/// Opens the device's other end, where packets to other nodes come out. Several may have it open: one takes over from the other.
+/// Opens a queue of the TUN device, which yields packets for other nodes. Several processes may have one during a handover.
 ///
 /// # Errors
 /// When there is none, and none can be made; or when it is the kernel's own tunnel.
 pub fn open() -> io::Result<SyncDevice> {
-    // Large packets are cut here and not in the kernel: one call moves some 45 of them.
+    // Large packets are segmented here and not in the kernel: one call moves some 45 of them.
     let device =
         DeviceBuilder::new().name(DEVICE).inherit_enable_state().offload(true).multi_queue(true).build_sync()?;
     device.persist()?;
     Ok(device)
 }
 
-/// Lets this host pass packets on.
+/// Enables IP forwarding.
 pub(super) fn allow_forwarding() -> Result<(), LinkError> {
     set("/proc/sys/net/ipv4/ip_forward", "1")?;
     allow_localhost(DEVICE)
 }
 
-/// Lets answers to `localhost` come in by a link, for who asks there for a port that leads to a pod. The packet filter drops
-/// all else that would use it.
+/// Lets replies to `localhost` arrive on a link, for local clients of a port that maps to a pod. The packet filter
+/// drops any other use.
 pub(super) fn allow_localhost(link: &str) -> Result<(), LinkError> {
     set(&format!("/proc/sys/net/ipv4/conf/{link}/route_localnet"), "1")
 }

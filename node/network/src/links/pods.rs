@@ -1,7 +1,7 @@
-//! A link of its own for each pod: one end on the host, the other as `eth0` in the pod, and no bridge between.
+//! One veth pair per pod: one end on the host, the other as `eth0` in the pod, and no bridge between.
 //!
-//! Which pod a link leads to is noted at its end on the host, once all is done in the pod. So a daemon that starts again knows
-//! without a look into the pods, and a link that was left half made is made again.
+//! The host end's alias names the pod, and is set last. A restarted daemon therefore need not enter the pods, and
+//! recreates half-configured links.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -70,7 +70,7 @@ pub(super) async fn apply(
     Ok((attached, failed))
 }
 
-/// What is noted at a pod's link. The kernel gives the number of a namespace to another one only after its links are gone.
+/// The alias of a pod's link. The kernel reuses a namespace's number only after its links are gone.
 fn note(pod: &Pod) -> Result<String, LinkError> {
     let file = std::fs::metadata(&pod.netns);
     let file =
@@ -132,7 +132,7 @@ where
     outcome.await.unwrap_or_else(|_| Err("the thread in its namespace ended early".to_owned()))
 }
 
-/// What is done in the pod: its address, and a way out. The gateway is the host, on whichever link.
+/// Sets the address and default route inside the pod. The gateway is the host, on whichever link.
 async fn configure(address: Ipv4Addr) -> Result<(), LinkError> {
     let handle = connect().while_doing(|| "speak with the kernel".to_owned())?;
     let index = |name: &'static str| {

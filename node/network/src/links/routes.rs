@@ -1,4 +1,4 @@
-//! Routes and routing rules: what a plan asks for, what is there, and the way from one to the other.
+//! Reconciles routes and routing rules with a plan.
 //!
 //! Each route to another node is there twice. In the main table it has a metric, so that a LAN with the same addresses wins for
 //! the host itself. What pods send is looked up in a table of ours first, so that they reach other nodes whatever the LAN is.
@@ -18,21 +18,21 @@ use super::{LinkError, While as _, alone};
 
 /// The main table's number.
 const MAIN: u32 = 254;
-/// The number of the table for what pods send, the metric of our routes in the main table, and the place of the rule that leads to
-/// the one; pods of this node are looked up one place before it.
+/// One number for the pods' routing table, our routes' metric in the main table, and the priority of the rule that
+/// selects the pods' table. The rule for local pods comes one before it.
 const OURS: u32 = 5182;
 
-/// A route, as far as it is ours to say.
+/// The route fields that we manage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Route {
     table: u32,
     to: Ipv4Net,
     metric: u32,
-    /// The link that it leads to, and the source that this host takes. `None`: nobody has these addresses.
+    /// The output link and preferred source. `None`: unreachable.
     by: Option<(u32, Ipv4Addr)>,
 }
 
-/// A rule: from where, where to, at which place, and the table to look into.
+/// A routing rule: source, destination, priority and table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Rule {
     from: Ipv4Net,
@@ -55,7 +55,7 @@ fn wanted(plan: &Plan, device: u32, pods: &BTreeMap<Ipv4Addr, u32>) -> BTreeSet<
         metric: 0,
         by: Some((*link, node.address)),
     });
-    // Whoever asks for a pod that is gone is told so at once, and not sent to the LAN's router.
+    // Traffic to a deleted pod fails at once instead of going to the LAN's router.
     let nobody = Route { table: MAIN, to: node.subnet, metric: OURS, by: None };
     away.chain(here).chain([nobody]).collect()
 }
@@ -95,7 +95,7 @@ pub(super) async fn remove(handle: &Handle) -> Result<(), LinkError> {
 }
 
 impl Route {
-    /// What tells two routes apart: the kernel has one for each.
+    /// The key by which the kernel identifies a route.
     fn place(&self) -> (u32, Ipv4Net, u32) {
         (self.table, self.to, self.metric)
     }

@@ -1,4 +1,4 @@
-//! What is answered to a question: at once where the zone knows, else with what must be asked upstream.
+//! Answers a DNS query from the zone, or determines what to ask upstream.
 
 use std::net::IpAddr;
 
@@ -8,49 +8,49 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::zone::{Found, TTL, Zone};
 
-/// The longest answer by UDP, in bytes: it fits into one packet on every way. TCP has all that its length can say.
+/// The maximum UDP response size in bytes, which avoids fragmentation on any path. TCP is limited only by its length field.
 pub(super) const DATAGRAM_BYTES: u16 = 1232;
-/// How many names in a row may lead on to others.
+/// The maximum length of a CNAME chain.
 const ALIASES_LIMIT: usize = 8;
 /// How many names are tried upstream for one question.
 const CHASE_LIMIT: usize = 6;
 
-/// A question that can be answered.
+/// A valid query.
 pub(super) struct Question {
     request: Message,
     query: Query,
     most: usize,
 }
 
-/// What comes of a question.
+/// How to handle a query.
 pub(super) enum Outcome {
     /// The answer.
     Reply(Vec<u8>),
-    /// Somebody upstream knows: the question goes there as it came.
+    /// Forward the query upstream unchanged.
     Forward,
     /// The first of these names that exists upstream has the answer.
     Chase(Box<Question>, Chase),
 }
 
-/// What is asked upstream in place of what was asked.
+/// Names to resolve upstream in place of the queried one.
 pub(super) struct Chase {
     /// The names, in their order.
     pub(super) names: Vec<Name>,
-    /// What leads from the question to the first of them; or, without any, each of them stands for the name that was asked.
+    /// The CNAME chain from the query to the first name. If empty, each name stands for the queried one.
     path: Vec<Record>,
 }
 
-/// What upstream said of a name.
+/// The upstream result for a name.
 pub(super) enum Heard {
     /// It exists, with these records of the type.
     Records(Vec<Record>),
     /// There is no such name.
     Missing,
-    /// Nobody answered, or not soundly.
+    /// No valid response arrived.
     Nobody,
 }
 
-/// Decides what comes of a packet; nothing if it is no question at all.
+/// Decides how to handle a packet; `None` if it is not a query.
 pub(super) fn answer(zone: &Zone, packet: &[u8], client: IpAddr, by_tcp: bool) -> Option<Outcome> {
     let Ok(request) = Message::from_vec(packet) else {
         // As much of it as can be understood gets an answer.
@@ -95,7 +95,7 @@ impl Question {
         }
     }
 
-    /// Follows a name that exists to its records, also where it leads to others.
+    /// Resolves an existing name to its records, following CNAMEs.
     fn follow(self, zone: &Zone, mut name: Name, mut found: Found, mut path: Vec<Record>) -> Option<Outcome> {
         for _ in 0..ALIASES_LIMIT {
             match found {
@@ -116,8 +116,8 @@ impl Question {
         self.reply(zone, ResponseCode::ServFail, Vec::new())
     }
 
-    /// The name is not there as it was asked. If it is what a pod makes of a shorter one by appending the first domain of its
-    /// search list, it would now ask with the second one, and so on: all that is done here at once.
+    /// Handles a missing name. If it ends in the first domain of the pod's search list, tries the remaining domains
+    /// here, as the pod would.
     fn search(self, zone: &Zone, client: IpAddr) -> Option<Outcome> {
         let asked = self.query.name().clone();
         let short = zone.search(client).split_first().and_then(|(first, rest)| {
@@ -140,15 +140,15 @@ impl Question {
             }
         }
         elsewhere.truncate(CHASE_LIMIT);
-        // One word, or what is below a Service, is a name of the cluster that is not there, or not yet. That is said at once, also while
-        // nobody upstream answers. A client that did mean somebody else goes on to ask for that by itself.
+        // A single label, or a name below a Service, is a cluster name that does not exist (yet). Answer at once, even
+        // if upstream is down. A client that meant an external name continues its own search.
         if elsewhere.is_empty() || short.num_labels() == 1 || zone.is_below_another(&asked) {
             return self.reply(zone, ResponseCode::NXDomain, Vec::new());
         }
         Some(Outcome::Chase(Box::new(self), Chase { names: elsewhere, path: Vec::new() }))
     }
 
-    /// The answer, once `heard` was heard upstream of `name`; `None` if the next name is to be tried.
+    /// The response, given the upstream result for `name`; `None` to try the next name.
     pub(super) fn heard(&self, zone: &Zone, chase: &Chase, name: &Name, heard: Heard) -> Option<Vec<u8>> {
         let is_last = chase.names.last() == Some(name);
         let (code, found) = match heard {
@@ -170,7 +170,7 @@ impl Question {
         self.bytes(zone, code, answers).map(Outcome::Reply)
     }
 
-    /// Writes the answer: with what a client would ask for next if that fits, and cut if nothing else does.
+    /// Encodes the response: with additional records if they fit, and truncated as a last resort.
     fn bytes(&self, zone: &Zone, code: ResponseCode, mut answers: Vec<Record>) -> Option<Vec<u8>> {
         let asked = &self.request.metadata;
         let mut reply = Message::response(asked.id, OpCode::Query);
@@ -188,7 +188,7 @@ impl Question {
             let authority = zone.authority().into_iter().cloned();
             reply.authorities.extend(authority.map(|data| Record::from_rdata(zone.domain().clone(), TTL, data)));
         }
-        // Many clients take the first address, so each gets another one there.
+        // Many clients take the first address, so the order is rotated.
         let first = answers.iter().position(|record| matches!(record.data, RData::A(_) | RData::AAAA(_)));
         if let Some(addresses) = first.map(|first| &mut answers[first..]) {
             addresses.rotate_left(usize::from(asked.id) % addresses.len());

@@ -1,4 +1,4 @@
-//! The sockets that names are asked at, by UDP and TCP.
+//! The DNS server's UDP and TCP sockets.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -22,13 +22,13 @@ use crate::plan::GATEWAY;
 const UPSTREAM_LIMIT: usize = 256;
 /// How many connections there may be. One more waits until another one ends.
 const CONNECTIONS_LIMIT: usize = 256;
-/// How long a connection may be silent.
+/// A connection's idle timeout.
 const SILENCE_LIMIT: Duration = Duration::from_secs(10);
 /// The longest question by UDP, in bytes.
 const QUESTION_BYTES: usize = 4096;
-/// How many tasks take questions.
+/// The number of receiving tasks.
 const TAKERS: usize = 2;
-/// How many connections wait to be taken.
+/// The listen backlog.
 const BACKLOG: i32 = 128;
 /// A port from which nothing comes.
 const DISCARD: u16 = 9;
@@ -48,12 +48,12 @@ struct Shared {
     connections: Arc<Semaphore>,
 }
 
-/// Opens a port beside a process before or after this one, also before the address is there.
+/// Binds a port shared with a predecessor or successor, even before the address exists.
 pub(super) fn bind(at: SocketAddr, kind: Type) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(at), kind, None)?;
     socket.set_reuse_port(true)?;
     if kind == Type::STREAM {
-        // Connections that ended keep an address for a minute.
+        // Closed connections stay in TIME_WAIT for a minute.
         socket.set_reuse_address(true)?;
     }
     socket.set_freebind_v4(true)?;
@@ -63,7 +63,7 @@ pub(super) fn bind(at: SocketAddr, kind: Type) -> io::Result<Socket> {
 }
 
 impl Server {
-    /// Starts to answer as `names` says.
+    /// Starts serving `names`.
     ///
     /// # Errors
     /// When the port cannot be opened.
@@ -98,7 +98,7 @@ impl Server {
         Ok(Self { shared, runtime, port: names.port, udp, leaving })
     }
 
-    /// Answers as `names` says from now on.
+    /// Replaces the configuration.
     ///
     /// # Errors
     /// `Unsupported` when that is at another port.
@@ -110,7 +110,7 @@ impl Server {
         Ok(())
     }
 
-    /// Leaves all that comes from now on to a successor. What came before is still answered.
+    /// Leaves new queries to a successor. Those already received are still answered.
     pub(crate) fn leave(&self) {
         self.leaving.send_replace(true);
         // A socket that is connected gets its peer's packets alone.
@@ -126,7 +126,7 @@ impl Shared {
     async fn take_packets(self: Arc<Self>, socket: Arc<tokio::net::UdpSocket>) {
         let mut room = vec![0; QUESTION_BYTES];
         loop {
-            // An error is what the network said of an answer.
+            // Errors here are the network's reports about earlier responses.
             let Ok((length, from)) = socket.recv_from(&mut room).await else { continue };
             let zone = self.zone();
             if !zone.serves(from.ip()) {
@@ -154,7 +154,7 @@ impl Shared {
             // The semaphore is never closed.
             let Ok(permit) = Arc::clone(&self.connections).acquire_owned().await else { return };
             let accepted = tokio::select! {
-                // Those that wait come before the end.
+                // Accept pending connections before stopping.
                 biased;
                 accepted = listener.accept() => accepted,
                 _ = left.wait_for(|left| *left) => return,
@@ -218,7 +218,7 @@ async fn chase_names(zone: &Zone, question: &Question, chase: &Chase) -> Option<
     None
 }
 
-/// The answer that there is none now.
+/// A SERVFAIL response.
 fn failure(packet: &[u8]) -> Option<Vec<u8>> {
     let mut reply = Message::from_vec(packet).ok()?.into_response();
     reply.metadata.response_code = ResponseCode::ServFail;

@@ -1,4 +1,4 @@
-//! What clients are answered, and what they make of it.
+//! DNS responses, and how clients interpret them.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Questions to the servers that the host itself asks.
+//! Queries to the host's upstream DNS servers.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub(super) async fn resolve(servers: &[SocketAddr], name: &Name, kind: RecordTyp
 
 async fn ask_by_udp(server: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
     let any = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    // A port of its own for each question, that nobody can guess.
+    // A fresh, unpredictable source port per query.
     let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await.ok()?;
     socket.connect(server).await.ok()?;
     socket.send(question).await.ok()?;
@@ -70,7 +70,7 @@ async fn ask_by_tcp(server: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
     answers(question, &room).then_some(room)
 }
 
-/// Whether a packet is the answer to a question: it has the same number, and repeats what was asked.
+/// Whether a packet answers a query: it has the same id and question section.
 fn answers(question: &[u8], answer: &[u8]) -> bool {
     let is_answer = answer.get(2).is_some_and(|flags| flags & 0x80 != 0) && answer.get(..2) == question.get(..2);
     // A name ends with an empty label, and its type and class come after it.

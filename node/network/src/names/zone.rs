@@ -1,4 +1,4 @@
-//! The cluster's names as a server looks them up, with all that it knows of who asks.
+//! The cluster's DNS zone, indexed for lookup, and per-client settings.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -13,8 +13,7 @@ use crate::plan::GATEWAY;
 
 /// How long an answer may be kept, in seconds. A change is everywhere after that.
 pub(super) const TTL: u32 = 5;
-/// What the authority for the names says to servers that keep copies of all of them, in seconds: when they look for changes, when they
-/// try that again, and when they give up. There are none.
+/// The SOA refresh, retry and expire times, in seconds. There are no secondaries to use them.
 const COPIES: [i32; 3] = [7200, 1800, 86_400];
 /// The longest search list that counts, as in Kubernetes.
 const SEARCH_LIMIT: usize = 32;
@@ -30,12 +29,12 @@ pub(super) struct Zone {
     pub(super) upstream: Vec<SocketAddr>,
 }
 
-/// What the zone knows of a name.
+/// The result of a zone lookup.
 #[derive(Debug, PartialEq)]
 pub(super) enum Found {
     /// Records of the type that was asked for.
     Records(Vec<RData>),
-    /// Another name that holds the answer.
+    /// A CNAME.
     Alias(Name),
     /// The name exists, and has nothing of that type.
     Nothing,
@@ -45,14 +44,14 @@ pub(super) enum Found {
     Elsewhere,
 }
 
-/// A whole name, with or without the dot at its end. `None` if it is none in DNS.
+/// Parses a fully qualified name, with or without the trailing dot. `None` if it is invalid.
 fn whole(name: &str) -> Option<Name> {
     let mut name = Name::from_ascii(name).ok().filter(|name| !name.is_root())?;
     name.set_fqdn(true);
     Some(name)
 }
 
-/// What a record is on the wire. `None` if it leads to what is no name in DNS.
+/// A record's wire form. `None` if its target is not a valid DNS name.
 fn data(record: &Record) -> Option<RData> {
     Some(match record {
         Record::A(address) => RData::A(A(*address)),
@@ -87,7 +86,7 @@ impl Zone {
         }
     }
 
-    /// Who speaks for the domain; it comes with each answer that there is nothing, and says for how long that holds.
+    /// The SOA record. It accompanies negative responses and sets their TTL.
     pub(super) fn authority(&self) -> Option<&RData> {
         self.records.get(&self.domain)?.iter().find(|data| data.record_type() == RecordType::SOA)
     }
@@ -97,7 +96,7 @@ impl Zone {
         &self.domain
     }
 
-    /// Whether somebody gets answers: pods, and this host itself.
+    /// Whether a client is served: pods, and this host itself.
     pub(super) fn serves(&self, client: IpAddr) -> bool {
         match client.to_canonical() {
             IpAddr::V4(four) => four.is_loopback() || four == GATEWAY || self.cluster.contains(&four),
@@ -105,12 +104,12 @@ impl Zone {
         }
     }
 
-    /// What a client appends to names.
+    /// A client's search list.
     pub(super) fn search(&self, client: IpAddr) -> &[Name] {
         self.search.get(&client).map_or(&[], Vec::as_slice)
     }
 
-    /// What there is of a type under a name, in whatever case it is written.
+    /// Looks up a name and type, ignoring case.
     pub(super) fn find(&self, name: &Name, kind: RecordType) -> Found {
         if let Some(records) = self.records.get(name) {
             let fits = |data: &&RData| data.record_type() == kind || kind == RecordType::ANY;
@@ -134,7 +133,7 @@ impl Zone {
 
     /// Whether a name that is not there would be below a Service's or a pod's.
     pub(super) fn is_below_another(&self, name: &Name) -> bool {
-        // Those of namespaces have two parts more than the domain.
+        // Namespace names have two more labels than the domain.
         let depth = self.domain.num_labels() + 2;
         let mut parent = name.base_name();
         while parent.num_labels() > depth {

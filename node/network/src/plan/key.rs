@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use skein_core::network::plan::{NotAKey, PublicKey};
 use zeroize::{Zeroize as _, Zeroizing};
 
-/// The secret half. It is written into one file, that only root reads, and shown nowhere.
+/// The private key. It is stored in one root-only file and never displayed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct SecretKey([u8; 32]);
@@ -19,7 +19,7 @@ impl SecretKey {
         &self.0
     }
 
-    /// The public half of it.
+    /// The public key.
     pub fn public(&self) -> PublicKey {
         let secret = boringtun::x25519::StaticSecret::from(self.0);
         PublicKey::from(*boringtun::x25519::PublicKey::from(&secret).as_bytes())

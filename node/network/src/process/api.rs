@@ -1,7 +1,7 @@
-//! The cluster's API, as pods reach it: at the address of the Service `default/kubernetes`, which leads to their own node.
+//! API failover for pods. The Service `default/kubernetes` normally routes to the pod's own node.
 //!
-//! While that node's daemon restarts, or is gone, this process leads the address to peers that answer. When the daemon listens
-//! again, it leads back. A daemon that listens and does not answer is not noticed here.
+//! While that node's daemon is down, this process routes it to responsive peers, and back once the daemon listens
+//! again. A daemon that listens but hangs is not detected.
 
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
@@ -17,15 +17,15 @@ use crate::command::NFT;
 use crate::plan::{Backend, Service};
 use crate::rules;
 
-/// How often the daemon is looked for, and how long it may take to answer.
+/// The interval and timeout of the daemon's health check.
 const PERIOD: Duration = Duration::from_millis(500);
-/// How long it may be silent before others take its place; and how often that is said again, as a daemon that starts writes its
-/// own rules before it listens.
+/// How long the daemon may be down before failover. Also the interval for reapplying it, since a starting daemon
+/// rewrites the rules before it listens.
 const SILENCE: Duration = Duration::from_secs(2);
-/// How many peers take its place.
+/// The number of failover peers.
 const PEERS_LIMIT: usize = 3;
 
-/// Where the API is.
+/// The API's endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Api {
@@ -35,7 +35,7 @@ pub struct Api {
     pub others: Vec<SocketAddrV4>,
 }
 
-/// Watches over the API on a thread of its own. `file` says where it is.
+/// Monitors the API on a dedicated thread. `file` has its endpoints.
 pub(super) fn watch(file: PathBuf) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     thread::Builder::new().name("api".to_owned()).spawn(move || {
@@ -53,7 +53,7 @@ pub(super) fn watch(file: PathBuf) -> io::Result<()> {
     Ok(())
 }
 
-/// Where the address leads.
+/// The Service's current routing target.
 struct ApiTarget {
     silent_since: Option<Instant>,
     led_away: Option<Instant>,
@@ -80,7 +80,7 @@ impl ApiTarget {
                 endpoints.push(Backend { address: *peer.ip(), port: peer.port(), here: false });
             }
         }
-        // Without any, those who ask are told at once that nobody listens.
+        // Without endpoints, clients are refused immediately.
         if !endpoints.is_empty() {
             let mut service = api.service.clone();
             service.ports.iter_mut().for_each(|port| port.endpoints.clone_from(&endpoints));

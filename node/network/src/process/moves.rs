@@ -1,5 +1,5 @@
-//! When this host gets another address, its peers do not know. Who moved must speak first: one packet to each of them through the
-//! tunnel, in the kernel or not, shows where it is now.
+//! Roaming. Peers cannot know that this host's address changed, so it sends each one a packet through the tunnel
+//! (kernel or userspace), which updates their endpoint for it.
 
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -15,9 +15,9 @@ use rtnetlink::{MulticastGroup, new_multicast_connection};
 
 use crate::tunnel::Mesh;
 
-/// A network comes with several messages. How long the last one is waited for.
+/// The debounce delay: joining a network produces several messages.
 const CALM: Duration = Duration::from_millis(100);
-/// The port that throws away what it gets.
+/// The discard port.
 const DISCARD: u16 = 9;
 
 /// Watches the addresses of this host on a thread of its own. `mesh` is the file that names the peers.
@@ -45,7 +45,7 @@ pub(super) fn watch(mesh: PathBuf) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether packets may leave with another source from now on: an address that others see, or another way out.
+/// Whether the source address may have changed: a new externally visible address or a new outbound route.
 fn is_move(message: &NetlinkMessage<RouteNetlinkMessage>) -> bool {
     let NetlinkPayload::InnerMessage(message) = &message.payload else { return false };
     match message {
@@ -61,7 +61,7 @@ fn speak(mesh: &PathBuf) {
     let peers = std::fs::read(mesh).ok().and_then(|bytes| serde_json::from_slice::<Mesh>(&bytes).ok());
     let Ok(socket) = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)) else { return };
     for peer in peers.iter().flat_map(|mesh| &mesh.peers) {
-        // A peer that does not answer is asked again when there is something to say.
+        // An unresponsive peer is retried with the next traffic.
         let _ = socket.send_to(&[], (peer.address, DISCARD));
     }
 }

@@ -1,4 +1,4 @@
-//! The part of the table that is there always: where connections are sent on, what source they leave with, what is refused.
+//! The static part of the table: DNAT dispatch, SNAT and rejects.
 
 use crate::plan::{DEVICE, GATEWAY, Node};
 
@@ -21,26 +21,26 @@ pub(super) fn add(table: &mut Table, node: &Node) {
             ["udp", "tcp"].map(|way| format!("ip daddr {GATEWAY} {way} dport 53 dnat to {GATEWAY}:{names_port}")),
         );
     }
-    // Pods ask for names there, whichever Service has port 53 of the host.
+    // Pods send DNS queries there, even if a Service has the host's port 53.
     dispatch.push(format!("ip daddr {GATEWAY} return"));
     dispatch.extend(rules(&["fib daddr type local meta l4proto . th dport vmap @nodeports"]));
     table.chain("dispatch".to_owned(), dispatch);
 
     let source = vec![
-        // A pod that reaches itself through a Service would take the answer for a stranger's.
+        // Hairpin: a pod that reaches itself through a Service would not recognize the reply.
         format!("ct status dnat ip saddr . ip daddr @loops snat to {address}"),
-        // Who asks at `localhost` is answered there.
+        // Replies to `localhost` clients must come back to this host.
         format!("ip saddr 127.0.0.0/8 oifname \"sk*\" snat to {address}"),
         // The other end of the tunnel drops what is not from this node's subnet.
         format!("oifname \"{DEVICE}\" ip saddr != {subnet} snat to {address} fully-random"),
-        // To an endpoint that is no pod: without this it would answer the client by itself.
+        // An endpoint that is not a pod would otherwise reply to the client directly.
         format!("meta mark & {OUTSIDE} == {OUTSIDE} oifname != \"sk*\" oifname != \"lo\" masquerade fully-random"),
-        // Nobody outside knows where pods are.
+        // Pod addresses are not routable outside the cluster.
         format!("ip saddr {subnet} oifname != \"sk*\" oifname != \"lo\" masquerade fully-random"),
     ];
     table.hook("nat-post", "nat hook postrouting priority 99", source);
 
-    // What comes here was sent on to no endpoint. TCP gets a reset, as programs can take a second to believe the other answer.
+    // These packets matched no endpoint. TCP gets a reset, since programs can take a second to act on an ICMP error.
     let refuse = vec![
         format!("ip daddr {services} goto no-endpoint"),
         "ip daddr . meta l4proto . th dport vmap @refused".to_owned(),

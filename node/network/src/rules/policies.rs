@@ -1,4 +1,4 @@
-//! NetworkPolicy: for each guarded pod a chain that asks its policies one after the other, and for each policy one that accepts.
+//! NetworkPolicy: one chain per isolated pod that tries its policies in turn, and one accepting chain per policy.
 //!
 //! | chain | of |
 //! |---|---|
@@ -14,8 +14,7 @@ use crate::plan::{Allowed, Peers, Policy, PortRange, Protocol};
 
 use super::{EGRESS, INGRESS, Table, set};
 
-/// One way that connections take: how chains of policies and of pods begin, the map of guarded pods, and which address is the
-/// other side's.
+/// Ingress or egress: the prefixes of policy and pod chains, the map of isolated pods, and the peer's address field.
 struct Way {
     policy: &'static str,
     pod: &'static str,

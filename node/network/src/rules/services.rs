@@ -20,7 +20,7 @@ use crate::plan::{Backend, ENDPOINTS_LIMIT, HostPort, Plan, Protocol, Reach, Ser
 use super::base::OUTSIDE;
 use super::{NODE_PORTS, REFUSED, SERVICES, Table, WHOLE, set};
 
-/// How many clients are remembered for one endpoint. One more is sent anywhere each time.
+/// The maximum number of session affinity entries per endpoint. Further clients get no affinity.
 const CLIENTS_LIMIT: usize = 65_536;
 
 pub(super) fn add_host_ports(table: &mut Table, ports: &[HostPort]) {
@@ -44,7 +44,7 @@ pub(super) fn add(table: &mut Table, plan: &Plan) {
     }
 }
 
-/// The chains that spread what comes to a Service's own address over all its endpoints, and nothing that leads to them.
+/// The chains that balance a Service's cluster IP over all its endpoints, without the entries that jump to them.
 pub(super) fn spread(service: &Service) -> Table {
     let mut table = Table::default();
     for port in &service.ports {
@@ -106,7 +106,7 @@ impl<'a> Port<'a> {
         let at = format!("{} . {}", port.protocol, port.port);
         self.add_inner(table, SERVICES, &at);
         for address in &service.external_addresses {
-            // Only what is sent on to no endpoint comes as far as this.
+            // Only packets that matched no endpoint get this far.
             table.element(REFUSED, format!("{address} . {at}"), "goto no-endpoint");
         }
         let outer = port.node_port.is_some() || port.on_nodes || !service.external_addresses.is_empty();
@@ -126,7 +126,7 @@ impl<'a> Port<'a> {
         }
     }
 
-    /// What the chain begins with for the Service's own address.
+    /// The chain prefix for the cluster IP.
     fn inner_way(&self) -> &'static str {
         match self.service.internal {
             Reach::Cluster => "svc",
@@ -134,7 +134,7 @@ impl<'a> Port<'a> {
         }
     }
 
-    /// The Service's own address.
+    /// Adds the rules for the cluster IP.
     fn add_inner(&self, table: &mut Table, map: &'static str, at: &str) {
         let Some(address) = self.service.address else { return };
         let way = self.inner_way();
@@ -145,7 +145,7 @@ impl<'a> Port<'a> {
         }
     }
 
-    /// What comes from outside, to an address or port of this host.
+    /// Adds the rules for external traffic to an address or port of this host.
     fn add_outer(&self, table: &mut Table) {
         let Self { service, key, cluster, .. } = self;
         self.add_spread(table, "svc", &self.all);
@@ -188,7 +188,7 @@ impl<'a> Port<'a> {
         table.chain(format!("{way}-{}", self.key), rules);
     }
 
-    /// A client goes where it went last, if that is there still and not too long ago.
+    /// Session affinity: a client keeps its endpoint while that exists, until the timeout.
     fn remembered(&self, table: &mut Table, time: Duration, targets: &[Target]) -> Vec<String> {
         let seconds = time.as_secs().max(1);
         let ways = targets.iter().map(|target| {

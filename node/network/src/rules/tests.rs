@@ -1,4 +1,4 @@
-//! What each field of a Service, a host port and a policy comes to in the table.
+//! The rules generated for each field of a Service, host port and policy.
 
 #![allow(clippy::unwrap_used)]
 

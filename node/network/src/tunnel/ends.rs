@@ -1,9 +1,8 @@
-//! This process's ends of the tunnel's device: mostly one, and a second one for some seconds after it took over.
+//! This process's queues of the TUN device: normally one, and two for a few seconds after a handover.
 //!
-//! Packets wait at the end by which the last one of their connection came. When an end closes that is not the last one, the last
-//! takes its number, and what the kernel was about to put there is lost for some milliseconds. So a successor opens a second
-//! end that nothing leads to, for that to happen to when its predecessor closes the first one. Later it moves over to that one, and
-//! closes the other, which is the last by then.
+//! The kernel steers a flow to the queue that its last packet came from. When any queue but the last closes, the last
+//! takes its index and loses packets for a few milliseconds. So a successor opens a second, unused queue to absorb that
+//! when the predecessor closes the first. Later it switches to that queue and closes the other, which is then the last.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,12 +14,12 @@ use tun_rs::SyncDevice;
 
 use crate::links::open_device;
 
-/// For how long the kernel remembers by which end a connection's last packet came, and a bit.
+/// Slightly longer than the kernel remembers a flow's queue.
 const FLOWS_EXPIRE: Duration = Duration::from_secs(4);
-/// How long a process that leaves waits until nobody uses its ends.
+/// How long an exiting process waits for its queues to become unused.
 const LEAVE_LIMIT: Duration = Duration::from_millis(500);
 
-/// The ends that are open; packets for this node go in by the first.
+/// The open queues. Inbound packets are written to the first.
 #[derive(Default)]
 pub(super) struct Ends {
     open: RwLock<Vec<Arc<SyncDevice>>>,
@@ -29,7 +28,7 @@ pub(super) struct Ends {
 
 impl Ends {
     fn read(&self) -> RwLockReadGuard<'_, Vec<Arc<SyncDevice>>> {
-        // A push or a truncation is done or not, whoever panicked.
+        // A panic cannot leave a push or truncation half done.
         self.open.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -37,7 +36,7 @@ impl Ends {
         self.open.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens `count` ends, unless there are some or this process has left. `serve` is called with each.
+    /// Opens `count` queues, unless there are some or this process has left. `serve` is called with each.
     pub(super) fn open(&self, count: usize, serve: impl Fn(Arc<SyncDevice>) -> io::Result<()>) -> io::Result<()> {
         if !self.read().is_empty() {
             return Ok(());
@@ -54,12 +53,12 @@ impl Ends {
         Ok(())
     }
 
-    /// Where packets for this node go in.
+    /// The queue for inbound packets.
     pub(super) fn first(&self) -> Option<Arc<SyncDevice>> {
         self.read().first().cloned()
     }
 
-    /// Whether an end is still one of ours.
+    /// Whether a queue is still one of ours.
     pub(super) fn has(&self, end: &SyncDevice) -> bool {
         self.read().iter().any(|open| std::ptr::eq(&**open, end))
     }
@@ -69,14 +68,14 @@ impl Ends {
         self.left.load(Ordering::Relaxed)
     }
 
-    /// Goes back to one end, once a predecessor has closed its own. Takes some seconds.
+    /// Goes back to one queue, once a predecessor has closed its own. Takes some seconds.
     pub(super) fn settle(&self) {
         self.write().reverse();
         thread::sleep(FLOWS_EXPIRE);
         self.write().truncate(1);
     }
 
-    /// Closes all ends, once what waits there was taken.
+    /// Closes all queues once they are drained.
     pub(super) fn leave(&self) {
         self.left.store(true, Ordering::Relaxed);
         let ends: Vec<_> = self.write().drain(..).map(|end| Arc::downgrade(&end)).collect();

@@ -1,7 +1,7 @@
 //! WireGuard in the kernel: this node's key, port and peers, set by generic netlink.
 //!
-//! Only what differs is set. Of a peer that the kernel knows the endpoint stays as it is, unless the mesh has another one than
-//! before: the kernel follows a peer that moves.
+//! Only differences are applied. A known peer's endpoint is set only if it changed in the mesh, because the kernel
+//! tracks roaming peers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -35,7 +35,7 @@ const ALLOWED: u16 = 9;
 /// `WGPEER_F_REMOVE_ME` and `_REPLACE_ALLOWEDIPS`.
 const REMOVE: u32 = 1;
 const REPLACE_ALLOWED: u32 = 2;
-/// How many peers are told in one message, which may have 64 KB.
+/// How many peers are sent in one message, which may have 64 KB.
 const AT_ONCE: usize = 200;
 
 /// The kernel's tunnel.
@@ -58,7 +58,7 @@ impl Tunnel for Kernel {
     }
 }
 
-/// The number that the kernel gave WireGuard.
+/// WireGuard's generic netlink family id.
 fn family(connection: &Connection) -> io::Result<u16> {
     let mut message = Message::new(CONTROL, ASK, &[GET_FAMILY, 1, 0, 0]);
     message.put(FAMILY_NAME, b"wireguard\0");
@@ -97,7 +97,7 @@ fn changes(family: u16, mesh: &Mesh, before: Option<&Mesh>, there: &BTreeMap<Pub
         if located.is_some() && old == Some(peer) {
             continue;
         }
-        // A process that starts again does not know better than the kernel.
+        // After a restart, keep the kernel's endpoint.
         let moved = old.is_some_and(|old| old.endpoints.first() != peer.endpoints.first());
         let endpoint = if located == Some(&true) && !moved { None } else { peer.endpoints.iter().find_map(resolve) };
         parts.push(Part::Peer(peer, endpoint));
@@ -118,7 +118,7 @@ fn changes(family: u16, mesh: &Mesh, before: Option<&Mesh>, there: &BTreeMap<Pub
     messages
 }
 
-/// What is said of one peer.
+/// An update for one peer.
 enum Part<'a> {
     Gone(&'a PublicKey),
     Peer(&'a Peer, Option<SocketAddr>),

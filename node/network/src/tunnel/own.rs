@@ -1,7 +1,7 @@
-//! WireGuard in this process, around `boringtun`'s sessions: packets come from the device and go out by UDP, and the other way.
+//! Userspace WireGuard on `boringtun`: moves packets between the TUN device and a UDP socket.
 //!
-//! What makes it fast is that both ends hand over many packets at once, and that packets which come one by one are gathered as
-//! long as more wait. Three threads: one for each direction, and one for what is due by time.
+//! Its speed comes from batching: both sides transfer many packets per call, and single packets are gathered while more
+//! are pending. There are three threads: one per direction and one for timers.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -25,15 +25,15 @@ use crate::seat::{Seat, Word};
 
 /// Room for one packet, in bytes: the largest that a host's network takes, and what the tunnel adds.
 const PACKET_BYTES: usize = 10_240;
-/// Room for the longest message that is no data, in bytes.
+/// The buffer size for the longest control message, in bytes.
 const ANSWER_BYTES: usize = 256;
 /// The most that the device hands over at once, in bytes.
 const FRAME_BYTES: usize = VIRTIO_NET_HDR_LEN + 65_535;
 /// How many times the device is asked again before what was gathered is sent and changes of the mesh are seen.
 const FRAMES_LIMIT: usize = 64;
-/// How often sessions are looked at.
+/// The interval of session timers.
 const TICK: Duration = Duration::from_millis(250);
-/// How many requests for sessions are answered each second before whoever asks must show that it is where it says.
+/// Handshakes answered per second before initiators must prove their address with a cookie.
 const SESSIONS_PER_SECOND: u64 = 1000;
 /// How long a successor waits for the peers that its predecessor knew.
 const TAKE_OVER_LIMIT: Duration = Duration::from_secs(2);
@@ -42,7 +42,7 @@ const LEAVE_POLL_MS: u8 = 250;
 /// The first byte of a packet with data.
 const DATA: u8 = 4;
 
-/// The tunnel in this process. It goes on until the process ends.
+/// The userspace tunnel. It runs until the process exits.
 #[derive(Clone)]
 pub struct Own(Arc<Shared>);
 
@@ -55,7 +55,7 @@ struct Shared {
     seat: Arc<Seat>,
     /// Whether new sessions are a successor's.
     succeeded: AtomicBool,
-    /// The peers that a predecessor was in touch with, once it has said so.
+    /// The predecessor's connected peers, once it has sent them.
     awaited: OnceLock<Vec<Arc<Peer>>>,
 }
 
@@ -74,8 +74,8 @@ impl Tunnel for Own {
 }
 
 impl Own {
-    /// Opens the port and starts to serve. Whoever succeeds another process opens the device only when a peer has a session with
-    /// it, so that packets wait for none.
+    /// Opens the port and starts to serve. A successor opens the device only when a peer has a session with it, so that
+    /// packets wait for none.
     ///
     /// # Errors
     /// When the port or the device cannot be opened.
@@ -110,16 +110,16 @@ impl Own {
                 thread::sleep(Duration::from_millis(5));
             }
         }
-        // Without any session it is due all the same.
+        // Open the device even if no session was established.
         self.0.open_beside();
     }
 
-    /// Goes back to one end of the device, once the predecessor has left. Takes some seconds.
+    /// Goes back to one queue of the device, once the predecessor has left. Takes some seconds.
     pub(crate) fn settle(&self) {
         self.0.ends.settle();
     }
 
-    /// Leaves the device and the port to a successor. What came to this process until then still goes its way.
+    /// Leaves the device and the port to a successor. Packets already received are still delivered.
     pub(crate) fn leave(&self) {
         self.0.ends.leave();
         if let Err(error) = self.0.wire.retire() {
@@ -127,7 +127,7 @@ impl Own {
         }
     }
 
-    /// An opened packet that a process before this one could not deliver any more.
+    /// Delivers a decrypted packet that the predecessor no longer could.
     pub(crate) fn hand_in(&self, packet: &[u8]) {
         let mut inbox = Inbox::new(1);
         if packet.len() <= PACKET_BYTES {
@@ -137,7 +137,7 @@ impl Own {
         }
     }
 
-    /// A word from the process before or after this one.
+    /// Handles a message from the predecessor or successor.
     pub(crate) fn hear(&self, word: Word) {
         match word {
             Word::Hello => {
@@ -159,7 +159,7 @@ impl Own {
         }
     }
 
-    /// A packet that came to the process before or after this one.
+    /// Handles a packet passed on by the predecessor or successor.
     pub(crate) fn take(&self, from: SocketAddr, packet: &[u8]) {
         let mut inbox = Inbox::new(1);
         self.0.take(&self.0.roster(), packet, from, true, &mut inbox);
@@ -187,7 +187,7 @@ impl Shared {
         }
     }
 
-    /// Asks a peer for a session.
+    /// Initiates a handshake with a peer.
     fn ask(&self, peer: &Peer) {
         let mut room = [0; ANSWER_BYTES];
         if let Some(message) = peer.initiate(&mut room) {
@@ -202,7 +202,7 @@ impl Shared {
         }
     }
 
-    /// What is due by time: new keys, signs of life, questions that got no answer.
+    /// Runs the timers: rekeying, keep-alives and handshake retries.
     fn tick(self: &Arc<Self>) {
         let mut room = vec![0; PACKET_BYTES];
         loop {
@@ -217,7 +217,7 @@ impl Shared {
         }
     }
 
-    /// Packets of this node, to their peers, until a successor has the device.
+    /// Sends outbound packets to their peers, until a successor has the device.
     fn serve_device(&self, device: &SyncDevice) {
         let mut frame = vec![0; FRAME_BYTES];
         let mut packets = rooms(device);
@@ -246,7 +246,7 @@ impl Shared {
                         }
                         break;
                     }
-                    // One that cannot be cut is lost. It may be that packets may be longer now.
+                    // A frame that cannot be segmented is dropped. The MTU may have grown.
                     Err(_) => packets = rooms(device),
                 }
             }
@@ -254,7 +254,7 @@ impl Shared {
         }
     }
 
-    /// Packets of peers, to this node.
+    /// Delivers inbound packets from peers.
     fn serve_peers(self: &Arc<Self>) {
         let mut room = vec![0; 65_535];
         let mut inbox = Inbox::new(IDEAL_BATCH_SIZE);
@@ -262,7 +262,7 @@ impl Shared {
             let received = match self.wire.receive(&mut room) {
                 Ok(received) => received,
                 Err(error) => {
-                    // What a network said about a packet that was sent; or worse, which must not keep a processor busy.
+                    // A network error for an earlier send, or something worse, which must not cause a busy loop.
                     tracing::debug!("the tunnel's socket: {error}");
                     thread::sleep(Duration::from_millis(1));
                     continue;
@@ -285,7 +285,7 @@ impl Shared {
             return;
         }
         if let Some(end) = self.ends.first() {
-            // What the host does not take is lost, as packets are.
+            // Packets that the host rejects are dropped.
             let _ = end.send_multiple(&mut inbox.table, packets, VIRTIO_NET_HDR_LEN);
         } else if self.ends.has_left() {
             packets.iter().for_each(|packet| {
@@ -294,7 +294,7 @@ impl Shared {
         }
     }
 
-    /// Takes one packet from the network: what it holds for this node goes into the inbox, all else that it asks for is done.
+    /// Handles one packet from the network: payload goes to the inbox, and control messages are acted on.
     fn take(self: &Arc<Self>, roster: &Roster, packet: &[u8], from: SocketAddr, passed_on: bool, inbox: &mut Inbox) {
         let Ok(message) = Tunn::parse_incoming_packet(packet) else { return };
         let number = match &message {
@@ -323,7 +323,7 @@ impl Shared {
         }
     }
 
-    /// Whether a request for a session is worth a look. When there are too many, whoever asks is told a word that it must repeat.
+    /// Whether to process a handshake. Under load, the initiator is sent a cookie that it must echo.
     fn admit(&self, packet: &[u8], from: SocketAddr) -> bool {
         let mut room = [0; ANSWER_BYTES];
         match self.limiter.verify_packet(Some(from.ip()), packet, &mut room) {
@@ -358,10 +358,10 @@ impl Shared {
             }
             TunnResult::Done if packet[0] == DATA => peer.heard_from(from),
             TunnResult::Err(_) if packet[0] == DATA => {
-                // It speaks to whom this process was before a restart. It would notice by itself after 15 seconds.
+                // The peer is using a session from before this process restarted, and would take 15 seconds to notice.
                 drop(tunnel);
                 if peer.may_ask() {
-                    // Where it is known to be, and not where an unproved packet says that it came from.
+                    // Use the known endpoint, not the source of an unauthenticated packet.
                     self.ask(peer);
                 }
             }
@@ -370,7 +370,7 @@ impl Shared {
     }
 }
 
-/// Packets for this node, until they are handed over together.
+/// A batch of inbound packets for the device.
 struct Inbox {
     table: GROTable,
     packets: Vec<Vec<u8>>,
@@ -402,7 +402,7 @@ impl Inbox {
     }
 }
 
-/// Sealed packets, until they are sent together: equally long ones to one peer, of which the last may be shorter.
+/// A batch of encrypted packets for one peer. All have the same length, except that the last may be shorter.
 struct Outbox<'a> {
     shared: &'a Shared,
     room: Vec<u8>,

@@ -1,4 +1,4 @@
-//! The peers of the tunnel in this process: their sessions, where they are, and which addresses are theirs.
+//! The userspace tunnel's peers: sessions, endpoints and allowed addresses.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,14 +12,14 @@ use boringtun::x25519::{PublicKey, StaticSecret};
 use super::{Mesh, resolve};
 use crate::plan::{self, Endpoint, PEER_ENDPOINTS_LIMIT, PEERS_LIMIT};
 
-/// How long a peer is taken to be where it last spoke from.
+/// How long a peer's last source address is trusted as its endpoint.
 const HEARD_LIMIT: Duration = Duration::from_secs(10);
-/// How often a peer is asked for a new session because its packets cannot be opened.
+/// The minimum interval between handshakes triggered by undecryptable packets.
 const ASK_PERIOD: Duration = Duration::from_secs(5);
 /// A session's number has a part for its peer (24 bits) and one that counts its sessions (8 bits). Of the first, this bit tells
 /// a process from its successor.
 const GENERATION: u32 = 1 << 23;
-/// The first byte of a message that asks for a session.
+/// The first byte of a handshake initiation.
 const INITIATION: u8 = 1;
 
 /// One peer.
@@ -31,18 +31,18 @@ pub(super) struct Peer {
     place: Mutex<PeerLocation>,
 }
 
-/// Where a peer is.
+/// A peer's endpoints.
 #[derive(Default)]
 struct PeerLocation {
-    /// Where it last spoke from, with proof that it was the peer.
+    /// The source of its last authenticated packet.
     at: Option<SocketAddr>,
     heard: Option<Instant>,
     asked: Option<Instant>,
-    /// Where it may be.
+    /// Its candidate endpoints.
     known: Vec<Endpoint>,
 }
 
-/// Whoever panicked while it held a lock left nothing half done in these.
+/// Ignores poisoning: a panic cannot leave this data inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -53,7 +53,7 @@ impl Peer {
         lock(&self.tunnel)
     }
 
-    /// Notes that the peer spoke, with proof, from there.
+    /// Records the source of an authenticated packet.
     pub(super) fn heard_from(&self, at: SocketAddr) {
         let mut place = lock(&self.place);
         (place.at, place.heard) = (Some(at), Some(Instant::now()));
@@ -70,13 +70,13 @@ impl Peer {
         self.tunnel().time_since_last_handshake().and(lock(&self.place).at)
     }
 
-    /// Takes over what a process before this one knew.
+    /// Adopts the endpoint that the predecessor knew.
     pub(super) fn expect_at(&self, at: SocketAddr) {
         lock(&self.place).at.get_or_insert(at);
     }
 
-    /// Where a message goes. One that asks for a session is sent to wherever the peer may be, unless it was just heard: the way
-    /// that is answered first is taken from then on.
+    /// A message's destinations. A handshake initiation goes to all candidate endpoints unless the peer was heard
+    /// recently; the first to answer is used from then on.
     pub(super) fn goals(&self, message: &[u8]) -> Vec<SocketAddr> {
         let place = lock(&self.place);
         let mut goals = Vec::from_iter(place.at);
@@ -87,7 +87,7 @@ impl Peer {
         goals
     }
 
-    /// Whether it is time to ask for a new session, and notes that it is done.
+    /// Whether a new handshake is due; if so, records the attempt.
     pub(super) fn may_ask(&self) -> bool {
         let mut place = lock(&self.place);
         let may = place.asked.is_none_or(|asked| asked.elapsed() >= ASK_PERIOD);
@@ -97,7 +97,7 @@ impl Peer {
         may
     }
 
-    /// Writes a message that asks for a session; none if one is asked for already.
+    /// Writes a handshake initiation, unless one is in progress.
     pub(super) fn initiate<'a>(&self, room: &'a mut [u8]) -> Option<&'a [u8]> {
         match self.tunnel().format_handshake_initiation(room, false) {
             TunnResult::WriteToNetwork(message) => Some(message),
@@ -118,8 +118,7 @@ pub(super) struct Roster {
 }
 
 impl Roster {
-    /// The roster of a mesh. Peers that `old` has keep their sessions. `generation` is another one than that of a process whose
-    /// place this one takes.
+    /// The roster of a mesh. Peers that `old` has keep their sessions. `generation` must differ from the predecessor's.
     pub(super) fn new(mesh: &Mesh, generation: bool, old: Option<&Self>) -> Self {
         let secret = StaticSecret::from(*mesh.secret.as_bytes());
         let mut this = Self {
@@ -130,7 +129,7 @@ impl Roster {
             by_index: BTreeMap::new(),
             ranges: Vec::new(),
         };
-        // Sessions are counted where they come in, for all peers together.
+        // Handshakes are rate-limited on receipt, across all peers.
         let limiter = Arc::new(RateLimiter::new(&this.public, u64::MAX));
         let mut sorted: Vec<_> = mesh.peers.iter().take(PEERS_LIMIT).collect();
         sorted.sort_by_key(|peer| peer.key);
@@ -153,7 +152,7 @@ impl Roster {
         this
     }
 
-    /// A number that follows from the key, so that a process that starts again knows who speaks to a session that it has not.
+    /// An index derived from the key, so that a restarted process can identify the peer of an unknown session.
     fn free_index(&self, key: &plan::PublicKey, old: Option<&Self>) -> u32 {
         let [a, b, c, ..] = *key.as_bytes();
         let first = u32::from_le_bytes([a, b, c, 0]) & (GENERATION - 1);

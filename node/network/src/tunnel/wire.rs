@@ -1,4 +1,4 @@
-//! The tunnel's UDP socket: both families at once, many packets in one call each way.
+//! The tunnel's dual-stack UDP socket, with batched sends and receives.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6, UdpSocket};
@@ -12,10 +12,10 @@ use nix::sys::socket::{
 };
 use socket2::{Domain, Socket, Type};
 
-/// What the kernel cuts into packets at once, in bytes and in packets.
+/// The kernel's limits for one GSO batch, in bytes and in packets.
 pub(super) const BATCH_BYTES: usize = 65_000;
 pub(super) const BATCH_PACKETS: usize = 64;
-/// The kernel's own size loses a fifth of the packets at full speed.
+/// The kernel's default size loses a fifth of the packets at full speed.
 const BUFFER_BYTES: usize = 4 << 20;
 
 /// A port from which nothing comes.
@@ -32,11 +32,11 @@ pub(crate) fn packets_per_batch(mtu: u32) -> u32 {
 /// The socket.
 pub(super) struct Wire {
     socket: UdpSocket,
-    /// IPv4 travels in IPv6 addresses, unless this host has no IPv6.
+    /// Whether IPv4-mapped IPv6 addresses are used; false if the host has no IPv6.
     six: bool,
 }
 
-/// What came in one call: equally long packets one after the other, the last one maybe shorter.
+/// One received batch: consecutive packets of equal length, of which the last may be shorter.
 pub(super) struct Received {
     pub(super) bytes: usize,
     pub(super) packet: usize,
@@ -44,7 +44,7 @@ pub(super) struct Received {
 }
 
 impl Wire {
-    /// Opens the port beside whoever has it already, if that is a process of this user that opened it so too.
+    /// Binds the port with `SO_REUSEPORT`, sharing it with this user's processes that did the same.
     pub(super) fn open(port: u16) -> io::Result<Self> {
         let six =
             Socket::new(Domain::IPV6, Type::DGRAM, None).and_then(|socket| socket.set_only_v6(false).map(|()| socket));
@@ -69,8 +69,8 @@ impl Wire {
         Ok(Self { socket, six })
     }
 
-    /// Sends packets of `packet` bytes each, of which the last one may be shorter. What the network does not take is lost, as
-    /// packets are.
+    /// Sends packets of `packet` bytes each, of which the last one may be shorter. Packets that cannot be sent are
+    /// dropped.
     pub(super) fn send(&self, bytes: &[u8], packet: usize, to: SocketAddr) {
         if self.send_at_once(bytes, packet, to).is_ok() {
             return;
@@ -100,7 +100,7 @@ impl Wire {
         sendmsg(self.socket.as_raw_fd(), &[IoSlice::new(bytes)], control, MsgFlags::empty(), Some(to)).map(|_| ())
     }
 
-    /// Lets all that comes from now on go to whoever else has opened the port. What came before can still be received.
+    /// Steers new packets to the other process on this port. Queued ones can still be received.
     pub(super) fn retire(&self) -> io::Result<()> {
         // A socket that is connected gets its peer's packets alone, and nobody speaks from there.
         let nobody = if self.six { IpAddr::from(Ipv6Addr::LOCALHOST) } else { Ipv4Addr::LOCALHOST.into() };

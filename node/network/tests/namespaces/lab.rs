@@ -237,7 +237,7 @@ impl Host {
         Self { netns, pods, plan, firewall: Firewall::default(), directory: tempfile::tempdir().unwrap() }
     }
 
-    /// Makes the host as its plan says.
+    /// Applies the host's plan.
     pub(crate) fn apply(&mut self) {
         let Self { netns, plan, firewall, .. } = self;
         let failed = netns.run(|| async {

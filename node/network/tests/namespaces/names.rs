@@ -1,4 +1,4 @@
-//! Names, as pods ask for them: of the cluster and upstream, by UDP and TCP, while they change and while the process is replaced.
+//! DNS from pods: cluster and upstream names, over UDP and TCP, during updates and process handover.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};

@@ -1,4 +1,4 @@
-//! One host: pods, Services from inside and outside, host ports, policies, and what comes when something is taken away.
+//! One host: pods, Services from inside and outside, host ports, policies, and removals.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -318,13 +318,13 @@ fn rules_that_a_reload_took_away_come_back() {
         netns.run(|| firewall.look_again()).unwrap()
     };
     assert!(!look(&mut host));
-    // What a firewall does that was told to forget everything, and one that drops what it does not know.
+    // Simulates a firewall flush and a default-deny firewall.
     host.netns.output("nft", &["flush", "ruleset"]);
     host.netns.output("iptables", &["-P", "FORWARD", "DROP"]);
     assert!(look(&mut host));
     assert_eq!(host.pods[1].ask("10.95.0.10:80").unwrap().0, "a");
     assert!(!look(&mut host));
-    // A change goes on from what is there, whoever wrote it.
+    // An update starts from the current rules, whichever program wrote them.
     host.netns.output("nft", &["flush", "ruleset"]);
     host.plan.services = vec![service("default/web", "10.95.0.11", &[A])];
     host.apply();

@@ -1,4 +1,4 @@
-//! Two hosts and the tunnel between them: what crosses it, and what goes on when something changes under way.
+//! Two hosts and their tunnel: traffic across it, and continuity during changes.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{TcpStream, UdpSocket};

@@ -1,4 +1,4 @@
-//! Real connections on loopback between a machine that wants in and members that have invited, or have not.
+//! Real loopback connections between a joiner and members with or without an invitation.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;

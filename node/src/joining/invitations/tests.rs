@@ -27,7 +27,7 @@ struct World {
     sessions: u8,
 }
 
-/// An exchange that has begun, on the side of whoever joins.
+/// The joiner's side of a started exchange.
 struct Asking {
     session: SessionId,
     keys: Keys,

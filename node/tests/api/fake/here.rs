@@ -1,5 +1,5 @@
-//! What runs on the fake node: logs of a few lines, containers that use as much as is asked of them, pods in slots and on their way out, and
-//! a pod network that gives Services their addresses.
+//! The fake node's workloads: short logs, containers with given usage, slotted and terminating pods, and Service
+//! address allocation.
 
 use std::sync::{Arc, Mutex};
 
@@ -34,7 +34,7 @@ impl LogSource for Lines {
 }
 
 impl Fake {
-    /// Makes a pod one that fills a slot, as a ReplicaSet's is.
+    /// Puts a pod in a slot, like a ReplicaSet's pod.
     pub fn fill_slot(&self, pod: &ApiRef) -> ObjectKey {
         let mut inner = self.inner.lock().unwrap();
         let stored = inner.objects.get_mut(pod).unwrap();
@@ -44,14 +44,14 @@ impl Fake {
         stored.key.clone()
     }
 
-    /// Makes an object one that nobody wrote.
+    /// Marks an object as derived.
     pub fn derive(&self, object: &ApiRef) {
         let mut inner = self.inner.lock().unwrap();
         let stored = inner.objects.get_mut(object).unwrap();
         stored.rendered = Arc::new(Rendered { key: None, ..(*stored.rendered).clone() });
     }
 
-    /// Makes a pod that fills a slot one that is not wanted any more.
+    /// Marks a slot's pod as no longer wanted.
     pub fn let_go(&self, pod: &ApiRef) {
         let mut inner = self.inner.lock().unwrap();
         let stored = inner.objects.get_mut(pod).unwrap();

@@ -1,10 +1,10 @@
-//! What a stranger asks a member that has invited somebody: to be let in, whether a number is open, the steps of an exchange.
+//! A non-member's requests to an inviting member: admission, invitation lookup and the steps of the key exchange.
 
 use skein_node::joining::fuzz;
 
 use super::Target;
 
-/// The questions of the admission protocol. Whoever has not the code must never be given what it stands for.
+/// Requests of the admission protocol. A sender without the code must never get the token.
 pub(super) struct Door(fuzz::Door);
 
 impl Door {

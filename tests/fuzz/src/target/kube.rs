@@ -1,4 +1,4 @@
-//! What clients of Kubernetes' API send: manifests, protobuf, patches.
+//! Kubernetes API input: manifests, protobuf and patches.
 
 use serde_json::{Value, json};
 use skein_kube::admission::{WriteOptions, prepare_create, prepare_patch, prepare_update};
@@ -75,7 +75,7 @@ fn samples() -> Vec<(u8, Value)> {
     ]
 }
 
-/// Manifests: the first byte says of what, the second how it is written.
+/// Manifests: the first byte selects the kind, the second the encoding.
 pub(super) struct Manifests;
 
 impl Target for Manifests {
@@ -161,7 +161,7 @@ impl Target for Protobuf {
     }
 }
 
-/// Patches of a Deployment in all three languages, and replacements: the first byte says which.
+/// Patches of a Deployment in all three formats, and replacements: the first byte selects which.
 pub(super) struct Patches(Value);
 
 impl Patches {
@@ -219,7 +219,7 @@ impl Target for Patches {
     }
 }
 
-/// What is applied on the server: the first byte says of what kind.
+/// Server-side apply: the first byte selects the kind.
 pub(super) struct Applied;
 
 impl Target for Applied {

@@ -1,4 +1,4 @@
-//! A disk that was changed: a node starts from it, names what it cannot use, and goes on.
+//! A corrupted disk: a node starts from it, reports unusable records, and continues.
 
 use skein_core::node::Node;
 
@@ -8,7 +8,7 @@ use crate::cluster::{Cluster, config};
 /// The node whose disk it is.
 const OWNER: usize = 1;
 
-/// Records of a store: which one is replaced says the input's first two bytes, the rest is the record.
+/// Store records: the first two bytes select the record to replace, and the rest is its content.
 pub(super) struct Records {
     rows: Vec<(String, Vec<u8>, Vec<u8>)>,
     cluster: Cluster,

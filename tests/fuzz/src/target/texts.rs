@@ -1,4 +1,4 @@
-//! Short texts: URLs with their queries and selectors, times and quantities, join tokens.
+//! Short strings: URLs with their queries and selectors, times and quantities, join tokens.
 
 use skein_kube::field_selector::FieldSelector;
 use skein_kube::resource;

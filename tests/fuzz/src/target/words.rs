@@ -1,4 +1,4 @@
-//! What peers send: frames as they are, and words that a member has signed, however wrong they are.
+//! Peer input: raw frames, and arbitrary messages validly signed by a member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, cluster_id, id, keyring, keys};
 
 /// The most seeds that are taken of a cluster's traffic.
 const MAX_SEEDS: usize = 400;
-/// The author of hostile words: a member.
+/// The member that signs the malicious messages.
 const HOSTILE: usize = 2;
 
 /// Frames of a member's. They reach membership, election, anti-entropy, decisions and all that is pushed.
@@ -32,7 +32,7 @@ impl Target for Frames {
     }
 
     fn seeds(&self) -> Vec<Vec<u8>> {
-        // Of those that are much the same a few are enough: what they are says the first byte, and how long they are.
+        // Keep only a few of each class, by first byte and length.
         let mut seen = std::collections::BTreeMap::new();
         for (_, _, bytes) in &self.0.frames {
             let kind = (bytes.first().copied(), bytes.get(1).copied(), bytes.len() / 32);
@@ -113,7 +113,7 @@ fn drained(cluster: &mut Cluster, number: usize) -> String {
     let mut shown = BTreeSet::new();
     while let Some(effect) = cluster.nodes[number].poll_effect() {
         match effect {
-            // What an answer is says its first byte, and what it says has about its length.
+            // Classify a reply by its first byte and approximate length.
             Effect::Send { bytes, .. } => {
                 sent = sent * 31 % 997 + usize::from(bytes.first().copied().unwrap_or(0)) + bytes.len() / 16 + 1;
             }
@@ -251,7 +251,7 @@ impl Target for Reports {
     }
 
     fn seeds(&self) -> Vec<Vec<u8>> {
-        // The section's length, its name, and what is said.
+        // The section's length, its name, and its content.
         let section = |body| match body {
             Body::Report { section, body, .. } => {
                 Some([&[u8::try_from(section.len()).unwrap_or(0)], section.as_bytes(), &body[..]].concat())
@@ -275,7 +275,7 @@ impl Target for Reports {
     }
 }
 
-/// All bodies that were said while the cluster formed.
+/// All bodies that were sent while the cluster formed.
 fn bodies(cluster: &Cluster) -> Vec<Body> {
     let store = cluster.nodes[0].store();
     let reports = store.reports().map(|(_, _, report)| report.envelope.clone());

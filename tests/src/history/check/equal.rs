@@ -1,4 +1,4 @@
-//! P3: after the heal all peers hold the same.
+//! P3: after the heal all peers hold the same state.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,11 @@
-//! P5: in the end exactly the asked-for replicas run, as the hosts say, and what was acknowledged as deleted is not there.
+//! P5: in the end exactly the desired replicas run, as the hosts report, and what was acknowledged as deleted is not there.
 
 use std::collections::BTreeSet;
 
 use super::{History, Verdict};
 use crate::history::entry::{Answer, Ask, Fault, Op};
 
-/// The field that says how many containers a workload is to have.
+/// The field with a workload's desired replica count.
 pub(in crate::history) const REPLICAS: &str = "spec.replicas";
 /// What the objects with containers begin with.
 const WORKLOADS: &str = "deployments/";
@@ -41,7 +41,7 @@ pub(super) fn what_is_asked_for_runs(history: &History) -> Verdict {
     Verdict { promise: "P5 what is asked for runs, what is deleted stays away", looked_at, offences }
 }
 
-/// Where a deleted life is seen again, and where an object is there again though nobody created it again.
+/// Finds deleted incarnations that reappear, and objects that return without being recreated.
 fn returned(history: &History, deletion: &Op) -> Vec<String> {
     let mut offences = Vec::new();
     for held in &history.finals {
@@ -60,8 +60,8 @@ fn returned(history: &History, deletion: &Op) -> Vec<String> {
     offences
 }
 
-/// Whether a creation explains that the object is there with another uid than the deleted one: it made that life, nobody can
-/// tell which it made, or the deleter cannot have seen it, so that it goes on as the next life.
+/// Whether a create explains the object's new uid: it made that incarnation, its result is unknown, or it was
+/// concurrent with the delete and survives as the next incarnation.
 fn brings_back(history: &History, op: &Op, deletion: &Op, uid: &str) -> bool {
     if op.ask != Ask::Create || op.answer == Answer::Refused || op.object != deletion.object {
         return false;

@@ -1,5 +1,5 @@
-//! Histories made by hand: a clean one in which everything that is excused happens, and for each promise the ways to break it.
-//! They show that the judge can say no.
+//! Fixed histories: a valid one with every allowed anomaly, and violations of each guarantee. They show that the judge
+//! can fail.
 
 #![allow(clippy::unwrap_used)]
 
@@ -230,7 +230,7 @@ fn p2_later_concurrent_unknown_and_warned_writes_are_excused() {
         made.end_with(MAP, Some(&object(LIFE, &[("data.k", end)])));
         assert_eq!(made.broken(), [""; 0], "{end}");
     }
-    // One disk had it, and the answer said so.
+    // The response warned that only one disk had it.
     made.op(1, (500, 510), Ask::Set, MAP, &[("data.k", "v5")]).answer = Answer::Warned;
     assert_eq!(made.broken(), [""; 0]);
 }
@@ -296,11 +296,11 @@ fn p5_too_many_and_too_few_containers_are_found() {
 
 #[test]
 fn p5_what_was_deleted_and_is_there_is_found() {
-    // The same life.
+    // The same incarnation.
     let mut made = Made::clean();
     made.op(1, (200, 210), Ask::Delete, MAP, &[]);
     assert_eq!(made.broken(), ["P5"]);
-    // Another one that nobody made: the only creation was long known.
+    // An unexplained incarnation: the only create was long known.
     let mut made = Made::clean();
     made.op(1, (9000, 9010), Ask::Delete, MAP, &[]);
     made.op(1, (9011, 9012), Ask::Set, WEB, &[("data.x", "y")]).answer = Answer::Warned;

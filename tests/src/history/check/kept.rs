@@ -47,7 +47,7 @@ pub(super) fn acknowledged_writes_are_kept(history: &History) -> Verdict {
     Verdict { promise: "P2 acknowledged writes are kept", looked_at, offences: offences.into_iter().collect() }
 }
 
-/// Whether an operation says what there was: a read, or the answer that there was nothing.
+/// Whether an operation observes state: a read, or a "not found" response.
 fn observes(op: &Op) -> bool {
     op.ask == Ask::Read && op.answer == Answer::Ok || op.ask != Ask::Create && op.code == 404
 }
@@ -86,8 +86,8 @@ fn missing(write: &Op, sight: &Sight<'_>, ops: &[&Op], seen_at: u64) -> Option<S
     })
 }
 
-/// Whether the value may be this operation's, in whichever life: a creation that a deleter had not seen goes on as the next
-/// life, with what was written to it.
+/// Whether this operation may have written the value, in any incarnation: a create concurrent with a delete survives as
+/// the next incarnation, with its writes.
 fn may_have_set(op: &Op, field: &str, value: &str) -> bool {
     op.sets() && op.answer != Answer::Refused && op.fields.get(field).is_some_and(|written| written == value)
 }
