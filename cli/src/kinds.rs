@@ -19,7 +19,7 @@ impl Resource {
     /// Finds a kind by its name, plural, singular or short form, in the order of the cluster's groups.
     ///
     /// # Errors
-    /// When nobody answers, or there is no such kind.
+    /// When the daemon is unreachable, or there is no such kind.
     pub(crate) async fn find(client: &Client, wanted: &str) -> Result<Self, Failure> {
         let mut bases = vec!["/api/v1".to_owned()];
         let groups = client.get("/apis").await?;

@@ -28,7 +28,7 @@ impl Screen {
     /// Writes lines that stay. A block that was drawn is wiped first.
     ///
     /// # Errors
-    /// When nobody reads any more.
+    /// When stdout is closed.
     pub(crate) fn say<T: AsRef<str>>(&mut self, lines: impl IntoIterator<Item = T>) -> Result<(), Failure> {
         let mut out = io::stdout().lock();
         self.wipe(&mut out).map_err(unread)?;
@@ -41,7 +41,7 @@ impl Screen {
     /// Draws a block over the one before. Lines and rows that do not fit are cut off. Only for terminals.
     ///
     /// # Errors
-    /// When nobody reads any more.
+    /// When stdout is closed.
     pub(crate) fn draw(&mut self, lines: &[String]) -> Result<(), Failure> {
         let (width, height) = terminal::size().unwrap_or((80, 24));
         let mut out = io::stdout().lock();
@@ -71,7 +71,7 @@ impl Screen {
 /// Prints one text as it is.
 ///
 /// # Errors
-/// When nobody reads.
+/// When stdout is closed.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(unread)

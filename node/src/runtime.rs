@@ -239,7 +239,7 @@ impl RuntimeHandle {
     /// The host ports that the runtime publishes, for any container, ours or not.
     ///
     /// # Errors
-    /// When the engine does not answer; the text is for a person.
+    /// When the engine does not answer; the message is for the user.
     pub async fn published_ports(&self) -> Result<BTreeSet<(Protocol, u16)>, String> {
         match &self.backend {
             Backend::Docker(engine) => engine.published().await,
@@ -293,7 +293,7 @@ impl RuntimeHandle {
     /// What the containers of this node that run have used so far.
     ///
     /// # Errors
-    /// When the engine does not answer; the text is for a person.
+    /// When the engine does not answer; the message is for the user.
     pub async fn usage(&self) -> Result<Counters, String> {
         match &self.backend {
             Backend::Docker(engine) => engine.usage().await,

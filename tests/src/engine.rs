@@ -132,7 +132,7 @@ impl Engine {
     /// Makes an image called `name` of a packed file system, with what the lines of a Dockerfile in `changes` say.
     ///
     /// # Errors
-    /// What the engine says.
+    /// When the engine fails.
     pub fn import(&self, name: &str, image: &[u8], changes: &[&str]) -> Outcome<()> {
         let (repository, tag) = name.rsplit_once(':').unwrap_or((name, "latest"));
         let changes: String = changes.iter().map(|change| format!("&changes={}", encode(change))).collect();
@@ -145,7 +145,7 @@ impl Engine {
     /// Makes an image called `name` of one that is there, with what a line of a Dockerfile changes.
     ///
     /// # Errors
-    /// What the engine says.
+    /// When the engine fails.
     pub fn derive(&self, name: &str, from: &str, change: &str) -> Outcome<()> {
         let (repository, tag) = name.rsplit_once(':').unwrap_or((name, "latest"));
         let idle = json!({"Image": from, "Cmd": ["true"]});
@@ -213,7 +213,7 @@ impl Engine {
     /// Starts a container of the lab's image that skein knows nothing about. Returns its id.
     ///
     /// # Errors
-    /// What the engine says.
+    /// When the engine fails.
     pub fn run(&self, name: &str, command: &[&str], labels: &[(&str, &str)]) -> Outcome<String> {
         let labels: serde_json::Map<String, Value> =
             labels.iter().map(|(key, value)| ((*key).to_owned(), json!(value))).collect();
@@ -228,7 +228,7 @@ impl Engine {
     /// Sends a signal to a container's first process.
     ///
     /// # Errors
-    /// What the engine says.
+    /// When the engine fails.
     pub fn signal(&self, id: &str, signal: &str) -> Outcome<()> {
         let path = format!("/containers/{id}/kill?signal={signal}");
         accepted(self.call("POST", &path, None)?, "signalling").map(|_| ())
@@ -249,7 +249,7 @@ impl Engine {
     /// Removes all containers that carry `label` (`name` or `name=value`), running or not.
     ///
     /// # Errors
-    /// What the engine says.
+    /// When the engine fails.
     pub fn remove_containers(&self, label: &str) -> Outcome<()> {
         for container in self.all_containers(label)? {
             let answer = self.call("DELETE", &format!("/containers/{}?force=1&v=1", container.id), None)?;

@@ -43,7 +43,7 @@ pub fn kill_processes(host: &Host) -> Outcome<()> {
 /// Takes all rules away that let pods' packets through, as the reload of a firewall does that knows nothing of them.
 ///
 /// # Errors
-/// What nft or iptables says.
+/// When nft or iptables fails.
 pub fn forget_rules(host: &Host) -> Outcome<()> {
     host.netns.filter(&format!("delete table {TABLE}"))?;
     netns::run(host.netns.command("iptables").args(["-w", "5", "-F", "DOCKER-USER"]))
@@ -52,7 +52,7 @@ pub fn forget_rules(host: &Host) -> Outcome<()> {
 /// Gives a host another address in the lab's network instead of the one that it has.
 ///
 /// # Errors
-/// What iproute2 says.
+/// When iproute2 fails.
 pub fn change_address(host: &Host, old: &str, new: &str) -> Outcome<()> {
     let namespace = host.netns.name();
     netns::ip(&format!("-n {namespace} address delete {old}/24 dev eth0"))?;

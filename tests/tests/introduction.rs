@@ -15,7 +15,7 @@ use skein_tests::wait::eventually;
 
 /// How long news may take between hosts that hear each other.
 const SOON: Duration = Duration::from_secs(10);
-/// How long hosts that were apart may take to find each other again.
+/// How long partitioned hosts may take to reconnect.
 const AFTER_A_HEAL: Duration = Duration::from_secs(45);
 
 struct Story {

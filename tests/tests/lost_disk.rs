@@ -16,7 +16,7 @@ use skein_tests::wait::eventually;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
 const WITHIN: Duration = Duration::from_secs(10);
-/// How long hosts that were apart may take to find each other again.
+/// How long partitioned hosts may take to reconnect.
 const AFTER_A_HEAL: Duration = Duration::from_secs(45);
 
 /// How long the voters may take for their last step, to equal weights, which nobody sees from outside: a step takes a heartbeat.

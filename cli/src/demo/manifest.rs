@@ -47,7 +47,7 @@ impl Manifest {
     /// Creates its objects.
     ///
     /// # Errors
-    /// When nobody answers, or one is refused; those before it are there.
+    /// When the daemon is unreachable, or one is refused; those before it are there.
     pub(crate) async fn apply(&self, client: &Client) -> Result<(), Failure> {
         for object in &self.objects {
             let kind = object["kind"].as_str().unwrap_or_default();

@@ -82,7 +82,7 @@ impl Stage {
     /// Prints the introduction, before the clock starts.
     ///
     /// # Errors
-    /// When nobody reads.
+    /// When stdout is closed.
     pub(crate) fn open(&mut self, why: &str) -> Result<(), Failure> {
         let place = self.base.path().display();
         self.screen.say([
@@ -99,7 +99,7 @@ impl Stage {
     /// Prints a timestamped message.
     ///
     /// # Errors
-    /// When nobody reads.
+    /// When stdout is closed.
     pub(crate) fn say(&mut self, what: &str) -> Result<(), Failure> {
         let at = self.begun.elapsed().as_secs_f64();
         self.screen.say([format!("{at:5.1} s  {what}")])?;
@@ -109,7 +109,7 @@ impl Stage {
     /// Prints lines verbatim.
     ///
     /// # Errors
-    /// When nobody reads.
+    /// When stdout is closed.
     pub(crate) fn say_plain(&mut self, lines: &[String]) -> Result<(), Failure> {
         self.screen.say(lines)
     }
@@ -122,7 +122,7 @@ impl Stage {
     /// Shows the cluster: in place on a terminal, elsewhere in a line whenever it has changed.
     ///
     /// # Errors
-    /// When nobody reads.
+    /// When stdout is closed.
     pub(crate) fn show(&mut self, look: &Look) -> Result<(), Failure> {
         if look.nodes.is_empty() {
             return Ok(());

@@ -28,7 +28,7 @@ pub(crate) async fn leader(client: Client) -> Result<(), Failure> {
 /// Prints the members.
 ///
 /// # Errors
-/// When nobody answers.
+/// When the daemon is unreachable.
 pub(crate) async fn peers(client: Client) -> Result<(), Failure> {
     let mut answer = client.get("/skein/v1/peers").await?;
     let peers: Vec<PeerInfo> = read(answer["peers"].take())?;
@@ -38,7 +38,7 @@ pub(crate) async fn peers(client: Client) -> Result<(), Failure> {
 /// Prints a new token, lists all, or revokes one.
 ///
 /// # Errors
-/// When nobody answers, or it is refused.
+/// When the daemon is unreachable, or it is refused.
 pub(crate) async fn token(client: Client, verb: TokenVerb) -> Result<(), Failure> {
     match verb {
         TokenVerb::Create { uses, ttl, role, grant } => {
@@ -66,7 +66,7 @@ pub(crate) async fn token(client: Client, verb: TokenVerb) -> Result<(), Failure
 /// Prints a kubeconfig: the administrator's, or that of a user, who is given a role first.
 ///
 /// # Errors
-/// When nobody answers, a name cannot be, or there is no such role.
+/// When the daemon is unreachable, a name cannot be, or there is no such role.
 pub(crate) async fn kubeconfig(client: Client, flags: KubeconfigFlags) -> Result<(), Failure> {
     let Some(user) = flags.user else { return print(&client.text("/skein/v1/kubeconfig").await?) };
     let asked = json!({
@@ -83,7 +83,7 @@ pub(crate) async fn kubeconfig(client: Client, flags: KubeconfigFlags) -> Result
 /// Revokes all of a user's credentials.
 ///
 /// # Errors
-/// When nobody answers, or it could not be written.
+/// When the daemon is unreachable, or it could not be written.
 pub(crate) async fn revoke(client: Client, user: &str) -> Result<(), Failure> {
     client.post("/skein/v1/revoke", &json!({"user": user})).await?;
     print(&format!("what was issued to {user} until now counts no more; roles that are bound to {user} stay\n"))
@@ -92,7 +92,7 @@ pub(crate) async fn revoke(client: Client, user: &str) -> Result<(), Failure> {
 /// Leaves the cluster.
 ///
 /// # Errors
-/// When nobody answers, or leaving is refused; as the last machine also without `yes`.
+/// When the daemon is unreachable, or leaving is refused; as the last machine also without `yes`.
 pub(crate) async fn leave(client: Client, yes: bool) -> Result<(), Failure> {
     let mut answer = client.get("/skein/v1/peers").await?;
     let peers: Vec<PeerInfo> = read(answer["peers"].take())?;
@@ -118,7 +118,7 @@ fn is_last(peers: &[PeerInfo]) -> bool {
 /// Removes another node, and rotates the keys that it knew.
 ///
 /// # Errors
-/// When nobody answers, or there is no such node.
+/// When the daemon is unreachable, or there is no such node.
 pub(crate) async fn remove(client: Client, flags: &RemoveFlags) -> Result<(), Failure> {
     let asked = json!({"peer": flags.peer, "grace_seconds": flags.grace.as_secs(), "keep_keys": flags.keep_keys});
     let mut answer = client.post("/skein/v1/remove", &asked).await?;
@@ -149,7 +149,7 @@ pub(crate) async fn remove(client: Client, flags: &RemoveFlags) -> Result<(), Fa
 /// Rotates the cluster keys.
 ///
 /// # Errors
-/// When nobody answers, or they could not be changed.
+/// When the daemon is unreachable, or they could not be changed.
 pub(crate) async fn rotate(client: Client, grace: Duration) -> Result<(), Failure> {
     let rotated: Rotated = read(client.post("/skein/v1/rotate", &json!({"grace_seconds": grace.as_secs()})).await?)?;
     Screen::stdout().say(rotated_lines(&rotated, now_ms()))
@@ -183,7 +183,7 @@ fn now_ms() -> u64 {
 /// Explains an object's state, or why a pod cannot reach a destination.
 ///
 /// # Errors
-/// When nobody answers, or there is no such object.
+/// When the daemon is unreachable, or there is no such object.
 pub(crate) async fn why(client: Client, flags: WhyFlags) -> Result<(), Failure> {
     let (object, namespace) = (encode(&flags.object), encode(&flags.namespace));
     let to = flags.to.as_deref().map(|to| format!("&to={}", encode(to))).unwrap_or_default();

@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Shows objects.
 ///
 /// # Errors
-/// When nobody answers, or there is no such kind.
+/// When the daemon is unreachable, or there is no such kind.
 pub(crate) async fn get(client: Client, flags: GetFlags) -> Result<(), Failure> {
     let namespace = (!flags.all_namespaces).then_some(flags.namespace.as_str());
     let path = Resource::find(&client, &flags.kind).await?.path(namespace);

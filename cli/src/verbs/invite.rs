@@ -17,7 +17,7 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 /// Creates an invitation and waits until it is used or invalid.
 ///
 /// # Errors
-/// When nobody answers, the invitation is refused, or wrong codes or its time have ended it.
+/// When the daemon is unreachable, the invitation is refused, or wrong codes or its time have ended it.
 pub(crate) async fn invite(client: Client, flags: InviteFlags) -> Result<(), Failure> {
     let asked = json!({
         "uses": flags.uses,

@@ -66,7 +66,7 @@ impl Firewall {
     /// were missing.
     ///
     /// # Errors
-    /// What `nft` or `iptables` says.
+    /// When `nft` or `iptables` fails.
     pub async fn look_again(&mut self) -> Result<bool, CommandError> {
         let mut missing = false;
         if let Some(table) = &self.written {
@@ -88,7 +88,7 @@ impl Firewall {
     /// Removes our table and our accept rules in other chains.
     ///
     /// # Errors
-    /// What `nft` or `iptables` says.
+    /// When `nft` or `iptables` fails.
     pub async fn remove(&mut self) -> Result<(), CommandError> {
         *self = Self::default();
         NFT.run(&["-f", "-"], &format!("add table {TABLE}\ndelete table {TABLE}\n")).await?;

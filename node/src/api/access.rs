@@ -45,7 +45,7 @@ impl Caller {
 /// Authorizes an action for a user.
 ///
 /// # Errors
-/// 403 in the words of a real server.
+/// 403 with kube-apiserver's message.
 pub async fn permit(shell: &Shell, user: &User, action: &Action<'_>) -> Result<(), Status> {
     // The administrator waits for nothing.
     if user.is_master() {

@@ -205,7 +205,7 @@ impl DockerEngine {
         DockerClient(self.connection.clone())
     }
 
-    /// A container of ours, by its labels. Errors are words for a person.
+    /// A container of ours, by its labels. Errors are user-facing messages.
     async fn find(&self, id: &ContainerRef) -> Result<Option<ContainerInspectResponse>, String> {
         let docker = self.connection.docker().await?;
         let known = self.ids().get(id).cloned();

@@ -47,7 +47,7 @@ impl StartError {
 }
 
 /// One way of running containers. All methods may be called concurrently, but never two of `start`, `stop` and `remove`
-/// for the same container at once, but for a stop that is to hasten another. Errors are words for a person.
+/// for the same container at once, but for a stop that is to hasten another. Errors are user-facing messages.
 pub(super) trait Engine: Send + Sync + 'static {
     /// All containers of this node.
     fn list(&self) -> impl Future<Output = Result<Vec<ContainerInfo>, String>> + Send;

@@ -57,7 +57,7 @@ pub enum LogError {
     Engine {
         /// The container's name.
         container: String,
-        /// In words for a person.
+        /// A user-facing message.
         message: String,
     },
 }

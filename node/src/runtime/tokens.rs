@@ -8,6 +8,6 @@ pub trait TokenSigner: std::fmt::Debug + Send + Sync {
     /// Signs a token that is valid from now on.
     ///
     /// # Errors
-    /// In words for a person.
+    /// A user-facing message.
     fn sign(&self, token: &TokenSpec) -> Result<String, String>;
 }

@@ -55,7 +55,7 @@ impl VolumeStore {
     /// Lays out all volumes of a pod. What is there already stays, other than files that are different now.
     ///
     /// # Errors
-    /// In words for a person.
+    /// A user-facing message.
     pub(super) fn write(&self, uid: &str, volumes: &[VolumeSpec]) -> Result<(), String> {
         let uid = sound(uid)?;
         self.touched().insert(uid.to_owned());
@@ -68,7 +68,7 @@ impl VolumeStore {
     /// Removes what there is of a pod.
     ///
     /// # Errors
-    /// In words for a person.
+    /// A user-facing message.
     pub(super) fn remove(&self, uid: &str) -> Result<(), String> {
         let uid = sound(uid)?;
         for root in [&self.disk, &self.memory] {
@@ -106,7 +106,7 @@ impl VolumeStore {
     /// The path that a container mounts, of the host or of an NFS server. On the host a directory that a `subPath` names is made.
     ///
     /// # Errors
-    /// When the path leads out of its volume, or cannot be made; in words for a person.
+    /// When the path leads out of its volume, or cannot be made; with a user-facing message.
     pub(super) fn source(&self, uid: &str, mount: &Mount) -> Result<PathBuf, String> {
         let base = match &mount.place {
             // The folder of a claim has a path below the data directory; any other path stays what it is.

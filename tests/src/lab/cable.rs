@@ -17,7 +17,7 @@ impl Lab {
     /// Takes two hosts off the lab's network and connects them by a cable of their own.
     ///
     /// # Errors
-    /// What iproute2 says.
+    /// When iproute2 fails.
     pub fn connect_directly(&self, one: usize, other: usize, addresses: SelfGiven) -> Outcome<()> {
         let name = |number| self.host(number).netns.name();
         for number in [one, other] {
@@ -39,7 +39,7 @@ impl Lab {
     /// Pulls the cable of a host that was connected directly, or plugs it in again.
     ///
     /// # Errors
-    /// What iproute2 says.
+    /// When iproute2 fails.
     pub fn cut_directly(&self, number: usize, cut: bool) -> Outcome<()> {
         let state = if cut { "down" } else { "up" };
         netns::ip(&format!("-n {} link set eth0 {state}", self.host(number).netns.name()))

@@ -29,7 +29,7 @@ impl Lab {
     /// Pulls a host's cable: nothing comes or goes, and nobody is told.
     ///
     /// # Errors
-    /// What iproute2 says.
+    /// When iproute2 fails.
     pub fn cut(&self, number: usize) -> Outcome<()> {
         netns::ip(&format!("-n {} link set {} down", self.lan().name(), port(number)))
     }
@@ -38,7 +38,7 @@ impl Lab {
     /// the link carries: the kernel takes up to a second to say so, as a switch would.
     ///
     /// # Errors
-    /// What iproute2 or nft says.
+    /// When iproute2 or nft fails.
     pub fn heal(&self, number: usize) -> Outcome<()> {
         netns::ip(&format!("-n {} link set {} up", self.lan().name(), port(number)))?;
         for host in self.hosts() {
@@ -73,7 +73,7 @@ impl Lab {
     /// Lets nothing from the hosts `from` arrive at the host `to`; the other direction stays open.
     ///
     /// # Errors
-    /// What nft says.
+    /// When nft fails.
     pub fn cut_one_way(&self, from: &[usize], to: usize) -> Outcome<()> {
         from.iter().try_for_each(|other| self.drop_at(to, From::Host(*other), None))
     }
@@ -81,7 +81,7 @@ impl Lab {
     /// Separates the hosts in `one` from those in `other`, in both directions.
     ///
     /// # Errors
-    /// What nft says.
+    /// When nft fails.
     pub fn partition(&self, one: &[usize], other: &[usize]) -> Outcome<()> {
         one.iter().try_for_each(|number| self.cut_one_way(other, *number))?;
         other.iter().try_for_each(|number| self.cut_one_way(one, *number))
@@ -90,7 +90,7 @@ impl Lab {
     /// Lets nothing arrive at a host; what it sends arrives.
     ///
     /// # Errors
-    /// What nft says.
+    /// When nft fails.
     pub fn cut_incoming(&self, number: usize) -> Outcome<()> {
         self.drop_at(number, From::Anywhere, None)
     }
@@ -98,7 +98,7 @@ impl Lab {
     /// Lets nothing that a host sends arrive anywhere; it hears all the others.
     ///
     /// # Errors
-    /// What nft says.
+    /// When nft fails.
     pub fn cut_outgoing(&self, number: usize) -> Outcome<()> {
         self.others(number).into_iter().try_for_each(|other| self.cut_one_way(&[number], other))
     }
@@ -106,7 +106,7 @@ impl Lab {
     /// Loses `percent` (0 to 99) of all packets that arrive at a host from others, by chance.
     ///
     /// # Errors
-    /// What nft says.
+    /// When nft fails.
     pub fn lose(&self, number: usize, percent: u8) -> Outcome<()> {
         self.drop_at(number, From::Anywhere, Some(percent))
     }
@@ -114,7 +114,7 @@ impl Lab {
     /// Loses `percent` (0 to 99) of all packets that a host sends, by chance.
     ///
     /// # Errors
-    /// What nft says.
+    /// When nft fails.
     pub fn lose_outgoing(&self, number: usize, percent: u8) -> Outcome<()> {
         self.others(number).into_iter().try_for_each(|other| self.drop_at(other, From::Host(number), Some(percent)))
     }

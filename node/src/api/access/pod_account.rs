@@ -12,7 +12,7 @@ use super::super::shell::Shell;
 /// Refuses a pod whose account is not there, as far as this peer knows.
 ///
 /// # Errors
-/// 403 in the words of a real server.
+/// 403 with kube-apiserver's message.
 pub async fn is_there(shell: &Shell, target: &Target, object: &Value) -> Result<(), Status> {
     let name = name_of(&object["spec"]);
     // Every namespace has that one.

@@ -58,7 +58,7 @@ impl Connection {
         &self.address
     }
 
-    /// The engine, with a version of the API that both sides speak. Errors are words for a person.
+    /// The engine, with a version of the API that both sides speak. Errors are user-facing messages.
     pub(crate) async fn docker(&self) -> Result<Docker, String> {
         if let Some(docker) = self.lock().clone() {
             return Ok(docker);

@@ -27,7 +27,7 @@ const REFUSAL_LIMIT: usize = 64 << 10;
 /// What comes before each piece where there is no terminal: which output, three bytes of nothing, and a length.
 const HEAD: usize = 8;
 
-/// Posts a request that the engine answers by handing the connection over. Errors are words for a person.
+/// Posts a request that the engine answers by handing the connection over. Errors are user-facing messages.
 pub(super) async fn hijack(
     address: &Address,
     path: &str,

@@ -7,7 +7,7 @@ use skein_core::runtime::storage::NfsExport;
 /// The engine calls the kernel itself, which negotiates no version and would take 3, with its need for a lock daemon.
 const DEFAULT_VERSION: &str = "nfsvers=4.1";
 
-/// Mounts `path` of a server at `target`. Errors are words for a person.
+/// Mounts `path` of a server at `target`. Errors are user-facing messages.
 pub(super) fn mount(export: &NfsExport, path: &str, target: &str, read_only: bool) -> Result<Mount, String> {
     let server = export.server.trim_matches(['[', ']']);
     // It stands among the options, to which a comma would add.
