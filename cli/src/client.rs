@@ -289,7 +289,7 @@ mod tests {
     use tokio::net::UnixListener;
 
     /// A fake daemon that sends one response and disconnects.
-    async fn says(answer: &'static str) -> (tempfile::TempDir, Client) {
+    async fn fake_daemon(answer: &'static str) -> (tempfile::TempDir, Client) {
         let dir = tempfile::tempdir().unwrap();
         let listener = UnixListener::bind(dir.path().join(SOCKET_FILE)).unwrap();
         tokio::spawn(async move {
@@ -312,26 +312,27 @@ mod tests {
 
     #[tokio::test]
     async fn a_refusal_is_told_in_the_daemon_s_words() {
-        let (_dir, client) = says("HTTP/1.1 503 X\r\ncontent-length: 27\r\n\r\n{\"message\":\"no leader now\"}").await;
+        let (_dir, client) =
+            fake_daemon("HTTP/1.1 503 X\r\ncontent-length: 27\r\n\r\n{\"message\":\"no leader now\"}").await;
         let error = client.get("/x").await.unwrap_err();
         assert!(
             matches!(&error, ClientError::Refused { code: 503, message, .. } if message == "no leader now"),
             "{error}"
         );
-        let (_dir, client) = says("HTTP/1.1 500 X\r\ncontent-length: 5\r\n\r\nnope\n").await;
+        let (_dir, client) = fake_daemon("HTTP/1.1 500 X\r\ncontent-length: 5\r\n\r\nnope\n").await;
         assert!(client.get("/x").await.unwrap_err().to_string().ends_with("500: nope"));
     }
 
     #[tokio::test]
     async fn an_answer_that_is_cut_off_is_no_answer() {
-        let (_dir, client) = says("HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{\"a\":1}").await;
+        let (_dir, client) = fake_daemon("HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n{\"a\":1}").await;
         assert!(matches!(client.get("/x").await, Err(ClientError::Broken(_))));
     }
 
     #[tokio::test]
     async fn a_stream_is_read_line_by_line_however_it_is_cut() {
         let answer = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\n{\"a\r\n8\r\n\":1}\n{\"b\r\n6\r\n\":2}\n\n\r\n0\r\n\r\n";
-        let (_dir, client) = says(answer).await;
+        let (_dir, client) = fake_daemon(answer).await;
         let mut lines = client.lines("/x", JSON).await.unwrap();
         assert_eq!(lines.next().await.unwrap().unwrap()["a"], 1);
         assert_eq!(lines.next().await.unwrap().unwrap()["b"], 2);

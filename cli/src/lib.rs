@@ -29,22 +29,22 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The program's entry point.
 #[must_use]
 pub fn main() -> ExitCode {
-    logging::tell_panics_in_one_line();
-    let mut words = std::env::args_os().skip(1);
-    let verb = words.next();
+    logging::install_panic_hook();
+    let mut argv = std::env::args_os().skip(1);
+    let verb = argv.next();
     // Before any thread is started and before arguments cost anything: there is one shim for every container.
     if verb.as_ref().is_some_and(|verb| verb == args::SHIM_VERB) {
-        let Some(dir) = words.next() else { return ExitCode::from(failure::USAGE) };
+        let Some(dir) = argv.next() else { return ExitCode::from(failure::USAGE) };
         std::process::exit(skein_node::runtime::shim_main(Path::new(&dir)));
     }
     if verb.as_ref().is_some_and(|verb| verb == skein_node::runtime::WATCHDOG_VERB) {
-        let Some(lock) = words.next() else { return ExitCode::from(failure::USAGE) };
+        let Some(lock) = argv.next() else { return ExitCode::from(failure::USAGE) };
         let outcome = skein_node::runtime::watchdog_main(Path::new(&lock));
         return outcome.map_or_else(|error| Failure::new(error.to_string()).tell(), |()| ExitCode::SUCCESS);
     }
     // This one is to stay small for as long as the machine runs.
     if verb.is_some_and(|verb| verb == PROCESS_COMMAND) {
-        return serve_network(words.next().as_deref().map(Path::new));
+        return serve_network(argv.next().as_deref().map(Path::new));
     }
     let args = args::Args::parse();
     // To the user a panic is an ordinary failure; the hook has already printed it in one line.

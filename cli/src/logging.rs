@@ -32,7 +32,7 @@ pub(crate) fn start(level: &str) -> Result<(), Failure> {
 }
 
 /// Makes every panic of the program one line: in the daemon's log, or on stderr while nobody logs.
-pub(crate) fn tell_panics_in_one_line() {
+pub(crate) fn install_panic_hook() {
     std::panic::set_hook(Box::new(|info| {
         let (place, said) = (place(info), said(info));
         if CONTAINED.iter().any(|name| place.contains(name)) {

@@ -37,8 +37,8 @@ mod tests {
         for bug in Bug::ALL {
             assert_eq!(named(&bug.to_string()).unwrap(), bug);
         }
-        let said = named("ack_before_disk").unwrap_err().to_string();
-        assert_eq!(said, "SKEIN_PLANTED: there is no rule \"ack_before_disk\" to break");
+        let message = named("ack_before_disk").unwrap_err().to_string();
+        assert_eq!(message, "SKEIN_PLANTED: there is no rule \"ack_before_disk\" to break");
         assert!(named("").is_err());
     }
 }

@@ -29,7 +29,7 @@ impl Screen {
     ///
     /// # Errors
     /// When stdout is closed.
-    pub(crate) fn say<T: AsRef<str>>(&mut self, lines: impl IntoIterator<Item = T>) -> Result<(), Failure> {
+    pub(crate) fn print_lines<T: AsRef<str>>(&mut self, lines: impl IntoIterator<Item = T>) -> Result<(), Failure> {
         let mut out = io::stdout().lock();
         self.wipe(&mut out).map_err(unread)?;
         for line in lines {

@@ -132,7 +132,7 @@ impl OpenerVars {
 }
 
 fn opener(flags: &OpenerFlags, vars: &OpenerVars, file: &FileSettings) -> Result<Option<Opener>, Failure> {
-    let said = [
+    let description = [
         (&flags.seal_key, &flags.passphrase_file, None, "--seal-key, --passphrase-file"),
         (
             &vars.seal_key,
@@ -142,7 +142,7 @@ fn opener(flags: &OpenerFlags, vars: &OpenerVars, file: &FileSettings) -> Result
         ),
         (&file.seal_key, &file.passphrase_file, None, "seal-key, passphrase-file (in the settings' file)"),
     ];
-    for (seal_key, passphrase_file, passphrase, names) in said {
+    for (seal_key, passphrase_file, passphrase, names) in description {
         let opener = match (seal_key, passphrase_file, passphrase) {
             (None, None, None) => continue,
             // The daemon may be started elsewhere than where the path was written.
@@ -351,8 +351,8 @@ mod tests {
             ("name = \"a\"\nlog = ", "/d/skein.toml, line 2: "),
         ];
         for (text, wanted) in cases {
-            let said = read(text).unwrap_err().to_string();
-            assert!(said.starts_with(wanted), "{said}");
+            let description = read(text).unwrap_err().to_string();
+            assert!(description.starts_with(wanted), "{description}");
         }
     }
 

@@ -18,14 +18,14 @@ pub const MAX_WAITING: usize = 4096;
 const MAX_CHANGES_BEHIND: usize = 1024;
 
 /// A closure to run on the core's task.
-type Question = Box<dyn FnOnce(&mut Node, Now) + Send>;
+type QueryFn = Box<dyn FnOnce(&mut Node, Now) + Send>;
 
 /// A message to the core's task.
 pub(crate) enum ToCore {
     /// An input for the state machine.
     Input(Box<Input>),
     /// A read, or a local operation that is not a peer's input.
-    Query(Question),
+    Query(QueryFn),
     /// The daemon stops.
     Stop,
 }

@@ -10,7 +10,7 @@ pub(crate) mod wire;
 mod words;
 
 pub use code::{Code, ParseCodeError};
-pub use invitations::{Over, Standing};
+pub use invitations::{EndReason, Standing};
 
 /// Only for the fuzzer: a member's parsing and handling of join requests.
 #[doc(hidden)]

@@ -19,7 +19,7 @@ pub const MAX_ANNOUNCED: usize = 64;
 
 /// A Service's request for a name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Asking {
+struct NameRequest {
     /// When it was created: of several that ask for one name the oldest has it, which all peers see alike.
     born: Hlc,
     service: NameIn,
@@ -58,12 +58,12 @@ pub fn of(node: &Node) -> Names {
     decide(asking.collect(), &nodes.collect())
 }
 
-fn asking_one(node: &Node, object: &ApiRef, shown: &Rendered) -> Option<Asking> {
+fn asking_one(node: &Node, object: &ApiRef, shown: &Rendered) -> Option<NameRequest> {
     let name = asked_by(&shown.value)?.to_owned();
     let born = node.store().object(shown.key.as_ref()?)?.born();
     let service: NameIn = (object.namespace.clone(), object.name.clone());
     let is_served = is_served(node, &service, &ServiceSpec::of(&shown.value));
-    Some(Asking { born, service, name, is_served })
+    Some(NameRequest { born, service, name, is_served })
 }
 
 /// Whether a Service is reachable at this node's addresses: on at least one port, and with a local pod if it only routes locally.
@@ -80,11 +80,11 @@ fn is_served(node: &Node, service: &NameIn, spec: &ServiceSpec) -> bool {
 }
 
 /// Gives each name to one Service. Node names are reserved, since a machine may announce its own.
-fn decide(mut asking: Vec<Asking>, nodes: &BTreeSet<String>) -> Names {
+fn decide(mut asking: Vec<NameRequest>, nodes: &BTreeSet<String>) -> Names {
     asking.sort_unstable();
     let mut names = Names::default();
     let mut holders: BTreeMap<String, NameIn> = BTreeMap::new();
-    for Asking { service, name, is_served, .. } in asking {
+    for NameRequest { service, name, is_served, .. } in asking {
         let why = match holders.get(&name) {
             _ if nodes.contains(&name) => Some("a node is called so".to_owned()),
             Some((namespace, own)) => Some(format!("Service {namespace}/{own} has had the name for longer")),
@@ -108,8 +108,8 @@ mod tests {
 
     use super::*;
 
-    fn asking(born: u64, service: &str, name: &str, is_served: bool) -> Asking {
-        Asking { born: Hlc(born), service: ("shop".into(), service.into()), name: name.to_owned(), is_served }
+    fn asking(born: u64, service: &str, name: &str, is_served: bool) -> NameRequest {
+        NameRequest { born: Hlc(born), service: ("shop".into(), service.into()), name: name.to_owned(), is_served }
     }
 
     #[test]

@@ -34,7 +34,7 @@ const MAX_SECRETS_BYTES: usize = 16 << 10;
 const MAX_AUTHORITY_NAME_BYTES: usize = 256;
 /// The maximum number of earlier CAs in the server's chain, each cross-signing the next. Clients that trust only an
 /// older CA need the current one.
-pub const MAX_VOUCHING: u8 = 4;
+pub const MAX_CROSS_SIGNED: u8 = 4;
 /// The start of certificates' validity. A machine without a clock battery boots in the past and must still work.
 const FIRST_YEAR: i32 = 2020;
 /// The authority lives until a rotation ends it.
@@ -192,7 +192,7 @@ impl ClusterSecrets {
             return Err(PkiError::Malformed { from: "the authority's certificate".to_owned(), why });
         }
         rustls::RootCertStore::empty().add(authority)?;
-        self.vouch_for(self).map(drop)
+        self.cross_sign(self).map(drop)
     }
 
     /// Whether a client's token is the administrator's. Compares in constant time.
@@ -212,7 +212,7 @@ impl ClusterSecrets {
     }
 
     /// Cross-signs the next CA, so that clients that trust this one accept its certificates.
-    fn vouch_for(&self, next: &Self) -> Result<CertificateDer<'static>, PkiError> {
+    fn cross_sign(&self, next: &Self) -> Result<CertificateDer<'static>, PkiError> {
         let doing = || certificate("vouching for the next authority");
         let key = KeyPair::from_pem(&next.ca_key).map_err(doing())?;
         let own = next.authority_der()?;
@@ -292,7 +292,7 @@ pub fn kubeconfig(
 fn authority(named: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = name(named);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(MAX_VOUCHING));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(MAX_CROSS_SIGNED));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.not_before = date_time_ymd(FIRST_YEAR, 1, 1);
     params.not_after = date_time_ymd(LAST_YEAR, 1, 1);

@@ -36,7 +36,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub use self::attached::{Attached, Input, Output, Resizer, SessionError, Size, Wires};
+pub use self::attached::{Attached, Input, Output, Resizer, SessionError, Size, StdStreams};
 pub(crate) use self::boot::since_boot;
 pub use self::dispatch::ACTION_QUEUE_LIMIT;
 pub use self::docker::{DockerClient, DockerHostError, ListedContainer};
@@ -222,8 +222,8 @@ impl RuntimeHandle {
     /// Asks what [`Self::lacks_network`] depends on. An engine that does not answer within `limit` is taken for one that can.
     pub async fn look_for_network(&self, limit: Duration) {
         let Backend::Docker(engine) = &self.backend else { return };
-        let said = timeout(limit, engine.look_for_network()).await.unwrap_or_else(|late| Err(late.to_string()));
-        if let Err(why) = said {
+        let result = timeout(limit, engine.look_for_network()).await.unwrap_or_else(|late| Err(late.to_string()));
+        if let Err(why) = result {
             tracing::debug!("the engine has not said yet whether pods can have a network of their own: {why}");
         }
     }
@@ -266,7 +266,12 @@ impl RuntimeHandle {
     }
 
     /// Runs a command in a container.
-    pub async fn exec(&self, id: &ContainerRef, command: Vec<String>, wires: Wires) -> Result<Attached, SessionError> {
+    pub async fn exec(
+        &self,
+        id: &ContainerRef,
+        command: Vec<String>,
+        wires: StdStreams,
+    ) -> Result<Attached, SessionError> {
         match &self.backend {
             Backend::Docker(engine) => engine.open_exec(id, command, wires).await,
             Backend::Process(engine) => engine.open_exec(id, &command, wires).await,
@@ -274,7 +279,7 @@ impl RuntimeHandle {
     }
 
     /// Connects with a container's own process, as it goes on.
-    pub async fn attach(&self, id: &ContainerRef, wires: Wires) -> Result<Attached, SessionError> {
+    pub async fn attach(&self, id: &ContainerRef, wires: StdStreams) -> Result<Attached, SessionError> {
         match &self.backend {
             Backend::Docker(engine) => engine.open_attach(id, wires).await,
             Backend::Process(engine) => engine.open_attach(id, wires).await,

@@ -19,7 +19,7 @@ const SHORTEST: Duration = Duration::from_secs(1);
 /// The longest window; older samples are stale.
 const LONGEST: Duration = Duration::from_secs(60);
 /// The engine's timeout per sample. Two samples and the gap between them fit within a peer's timeout.
-const LOOK_LIMIT: Duration = Duration::from_millis(1500);
+const SAMPLE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The maximum number of containers reported.
 const CONTAINERS_LIMIT: usize = 4096;
 
@@ -62,51 +62,51 @@ pub struct ContainerUsage {
 }
 
 /// A source of samples.
-pub trait Gauge: Send + Sync + 'static {
+pub trait Sampler: Send + Sync + 'static {
     /// Takes a sample.
-    fn look(&self) -> BoxFuture<'_, Look>;
+    fn sample(&self) -> BoxFuture<'_, Sample>;
 }
 
 /// A sample of all cumulative counters.
 #[derive(Debug, Clone, Default)]
-pub struct Look {
+pub struct Sample {
     /// The machine.
     pub machine: Option<Counter>,
     /// Its containers.
     pub containers: Counters,
 }
 
-impl Gauge for RuntimeHandle {
-    fn look(&self) -> BoxFuture<'_, Look> {
+impl Sampler for RuntimeHandle {
+    fn sample(&self) -> BoxFuture<'_, Sample> {
         Box::pin(async move {
-            let looked = timeout(LOOK_LIMIT, self.usage()).await;
+            let looked = timeout(SAMPLE_TIMEOUT, self.usage()).await;
             let looked = looked.unwrap_or_else(|_| Err("the engine did not answer in time".to_owned()));
             let containers = looked.unwrap_or_else(|why| {
                 tracing::debug!("what containers use cannot be known: {why}");
                 Counters::new()
             });
-            Look { machine: of_machine(), containers }
+            Sample { machine: of_machine(), containers }
         })
     }
 }
 
 /// Computes usage from samples.
 pub struct Meter<G> {
-    gauge: G,
+    sampler: G,
     shortest: Duration,
     last: Mutex<Option<Kept>>,
 }
 
 struct Kept {
     at: Instant,
-    look: Look,
+    sample: Sample,
     answer: NodeUsage,
 }
 
-impl<G: Gauge> Meter<G> {
+impl<G: Sampler> Meter<G> {
     /// A meter that samples on demand.
-    pub fn new(gauge: G) -> Self {
-        Meter { gauge, shortest: SHORTEST, last: Mutex::new(None) }
+    pub fn new(sampler: G) -> Self {
+        Meter { sampler, shortest: SHORTEST, last: Mutex::new(None) }
     }
 
     /// The current usage. Concurrent callers share one result.
@@ -116,14 +116,14 @@ impl<G: Gauge> Meter<G> {
             return kept.answer.clone();
         }
         let recent = last.take().filter(|kept| kept.at.elapsed() <= LONGEST);
-        let mut before = recent.map_or_else(Look::default, |kept| kept.look);
-        let mut now = self.gauge.look().await;
+        let mut before = recent.map_or_else(Sample::default, |kept| kept.sample);
+        let mut now = self.sampler.sample().await;
         if before.fill(&now) {
             sleep(self.shortest).await;
-            now = self.gauge.look().await;
+            now = self.sampler.sample().await;
         }
         let answer = difference(&before, &now);
-        *last = Some(Kept { at: Instant::now(), look: now, answer: answer.clone() });
+        *last = Some(Kept { at: Instant::now(), sample: now, answer: answer.clone() });
         answer
     }
 }
@@ -134,9 +134,9 @@ impl<G> std::fmt::Debug for Meter<G> {
     }
 }
 
-impl Look {
+impl Sample {
     /// Adds new entries. Returns whether there were any, since they need a second sample.
-    fn fill(&mut self, now: &Look) -> bool {
+    fn fill(&mut self, now: &Sample) -> bool {
         let mut filled = false;
         if self.machine.is_none() && now.machine.is_some() {
             (self.machine, filled) = (now.machine, true);
@@ -151,7 +151,7 @@ impl Look {
     }
 }
 
-fn difference(before: &Look, now: &Look) -> NodeUsage {
+fn difference(before: &Sample, now: &Sample) -> NodeUsage {
     let machine = before.machine.zip(now.machine);
     let pairs = now.containers.iter().filter_map(|(id, now)| Some((id, before.containers.get(id)?, now)));
     let containers = pairs.clone().take(CONTAINERS_LIMIT).map(|(id, before, now)| ContainerUsage {
@@ -196,23 +196,23 @@ mod tests {
         ContainerRef { uid: uid.into(), container: "web".into(), attempt: 1 }
     }
 
-    impl Gauge for Steady {
-        fn look(&self) -> BoxFuture<'_, Look> {
+    impl Sampler for Steady {
+        fn sample(&self) -> BoxFuture<'_, Sample> {
             Box::pin(async move {
-                let look = self.looks.fetch_add(1, Ordering::SeqCst);
+                let sample = self.looks.fetch_add(1, Ordering::SeqCst);
                 let seen = Instant::now();
                 let ns = u64::try_from((seen - self.begun).as_nanos()).unwrap();
                 let counter = |part| Counter { seen, cpu_ns: ns / part, memory_bytes: 1 << 20 };
-                let names = if look == 0 { &["a"][..] } else { &["a", "b"] };
+                let names = if sample == 0 { &["a"][..] } else { &["a", "b"] };
                 let containers = names.iter().map(|name| (id(name), counter(4))).collect();
-                Look { machine: Some(counter(2)), containers }
+                Sample { machine: Some(counter(2)), containers }
             })
         }
     }
 
     fn meter() -> Meter<Steady> {
-        let gauge = Steady { begun: Instant::now(), looks: AtomicU64::new(0) };
-        Meter { shortest: Duration::from_millis(50), ..Meter::new(gauge) }
+        let sampler = Steady { begun: Instant::now(), looks: AtomicU64::new(0) };
+        Meter { shortest: Duration::from_millis(50), ..Meter::new(sampler) }
     }
 
     fn cores(used: Used) -> f64 {
@@ -228,7 +228,7 @@ mod tests {
         // A container seen in only one sample is not reported.
         assert_eq!(first.containers.len(), 1);
         assert!((cores(first.containers[0].used) - 0.25).abs() < 0.01, "{first:?}");
-        assert_eq!((meter.usage().await, meter.gauge.looks.load(Ordering::SeqCst)), (first, 2));
+        assert_eq!((meter.usage().await, meter.sampler.looks.load(Ordering::SeqCst)), (first, 2));
     }
 
     #[tokio::test]

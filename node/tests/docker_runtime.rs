@@ -20,7 +20,7 @@ use skein_core::runtime::{
     RuntimeAction, RuntimeEvent, Security, VolumeKind, VolumeLocation, VolumeSpec,
 };
 use skein_node::runtime::{
-    Attached, DockerClient, LogOptions, Output, RuntimeConfig, RuntimeKind, Size, Wires, image_from_executable,
+    Attached, DockerClient, LogOptions, Output, RuntimeConfig, RuntimeKind, Size, StdStreams, image_from_executable,
 };
 use skein_node::usage::Meter;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -82,9 +82,9 @@ async fn a_container_lives_as_its_pod_says() {
     assert_eq!(runtime.handle.kind(), "docker");
 
     // More cores than any machine has are allowed, as in Kubernetes.
-    let said = script("a1", "echo $GREETING from `hostname`; echo bad >&2; sleep 0.4; printf end; exit 7");
+    let printed = script("a1", "echo $GREETING from `hostname`; echo bad >&2; sleep 0.4; printf end; exit 7");
     let info = runtime
-        .run(ContainerSpec { memory_limit_bytes: Some(64 << 20), cpu_limit_millis: Some(9_000_000), ..said })
+        .run(ContainerSpec { memory_limit_bytes: Some(64 << 20), cpu_limit_millis: Some(9_000_000), ..printed })
         .await;
     assert!(info.runtime_id.starts_with("docker://") && info.image == IMAGE && info.image_id.contains("sha256"));
     assert!(info.ip.is_some_and(|ip| ip.starts_with("172.")) && info.started_at_ms > 1_600_000_000_000);
@@ -319,8 +319,11 @@ async fn an_image_can_be_made_of_an_executable_of_this_machine() {
     let mut runtime = Runtime::start(config(&engine, "n1")).await;
     runtime.run(ContainerSpec { image: "skein-demo:1".to_owned(), ..server("d1") }).await;
     let mut log = runtime.handle.logs(id("d1"), LogOptions { follow: true, ..LogOptions::default() }).await.unwrap();
-    let said = String::from_utf8(log.next().await.unwrap().unwrap().to_vec()).unwrap();
-    assert!(said.starts_with("failed") && said.contains("/no/such/directory"), "it runs with its libraries: {said}");
+    let printed = String::from_utf8(log.next().await.unwrap().unwrap().to_vec()).unwrap();
+    assert!(
+        printed.starts_with("failed") && printed.contains("/no/such/directory"),
+        "it runs with its libraries: {printed}"
+    );
     assert_eq!(runtime.exit().await.1.code, Some(1));
     assert_eq!(client.remove_containers_of("another").await, Ok(0));
     assert_eq!(client.remove_containers_of("c1").await, Ok(1));
@@ -339,7 +342,7 @@ async fn people_are_connected_with_commands_containers_and_ports() {
     runtime.run(server("s2")).await;
     let handle = runtime.handle.clone();
     let words = |text: &str| vec!["sh".to_owned(), "-c".to_owned(), text.to_owned()];
-    let wires = Wires { stdin: true, stdout: true, stderr: true, tty: false };
+    let wires = StdStreams { stdin: true, stdout: true, stderr: true, tty: false };
 
     let mut attached = handle.exec(&id("s2"), words("busybox wc -c; echo bad >&2; exit 4"), wires).await.unwrap();
     let mut stdin = attached.stdin.take().unwrap();
@@ -348,7 +351,7 @@ async fn people_are_connected_with_commands_containers_and_ports() {
     let (out, error, code) = hear(attached).await;
     assert_eq!((out.trim(), error.as_str(), code), ("1048576", "bad\n", Ok(4)));
 
-    let tty = Wires { tty: true, ..wires };
+    let tty = StdStreams { tty: true, ..wires };
     let attached = handle.exec(&id("s2"), words("sleep 1; busybox stty size"), tty).await.unwrap();
     attached.resize.as_ref().unwrap()(Size { width: 99, height: 33 }).await;
     let (out, error, code) = hear(attached).await;
@@ -561,8 +564,8 @@ async fn a_container_that_is_added_sees_the_processes_and_the_network_of_the_one
         ContainerSpec { id: beside.clone(), network_of: Some(id("p1")), pid_of: Some(id("p1")), ..script("p1", look) };
     runtime.run(spec).await;
     let (ended, exit) = runtime.exit().await;
-    let said = read(&runtime, &beside, LogOptions::default()).await;
-    assert_eq!((&ended, exit.code), (&beside, Some(0)), "{said}");
-    assert!(said.contains("httpd -f -p 8080") && said.contains("found"), "{said}");
+    let printed = read(&runtime, &beside, LogOptions::default()).await;
+    assert_eq!((&ended, exit.code), (&beside, Some(0)), "{printed}");
+    assert!(printed.contains("httpd -f -p 8080") && printed.contains("found"), "{printed}");
     runtime.clean_up().await;
 }

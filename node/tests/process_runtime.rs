@@ -12,7 +12,9 @@ use skein_core::runtime::{
     ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Port, ProbeAction, PullPolicy, RuntimeAction,
     RuntimeEvent, Security, VolumeKind, VolumeSpec,
 };
-use skein_node::runtime::{Attached, LogOptions, Output, RuntimeConfig, RuntimeKind, SessionError, ShimCommand, Wires};
+use skein_node::runtime::{
+    Attached, LogOptions, Output, RuntimeConfig, RuntimeKind, SessionError, ShimCommand, StdStreams,
+};
 use skein_node::usage::Meter;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -299,7 +301,7 @@ async fn a_command_runs_beside_a_container_and_leaves_nothing_behind() {
     let mut runtime = open(dir.path()).await;
     runtime.run(shell("x1", "echo begun; sleep 100")).await;
     let script = |text: &str| vec!["sh".to_owned(), "-c".to_owned(), text.to_owned()];
-    let all = Wires { stdin: true, stdout: true, stderr: true, tty: false };
+    let all = StdStreams { stdin: true, stdout: true, stderr: true, tty: false };
     let exec = async |text: &str| runtime.handle.exec(&id("x1"), script(text), all).await.unwrap();
 
     let mut attached = exec("cat; echo $GREETING; echo bad >&2; exit 4").await;
@@ -334,16 +336,16 @@ async fn what_cannot_be_connected_is_refused_with_the_reason() {
     let words = |result: Result<Attached, SessionError>| result.err().unwrap().to_string();
     let handle = runtime.handle.clone();
     let exec = async |uid: &str, program: &str, wires| words(handle.exec(&id(uid), vec![program.into()], wires).await);
-    let output = Wires { stdout: true, ..Wires::default() };
+    let output = StdStreams { stdout: true, ..StdStreams::default() };
     assert_eq!(exec("y2", "true", output).await, "container not found (\"main\")");
-    assert!(exec("y1", "true", Wires { tty: true, ..output }).await.contains("no terminals"));
+    assert!(exec("y1", "true", StdStreams { tty: true, ..output }).await.contains("no terminals"));
     assert!(exec("y1", "no-such-program", output).await.contains("executable file not found"));
-    let input = handle.attach(&id("y1"), Wires { stdin: true, ..output }).await;
+    let input = handle.attach(&id("y1"), StdStreams { stdin: true, ..output }).await;
     assert!(words(input).contains("no standard input"));
     let mut attached = handle.attach(&id("y1"), output).await.unwrap();
     // On a busy machine two lines may be there at the first look.
-    let Output::Stdout(said) = attached.output.next().await.unwrap().unwrap() else { panic!("an error") };
-    assert!(said.starts_with(b"tick\n"), "{said:?}");
+    let Output::Stdout(printed) = attached.output.next().await.unwrap().unwrap() else { panic!("an error") };
+    assert!(printed.starts_with(b"tick\n"), "{printed:?}");
     let refused = handle.dial(&id("y1"), 1).await.err().unwrap().to_string();
     assert!(refused.ends_with("connect: connection refused"), "{refused}");
     runtime.clean_up().await;

@@ -211,7 +211,7 @@ pub fn forged_vote() -> Outcome<Vec<u8>> {
 }
 
 /// A statement that its author admits somebody, as it is signed.
-pub fn admission_statement(author: &Keypair, node: NodeId, cluster: ClusterId) -> Vec<u8> {
+pub fn signed_admission(author: &Keypair, node: NodeId, cluster: ClusterId) -> Vec<u8> {
     let body = Body::Admission { node, name: "intruder".to_owned(), token: [0; 32], stamp: Hlc(1), role: Role::Member };
     Envelope::seal(author, &cluster, Sequence { boot: 1, number: 1 }, &body).encode()
 }

@@ -37,8 +37,8 @@ pub fn open(page: &Path) -> Outcome<Opened> {
         .arg(format!("file://{}", page.display()))
         .output()?;
     let _ = std::fs::remove_dir_all(&profile);
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure(output.status.success(), || format!("chromium ended with {}:\n{said}", output.status))?;
-    let console = said.lines().filter(|line| line.contains(":CONSOLE")).map(str::to_owned).collect();
+    let text = String::from_utf8_lossy(&output.stderr);
+    ensure(output.status.success(), || format!("chromium ended with {}:\n{text}", output.status))?;
+    let console = text.lines().filter(|line| line.contains(":CONSOLE")).map(str::to_owned).collect();
     Ok(Opened { document: String::from_utf8_lossy(&output.stdout).into_owned(), console })
 }

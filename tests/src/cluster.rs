@@ -53,11 +53,11 @@ impl Cluster {
         let founder = start(lab.host(1));
         let mut daemons = BTreeMap::from([(1, founder.up()?)]);
         daemons.values_mut().try_for_each(|daemon| daemon.wait_ready().map(|_| ()))?;
-        let kubeconfig = serde_yaml_ng::from_str(&founder.skein_says(&["kubeconfig"])?)?;
+        let kubeconfig = serde_yaml_ng::from_str(&founder.skein_output(&["kubeconfig"])?)?;
         let credentials = Credentials::from_kubeconfig(&kubeconfig)?;
         if members > 1 {
             let uses = (members - 1).to_string();
-            let token = founder.skein_says(&["token", "create", "--uses", &uses, "--ttl", "1h"])?;
+            let token = founder.skein_output(&["token", "create", "--uses", &uses, "--ttl", "1h"])?;
             for number in 2..=members {
                 daemons.insert(number, start(lab.host(number)).join(&token)?);
             }
@@ -215,7 +215,7 @@ impl Cluster {
     /// # Errors
     /// When the member gives none, or a host does not know them in time.
     pub fn take_credentials(&mut self, from: usize, hosts: &[usize]) -> Outcome<()> {
-        let kubeconfig = serde_yaml_ng::from_str(&self.daemon(from).start().skein_says(&["kubeconfig"])?)?;
+        let kubeconfig = serde_yaml_ng::from_str(&self.daemon(from).start().skein_output(&["kubeconfig"])?)?;
         self.credentials = Credentials::from_kubeconfig(&kubeconfig)?;
         for number in hosts {
             write_kubeconfig(&self.lab, *number, &kubeconfig)?;
@@ -268,10 +268,10 @@ impl Cluster {
     /// As [`Cluster::run_kubectl`] for a command that must succeed; returns its stdout.
     ///
     /// # Errors On a non-zero exit, with its output.
-    pub fn kubectl_says(&self, number: usize, arguments: &[&str], input: &str) -> Outcome<String> {
-        let (code, said, error) = self.run_kubectl(number, arguments, input)?;
-        ensure(code == 0, || format!("h{number}: kubectl {}: exit {code}: {said} {error}", arguments.join(" ")))?;
-        Ok(said)
+    pub fn kubectl_output(&self, number: usize, arguments: &[&str], input: &str) -> Outcome<String> {
+        let (code, printed, error) = self.run_kubectl(number, arguments, input)?;
+        ensure(code == 0, || format!("h{number}: kubectl {}: exit {code}: {printed} {error}", arguments.join(" ")))?;
+        Ok(printed)
     }
 
     /// Who leads, as a member sees it.
@@ -280,10 +280,11 @@ impl Cluster {
     /// When it knows of no leader or does not answer.
     pub fn leader(&self, number: usize) -> Outcome<usize> {
         let daemon = self.daemons.get(&number).ok_or_else(|| Failure::new(format!("h{number} is no member")))?;
-        let said = daemon.start().skein_says(&["leader"])?;
-        let name = said.split_whitespace().next().unwrap_or_default();
+        let printed = daemon.start().skein_output(&["leader"])?;
+        let name = printed.split_whitespace().next().unwrap_or_default();
         let host = self.lab.hosts().iter().find(|host| host.name == name);
-        host.map(|host| host.number).ok_or_else(|| Failure::new(format!("`skein leader` on h{number} says {said:?}")))
+        host.map(|host| host.number)
+            .ok_or_else(|| Failure::new(format!("`skein leader` on h{number} says {printed:?}")))
     }
 
     /// Waits until all of `among` name the same leader, one of themselves. Returns who, and how long that took.

@@ -143,14 +143,14 @@ impl Start {
     /// As [`Start::skein`], for a command that must succeed; returns its stdout without the last newline.
     ///
     /// # Errors On a non-zero exit, with its output.
-    pub fn skein_says(&self, arguments: &[&str]) -> Outcome<String> {
+    pub fn skein_output(&self, arguments: &[&str]) -> Outcome<String> {
         let output = self.skein(arguments)?;
-        let said = String::from_utf8_lossy(&output.stdout).trim_end().to_owned();
+        let printed = String::from_utf8_lossy(&output.stdout).trim_end().to_owned();
         ensure(output.status.success(), || {
             let error = String::from_utf8_lossy(&output.stderr);
-            format!("skein {}: {}: {} {}", arguments.join(" "), output.status, said, error.trim())
+            format!("skein {}: {}: {} {}", arguments.join(" "), output.status, printed, error.trim())
         })?;
-        Ok(said)
+        Ok(printed)
     }
 
     /// Spawns the CLI against this data directory, with streamed output.
@@ -204,7 +204,7 @@ impl Daemon {
             if let Some(end) = self.process.ended()? {
                 break format!("it ended with {end}");
             }
-            match self.start.skein_says(&["leader"]) {
+            match self.start.skein_output(&["leader"]) {
                 Ok(_) => return Ok(begun.elapsed()),
                 Err(failure) if begun.elapsed() >= READY => break format!("it does not answer: {failure}"),
                 Err(_) => std::thread::sleep(Duration::from_millis(50)),

@@ -117,6 +117,6 @@ pub fn run(command: &mut Command) -> Outcome<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(Failure::new(format!("{command:?}: {}: {}", output.status, said.trim())))
+    let text = String::from_utf8_lossy(&output.stderr);
+    Err(Failure::new(format!("{command:?}: {}: {}", output.status, text.trim())))
 }

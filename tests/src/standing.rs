@@ -77,7 +77,7 @@ impl Standing {
         let cluster = Cluster::form(lab, count)?;
         let mut this = Self { record: Record { runtime, skein, off: BTreeSet::new() }, directory, cluster };
         this.write_record()?;
-        let what = format!("up: {count} hosts, {}", this.runtime_in_words());
+        let what = format!("up: {count} hosts, {}", this.runtime_name());
         this.timeline().did(&what)?;
         watch::start(&this)?;
         this.cluster.let_go();
@@ -174,7 +174,7 @@ impl Standing {
              Their network is theirs alone: a program reaches it from one of the hosts.\nKUBECONFIG={}\n",
             self.directory.display(),
             self.cluster.lab().hosts().len(),
-            self.runtime_in_words(),
+            self.runtime_name(),
             self.record.skein.display(),
             kubeconfig.display()
         );
@@ -184,7 +184,7 @@ impl Standing {
         text
     }
 
-    fn runtime_in_words(&self) -> &'static str {
+    fn runtime_name(&self) -> &'static str {
         match self.record.runtime {
             Runtime::Docker => "a Docker engine each",
             Runtime::Process => "containers as plain processes",

@@ -30,8 +30,8 @@ impl Steps {
         let seconds = begun.elapsed().as_secs_f64();
         self.done += 1;
         match outcome {
-            Ok(said) if said.is_empty() => say(&format!("   held, {seconds:.1} s")),
-            Ok(said) => say(&format!("   held, {seconds:.1} s: {said}")),
+            Ok(summary) if summary.is_empty() => say(&format!("   held, {seconds:.1} s")),
+            Ok(summary) => say(&format!("   held, {seconds:.1} s: {summary}")),
             Err(failure) => {
                 say(&format!("   FAILED after {seconds:.1} s: {name}\n   {failure}\n{}", evidence()));
                 self.failed.push(format!("{name}: {failure}"));

@@ -114,7 +114,7 @@ fn same_subnet(story: &mut Story) -> Outcome<String> {
     }
     let mut tokens = Vec::new();
     for (member, _) in SIDES {
-        tokens.push(story.cluster.daemon(member).start().skein_says(&["token", "create"])?);
+        tokens.push(story.cluster.daemon(member).start().skein_output(&["token", "create"])?);
     }
     story.cluster.lab().partition(&[1, 3], &[2, 4])?;
     std::thread::sleep(NOTICED);
@@ -173,7 +173,7 @@ fn same_address(story: &mut Story) -> Outcome<String> {
 
 fn sound(story: &mut Story) -> Outcome<String> {
     story.cluster.lab().heal_all()?;
-    let apart = || -> Outcome<()> {
+    let partitioned = || -> Outcome<()> {
         for at in ALL {
             let subnets = ALL.iter().map(|host| story.subnet_of(*host, at)).collect::<Outcome<BTreeSet<String>>>()?;
             ensure(subnets.len() == ALL.len(), || format!("at h{at} the nodes have {subnets:?}"))?;
@@ -183,7 +183,7 @@ fn sound(story: &mut Story) -> Outcome<String> {
         }
         Ok(())
     };
-    let (_, took) = eventually("addresses of their own", PATIENCE, apart)?;
+    let (_, took) = eventually("addresses of their own", PATIENCE, partitioned)?;
     let services = || -> Outcome<Vec<String>> {
         let api = story.cluster.api(4);
         let address = |(_, host): (usize, usize)| -> Outcome<String> {

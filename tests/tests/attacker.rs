@@ -77,9 +77,9 @@ fn a_hostile_host_is_refused_counted_and_disturbs_nobody() -> Outcome<()> {
     let mut cluster = Cluster::form(Lab::build(0, HOSTILE)?, REMOVED)?;
     // Every connection is a file of this program.
     limit_open_files(16_384)?;
-    let token = cluster.daemon(1).start().skein_says(&["token", "create"])?;
+    let token = cluster.daemon(1).start().skein_output(&["token", "create"])?;
     let (cluster_id, _) = attacker::parts_of(&token)?;
-    cluster.daemon(1).start().skein_says(&["remove", &format!("h{REMOVED}")])?;
+    cluster.daemon(1).start().skein_output(&["remove", &format!("h{REMOVED}")])?;
     cluster.take_credentials(1, &SERVING)?;
     cluster.daemon(CAPTIVE).stop()?;
     let stolen = attacker::key_of(cluster.daemon(CAPTIVE).start().directory())?;
@@ -185,9 +185,9 @@ impl Story {
         if let Some(failure) = failed.into_inner().unwrap_or_default() {
             return Err(failure.while_doing("the attack itself"));
         }
-        let said = format!("p99 {quiet:.1} ms before, {attacked:.1} ms during the attack");
-        ensure(attacked.max(FLOOR_MS) <= 2.0 * quiet.max(FLOOR_MS), || said.clone())?;
-        Ok(said)
+        let summary = format!("p99 {quiet:.1} ms before, {attacked:.1} ms during the attack");
+        ensure(attacked.max(FLOOR_MS) <= 2.0 * quiet.max(FLOOR_MS), || summary.clone())?;
+        Ok(summary)
     }
 
     /// The best of several windows' p99 of creating, getting and listing, in milliseconds.
@@ -264,7 +264,7 @@ fn no_token(story: &mut Story) -> Outcome<String> {
 }
 
 fn expired_token(story: &mut Story) -> Outcome<String> {
-    let token = story.cluster.daemon(1).start().skein_says(&["token", "create", "--ttl", "1s"])?;
+    let token = story.cluster.daemon(1).start().skein_output(&["token", "create", "--ttl", "1s"])?;
     std::thread::sleep(Duration::from_secs(2));
     let (cluster, secret) = attacker::parts_of(&token)?;
     refused_at_the_door(story, &attacker::question(cluster, secret, "intruder")?, "expired-token")
@@ -272,12 +272,12 @@ fn expired_token(story: &mut Story) -> Outcome<String> {
 
 /// Somebody heard the very bytes with which another was let in.
 fn used_up_and_replayed(story: &mut Story) -> Outcome<String> {
-    let token = story.cluster.daemon(1).start().skein_says(&["token", "create", "--uses", "1"])?;
+    let token = story.cluster.daemon(1).start().skein_output(&["token", "create", "--uses", "1"])?;
     let host = story.cluster.lab().host(HOSTILE);
     let first = Start::on(host).in_directory(&host.directory.join("honest"));
     let mut daemon = first.join(&token)?;
     daemon.wait_ready()?;
-    first.skein_says(&["leave"])?;
+    first.skein_output(&["leave"])?;
     eventually("its end", PATIENCE, || ensure(!daemon.is_running(), || "it still runs".to_owned()))?;
     let (cluster, secret) = attacker::parts_of(&token)?;
     refused_at_the_door(story, &attacker::question(cluster, secret, "h6")?, "used-up-token")
@@ -290,7 +290,7 @@ fn foreign_token(story: &mut Story) -> Outcome<String> {
 
 /// A statement that a member signed is no question: who is admitted, is so by a member that it asked itself.
 fn replayed_statement(story: &mut Story) -> Outcome<String> {
-    let statement = attacker::admission_statement(&story.stolen, stranger(1).node_id(), story.cluster_id);
+    let statement = attacker::signed_admission(&story.stolen, stranger(1).node_id(), story.cluster_id);
     refused_at_the_door(story, &statement, "unreadable")
 }
 
@@ -299,9 +299,9 @@ fn guesses(story: &mut Story) -> Outcome<String> {
     let (from, keys, target) = (story.hostile(), stranger(2), story.member(1)?);
     let mut numbers = Vec::new();
     for _ in 0..INVITATIONS {
-        let said = story.cluster.daemon(1).start().skein_says(&["invite", "--no-wait"])?;
-        let number = said.split('-').next().and_then(|number| number.parse::<u8>().ok());
-        numbers.push(number.ok_or_else(|| Failure::new(format!("no code: {said}")))?);
+        let summary = story.cluster.daemon(1).start().skein_output(&["invite", "--no-wait"])?;
+        let number = summary.split('-').next().and_then(|number| number.parse::<u8>().ok());
+        numbers.push(number.ok_or_else(|| Failure::new(format!("no code: {summary}")))?);
     }
     let counted = story.cluster.metric(1, WRONG_CODES)?;
     let (at, wrong, refused) = (AtomicUsize::new(0), AtomicUsize::new(0), AtomicUsize::new(0));
@@ -328,7 +328,7 @@ fn guesses(story: &mut Story) -> Outcome<String> {
 fn removed_key(story: &mut Story) -> Outcome<String> {
     let keys = attacker::key_of(story.cluster.daemon(REMOVED).start().directory())?;
     let (from, address, target) = (story.hostile(), story.address(), story.member(1)?);
-    let token = story.cluster.daemon(1).start().skein_says(&["token", "create"])?;
+    let token = story.cluster.daemon(1).start().skein_output(&["token", "create"])?;
     let (cluster, secret) = attacker::parts_of(&token)?;
     let request = attacker::question(cluster, secret, "h5")?;
     let ask = || attacker::ask_admission(&from, &keys, target, &request).map(drop);
@@ -357,22 +357,22 @@ fn forging(story: &mut Story, number: usize, frame: &[u8], offence: &str) -> Out
     let id = keys.node_id().to_string();
     // Once it is refused, there is no link to be had.
     let forge = || attacker::send_frame(&from, &keys, target, frame).map(drop).or(Ok(()));
-    let said = story.attack(number, (OFFENCES, offence, &id), forge)?;
+    let summary = story.attack(number, (OFFENCES, offence, &id), forge)?;
     let named = || {
         let log = std::fs::read_to_string(story.cluster.lab().host(number).directory.join("skein.log"))?;
         let line = log.lines().find(|line| line.contains("refused for a while") && line.contains("name=h4"));
         ensure(line.is_some(), || "the log does not name it as refused for a while".to_owned())
     };
     eventually("who it was", PATIENCE, named)?;
-    Ok(said)
+    Ok(summary)
 }
 
 fn forged_author(story: &mut Story) -> Outcome<String> {
     let victim = story.member(2)?.0;
     let frame = attacker::forged_author(&story.stolen, victim, story.cluster_id)?;
-    let said = forging(story, 1, &frame, "forged-author")?;
+    let summary = forging(story, 1, &frame, "forged-author")?;
     ensure(story.cluster.api(1).exists("/api/v1/namespaces/default")?, || "what it deleted is gone".to_owned())?;
-    Ok(said)
+    Ok(summary)
 }
 
 fn forged_report(story: &mut Story) -> Outcome<String> {
@@ -383,9 +383,9 @@ fn forged_report(story: &mut Story) -> Outcome<String> {
 
 fn forged_vote(story: &mut Story) -> Outcome<String> {
     let frame = attacker::forged_vote()?;
-    let said = forging(story, 3, &frame, "forged-vote")?;
+    let summary = forging(story, 3, &frame, "forged-vote")?;
     story.cluster.agreed_leader(&SERVING, PATIENCE)?;
-    Ok(said)
+    Ok(summary)
 }
 
 fn random_bytes(story: &mut Story) -> Outcome<String> {
@@ -428,10 +428,10 @@ fn half_open(story: &mut Story) -> Outcome<String> {
         held.drain(..surplus);
         Ok(())
     };
-    let said = story.attack(1, (PEERS, "handshakes-of-address", &address), open)?;
+    let summary = story.attack(1, (PEERS, "handshakes-of-address", &address), open)?;
     let of_api = story.counted(1, "skein_api_refusals_total", "guests-of-address");
     ensure(of_api >= 1.0, || "the API's port counts none of them".to_owned())?;
     let (a, b) = *opened.lock().unwrap();
     ensure(a >= HALF_OPEN && b >= HALF_OPEN, || format!("only {a} and {b} could be opened"))?;
-    Ok(format!("{a} and {b} opened, {of_api} closed by the API; {said}"))
+    Ok(format!("{a} and {b} opened, {of_api} closed by the API; {summary}"))
 }

@@ -71,7 +71,7 @@ fn token_of_a_cluster_that_ends(lab: &Lab) -> Outcome<String> {
     let start = Start::on(lab.host(1)).in_directory(&lab.host(1).directory.join("other"));
     let mut daemon = start.up()?;
     daemon.wait_ready()?;
-    let token = start.skein_says(&["token", "create", "--uses", "5"])?;
+    let token = start.skein_output(&["token", "create", "--uses", "5"])?;
     daemon.stop()?;
     Ok(token)
 }
@@ -86,8 +86,8 @@ fn names(text: &str, wanted: &[&str]) -> Outcome<String> {
 }
 
 fn refused_apply(story: &Story, manifest: &str, wanted: &[&str]) -> Outcome<String> {
-    let (code, said, error) = story.cluster.run_kubectl(1, &["apply", "-f", "-"], manifest)?;
-    ensure(code == 1, || format!("exit {code}: {said} {error}"))?;
+    let (code, printed, error) = story.cluster.run_kubectl(1, &["apply", "-f", "-"], manifest)?;
+    ensure(code == 1, || format!("exit {code}: {printed} {error}"))?;
     names(&error, wanted)
 }
 
@@ -98,13 +98,13 @@ fn nothing_there(story: &Story, path: &str) -> Outcome<()> {
 fn a_typo(story: &mut Story) -> Outcome<String> {
     let mut deployment = web("typo", 2);
     deployment["spec"]["replcas"] = json!(3);
-    let said = refused_apply(story, &deployment.to_string(), &["spec.replcas", "unknown field"])?;
+    let printed = refused_apply(story, &deployment.to_string(), &["spec.replcas", "unknown field"])?;
     nothing_there(story, &apps("default", "deployments/typo"))?;
     deployment["spec"].as_object_mut().unwrap().remove("replcas");
     deployment["spec"]["template"]["spec"]["containers"][0]["imagee"] = json!("bb:1");
     refused_apply(story, &deployment.to_string(), &["spec.template.spec.containers[0].imagee"])?;
     nothing_there(story, &apps("default", "deployments/typo"))?;
-    Ok(said)
+    Ok(printed)
 }
 
 fn an_unknown_kind(story: &mut Story) -> Outcome<String> {
@@ -116,21 +116,22 @@ fn an_unknown_kind(story: &mut Story) -> Outcome<String> {
 fn a_wrong_type(story: &mut Story) -> Outcome<String> {
     let mut deployment = web("wrong", 2);
     deployment["spec"]["replicas"] = json!("three");
-    let said = refused_apply(story, &deployment.to_string(), &["spec.replicas", "integer|number|int32"])?;
+    let printed = refused_apply(story, &deployment.to_string(), &["spec.replicas", "integer|number|int32"])?;
     nothing_there(story, &apps("default", "deployments/wrong"))?;
-    Ok(said)
+    Ok(printed)
 }
 
 fn one_of_two_documents(story: &mut Story) -> Outcome<String> {
     let good = web("good", 0);
     let mut bad = web("bad", 2);
     bad["spec"]["template"]["spec"]["containers"][0]["ports"][0]["containerPort"] = json!("eighty");
-    let said = refused_apply(story, &format!("---\n{bad}\n---\n{good}\n"), &["containers[0].ports[0].containerPort"])?;
+    let printed =
+        refused_apply(story, &format!("---\n{bad}\n---\n{good}\n"), &["containers[0].ports[0].containerPort"])?;
     nothing_there(story, &apps("default", "deployments/bad"))?;
     ensure(story.cluster.api(2).exists(&apps("default", "deployments/good"))?, || {
         "the good one was not stored".to_owned()
     })?;
-    Ok(said)
+    Ok(printed)
 }
 
 /// What kubectl refuses by itself, another client would send.
@@ -162,32 +163,32 @@ fn refused_join(story: &Story, token: &str, wanted: &[&str]) -> Outcome<String> 
     let start = Start::on(host).in_directory(&host.directory.join("joining"));
     let outcome = start.refused(&["join", token]);
     let _ = std::fs::remove_dir_all(start.directory());
-    let (code, said) = outcome?;
-    ensure(code == 1 || code == 2, || format!("exit {code}: {said}"))?;
-    names(&said, wanted)
+    let (code, printed) = outcome?;
+    ensure(code == 1 || code == 2, || format!("exit {code}: {printed}"))?;
+    names(&printed, wanted)
 }
 
 fn a_malformed_token(story: &mut Story) -> Outcome<String> {
     refused_join(story, "nonsense", &["token", "skein token create"])?;
-    let mut token = story.cluster.daemon(1).start().skein_says(&["token", "create"])?;
+    let mut token = story.cluster.daemon(1).start().skein_output(&["token", "create"])?;
     token.truncate(token.len() - 3);
     refused_join(story, &token, &["token", "skein token create"])
 }
 
 fn an_expired_token(story: &mut Story) -> Outcome<String> {
-    let token = story.cluster.daemon(1).start().skein_says(&["token", "create", "--ttl", "1s"])?;
+    let token = story.cluster.daemon(1).start().skein_output(&["token", "create", "--ttl", "1s"])?;
     std::thread::sleep(Duration::from_secs(2));
     refused_join(story, &token, &["expired", "skein token create"])
 }
 
 fn a_used_up_token(story: &mut Story) -> Outcome<String> {
-    let token = story.cluster.daemon(2).start().skein_says(&["token", "create", "--uses", "1"])?;
+    let token = story.cluster.daemon(2).start().skein_output(&["token", "create", "--uses", "1"])?;
     let host = story.cluster.lab().host(3);
     let first = Start::on(host).in_directory(&host.directory.join("first"));
     let mut daemon = first.join(&token)?;
     daemon.wait_ready()?;
     let (lost_before, begun) = (edits_lost(story)?, Instant::now());
-    first.skein_says(&["leave"])?;
+    first.skein_output(&["leave"])?;
     let took = begun.elapsed();
     let ended = || ensure(!daemon.is_running(), || "it still runs".to_owned());
     eventually("the end of the daemon that left", PATIENCE, ended)?;
@@ -217,9 +218,9 @@ fn a_taken_port(story: &mut Story) -> Outcome<String> {
     let host = story.cluster.lab().host(1);
     let start = Start::on(host).in_directory(&host.directory.join("second"));
     for (flag, port) in [("api", "7311"), ("listen", "7443")] {
-        let (code, said) = start.clone().with(flag, "10.99.0.1:9999").refused(&["up"])?;
-        ensure(code == 1, || format!("exit {code}: {said}"))?;
-        names(&said, &[port, "in use|taken"])?;
+        let (code, printed) = start.clone().with(flag, "10.99.0.1:9999").refused(&["up"])?;
+        ensure(code == 1, || format!("exit {code}: {printed}"))?;
+        names(&printed, &[port, "in use|taken"])?;
     }
     Ok(String::new())
 }
@@ -229,14 +230,14 @@ fn a_directory_of_another_cluster(story: &mut Story) -> Outcome<String> {
     let start = Start::on(host).in_directory(&host.directory.join("own"));
     let mut daemon = start.up()?;
     daemon.wait_ready()?;
-    let credentials = Credentials::from_kubeconfig(&serde_yaml_ng::from_str(&start.skein_says(&["kubeconfig"])?)?)?;
+    let credentials = Credentials::from_kubeconfig(&serde_yaml_ng::from_str(&start.skein_output(&["kubeconfig"])?)?)?;
     let api = Api::new(&host.netns, host.api_socket(), &credentials);
     api.create("/api/v1/namespaces", &namespace("kept"))?;
     daemon.stop()?;
-    let token = story.cluster.daemon(1).start().skein_says(&["token", "create"])?;
-    let (code, said) = start.refused(&["join", &token])?;
-    ensure(code == 1, || format!("exit {code}: {said}"))?;
-    let said = names(&said, &["cluster", "--discard"])?;
+    let token = story.cluster.daemon(1).start().skein_output(&["token", "create"])?;
+    let (code, printed) = start.refused(&["join", &token])?;
+    ensure(code == 1, || format!("exit {code}: {printed}"))?;
+    let printed = names(&printed, &["cluster", "--discard"])?;
     // Nor is it given up for a cluster that does not let the machine in.
     let (code, refusal) = start.refused(&["join", &story.foreign_token, "--discard"])?;
     ensure(code == 1, || format!("exit {code}: {refusal}"))?;
@@ -246,7 +247,7 @@ fn a_directory_of_another_cluster(story: &mut Story) -> Outcome<String> {
     daemon.wait_ready()?;
     ensure(api.exists("/api/v1/namespaces/kept")?, || "what the old cluster held is gone".to_owned())?;
     ensure(!has_given_up(start.directory())?, || "data was set aside".to_owned())?;
-    Ok(said)
+    Ok(printed)
 }
 
 /// Whether data of an earlier cluster was set aside in a data directory.
@@ -266,14 +267,14 @@ fn a_directory_of_another_version(story: &mut Story) -> Outcome<String> {
     let mut file: Value = serde_json::from_str(&sound)?;
     file["version"] = json!(99);
     std::fs::write(&path, file.to_string())?;
-    let (code, said) = start.refused(&["up"])?;
-    ensure(code == 1, || format!("exit {code}: {said}"))?;
-    let said = names(&said, &["cluster.json", "version", "99"])?;
+    let (code, printed) = start.refused(&["up"])?;
+    ensure(code == 1, || format!("exit {code}: {printed}"))?;
+    let printed = names(&printed, &["cluster.json", "version", "99"])?;
     // The refusal cost the directory nothing.
     std::fs::write(&path, sound)?;
     let mut daemon = start.up()?;
     daemon.wait_ready()?;
-    Ok(said)
+    Ok(printed)
 }
 
 fn a_directory_in_use(story: &mut Story) -> Outcome<String> {
@@ -281,16 +282,16 @@ fn a_directory_in_use(story: &mut Story) -> Outcome<String> {
     let host = story.cluster.lab().host(1);
     let start = Start::on(host).with("listen", "10.99.0.1:9997").with("api", "10.99.0.1:9998");
     let start = start.in_directory(&host.directory.join("beside")).with("data-dir", running.display());
-    let (code, said) = start.refused(&["up"])?;
-    ensure(code == 1, || format!("exit {code}: {said}"))?;
-    let said = names(&said, &["in use|runs|running|another"])?;
+    let (code, printed) = start.refused(&["up"])?;
+    ensure(code == 1, || format!("exit {code}: {printed}"))?;
+    let printed = names(&printed, &["in use|runs|running|another"])?;
     // A daemon whose data is given up under it would go on taking writes.
-    let token = story.cluster.daemon(2).start().skein_says(&["token", "create"])?;
+    let token = story.cluster.daemon(2).start().skein_output(&["token", "create"])?;
     let (code, refusal) = start.refused(&["join", &token, "--discard"])?;
     ensure(code == 1, || format!("exit {code}: {refusal}"))?;
     names(&refusal, &["runs", "stop it first"])?;
     ensure(!has_given_up(&running)?, || "data was set aside".to_owned())?;
-    Ok(said)
+    Ok(printed)
 }
 
 /// With it all would go that the cluster holds.
@@ -300,15 +301,15 @@ fn the_last_machine(story: &mut Story) -> Outcome<String> {
     let mut daemon = start.up()?;
     daemon.wait_ready()?;
     let output = start.skein(&["leave"])?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure(output.status.code() == Some(1), || format!("{}: {said}", output.status))?;
-    let said = names(&said, &["last machine", "--yes"])?;
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure(output.status.code() == Some(1), || format!("{}: {printed}", output.status))?;
+    let printed = names(&printed, &["last machine", "--yes"])?;
     // The daemon is unaffected.
     daemon.wait_ready()?;
-    start.skein_says(&["leave", "--yes"])?;
+    start.skein_output(&["leave", "--yes"])?;
     let ended = || ensure(!daemon.is_running(), || "it still runs".to_owned());
     eventually("the end of the daemon that left", PATIENCE, ended)?;
-    Ok(said)
+    Ok(printed)
 }
 
 fn wrong_usage(story: &mut Story) -> Outcome<String> {

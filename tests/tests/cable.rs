@@ -34,7 +34,7 @@ type Step = fn(&mut Laptops) -> Outcome<String>;
 const STEPS: [(&str, Step); 4] = [
     ("one invites, the other comes in by the code", joined),
     ("a Deployment runs on both", deployed),
-    ("cut apart, each takes writes", apart),
+    ("cut apart, each takes writes", partitioned),
     ("after the heal both have all, and the asked-for pods run", healed),
 ];
 
@@ -72,15 +72,15 @@ impl Laptops {
     fn kubectl(&self, number: usize, words: &[&str]) -> Outcome<String> {
         let host = self.lab.host(number);
         let config = host.directory.join("kubeconfig");
-        std::fs::write(&config, self.start(number).skein_says(&["kubeconfig"])?)?;
+        std::fs::write(&config, self.start(number).skein_output(&["kubeconfig"])?)?;
         let kubectl = requirements::find("kubectl").ok_or_else(|| Failure::new("there is no kubectl"))?;
         let mut command = host.netns.command(kubectl);
-        let said = output(command.args(words).env("HOME", &host.directory).env("KUBECONFIG", &config))?;
+        let printed = output(command.args(words).env("HOME", &host.directory).env("KUBECONFIG", &config))?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        ensure(said.status.success(), || {
-            format!("h{number}: kubectl {}: {} {}", words.join(" "), text(&said.stdout), text(&said.stderr))
+        ensure(printed.status.success(), || {
+            format!("h{number}: kubectl {}: {} {}", words.join(" "), text(&printed.stdout), text(&printed.stderr))
         })?;
-        Ok(text(&said.stdout))
+        Ok(text(&printed.stdout))
     }
 
     /// How many of the Deployment's pods run on each machine, as its processes say.
@@ -118,8 +118,8 @@ fn joined(laptops: &mut Laptops) -> Outcome<String> {
     let mut first = laptops.start(1).up()?;
     first.wait_ready()?;
     laptops.daemons.push(first);
-    let said = laptops.start(1).skein_says(&["invite", "--no-wait"])?;
-    let code = said.lines().next().unwrap_or_default();
+    let printed = laptops.start(1).skein_output(&["invite", "--no-wait"])?;
+    let code = printed.lines().next().unwrap_or_default();
     let mut second = laptops.start(2).join(code)?;
     let took = second.wait_ready();
     laptops.daemons.push(second);
@@ -139,7 +139,7 @@ fn deployed(laptops: &mut Laptops) -> Outcome<String> {
     Ok(format!("{running:?}"))
 }
 
-fn apart(laptops: &mut Laptops) -> Outcome<String> {
+fn partitioned(laptops: &mut Laptops) -> Outcome<String> {
     laptops.lab.cut_directly(1, true)?;
     laptops.nodes(1)?;
     for number in BOTH {

@@ -86,7 +86,7 @@ fn write_secrets(cluster: &Cluster) -> Outcome<String> {
     api.create(&path, &secret("canary-secret-0", VALUES[0]))?;
     let apply = |extra: &[&str], name: &str, value: &str| {
         let arguments = [&["apply", "-f", "-"], extra].concat();
-        cluster.kubectl_says(2, &arguments, &secret(name, value).to_string())
+        cluster.kubectl_output(2, &arguments, &secret(name, value).to_string())
     };
     apply(&[], "canary-secret-1", VALUES[1])?;
     // A second time, so that what was applied last is compared and kept.
@@ -97,7 +97,7 @@ fn write_secrets(cluster: &Cluster) -> Outcome<String> {
     let answer = api.call(request, (MERGE_PATCH, patch.as_bytes()), SOON)?;
     ensure(answer.status == 200, || answer.text())?;
     let literal = format!("--from-literal=password={}", VALUES[4]);
-    cluster.kubectl_says(2, &["-n", NAMESPACE, "create", "secret", "generic", "canary-secret-4", &literal], "")?;
+    cluster.kubectl_output(2, &["-n", NAMESPACE, "create", "secret", "generic", "canary-secret-4", &literal], "")?;
     api.create(&core(NAMESPACE, "configmaps"), &config_map("canary-map", "key", "canary-map-value"))?;
     Ok(format!("{} values", VALUES.len()))
 }
@@ -122,13 +122,13 @@ fn run_pods(cluster: &Cluster) -> Outcome<String> {
     for pod in &pods {
         let name = pod["metadata"]["name"].as_str().unwrap_or_default();
         // From one host, so that two of the three are reached across peers.
-        let said = || {
-            let log = cluster.kubectl_says(1, &["-n", NAMESPACE, "logs", name], "")?;
+        let printed = || {
+            let log = cluster.kubectl_output(1, &["-n", NAMESPACE, "logs", name], "")?;
             ensure(log.contains("canary-said"), || format!("the log says {log:?}"))
         };
-        eventually("the log", SOON, said)?;
+        eventually("the log", SOON, printed)?;
         let exec = ["-n", NAMESPACE, "exec", name, "--", "sh", "-c", "echo $PASSWORD; echo canary-said"];
-        let output = cluster.kubectl_says(1, &exec, "")?;
+        let output = cluster.kubectl_output(1, &exec, "")?;
         ensure(output.contains(VALUES[0]) && output.contains("canary-said"), || format!("exec says {output:?}"))?;
     }
     Ok(format!("{} pods", pods.len()))
@@ -152,8 +152,8 @@ fn read_back(cluster: &Cluster) -> Outcome<String> {
 }
 
 fn rotate(cluster: &mut Cluster) -> Outcome<String> {
-    cluster.daemon(2).start().skein_says(&["rotate", "--grace", "1h"])?;
-    let new: Value = serde_yaml_ng::from_str(&cluster.daemon(2).start().skein_says(&["kubeconfig"])?)?;
+    cluster.daemon(2).start().skein_output(&["rotate", "--grace", "1h"])?;
+    let new: Value = serde_yaml_ng::from_str(&cluster.daemon(2).start().skein_output(&["kubeconfig"])?)?;
     let new = skein_tests::api::Credentials::from_kubeconfig(&new)?;
     for number in cluster.members() {
         let host = cluster.lab().host(number);

@@ -27,7 +27,7 @@ struct Planted {
     /// The promise that it breaks.
     promise: &'static str,
     /// Expected fragments of the judge's output.
-    says: &'static [&'static str],
+    prints: &'static [&'static str],
     /// Other promises that may break with it.
     along: &'static [&'static str],
 }
@@ -40,7 +40,7 @@ fn a_write_that_is_acknowledged_before_it_is_on_a_disk_is_missed() -> Outcome<()
         seeds: "18..20",
         seconds: "10",
         promise: "P2",
-        says: &["nobody deleted it, yet it is not there", "an older value of", " is gone: "],
+        prints: &["nobody deleted it, yet it is not there", "an older value of", " is gone: "],
         along: &[],
     })
 }
@@ -53,7 +53,7 @@ fn a_deletion_that_is_not_spread_is_seen() -> Outcome<()> {
         seeds: "0..1",
         seconds: "8",
         promise: "P5",
-        says: &["still has it"],
+        prints: &["still has it"],
         along: &["P3"],
     })
 }
@@ -66,7 +66,7 @@ fn a_replica_too_many_is_counted() -> Outcome<()> {
         seeds: "0..1",
         seconds: "8",
         promise: "P5",
-        says: &["containers of web-"],
+        prints: &["containers of web-"],
         along: &[],
     })
 }
@@ -79,9 +79,10 @@ fn a_daemon_breaks_no_rule_that_it_does_not_know_and_none_at_all_unless_it_was_b
     let data = directory.join("data");
     command.env(VARIABLE, "no-such-rule").arg("up").arg("--data-dir").arg(&data).stdin(Stdio::null());
     let output = command.output()?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    let is_clear = output.status.code() == Some(2) && said.contains("no-such-rule") && said.contains("ack-before-disk");
-    ensure(is_clear && !data.exists(), || format!("{}: {said}", output.status))?;
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    let is_clear =
+        output.status.code() == Some(2) && printed.contains("no-such-rule") && printed.contains("ack-before-disk");
+    ensure(is_clear && !data.exists(), || format!("{}: {printed}", output.status))?;
     let names = |program: &Path| -> Outcome<bool> {
         let bytes = std::fs::read(program)?;
         Ok(bytes.windows(VARIABLE.len()).any(|window| window == VARIABLE.as_bytes()))
@@ -121,9 +122,9 @@ fn caught_at_once(planted: &Planted) -> Outcome<()> {
 
 fn look(planted: &Planted, output: &Output) -> Outcome<()> {
     ensure(output.status.code() == Some(1), || format!("the judge ended with {}, not with 1", output.status))?;
-    let said = String::from_utf8_lossy(&output.stdout);
+    let printed = String::from_utf8_lossy(&output.stdout);
     let broken = |line: &str| Some(line.split_once(": BROKEN (")?.0.to_owned());
-    let broken: Vec<String> = said.lines().filter_map(broken).collect();
+    let broken: Vec<String> = printed.lines().filter_map(broken).collect();
     ensure(broken.iter().any(|name| name.starts_with(planted.promise)), || {
         format!("the judge does not say that {} was broken", planted.promise)
     })?;
@@ -132,7 +133,9 @@ fn look(planted: &Planted, output: &Output) -> Outcome<()> {
         expected.any(|promise| name.starts_with(promise))
     };
     ensure(broken.iter().all(known), || format!("the judge says that these were broken: {}", broken.join(", ")))?;
-    ensure(planted.says.iter().any(|words| said.contains(words)), || "the judge does not say what is wrong".to_owned())
+    ensure(planted.prints.iter().any(|words| printed.contains(words)), || {
+        "the judge does not say what is wrong".to_owned()
+    })
 }
 
 fn told(output: &Output) -> String {

@@ -66,7 +66,7 @@ fn python(cluster: &Cluster, program: &str, arguments: &[PathBuf]) -> Outcome<()
     // Nothing of this machine's settings is seen.
     command.arg(program).args(arguments).env("HOME", &host.directory);
     let output = command.stdin(Stdio::null()).output()?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    said.lines().for_each(say);
-    ensure(output.status.success(), || format!("{said}{}", String::from_utf8_lossy(&output.stderr)))
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    text.lines().for_each(say);
+    ensure(output.status.success(), || format!("{text}{}", String::from_utf8_lossy(&output.stderr)))
 }

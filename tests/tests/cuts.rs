@@ -44,9 +44,9 @@ fn the_leader_is_cut_off() -> Outcome<()> {
                 // The next cut should begin from a whole cluster all the same.
                 let _ = cluster.borrow().lab().heal_all();
             })?;
-            let said = times.line();
+            let summary = times.line();
             all.push(times);
-            Ok(said)
+            Ok(summary)
         };
         steps.run(&format!("cut {number}"), cut, || cluster.borrow_mut().evidence());
     }

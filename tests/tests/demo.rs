@@ -41,9 +41,9 @@ fn to_the_end(host: &Host, runtime: &str) -> Outcome<String> {
     // The timeout exceeds the promised time, to distinguish a slow demo from a hung one.
     let look = || demo.try_wait()?.ok_or_else(|| Failure::new("it still runs"));
     let (status, took) = eventually("the demo's end", OVER * 3, look)?;
-    let said = std::fs::read_to_string(host.directory.join("demo.log"))?;
+    let output = std::fs::read_to_string(host.directory.join("demo.log"))?;
     ensure(status.success(), || format!("it ended with {status}"))?;
-    ensure(said.to_lowercase().contains(runtime), || format!("it does not say that it ran on {runtime}"))?;
+    ensure(output.to_lowercase().contains(runtime), || format!("it does not say that it ran on {runtime}"))?;
     nothing_left(host, &before)?;
     ensure(took < OVER, || format!("it took {:.1} s", begun.elapsed().as_secs_f64()))?;
     Ok(format!("over after {:.1} s", took.as_secs_f64()))

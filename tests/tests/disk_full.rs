@@ -135,8 +135,8 @@ fn full_for_a_while(story: &Story) -> Outcome<Duration> {
     fill(&filler)?;
     // The database has some room in itself, which is used up first.
     let refuses = || match story.takes(LARGE) {
-        Err(said) if said.to_string().contains(REFUSED) => Ok(()),
-        Err(said) => Err(said),
+        Err(output) if output.to_string().contains(REFUSED) => Ok(()),
+        Err(output) => Err(output),
         Ok(()) => fill(&filler).and(Err(Failure::new("it was taken"))),
     };
     eventually("a write to be refused for want of room", PATIENCE, refuses)?;

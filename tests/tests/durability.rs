@@ -101,9 +101,9 @@ fn waits_for_the_disk(cluster: &mut Cluster, slow: usize) -> Outcome<String> {
         fastest = fastest.min(begun.elapsed());
     }
     let flushes = trace.finish()?.len();
-    let said = format!("the fastest answer took {} ms, {flushes} flushes", fastest.as_millis());
-    ensure(fastest >= SLOW, || format!("a flush takes {} ms more now, but {said}", SLOW.as_millis()))?;
-    Ok(said)
+    let summary = format!("the fastest answer took {} ms, {flushes} flushes", fastest.as_millis());
+    ensure(fastest >= SLOW, || format!("a flush takes {} ms more now, but {summary}", SLOW.as_millis()))?;
+    Ok(summary)
 }
 
 fn attach(cluster: &mut Cluster, number: usize) -> Outcome<Trace> {

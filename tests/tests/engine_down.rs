@@ -114,8 +114,9 @@ fn replaced(story: &mut Story) -> Outcome<String> {
         }
         std::thread::sleep(Duration::from_secs(1));
     }
-    let said = |when: Option<Duration>| when.map_or("never".to_owned(), |when| format!("{:.0} s", when.as_secs_f64()));
-    let times = format!("not ready: {}, six ready elsewhere: {}", said(not_ready), said(elsewhere));
+    let summary =
+        |when: Option<Duration>| when.map_or("never".to_owned(), |when| format!("{:.0} s", when.as_secs_f64()));
+    let times = format!("not ready: {}, six ready elsewhere: {}", summary(not_ready), summary(elsewhere));
     ensure(not_ready.is_some_and(|after| after <= NOT_READY), || times.clone())?;
     ensure(elsewhere.is_some(), || times.clone())?;
     story.replaced_once()?;

@@ -46,7 +46,7 @@ fn who_is_refused_introduces_itself() -> Outcome<()> {
 /// Waits until a host's peer list shows this text for another host.
 fn shows(cluster: &mut Cluster, at: usize, of: usize, word: &str, within: Duration) -> Outcome<()> {
     let look = || {
-        let peers = cluster.daemon(at).start().skein_says(&["peers"])?;
+        let peers = cluster.daemon(at).start().skein_output(&["peers"])?;
         let row = peers.lines().find(|line| line.starts_with(&format!("h{of} "))).unwrap_or_default();
         ensure(row.contains(word), || format!("h{at} shows \"{row}\""))
     };
@@ -55,12 +55,12 @@ fn shows(cluster: &mut Cluster, at: usize, of: usize, word: &str, within: Durati
 
 fn let_in(story: &mut Story) -> Outcome<String> {
     let cluster = &mut story.cluster;
-    let token = cluster.daemon(3).start().skein_says(&["token", "create"])?;
+    let token = cluster.daemon(3).start().skein_output(&["token", "create"])?;
     cluster.lab().partition(&[1, 2], &[3, 4])?;
     story.fourth = Some(Start::on(cluster.lab().host(4)).join(&token)?);
     shows(cluster, 3, 4, "alive", AFTER_A_HEAL)?;
     cluster.daemon(3).kill9();
-    let peers = cluster.daemon(1).start().skein_says(&["peers"])?;
+    let peers = cluster.daemon(1).start().skein_output(&["peers"])?;
     ensure(!peers.lines().any(|line| line.starts_with("h4 ")), || format!("h1 knows of it already: {peers}"))?;
     Ok(String::new())
 }
@@ -72,7 +72,7 @@ fn known(story: &mut Story) -> Outcome<String> {
         shows(cluster, at, 4, "alive", AFTER_A_HEAL)?;
     }
     cluster.take_credentials(1, &[1, 2, 4])?;
-    cluster.kubectl_says(4, &["apply", "-f", "-"], &config_map("from-four", "k", "v").to_string())?;
+    cluster.kubectl_output(4, &["apply", "-f", "-"], &config_map("from-four", "k", "v").to_string())?;
     let seen = || cluster.api(1).get(&core("default", "configmaps/from-four")).map(|_| ());
     eventually("what it wrote", SOON, seen)?;
     Ok(String::new())
@@ -80,7 +80,7 @@ fn known(story: &mut Story) -> Outcome<String> {
 
 fn told(story: &mut Story) -> Outcome<String> {
     let cluster = &mut story.cluster;
-    let said = cluster.daemon(1).start().skein_says(&["remove", "h3"])?;
+    let output = cluster.daemon(1).start().skein_output(&["remove", "h3"])?;
     for at in [1, 2] {
         shows(cluster, at, 3, "removed", SOON)?;
     }
@@ -91,5 +91,5 @@ fn told(story: &mut Story) -> Outcome<String> {
         ensure(log.contains("was removed from the cluster by h1"), || "its log says nothing of it".to_owned())
     };
     eventually("h3 to hear of its removal", AFTER_A_HEAL, heard)?;
-    Ok(said.trim().to_owned())
+    Ok(output.trim().to_owned())
 }

@@ -20,7 +20,7 @@ const NAMESPACE: &str = "invited";
 
 /// The founder's cluster, and who came later.
 struct World {
-    guests: Vec<Daemon>,
+    joiners: Vec<Daemon>,
     cluster: Cluster,
 }
 
@@ -39,7 +39,7 @@ const STEPS: [(&str, Step); 6] = [
 fn who_is_invited_comes_in_by_a_code_and_nobody_else() -> Outcome<()> {
     let _turn = turn::of(module_path!());
     let mut steps = Steps::of("invitations");
-    let mut world = World { guests: Vec::new(), cluster: Cluster::form(Lab::build(0, 4)?, 1)? };
+    let mut world = World { joiners: Vec::new(), cluster: Cluster::form(Lab::build(0, 4)?, 1)? };
     world.cluster.namespace(NAMESPACE)?;
     let shared = std::cell::RefCell::new(&mut world);
     for (name, step) in STEPS {
@@ -55,10 +55,10 @@ impl World {
 
     /// The code of a new invitation.
     fn invite(&mut self, flags: &[&str]) -> Outcome<String> {
-        let said = self.founder().skein_says(&[&["invite", "--no-wait"], flags].concat())?;
-        let code = said.lines().next().unwrap_or_default().to_owned();
+        let output = self.founder().skein_output(&[&["invite", "--no-wait"], flags].concat())?;
+        let code = output.lines().next().unwrap_or_default().to_owned();
         let parts = code.split('-').count();
-        ensure(parts == 5 && said.contains("it counts for"), || format!("no code: {said}"))?;
+        ensure(parts == 5 && output.contains("it counts for"), || format!("no code: {output}"))?;
         Ok(code)
     }
 
@@ -80,7 +80,7 @@ impl World {
     fn shows(&mut self, words: &[&str]) -> Outcome<()> {
         let founder = self.founder();
         let look = || {
-            let peers = founder.skein_says(&["peers"])?;
+            let peers = founder.skein_output(&["peers"])?;
             let has = |line: &&str| words.iter().all(|word| line.split_whitespace().any(|cell| cell == *word));
             ensure(peers.lines().any(|line| has(&line)), || peers.clone())
         };
@@ -98,16 +98,16 @@ fn other(code: &str) -> String {
 fn by_code(world: &mut World) -> Outcome<String> {
     // It waits until somebody has come, at most as long as the code counts.
     let mut inviting = world.founder().begin(&["invite", "--ttl", "2m"])?;
-    let Some(said) = inviting.stdout.take() else { return Err(Failure::new("no output")) };
-    let (mut said, mut code) = (BufReader::new(said), String::new());
-    said.read_line(&mut code)?;
+    let Some(output) = inviting.stdout.take() else { return Err(Failure::new("no output")) };
+    let (mut output, mut code) = (BufReader::new(output), String::new());
+    output.read_line(&mut code)?;
     let code = code.trim().to_owned();
-    let mut guest = world.start(2).join(&code)?;
-    let took = guest.wait_ready()?;
-    world.guests.push(guest);
+    let mut joiner = world.start(2).join(&code)?;
+    let took = joiner.wait_ready()?;
+    world.joiners.push(joiner);
     world.shows(&["h2", "alive", "member"])?;
     let mut rest = String::new();
-    said.read_to_string(&mut rest)?;
+    output.read_to_string(&mut rest)?;
     let ended = inviting.wait()?;
     ensure(ended.success() && rest.contains("has shown the code"), || format!("{ended}: {rest}"))?;
     for number in [1, 2] {
@@ -116,9 +116,9 @@ fn by_code(world: &mut World) -> Outcome<String> {
     }
     // It is used up.
     let directory = world.cluster.lab().host(3).directory.join("late");
-    let (exit, said) = world.start(3).in_directory(&directory).refused(&["join", &code])?;
-    ensure(exit == 1 && (said.contains("over") || said.contains("open invitation")), || {
-        format!("exit {exit}: {said}")
+    let (exit, output) = world.start(3).in_directory(&directory).refused(&["join", &code])?;
+    ensure(exit == 1 && (output.contains("over") || output.contains("open invitation")), || {
+        format!("exit {exit}: {output}")
     })?;
     Ok(format!("ready after {:.1} s", took.as_secs_f64()))
 }
@@ -127,33 +127,33 @@ fn wrong_code(world: &mut World) -> Outcome<String> {
     let code = world.invite(&[])?;
     let directory = world.cluster.lab().host(3).directory.join("wrong");
     let start = world.start(3).in_directory(&directory);
-    let (exit, said) = start.refused(&["join", &other(&code)])?;
-    ensure(exit == 1 && said.contains("the code is wrong"), || format!("exit {exit}: {said}"))?;
+    let (exit, output) = start.refused(&["join", &other(&code)])?;
+    ensure(exit == 1 && output.contains("the code is wrong"), || format!("exit {exit}: {output}"))?;
     let (exit, none) = start.refused(&["join", "no-code"])?;
     ensure(exit == 2 && none.contains("skein invite"), || format!("exit {exit}: {none}"))?;
     ensure(!directory.join("state.redb").exists(), || "a data directory was begun".to_owned())?;
-    Ok(said.lines().last().unwrap_or_default().to_owned())
+    Ok(output.lines().last().unwrap_or_default().to_owned())
 }
 
 fn three_guesses(world: &mut World) -> Outcome<String> {
-    let before = world.founder().skein_says(&["token", "list"])?.lines().count();
+    let before = world.founder().skein_output(&["token", "list"])?.lines().count();
     let code = world.invite(&[])?;
     let directory = world.cluster.lab().host(3).directory.join("guesses");
     for _ in 0..3 {
-        let (exit, said) = world.start(3).in_directory(&directory).refused(&["join", &other(&code)])?;
-        ensure(exit == 1 && said.contains("the code is wrong"), || format!("exit {exit}: {said}"))?;
+        let (exit, output) = world.start(3).in_directory(&directory).refused(&["join", &other(&code)])?;
+        ensure(exit == 1 && output.contains("the code is wrong"), || format!("exit {exit}: {output}"))?;
     }
-    let (exit, said) = world.start(3).in_directory(&directory).refused(&["join", &code])?;
-    ensure(exit == 1 && said.contains("open invitation"), || format!("exit {exit}: {said}"))?;
+    let (exit, output) = world.start(3).in_directory(&directory).refused(&["join", &code])?;
+    ensure(exit == 1 && output.contains("open invitation"), || format!("exit {exit}: {output}"))?;
     let told = world.log(1).matches("an invitation is over").count();
     ensure(told == 1, || format!("the founder's log tells of it {told} times"))?;
     let founder = world.founder();
     let gone = || {
-        let tokens = founder.skein_says(&["token", "list"])?.lines().count();
+        let tokens = founder.skein_output(&["token", "list"])?.lines().count();
         ensure(tokens == before, || format!("{tokens} lines of tokens, {before} before"))
     };
     eventually("its token to be revoked", SOON, gone)?;
-    Ok(said.lines().last().unwrap_or_default().to_owned())
+    Ok(output.lines().last().unwrap_or_default().to_owned())
 }
 
 fn pods(api: &Api) -> Outcome<Vec<(String, String)>> {
@@ -165,9 +165,9 @@ fn pods(api: &Api) -> Outcome<Vec<(String, String)>> {
 
 fn observer(world: &mut World) -> Outcome<String> {
     let code = world.invite(&["--role", "observer"])?;
-    let mut guest = world.start(3).join(&code)?;
-    guest.wait_ready()?;
-    world.guests.push(guest);
+    let mut joiner = world.start(3).join(&code)?;
+    joiner.wait_ready()?;
+    world.joiners.push(joiner);
     world.shows(&["h3", "alive", "observer"])?;
     let api = world.api(3);
     // It takes writes for all.
@@ -189,13 +189,13 @@ fn observer(world: &mut World) -> Outcome<String> {
     let label = &node["metadata"]["labels"]["node-role.kubernetes.io/observer"];
     ensure(label == "" && node["spec"]["unschedulable"] == true, || node.to_string())?;
     let server = format!("--server=https://{}", world.cluster.lab().host(3).api_socket());
-    let shown = world.cluster.kubectl_says(1, &[&server, "get", "nodes"], "")?;
+    let shown = world.cluster.kubectl_output(1, &[&server, "get", "nodes"], "")?;
     let row = shown.lines().find(|line| line.starts_with("h3 ")).unwrap_or_default().to_owned();
     ensure(row.contains("observer") && row.contains("SchedulingDisabled"), || shown.clone())?;
     for words in [&["token", "create"][..], &["invite", "--no-wait"], &["remove", "h2"]] {
         let refused = world.start(3).skein(words)?;
-        let said = String::from_utf8_lossy(&refused.stderr).into_owned();
-        ensure(refused.status.code() == Some(1) && said.contains("observer"), || format!("{words:?}: {said}"))?;
+        let output = String::from_utf8_lossy(&refused.stderr).into_owned();
+        ensure(refused.status.code() == Some(1) && output.contains("observer"), || format!("{words:?}: {output}"))?;
     }
     Ok(row)
 }
@@ -203,8 +203,8 @@ fn observer(world: &mut World) -> Outcome<String> {
 fn client(world: &mut World) -> Outcome<String> {
     let code = world.invite(&["--role", "client", "--uses", "2"])?;
     let start = world.start(4);
-    let said = start.skein_says(&["join", &code, "--user", "alice"])?;
-    let kubeconfig: Value = serde_yaml_ng::from_str(&said)?;
+    let output = start.skein_output(&["join", &code, "--user", "alice"])?;
+    let kubeconfig: Value = serde_yaml_ng::from_str(&output)?;
     ensure(!start.directory().exists(), || "a client was given a data directory".to_owned())?;
     let host = world.cluster.lab().host(4);
     let api =
@@ -217,7 +217,7 @@ fn client(world: &mut World) -> Outcome<String> {
         let answer = api.call((method, &core(NAMESPACE, path)), ("application/json", body.as_bytes()), SOON)?;
         ensure(answer.status == 403, || format!("a client may {what}: {}", answer.status))?;
     }
-    let peers = world.founder().skein_says(&["peers"])?;
+    let peers = world.founder().skein_output(&["peers"])?;
     ensure(!peers.contains("h4"), || peers.clone())?;
     let again = start.skein(&["join", &code, "--user", "alice"])?;
     let refused = String::from_utf8_lossy(&again.stderr).into_owned();
@@ -228,20 +228,20 @@ fn client(world: &mut World) -> Outcome<String> {
 fn revoked(world: &mut World) -> Outcome<String> {
     let founder = world.founder();
     let ids = || -> Outcome<Vec<String>> {
-        let list = founder.skein_says(&["token", "list"])?;
+        let list = founder.skein_output(&["token", "list"])?;
         Ok(list.lines().skip(1).filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect())
     };
     let before = ids()?;
-    let token = founder.skein_says(&["token", "create", "--uses", "5"])?;
+    let token = founder.skein_output(&["token", "create", "--uses", "5"])?;
     let mut new = ids()?;
     new.retain(|id| !before.contains(id));
     let [id] = &new[..] else { return Err(Failure::new(format!("new tokens: {new:?}"))) };
     ensure(!token.contains(id.as_str()), || "a token's id is a part of the token".to_owned())?;
-    founder.skein_says(&["token", "revoke", id])?;
-    let (exit, said) = world.start(4).refused(&["join", &token])?;
-    ensure(exit == 1 && said.contains("revoked"), || format!("exit {exit}: {said}"))?;
+    founder.skein_output(&["token", "revoke", id])?;
+    let (exit, output) = world.start(4).refused(&["join", &token])?;
+    ensure(exit == 1 && output.contains("revoked"), || format!("exit {exit}: {output}"))?;
     let unknown = founder.skein(&["token", "revoke", &token])?;
     let refused = String::from_utf8_lossy(&unknown.stderr).into_owned();
     ensure(unknown.status.code() == Some(1) && !refused.contains(&token), || refused.clone())?;
-    Ok(said.lines().last().unwrap_or_default().to_owned())
+    Ok(output.lines().last().unwrap_or_default().to_owned())
 }

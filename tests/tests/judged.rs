@@ -37,16 +37,16 @@ fn every_promise_held(into: &Path) -> Outcome<String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_judge"));
     command.args(["run", SEEDS, "--seconds", SECONDS, "--skein"]).arg(binary()?).arg("--into").arg(into);
     let output = command.stdin(Stdio::null()).output()?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    ensure(output.status.success(), || format!("{said}\n{}", String::from_utf8_lossy(&output.stderr)))?;
-    Ok(format!("\n{}", said.trim_end()))
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    ensure(output.status.success(), || format!("{printed}\n{}", String::from_utf8_lossy(&output.stderr)))?;
+    Ok(format!("\n{}", printed.trim_end()))
 }
 
 fn judged(history: &Path, held: bool) -> Outcome<String> {
     let output = Command::new(env!("CARGO_BIN_EXE_judge")).arg("check").arg(history).output()?;
     let expected = if held { 0 } else { 1 };
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    ensure(output.status.code() == Some(expected), || format!("exit {:?}: {said}", output.status.code()))?;
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    ensure(output.status.code() == Some(expected), || format!("exit {:?}: {printed}", output.status.code()))?;
     Ok(String::new())
 }
 

@@ -70,12 +70,13 @@ fn kubectl(cluster: &Cluster, peer: usize, line: &str) -> Outcome<String> {
     let space = space(peer);
     let mut arguments = vec!["-n", space.as_str()];
     arguments.extend(line.split_whitespace());
-    cluster.kubectl_says(peer, &arguments, "")
+    cluster.kubectl_output(peer, &arguments, "")
 }
 
 /// The 32 of a kubectl 1.32: where there is no recent one, Debian's serves, which lacks some of the verbs.
 fn minor_version(cluster: &Cluster) -> Outcome<u32> {
-    let version: Value = serde_json::from_str(&cluster.kubectl_says(1, &["version", "--client", "-o", "json"], "")?)?;
+    let version: Value =
+        serde_json::from_str(&cluster.kubectl_output(1, &["version", "--client", "-o", "json"], "")?)?;
     let minor = version["clientVersion"]["minor"].as_str().unwrap_or_default();
     Ok(minor.trim_matches(|c: char| !c.is_ascii_digit()).parse()?)
 }
@@ -122,7 +123,7 @@ fn version_and_resources(cluster: &Cluster, peer: usize) -> Outcome<String> {
 }
 
 fn creates(cluster: &Cluster, peer: usize) -> Outcome<String> {
-    cluster.kubectl_says(peer, &["create", "namespace", &space(peer)], "")?;
+    cluster.kubectl_output(peer, &["create", "namespace", &space(peer)], "")?;
     kubectl(cluster, peer, "create configmap settings --from-literal=colour=green")?;
     let colour = kubectl(cluster, peer, "get configmap settings -o jsonpath={.data.colour}")?;
     ensure(colour == "green", || format!("the entry reads {colour:?}"))?;
@@ -139,8 +140,8 @@ fn keeps_secrets(cluster: &Cluster, peer: usize) -> Outcome<String> {
         let line = || -> Outcome<()> {
             let arguments: Vec<&str> = path.split(' ').collect();
             let space = space(peer);
-            let said = cluster.kubectl_says(other, &[&["-n", &space][..], &arguments].concat(), "")?;
-            ensure(said == "aHVudGVyMg==", || format!("h{other} reads {said:?}"))
+            let output = cluster.kubectl_output(other, &[&["-n", &space][..], &arguments].concat(), "")?;
+            ensure(output == "aHVudGVyMg==", || format!("h{other} reads {output:?}"))
         };
         eventually("the secret at every peer", Duration::from_secs(5), line)?;
     }
@@ -149,7 +150,7 @@ fn keeps_secrets(cluster: &Cluster, peer: usize) -> Outcome<String> {
 }
 
 fn applies(cluster: &Cluster, peer: usize) -> Outcome<String> {
-    let apply = |manifest: &str| cluster.kubectl_says(peer, &["-n", &space(peer), "apply", "-f", "-"], manifest);
+    let apply = |manifest: &str| cluster.kubectl_output(peer, &["-n", &space(peer), "apply", "-f", "-"], manifest);
     contains(&apply(&manifest(2, "hello"))?, &["deployment.apps/web created"])?;
     contains(&apply(&manifest(3, "welcome"))?, &["deployment.apps/web configured"])?;
     contains(&apply(&manifest(3, "welcome"))?, &["deployment.apps/web unchanged"])?;
@@ -197,7 +198,7 @@ fn watches(cluster: &Cluster, peer: usize) -> Outcome<String> {
     // The change comes through another peer than the watch.
     let other = peer % PEERS.len() + 1;
     let (space, begun) = (space(peer), Instant::now());
-    cluster.kubectl_says(other, &["-n", &space, "create", "configmap", "news", "--from-literal=a=b"], "")?;
+    cluster.kubectl_output(other, &["-n", &space, "create", "configmap", "news", "--from-literal=a=b"], "")?;
     stream.until("news", PATIENCE)?;
     Ok(format!("seen {} ms after kubectl was started at h{other}", begun.elapsed().as_millis()))
 }
@@ -265,7 +266,7 @@ fn deletes(cluster: &Cluster, peer: usize) -> Outcome<String> {
     let space = space(peer);
     let none = || cluster.exactly(0, &PEERS, &space, "web");
     eventually("no container", PATIENCE, none)?;
-    cluster.kubectl_says(peer, &["delete", "namespace", &space, "--timeout=60s"], "")?;
+    cluster.kubectl_output(peer, &["delete", "namespace", &space, "--timeout=60s"], "")?;
     for other in PEERS {
         let gone = || {
             let (code, _, error) = cluster.run_kubectl(other, &["get", "namespace", &space], "")?;

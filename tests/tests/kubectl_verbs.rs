@@ -105,10 +105,10 @@ impl<'a> Bench<'a> {
             return Ok(format!("comes with kubectl 1.{}", row.since));
         }
         let begun = Instant::now();
-        let (code, said) = self.shell(row.script)?;
-        let missing: Vec<&&str> = row.says.iter().filter(|words| !said.contains(**words)).collect();
+        let (code, printed) = self.shell(row.script)?;
+        let missing: Vec<&&str> = row.prints.iter().filter(|words| !printed.contains(**words)).collect();
         let works = code == 0 && missing.is_empty();
-        ensure(works, || format!("exit {code}, {missing:?} missing: $ {}\n{said}", row.script))?;
+        ensure(works, || format!("exit {code}, {missing:?} missing: $ {}\n{printed}", row.script))?;
         Ok(format!("{:.1} s", begun.elapsed().as_secs_f64()))
     }
 
@@ -127,8 +127,8 @@ impl<'a> Bench<'a> {
         command.env("HOME", &self.directory).env("KUBECONFIG", &own).env("NS", format!("verbs-{}", self.version));
         command.env("PATH", format!("{}:{path}", self.directory.join("bin").display())).env("KUBE_EDITOR", "./edit.sh");
         let output = command.current_dir(&self.directory).stdin(Stdio::null()).output()?;
-        let said = [output.stdout, output.stderr].concat();
-        Ok((output.status.code().unwrap_or(-1), String::from_utf8_lossy(&said).into_owned()))
+        let printed = [output.stdout, output.stderr].concat();
+        Ok((output.status.code().unwrap_or(-1), String::from_utf8_lossy(&printed).into_owned()))
     }
 }
 

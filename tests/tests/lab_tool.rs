@@ -50,7 +50,7 @@ fn a_lab_that_is_interrupted_or_killed_on_its_way_up_leaves_nothing() -> Outcome
     tool.nothing_left()?;
     tool.up_and_send(Signal::SIGKILL)?;
     ensure(!leftovers::left_of(&tool.directory).is_empty(), || "the killed tool left nothing".to_owned())?;
-    tool.says(&["down"])?;
+    tool.output_of(&["down"])?;
     tool.nothing_left()
 }
 
@@ -69,11 +69,11 @@ fn a_directory_that_is_no_labs_is_left_alone() -> Outcome<()> {
 }
 
 fn comes_up(tool: &Tool) -> Outcome<String> {
-    let said = tool.says(&["up", "3", "--runtime=process", "--skein", &binary()?.to_string_lossy()])?;
+    let printed = tool.output_of(&["up", "3", "--runtime=process", "--skein", &binary()?.to_string_lossy()])?;
     for words in ["KUBECONFIG=", "status", "shell 2", "down"] {
-        ensure(said.contains(words), || format!("it does not say {words}: {said}"))?;
+        ensure(printed.contains(words), || format!("it does not say {words}: {printed}"))?;
     }
-    let status = tool.says(&["status"])?;
+    let status = tool.output_of(&["status"])?;
     ensure(status.matches("3 alive").count() == 3, || status.clone())?;
     Ok(String::new())
 }
@@ -81,22 +81,22 @@ fn comes_up(tool: &Tool) -> Outcome<String> {
 fn runs_pods(tool: &Tool) -> Outcome<String> {
     let manifest = tool.directory.join("sleeper.json");
     std::fs::write(&manifest, sleeper("sleeper", 3).to_string())?;
-    tool.says(&["exec", "2", "--", "kubectl", "apply", "-f", &manifest.to_string_lossy()])?;
+    tool.output_of(&["exec", "2", "--", "kubectl", "apply", "-f", &manifest.to_string_lossy()])?;
     tool.status_shows("three pods", |status| pods(status).iter().sum::<usize>() == 3)?;
     let code = tool.run(&["exec", "1", "--", "sh", "-c", "exit 7"])?.0;
     ensure(code == 7, || format!("the exit code of a program on a host was {code}, not 7"))?;
-    let log = tool.says(&["logs", "3", "-n", "5"])?;
+    let log = tool.output_of(&["logs", "3", "-n", "5"])?;
     ensure(log.lines().count() == 5, || format!("the log's last five lines are {log:?}"))?;
     Ok(String::new())
 }
 
 fn cuts_and_heals(tool: &Tool) -> Outcome<String> {
-    tool.says(&["cut", "3"])?;
+    tool.output_of(&["cut", "3"])?;
     let seen = |status: &str| {
         status.contains("cable is pulled") && status.matches("2 alive").count() == 2 && status.contains("1 alive")
     };
     tool.status_shows("the cut in the peers' eyes", seen)?;
-    tool.says(&["heal", "3"])?;
+    tool.output_of(&["heal", "3"])?;
     tool.status_shows("three alive again", |status| status.matches("3 alive").count() == 3)?;
     for (cut, shown) in [
         (&["cut", "2", "--one-way", "in"][..], "nothing arrives"),
@@ -104,11 +104,11 @@ fn cuts_and_heals(tool: &Tool) -> Outcome<String> {
         (&["cut", "2", "--loss", "20"], "20 % of what arrives from h2 is lost"),
         (&["cut", "1,2", "from", "3"], "nothing from h3 arrives"),
     ] {
-        tool.says(cut)?;
-        let status = tool.says(&["status"])?;
+        tool.output_of(cut)?;
+        let status = tool.output_of(&["status"])?;
         ensure(status.contains(shown), || format!("after {cut:?}: {status}"))?;
-        tool.says(&["heal"])?;
-        let status = tool.says(&["status"])?;
+        tool.output_of(&["heal"])?;
+        let status = tool.output_of(&["status"])?;
         ensure(!status.contains("arrives"), || format!("after {cut:?} and a heal: {status}"))?;
     }
     tool.status_shows("three alive again", |status| status.matches("3 alive").count() == 3)?;
@@ -116,23 +116,23 @@ fn cuts_and_heals(tool: &Tool) -> Outcome<String> {
 }
 
 fn kills_a_daemon(tool: &Tool) -> Outcome<String> {
-    let before = pods(&tool.says(&["status"])?);
-    tool.says(&["kill", "3"])?;
-    let status = tool.says(&["status"])?;
+    let before = pods(&tool.output_of(&["status"])?);
+    tool.output_of(&["kill", "3"])?;
+    let status = tool.output_of(&["status"])?;
     ensure(status.contains("not running") && status.contains("no answer"), || status.clone())?;
     ensure(pods(&status)[2] == before[2], || format!("its pods ended with it: {status}"))?;
-    tool.says(&["start", "3"])?;
+    tool.output_of(&["start", "3"])?;
     tool.status_shows("three alive again", |status| status.matches("3 alive").count() == 3)?;
     Ok(String::new())
 }
 
 fn switches_a_host(tool: &Tool) -> Outcome<String> {
-    tool.says(&["kill", "2", "--host"])?;
-    let status = tool.says(&["status"])?;
+    tool.output_of(&["kill", "2", "--host"])?;
+    let status = tool.output_of(&["status"])?;
     ensure(pods(&status)[1] == 0 && status.contains("switched off"), || status.clone())?;
     tool.refuses(&["cut", "2"], "start 2")?;
     tool.status_shows("its pods elsewhere", |status| pods(status).iter().sum::<usize>() == 3)?;
-    tool.says(&["start", "2"])?;
+    tool.output_of(&["start", "2"])?;
     tool.status_shows("three alive again", |status| status.matches("3 alive").count() == 3)?;
     Ok(String::new())
 }
@@ -148,7 +148,7 @@ fn refuses(tool: &Tool) -> Outcome<String> {
 }
 
 fn tells_the_timeline(tool: &Tool) -> Outcome<String> {
-    let told = tool.says(&["timeline"])?;
+    let told = tool.output_of(&["timeline"])?;
     let mut rest = told.as_str();
     for words in ["up: 3 hosts", "h3 cut off", "2 alive", "h3 healed", "daemon of h3 killed", "h2 switched off"] {
         let found = rest.find(words).ok_or_else(|| Failure::new(format!("no {words:?}, or not in order: {told}")))?;
@@ -158,9 +158,9 @@ fn tells_the_timeline(tool: &Tool) -> Outcome<String> {
 }
 
 fn goes_down(tool: &Tool) -> Outcome<String> {
-    tool.says(&["down"])?;
+    tool.output_of(&["down"])?;
     tool.nothing_left()?;
-    tool.says(&["down"])?;
+    tool.output_of(&["down"])?;
     Ok(String::new())
 }
 
@@ -181,21 +181,21 @@ impl Tool {
         Ok((output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr)))
     }
 
-    fn says(&self, words: &[&str]) -> Outcome<String> {
-        let (code, said, error) = self.run(words)?;
-        ensure(code == 0, || format!("lab {}: exit {code}: {said}{error}", words.join(" ")))?;
-        Ok(said)
+    fn output_of(&self, words: &[&str]) -> Outcome<String> {
+        let (code, printed, error) = self.run(words)?;
+        ensure(code == 0, || format!("lab {}: exit {code}: {printed}{error}", words.join(" ")))?;
+        Ok(printed)
     }
 
     fn refuses(&self, words: &[&str], because: &str) -> Outcome<()> {
-        let (code, said, error) = self.run(words)?;
+        let (code, printed, error) = self.run(words)?;
         let refused = code == 1 && error.lines().any(|line| line.starts_with("lab: ")) && error.contains(because);
-        ensure(refused, || format!("lab {}: exit {code}: {said}{error}", words.join(" ")))
+        ensure(refused, || format!("lab {}: exit {code}: {printed}{error}", words.join(" ")))
     }
 
     fn status_shows(&self, what: &str, is_so: impl Fn(&str) -> bool) -> Outcome<()> {
         let look = || {
-            let status = self.says(&["status"])?;
+            let status = self.output_of(&["status"])?;
             ensure(is_so(&status), || status.clone())
         };
         eventually(what, PATIENCE, look).map(|_| ())

@@ -63,7 +63,8 @@ fn alone(cluster: &mut Cluster) -> Outcome<String> {
     cluster.daemon(1).kill9();
     std::fs::remove_file(start.directory().join("state.redb"))?;
     cluster.daemon(1).start_again(&start)?;
-    let lost = |said: &str| ensure(said.contains("the state of this node is lost"), || format!("it says: {said}"));
+    let lost =
+        |output: &str| ensure(output.contains("the state of this node is lost"), || format!("it says: {output}"));
     let says = || lost(&String::from_utf8_lossy(&start.skein(&["peers"])?.stderr));
     let (_, took) = eventually("h1 to say that its state is lost", WITHIN, says)?;
     let (ready, text) = call(&cluster.api(1), "GET", "/readyz", &Value::Null)?;
@@ -71,9 +72,9 @@ fn alone(cluster: &mut Cluster) -> Outcome<String> {
     let name = json!({"metadata": {"name": "alone"}});
     let asked = [("GET", core("default", "configmaps"), &Value::Null), ("POST", LEASES.to_owned(), &lease)];
     for (method, path, body) in asked.into_iter().chain([("POST", "/api/v1/namespaces".to_owned(), &name)]) {
-        let (status, said) = call(&cluster.api(1), method, &path, body)?;
-        ensure(status == 503, || format!("{method} {path}: {status} {said}"))?;
-        lost(&said)?;
+        let (status, output) = call(&cluster.api(1), method, &path, body)?;
+        ensure(status == 503, || format!("{method} {path}: {status} {output}"))?;
+        lost(&output)?;
     }
     Ok(format!("{} ms", took.as_millis()))
 }
@@ -100,8 +101,8 @@ fn together(cluster: &mut Cluster) -> Outcome<String> {
     let decided = || {
         let mut lease = cluster.api(2).get(&path)?;
         lease["spec"]["holderIdentity"] = json!("h1 votes");
-        let (status, said) = call(&cluster.api(2), "PUT", &path, &lease)?;
-        ensure(status == 200, || format!("{status} {said}"))
+        let (status, output) = call(&cluster.api(2), "PUT", &path, &lease)?;
+        ensure(status == 200, || format!("{status} {output}"))
     };
     let (_, voted) = eventually("a decision with the vote of h1", AFTER_A_HEAL, decided)?;
     let [took, counts, voted] = [took, counts, voted].map(|took| took.as_secs_f64());

@@ -191,7 +191,7 @@ impl Bench<'_> {
     fn kubectl(&self, turn: usize, line: &str, input: &str) -> Outcome<String> {
         let mut arguments = vec!["-n", self.project.namespace];
         arguments.extend(line.split_whitespace());
-        self.cluster.kubectl_says((self.turn + turn) % 3 + 1, &arguments, input)
+        self.cluster.kubectl_output((self.turn + turn) % 3 + 1, &arguments, input)
     }
 
     fn get(&self, turn: usize, line: &str) -> Outcome<Value> {
@@ -269,11 +269,11 @@ fn objects_before(bench: &Bench<'_>) -> Outcome<Vec<String>> {
 }
 
 fn applied(bench: &Bench<'_>) -> Outcome<String> {
-    let said = bench.kubectl(0, "apply -f -", &bench.project.manifest(1)?)?;
-    let other = said.lines().find(|line| !line.ends_with(" created"));
-    ensure(other.is_none(), || format!("not all of it was created: {said}"))?;
+    let output = bench.kubectl(0, "apply -f -", &bench.project.manifest(1)?)?;
+    let other = output.lines().find(|line| !line.ends_with(" created"));
+    ensure(other.is_none(), || format!("not all of it was created: {output}"))?;
     bench.rolled_out(1, 1)?;
-    Ok(format!("{} objects, {} containers", said.lines().count(), bench.project.containers()))
+    Ok(format!("{} objects, {} containers", output.lines().count(), bench.project.containers()))
 }
 
 fn updated(bench: &Bench<'_>) -> Outcome<String> {
@@ -290,8 +290,8 @@ fn updated(bench: &Bench<'_>) -> Outcome<String> {
 fn undone(bench: &Bench<'_>) -> Outcome<String> {
     let deployment = bench.project.deployments[0].0;
     let line = format!("deployment/{deployment}");
-    let said = bench.kubectl(1, &format!("rollout undo {line}"), "")?;
-    ensure(said.contains("rolled back"), || said.clone())?;
+    let output = bench.kubectl(1, &format!("rollout undo {line}"), "")?;
+    ensure(output.contains("rolled back"), || output.clone())?;
     bench.rolled_out(2, 1)?;
     let sets = bench.get(0, "replicasets")?;
     let sets = sets["items"].as_array().into_iter().flatten();
@@ -307,11 +307,11 @@ fn unchanged(bench: &Bench<'_>) -> Outcome<String> {
         bench.kubectl(1, "apply -f -", &manifest)?;
     }
     let before = generations(bench)?;
-    let said = bench.kubectl(0, "apply -f -", &manifest)?;
+    let output = bench.kubectl(0, "apply -f -", &manifest)?;
     // For a Deployment with a partial strategy, kubectl always sends the keys to retain and prints "configured".
     let has_changed = |line: &&str| !line.ends_with(" unchanged") && !line.starts_with("deployment.apps/");
-    let other = said.lines().find(has_changed);
-    ensure(other.is_none() && generations(bench)? == before, || format!("not all of it is unchanged: {said}"))?;
+    let other = output.lines().find(has_changed);
+    ensure(other.is_none() && generations(bench)? == before, || format!("not all of it is unchanged: {output}"))?;
     Ok(String::new())
 }
 
@@ -323,8 +323,8 @@ fn generations(bench: &Bench<'_>) -> Outcome<Vec<Value>> {
 }
 
 fn same(bench: &Bench<'_>) -> Outcome<String> {
-    let said = bench.kubectl(2, "diff -f -", &bench.project.manifest(1)?)?;
-    ensure(said.is_empty(), || said.clone())?;
+    let output = bench.kubectl(2, "diff -f -", &bench.project.manifest(1)?)?;
+    ensure(output.is_empty(), || output.clone())?;
     Ok(String::new())
 }
 

@@ -67,13 +67,13 @@ fn events(cluster: &Cluster, at: usize) -> Outcome<Vec<Value>> {
 }
 
 fn edited_concurrently(cluster: &mut Cluster) -> Outcome<String> {
-    cluster.kubectl_says(1, &["apply", "-f", "-"], &web())?;
+    cluster.kubectl_output(1, &["apply", "-f", "-"], &web())?;
     for at in ALL {
         eventually(&format!("the Deployment at h{at}"), SOON, || deployment(cluster, at).map(|_| ()))?;
     }
     cluster.lab().cut(3)?;
     std::thread::sleep(NOTICED);
-    let patch = |at: usize, text: &str| cluster.kubectl_says(at, &["patch", "deployment", "web", "-p", text], "");
+    let patch = |at: usize, text: &str| cluster.kubectl_output(at, &["patch", "deployment", "web", "-p", text], "");
     patch(1, r#"{"spec": {"minReadySeconds": 5, "revisionHistoryLimit": 4}}"#)?;
     // Makes this the later write, so that it wins.
     std::thread::sleep(Duration::from_millis(1500));
@@ -114,8 +114,8 @@ fn told(cluster: &mut Cluster) -> Outcome<String> {
     }
     let words =
         ["spec.minReadySeconds", "8 stands", "not in force: 5", "on h1 at 20", "on h3 at 20", "by ", "with kubectl"];
-    let described = cluster.kubectl_says(2, &["describe", "deployment", "web"], "")?;
-    let why = cluster.daemon(2).start().skein_says(&["why", "deployment/web"])?;
+    let described = cluster.kubectl_output(2, &["describe", "deployment", "web"], "")?;
+    let why = cluster.daemon(2).start().skein_output(&["why", "deployment/web"])?;
     for (what, text) in [("describe", &described), ("skein why", &why)] {
         for word in words {
             ensure(text.contains(word), || format!("{what} does not say \"{word}\":\n{text}"))?;
@@ -128,7 +128,7 @@ fn told(cluster: &mut Cluster) -> Outcome<String> {
 
 fn settled(cluster: &mut Cluster) -> Outcome<String> {
     let text = r#"{"spec": {"minReadySeconds": 6}}"#;
-    cluster.kubectl_says(2, &["patch", "deployment", "web", "-p", text], "")?;
+    cluster.kubectl_output(2, &["patch", "deployment", "web", "-p", text], "")?;
     for at in ALL {
         let look = || {
             let found = events(cluster, at)?;
@@ -136,7 +136,7 @@ fn settled(cluster: &mut Cluster) -> Outcome<String> {
         };
         eventually(&format!("no event at h{at}"), SOON, look)?;
     }
-    let why = cluster.daemon(3).start().skein_says(&["why", "deployment/web"])?;
+    let why = cluster.daemon(3).start().skein_output(&["why", "deployment/web"])?;
     ensure(why.contains("None of its fields was set apart"), || why.clone())?;
     Ok("no peer tells of it any more".to_owned())
 }

@@ -152,9 +152,9 @@ fn page_answers(cluster: &mut Cluster) -> Outcome<String> {
     for (number, port) in MEMBERS.into_iter().flat_map(|number| [(number, PORT), (number, NODE_PORT)]) {
         let client = client(cluster, OUTSIDE, number, port);
         let look = || {
-            let said = ask(&client, "/cgi-bin/page")?;
-            let visit = said.trim().strip_prefix("hello, visitor ").and_then(|number| number.parse::<u32>().ok());
-            visit.ok_or_else(|| Failure::new(format!("the page says {said:?}")))
+            let text = ask(&client, "/cgi-bin/page")?;
+            let visit = text.trim().strip_prefix("hello, visitor ").and_then(|number| number.parse::<u32>().ok());
+            visit.ok_or_else(|| Failure::new(format!("the page says {text:?}")))
         };
         visits.push(eventually(&format!("the page at h{number}:{port}"), PATIENCE, look)?.0);
     }
@@ -174,22 +174,22 @@ fn dig(cluster: &Cluster, host: usize, server: &str, name: &str) -> Outcome<(boo
 fn names_are_answered(cluster: &mut Cluster) -> Outcome<String> {
     let (address, whole) = (cluster_address(cluster, "db")?, format!("db.{NAMESPACE}.svc.cluster.local"));
     for number in MEMBERS {
-        let (_, said) = dig(cluster, number, "169.254.1.1", &whole)?;
-        ensure(said == address, || format!("h{number} says that {whole} is {said:?}, not {address}"))?;
+        let (_, text) = dig(cluster, number, "169.254.1.1", &whole)?;
+        ensure(text == address, || format!("h{number} says that {whole} is {text:?}, not {address}"))?;
         let outside = cluster.lab().host(number).address().to_string();
-        let (is_answered, said) = dig(cluster, OUTSIDE, &outside, &whole)?;
-        ensure(!is_answered, || format!("h{number} answers a stranger: {said}"))?;
+        let (is_answered, text) = dig(cluster, OUTSIDE, &outside, &whole)?;
+        ensure(!is_answered, || format!("h{number} answers a stranger: {text}"))?;
     }
     for name in ["db", "db.shop", whole.as_str()] {
-        let said = in_pod(cluster, 1, "deployment/web", &["getent", "ahostsv4", name])?;
-        ensure(said.contains(&address), || format!("a pod finds {name} as {said}"))?;
+        let text = in_pod(cluster, 1, "deployment/web", &["getent", "ahostsv4", name])?;
+        ensure(text.contains(&address), || format!("a pod finds {name} as {text}"))?;
     }
     Ok(format!("{whole} is {address}"))
 }
 
 /// A command's output in a pod, or in one of a Deployment, asked at this member.
 fn in_pod(cluster: &Cluster, at: usize, pod: &str, command: &[&str]) -> Outcome<String> {
-    cluster.kubectl_says(at, &[&["-n", NAMESPACE, "exec", pod, "--"], command].concat(), "")
+    cluster.kubectl_output(at, &[&["-n", NAMESPACE, "exec", pod, "--"], command].concat(), "")
 }
 
 /// Programs find the API by the variables that they are given, and by its name. All that they may is to ask for its version.
@@ -208,8 +208,8 @@ fn the_api_is_reached(cluster: &mut Cluster) -> Outcome<String> {
     let reaches = |cluster: &Cluster| -> Outcome<()> {
         for command in [&["/kubectl", "version"][..], &["sh", "-c", by_name]] {
             let look = || in_pod(cluster, 2, "deployment/program", command);
-            let (said, _) = eventually("the API in a pod", PATIENCE, look)?;
-            ensure(said.contains("Server Version"), || said.clone())?;
+            let (text, _) = eventually("the API in a pod", PATIENCE, look)?;
+            ensure(text.contains("Server Version"), || text.clone())?;
         }
         Ok(())
     };

@@ -78,25 +78,25 @@ fn run(cluster: &Cluster, name: &str, more: &Value) -> Outcome<()> {
 /// Runs a command in a pod; its exit code, and its output.
 fn inside(cluster: &Cluster, pod: &str, command: &[&str]) -> Outcome<(i32, String)> {
     let arguments = [&["-n", NAMESPACE, "exec", pod, "--"], command].concat();
-    let (code, said, error) = cluster.run_kubectl(1, &arguments, "")?;
-    Ok((code, format!("{said}{error}")))
+    let (code, text, error) = cluster.run_kubectl(1, &arguments, "")?;
+    Ok((code, format!("{text}{error}")))
 }
 
-fn says(cluster: &Cluster, pod: &str, command: &[&str], wanted: &str) -> Outcome<()> {
-    let (code, said) = inside(cluster, pod, command)?;
-    ensure(code == 0 && said.contains(wanted), || format!("{pod}: {}: exit {code}: {said}", command.join(" ")))
+fn expect_output(cluster: &Cluster, pod: &str, command: &[&str], wanted: &str) -> Outcome<()> {
+    let (code, text) = inside(cluster, pod, command)?;
+    ensure(code == 0 && text.contains(wanted), || format!("{pod}: {}: exit {code}: {text}", command.join(" ")))
 }
 
 fn is_refused(cluster: &Cluster, pod: &str, command: &[&str], wanted: &str) -> Outcome<()> {
-    let (code, said) = inside(cluster, pod, command)?;
-    ensure(code != 0 && said.contains(wanted), || format!("{pod}: {}: exit {code}: {said}", command.join(" ")))
+    let (code, text) = inside(cluster, pod, command)?;
+    ensure(code != 0 && text.contains(wanted), || format!("{pod}: {}: exit {code}: {text}", command.join(" ")))
 }
 
 /// The token that a pod has.
 fn token(cluster: &Cluster, pod: &str) -> Outcome<String> {
-    let (code, said) = inside(cluster, pod, &["cat", &format!("{MOUNTED}/token")])?;
-    ensure(code == 0 && said.starts_with("eyJ"), || format!("{pod}: exit {code}: {said}"))?;
-    Ok(said.trim().to_owned())
+    let (code, text) = inside(cluster, pod, &["cat", &format!("{MOUNTED}/token")])?;
+    ensure(code == 0 && text.starts_with("eyJ"), || format!("{pod}: exit {code}: {text}"))?;
+    Ok(text.trim().to_owned())
 }
 
 /// How a host answers somebody with a token.
@@ -109,13 +109,13 @@ fn status_with(cluster: &Cluster, host: usize, token: &str) -> Outcome<u16> {
 }
 
 fn program(cluster: &mut Cluster) -> Outcome<String> {
-    let kubectl = |words: &[&str]| cluster.kubectl_says(1, &[&["-n", NAMESPACE], words].concat(), "");
+    let kubectl = |words: &[&str]| cluster.kubectl_output(1, &[&["-n", NAMESPACE], words].concat(), "");
     kubectl(&["create", "configmap", "colours", "--from-literal=a=red"])?;
     kubectl(&["create", "serviceaccount", "robot"])?;
     kubectl(&["create", "rolebinding", "robots", "--clusterrole=view", "--serviceaccount=shop:robot"])?;
     run(cluster, "program", &json!({"serviceAccountName": "robot"}))?;
     // Neither server nor namespace nor credentials are given: all of them are found.
-    let look = || says(cluster, "program", &["/kubectl", "get", "configmaps"], "colours");
+    let look = || expect_output(cluster, "program", &["/kubectl", "get", "configmaps"], "colours");
     eventually("the account's role", SOON, look)?;
     let who = "User \"system:serviceaccount:shop:robot\" cannot delete resource \"configmaps\"";
     is_refused(cluster, "program", &["/kubectl", "delete", "configmap", "colours"], who)?;
@@ -125,7 +125,7 @@ fn program(cluster: &mut Cluster) -> Outcome<String> {
     ensure(!log.contains("eyJ"), || "there is a token in the audit log".to_owned())?;
     let service = cluster.api(1).get("/api/v1/namespaces/default/services/kubernetes")?;
     let address = service["spec"]["clusterIP"].as_str().unwrap_or_default();
-    says(cluster, "program", &["env"], &format!("KUBERNETES_SERVICE_HOST={address}\n"))?;
+    expect_output(cluster, "program", &["env"], &format!("KUBERNETES_SERVICE_HOST={address}\n"))?;
     Ok("kubectl in a pod reads what its account may read, at its own node".to_owned())
 }
 
@@ -179,7 +179,7 @@ fn deployed(cluster: &mut Cluster) -> Outcome<String> {
         ensure(pods.contains("serviceaccounts \\\"late\\\" not found"), || pods.clone())
     };
     eventually("the pod says what it waits for", SOON, waits)?;
-    cluster.kubectl_says(2, &["-n", NAMESPACE, "create", "serviceaccount", "late"], "")?;
+    cluster.kubectl_output(2, &["-n", NAMESPACE, "create", "serviceaccount", "late"], "")?;
     let (name, _) = eventually("the pod runs once its account is there", SOON, || {
         let pods = cluster.api(1).get(&pods)?;
         let pod = &pods["items"][0];
@@ -195,7 +195,7 @@ fn unmounted(cluster: &mut Cluster) -> Outcome<String> {
     let containers = json!([{"name": "main", "image": "none", "command": ["sleep", "3600"]}]);
     let more = json!({"nodeName": "h3", "containers": containers, "volumes": null});
     run(cluster, "process", &more)?;
-    says(cluster, "process", &["env"], "KUBERNETES_SERVICE_HOST=10.99.0.3")?;
+    expect_output(cluster, "process", &["env"], "KUBERNETES_SERVICE_HOST=10.99.0.3")?;
     Ok("a process runs, and knows where its node's API is".to_owned())
 }
 
@@ -208,7 +208,7 @@ fn signed_again(cluster: &mut Cluster) -> Outcome<String> {
         ensure(now != before, || "it is the same token".to_owned())
     })?;
     eventually("it opens what it did", SOON, || {
-        says(cluster, "program", &["/kubectl", "get", "configmaps"], "colours")
+        expect_output(cluster, "program", &["/kubectl", "get", "configmaps"], "colours")
     })?;
     Ok("the pod ran on and has another token".to_owned())
 }

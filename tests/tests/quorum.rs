@@ -97,7 +97,8 @@ fn watch(engines: &[Engine], is_over: &AtomicBool) -> Outcome<usize> {
 
 fn sql(cluster: &Cluster, at: usize, statement: &str) -> Outcome<String> {
     let psql = ["exec", "db-0", "--", "psql", "-h", "127.0.0.1", "-U", "postgres", "-tAc", statement];
-    eventually(statement, PATIENCE, || cluster.kubectl_says(at, &psql, "")).map(|(said, _)| said.trim().to_owned())
+    eventually(statement, PATIENCE, || cluster.kubectl_output(at, &psql, ""))
+        .map(|(output, _)| output.trim().to_owned())
 }
 
 fn host(cluster: &Cluster) -> Outcome<usize> {

@@ -16,11 +16,11 @@ fn what_was_released_goes_on_working() -> Outcome<()> {
     let lab = Lab::build(0, 1)?;
     let host = lab.host(1);
     let checked = output(host.netns.command("python3").arg(CHECK).arg(binary()?).env("TMPDIR", &host.directory))?;
-    let said = String::from_utf8_lossy(&checked.stdout).into_owned();
+    let text = String::from_utf8_lossy(&checked.stdout).into_owned();
     ensure(checked.status.success(), || {
-        let short: Vec<&str> = said.lines().filter(|line| !line.starts_with("ok ")).collect();
+        let short: Vec<&str> = text.lines().filter(|line| !line.starts_with("ok ")).collect();
         format!("{}: {}\n{}", checked.status, short.join("\n"), String::from_utf8_lossy(&checked.stderr))
     })?;
-    say(&format!("   {} things looked at", said.matches("\nok ").count()));
+    say(&format!("   {} things looked at", text.matches("\nok ").count()));
     Ok(())
 }

@@ -39,7 +39,7 @@ fn who_is_removed_stays_out() -> Outcome<()> {
 }
 
 fn skein(cluster: &mut Cluster, host: usize, arguments: &[&str]) -> Outcome<String> {
-    cluster.daemon(host).start().skein_says(arguments)
+    cluster.daemon(host).start().skein_output(arguments)
 }
 
 /// Waits until a host's list of peers shows another as removed.
@@ -54,10 +54,10 @@ fn shows_removed(cluster: &mut Cluster, at: usize, name: &str, within: Duration)
 
 fn nobody(cluster: &mut Cluster) -> Outcome<String> {
     let output = cluster.daemon(1).start().skein(&["remove", "nobody"])?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure(output.status.code() == Some(1), || format!("{}: {said}", output.status))?;
-    ensure(said.contains("\"nobody\"") && said.contains("skein peers"), || said.clone())?;
-    Ok(said.trim().to_owned())
+    let text = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure(output.status.code() == Some(1), || format!("{}: {text}", output.status))?;
+    ensure(text.contains("\"nobody\"") && text.contains("skein peers"), || text.clone())?;
+    Ok(text.trim().to_owned())
 }
 
 /// Where the token is kept that h5 makes before it is removed.
@@ -74,8 +74,8 @@ fn removed(cluster: &mut Cluster) -> Outcome<String> {
     };
     eventually("the token at h2", SOON, id)?;
 
-    let said = skein(cluster, 1, &["remove", "h5"])?;
-    ensure(said.contains("h5 is removed") && !said.contains("warning"), || said.clone())?;
+    let text = skein(cluster, 1, &["remove", "h5"])?;
+    ensure(text.contains("h5 is removed") && !text.contains("warning"), || text.clone())?;
     for at in 1..=4 {
         shows_removed(cluster, at, "h5", SOON)?;
     }
@@ -89,26 +89,26 @@ fn removed(cluster: &mut Cluster) -> Outcome<String> {
     let answer = api.call(("POST", "/api/v1/namespaces"), ("application/json", late.as_bytes()), SOON)?;
     // 401 if it has also heard that the keys are others now, which it does not get.
     ensure(matches!(answer.status, 401 | 503), || format!("it still takes writes: {}", answer.status))?;
-    Ok(said.trim().to_owned())
+    Ok(text.trim().to_owned())
 }
 
 fn stays_out(cluster: &mut Cluster) -> Outcome<String> {
     let token = skein(cluster, 2, &["token", "create"])?;
     cluster.daemon(5).stop()?;
-    let (code, said) = cluster.daemon(5).start().clone().refused(&["join", &token, "--discard"])?;
-    ensure(code == 1 && said.contains("was removed from the cluster"), || format!("exit {code}: {said}"))?;
-    Ok(said.lines().last().unwrap_or_default().to_owned())
+    let (code, text) = cluster.daemon(5).start().clone().refused(&["join", &token, "--discard"])?;
+    ensure(code == 1 && text.contains("was removed from the cluster"), || format!("exit {code}: {text}"))?;
+    Ok(text.lines().last().unwrap_or_default().to_owned())
 }
 
 fn its_token(cluster: &mut Cluster) -> Outcome<String> {
     let token = std::fs::read_to_string(token_file(cluster))?;
     let new = cluster.lab().host(5).directory.join("new");
     let start = cluster.daemon(5).start().clone().in_directory(&new);
-    let (code, said) = start.refused(&["join", token.trim()])?;
-    ensure(code == 1 && said.contains("token"), || format!("exit {code}: {said}"))?;
+    let (code, text) = start.refused(&["join", token.trim()])?;
+    ensure(code == 1 && text.contains("token"), || format!("exit {code}: {text}"))?;
     let tokens = skein(cluster, 2, &["token", "list"])?;
     ensure(!tokens.contains("0/9"), || format!("it is listed still:\n{tokens}"))?;
-    Ok(said.lines().last().unwrap_or_default().to_owned())
+    Ok(text.lines().last().unwrap_or_default().to_owned())
 }
 
 fn removed_concurrently(cluster: &mut Cluster) -> Outcome<String> {

@@ -36,7 +36,10 @@ struct Story {
 type Step = fn(&mut Story) -> Outcome<String>;
 
 const STEPS: [(&str, Step); 5] = [
-    ("the leader and its neighbour are removed by the other side of a cut, and the neighbour lets somebody in", apart),
+    (
+        "the leader and its neighbour are removed by the other side of a cut, and the neighbour lets somebody in",
+        partitioned,
+    ),
     ("after the heal all three are out at every peer and nobody talks to them", out),
     ("what was asked for runs on the rest, and kubectl works at each of them", runs),
     ("two that remove each other apart are both out, and the last one goes on alone", each_other),
@@ -60,7 +63,7 @@ fn whoever_was_removed_apart_is_out_everywhere_after_the_heal() -> Outcome<()> {
 
 impl Story {
     fn skein(&mut self, host: usize, arguments: &[&str]) -> Outcome<String> {
-        self.cluster.daemon(host).start().skein_says(arguments)
+        self.cluster.daemon(host).start().skein_output(arguments)
     }
 
     /// The row of a host's list of peers about another.
@@ -79,9 +82,9 @@ impl Story {
     }
 }
 
-fn apart(story: &mut Story) -> Outcome<String> {
+fn partitioned(story: &mut Story) -> Outcome<String> {
     let (leader, second, others) = (story.leader, story.second, story.others.clone());
-    story.cluster.kubectl_says(1, &["apply", "-f", "-"], &sleeper("web", REPLICAS).to_string())?;
+    story.cluster.kubectl_output(1, &["apply", "-f", "-"], &sleeper("web", REPLICAS).to_string())?;
     let token = story.skein(leader, &["token", "create"])?;
     let minority = [leader, second, 6];
     story.cluster.lab().partition(&minority, &others)?;
@@ -129,7 +132,7 @@ fn out(story: &mut Story) -> Outcome<String> {
     }
     // What is written now reaches none of them.
     let (by, config) = (others[0], skein_tests::manifests::config_map("after", "k", "canary"));
-    story.cluster.kubectl_says(by, &["apply", "-f", "-"], &config.to_string())?;
+    story.cluster.kubectl_output(by, &["apply", "-f", "-"], &config.to_string())?;
     for at in &others {
         let seen = || story.cluster.api(*at).get(&core("default", "configmaps/after")).map(|_| ());
         eventually("the write", SOON, seen)?;
@@ -160,7 +163,7 @@ fn runs(story: &mut Story) -> Outcome<String> {
             ensure(web["status"]["readyReplicas"] == REPLICAS, || format!("h{at}: {}", web["status"]))
         };
         eventually(&format!("{REPLICAS} pods at h{at}"), AFTER_A_HEAL, look)?;
-        story.cluster.kubectl_says(*at, &["annotate", "deployment", "web", &format!("seen/h{at}=yes")], "")?;
+        story.cluster.kubectl_output(*at, &["annotate", "deployment", "web", &format!("seen/h{at}=yes")], "")?;
     }
     Ok(String::new())
 }
@@ -172,7 +175,7 @@ fn each_other(story: &mut Story) -> Outcome<String> {
     std::thread::sleep(NOTICED);
     let (one, other) = (format!("h{a}"), format!("h{b}"));
     let second = story.cluster.daemon(b).start().clone();
-    let removal = std::thread::spawn(move || second.skein_says(&["remove", &one]).map_err(|error| error.to_string()));
+    let removal = std::thread::spawn(move || second.skein_output(&["remove", &one]).map_err(|error| error.to_string()));
     let first = story.skein(a, &["remove", &other]);
     let second = removal.join().map_err(|_| Failure::new("the thread panicked"))?;
     // A node that learns of its own removal first cannot remove the other any more.
@@ -200,7 +203,7 @@ fn each_other(story: &mut Story) -> Outcome<String> {
     let rest: Vec<usize> = [a, b, last].into_iter().filter(|host| !out.contains(host)).collect();
     let (leader, _) = story.cluster.agreed_leader(&rest, AFTER_A_HEAL)?;
     story.cluster.take_credentials(last, &rest)?;
-    let look = || story.cluster.kubectl_says(last, &["annotate", "deployment", "web", "seen/last=yes"], "");
+    let look = || story.cluster.kubectl_output(last, &["annotate", "deployment", "web", "seen/last=yes"], "");
     eventually("a write at the last one", AFTER_A_HEAL, look)?;
     Ok(format!("{}, h{leader} leads", if both { "both are out" } else { "one was faster" }))
 }

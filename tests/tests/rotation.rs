@@ -67,7 +67,7 @@ fn prepare(story: &mut Story) -> Outcome<String> {
     cluster.api(2).create(&core(NAMESPACE, "secrets"), &secret)?;
     eventually("five containers", PATIENCE, || cluster.exactly(5, &ALL, NAMESPACE, "web"))?;
     let flags = ["kubeconfig", "--user", "alice", "--role", "view", "--namespace", NAMESPACE];
-    let alice = story.cluster.daemon(2).start().skein_says(&flags)?;
+    let alice = story.cluster.daemon(2).start().skein_output(&flags)?;
     story.credentials.push(("a user's token of before", of_kubeconfig(&alice)?));
     Ok("five containers run".to_owned())
 }
@@ -78,20 +78,20 @@ fn rotate_under_load(story: &mut Story) -> Outcome<String> {
     let writers: Vec<_> = ALL.map(|number| (number, story.cluster.api(number))).into();
     let watchers = writers.clone();
     let start = story.cluster.daemon(3).start().clone();
-    let (said, account, watched) = std::thread::scope(|scope| {
+    let (output, account, watched) = std::thread::scope(|scope| {
         let load = scope.spawn(|| write_until(&stop, &writers, RATE, NAMESPACE));
         let stop = &stop;
         let watches: Vec<_> =
             watchers.iter().map(|(number, api)| scope.spawn(move || watch(stop, *number, api))).collect();
         std::thread::sleep(AFTER);
-        let said = start.skein_says(&["rotate", "--grace", "1h"]);
+        let output = start.skein_output(&["rotate", "--grace", "1h"]);
         std::thread::sleep(2 * AFTER);
         stop.store(true, Ordering::Relaxed);
         let watched: Vec<_> = watches.into_iter().map(|watch| watch.join().expect("a watch")).collect();
-        (said, load.join().expect("the load"), watched)
+        (output, load.join().expect("the load"), watched)
     });
-    let said = said?;
-    ensure(said.contains("skein kubeconfig"), || format!("what is next is not said: {said}"))?;
+    let output = output?;
+    ensure(output.contains("skein kubeconfig"), || format!("what is next is not said: {output}"))?;
     ensure(account.failed.is_empty(), || format!("{}\n{}", account.line(), account.failed.join("\n")))?;
     let events: Vec<usize> = watched.into_iter().collect::<Outcome<_>>()?;
     let after = story.cluster.identities(&ALL, NAMESPACE, "web")?;
@@ -121,7 +121,7 @@ fn watch(stop: &AtomicBool, number: usize, api: &Api) -> Outcome<usize> {
 }
 
 fn new_kubeconfig_works(story: &mut Story) -> Outcome<String> {
-    let text = story.cluster.daemon(4).start().skein_says(&["kubeconfig"])?;
+    let text = story.cluster.daemon(4).start().skein_output(&["kubeconfig"])?;
     story.credentials.push(("the administrator's token of the first rotation", of_kubeconfig(&text)?));
     let newest = last(story)?;
     for number in ALL {
@@ -146,8 +146,8 @@ fn lapsed_is_refused(story: &mut Story) -> Outcome<String> {
     let mut watch = old.connect(SOON)?;
     let watched = old.open_on(&mut watch, &format!("{}?watch=true", core(NAMESPACE, "configmaps")), SOON)?.status;
     ensure(watched == 200, || format!("a watch is answered {watched}"))?;
-    story.cluster.daemon(5).start().skein_says(&["rotate", "--grace", &grace])?;
-    let text = story.cluster.daemon(5).start().skein_says(&["kubeconfig"])?;
+    story.cluster.daemon(5).start().skein_output(&["rotate", "--grace", &grace])?;
+    let text = story.cluster.daemon(5).start().skein_output(&["kubeconfig"])?;
     let newest = of_kubeconfig(&text)?;
     for number in ALL {
         eventually(&format!("the newest kubeconfig at h{number}"), SOON, || answers(story, number, &newest, 200))?;

@@ -41,7 +41,7 @@ fn volumes_quotas_and_storage_limits_hold() -> Outcome<()> {
 /// Runs kubectl in the test's namespace, with the words of a line.
 fn kubectl(cluster: &Cluster, line: &str, input: &str) -> Outcome<String> {
     let words: Vec<&str> = ["-n", NAMESPACE].into_iter().chain(line.split(' ')).collect();
-    cluster.kubectl_says(1, &words, input)
+    cluster.kubectl_output(1, &words, input)
 }
 
 fn apply(cluster: &Cluster, kind: &str, name: &str, spec: &Value) -> Outcome<()> {
@@ -53,8 +53,8 @@ fn apply(cluster: &Cluster, kind: &str, name: &str, spec: &Value) -> Outcome<()>
 /// Waits until a field of what kubectl gets has these words in it.
 fn shows(cluster: &Cluster, what: &str, field: &str, words: &str) -> Outcome<()> {
     let look = || {
-        let said = kubectl(cluster, &format!("get {what} -o jsonpath={{{field}}}"), "")?;
-        ensure(said.contains(words), || format!("{field} is {said:?}"))
+        let output = kubectl(cluster, &format!("get {what} -o jsonpath={{{field}}}"), "")?;
+        ensure(output.contains(words), || format!("{field} is {output:?}"))
     };
     eventually(&format!("{what} shows {words}"), PATIENCE, look).map(drop)
 }
@@ -115,8 +115,8 @@ fn quota(cluster: &Cluster) -> Outcome<()> {
     apply(cluster, "ResourceQuota", "q", &json!({"hard": {"cpu": "150m", "configmaps": "2"}}))?;
     // Every namespace has one with the cluster's certificate.
     kubectl(cluster, "create configmap second", "")?;
-    let said = kubectl(cluster, "create configmap third", "").unwrap_or_else(|failure| failure.to_string());
-    ensure(said.contains("exceeded quota: q"), || format!("kubectl said {said:?}"))?;
+    let output = kubectl(cluster, "create configmap third", "").unwrap_or_else(|failure| failure.to_string());
+    ensure(output.contains("exceeded quota: q"), || format!("kubectl said {output:?}"))?;
     kubectl(cluster, "scale deployment/db --replicas=2", "")?;
     shows(cluster, "pods -l app=db", ".items[*].status.conditions[*].message", "exceeded quota: q")?;
     apply(cluster, "ResourceQuota", "q", &json!({"hard": {"cpu": "1"}}))?;

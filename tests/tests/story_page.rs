@@ -69,8 +69,8 @@ fn story(seed: &str, sets: &[&str], code: i32) -> Outcome<Opened> {
     let sets = sets.iter().flat_map(|pair| ["--set", pair]);
     let output = Command::new(netsim).args(["story", "--seed", seed]).args(sets).arg("-o").arg(&page).output()?;
     ensure(output.status.code() == Some(code), || {
-        let said = String::from_utf8_lossy(&output.stdout);
-        format!("netsim ended with {} rather than {code}:\n{said}", output.status)
+        let text = String::from_utf8_lossy(&output.stdout);
+        format!("netsim ended with {} rather than {code}:\n{text}", output.status)
     })?;
     let opened = browser::open(&page)?;
     ensure(opened.console.is_empty(), || format!("the console has {}", opened.console.join("\n")))?;

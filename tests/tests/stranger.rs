@@ -143,7 +143,7 @@ fn every_url(cluster: &Cluster, authorization: Option<&str>) -> Outcome<String> 
                 let answer = api.call((method, url), ("", &[]), PATIENCE)?;
                 asked += 1;
                 let headers = format!("{:?}", answer.headers);
-                let clean = !says_canary(&answer.body) && !says_canary(headers.as_bytes());
+                let clean = !contains_canary(&answer.body) && !contains_canary(headers.as_bytes());
                 // The name that was asked for may come back in an error; nothing else may.
                 let echo = url.contains(CANARY) && (400..500).contains(&answer.status);
                 ensure(clean || echo, || format!("{method} {url} at h{number}: {}", answer.text()))?;
@@ -181,7 +181,7 @@ fn plain_http(cluster: &Cluster) -> Outcome<String> {
     let request = Request { method: "GET", path: "/api/v1/configmaps", headers: &[], body: &[] };
     // No answer at all is as good as a refusal.
     if let Ok(answer) = connection.call(&request, PATIENCE) {
-        ensure(answer.status >= 400 && !says_canary(&answer.body), || answer.text())?;
+        ensure(answer.status >= 400 && !contains_canary(&answer.body), || answer.text())?;
     }
     Ok(String::new())
 }
@@ -196,7 +196,7 @@ fn raw_connections(cluster: &Cluster) -> Outcome<String> {
         for to in [host.peer_socket(), host.api_socket()] {
             for opening in openings {
                 let bytes = answer_to(cluster, to, opening)?;
-                ensure(!says_canary(&bytes), || format!("{to} told the canary to {opening:?}"))?;
+                ensure(!contains_canary(&bytes), || format!("{to} told the canary to {opening:?}"))?;
                 received += bytes.len();
             }
         }
@@ -229,7 +229,7 @@ fn every_protocol(cluster: &Cluster) -> Outcome<String> {
                 })?;
                 let offered = heard.protocols.iter().find(|name| !OPEN_PROTOCOLS.contains(&name.as_str()));
                 ensure(offered.is_none(), || format!("h{number} offers {offered:?} to a stranger"))?;
-                ensure(!says_canary(&heard.bytes), || format!("{protocol} at h{number} told the canary"))?;
+                ensure(!contains_canary(&heard.bytes), || format!("{protocol} at h{number} told the canary"))?;
                 (knocks, heard_bytes) = (knocks + 1, heard_bytes + heard.bytes.len());
             }
         }
@@ -246,7 +246,7 @@ fn foreign_daemon(cluster: &Cluster) -> Outcome<String> {
     daemon.wait_ready()?;
     // The two clusters hear each other's announcements; that must not introduce anybody.
     std::thread::sleep(Duration::from_secs(5));
-    let peers = founder.skein_says(&["peers"])?;
+    let peers = founder.skein_output(&["peers"])?;
     // By name alone: the letters "h1" may well be found within a machine's identity.
     let names: Vec<&str> = peers.lines().skip(1).filter_map(|line| line.split_whitespace().next()).collect();
     ensure(names == ["h3"], || format!("it lists peers that are none of its own: {peers}"))?;
@@ -256,7 +256,9 @@ fn foreign_daemon(cluster: &Cluster) -> Outcome<String> {
         ensure(!nodes.contains("\"h3\""), || format!("h{number} lists the stranger"))?;
     }
     for file in files_below(founder.directory()) {
-        ensure(!says_canary(&std::fs::read(&file)?), || format!("the stranger's {} holds the canary", file.display()))?;
+        ensure(!contains_canary(&std::fs::read(&file)?), || {
+            format!("the stranger's {} holds the canary", file.display())
+        })?;
     }
     Ok(String::new())
 }
@@ -272,6 +274,6 @@ fn files_below(directory: &std::path::Path) -> Vec<std::path::PathBuf> {
         .collect()
 }
 
-fn says_canary(bytes: &[u8]) -> bool {
+fn contains_canary(bytes: &[u8]) -> bool {
     bytes.windows(CANARY.len()).any(|window| window == CANARY.as_bytes())
 }

@@ -71,12 +71,12 @@ fn workloads_of_each_kind_run_and_outlive_a_host() -> Outcome<()> {
 
 /// Runs kubectl at a member, in the test's namespace.
 fn kubectl(cluster: &Cluster, at: usize, arguments: &[&str]) -> Outcome<String> {
-    cluster.kubectl_says(at, &[&["-n", NAMESPACE][..], arguments].concat(), "")
+    cluster.kubectl_output(at, &[&["-n", NAMESPACE][..], arguments].concat(), "")
 }
 
 fn apply(cluster: &Cluster, objects: &[Value]) -> Outcome<()> {
     let list = json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string();
-    cluster.kubectl_says(1, &["-n", NAMESPACE, "apply", "-f", "-"], &list).map(drop)
+    cluster.kubectl_output(1, &["-n", NAMESPACE, "apply", "-f", "-"], &list).map(drop)
 }
 
 /// A template of pods that run a line of the shell. `more` goes into their container.
@@ -168,8 +168,8 @@ fn in_order(story: &mut Story) -> Outcome<String> {
         let look = || {
             let mut dig = cluster.lab().host(3).netns.command("dig");
             let answer = output(dig.args(["+short", "+time=1", "+tries=1", "@169.254.1.1", &name]))?;
-            let said = String::from_utf8_lossy(&answer.stdout).trim().to_owned();
-            ensure(said == address, || format!("it is {said:?}, not {address}"))
+            let text = String::from_utf8_lossy(&answer.stdout).trim().to_owned();
+            ensure(text == address, || format!("it is {text:?}, not {address}"))
         };
         eventually(&name, PATIENCE, look)?;
     }
@@ -180,9 +180,9 @@ fn in_order(story: &mut Story) -> Outcome<String> {
 /// Waits until a pod's volume records that the pod was started so many times, and no other.
 fn was_started(cluster: &Cluster, name: &str, times: usize) -> Outcome<()> {
     let look = || {
-        let said = kubectl(cluster, 1, &["exec", name, "--", "cat", "/data/starts"])?;
-        let is_own = said.lines().all(|line| line == name);
-        ensure(is_own && said.lines().count() == times, || format!("its volume holds {said:?}"))
+        let text = kubectl(cluster, 1, &["exec", name, "--", "cat", "/data/starts"])?;
+        let is_own = text.lines().all(|line| line == name);
+        ensure(is_own && text.lines().count() == times, || format!("its volume holds {text:?}"))
     };
     eventually(&format!("start {times} of {name}"), PATIENCE, look).map(drop)
 }
@@ -210,14 +210,14 @@ fn drains(story: &mut Story) -> Outcome<String> {
     )?;
     let host = format!("h{}", host_of(cluster, "db-1")?);
     let drain = |timeout: &str| cluster.run_kubectl(3, &["drain", &host, "--pod-selector=app=db", timeout], "");
-    let (code, said, error) = drain("--timeout=3s")?;
+    let (code, text, error) = drain("--timeout=3s")?;
     let is_refused = code != 0 && error.contains("violate the pod's disruption budget");
-    ensure(is_refused, || format!("it ended with {code}: {said} {error}"))?;
+    ensure(is_refused, || format!("it ended with {code}: {text} {error}"))?;
     kubectl(cluster, 2, &["patch", "pdb", "db", "--patch", r#"{"spec": {"minAvailable": 2}}"#])?;
     let drained = drain(TIMEOUT);
-    cluster.kubectl_says(3, &["uncordon", &host], "")?;
-    let (code, said, error) = drained?;
-    ensure(code == 0, || format!("it ended with {code}: {said} {error}"))?;
+    cluster.kubectl_output(3, &["uncordon", &host], "")?;
+    let (code, text, error) = drained?;
+    ensure(code == 0, || format!("it ended with {code}: {text} {error}"))?;
     was_started(cluster, "db-1", 4)?;
     Ok(format!("{host} was drained once two of three were enough"))
 }
@@ -262,8 +262,8 @@ fn jobs(story: &mut Story) -> Outcome<String> {
     ensure(done == "0-2", || format!("these indexes are done: {done}"))?;
     for index in 0..3 {
         let of_index = format!("job-name=parts,batch.kubernetes.io/job-completion-index={index}");
-        let said = kubectl(cluster, 1, &["logs", "--selector", &of_index])?;
-        ensure(said.trim() == format!("part {index}"), || format!("index {index} said {said:?}"))?;
+        let text = kubectl(cluster, 1, &["logs", "--selector", &of_index])?;
+        ensure(text.trim() == format!("part {index}"), || format!("index {index} said {text:?}"))?;
     }
     let by_hand = completes(cluster, 3, "now")?["metadata"]["ownerReferences"][0]["name"].clone();
     ensure(by_hand == "tick", || format!("the Job that was made by hand is owned by {by_hand}"))?;
@@ -282,8 +282,8 @@ fn job_with_sidecar(story: &mut Story) -> Outcome<String> {
     apply(cluster, &[helped])?;
     completes(cluster, 2, "helped")?;
     for (container, word) in [("main", "hello"), ("side", "stopped")] {
-        let said = kubectl(cluster, 2, &["logs", "--selector", "job-name=helped", "-c", container])?;
-        ensure(said.contains(word), || format!("{container} said {said:?}"))?;
+        let text = kubectl(cluster, 2, &["logs", "--selector", "job-name=helped", "-c", container])?;
+        ensure(text.contains(word), || format!("{container} said {text:?}"))?;
     }
     Ok("the sidecar served the container, and was stopped after it".to_owned())
 }
@@ -297,8 +297,8 @@ fn restarted_in_place(story: &mut Story) -> Outcome<String> {
     kubectl(cluster, 1, &["wait", "--for=condition=Complete", "job/flaky", TIMEOUT])?;
     let restarts =
         ["get", "pods", "-l", "app=flaky", "-o", "jsonpath={.items[*].status.containerStatuses[0].restartCount}"];
-    let said = kubectl(cluster, 1, &restarts)?;
-    ensure(said.trim() == "1", || format!("its pods were restarted {said:?} times"))?;
+    let text = kubectl(cluster, 1, &restarts)?;
+    ensure(text.trim() == "1", || format!("its pods were restarted {text:?} times"))?;
     kubectl(cluster, 1, &["delete", "job/flaky", "--cascade=foreground", TIMEOUT])?;
     ensure(kubectl(cluster, 1, &restarts)?.trim().is_empty(), || "its pod is still listed".to_owned())?;
     Ok(String::new())
@@ -328,9 +328,9 @@ fn preempts(story: &mut Story) -> Outcome<String> {
 fn scales(story: &mut Story) -> Outcome<String> {
     let cluster = &story.cluster;
     eventually("a second pod", PATIENCE, || cluster.exactly(2, &ALL, NAMESPACE, "busy"))?;
-    let said = kubectl(cluster, 2, &["get", "hpa", "busy", "--no-headers"])?;
-    ensure(said.contains("%/100%"), || format!("it does not say what is used: {said}"))?;
-    Ok(said.split_whitespace().collect::<Vec<_>>().join(" "))
+    let text = kubectl(cluster, 2, &["get", "hpa", "busy", "--no-headers"])?;
+    ensure(text.contains("%/100%"), || format!("it does not say what is used: {text}"))?;
+    Ok(text.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
 /// In a long series the Job has 20 pods for each round, and the leader's host dies again and again.
@@ -410,7 +410,7 @@ fn gone(story: &mut Story) -> Outcome<String> {
         let status = cluster.api(2).get(&apps(NAMESPACE, "statefulsets/db"))?["status"].clone();
         ensure(status["readyReplicas"] == 3, || format!("it is {status}"))
     })?;
-    cluster.kubectl_says(1, &["delete", "namespace", NAMESPACE, TIMEOUT], "")?;
+    cluster.kubectl_output(1, &["delete", "namespace", NAMESPACE, TIMEOUT], "")?;
     let look =
         || ["db", "agent", "sum", "tick", "busy"].iter().try_for_each(|name| cluster.exactly(0, &ALL, NAMESPACE, name));
     let (_, took) = eventually("no pod", PATIENCE, look)?;

@@ -54,7 +54,7 @@ impl Containers {
                 Ok(nodes.iter().map(of).collect())
             }
             Containers::Processes => {
-                let of = |node: &Node| processes::held_below(node.dir()).iter().filter(|held| held.runs()).count();
+                let of = |node: &Node| processes::shims_below(node.dir()).iter().filter(|held| held.runs()).count();
                 Ok(nodes.iter().map(of).collect())
             }
         }
@@ -70,7 +70,7 @@ impl Containers {
                 let Some(cluster) = cluster_of(std::slice::from_ref(node)) else { return Ok(()) };
                 client.remove_containers_of_node(&cluster, &node.id).await.map_err(Failure::new)?;
             }
-            Containers::Processes => processes::held_below(node.dir()).iter().for_each(processes::Held::kill),
+            Containers::Processes => processes::shims_below(node.dir()).iter().for_each(processes::ShimProcess::kill),
         }
         Ok(())
     }

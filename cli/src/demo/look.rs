@@ -8,18 +8,18 @@ use crate::table::Table;
 
 /// One peer's view of the cluster at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Look {
+pub(crate) struct Snapshot {
     /// The nodes, by name.
-    pub(crate) nodes: Vec<NodeLook>,
+    pub(crate) nodes: Vec<NodeSnapshot>,
     /// The leader, if known.
     pub(crate) leader: Option<String>,
     /// All pods.
-    pub(crate) pods: Vec<PodLook>,
+    pub(crate) pods: Vec<PodSnapshot>,
 }
 
 /// A node as a peer sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct NodeLook {
+pub(crate) struct NodeSnapshot {
     /// Its name.
     pub(crate) name: String,
     /// Its id.
@@ -30,7 +30,7 @@ pub(crate) struct NodeLook {
 
 /// A pod as a peer sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PodLook {
+pub(crate) struct PodSnapshot {
     /// Its name.
     pub(crate) name: String,
     /// Its node; empty while it has none.
@@ -41,7 +41,7 @@ pub(crate) struct PodLook {
     pub(crate) ready: bool,
 }
 
-impl Look {
+impl Snapshot {
     /// Asks a peer.
     ///
     /// # Errors
@@ -51,10 +51,10 @@ impl Look {
         let peers = client.get("/skein/v1/peers").await?;
         let pods = client.get(&format!("/api/v1/namespaces/{NAMESPACE}/pods?labelSelector=app%3Dweb")).await?;
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-        let mut look = Look {
-            nodes: list(&peers["peers"]).iter().map(NodeLook::of).collect(),
+        let mut look = Snapshot {
+            nodes: list(&peers["peers"]).iter().map(NodeSnapshot::of).collect(),
             leader,
-            pods: list(&pods["items"]).iter().map(PodLook::of).collect(),
+            pods: list(&pods["items"]).iter().map(PodSnapshot::of).collect(),
         };
         look.pods.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(look)
@@ -135,15 +135,15 @@ pub(crate) async fn ready_nodes(client: &Client) -> Result<Vec<String>, ClientEr
     Ok(ready.filter_map(|node| Some(node["metadata"]["name"].as_str()?.to_owned())).collect())
 }
 
-impl NodeLook {
+impl NodeSnapshot {
     fn of(peer: &Value) -> Self {
-        NodeLook { name: text(&peer["name"]), id: text(&peer["id"]), state: text(&peer["state"]) }
+        NodeSnapshot { name: text(&peer["name"]), id: text(&peer["id"]), state: text(&peer["state"]) }
     }
 }
 
-impl PodLook {
+impl PodSnapshot {
     fn of(pod: &Value) -> Self {
-        PodLook {
+        PodSnapshot {
             name: text(&pod["metadata"]["name"]),
             node: text(&pod["spec"]["nodeName"]),
             ip: text(&pod["status"]["podIP"]),
@@ -166,19 +166,19 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn pod(name: &str, node: &str, ready: &str, going: bool) -> PodLook {
+    fn pod(name: &str, node: &str, ready: &str, going: bool) -> PodSnapshot {
         let mut pod = json!({"metadata": {"name": name}, "spec": {"nodeName": node},
             "status": {"conditions": [{"type": "Ready", "status": ready}]}});
         if going {
             pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         }
-        PodLook::of(&pod)
+        PodSnapshot::of(&pod)
     }
 
-    fn look() -> Look {
+    fn look() -> Snapshot {
         let node =
-            |name: &str, state: &str| NodeLook { name: name.into(), id: format!("id-{name}"), state: state.into() };
-        Look {
+            |name: &str, state: &str| NodeSnapshot { name: name.into(), id: format!("id-{name}"), state: state.into() };
+        Snapshot {
             nodes: vec![node("n1", "down"), node("n2", "alive")],
             leader: Some("n2".into()),
             pods: vec![

@@ -69,8 +69,8 @@ mod tests {
         assert_eq!(manifest.replicas(), 6);
         assert!(!manifest.image().is_empty());
         let container = &manifest.objects[0]["spec"]["template"]["spec"]["containers"][0];
-        let words = container["command"].as_array().unwrap().iter().filter_map(Value::as_str);
+        let argv = container["command"].as_array().unwrap().iter().filter_map(Value::as_str);
         use clap::Parser as _;
-        assert!(crate::args::Args::try_parse_from(words).is_ok());
+        assert!(crate::args::Args::try_parse_from(argv).is_ok());
     }
 }

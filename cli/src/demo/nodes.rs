@@ -102,8 +102,8 @@ impl Node {
         command.arg("--data-dir").arg(&self.dir).args(["token", "create", "--uses", &uses.to_string()]);
         let output = command.stdin(Stdio::null()).output().await.map_err(|error| self.unstarted(&error))?;
         if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr);
-            return Err(Failure::new(format!("`skein token create` at {} failed: {}", self.name, said.trim())));
+            let printed = String::from_utf8_lossy(&output.stderr);
+            return Err(Failure::new(format!("`skein token create` at {} failed: {}", self.name, printed.trim())));
         }
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }

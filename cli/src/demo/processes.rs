@@ -12,12 +12,12 @@ use crate::args::SHIM_VERB;
 
 /// A container of the `process` runtime: its shim, and the processes that the shim started and that still live.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct ShimProcess {
     shim: Pid,
     processes: Vec<Pid>,
 }
 
-impl Held {
+impl ShimProcess {
     /// Whether it runs.
     pub(crate) fn runs(&self) -> bool {
         !self.processes.is_empty()
@@ -35,21 +35,21 @@ impl Held {
 }
 
 /// The containers whose state is below a node's data directory.
-pub(crate) fn held_below(data_dir: &Path) -> Vec<Held> {
+pub(crate) fn shims_below(data_dir: &Path) -> Vec<ShimProcess> {
     let mut children: BTreeMap<Pid, Vec<Pid>> = BTreeMap::new();
     for pid in all() {
-        if let Some((parent, true)) = parent_and_incarnation(pid) {
+        if let Some((parent, true)) = parent_and_liveness(pid) {
             children.entry(parent).or_default().push(pid);
         }
     }
     let is_shim = |pid: &Pid| {
-        let words = read(*pid, "cmdline");
-        let mut words = words.split(|&byte| byte == 0).skip(1);
-        let is_verb = words.next() == Some(SHIM_VERB.as_bytes());
-        is_verb && words.next().is_some_and(|dir| Path::new(std::ffi::OsStr::from_bytes(dir)).starts_with(data_dir))
+        let argv = read(*pid, "cmdline");
+        let mut argv = argv.split(|&byte| byte == 0).skip(1);
+        let is_verb = argv.next() == Some(SHIM_VERB.as_bytes());
+        is_verb && argv.next().is_some_and(|dir| Path::new(std::ffi::OsStr::from_bytes(dir)).starts_with(data_dir))
     };
     let shims = all().into_iter().filter(is_shim);
-    shims.map(|shim| Held { shim, processes: children.remove(&shim).unwrap_or_default() }).collect()
+    shims.map(|shim| ShimProcess { shim, processes: children.remove(&shim).unwrap_or_default() }).collect()
 }
 
 /// Kills every living process whose `PATH` begins with this directory. The result is their number.
@@ -59,7 +59,7 @@ pub(crate) fn kill_started_with(path_begin: &Path) -> usize {
     wanted.push(b':');
     let is_ours = |pid: &Pid| {
         *pid != Pid::this()
-            && parent_and_incarnation(*pid).is_some_and(|(_, lives)| lives)
+            && parent_and_liveness(*pid).is_some_and(|(_, lives)| lives)
             && read(*pid, "environ").split(|&byte| byte == 0).any(|variable| variable.starts_with(&wanted))
     };
     let ours: Vec<Pid> = all().into_iter().filter(is_ours).collect();
@@ -81,7 +81,7 @@ fn read(pid: Pid, file: &str) -> Vec<u8> {
 }
 
 /// The parent's pid, and whether the process is alive (not a zombie).
-fn parent_and_incarnation(pid: Pid) -> Option<(Pid, bool)> {
+fn parent_and_liveness(pid: Pid) -> Option<(Pid, bool)> {
     let stat = read(pid, "stat");
     let stat = String::from_utf8_lossy(&stat);
     // The program's name is in parentheses and may hold anything.
@@ -122,17 +122,17 @@ mod tests {
         shim.arg(SHIM_VERB).arg(dir.path().join("n1/process/x")).current_dir(dir.path());
         let mut shim = shim.spawn().unwrap();
         let found = loop {
-            match held_below(&dir.path().join("n1")).as_slice() {
+            match shims_below(&dir.path().join("n1")).as_slice() {
                 [held] if held.runs() => break held.clone(),
                 _ => std::thread::sleep(std::time::Duration::from_millis(5)),
             }
         };
-        assert_eq!(held_below(&dir.path().join("n")), [], "another node's");
+        assert_eq!(shims_below(&dir.path().join("n")), [], "another node's");
         found.kill();
         assert_eq!(shim.wait().unwrap().signal(), Some(9));
-        while parent_and_incarnation(found.processes[0]).is_some_and(|(_, lives)| lives) {
+        while parent_and_liveness(found.processes[0]).is_some_and(|(_, lives)| lives) {
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
-        assert_eq!(held_below(dir.path()), []);
+        assert_eq!(shims_below(dir.path()), []);
     }
 }

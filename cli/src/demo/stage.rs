@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use super::containers::Containers;
-use super::look::Look;
+use super::look::Snapshot;
 use super::nodes::{Common, Node, free_addresses};
 use crate::failure::Failure;
 use crate::screen::Screen;
@@ -18,7 +18,7 @@ const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// How the program is called in the manifest.
 const PROGRAM: &str = "skein";
 /// The interval for polling the cluster.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(150);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// How many lines of each log are shown when the demo failed.
 const LOG_LINES: usize = 6;
 
@@ -85,7 +85,7 @@ impl Stage {
     /// When stdout is closed.
     pub(crate) fn open(&mut self, why: &str) -> Result<(), Failure> {
         let place = self.base.path().display();
-        self.screen.say([
+        self.screen.print_lines([
             "skein demo: three nodes on this machine, and the loss of the leader".to_owned(),
             String::new(),
             why.to_owned(),
@@ -100,9 +100,9 @@ impl Stage {
     ///
     /// # Errors
     /// When stdout is closed.
-    pub(crate) fn say(&mut self, what: &str) -> Result<(), Failure> {
+    pub(crate) fn announce(&mut self, what: &str) -> Result<(), Failure> {
         let at = self.begun.elapsed().as_secs_f64();
-        self.screen.say([format!("{at:5.1} s  {what}")])?;
+        self.screen.print_lines([format!("{at:5.1} s  {what}")])?;
         if self.block.is_empty() { Ok(()) } else { self.screen.draw(&self.block) }
     }
 
@@ -110,8 +110,8 @@ impl Stage {
     ///
     /// # Errors
     /// When stdout is closed.
-    pub(crate) fn say_plain(&mut self, lines: &[String]) -> Result<(), Failure> {
-        self.screen.say(lines)
+    pub(crate) fn print_plain(&mut self, lines: &[String]) -> Result<(), Failure> {
+        self.screen.print_lines(lines)
     }
 
     /// Leaves what is drawn as it is.
@@ -123,7 +123,7 @@ impl Stage {
     ///
     /// # Errors
     /// When stdout is closed.
-    pub(crate) fn show(&mut self, look: &Look) -> Result<(), Failure> {
+    pub(crate) fn show(&mut self, look: &Snapshot) -> Result<(), Failure> {
         if look.nodes.is_empty() {
             return Ok(());
         }
@@ -136,7 +136,7 @@ impl Stage {
         if line == self.last_line {
             return Ok(());
         }
-        self.say(&format!("   {line}"))?;
+        self.announce(&format!("   {line}"))?;
         self.last_line = line;
         Ok(())
     }
@@ -146,7 +146,7 @@ impl Stage {
     /// # Errors
     /// Which one did.
     pub(crate) async fn wait(&mut self) -> Result<(), Failure> {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         self.nodes.iter_mut().try_for_each(Node::check)
     }
 
@@ -158,7 +158,7 @@ impl Stage {
             lines.extend(node.log_end(LOG_LINES).into_iter().map(|line| format!("  {line}")));
         }
         // Stdout may be closed.
-        let _ = self.screen.say(lines);
+        let _ = self.screen.print_lines(lines);
     }
 
     /// Ends and removes everything.

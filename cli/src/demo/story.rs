@@ -4,7 +4,7 @@
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-use super::look::{self, Look};
+use super::look::{self, Snapshot};
 use super::manifest::{FILE, Manifest};
 use super::page;
 use super::stage::Stage;
@@ -58,7 +58,7 @@ pub(crate) async fn tell(
 /// Act 1: one founds, two join.
 async fn form(stage: &mut Stage) -> Result<(), Failure> {
     let names: Vec<String> = stage.nodes.iter().map(|node| node.name.clone()).collect();
-    stage.say(&format!(
+    stage.announce(&format!(
         "{} founds a cluster and makes a token; {} join with it",
         names[0],
         names[1..].join(" and ")
@@ -85,24 +85,24 @@ async fn form(stage: &mut Stage) -> Result<(), Failure> {
             stage.wait().await?;
         }
     }
-    let look = Look::at(&stage.nodes[0].client()).await?;
+    let look = Snapshot::at(&stage.nodes[0].client()).await?;
     for node in &mut stage.nodes {
         node.id = look.id_of(&node.name);
     }
-    stage.say(&format!("{} nodes are ready", names.len()))
+    stage.announce(&format!("{} nodes are ready", names.len()))
 }
 
 /// Act 2: the manifest, and its pods.
 async fn apply(stage: &mut Stage, manifest: &Manifest, measured: &mut Measured) -> Result<(), Failure> {
     let wanted = manifest.replicas();
-    stage.say(&format!("apply {FILE} at {}: a Deployment with {wanted} replicas", stage.nodes[0].name))?;
+    stage.announce(&format!("apply {FILE} at {}: a Deployment with {wanted} replicas", stage.nodes[0].name))?;
     let begun = Instant::now();
     manifest.apply(&stage.nodes[0].client()).await?;
     let names: Vec<String> = stage.nodes.iter().map(|node| node.name.clone()).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let mut deadline = Deadline::new("all pods to be ready");
     let look = loop {
-        match Look::at(&stage.nodes[0].client()).await {
+        match Snapshot::at(&stage.nodes[0].client()).await {
             Ok(look) => {
                 stage.show(&look)?;
                 if look.ready_on(&names) == wanted {
@@ -118,14 +118,14 @@ async fn apply(stage: &mut Stage, manifest: &Manifest, measured: &mut Measured) 
     measured.push((format!("{wanted} pods ready after apply"), begun.elapsed()));
     let running: usize = stage.containers().running(&stage.nodes).await?.iter().sum();
     let witness = stage.containers().witness();
-    stage.say(&format!(
+    stage.announce(&format!(
         "{wanted} pods are ready, after {}; {running} containers run, {witness}",
         shown(begun.elapsed())
     ))?;
     if let Some(pod) = look.pods.last().filter(|pod| !pod.ip.is_empty()) {
         // Where containers have a network of their own, this machine may not reach it.
-        if let Some(said) = page::visit(&pod.ip).await {
-            stage.say(&format!("http://{}:{} says: {said}", pod.ip, page::PORT))?;
+        if let Some(output) = page::visit(&pod.ip).await {
+            stage.announce(&format!("http://{}:{} says: {output}", pod.ip, page::PORT))?;
         }
     }
     stage.show(&look)
@@ -138,7 +138,7 @@ async fn lose_the_leader(stage: &mut Stage, wanted: usize, measured: &mut Measur
     let lost = lost.ok_or_else(|| Failure::new("no leader is known although nothing has happened to it"))?;
     let name = stage.nodes[lost].name.clone();
     let pods = stage.containers().running(&stage.nodes).await?[lost];
-    stage.say(&format!("{name} leads. Its machine dies: kill -9 of its daemon and its {pods} pods"))?;
+    stage.announce(&format!("{name} leads. Its machine dies: kill -9 of its daemon and its {pods} pods"))?;
     let survivors: Vec<(String, Client)> =
         stage.nodes.iter().filter(|node| node.name != name).map(|node| (node.name.clone(), node.client())).collect();
     stage.nodes[lost].kill().await;
@@ -154,7 +154,7 @@ async fn lose_the_leader(stage: &mut Stage, wanted: usize, measured: &mut Measur
         deadline.check()?;
         stage.wait().await?;
     }
-    tell_writes(stage, writes.done(), measured)?;
+    print_writes(stage, writes.done(), measured)?;
     Ok(lost)
 }
 
@@ -181,7 +181,7 @@ impl Recovery {
     }
 
     async fn look(&mut self, stage: &mut Stage, writes: &mut Writes, measured: &mut Measured) -> Result<(), Failure> {
-        let look = match Look::at(&self.survivors[0].1).await {
+        let look = match Snapshot::at(&self.survivors[0].1).await {
             Ok(look) => look,
             Err(error) => {
                 self.seen = error.to_string();
@@ -194,20 +194,20 @@ impl Recovery {
             && let Some(first) = writes.done().first()
         {
             self.wrote = true;
-            stage.say(&first_write(first, self.killed))?;
+            stage.announce(&first_write(first, self.killed))?;
         }
         if !self.led
             && let Some(leader) = self.agreed().await
         {
             self.led = true;
-            stage.say(&format!("{leader} leads, {} after the loss", shown(after)))?;
+            stage.announce(&format!("{leader} leads, {} after the loss", shown(after)))?;
             measured.push(("a new leader".to_owned(), after));
         }
         let names: Vec<&str> = self.survivors.iter().map(|(name, _)| name.as_str()).collect();
         if !self.ready && look.ready_on(&names) == self.wanted {
             self.ready = true;
             let (wanted, places) = (self.wanted, names.join(" and "));
-            stage.say(&format!("{wanted} pods are ready on {places}, {} after the loss", shown(after)))?;
+            stage.announce(&format!("{wanted} pods are ready on {places}, {} after the loss", shown(after)))?;
             measured.push((format!("{wanted} pods ready on the others"), after));
         }
         stage.show(&look)
@@ -247,7 +247,7 @@ fn first_write(first: &Outcome, killed: Instant) -> String {
 ///
 /// # Errors
 /// When one failed: none should have.
-fn tell_writes(stage: &mut Stage, done: &[Outcome], measured: &mut Measured) -> Result<(), Failure> {
+fn print_writes(stage: &mut Stage, done: &[Outcome], measured: &mut Measured) -> Result<(), Failure> {
     let failed: Vec<&Outcome> = done.iter().filter(|outcome| outcome.took.is_err()).collect();
     let slowest = done.iter().filter_map(|outcome| outcome.took.as_ref().ok()).max().copied().unwrap_or_default();
     if let Some(Outcome { at, took: Err(why), .. }) = failed.first() {
@@ -258,13 +258,17 @@ fn tell_writes(stage: &mut Stage, done: &[Outcome], measured: &mut Measured) -> 
         )));
     }
     measured.push((format!("slowest of {} writes meanwhile", done.len()), slowest));
-    stage.say(&format!("{} writes were taken meanwhile, none failed; the slowest took {}", done.len(), shown(slowest)))
+    stage.announce(&format!(
+        "{} writes were taken meanwhile, none failed; the slowest took {}",
+        done.len(),
+        shown(slowest)
+    ))
 }
 
 /// Act 4: the node comes back, and nothing runs twice.
 async fn come_back(stage: &mut Stage, lost: usize, wanted: usize, measured: &mut Measured) -> Result<(), Failure> {
     let name = stage.nodes[lost].name.clone();
-    stage.say(&format!("{name} is started again"))?;
+    stage.announce(&format!("{name} is started again"))?;
     let begun = Instant::now();
     stage.nodes[lost].up().await?;
     let other = stage.nodes[(lost + 1) % stage.nodes.len()].client();
@@ -274,15 +278,15 @@ async fn come_back(stage: &mut Stage, lost: usize, wanted: usize, measured: &mut
     let mut deadline = Deadline::new("the node to be back and exactly the asked-for pods to run");
     let (mut back, mut steady) = (false, None::<Instant>);
     loop {
-        let look = Look::at(&other).await.unwrap_or_default();
+        let look = Snapshot::at(&other).await.unwrap_or_default();
         let running: usize = stage.containers().running(&stage.nodes).await?.iter().sum();
         // What the returned node itself shows counts too; it may not answer yet.
-        let own_look = Look::at(&own).await.unwrap_or_default();
+        let own_look = Snapshot::at(&own).await.unwrap_or_default();
         if !back && look.is_alive(&name) && own_look.is_alive(&name) && own_look.leader.is_some() {
             back = true;
-            stage.say(&format!("{name} is back, {} after its start", shown(begun.elapsed())))?;
+            stage.announce(&format!("{name} is back, {} after its start", shown(begun.elapsed())))?;
         }
-        let exact = |look: &Look| look.pods.len() == wanted && look.ready_on(&names) == wanted;
+        let exact = |look: &Snapshot| look.pods.len() == wanted && look.ready_on(&names) == wanted;
         let is_exact = back && exact(&look) && exact(&own_look) && running == wanted;
         steady = if is_exact { Some(steady.unwrap_or_else(Instant::now)) } else { None };
         stage.show(&look)?;
@@ -290,7 +294,7 @@ async fn come_back(stage: &mut Stage, lost: usize, wanted: usize, measured: &mut
             let took = since - begun;
             measured.push((format!("exactly {wanted} again after its return"), took));
             let witness = stage.containers().witness();
-            stage.say(&format!(
+            stage.announce(&format!(
                 "exactly {wanted} pods, as {name} and the others show, {} after its start; exactly {wanted} containers run, {witness}",
                 shown(took)
             ))?;
@@ -307,7 +311,7 @@ fn summary(stage: &mut Stage, measured: &Measured) -> Result<(), Failure> {
     let width = measured.iter().map(|(what, _)| what.chars().count()).max().unwrap_or(0);
     lines.extend(measured.iter().map(|(what, took)| format!("  {what:<width$}   {:>7}", shown(*took))));
     stage.keep();
-    stage.say_plain(&lines)
+    stage.print_plain(&lines)
 }
 
 /// A measured time, as exactly as it matters.

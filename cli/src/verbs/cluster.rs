@@ -32,7 +32,7 @@ pub(crate) async fn leader(client: Client) -> Result<(), Failure> {
 pub(crate) async fn peers(client: Client) -> Result<(), Failure> {
     let mut answer = client.get("/skein/v1/peers").await?;
     let peers: Vec<PeerInfo> = read(answer["peers"].take())?;
-    Screen::stdout().say(peers_table(peers).lines())
+    Screen::stdout().print_lines(peers_table(peers).lines())
 }
 
 /// Prints a new token, lists all, or revokes one.
@@ -51,9 +51,9 @@ pub(crate) async fn token(client: Client, verb: TokenVerb) -> Result<(), Failure
             let mut answer = client.get("/skein/v1/tokens").await?;
             let tokens: Vec<TokenInfo> = read(answer["tokens"].take())?;
             if tokens.is_empty() {
-                return Screen::stdout().say(["there are no tokens"]);
+                return Screen::stdout().print_lines(["there are no tokens"]);
             }
-            Screen::stdout().say(tokens_table(tokens).lines())
+            Screen::stdout().print_lines(tokens_table(tokens).lines())
         }
         TokenVerb::Revoke { id } => {
             let answer = client.post("/skein/v1/revoke-token", &json!({"id": id})).await?;
@@ -101,7 +101,7 @@ pub(crate) async fn leave(client: Client, yes: bool) -> Result<(), Failure> {
         return Err(Failure::new(what)
             .next("skein leave --yes if you mean that; to switch it off for a while, stop the daemon"));
     }
-    Screen::stdout().say(left_lines(&client.post("/skein/v1/leave", &json!({})).await?))
+    Screen::stdout().print_lines(left_lines(&client.post("/skein/v1/leave", &json!({})).await?))
 }
 
 /// The output after a node has left.
@@ -143,7 +143,7 @@ pub(crate) async fn remove(client: Client, flags: &RemoveFlags) -> Result<(), Fa
         None => {}
     }
     lines.extend(removed.warnings.into_iter().map(|warning| format!("warning: {warning}")));
-    Screen::stdout().say(lines)
+    Screen::stdout().print_lines(lines)
 }
 
 /// Rotates the cluster keys.
@@ -152,7 +152,7 @@ pub(crate) async fn remove(client: Client, flags: &RemoveFlags) -> Result<(), Fa
 /// When the daemon is unreachable, or they could not be changed.
 pub(crate) async fn rotate(client: Client, grace: Duration) -> Result<(), Failure> {
     let rotated: Rotated = read(client.post("/skein/v1/rotate", &json!({"grace_seconds": grace.as_secs()})).await?)?;
-    Screen::stdout().say(rotated_lines(&rotated, now_ms()))
+    Screen::stdout().print_lines(rotated_lines(&rotated, now_ms()))
 }
 
 /// The output after a rotation.
@@ -189,7 +189,7 @@ pub(crate) async fn why(client: Client, flags: WhyFlags) -> Result<(), Failure> 
     let to = flags.to.as_deref().map(|to| format!("&to={}", encode(to))).unwrap_or_default();
     let mut answer = client.get(&format!("/skein/v1/why?object={object}&namespace={namespace}{to}")).await?;
     let lines: Vec<String> = read(answer["lines"].take())?;
-    Screen::stdout().say(lines)
+    Screen::stdout().print_lines(lines)
 }
 
 fn read<T: DeserializeOwned>(answer: Value) -> Result<T, Failure> {
@@ -232,14 +232,14 @@ mod tests {
     #[test]
     fn a_rotation_says_how_long_what_was_made_before_counts_and_what_to_do() {
         let rotated = Rotated { epoch: "00ff".into(), lapse_ms: 60_000, warnings: vec!["one disk".into()] };
-        let said = |now_ms| rotated_lines(&rotated, now_ms).join("\n");
-        assert!(said(0).contains("for another 1m") && said(0).contains("before that"), "{}", said(0));
+        let output = |now_ms| rotated_lines(&rotated, now_ms).join("\n");
+        assert!(output(0).contains("for another 1m") && output(0).contains("before that"), "{}", output(0));
         assert!(
-            said(60_000).contains("count no more") && said(60_000).contains("skein kubeconfig"),
+            output(60_000).contains("count no more") && output(60_000).contains("skein kubeconfig"),
             "{}",
-            said(60_000)
+            output(60_000)
         );
-        assert!(said(0).ends_with("warning: one disk"));
+        assert!(output(0).ends_with("warning: one disk"));
     }
 
     fn peer(state: &str) -> PeerInfo {

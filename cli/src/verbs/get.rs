@@ -32,9 +32,9 @@ pub(crate) async fn get(client: Client, flags: GetFlags) -> Result<(), Failure> 
     let objects = Objects::read(&client, &path, flags.all_namespaces).await?;
     if objects.rows.is_empty() {
         let place = if flags.all_namespaces { String::new() } else { format!(" in namespace {}", flags.namespace) };
-        return screen.say([format!("there are no {}{place}", flags.kind)]);
+        return screen.print_lines([format!("there are no {}{place}", flags.kind)]);
     }
-    screen.say(objects.table().lines())
+    screen.print_lines(objects.table().lines())
 }
 
 async fn watch(client: &Client, path: &str, all: bool, screen: &mut Screen) -> Result<(), Failure> {
@@ -44,7 +44,7 @@ async fn watch(client: &Client, path: &str, all: bool, screen: &mut Screen) -> R
         if screen.is_terminal() {
             screen.draw(&objects.table().lines())?;
         } else {
-            say_new(screen, shown.as_ref(), &objects)?;
+            print_changed(screen, shown.as_ref(), &objects)?;
         }
         let watched = format!("{path}?watch=1&resourceVersion={}", encode(&objects.version));
         let lines = client.lines(&watched, TABLE).await?;
@@ -77,17 +77,17 @@ async fn follow(mut lines: Lines, mut objects: Objects, screen: &mut Screen) -> 
             for (width, now) in widths.iter_mut().zip(objects.table().widths()) {
                 *width = now.max(*width);
             }
-            screen.say(changed.iter().map(|cells| table::line(cells, &widths)))?;
+            screen.print_lines(changed.iter().map(|cells| table::line(cells, &widths)))?;
         }
     }
 }
 
 /// Prints the changed rows, and the headings the first time.
-fn say_new(screen: &mut Screen, before: Option<&Objects>, now: &Objects) -> Result<(), Failure> {
-    let Some(before) = before else { return screen.say(now.table().lines()) };
+fn print_changed(screen: &mut Screen, before: Option<&Objects>, now: &Objects) -> Result<(), Failure> {
+    let Some(before) = before else { return screen.print_lines(now.table().lines()) };
     let widths = now.table().widths();
     let is_new = |(name, row): &(&Name, &Row)| before.rows.get(*name).is_none_or(|known| known.version != row.version);
-    screen.say(now.rows.iter().filter(is_new).map(|(_, row)| table::line(&row.cells, &widths)))
+    screen.print_lines(now.rows.iter().filter(is_new).map(|(_, row)| table::line(&row.cells, &widths)))
 }
 
 /// Namespace and name.

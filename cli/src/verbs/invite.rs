@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein_node::joining::{Over, Standing};
+use skein_node::joining::{EndReason, Standing};
 
 use crate::args::{InviteFlags, Role};
 use crate::client::{Client, ClientError};
@@ -35,7 +35,7 @@ pub(crate) async fn invite(client: Client, flags: InviteFlags) -> Result<(), Fai
     } else {
         ""
     };
-    screen.say([format!(
+    screen.print_lines([format!(
         "on the other machine: skein join {code}{rest}\nit counts for {} and {} {}, or until three wrong codes were tried",
         units::short(flags.ttl),
         flags.uses,
@@ -56,23 +56,23 @@ async fn wait(client: &Client, number: &str, uses: u32, screen: &mut Screen) -> 
         let standing: Option<Standing> = read(answer["invitation"].take())?;
         let forgotten = "the daemon was restarted, and the code with it forgotten";
         let standing = standing.ok_or_else(|| Failure::new(forgotten).next("skein invite makes a new one"))?;
-        for guest in standing.came.iter().skip(came) {
-            screen.say([format!("{guest} has shown the code and comes in as {}", standing.role)])?;
+        for joiner in standing.came.iter().skip(came) {
+            screen.print_lines([format!("{joiner} has shown the code and comes in as {}", standing.role)])?;
         }
         came = standing.came.len();
         if standing.tries_left < *tries_left.get_or_insert(standing.tries_left) && standing.over.is_none() {
-            screen.say([format!("a wrong code was tried; {} more end the invitation", standing.tries_left)])?;
+            screen.print_lines([format!("a wrong code was tried; {} more end the invitation", standing.tries_left)])?;
         }
         tries_left = Some(standing.tries_left);
         match standing.over {
-            Some(Over::UsedUp) => return Ok(()),
+            Some(EndReason::UsedUp) => return Ok(()),
             _ if came >= uses as usize => return Ok(()),
-            Some(Over::Expired) => {
+            Some(EndReason::Expired) => {
                 let what =
                     if came == 0 { "nobody came in time".to_owned() } else { format!("{came} of {uses} came in time") };
                 return Err(Failure::new(what).next("skein invite makes a new code"));
             }
-            Some(Over::Guessed) => {
+            Some(EndReason::Guessed) => {
                 let what = "wrong codes were tried three times, which has ended the invitation";
                 let next = "somebody on this network may be guessing; skein invite makes a new code";
                 return Err(Failure::new(what).next(next));

@@ -73,7 +73,7 @@ impl Program {
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        let said = String::from_utf8_lossy(&output.stderr[..output.stderr.len().min(COMPLAINT_BYTES)]);
-        Err(failed(format!("{}: {}", output.status, said.trim())))
+        let printed = String::from_utf8_lossy(&output.stderr[..output.stderr.len().min(COMPLAINT_BYTES)]);
+        Err(failed(format!("{}: {}", output.status, printed.trim())))
     }
 }

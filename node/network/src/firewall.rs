@@ -77,7 +77,7 @@ impl Firewall {
                 missing = true;
             }
         }
-        for rule in ways_through(&IPTABLES.run(&["-w", "5", "-S"], "").await?) {
+        for rule in missing_accept_rules(&IPTABLES.run(&["-w", "5", "-S"], "").await?) {
             let rule: Vec<&str> = ["-w", "5", "-I"].into_iter().chain(rule.split(' ')).collect();
             IPTABLES.run(&rule, "").await?;
             missing = true;
@@ -102,7 +102,7 @@ impl Firewall {
 }
 
 /// The rules that are missing from a filter table, as `iptables -S` lists it: each a chain and what follows it.
-fn ways_through(listing: &str) -> Vec<String> {
+fn missing_accept_rules(listing: &str) -> Vec<String> {
     let has = |start: &str| listing.lines().any(|line| line.starts_with(start));
     // Docker leaves this chain to others. Where it is not, a chain without rules and with the policy ACCEPT needs none of ours.
     let guards = |chain: &str| has(&format!("-A {chain} ")) || !has(&format!("-P {chain} ACCEPT"));
@@ -142,28 +142,28 @@ mod tests {
 
     #[test]
     fn dockers_own_chain_for_others_lets_pods_through() {
-        assert_eq!(ways_through(DOCKER), ["DOCKER-USER -i sk+ -j ACCEPT", "DOCKER-USER -o sk+ -j ACCEPT"]);
+        assert_eq!(missing_accept_rules(DOCKER), ["DOCKER-USER -i sk+ -j ACCEPT", "DOCKER-USER -o sk+ -j ACCEPT"]);
     }
 
     #[test]
     fn what_is_there_is_not_added_again() {
         let one = format!("{DOCKER}-A DOCKER-USER -i sk+ -j ACCEPT\n");
-        assert_eq!(ways_through(&one), ["DOCKER-USER -o sk+ -j ACCEPT"]);
+        assert_eq!(missing_accept_rules(&one), ["DOCKER-USER -o sk+ -j ACCEPT"]);
         let guarded = "-P INPUT DROP\n-P FORWARD DROP\n";
-        let added: String = ways_through(guarded).iter().map(|rule| format!("-A {rule}\n")).collect();
-        assert_eq!(ways_through(&format!("{guarded}{added}")), [""; 0]);
+        let added: String = missing_accept_rules(guarded).iter().map(|rule| format!("-A {rule}\n")).collect();
+        assert_eq!(missing_accept_rules(&format!("{guarded}{added}")), [""; 0]);
     }
 
     #[test]
     fn a_firewall_that_drops_lets_pods_through_and_ask_for_names() {
         assert_eq!(
-            ways_through("-P INPUT DROP\n-P FORWARD DROP\n-P OUTPUT ACCEPT\n"),
+            missing_accept_rules("-P INPUT DROP\n-P FORWARD DROP\n-P OUTPUT ACCEPT\n"),
             ["FORWARD -i sk+ -j ACCEPT", "FORWARD -o sk+ -j ACCEPT", "INPUT -d 169.254.1.1/32 -i sk+ -j ACCEPT"]
         );
     }
 
     #[test]
     fn a_host_without_a_firewall_gets_no_rules() {
-        assert_eq!(ways_through("-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n"), [""; 0]);
+        assert_eq!(missing_accept_rules("-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n"), [""; 0]);
     }
 }

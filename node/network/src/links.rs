@@ -37,11 +37,11 @@ impl LinkError {
 }
 
 /// Adds the attempted operation to an error.
-trait While<T> {
+trait ErrorContext<T> {
     fn while_doing(self, doing: impl FnOnce() -> String) -> Result<T, LinkError>;
 }
 
-impl<T, E: ToString> While<T> for Result<T, E> {
+impl<T, E: ToString> ErrorContext<T> for Result<T, E> {
     fn while_doing(self, doing: impl FnOnce() -> String) -> Result<T, LinkError> {
         self.map_err(|reason| LinkError::new(doing(), reason.to_string()))
     }

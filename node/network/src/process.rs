@@ -5,7 +5,7 @@
 //! has newer code, a successor starts alongside and takes over before the old process exits.
 
 mod api;
-mod moves;
+mod roaming;
 
 use std::convert::Infallible;
 use std::ffi::CStr;
@@ -26,8 +26,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::names::{Names, Server};
-use crate::seat::{self, Heard, Seat, Word};
-use crate::tunnel::{Kernel, Mesh, Own, Tunnel};
+use crate::seat::{self, Control, Incoming, Seat};
+use crate::tunnel::{Kernel, Mesh, Tunnel, Userspace};
 
 pub use self::api::Api;
 
@@ -111,8 +111,8 @@ pub fn ensure(directory: &Path, command: &[&str]) -> io::Result<()> {
     let id = child.id().to_string();
     while !seat::taken(directory)?.iter().any(|about| about.split(' ').next() == Some(&id)) {
         if child.try_wait()?.is_some() || begun.elapsed() > START_LIMIT {
-            let said = std::fs::read_to_string(&log).unwrap_or_default();
-            return Err(io::Error::other(format!("the network's process does not start: {}", said.trim())));
+            let output = std::fs::read_to_string(&log).unwrap_or_default();
+            return Err(io::Error::other(format!("the network's process does not start: {}", output.trim())));
         }
         thread::sleep(Duration::from_millis(10));
     }
@@ -155,7 +155,7 @@ pub fn run(directory: &Path) -> io::Result<Infallible> {
     let changes = Inotify::init(InitFlags::IN_CLOEXEC)?;
     changes.add_watch(directory, AddWatchFlags::IN_MOVED_TO)?;
 
-    let succeeds = seat.has_company();
+    let succeeds = seat.is_other_taken();
     let mut serving = Serving {
         directory: directory.to_owned(),
         seat: Arc::clone(&seat),
@@ -171,19 +171,19 @@ pub fn run(directory: &Path) -> io::Result<Infallible> {
     })?;
     serving.follow_names()?;
     serving.follow_mesh()?;
-    moves::watch(directory.join(MESH))?;
+    roaming::watch(directory.join(MESH))?;
     api::watch(directory.join(API))?;
     if succeeds {
         if let Some(own) = serving.own.get() {
             own.take_over();
         }
-        seat.say(&Word::End);
+        seat.send_control(&Control::End);
         let own = serving.own.get().cloned();
         thread::Builder::new().name("settle".to_owned()).spawn(move || {
-            while seat.has_company() {
+            while seat.is_other_taken() {
                 thread::sleep(SETTLE);
             }
-            own.iter().for_each(Own::settle);
+            own.iter().for_each(Userspace::settle);
         })?;
     }
     loop {
@@ -197,24 +197,24 @@ pub fn run(directory: &Path) -> io::Result<Infallible> {
 }
 
 /// Handles messages from the predecessor or successor, until a successor has taken over.
-fn listen(seat: &Seat, own: &OnceLock<Own>, names: &Arc<OnceLock<Server>>) {
+fn listen(seat: &Seat, own: &OnceLock<Userspace>, names: &Arc<OnceLock<Server>>) {
     let mut room = Vec::new();
     loop {
         match (seat.hear(&mut room), own.get()) {
-            (Ok(Heard::Word(Word::End)), _) => {
+            (Ok(Incoming::Control(Control::End)), _) => {
                 let (own, names) = (own.get().cloned(), Arc::clone(names));
                 // On a thread of its own: what the successor passes on is taken until the end.
                 thread::spawn(move || {
                     thread::sleep(SETTLE);
                     names.get().into_iter().for_each(Server::leave);
-                    own.iter().for_each(Own::leave);
+                    own.iter().for_each(Userspace::leave);
                     thread::sleep(DRAIN);
                     std::process::exit(0);
                 });
             }
-            (Ok(Heard::Word(word)), Some(own)) => own.hear(word),
-            (Ok(Heard::Packet(from, packet)), Some(own)) => own.take(from, packet),
-            (Ok(Heard::Opened(packet)), Some(own)) => own.hand_in(packet),
+            (Ok(Incoming::Control(control)), Some(own)) => own.hear(control),
+            (Ok(Incoming::Packet(from, packet)), Some(own)) => own.take(from, packet),
+            (Ok(Incoming::Opened(packet)), Some(own)) => own.deliver_decrypted(packet),
             (Ok(_), None) => {}
             (Err(error), _) => tracing::warn!("the process beside this one: {error}"),
         }
@@ -230,7 +230,7 @@ struct Serving {
     names: Arc<OnceLock<Server>>,
     tunnel: Option<Box<dyn Tunnel>>,
     /// The userspace tunnel, if used.
-    own: Arc<OnceLock<Own>>,
+    own: Arc<OnceLock<Userspace>>,
 }
 
 impl Serving {
@@ -265,7 +265,7 @@ impl Serving {
             }
             Err(error) => error,
         };
-        let own = Own::start(&mesh, Arc::clone(&self.seat), self.succeeds).map_err(|error| {
+        let own = Userspace::start(&mesh, Arc::clone(&self.seat), self.succeeds).map_err(|error| {
             let port = mesh.port;
             io::Error::other(format!(
                 "cannot open the tunnel at UDP port {port}: {error} (and not in the kernel: {refused})"
@@ -279,7 +279,7 @@ impl Serving {
     /// Starts this same executable as a successor.
     fn succeed(&self) -> io::Result<()> {
         // A predecessor is about to end. A successor read the files later than this process, and ends it.
-        while self.seat.has_company() {
+        while self.seat.is_other_taken() {
             thread::sleep(SETTLE);
         }
         let mut child = Command::new("/proc/self/exe")

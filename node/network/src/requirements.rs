@@ -30,8 +30,8 @@ pub async fn missing() -> Vec<String> {
 }
 
 /// The problem with an `nft` that prints this version, if any.
-fn too_old(said: &str) -> Option<String> {
-    let number = said.split_whitespace().find_map(|word| word.strip_prefix('v'))?;
+fn too_old(output: &str) -> Option<String> {
+    let number = output.split_whitespace().find_map(|word| word.strip_prefix('v'))?;
     let mut parts = number.split('.').map(|part| part.parse().unwrap_or(0));
     let version = (parts.next()?, parts.next().unwrap_or(0), parts.next().unwrap_or(0));
     let (major, minor, patch) = OLDEST_NFT;

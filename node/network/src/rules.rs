@@ -57,7 +57,7 @@ pub struct Table {
     /// The elements of the static maps and sets: the key, and for maps the value.
     elements: BTreeMap<&'static str, BTreeMap<String, String>>,
     /// Session affinity sets, filled by the kernel and preserved across updates.
-    memories: BTreeMap<String, String>,
+    affinity_sets: BTreeMap<String, String>,
 }
 
 impl Table {
@@ -87,7 +87,7 @@ impl Table {
             listed: true,
             chains: names(chains, "chain").into_iter().map(|name| (name, Chain::default())).collect(),
             elements: BTreeMap::new(),
-            memories: names(sets, "set")
+            affinity_sets: names(sets, "set")
                 .into_iter()
                 .filter(|name| NAMED.iter().all(|(_, named, _)| named != name))
                 .map(|name| (name, String::new()))
@@ -110,7 +110,8 @@ impl Table {
         if !known {
             self.declare(&mut text);
         }
-        for (name, declaration) in self.memories.iter().filter(|(name, _)| !old.memories.contains_key(*name)) {
+        for (name, declaration) in self.affinity_sets.iter().filter(|(name, _)| !old.affinity_sets.contains_key(*name))
+        {
             line(&mut text, format_args!("add set {TABLE} {name} {{ {declaration} }}"));
         }
         let new: Vec<_> = self.chains.iter().filter(|(name, _)| !old.chains.contains_key(*name)).collect();
@@ -176,7 +177,7 @@ impl Table {
                 line(text, format_args!("{verb} chain {TABLE} {name}"));
             }
         }
-        for name in old.memories.keys().filter(|name| !self.memories.contains_key(*name)) {
+        for name in old.affinity_sets.keys().filter(|name| !self.affinity_sets.contains_key(*name)) {
             line(text, format_args!("delete set {TABLE} {name}"));
         }
     }

@@ -17,16 +17,16 @@ use serde::{Deserialize, Serialize};
 use crate::plan::PublicKey;
 
 /// The maximum datagram size in bytes: enough for a packet and its sender, or the endpoints of the most peers a node can have.
-const WORD_BYTES: usize = 200_000;
+const DATAGRAM_BYTES: usize = 200_000;
 
 /// The send timeout. The other process may be stuck, and packets wait meanwhile.
-const PATIENCE: Duration = Duration::from_millis(50);
+const SEND_TIMEOUT: Duration = Duration::from_millis(50);
 /// How often a lock is tried, a millisecond apart.
 const TRIES: usize = 5;
 
 /// A control message between the two processes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Word {
+pub(crate) enum Control {
     /// The successor is there.
     Hello,
     /// The predecessor's connected peers and their endpoints.
@@ -37,8 +37,8 @@ pub(crate) enum Word {
 
 /// A datagram from the other process.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Heard<'a> {
-    Word(Word),
+pub(crate) enum Incoming<'a> {
+    Control(Control),
     /// A packet that came to the wrong one of the two, and its sender.
     Packet(SocketAddr, &'a [u8]),
     /// A decrypted packet for this node, from a process that has already closed the device.
@@ -46,7 +46,7 @@ pub(crate) enum Heard<'a> {
 }
 
 /// Tags in a datagram's first byte. Any other value is the length of the sender address before a packet.
-const WORD: u8 = 0;
+const CONTROL: u8 = 0;
 const OPENED: u8 = u8::MAX;
 
 /// One of the two seats.
@@ -107,7 +107,7 @@ impl Seat {
             // A stale socket: no other process has this seat.
             let _ = std::fs::remove_file(&at);
             let socket = UnixDatagram::bind(at)?;
-            socket.set_write_timeout(Some(PATIENCE))?;
+            socket.set_write_timeout(Some(SEND_TIMEOUT))?;
             return Ok(Self { directory: directory.to_owned(), second, socket, _lock: lock });
         }
         Err(io::Error::new(
@@ -117,15 +117,15 @@ impl Seat {
     }
 
     /// Whether the other seat is taken.
-    pub(crate) fn has_company(&self) -> bool {
+    pub(crate) fn is_other_taken(&self) -> bool {
         lock(&self.directory, !self.second).is_ok_and(|free| free.is_none())
     }
 
     /// Sends a message to the other process; `false` if there is none.
-    pub(crate) fn say(&self, word: &Word) -> bool {
-        let mut bytes = vec![WORD];
+    pub(crate) fn send_control(&self, control: &Control) -> bool {
+        let mut bytes = vec![CONTROL];
         // Messages are plain data and always serialize.
-        serde_json::to_writer(&mut bytes, word).is_ok() && self.send(&bytes)
+        serde_json::to_writer(&mut bytes, control).is_ok() && self.send(&bytes)
     }
 
     /// Passes a packet on to the other one; `false` if there is none.
@@ -146,19 +146,19 @@ impl Seat {
     }
 
     /// Waits for a datagram from the other process.
-    pub(crate) fn hear<'a>(&self, room: &'a mut Vec<u8>) -> io::Result<Heard<'a>> {
-        room.resize(WORD_BYTES, 0);
+    pub(crate) fn hear<'a>(&self, room: &'a mut Vec<u8>) -> io::Result<Incoming<'a>> {
+        room.resize(DATAGRAM_BYTES, 0);
         let length = self.socket.recv(room)?;
         let strange = || io::Error::new(io::ErrorKind::InvalidData, "the other process said something strange");
         let (first, rest) = room[..length].split_first().ok_or_else(strange)?;
         match *first {
-            WORD => return Ok(Heard::Word(serde_json::from_slice(rest)?)),
-            OPENED => return Ok(Heard::Opened(rest)),
+            CONTROL => return Ok(Incoming::Control(serde_json::from_slice(rest)?)),
+            OPENED => return Ok(Incoming::Opened(rest)),
             _ => {}
         }
         let (from, packet) = rest.split_at_checked(usize::from(*first)).ok_or_else(strange)?;
         let from = std::str::from_utf8(from).ok().and_then(|from| from.parse().ok()).ok_or_else(strange)?;
-        Ok(Heard::Packet(from, packet))
+        Ok(Incoming::Packet(from, packet))
     }
 }
 
@@ -172,24 +172,24 @@ mod tests {
     fn there_are_two_places_and_who_has_them_speak_with_each_other() {
         let directory = tempfile::tempdir().unwrap();
         let first = Seat::take(directory.path(), "one").unwrap();
-        assert!(!first.has_company() && !first.say(&Word::Hello));
+        assert!(!first.is_other_taken() && !first.send_control(&Control::Hello));
         let second = Seat::take(directory.path(), "two").unwrap();
-        assert!(first.has_company() && second.has_company());
+        assert!(first.is_other_taken() && second.is_other_taken());
         assert_eq!(taken(directory.path()).unwrap(), ["one", "two"]);
         assert!(Seat::take(directory.path(), "three").is_err());
 
         let mut room = Vec::new();
-        let known = Word::Known(vec![(PublicKey::from([3; 32]), "[fe80::1%2]:7311".parse().unwrap())]);
-        assert!(second.say(&known));
-        assert_eq!(first.hear(&mut room).unwrap(), Heard::Word(known));
+        let known = Control::Known(vec![(PublicKey::from([3; 32]), "[fe80::1%2]:7311".parse().unwrap())]);
+        assert!(second.send_control(&known));
+        assert_eq!(first.hear(&mut room).unwrap(), Incoming::Control(known));
         let from = "[fe80::1%2]:7311".parse().unwrap();
         assert!(first.pass_on(from, b"packet"));
-        assert_eq!(second.hear(&mut room).unwrap(), Heard::Packet(from, b"packet"));
+        assert_eq!(second.hear(&mut room).unwrap(), Incoming::Packet(from, b"packet"));
         assert!(first.hand_over(b"opened"));
-        assert_eq!(second.hear(&mut room).unwrap(), Heard::Opened(b"opened"));
+        assert_eq!(second.hear(&mut room).unwrap(), Incoming::Opened(b"opened"));
 
         drop(first);
-        assert!(!second.has_company());
+        assert!(!second.is_other_taken());
         assert!(!Seat::take(directory.path(), "four").unwrap().second);
     }
 }

@@ -3,10 +3,10 @@
 //! Both implement one trait; the device that [`crate::links`] creates determines which is used. Routes decide which
 //! packets enter the tunnel.
 
-mod ends;
 mod kernel;
-mod own;
 mod peers;
+mod queues;
+mod userspace;
 mod wire;
 
 use std::io;
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::plan::{Endpoint, Peer, SecretKey};
 
 pub use self::kernel::Kernel;
-pub use self::own::Own;
+pub use self::userspace::Userspace;
 pub(crate) use self::wire::packets_per_batch;
 
 /// The UDP port of the tunnel, unless the user chose another: the one that must be open between nodes.

@@ -34,7 +34,7 @@ pub const FILE_BYTES_LIMIT: u64 = 16 << 20;
 pub const FILES_LIMIT: u32 = 4;
 /// The maximum number of unauthenticated requests logged per minute. A client with many addresses could otherwise fill
 /// the log.
-const STRANGERS_LIMIT: u32 = 10;
+const ANONYMOUS_PER_MINUTE: u32 = 10;
 /// How many requests may wait to be written down.
 const QUEUE_LIMIT: usize = 4096;
 
@@ -44,42 +44,42 @@ pub struct Audit {
     queue: SyncSender<Entry>,
     dropped: Arc<AtomicU64>,
     metrics: Arc<Metrics>,
-    strangers: Mutex<Strangers>,
+    strangers: Mutex<AnonymousLimiter>,
 }
 
 /// The rate limiter for logging unauthenticated requests.
 #[derive(Debug)]
-struct Strangers {
+struct AnonymousLimiter {
     started: Instant,
     once: Once<IpAddr>,
     /// The current minute, and the entries logged in it.
     minute: u64,
     written: u32,
     /// The number of suppressed entries.
-    unsaid: u64,
+    suppressed: u64,
 }
 
-impl Default for Strangers {
+impl Default for AnonymousLimiter {
     fn default() -> Self {
-        Strangers { started: Instant::now(), once: Once::default(), minute: 0, written: 0, unsaid: 0 }
+        AnonymousLimiter { started: Instant::now(), once: Once::default(), minute: 0, written: 0, suppressed: 0 }
     }
 }
 
-impl Strangers {
+impl AnonymousLimiter {
     /// Whether to log a request from this address; if so, how many were suppressed since the last entry.
     fn say(&mut self, elapsed: Duration, address: IpAddr) -> Option<u64> {
         let minute = elapsed.as_secs() / 60;
         if minute != self.minute {
             (self.minute, self.written) = (minute, 0);
         }
-        if self.written >= STRANGERS_LIMIT {
-            self.unsaid += 1;
+        if self.written >= ANONYMOUS_PER_MINUTE {
+            self.suppressed += 1;
             return None;
         }
         let now = skein_gossip::Instant(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
-        let unsaid = self.once.say(now, address)?;
+        let suppressed = self.once.say(now, address)?;
         self.written += 1;
-        Some(unsaid + std::mem::take(&mut self.unsaid))
+        Some(suppressed + std::mem::take(&mut self.suppressed))
     }
 }
 
@@ -104,7 +104,7 @@ impl Audit {
 
     /// Queues an entry, unless it is filtered out or the queue is full. Never blocks.
     pub fn write(&self, entry: Entry) {
-        if entry.is_about_health() {
+        if entry.is_health_check() {
             return;
         }
         let entry = match entry.stranger() {
@@ -112,8 +112,8 @@ impl Audit {
             Some(address) => {
                 let mut strangers = self.strangers.lock().unwrap_or_else(PoisonError::into_inner);
                 let elapsed = strangers.started.elapsed();
-                let Some(unsaid) = strangers.say(elapsed, address) else { return };
-                entry.in_short(unsaid)
+                let Some(suppressed) = strangers.say(elapsed, address) else { return };
+                entry.truncated(suppressed)
             }
         };
         if self.queue.try_send(entry).is_err() {
@@ -228,18 +228,18 @@ mod tests {
 
     #[test]
     fn strangers_are_written_down_once_a_minute_each_and_so_often_in_all() {
-        let mut strangers = Strangers::default();
+        let mut strangers = AnonymousLimiter::default();
         let at = Duration::from_secs;
         let one = IpAddr::from([10, 0, 0, 1]);
         assert_eq!(strangers.say(at(0), one), Some(0));
         assert!((0..50).all(|second| strangers.say(at(second), one).is_none()));
         assert_eq!(strangers.say(at(60), one), Some(50));
-        let many = |minute: u64, strangers: &mut Strangers| {
+        let many = |minute: u64, strangers: &mut AnonymousLimiter| {
             (0..=255).filter(|n| strangers.say(at(60 * minute), IpAddr::from([10, 0, 1, *n])).is_some()).count()
         };
-        assert_eq!(many(2, &mut strangers), STRANGERS_LIMIT as usize);
-        let unsaid = strangers.say(at(180), IpAddr::from([10, 0, 2, 1]));
-        assert_eq!(unsaid, Some(256 - u64::from(STRANGERS_LIMIT)));
+        assert_eq!(many(2, &mut strangers), ANONYMOUS_PER_MINUTE as usize);
+        let suppressed = strangers.say(at(180), IpAddr::from([10, 0, 2, 1]));
+        assert_eq!(suppressed, Some(256 - u64::from(ANONYMOUS_PER_MINUTE)));
     }
 
     #[test]

@@ -64,12 +64,12 @@ fn why_fixed(resource: &Resource) -> Option<&'static str> {
 }
 
 /// Why such an object that is in no namespace cannot be deleted.
-pub(super) fn why_kept(resource: &Resource) -> &'static str {
+pub(super) fn why_undeletable(resource: &Resource) -> &'static str {
     if *resource == PERSISTENT_VOLUMES { OF_CLAIM } else { "nobody wrote it: it is built in" }
 }
 
 /// Why such an object is there again as soon as somebody deletes it.
-pub(super) fn why_back(resource: &Resource) -> &'static str {
+pub(super) fn why_recreated(resource: &Resource) -> &'static str {
     if *resource == SERVICES {
         "it leads to the API of this cluster"
     } else if *resource == ENDPOINTS || *resource == ENDPOINT_SLICES {

@@ -60,7 +60,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, pod: &Rendered, query: &Quer
         LogError::Unavailable(message) => Status::unavailable(message, 0),
     })?;
     let log = log_while_read(limited(log, limit), UNREAD_LIMIT, shell.metrics.clone());
-    let log = log.take_until(shell.stop.clone().cancelled_owned()).take_until(call.while_counts(shell, share));
+    let log = log.take_until(shell.stop.clone().cancelled_owned()).take_until(call.until_revoked(shell, share));
     let mut answer = Response::new(Body::from_stream(log));
     *answer.status_mut() = StatusCode::OK;
     set_content_type(&mut answer, "text/plain");

@@ -17,7 +17,7 @@ const LOCKS: usize = 32;
 
 /// Serializes this peer's writes under a quota, so that two cannot both use its last capacity.
 #[derive(Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct QuotaLocks {
     hasher: RandomState,
     locks: [Mutex<()>; LOCKS],
 }
@@ -44,7 +44,7 @@ pub(super) async fn admit<'s>(
     if !target.resource.namespaced || charge.is_empty() || covering(shell, target, &charge).await?.is_empty() {
         return Ok(None);
     }
-    let Turns { hasher, locks } = &shell.quota_turns;
+    let QuotaLocks { hasher, locks } = &shell.quota_turns;
     let turn = locks[hasher.hash_one(&target.object.namespace) as usize % LOCKS].lock().await;
     match covering(shell, target, &charge).await?.iter().find_map(|quota| quota.refusal(&charge)) {
         Some(why) => Err(Status::forbidden(target.resource, target.name(), &why)),

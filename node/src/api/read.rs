@@ -148,8 +148,8 @@ async fn selection(
     namespace: Option<Arc<str>>,
     selector: &Selector,
 ) -> Result<Vec<Arc<Rendered>>, Status> {
-    let namespace_is_said = namespace.is_some() || !resource.namespaced;
-    let mut objects = match selector.fields.name().filter(|_| namespace_is_said) {
+    let names_namespace = namespace.is_some() || !resource.namespaced;
+    let mut objects = match selector.fields.name().filter(|_| names_namespace) {
         // Clients that follow one object list it by its name: that costs what the object costs, not what there is beside it.
         Some(name) => {
             let namespace = namespace.unwrap_or_default();

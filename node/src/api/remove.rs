@@ -20,7 +20,7 @@ use skein_kube::time::rfc3339;
 
 use super::answer::{Answer, add_warnings, status_answer};
 use super::backend::{ApiRef, Rendered};
-use super::derived::{is_derived, why_back, why_kept};
+use super::derived::{is_derived, why_recreated, why_undeletable};
 use super::read::{self, object_answer};
 use super::routes::{Asked, Target};
 use super::shell::{Shell, now_ms};
@@ -29,7 +29,7 @@ use super::write::{Change, lock, send, update};
 /// A pod's default termination grace period, in seconds.
 const DEFAULT_GRACE_S: u64 = 30;
 /// The warning for shortening the grace period of a pod that only exists in its node's report.
-const NOBODY_TO_TELL: &str = "the pod is being stopped already, and as long as its node does not answer nobody can end it sooner; \
+const ALREADY_STOPPING: &str = "the pod is being stopped already, and as long as its node does not answer nobody can end it sooner; \
                               if the node never comes back, skein remove takes it and its pods out of the cluster";
 /// Namespaces that a cluster cannot be without.
 const IMMORTAL: [&str; 2] = ["default", "kube-system"];
@@ -102,7 +102,7 @@ pub(super) async fn remove(
             return Ok(there_again(shell, target, current));
         }
         if is_derived(target.resource, current) {
-            return Err(Status::method_not_allowed(why_kept(target.resource)));
+            return Err(Status::method_not_allowed(why_undeletable(target.resource)));
         }
         let message = format!("{} are reported by nodes and fall out by themselves", target.resource.plural);
         return Err(Status::method_not_allowed(&message));
@@ -162,7 +162,7 @@ fn there_again(shell: &Shell, target: &Target, current: &Rendered) -> Answer {
         metadata.remove("uid");
     }
     let nobody = Rendered { value: Arc::new(value), ..current.clone() };
-    let warning = format!("{} is there again at once: {}", target.name(), why_back(target.resource));
+    let warning = format!("{} is there again at once: {}", target.name(), why_recreated(target.resource));
     deleted(shell, target, &nobody, &DeleteOptions::default(), &[warning])
 }
 
@@ -208,10 +208,10 @@ async fn end_sooner(
             // The same was asked before.
             Err(failure) if failure.code == 409 => {}
             // The slot went, too, or the namespace.
-            Err(failure) if failure.code == 404 => warnings.push(NOBODY_TO_TELL.to_owned()),
+            Err(failure) if failure.code == 404 => warnings.push(ALREADY_STOPPING.to_owned()),
             reply => warnings.extend(reply?.warnings),
         },
-        None => warnings.push(NOBODY_TO_TELL.to_owned()),
+        None => warnings.push(ALREADY_STOPPING.to_owned()),
     }
     let mut answer = object_answer(shell, target.resource, StatusCode::OK, &at_its_end(target, current, options));
     add_warnings(answer.headers_mut(), &warnings);

@@ -24,12 +24,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::audit::Audit;
-use super::guests::{ConnectionLimits, Guest};
+use super::guests::{ConnectionLimits, ConnectionPermit};
 use super::shell::{Origin, Shell, now_ms};
-use super::unread::{Impatient, UNREAD_LIMIT};
+use super::unread::{UNREAD_LIMIT, WriteTimeout};
 use super::{events, services};
 use crate::pki::ServerIdentity;
-use crate::pki::client::{Shown, Subject};
+use crate::pki::client::{ClientCertificate, Subject};
 
 /// The Unix socket's name in the data directory.
 pub const SOCKET_FILE: &str = "skein.sock";
@@ -180,10 +180,10 @@ impl Tls {
     }
 
     /// The subject of a connection's client certificate, and the epoch that signed it.
-    fn shown(&self, stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<Arc<Shown>> {
+    fn shown(&self, stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<Arc<ClientCertificate>> {
         let certificate = stream.get_ref().1.peer_certificates()?.first()?;
         let epoch = self.identity.signer_of(certificate)?;
-        Some(Arc::new(Shown { subject: Subject::of(certificate)?, epoch }))
+        Some(Arc::new(ClientCertificate { subject: Subject::of(certificate)?, epoch }))
     }
 }
 
@@ -246,7 +246,7 @@ async fn feed(shell: Arc<Shell>) {
 }
 
 async fn accept_tls(listener: TcpListener, tls: Arc<Tls>, shell: Arc<Shell>, tasks: TaskTracker) {
-    let guests = ConnectionLimits::new();
+    let limits = ConnectionLimits::new();
     loop {
         let accepted = tokio::select! {
             () = shell.stop.cancelled() => return,
@@ -261,12 +261,12 @@ async fn accept_tls(listener: TcpListener, tls: Arc<Tls>, shell: Arc<Shell>, tas
             }
         };
         let address = from.ip().to_canonical();
-        let guest = guests.enter(address);
+        let connection_permit = limits.enter(address);
         let (shell, tls) = (shell.clone(), tls.clone());
         tasks.spawn(async move {
             tokio::select! {
-                () = serve_tls(stream, from, &tls, &guest, &shell) => {}
-                reason = guest.must_go() => {
+                () = serve_tls(stream, from, &tls, &connection_permit, &shell) => {}
+                reason = connection_permit.evicted() => {
                     shell.metrics.api_connections_refused.increment();
                     shell.refuse(&address, reason);
                 }
@@ -275,11 +275,18 @@ async fn accept_tls(listener: TcpListener, tls: Arc<Tls>, shell: Arc<Shell>, tas
     }
 }
 
-async fn serve_tls(stream: TcpStream, from: SocketAddr, tls: &Tls, guest: &Arc<Guest>, shell: &Arc<Shell>) {
+async fn serve_tls(
+    stream: TcpStream,
+    from: SocketAddr,
+    tls: &Tls,
+    connection_permit: &Arc<ConnectionPermit>,
+    shell: &Arc<Shell>,
+) {
     match handshake(stream, &tls.acceptor(), shell).await {
         Ok(Some(stream)) => {
             let shown = tls.shown(&stream);
-            serve_connection(stream, Origin::Network(from), shown, Some(guest.clone()), shell.clone()).await;
+            serve_connection(stream, Origin::Network(from), shown, Some(connection_permit.clone()), shell.clone())
+                .await;
         }
         // Nothing was asked for.
         Ok(None) => {}
@@ -365,14 +372,14 @@ impl<T: Unpin> HttpBody for Holding<T> {
 async fn serve_connection<S>(
     stream: S,
     origin: Origin,
-    certificate: Option<Arc<Shown>>,
-    guest: Option<Arc<Guest>>,
+    certificate: Option<Arc<ClientCertificate>>,
+    connection_permit: Option<Arc<ConnectionPermit>>,
     shell: Arc<Shell>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let _open = shell.metrics.api_connections.hold();
-    let stream = Impatient::new(stream, UNREAD_LIMIT, shell.metrics.clone());
+    let stream = WriteTimeout::new(stream, UNREAD_LIMIT, shell.metrics.clone());
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_LIMIT).max_headers(HEADERS_LIMIT);
     builder.http1().max_buf_size(HEADER_BYTES_LIMIT);
@@ -380,12 +387,12 @@ async fn serve_connection<S>(
     builder.http2().max_header_list_size(u32::try_from(HEADER_BYTES_LIMIT).unwrap_or(u32::MAX));
     builder.http2().keep_alive_interval(PROBE_EVERY).keep_alive_timeout(PROBE_LIMIT);
     let service = service_fn(|request: Request<Incoming>| {
-        let (shell, certificate, guest) = (shell.clone(), certificate.clone(), guest.clone());
+        let (shell, certificate, connection_permit) = (shell.clone(), certificate.clone(), connection_permit.clone());
         async move {
             let mut request = request.map(Body::new);
-            let busy = guest.as_ref().map(|guest| guest.busy());
-            if let Some(guest) = guest {
-                request.extensions_mut().insert(guest);
+            let busy = connection_permit.as_ref().map(|connection_permit| connection_permit.busy());
+            if let Some(connection_permit) = connection_permit {
+                request.extensions_mut().insert(connection_permit);
             }
             let answer: Response<Body> = shell.answer(origin, certificate.as_deref(), request).await;
             Ok::<_, std::convert::Infallible>(answer.map(|body| Holding { body, _held: busy }))

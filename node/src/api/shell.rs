@@ -29,17 +29,17 @@ use super::answer::{self, Answer, too_many};
 use super::audit::entry::HUNG_UP;
 use super::audit::{Audit, Entry};
 use super::backend::Backend;
-use super::guests::Guest;
+use super::guests::ConnectionPermit;
 use super::hub::{Hub, random_tag};
 use super::logs::{LOGS_LIMIT, LOGS_OF_USER_LIMIT};
-use super::quotas::Turns;
+use super::quotas::QuotaLocks;
 use super::streams::CLIENTS_LIMIT;
-use super::user_quotas::{Share, UserQuotas};
+use super::user_quotas::{QuotaPermit, UserQuotas};
 use super::watch::{WATCHES_LIMIT, WATCHES_OF_USER_LIMIT};
 use super::{admin, health, routes};
 use crate::metrics::Metrics;
 use crate::pki::ServerIdentity;
-use crate::pki::client::Shown;
+use crate::pki::client::ClientCertificate;
 
 /// The largest request body, in bytes: as much as Kubernetes takes.
 pub const BODY_LIMIT: usize = 3 << 20;
@@ -93,10 +93,10 @@ pub struct Shell {
     /// Their sessions, which go on when their connections are no HTTP any more.
     pub session_tasks: TaskTracker,
     /// Recent refusals by source and reason, so that each is logged once a minute.
-    pub said: Mutex<Once<(String, &'static str)>>,
+    pub refusal_log: Mutex<Once<(String, &'static str)>>,
     /// Cancelled when the daemon stops.
     pub stop: CancellationToken,
-    pub(super) quota_turns: Turns,
+    pub(super) quota_turns: QuotaLocks,
     started: Instant,
 }
 
@@ -153,7 +153,7 @@ impl Call {
     /// Resolves when a streaming response must end: the credential became invalid or the permit was evicted. Holds the
     /// permit until dropped.
     #[must_use]
-    pub fn while_counts(&self, shell: &Arc<Shell>, share: Share) -> BoxFuture<'static, ()> {
+    pub fn until_revoked(&self, shell: &Arc<Shell>, share: QuotaPermit) -> BoxFuture<'static, ()> {
         let over = self.credential.clone().over(shell.clone());
         async move {
             tokio::select! {
@@ -181,7 +181,7 @@ impl Shell {
         Shell {
             backend,
             hub,
-            quota_turns: Turns::default(),
+            quota_turns: QuotaLocks::default(),
             known,
             audit: OnceLock::new(),
             metrics,
@@ -193,7 +193,7 @@ impl Shell {
             sessions: Arc::new(Semaphore::new(CLIENTS_LIMIT)),
             session_tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
-            said: Mutex::default(),
+            refusal_log: Mutex::default(),
             started: Instant::now(),
         }
     }
@@ -202,8 +202,9 @@ impl Shell {
     pub fn refuse(&self, source: &dyn std::fmt::Display, reason: &'static str) {
         self.metrics.api_refusals.increment(reason);
         let now = skein_gossip::Instant(u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX));
-        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner).say(now, (source.to_string(), reason));
-        if let Some(unsaid) = said {
+        let to_log =
+            self.refusal_log.lock().unwrap_or_else(PoisonError::into_inner).say(now, (source.to_string(), reason));
+        if let Some(unsaid) = to_log {
             tracing::warn!(%source, reason, unsaid, "refused by the API");
         }
     }
@@ -213,10 +214,10 @@ impl Shell {
     pub async fn answer(
         self: &Arc<Self>,
         origin: Origin,
-        certificate: Option<&Shown>,
+        certificate: Option<&ClientCertificate>,
         request: Request<Body>,
     ) -> Answer {
-        let mut line = Line::begin(self.clone(), origin, &request);
+        let mut line = AuditGuard::begin(self.clone(), origin, &request);
         // The path only: a query may hold what is nobody's business, headers hold the token.
         let span = tracing::debug_span!("api", method = %request.method(), path = request.uri().path());
         let handled = self.limited(origin, certificate, request, &mut line).instrument(span.clone()).await;
@@ -232,9 +233,9 @@ impl Shell {
     async fn limited(
         self: &Arc<Self>,
         origin: Origin,
-        certificate: Option<&Shown>,
+        certificate: Option<&ClientCertificate>,
         request: Request<Body>,
-        line: &mut Line,
+        line: &mut AuditGuard,
     ) -> Result<Answer, Status> {
         let work = AssertUnwindSafe(self.admitted(origin, certificate, request, line)).catch_unwind();
         match tokio::time::timeout(REQUEST_LIMIT, work).await {
@@ -254,23 +255,23 @@ impl Shell {
     async fn admitted(
         self: &Arc<Self>,
         origin: Origin,
-        certificate: Option<&Shown>,
+        certificate: Option<&ClientCertificate>,
         request: Request<Body>,
-        line: &mut Line,
+        line: &mut AuditGuard,
     ) -> Result<Answer, Status> {
         if let Some(answer) = health::answer(self, request.uri()).await {
-            line.entry().was_about_health();
+            line.entry().mark_health_check();
             return Ok(answer);
         }
         let (user, credential) = self.user(origin, certificate, request.headers()).await?;
         // Recorded first, so that a refused impersonation is still attributed.
-        line.entry().is_from(&Caller::of(user.clone()));
-        if let Some(guest) = request.extensions().get::<Arc<Guest>>() {
+        line.entry().set_caller(&Caller::of(user.clone()));
+        if let Some(connection_permit) = request.extensions().get::<Arc<ConnectionPermit>>() {
             let crowded = |_| too_many("too many connections are open to this peer; try again, or ask another peer", 5);
-            guest.is_known_now(&user).map_err(crowded)?;
+            connection_permit.mark_authenticated(&user).map_err(crowded)?;
         }
         let caller = impersonate::caller(self, user, request.headers()).await?;
-        line.entry().is_from(&caller);
+        line.entry().set_caller(&caller);
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
         let body = match Limited::new(body, BODY_LIMIT).collect().await {
@@ -301,7 +302,7 @@ impl Shell {
     async fn user(
         &self,
         origin: Origin,
-        certificate: Option<&Shown>,
+        certificate: Option<&ClientCertificate>,
         headers: &HeaderMap,
     ) -> Result<(User, Credential), Status> {
         let Origin::Network(from) = origin else {
@@ -318,16 +319,16 @@ impl Shell {
 
 /// A request's line in the audit log. It is written when the request is answered; or when nobody waits for the answer any
 /// more, since what was asked for may have been done by then.
-struct Line {
+struct AuditGuard {
     shell: Arc<Shell>,
     started: Instant,
     entry: Entry,
     is_written: bool,
 }
 
-impl Line {
+impl AuditGuard {
     fn begin(shell: Arc<Shell>, origin: Origin, request: &Request<Body>) -> Self {
-        Line { shell, started: Instant::now(), entry: Entry::begin(origin, request), is_written: false }
+        AuditGuard { shell, started: Instant::now(), entry: Entry::begin(origin, request), is_written: false }
     }
 
     fn entry(&mut self) -> &mut Entry {
@@ -351,7 +352,7 @@ impl Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for AuditGuard {
     fn drop(&mut self) {
         if !self.is_written {
             self.write(HUNG_UP);

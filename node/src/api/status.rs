@@ -123,6 +123,6 @@ fn with_conditions(pod: &Value, changes: BTreeMap<String, Option<Value>>) -> Val
 
 /// Wraps a status in its object; an empty status is omitted.
 fn form(status: &Value) -> Value {
-    let says_something = status.as_object().is_some_and(|fields| !fields.is_empty());
-    if says_something { json!({"status": status}) } else { json!({}) }
+    let has_content = status.as_object().is_some_and(|fields| !fields.is_empty());
+    if has_content { json!({"status": status}) } else { json!({}) }
 }

@@ -43,7 +43,7 @@ use super::logs;
 use super::query::Query;
 use super::routes::Asked;
 use super::shell::{Call, Shell};
-use crate::runtime::{SessionError, Wires};
+use crate::runtime::{SessionError, StdStreams};
 
 /// How many clients may have sessions through this peer at once; further ones are told to try again.
 pub const CLIENTS_LIMIT: usize = 256;
@@ -235,7 +235,7 @@ where
 fn expected(wanted: &Wanted, has_size: bool) -> Expected {
     let wires = match wanted {
         Wanted::Exec { wires, .. } | Wanted::Attach { wires } => *wires,
-        Wanted::Port { .. } => Wires::default(),
+        Wanted::Port { .. } => StdStreams::default(),
     };
     Expected { stdin: wires.stdin, stdout: wires.stdout, stderr: wires.stderr, resize: has_size }
 }
@@ -264,7 +264,7 @@ fn session_request(pod: &Value, query: &Query, part: Subresource) -> Result<Sess
 fn wanted(pod: &Value, container: &str, query: &Query, part: Subresource) -> Result<Wanted, Status> {
     let flag = |name: &str| query.flag(name);
     let mut wires =
-        Wires { stdin: flag("stdin")?, stdout: flag("stdout")?, stderr: flag("stderr")?, tty: flag("tty")? };
+        StdStreams { stdin: flag("stdin")?, stdout: flag("stdout")?, stderr: flag("stderr")?, tty: flag("tty")? };
     if !wires.stdin && !wires.stdout && !wires.stderr {
         return Err(Status::bad_request("you must specify at least 1 of stdin, stdout, stderr"));
     }
@@ -335,7 +335,7 @@ mod tests {
     fn a_command_is_asked_for_as_the_query_says() {
         let running = pod(&json!({"running": {}}));
         let request = ask(&running, "command=ls&command=-l&stdin=1&stdout=true", Subresource::Exec).unwrap();
-        let wires = Wires { stdin: true, stdout: true, ..Wires::default() };
+        let wires = StdStreams { stdin: true, stdout: true, ..StdStreams::default() };
         assert_eq!(request.wanted, Wanted::Exec { command: vec!["ls".into(), "-l".into()], wires });
         assert_eq!((request.attempt, request.container.as_str()), (2, "web"));
         let both = ask(&running, "command=sh&stdout=1&stderr=1&tty=1", Subresource::Exec).unwrap();
@@ -366,6 +366,9 @@ mod tests {
     #[test]
     fn whether_an_attachment_has_a_terminal_is_the_container_s_matter() {
         let request = ask(&pod(&json!({"running": {}})), "stdout=1&stderr=1", Subresource::Attach).unwrap();
-        assert_eq!(request.wanted, Wanted::Attach { wires: Wires { stdout: true, tty: true, ..Wires::default() } });
+        assert_eq!(
+            request.wanted,
+            Wanted::Attach { wires: StdStreams { stdout: true, tty: true, ..StdStreams::default() } }
+        );
     }
 }

@@ -20,14 +20,14 @@ use crate::metrics::Metrics;
 pub(super) const UNREAD_LIMIT: Duration = Duration::from_secs(600);
 
 /// A connection on which writing fails when nothing could be written for too long.
-pub(super) struct Impatient<S> {
+pub(super) struct WriteTimeout<S> {
     inner: S,
     patience: Duration,
     waits: Option<Pin<Box<Sleep>>>,
     metrics: Arc<Metrics>,
 }
 
-impl<S> Impatient<S> {
+impl<S> WriteTimeout<S> {
     pub(super) fn new(inner: S, patience: Duration, metrics: Arc<Metrics>) -> Self {
         Self { inner, patience, waits: None, metrics }
     }
@@ -45,13 +45,13 @@ impl<S> Impatient<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Impatient<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.inner).poll_read(cx, buf)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Impatient<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let step = Pin::new(&mut self.inner).poll_write(cx, buf);
         self.after(cx, step)
@@ -107,7 +107,7 @@ mod tests {
     async fn writing_to_who_does_not_read_fails_and_to_a_slow_reader_goes_on() {
         let metrics = Arc::new(Metrics::default());
         let (ours, mut theirs) = tokio::io::duplex(64);
-        let mut ours = Impatient::new(ours, PATIENCE, metrics.clone());
+        let mut ours = WriteTimeout::new(ours, PATIENCE, metrics.clone());
         let slow = tokio::spawn(async move {
             let mut buffer = [0; 64];
             for _ in 0..5 {

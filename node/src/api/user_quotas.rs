@@ -34,7 +34,7 @@ pub enum Full {
 
 /// A permit, released on drop.
 #[derive(Debug)]
-pub struct Share {
+pub struct QuotaPermit {
     user_quotas: Arc<UserQuotas>,
     user: Arc<str>,
     number: u64,
@@ -52,20 +52,20 @@ impl UserQuotas {
     ///
     /// # Errors
     /// When there is none for them.
-    pub fn take(self: &Arc<Self>, user: &User) -> Result<Share, Full> {
+    pub fn take(self: &Arc<Self>, user: &User) -> Result<QuotaPermit, Full> {
         let mut state = self.lock();
         let own = state.held.get(user.name.as_str()).map_or(0, BTreeMap::len);
         if own >= self.of_user && !user.is_master() {
             return Err(Full::OfUser);
         }
-        if state.count >= self.in_all && !state.give_way(own) {
+        if state.count >= self.in_all && !state.evict_one(own) {
             return Err(Full::InAll);
         }
         let (number, out, name) = (state.next, CancellationToken::new(), Arc::from(user.name.as_str()));
         state.next += 1;
         state.count += 1;
         state.held.entry(Arc::clone(&name)).or_default().insert(number, out.clone());
-        Ok(Share { user_quotas: self.clone(), user: name, number, out })
+        Ok(QuotaPermit { user_quotas: self.clone(), user: name, number, out })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -76,7 +76,7 @@ impl UserQuotas {
 impl State {
     /// Evicts the oldest permit of the heaviest user, if that user has more than the requester would then have. This
     /// keeps equal users from evicting each other in turn.
-    fn give_way(&mut self, own: usize) -> bool {
+    fn evict_one(&mut self, own: usize) -> bool {
         let most = self.held.iter().max_by_key(|(_, places)| places.len());
         let Some((user, places)) = most.filter(|(_, places)| places.len() > own + 1) else { return false };
         let (user, number) = (user.clone(), places.first_key_value().map(|(number, _)| *number));
@@ -97,7 +97,7 @@ impl State {
     }
 }
 
-impl Share {
+impl QuotaPermit {
     /// Cancelled on eviction.
     #[must_use]
     pub fn out(&self) -> &CancellationToken {
@@ -105,7 +105,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for QuotaPermit {
     fn drop(&mut self) {
         self.user_quotas.lock().free(&self.user, self.number);
     }
@@ -121,7 +121,7 @@ mod tests {
         User::new(name, [])
     }
 
-    fn all(user_quotas: &Arc<UserQuotas>, user: &User) -> Vec<Share> {
+    fn all(user_quotas: &Arc<UserQuotas>, user: &User) -> Vec<QuotaPermit> {
         std::iter::from_fn(|| user_quotas.take(user).ok()).collect()
     }
 
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(alice.len() + bob.len(), 8);
         let carol = all(&user_quotas, &user("carol"));
         assert_eq!(user_quotas.take(&user("carol")).err(), Some(Full::InAll), "nobody has more than a place more");
-        let stay = |user_quotas: &[Share]| user_quotas.iter().filter(|share| !share.out().is_cancelled()).count();
+        let stay = |user_quotas: &[QuotaPermit]| user_quotas.iter().filter(|share| !share.out().is_cancelled()).count();
         assert_eq!((stay(&alice), stay(&bob), stay(&carol)), (3, 3, 2));
         assert!(alice[0].out().is_cancelled() && bob[0].out().is_cancelled());
         // What was taken away is given back once.

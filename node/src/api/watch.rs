@@ -105,7 +105,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Re
         let all = shell.backend.list(request.kind.clone(), request.namespace.clone()).await?;
         initial = all.into_iter().filter(|object| (request.selects)(&object.value)).collect();
     }
-    let ends = call.while_counts(shell, share);
+    let ends = call.until_revoked(shell, share);
     let watch = Watch::new(shell.clone(), request, subscription, initial, ends);
     Ok(stream_answer(Body::from_stream(stream::unfold(watch, Watch::next))))
 }
@@ -117,7 +117,7 @@ fn stream_answer(body: Body) -> Answer {
 }
 
 /// A jittered default timeout.
-fn some_while() -> Duration {
+fn jittered_timeout() -> Duration {
     let mut drawn = [0; 2];
     // Without randomness all of them are as short.
     let _ = getrandom::fill(&mut drawn);
@@ -168,7 +168,7 @@ impl Watch {
         let mut bookmark = interval_at(Instant::now() + BOOKMARK_EVERY, BOOKMARK_EVERY);
         bookmark.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let open = OpenWatch(shell.metrics.clone());
-        let ends_at = Instant::now() + request.timeout.map_or_else(some_while, |timeout| timeout.min(LONGEST));
+        let ends_at = Instant::now() + request.timeout.map_or_else(jittered_timeout, |timeout| timeout.min(LONGEST));
         let mark = request.mark;
         let (first, over) = (true, false);
         Watch { shell, request, subscription, initial, mark, ends_at, ends, bookmark, first, over, _open: open }
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn a_watch_whose_client_says_nothing_ends_after_half_an_hour_to_an_hour_and_not_with_all_others() {
-        let drawn: Vec<Duration> = (0..100).map(|_| some_while()).collect();
+        let drawn: Vec<Duration> = (0..100).map(|_| jittered_timeout()).collect();
         assert!(drawn.iter().all(|one| (SHORTEST..=2 * SHORTEST).contains(one)));
         assert!(drawn.iter().any(|one| *one != drawn[0]));
     }

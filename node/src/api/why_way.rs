@@ -20,7 +20,7 @@ use super::shell::Shell;
 
 mod goal;
 
-use goal::Goal;
+use goal::Destination;
 
 /// The most names that one sentence lists.
 const MAX_LISTED: usize = 5;
@@ -32,23 +32,23 @@ const NETWORK_CONDITION: &str = "NetworkUnavailable";
 /// # Errors
 /// When there is no such pod, or the port is none.
 pub(super) async fn way(shell: &Shell, namespace: &str, from: &str, to: &str) -> Result<Vec<String>, Status> {
-    let seen = Seen::look(shell).await?;
+    let seen = Snapshot::look(shell).await?;
     let from = from.strip_prefix("pod/").unwrap_or(from);
     Ok(seen.way(&(namespace.into(), from.into()), to).map_err(AdminError)?)
 }
 
 /// The API objects relevant to the diagnosis.
 #[derive(Default)]
-struct Seen {
+struct Snapshot {
     endpoints: Endpoints,
     policies: Policies,
     pods: BTreeMap<NameIn, Arc<Value>>,
     nodes: BTreeMap<Arc<str>, Arc<Value>>,
 }
 
-impl Seen {
+impl Snapshot {
     async fn look(shell: &Shell) -> Result<Self, Stopped> {
-        let mut seen = Seen::default();
+        let mut seen = Snapshot::default();
         for resource in [&PODS, &SERVICES, &ENDPOINTS, &ENDPOINT_SLICES, &NAMESPACES, &NETWORK_POLICIES, &NODES] {
             for shown in shell.backend.list(resource.kind(), None).await? {
                 seen.take_in(resource, &shown);
@@ -90,37 +90,37 @@ impl Seen {
         let (to, port) = with_port(to)?;
         let goal = goal::find(&self.endpoints, |name| self.pods.contains_key(name), namespace, to);
         let Some(client) = self.endpoints.get(from) else { return Ok(vec![without_address(from, from)]) };
-        let way = Way { seen: self, from, client, port };
-        let mut said: Vec<String> = match &goal {
+        let way = NetworkPath { seen: self, from, client, port };
+        let mut findings: Vec<String> = match &goal {
             None => vec![format!(
                 "There is no Service and no pod that {own} finds as {to}; a Service of another namespace is NAME.NAMESPACE"
             )],
-            Some(Goal::Outside(name)) => vec![format!(
+            Some(Destination::Outside(name)) => vec![format!(
                 "{name} is outside of this cluster: skein knows nothing of the way there but that it begins on {}",
                 client.node
             )],
-            Some(Goal::Service(name)) => way.to_service(name),
-            Some(Goal::Pod(name)) => {
+            Some(Destination::Service(name)) => way.to_service(name),
+            Some(Destination::Pod(name)) => {
                 let protocol = |port| self.pods.get(name).map_or(Protocol::Tcp, |pod| declared(pod, port));
                 way.to_pod(name, port.map(|port| (protocol(port), port)))
             }
         };
-        if matches!(goal, Some(Goal::Service(_))) && to.parse::<Ipv4Addr>().is_err() {
-            said.extend(asks_elsewhere(pod, own));
+        if matches!(goal, Some(Destination::Service(_))) && to.parse::<Ipv4Addr>().is_err() {
+            findings.extend(asks_elsewhere(pod, own));
         }
         let mut known = BTreeSet::new();
-        said.retain(|sentence| known.insert(sentence.clone()));
-        if said.is_empty() {
+        findings.retain(|sentence| known.insert(sentence.clone()));
+        if findings.is_empty() {
             let port = port.map(|port| format!(" at port {port}")).unwrap_or_default();
-            said.push(format!(
+            findings.push(format!(
                 "Nothing that skein knows of is in the way from {own} to {to}{port}. If it does not answer, look whether it listens there"
             ));
         }
-        Ok(said)
+        Ok(findings)
     }
 
     /// Why a pod is reached from its own node alone.
-    fn apart(&self, name: &str, pod: &PodFacts) -> Option<String> {
+    fn why_isolated(&self, name: &str, pod: &PodFacts) -> Option<String> {
         let node = self.nodes.get(&pod.node).filter(|_| !pod.host_network)?;
         let Some(subnet) = node["spec"]["podCIDR"].as_str() else {
             let why = network_trouble(node).map(|why| format!(": {why}")).unwrap_or_default();
@@ -142,8 +142,8 @@ impl Seen {
     fn cut_between(&self, one: &str, other: &str) -> Vec<String> {
         let complaint = |from: &str, to: &str| {
             let words = format!(" from {from} to {to} seems blocked");
-            let said = network_trouble(self.nodes.get(from)?)?;
-            said.split("; ").find(|sentence| sentence.contains(&words)).map(str::to_owned)
+            let findings = network_trouble(self.nodes.get(from)?)?;
+            findings.split("; ").find(|sentence| sentence.contains(&words)).map(str::to_owned)
         };
         if one == other {
             return Vec::new();
@@ -153,22 +153,22 @@ impl Seen {
 }
 
 /// A network path from a pod.
-struct Way<'a> {
-    seen: &'a Seen,
+struct NetworkPath<'a> {
+    seen: &'a Snapshot,
     from: &'a NameIn,
     client: &'a PodFacts,
     /// The port that is asked for.
     port: Option<u16>,
 }
 
-impl Way<'_> {
+impl NetworkPath<'_> {
     /// What is in the way to a Service.
     fn to_service(&self, name: &NameIn) -> Vec<String> {
         let endpoints = &self.seen.endpoints;
         let Some(spec) = endpoints.spec(name) else { return Vec::new() };
         let called = format!("Service {}", self.called(name));
         if (&*name.0, &*name.1) == API_SERVICE {
-            return self.seen.apart(&self.from.1, self.client).into_iter().collect();
+            return self.seen.why_isolated(&self.from.1, self.client).into_iter().collect();
         }
         if spec.kind == ServiceType::ExternalName {
             return vec![format!(
@@ -186,7 +186,7 @@ impl Way<'_> {
         if ready.is_empty() {
             return vec![self.without_pods(name, spec, &called)];
         }
-        let mut said: Vec<String> = Vec::new();
+        let mut findings: Vec<String> = Vec::new();
         for (pod, ports) in ready.iter().filter_map(|one| Some((&one.pod.as_ref()?.0, &one.ports))) {
             let pod = (name.0.clone(), pod.clone());
             // The names of a headless Service lead to its pods, whose ports are what is asked for.
@@ -195,11 +195,11 @@ impl Way<'_> {
             let led = led.filter_map(|(port, number)| Some((port.protocol, (*number)?)));
             let ports: Vec<_> = led.chain(direct).collect();
             if ports.is_empty() {
-                said.extend(self.to_pod(&pod, None));
+                findings.extend(self.to_pod(&pod, None));
             }
-            said.extend(ports.into_iter().flat_map(|port| self.to_pod(&pod, Some(port))));
+            findings.extend(ports.into_iter().flat_map(|port| self.to_pod(&pod, Some(port))));
         }
-        said
+        findings
     }
 
     /// Why a Service leads nowhere.
@@ -250,16 +250,17 @@ impl Way<'_> {
         };
         let (here, there) = (self.called(self.from), self.called(name));
         let ends = [(&here, self.client), (&there, server)];
-        let mut said: Vec<String> = ends.into_iter().filter_map(|(name, pod)| self.seen.apart(name, pod)).collect();
-        if said.is_empty() {
-            said.extend(self.seen.cut_between(&self.client.node, &server.node));
+        let mut findings: Vec<String> =
+            ends.into_iter().filter_map(|(name, pod)| self.seen.why_isolated(name, pod)).collect();
+        if findings.is_empty() {
+            findings.extend(self.seen.cut_between(&self.client.node, &server.node));
         }
         // No port has the number 0, so a policy that lets some ports through keeps that one out.
         let asked = port.unwrap_or((Protocol::Tcp, 0));
         for (policy, is_about_server) in self.seen.policies.between(self.from, name, asked, &self.seen.endpoints) {
             let policy = self.called(&policy);
             let way = if is_about_server { "in to" } else { "out to" };
-            said.push(match port {
+            findings.push(match port {
                 Some((protocol, number)) => {
                     let protocol = protocol.to_string().to_uppercase();
                     format!("NetworkPolicy {policy} does not let {here} {way} {protocol} port {number} of {there}")
@@ -270,7 +271,7 @@ impl Way<'_> {
                 ),
             });
         }
-        said
+        findings
     }
 
     fn called(&self, name: &NameIn) -> String {

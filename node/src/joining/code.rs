@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::words::{WORDS, place_of};
+use super::words::{WORDS, index_of};
 
 /// How many words a code has: 32 bits.
 const CODE_WORDS: usize = 4;
@@ -78,7 +78,7 @@ impl FromStr for Code {
         let mut words = [0; CODE_WORDS];
         for place in &mut words {
             let Some(word) = parts.next() else { return wrong(format!("it has fewer than {CODE_WORDS} words")) };
-            let Some(known) = place_of(word) else {
+            let Some(known) = index_of(word) else {
                 // The input may be a typo of the right code, so it is not echoed.
                 return wrong("one of its words is none that codes have".into());
             };

@@ -21,7 +21,7 @@ pub(crate) struct SessionId(pub(crate) [u8; 16]);
 
 /// The two parties, as authenticated by the connection, and the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ends {
+pub(crate) struct Parties {
     pub(crate) joiner: NodeId,
     pub(crate) member: NodeId,
     pub(crate) cluster: ClusterId,
@@ -38,7 +38,7 @@ pub(crate) enum ExchangeError {
     OtherCode,
 }
 
-impl Ends {
+impl Parties {
     fn identities(&self) -> (Identity, Identity) {
         let name = |side: &[u8], node: &NodeId| {
             Identity::new(&[b"skein invitation 1\0", side, &node.0[..], &self.cluster.0[..]].concat())
@@ -52,7 +52,7 @@ pub(crate) struct Joiner(Spake2<Ed25519Group>);
 
 impl Joiner {
     /// Starts an exchange and returns the hello for the member.
-    pub(crate) fn new(code: &Code, ends: &Ends) -> (Self, Vec<u8>) {
+    pub(crate) fn new(code: &Code, ends: &Parties) -> (Self, Vec<u8>) {
         let (joiner, member) = ends.identities();
         let (state, hello) = Spake2::<Ed25519Group>::start_a(&Password::new(code.secret()), &joiner, &member);
         (Joiner(state), hello)
@@ -67,7 +67,7 @@ impl Joiner {
 /// The member's side: takes the joiner's hello, and returns the keys (shared if the codes match) and the reply.
 pub(crate) fn answer(
     code: &Code,
-    ends: &Ends,
+    ends: &Parties,
     session: &SessionId,
     hello: &[u8],
 ) -> Result<(Keys, Vec<u8>), ExchangeError> {
@@ -133,8 +133,8 @@ mod tests {
 
     const SESSION: SessionId = SessionId([5; 16]);
 
-    fn ends() -> Ends {
-        Ends { joiner: NodeId([1; 32]), member: NodeId([2; 32]), cluster: ClusterId([3; 16]) }
+    fn ends() -> Parties {
+        Parties { joiner: NodeId([1; 32]), member: NodeId([2; 32]), cluster: ClusterId([3; 16]) }
     }
 
     fn code(last: u8) -> Code {
@@ -142,7 +142,7 @@ mod tests {
     }
 
     /// Both sides' keys, each with what it takes the ends, the code and the session to be.
-    fn keys(a: (Ends, Code, SessionId), b: (Ends, Code, SessionId)) -> (Keys, Keys) {
+    fn keys(a: (Parties, Code, SessionId), b: (Parties, Code, SessionId)) -> (Keys, Keys) {
         let (joiner, hello) = Joiner::new(&a.1, &a.0);
         let (member, answer) = answer(&b.1, &b.0, &b.2, &hello).unwrap();
         (joiner.finish(&a.2, &answer).unwrap(), member)
@@ -159,9 +159,9 @@ mod tests {
     fn another_code_node_cluster_or_session_proves_nothing_to_either_side() {
         let other = [
             (ends(), code(5), SESSION),
-            (Ends { joiner: NodeId([9; 32]), ..ends() }, code(4), SESSION),
-            (Ends { member: NodeId([9; 32]), ..ends() }, code(4), SESSION),
-            (Ends { cluster: ClusterId([9; 16]), ..ends() }, code(4), SESSION),
+            (Parties { joiner: NodeId([9; 32]), ..ends() }, code(4), SESSION),
+            (Parties { member: NodeId([9; 32]), ..ends() }, code(4), SESSION),
+            (Parties { cluster: ClusterId([9; 16]), ..ends() }, code(4), SESSION),
             (ends(), code(4), SessionId([6; 16])),
         ];
         for other in other {

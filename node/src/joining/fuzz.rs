@@ -10,7 +10,7 @@ use skein_crdt_state::store::new_cluster;
 use skein_crdt_state::{ClusterId, Envelope, Identity, MergeCache, Store};
 use skein_gossip::{Keypair, NodeId, Now};
 
-use super::exchange::{Ends, Joiner, SessionId};
+use super::exchange::{Joiner, Parties, SessionId};
 use super::invitations::{Invitations, Offer};
 use super::wire::{Began, Question, Refusal, read};
 use crate::daemon::token::JoinToken;
@@ -21,7 +21,7 @@ const NONCE: [u8; 32] = [7; 32];
 const NOW: Now = Now { mono: skein_gossip::Instant::ZERO, wall_ms: 1_790_000_000_000 };
 
 /// A member with an open invitation whose code was never shared.
-pub struct Door {
+pub struct Inviter {
     members: Store,
     invitations: Invitations,
     now: Instant,
@@ -29,18 +29,18 @@ pub struct Door {
     sessions: u64,
 }
 
-impl std::fmt::Debug for Door {
+impl std::fmt::Debug for Inviter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Door({})", self.number)
     }
 }
 
-impl Default for Door {
+impl Default for Inviter {
     fn default() -> Self {
         let (members, invitations) = (founder(), Invitations::default());
-        let mut door = Door { members, invitations, now: Instant::now(), number: 0, sessions: 0 };
-        door.open();
-        door
+        let mut inviter = Inviter { members, invitations, now: Instant::now(), number: 0, sessions: 0 };
+        inviter.open();
+        inviter
     }
 }
 
@@ -61,11 +61,11 @@ fn admitted_by_founder() -> Vec<Arc<Envelope>> {
     [5, 6].map(|n| store.admit(NOW, NodeId([n; 32]), "n5", [9; 32])).into()
 }
 
-impl Door {
+impl Inviter {
     /// Valid requests, as seeds.
     #[must_use]
     pub fn seeds() -> Vec<Vec<u8>> {
-        let ends = Ends { joiner: STRANGER, member: NodeId([2; 32]), cluster: CLUSTER };
+        let ends = Parties { joiner: STRANGER, member: NodeId([2; 32]), cluster: CLUSTER };
         let (joiner, hello) = Joiner::new(&super::Code::new(7, [1, 2, 3, 4]), &ends);
         let session = SessionId([0; 16]);
         let (_, other) = Joiner::new(&super::Code::new(7, [4, 3, 2, 1]), &ends);
@@ -98,7 +98,7 @@ impl Door {
         let _ = read::<Result<Began, Refusal>>(bytes);
         let _ = read::<Result<Vec<u8>, Refusal>>(bytes);
         let Some(question) = Question::decode(bytes) else { return "no question" };
-        let ends = Ends { joiner: STRANGER, member: NodeId([2; 32]), cluster: CLUSTER };
+        let ends = Parties { joiner: STRANGER, member: NodeId([2; 32]), cluster: CLUSTER };
         match question {
             Question::Admit { .. } => "admit",
             Question::Client { .. } => "client",

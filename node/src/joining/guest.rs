@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tracing::{debug, info};
 
 use super::code::Code;
-use super::exchange::{Ends, Joiner};
+use super::exchange::{Joiner, Parties};
 use super::wire::{Began, Question, Refusal, read};
 use crate::daemon::JoinError;
 use crate::daemon::token::JoinToken;
@@ -110,7 +110,7 @@ impl Search {
                 continue;
             }
             shown.push(member);
-            let ends = Ends { joiner: me, member, cluster };
+            let ends = Parties { joiner: me, member, cluster };
             // Events must be read while it goes on.
             let exchange = show(&self.net, code, &ends, addresses);
             tokio::pin!(exchange);
@@ -183,7 +183,12 @@ async fn ask_whether_open(net: NetHandle, peer: NodeId, addresses: Vec<SocketAdd
 }
 
 /// Runs the exchange with a member and returns its token.
-async fn show(net: &NetHandle, code: &Code, ends: &Ends, addresses: Vec<SocketAddr>) -> Result<JoinToken, JoinError> {
+async fn show(
+    net: &NetHandle,
+    code: &Code,
+    ends: &Parties,
+    addresses: Vec<SocketAddr>,
+) -> Result<JoinToken, JoinError> {
     let (joiner, hello) = Joiner::new(code, ends);
     let begin = Question::Begin { number: code.number(), hello };
     let began: Began = ask(net, ends.member, &addresses, &begin).await?;

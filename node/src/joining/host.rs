@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use super::code::Code;
-use super::exchange::{Ends, SessionId};
-use super::invitations::{Invitations, Offer, SESSION_LIFETIME, Standing, as_whom};
+use super::exchange::{Parties, SessionId};
+use super::invitations::{Invitations, Offer, SESSION_LIFETIME, Standing, role_name};
 use super::wire::{Began, Refusal};
 use crate::daemon::token::JoinToken;
 use crate::metrics::Metrics;
@@ -44,21 +44,21 @@ impl Host {
         getrandom::fill(&mut random).map_err(|_| Refusal::Busy)?;
         let role = offer.token.role;
         let code = self.book().open(Instant::now(), offer, life, random)?;
-        info!(number = code.number(), seconds = life.as_secs(), "invited {}", as_whom(role));
+        info!(number = code.number(), seconds = life.as_secs(), "invited {}", role_name(role));
         Ok(code)
     }
 
     /// An invitation's status.
     pub(crate) fn standing(&self, number: u8) -> Option<Standing> {
         let standing = self.book().standing(Instant::now(), number);
-        self.tell_guessed();
+        self.report_guessed();
         standing
     }
 
     /// Whether an invitation of this number is open, and then the cluster's id, which both sides must know.
     pub(crate) fn find(&self, number: u8) -> Option<ClusterId> {
         let is_open = self.book().is_open(Instant::now(), number);
-        self.tell_guessed();
+        self.report_guessed();
         is_open.then_some(self.cluster)
     }
 
@@ -66,15 +66,15 @@ impl Host {
     pub(crate) fn begin(self: &Arc<Self>, stranger: NodeId, number: u8, hello: &[u8]) -> Result<Began, Refusal> {
         let mut session = SessionId([0; 16]);
         getrandom::fill(&mut session.0).map_err(|_| Refusal::Busy)?;
-        let ends = Ends { joiner: stranger, member: self.me, cluster: self.cluster };
+        let ends = Parties { joiner: stranger, member: self.me, cluster: self.cluster };
         let began = self.book().begin(Instant::now(), &ends, number, session, hello);
-        self.tell_guessed();
+        self.report_guessed();
         if began.is_ok() {
             // Check for the proof at the timeout, even if no further request arrives.
             let host = self.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(SESSION_LIFETIME + Duration::from_millis(100)).await;
-                host.tell_guessed();
+                host.report_guessed();
             });
         }
         began
@@ -91,12 +91,12 @@ impl Host {
             }
             Err(_) => {}
         }
-        self.tell_guessed();
+        self.report_guessed();
         given
     }
 
     /// Logs each invitation ended by wrong guesses once, and has its token revoked.
-    fn tell_guessed(&self) {
+    fn report_guessed(&self) {
         let (guessed, unproved) = {
             let mut book = self.book();
             (book.take_guessed(Instant::now()), book.take_unproved())

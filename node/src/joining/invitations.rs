@@ -9,7 +9,7 @@ use skein_core::node::TokenRole;
 use skein_gossip::NodeId;
 
 use super::code::{Code, NUMBERS};
-use super::exchange::{Ends, Keys, SessionId, answer};
+use super::exchange::{Keys, Parties, SessionId, answer};
 use super::wire::{Began, Refusal};
 use crate::daemon::token::JoinToken;
 
@@ -20,7 +20,7 @@ pub const MAX_INVITATIONS: usize = 16;
 /// The timeout of an exchange. Timing out counts as a wrong guess.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(30);
 /// The maximum number of joiners recorded per code.
-const MAX_CAME: usize = 64;
+const MAX_JOINERS: usize = 64;
 
 /// The terms of an invitation.
 #[derive(Debug, Clone)]
@@ -45,13 +45,13 @@ pub struct Standing {
     /// The id suffixes of the nodes that proved the code.
     pub came: Vec<String>,
     /// Why it ended, if it has.
-    pub over: Option<Over>,
+    pub over: Option<EndReason>,
 }
 
 /// Why an invitation ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Over {
+pub enum EndReason {
     /// All uses are spent.
     UsedUp,
     /// It expired.
@@ -66,7 +66,7 @@ struct Invitation {
     until: Instant,
     tries_left: u8,
     came: BTreeSet<NodeId>,
-    over: Option<Over>,
+    over: Option<EndReason>,
 }
 
 struct Session {
@@ -142,7 +142,7 @@ impl Invitations {
     pub(crate) fn begin(
         &mut self,
         now: Instant,
-        ends: &Ends,
+        ends: &Parties,
         number: u8,
         session: SessionId,
         hello: &[u8],
@@ -184,7 +184,7 @@ impl Invitations {
         }
         invitation.tries_left = (invitation.tries_left + 1).min(TRIES);
         // A node that retries after a failed join does not count twice.
-        let is_room = invitation.came.len() < MAX_CAME.min(invitation.offer.uses as usize);
+        let is_room = invitation.came.len() < MAX_JOINERS.min(invitation.offer.uses as usize);
         if invitation.over.is_some() || !(invitation.came.contains(&joiner) || is_room) {
             return Err(Refusal::None);
         }
@@ -216,7 +216,7 @@ impl Invitations {
         }
         for invitation in self.open.values_mut().filter(|known| known.until <= now && known.over.is_none()) {
             let all_came = invitation.came.len() >= invitation.offer.uses as usize;
-            invitation.over = Some(if all_came { Over::UsedUp } else { Over::Expired });
+            invitation.over = Some(if all_came { EndReason::UsedUp } else { EndReason::Expired });
         }
     }
 
@@ -225,14 +225,14 @@ impl Invitations {
         let is_under_way = self.sessions.values().any(|session| session.number == number);
         let Some(known) = self.open.get_mut(&number) else { return };
         if known.tries_left == 0 && !is_under_way && known.over.is_none() {
-            known.over = Some(Over::Guessed);
+            known.over = Some(EndReason::Guessed);
             self.guessed.push((number, known.offer.token.clone()));
         }
     }
 }
 
 /// A token's role, as text for logs and users.
-pub(crate) fn as_whom(role: TokenRole) -> &'static str {
+pub(crate) fn role_name(role: TokenRole) -> &'static str {
     match role {
         TokenRole::Member => "a member",
         TokenRole::Observer => "an observer",

@@ -9,7 +9,7 @@ use skein_crdt_state::{ClusterId, Envelope};
 use super::exchange::SessionId;
 
 /// The longest hello or proof, in bytes: both are some fifty.
-const MAX_WORD: usize = 256;
+const MAX_MESSAGE_BYTES: usize = 256;
 /// The longest name of a user, in bytes.
 const MAX_USER: usize = 512;
 
@@ -106,7 +106,9 @@ impl Question {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (question, rest) = postcard::take_from_bytes::<Question>(bytes).ok()?;
         let is_sane = match &question {
-            Question::Begin { hello: word, .. } | Question::Prove { proof: word, .. } => word.len() <= MAX_WORD,
+            Question::Begin { hello: word, .. } | Question::Prove { proof: word, .. } => {
+                word.len() <= MAX_MESSAGE_BYTES
+            }
             Question::Client { user, .. } => user.len() <= MAX_USER,
             Question::Introduce { said, .. } => said.len() <= MAX_INTRODUCTION,
             Question::Admit { .. } | Question::Find { .. } => true,
@@ -142,7 +144,7 @@ mod tests {
         fn every_question_is_read_back_whole_only(number in any::<u8>(), word in prop::collection::vec(any::<u8>(), 0..300)) {
             let asked = Question::Begin { number, hello: word.clone() };
             let bytes = asked.encode();
-            prop_assert_eq!(Question::decode(&bytes), Some(asked).filter(|_| word.len() <= MAX_WORD));
+            prop_assert_eq!(Question::decode(&bytes), Some(asked).filter(|_| word.len() <= MAX_MESSAGE_BYTES));
             prop_assert_eq!(Question::decode(&bytes[..bytes.len() - 1]), None);
         }
     }

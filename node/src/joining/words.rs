@@ -29,11 +29,11 @@ pub(super) const WORDS: [&str; 256] = [
 ];
 
 /// The length of the prefix that identifies a word.
-const TELLING: usize = 4;
+const PREFIX_LETTERS: usize = 4;
 
 /// A word's index, matched case-insensitively by its first four letters.
-pub(super) fn place_of(word: &str) -> Option<u8> {
-    let told = |word: &str| word.chars().take(TELLING).flat_map(char::to_lowercase).collect::<String>();
+pub(super) fn index_of(word: &str) -> Option<u8> {
+    let told = |word: &str| word.chars().take(PREFIX_LETTERS).flat_map(char::to_lowercase).collect::<String>();
     let wanted = told(word);
     // A shorter prefix matches only a word that is itself that short.
     let found = WORDS.iter().position(|known| told(known) == wanted)?;
@@ -48,13 +48,13 @@ mod tests {
 
     #[test]
     fn no_two_words_begin_alike_and_all_can_be_typed() {
-        let beginnings: BTreeSet<&str> = WORDS.iter().map(|word| &word[..TELLING]).collect();
+        let beginnings: BTreeSet<&str> = WORDS.iter().map(|word| &word[..PREFIX_LETTERS]).collect();
         assert_eq!(beginnings.len(), WORDS.len());
         assert!(WORDS.iter().all(|word| word.bytes().all(|byte| byte.is_ascii_lowercase()) && word.len() <= 9));
         assert!(WORDS.is_sorted());
         assert_eq!(
-            (place_of("ZEBRA"), place_of("kangaroo"), place_of("ze"), place_of("")),
-            (place_of("zebra"), None, None, None)
+            (index_of("ZEBRA"), index_of("kangaroo"), index_of("ze"), index_of("")),
+            (index_of("zebra"), None, None, None)
         );
     }
 }

@@ -36,7 +36,7 @@ pub struct Subject {
 
 /// The certificate that a client presented in the handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shown {
+pub struct ClientCertificate {
     /// Its subject.
     pub subject: Subject,
     /// The epoch whose CA signed it. The epoch's validity is checked on every request.

@@ -9,7 +9,7 @@ use skein_crdt_state::keyring::{DataKey, EpochId, Keyring, MAX_EPOCHS};
 
 use tracing::warn;
 
-use super::{ClusterSecrets, MAX_VOUCHING, PkiError};
+use super::{ClusterSecrets, MAX_CROSS_SIGNED, PkiError};
 
 /// The largest document of sets that is read, in bytes: that many sets of the largest size.
 pub const MAX_SETS_BYTES: usize = MAX_EPOCHS * super::MAX_SECRETS_BYTES;
@@ -18,7 +18,7 @@ pub const MAX_SETS_BYTES: usize = MAX_EPOCHS * super::MAX_SECRETS_BYTES;
 /// Earlier ones ended long ago, and what was sealed under them is sealed again.
 const MAX_KEPT: usize = MAX_EPOCHS - 2;
 /// How many sets the admission reply has, besides the founding one; further ones are asked for later. It has to be short.
-const MAX_FOR_STRANGERS: usize = 8;
+const MAX_FOR_JOINERS: usize = 8;
 
 /// One rotation: from then on the cluster's secrets are those of `epoch`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl Epochs {
     #[must_use]
     pub fn to_short_bytes(&self) -> Vec<u8> {
         let mut short = self.clone();
-        let latest: BTreeSet<EpochId> = self.newest_first().into_iter().take(MAX_FOR_STRANGERS).collect();
+        let latest: BTreeSet<EpochId> = self.newest_first().into_iter().take(MAX_FOR_JOINERS).collect();
         short.sets.retain(|id, _| latest.contains(id) || *id == self.founding);
         short.turns.retain(|turn| latest.contains(&turn.epoch));
         short.to_bytes()
@@ -200,8 +200,8 @@ impl Epochs {
 
     /// The sets in the cross-signing chain, the current one first.
     #[must_use]
-    pub(super) fn vouching(&self) -> Vec<&Arc<ClusterSecrets>> {
-        self.newest_first().iter().take(usize::from(MAX_VOUCHING) + 1).filter_map(|id| self.sets.get(id)).collect()
+    pub(super) fn cross_signers(&self) -> Vec<&Arc<ClusterSecrets>> {
+        self.newest_first().iter().take(usize::from(MAX_CROSS_SIGNED) + 1).filter_map(|id| self.sets.get(id)).collect()
     }
 
     /// The CA bundle at a given time, as PEM: the current CA, then earlier ones that are still valid. A member that has

@@ -162,14 +162,14 @@ impl std::fmt::Debug for Seal {
 #[serde(deny_unknown_fields)]
 struct Document {
     /// The unsealing method.
-    by: By,
+    by: SealedBy,
     /// The directory's key, sealed by that, in hexadecimal.
     sealed: String,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
-enum By {
+enum SealedBy {
     /// A key file, with its fingerprint.
     KeyFile(String),
     /// A passphrase, by Argon2id.
@@ -312,12 +312,12 @@ impl Document {
                     Some(key) => key,
                     None => make_key(path)?,
                 };
-                (By::KeyFile(named(&key)), key)
+                (SealedBy::KeyFile(named(&key)), key)
             }
             Opener::Passphrase(text) => {
                 let salt: [u8; 32] = random()?;
-                let by = By::Passphrase { salt: hex(&salt), kib: ARGON_KIB, passes: ARGON_PASSES };
-                let key = stretched(text, &salt, ARGON_KIB, ARGON_PASSES);
+                let by = SealedBy::Passphrase { salt: hex(&salt), kib: ARGON_KIB, passes: ARGON_PASSES };
+                let key = derive_key(text, &salt, ARGON_KIB, ARGON_PASSES);
                 let path = dir.join(SEAL_FILE);
                 (by, key.ok_or(SealError::Damaged { path, why: "the passphrase cannot be used".to_owned() })?)
             }
@@ -330,7 +330,7 @@ impl Document {
         let damaged = |why: &str| SealError::Damaged { path: dir.join(SEAL_FILE), why: why.to_owned() };
         let dir = dir.to_owned();
         let (key, wrong) = match (&self.by, opener) {
-            (By::KeyFile(wanted), Opener::KeyFile(path)) => {
+            (SealedBy::KeyFile(wanted), Opener::KeyFile(path)) => {
                 let path = path.clone();
                 let Some(key) = read_key(&path)? else { return Err(SealError::NoKey { dir, path }) };
                 let found = named(&key);
@@ -339,13 +339,13 @@ impl Document {
                 }
                 (key, damaged("it is not as it was sealed"))
             }
-            (By::Passphrase { salt, kib, passes }, Opener::Passphrase(text)) => {
+            (SealedBy::Passphrase { salt, kib, passes }, Opener::Passphrase(text)) => {
                 let salt = unhex(salt).ok_or_else(|| damaged("its salt cannot be read"))?;
-                let key = stretched(text, &salt, *kib, *passes).ok_or_else(|| damaged("its costs cannot be"))?;
+                let key = derive_key(text, &salt, *kib, *passes).ok_or_else(|| damaged("its costs cannot be"))?;
                 (key, SealError::WrongPassphrase { dir })
             }
-            (By::KeyFile(_), Opener::Passphrase(_)) => return Err(SealError::NeedsKey { dir }),
-            (By::Passphrase { .. }, Opener::KeyFile(_)) => return Err(SealError::NeedsPassphrase { dir }),
+            (SealedBy::KeyFile(_), Opener::Passphrase(_)) => return Err(SealError::NeedsKey { dir }),
+            (SealedBy::Passphrase { .. }, Opener::KeyFile(_)) => return Err(SealError::NeedsPassphrase { dir }),
         };
         let sealed = unhex_any(&self.sealed).ok_or_else(|| damaged("its key cannot be read"))?;
         let own = Seal(key).unseal(OWN_KEY, &sealed).and_then(|own| <[u8; 32]>::try_from(own.as_slice()).ok());
@@ -372,7 +372,7 @@ fn named(key: &[u8; 32]) -> String {
 }
 
 /// Derives a key from a passphrase; `None` if the costs are invalid.
-fn stretched(text: &str, salt: &[u8; 32], kib: u32, passes: u32) -> Option<Zeroizing<[u8; 32]>> {
+fn derive_key(text: &str, salt: &[u8; 32], kib: u32, passes: u32) -> Option<Zeroizing<[u8; 32]>> {
     if kib > MAX_ARGON_KIB || passes > MAX_ARGON_PASSES {
         return None;
     }
@@ -447,7 +447,7 @@ mod tests {
             Seal::open(&self.dir(), opener)
         }
 
-        fn says(&self, opener: &Opener) -> String {
+        fn error_of(&self, opener: &Opener) -> String {
             self.open(opener).unwrap_err().to_string()
         }
     }
@@ -471,16 +471,16 @@ mod tests {
         let key = place.0.path().join("node.seal");
         let elsewhere = place.0.path().join("stick");
         fs::rename(&key, &elsewhere).unwrap();
-        let said = place.says(&place.beside());
-        assert!(said.contains("its sealing key is not at") && said.contains("--seal-key FILE"), "{said}");
+        let message = place.error_of(&place.beside());
+        assert!(message.contains("its sealing key is not at") && message.contains("--seal-key FILE"), "{message}");
         assert!(place.open(&Opener::KeyFile(elsewhere)).is_ok());
         fs::write(&key, [7; 32]).unwrap();
-        let said = place.says(&place.beside());
-        assert!(said.contains("is not the key that"), "{said}");
+        let message = place.error_of(&place.beside());
+        assert!(message.contains("is not the key that"), "{message}");
         fs::write(&key, b"short").unwrap();
-        assert!(place.says(&place.beside()).contains("it has 5"));
-        let said = place.says(&Opener::passphrase("open sesame").unwrap());
-        assert!(said.contains("sealed with a key file"), "{said}");
+        assert!(place.error_of(&place.beside()).contains("it has 5"));
+        let message = place.error_of(&Opener::passphrase("open sesame").unwrap());
+        assert!(message.contains("sealed with a key file"), "{message}");
     }
 
     #[test]
@@ -489,10 +489,10 @@ mod tests {
         let right = Opener::passphrase("correct horse battery staple\n").unwrap();
         let sealed = place.open(&right).unwrap().seal("a", b"text").unwrap();
         assert!(place.open(&right).unwrap().unseal("a", &sealed).is_some());
-        let said = place.says(&Opener::passphrase("correct horse battery stapler").unwrap());
-        assert!(said.contains("the passphrase is not the one"), "{said}");
-        let said = place.says(&place.beside());
-        assert!(said.contains("SKEIN_PASSPHRASE"), "{said}");
+        let message = place.error_of(&Opener::passphrase("correct horse battery stapler").unwrap());
+        assert!(message.contains("the passphrase is not the one"), "{message}");
+        let message = place.error_of(&place.beside());
+        assert!(message.contains("SKEIN_PASSPHRASE"), "{message}");
         assert!(matches!(Opener::passphrase(" \n"), Err(SealError::EmptyPassphrase)));
         let text = fs::read_to_string(place.dir().join(SEAL_FILE)).unwrap();
         assert!(!text.contains("horse"));

@@ -31,17 +31,17 @@ const SERVER_YEARS: i32 = 3;
 ///
 /// A laptop changes its address while the daemon runs; a certificate made at start would then be refused.
 pub struct ServerIdentity {
-    known: RwLock<Arc<Known>>,
-    shown: Mutex<Shown>,
+    known: RwLock<Arc<TrustState>>,
+    shown: Mutex<ServerCertificate>,
     /// Publishes the generation whenever credential validity may have changed.
     changed: watch::Sender<u64>,
 }
 
 /// The state derived from the known sets and rotations.
-struct Known {
+struct TrustState {
     epochs: Epochs,
     /// The current one first.
-    by_age: Vec<Arc<Held>>,
+    by_age: Vec<Arc<EpochKeys>>,
     /// The cross-signed CA certificates behind the server's, newest first.
     chain: Vec<CertificateDer<'static>>,
     /// Accepts any of the CAs; the issuing epoch's validity is checked per request.
@@ -51,14 +51,14 @@ struct Known {
 }
 
 /// A set and the state derived from it.
-struct Held {
+struct EpochKeys {
     id: EpochId,
     secrets: Arc<ClusterSecrets>,
     tokens: Arc<TokenKey>,
     verifier: Arc<dyn ClientCertVerifier>,
 }
 
-struct Shown {
+struct ServerCertificate {
     names: BTreeSet<String>,
     addresses: BTreeSet<IpAddr>,
     key: Arc<CertifiedKey>,
@@ -79,9 +79,9 @@ impl ServerIdentity {
         let names = common.chain(names).take(MAX_SUBJECT_NAMES).collect();
         let addresses = local.into_iter().chain(addresses.into_iter().map(|a| a.to_canonical()));
         let addresses = addresses.filter(|a| !a.is_unspecified()).take(MAX_SUBJECT_NAMES).collect();
-        let known = Known::of(epochs, 0)?;
+        let known = TrustState::of(epochs, 0)?;
         let key = certify(&known, &names, &addresses)?;
-        let shown = Mutex::new(Shown { names, addresses, key });
+        let shown = Mutex::new(ServerCertificate { names, addresses, key });
         Ok(ServerIdentity { known: RwLock::new(Arc::new(known)), shown, changed: watch::Sender::new(0) })
     }
 
@@ -134,7 +134,7 @@ impl ServerIdentity {
         let before = self.known();
         let mut epochs = before.epochs.clone();
         change(&mut epochs);
-        let known = Known::of(epochs, before.generation + 1)?;
+        let known = TrustState::of(epochs, before.generation + 1)?;
         shown.key = certify(&known, &shown.names, &shown.addresses)?;
         let generation = known.generation;
         *self.known.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(known);
@@ -154,7 +154,7 @@ impl ServerIdentity {
             let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
             (shown.names.clone(), shown.addresses.clone())
         };
-        certify(&Known::of(epochs, before.generation + 1)?, &names, &addresses).map(drop)
+        certify(&TrustState::of(epochs, before.generation + 1)?, &names, &addresses).map(drop)
     }
 
     /// Subscribes to changes of sets and rotations.
@@ -207,7 +207,7 @@ impl ServerIdentity {
     #[must_use]
     pub fn admin_of(&self, token: &[u8], now_ms: u64) -> Option<EpochId> {
         let known = self.known();
-        let is_admin = |held: &&Arc<Held>| held.secrets.is_admin(token) && known.epochs.counts(&held.id, now_ms);
+        let is_admin = |held: &&Arc<EpochKeys>| held.secrets.is_admin(token) && known.epochs.counts(&held.id, now_ms);
         known.by_age.iter().find(is_admin).map(|held| held.id)
     }
 
@@ -229,7 +229,7 @@ impl ServerIdentity {
     /// Which set's authority signed a client's certificate.
     #[must_use]
     pub fn signer_of(&self, certificate: &CertificateDer<'_>) -> Option<EpochId> {
-        let by = |held: &&Arc<Held>| held.verifier.verify_client_cert(certificate, &[], UnixTime::now()).is_ok();
+        let by = |held: &&Arc<EpochKeys>| held.verifier.verify_client_cert(certificate, &[], UnixTime::now()).is_ok();
         self.known().by_age.iter().find(by).map(|held| held.id)
     }
 
@@ -259,7 +259,7 @@ impl ServerIdentity {
         Ok(config)
     }
 
-    fn known(&self) -> Arc<Known> {
+    fn known(&self) -> Arc<TrustState> {
         self.known.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -276,27 +276,27 @@ impl ResolvesServerCert for ServerIdentity {
     }
 }
 
-impl Known {
+impl TrustState {
     fn of(epochs: Epochs, generation: u64) -> Result<Self, PkiError> {
         let mut by_age = Vec::new();
         for (id, secrets) in epochs.newest_first().into_iter().filter_map(|id| Some((id, epochs.get(&id)?.clone()))) {
             let verifier = verifier([&secrets])?;
             let tokens = Arc::new(TokenKey::of(&secrets));
-            by_age.push(Arc::new(Held { id, secrets, tokens, verifier }));
+            by_age.push(Arc::new(EpochKeys { id, secrets, tokens, verifier }));
         }
-        let vouching = epochs.vouching();
-        let words = vouching.windows(2).filter_map(|pair| match pair {
-            [next, earlier] => Some(earlier.vouch_for(next)),
+        let cross_signers = epochs.cross_signers();
+        let cross_signed = cross_signers.windows(2).filter_map(|pair| match pair {
+            [next, earlier] => Some(earlier.cross_sign(next)),
             _ => None,
         });
-        let chain = words.collect::<Result<_, _>>()?;
+        let chain = cross_signed.collect::<Result<_, _>>()?;
         let verifier = verifier(by_age.iter().map(|held| &held.secrets))?;
-        Ok(Known { epochs, by_age, chain, verifier, generation })
+        Ok(TrustState { epochs, by_age, chain, verifier, generation })
     }
 
     /// The current set.
     #[expect(clippy::indexing_slicing, reason = "the founding set is always among them")]
-    fn current(&self) -> &Held {
+    fn current(&self) -> &EpochKeys {
         &self.by_age[0]
     }
 }
@@ -317,7 +317,7 @@ fn verifier<'a>(
 }
 
 fn certify(
-    known: &Known,
+    known: &TrustState,
     names: &BTreeSet<String>,
     addresses: &BTreeSet<IpAddr>,
 ) -> Result<Arc<CertifiedKey>, PkiError> {

@@ -16,7 +16,7 @@ pub(super) const CHUNK_BYTES: usize = 16 << 10;
 /// Which of a process's streams are attached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Wires {
+pub struct StdStreams {
     /// Its standard input.
     pub stdin: bool,
     /// Its standard output.

@@ -208,7 +208,7 @@ impl<E: Engine> Dispatcher<E> {
         if let Order::Action(RuntimeAction::Stop { id, grace }) = &order
             && self.stopping.contains(id)
         {
-            self.hasten(id.clone(), *grace);
+            self.shorten_grace(id.clone(), *grace);
         }
         let lane = Lane::of(&order);
         if let Some(queue) = self.lanes.get_mut(&lane) {
@@ -220,7 +220,7 @@ impl<E: Engine> Dispatcher<E> {
     }
 
     /// Shortens the grace period of a stop in progress. The reply is sent in order, after the first stop ends.
-    fn hasten(&mut self, id: ContainerRef, grace: Duration) {
+    fn shorten_grace(&mut self, id: ContainerRef, grace: Duration) {
         self.waiting += 1;
         let work = Arc::clone(&self.work);
         self.tasks.spawn(async move {

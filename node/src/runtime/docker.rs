@@ -14,13 +14,13 @@ mod image;
 mod installed;
 mod kill;
 mod logs;
+mod messages;
 mod nfs;
 mod pause;
 mod published;
 mod session;
 mod usage;
 mod watch;
-mod words;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -132,7 +132,7 @@ impl DockerClient {
     async fn listed(&self, docker: &Docker, cluster: &str) -> Result<Vec<(String, ListedContainer)>, String> {
         let filters = [("label".to_owned(), vec![format!("{LABEL_CLUSTER}={cluster}")])].into();
         let options = ListContainersOptions { all: true, filters: Some(filters), ..ListContainersOptions::default() };
-        let found = docker.list_containers(Some(options)).await.map_err(|error| words::of(&error))?;
+        let found = docker.list_containers(Some(options)).await.map_err(|error| messages::of(&error))?;
         let listed = found.into_iter().filter_map(|summary| {
             let labels = summary.labels.unwrap_or_default();
             let node = labels.get(LABEL_NODE).cloned().unwrap_or_default();
@@ -171,7 +171,7 @@ pub(super) struct DockerEngine {
     importing: tokio::sync::Mutex<()>,
     /// Whether the engine is rootless, and whether it lacks cgroups, as last reported.
     is_rootless: AtomicBool,
-    is_groupless: AtomicBool,
+    lacks_cgroups: AtomicBool,
     /// Whether it is Podman, and whether its processes are not seen from here.
     is_podman: AtomicBool,
     is_elsewhere: AtomicBool,
@@ -190,7 +190,7 @@ impl DockerEngine {
             holders: Mutex::default(),
             importing: tokio::sync::Mutex::default(),
             is_rootless: AtomicBool::new(false),
-            is_groupless: AtomicBool::new(false),
+            lacks_cgroups: AtomicBool::new(false),
             is_podman: AtomicBool::new(false),
             is_elsewhere: AtomicBool::new(false),
         })
@@ -217,7 +217,7 @@ impl DockerEngine {
         }
         let filters = Some(self.owner.filter(Some(id)));
         let options = ListContainersOptions { all: true, filters, ..ListContainersOptions::default() };
-        let listed = docker.list_containers(Some(options)).await.map_err(|error| words::of(&error))?;
+        let listed = docker.list_containers(Some(options)).await.map_err(|error| messages::of(&error))?;
         for summary in listed {
             let Some(engine_id) = summary.id else { continue };
             if let Some(found) = self.inspect(&docker, &engine_id).await?
@@ -234,8 +234,8 @@ impl DockerEngine {
     async fn inspect(&self, docker: &Docker, name: &str) -> Result<Option<ContainerInspectResponse>, String> {
         match docker.inspect_container(name, None::<InspectContainerOptions>).await {
             Ok(found) => Ok(Some(found)),
-            Err(error) if words::is_missing(&error) => Ok(None),
-            Err(error) => Err(words::of(&error)),
+            Err(error) if messages::is_missing(&error) => Ok(None),
+            Err(error) => Err(messages::of(&error)),
         }
     }
 
@@ -301,13 +301,15 @@ impl DockerEngine {
         let options = CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
         match docker.create_container(Some(options), body).await {
             Ok(created) => Ok(created.id),
-            Err(error) if words::is_conflict(&error) => {
-                self.created(docker, &name, spec).await?.ok_or_else(|| StartError::create(words::of(&error)))
+            Err(error) if messages::is_conflict(&error) => {
+                self.created(docker, &name, spec).await?.ok_or_else(|| StartError::create(messages::of(&error)))
             }
-            Err(error) if words::is_missing(&error) => {
-                Err(StartError::create(format!("image \"{}\" is not on this node: {}", spec.image, words::of(&error))))
-            }
-            Err(error) => Err(StartError::create(words::of(&error))),
+            Err(error) if messages::is_missing(&error) => Err(StartError::create(format!(
+                "image \"{}\" is not on this node: {}",
+                spec.image,
+                messages::of(&error)
+            ))),
+            Err(error) => Err(StartError::create(messages::of(&error))),
         }
     }
 
@@ -360,7 +362,7 @@ impl DockerEngine {
             docker
                 .start_container(engine_id, None::<StartContainerOptions>)
                 .await
-                .map_err(|error| StartError::run(words::of(&error)))?;
+                .map_err(|error| StartError::run(messages::of(&error)))?;
             found = self.inspect(docker, engine_id).await.map_err(StartError::run)?.ok_or_else(vanished)?;
         }
         self.info(docker, &found).await.ok_or_else(vanished)
@@ -368,25 +370,25 @@ impl DockerEngine {
 
     async fn exec(&self, engine_id: &str, command: &[String]) -> Result<(), String> {
         let docker = self.connection.docker().await?;
-        let said = |error: Error| format!("exec probe: {}", words::of(&error));
+        let to_message = |error: Error| format!("exec probe: {}", messages::of(&error));
         let options = CreateExecOptions {
             cmd: Some(command.to_vec()),
             attach_stdout: Some(true),
             attach_stderr: Some(true),
             ..CreateExecOptions::default()
         };
-        let exec = docker.create_exec(engine_id, options).await.map_err(said)?;
+        let exec = docker.create_exec(engine_id, options).await.map_err(to_message)?;
         let mut output = Vec::new();
         if let StartExecResults::Attached { output: mut stream, .. } =
-            docker.start_exec(&exec.id, None::<StartExecOptions>).await.map_err(said)?
+            docker.start_exec(&exec.id, None::<StartExecOptions>).await.map_err(to_message)?
         {
             while let Some(piece) = stream.next().await {
-                let piece = piece.map_err(said)?.into_bytes();
+                let piece = piece.map_err(to_message)?.into_bytes();
                 let room = PROBE_OUTPUT_BYTES.saturating_sub(output.len());
                 output.extend_from_slice(&piece[..piece.len().min(room)]);
             }
         }
-        let ended = docker.inspect_exec(&exec.id).await.map_err(said)?;
+        let ended = docker.inspect_exec(&exec.id).await.map_err(to_message)?;
         probe::exec_result(ended.exit_code, &output)
     }
 
@@ -401,7 +403,7 @@ impl Engine for DockerEngine {
         let docker = self.connection.docker().await?;
         let filters = Some(self.owner.filter(None));
         let options = ListContainersOptions { all: true, filters, ..ListContainersOptions::default() };
-        let listed = docker.list_containers(Some(options)).await.map_err(|error| words::of(&error))?;
+        let listed = docker.list_containers(Some(options)).await.map_err(|error| messages::of(&error))?;
         let docker = &docker;
         let ids = listed.into_iter().filter_map(|summary| summary.id);
         let inspected: Vec<Result<Option<ContainerInfo>, String>> = stream::iter(ids)
@@ -473,7 +475,7 @@ impl Engine for DockerEngine {
         let seconds = i32::try_from(grace.as_millis().div_ceil(1000)).unwrap_or(i32::MAX);
         let options = StopContainerOptions { t: Some(seconds), ..StopContainerOptions::default() };
         match docker.stop_container(found.id.as_deref().unwrap_or_default(), Some(options)).await {
-            Err(error) if !words::is_missing(&error) => return Err(words::of(&error)),
+            Err(error) if !messages::is_missing(&error) => return Err(messages::of(&error)),
             _ => {}
         }
         match self.find(id).await? {
@@ -509,7 +511,7 @@ impl Engine for DockerEngine {
             ProbeAction::HttpGet { host: Some(host), .. } | ProbeAction::TcpSocket { host: Some(host), .. } => {
                 host.clone()
             }
-            _ if self.is_rootless.load(Ordering::Relaxed) => return installed::look_at_port(&found, action),
+            _ if self.is_rootless.load(Ordering::Relaxed) => return installed::probe_socket_table(&found, action),
             _ => self.reachable_at(&found).await?,
         };
         match action {
@@ -546,7 +548,7 @@ impl Engine for DockerEngine {
 async fn remove(docker: &Docker, engine_id: &str) -> Result<(), String> {
     let options = RemoveContainerOptions { force: true, v: true, link: false };
     match docker.remove_container(engine_id, Some(options)).await {
-        Err(error) if !words::is_missing(&error) => Err(words::of(&error)),
+        Err(error) if !messages::is_missing(&error) => Err(messages::of(&error)),
         _ => Ok(()),
     }
 }

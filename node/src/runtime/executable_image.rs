@@ -51,8 +51,8 @@ fn libraries(loader: &Path, exe: &Path) -> io::Result<Vec<PathBuf>> {
     let output = Command::new(loader).arg("--list").arg(exe).output()?;
     let listed = String::from_utf8_lossy(&output.stdout);
     if !output.status.success() || listed.contains("not found") {
-        let words = format!("{} does not find all libraries of {}: {listed}", loader.display(), exe.display());
-        return Err(io::Error::new(io::ErrorKind::NotFound, words));
+        let message = format!("{} does not find all libraries of {}: {listed}", loader.display(), exe.display());
+        return Err(io::Error::new(io::ErrorKind::NotFound, message));
     }
     Ok(listed.lines().filter_map(listed_file).collect())
 }

@@ -94,8 +94,8 @@ pub(super) fn exec_result(code: Option<i64>, output: &[u8]) -> Result<(), String
         code => {
             let shown = String::from_utf8_lossy(&output[..output.len().min(OUTPUT_LIMIT)]).trim().to_owned();
             let code = code.map_or("by a signal".to_owned(), |code| format!("with exit code {code}"));
-            let said = if shown.is_empty() { "without output".to_owned() } else { format!("and said: {shown}") };
-            Err(format!("exec probe: the command ended {code} {said}"))
+            let description = if shown.is_empty() { "without output".to_owned() } else { format!("and said: {shown}") };
+            Err(format!("exec probe: the command ended {code} {description}"))
         }
     }
 }
@@ -127,8 +127,9 @@ async fn exchange(
     place: &ProbeUrl,
     request: Request<Empty<Bytes>>,
 ) -> Result<(u16, Option<String>), String> {
-    let said = |error: hyper::Error| format!("HTTP with {}: {error}", place.authority());
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(said)?;
+    let description = |error: hyper::Error| format!("HTTP with {}: {error}", place.authority());
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(description)?;
     // The connection does the work while the answer is awaited, and may end with it; it goes with this function.
     let answer = sender.send_request(request);
     tokio::pin!(answer);
@@ -137,7 +138,7 @@ async fn exchange(
         answer = &mut answer => answer,
         _ = connection => answer.await,
     };
-    let answer = answer.map_err(said)?;
+    let answer = answer.map_err(description)?;
     let location = answer.headers().get("location").map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     Ok((answer.status().as_u16(), location.filter(|location| !location.is_empty())))
 }

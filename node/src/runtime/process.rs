@@ -7,12 +7,12 @@
 
 pub(super) mod address;
 mod forward;
+pub(super) mod in_memory;
 mod log_reader;
 mod log_writer;
 mod session;
 pub(super) mod shim;
 mod state;
-pub(super) mod whole;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -98,8 +98,8 @@ impl ProcessEngine {
         if let Found::Running(record, _) | Found::Ended(record, ..) = &found
             && !self.is_ours(record)
         {
-            let words = format!("{} belongs to node {}, not to this one", dir.path().display(), record.node);
-            return Err(io::Error::other(words));
+            let error_message = format!("{} belongs to node {}, not to this one", dir.path().display(), record.node);
+            return Err(io::Error::other(error_message));
         }
         Ok(found)
     }
@@ -160,9 +160,9 @@ impl ProcessEngine {
             .map_err(|error| StartError::run(format!("the shim {} cannot be run: {error}", shim.program.display())))?;
         let mut line = String::new();
         if let Some(stdout) = child.stdout.take() {
-            let mut said = BufReader::new(stdout.take(4096));
+            let mut printed = BufReader::new(stdout.take(4096));
             // Silence is judged below, whatever the reason.
-            let _ = timeout(SHIM_LIMIT, said.read_line(&mut line)).await;
+            let _ = timeout(SHIM_LIMIT, printed.read_line(&mut line)).await;
         }
         // Somebody has to collect the shim when it ends before the daemon does.
         tokio::spawn(async move { child.wait().await });

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use skein_core::lease::Fence;
 
 use super::RuntimeConfig;
-use super::process::{SECRET_VARIABLES, whole};
+use super::process::{SECRET_VARIABLES, in_memory};
 
 mod process;
 
@@ -60,12 +60,12 @@ impl Watchdog {
     /// The fences last set, by this daemon or an earlier one.
     pub(super) fn fences(&self) -> Vec<Fence> {
         let is_ours = |orders: &Orders| (&orders.cluster, &orders.node) == (&self.orders.cluster, &self.orders.node);
-        whole::read(&self.lock).filter(is_ours).map(|orders| orders.fences).unwrap_or_default()
+        in_memory::read(&self.lock).filter(is_ours).map(|orders| orders.fences).unwrap_or_default()
     }
 
     /// Tells it all that it must enforce, and starts it if it does not run.
     pub(super) fn enforce(&self, fences: &[Fence]) -> io::Result<()> {
-        whole::write(&self.lock, &Orders { fences: fences.to_vec(), ..self.orders.clone() })?;
+        in_memory::write(&self.lock, &Orders { fences: fences.to_vec(), ..self.orders.clone() })?;
         if fences.is_empty() || try_lock(&self.lock)?.is_none() {
             return Ok(());
         }

@@ -12,7 +12,7 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use skein_node::api::backend::PeerStream;
 use skein_node::api::streams::node_side::SessionSource;
 use skein_node::api::streams::request::{SessionRequest, Wanted};
-use skein_node::runtime::{Attached, Input, Output, SessionError, Wires};
+use skein_node::runtime::{Attached, Input, Output, SessionError, StdStreams};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::process::Command;
 use tokio_util::io::ReaderStream;
@@ -91,7 +91,7 @@ impl SessionSource for Host {
     }
 }
 
-fn run(command: &[String], wires: Wires) -> Result<Attached, SessionError> {
+fn run(command: &[String], wires: StdStreams) -> Result<Attached, SessionError> {
     let wire = |connected: bool| if connected { Stdio::piped() } else { Stdio::null() };
     let mut child = Command::new(&command[0])
         .args(&command[1..])

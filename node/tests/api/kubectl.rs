@@ -21,7 +21,7 @@ struct Kubectl {
     websockets: bool,
 }
 
-struct Said {
+struct KubectlOutput {
     code: i32,
     out: String,
     error: String,
@@ -54,7 +54,7 @@ impl Kubectl {
         command
     }
 
-    async fn run(&self, line: &[&str], input: &str) -> Said {
+    async fn run(&self, line: &[&str], input: &str) -> KubectlOutput {
         let mut child = self.command(line).spawn().unwrap();
         let (mut stdin, input) = (child.stdin.take().unwrap(), input.to_owned());
         // Write concurrently: kubectl may echo input before it has read all of it, or fail without reading.
@@ -63,27 +63,27 @@ impl Kubectl {
         let ended = tokio::time::timeout(limit, child.wait_with_output()).await;
         let ended = ended.unwrap_or_else(|_| panic!("kubectl {line:?} took more than {PATIENCE_S} s")).unwrap();
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        Said { code: ended.status.code().unwrap_or(-1), out: text(ended.stdout), error: text(ended.stderr) }
+        KubectlOutput { code: ended.status.code().unwrap_or(-1), out: text(ended.stdout), error: text(ended.stderr) }
     }
 
     /// Runs a command that must succeed, and returns its output.
-    async fn says(&self, line: &str) -> String {
-        self.says_with(line, "").await
+    async fn output_of(&self, line: &str) -> String {
+        self.output_with(line, "").await
     }
 
-    async fn says_with(&self, line: &str, input: &str) -> String {
+    async fn output_with(&self, line: &str, input: &str) -> String {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let said = self.run(&words, input).await;
-        assert_eq!(said.code, 0, "kubectl {line}\n{}\n{}", said.out, said.error);
-        said.out
+        let output = self.run(&words, input).await;
+        assert_eq!(output.code, 0, "kubectl {line}\n{}\n{}", output.out, output.error);
+        output.out
     }
 
     /// Runs a command that must fail, and returns what it complains about.
     async fn complains(&self, line: &str, input: &str) -> String {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let said = self.run(&words, input).await;
-        assert_eq!(said.code, 1, "kubectl {line}\n{}\n{}", said.out, said.error);
-        said.error
+        let output = self.run(&words, input).await;
+        assert_eq!(output.code, 1, "kubectl {line}\n{}\n{}", output.out, output.error);
+        output.error
     }
 }
 
@@ -105,63 +105,72 @@ fn web(replicas: u32, image: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn kubectl_discovers_what_is_served() {
     let kubectl = Kubectl::new().await;
-    holds(&kubectl.says("version").await, &["Client Version", "Server Version: v1.32"]);
+    holds(&kubectl.output_of("version").await, &["Client Version", "Server Version: v1.32"]);
     let kinds = ["namespaces", "nodes", "pods", "deployments", "replicasets", "configmaps", "events", "services"];
-    holds(&kubectl.says("api-resources").await, &kinds);
-    holds(&kubectl.says("api-versions").await, &["apps/v1", "v1"]);
-    holds(&kubectl.says("auth can-i create pods").await, &["yes"]);
-    holds(&kubectl.says("auth whoami").await, &["admin"]);
-    holds(&kubectl.says("explain deployment.spec.replicas").await, &["integer"]);
-    holds(&kubectl.says("get --raw /healthz").await, &["ok"]);
+    holds(&kubectl.output_of("api-resources").await, &kinds);
+    holds(&kubectl.output_of("api-versions").await, &["apps/v1", "v1"]);
+    holds(&kubectl.output_of("auth can-i create pods").await, &["yes"]);
+    holds(&kubectl.output_of("auth whoami").await, &["admin"]);
+    holds(&kubectl.output_of("explain deployment.spec.replicas").await, &["integer"]);
+    holds(&kubectl.output_of("get --raw /healthz").await, &["ok"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kubectl_creates_reads_changes_and_deletes() {
     let kubectl = Kubectl::new().await;
     // These two come as protobuf.
-    holds(&kubectl.says("create namespace shop").await, &["namespace/shop created"]);
-    kubectl.says("-n shop create configmap settings --from-literal=colour=green").await;
-    assert_eq!(kubectl.says("-n shop get configmap settings -o jsonpath={.data.colour}").await, "green");
-    holds(&kubectl.says("-n shop describe configmap settings").await, &["colour", "green"]);
-    holds(&kubectl.says("-n shop label configmap settings a=b").await, &["labeled"]);
-    holds(&kubectl.says("-n shop get configmaps -l a=b").await, &["NAME", "DATA", "AGE", "settings"]);
-    assert_eq!(kubectl.says("-n shop get configmaps -l a=c").await, "");
-    holds(&kubectl.says("get configmaps -A --field-selector=metadata.name=settings").await, &["NAMESPACE", "shop"]);
-    holds(&kubectl.says("-n shop get configmap settings -o yaml").await, &["kind: ConfigMap", "resourceVersion: \""]);
+    holds(&kubectl.output_of("create namespace shop").await, &["namespace/shop created"]);
+    kubectl.output_of("-n shop create configmap settings --from-literal=colour=green").await;
+    assert_eq!(kubectl.output_of("-n shop get configmap settings -o jsonpath={.data.colour}").await, "green");
+    holds(&kubectl.output_of("-n shop describe configmap settings").await, &["colour", "green"]);
+    holds(&kubectl.output_of("-n shop label configmap settings a=b").await, &["labeled"]);
+    holds(&kubectl.output_of("-n shop get configmaps -l a=b").await, &["NAME", "DATA", "AGE", "settings"]);
+    assert_eq!(kubectl.output_of("-n shop get configmaps -l a=c").await, "");
+    holds(
+        &kubectl.output_of("get configmaps -A --field-selector=metadata.name=settings").await,
+        &["NAMESPACE", "shop"],
+    );
+    holds(
+        &kubectl.output_of("-n shop get configmap settings -o yaml").await,
+        &["kind: ConfigMap", "resourceVersion: \""],
+    );
     let patch = r#"{"data":{"colour":"red"}}"#;
-    let said = kubectl.run(&["-n", "shop", "patch", "configmap", "settings", "-p", patch], "").await;
-    assert_eq!(said.code, 0, "{}", said.error);
+    let output = kubectl.run(&["-n", "shop", "patch", "configmap", "settings", "-p", patch], "").await;
+    assert_eq!(output.code, 0, "{}", output.error);
     let json_patch = r#"[{"op":"test","path":"/data/colour","value":"red"},{"op":"remove","path":"/data/colour"}]"#;
-    let said =
+    let output =
         kubectl.run(&["-n", "shop", "patch", "configmap", "settings", "--type=json", "-p", json_patch], "").await;
-    assert_eq!(said.code, 0, "{}", said.error);
-    holds(&kubectl.says("-n shop delete configmap settings --timeout=20s").await, &["deleted"]);
-    kubectl.says("delete namespace shop --timeout=20s").await;
+    assert_eq!(output.code, 0, "{}", output.error);
+    holds(&kubectl.output_of("-n shop delete configmap settings --timeout=20s").await, &["deleted"]);
+    kubectl.output_of("delete namespace shop --timeout=20s").await;
     holds(&kubectl.complains("get namespace shop", "").await, &["NotFound", "namespaces \"shop\" not found"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kubectl_applies_scales_and_waits_for_a_deployment() {
     let kubectl = Kubectl::new().await;
-    holds(&kubectl.says_with("apply -f -", &web(2, "web:1")).await, &["deployment.apps/web created"]);
-    holds(&kubectl.says_with("apply -f - --dry-run=server", &web(4, "web:3")).await, &["configured (server dry run)"]);
-    holds(&kubectl.says_with("apply -f -", &web(3, "web:2")).await, &["deployment.apps/web configured"]);
-    holds(&kubectl.says_with("apply -f -", &web(3, "web:2")).await, &["deployment.apps/web unchanged"]);
-    holds(&kubectl.says("get deployments").await, &["web", "3/3"]);
-    holds(&kubectl.says("get deployments -o wide").await, &["web:2", "app=web"]);
-    holds(&kubectl.says("get all").await, &["deployment.apps/web"]);
-    holds(&kubectl.says("scale deployment/web --replicas=5").await, &["scaled"]);
-    holds(&kubectl.says("scale deployment/web --current-replicas=5 --replicas=4").await, &["scaled"]);
-    holds(&kubectl.says("rollout status deployment/web --timeout=20s").await, &["successfully rolled out"]);
-    kubectl.says("wait deployment/web --for=condition=Available --timeout=20s").await;
-    kubectl.says("wait deployment/web --for=jsonpath={.status.readyReplicas}=4 --timeout=20s").await;
-    holds(&kubectl.says("describe deployment web").await, &["RollingUpdate", "4 desired"]);
-    kubectl.says("set image deployment/web web=web:9").await;
-    kubectl.says("rollout restart deployment/web").await;
-    let image = kubectl.says("get deployment web -o jsonpath={.spec.template.spec.containers[0].image}").await;
+    holds(&kubectl.output_with("apply -f -", &web(2, "web:1")).await, &["deployment.apps/web created"]);
+    holds(
+        &kubectl.output_with("apply -f - --dry-run=server", &web(4, "web:3")).await,
+        &["configured (server dry run)"],
+    );
+    holds(&kubectl.output_with("apply -f -", &web(3, "web:2")).await, &["deployment.apps/web configured"]);
+    holds(&kubectl.output_with("apply -f -", &web(3, "web:2")).await, &["deployment.apps/web unchanged"]);
+    holds(&kubectl.output_of("get deployments").await, &["web", "3/3"]);
+    holds(&kubectl.output_of("get deployments -o wide").await, &["web:2", "app=web"]);
+    holds(&kubectl.output_of("get all").await, &["deployment.apps/web"]);
+    holds(&kubectl.output_of("scale deployment/web --replicas=5").await, &["scaled"]);
+    holds(&kubectl.output_of("scale deployment/web --current-replicas=5 --replicas=4").await, &["scaled"]);
+    holds(&kubectl.output_of("rollout status deployment/web --timeout=20s").await, &["successfully rolled out"]);
+    kubectl.output_of("wait deployment/web --for=condition=Available --timeout=20s").await;
+    kubectl.output_of("wait deployment/web --for=jsonpath={.status.readyReplicas}=4 --timeout=20s").await;
+    holds(&kubectl.output_of("describe deployment web").await, &["RollingUpdate", "4 desired"]);
+    kubectl.output_of("set image deployment/web web=web:9").await;
+    kubectl.output_of("rollout restart deployment/web").await;
+    let image = kubectl.output_of("get deployment web -o jsonpath={.spec.template.spec.containers[0].image}").await;
     assert_eq!(image, "web:9");
-    holds(&kubectl.says("delete deployment web --timeout=20s").await, &["deleted"]);
-    kubectl.says("wait deployment/web --for=delete --timeout=20s").await;
+    holds(&kubectl.output_of("delete deployment web --timeout=20s").await, &["deleted"]);
+    kubectl.output_of("wait deployment/web --for=delete --timeout=20s").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,16 +180,16 @@ async fn kubectl_reads_logs_nodes_and_events() {
         let spec = json!({"spec": {"nodeName": node, "containers": [{"name": "web", "image": "web:1"}]}});
         kubectl.world.fake.put("Pod", "default", name, &spec);
     }
-    holds(&kubectl.says("get pods").await, &["here", "1/1", "Running"]);
-    holds(&kubectl.says("get pods -o wide").await, &["NODE", "gander"]);
-    assert_eq!(kubectl.says("logs here").await, "one\ntwo\nthree\n");
-    assert_eq!(kubectl.says("logs there --tail=1").await, "three\n");
-    holds(&kubectl.says("get pods --field-selector=spec.nodeName!=goose -o name").await, &["pod/there"]);
-    holds(&kubectl.says("get nodes").await, &["goose", "Ready"]);
-    holds(&kubectl.says("describe pod here").await, &["web:1", "goose"]);
-    holds(&kubectl.says("describe node goose").await, &["goose"]);
-    kubectl.says("events").await;
-    kubectl.says("get events").await;
+    holds(&kubectl.output_of("get pods").await, &["here", "1/1", "Running"]);
+    holds(&kubectl.output_of("get pods -o wide").await, &["NODE", "gander"]);
+    assert_eq!(kubectl.output_of("logs here").await, "one\ntwo\nthree\n");
+    assert_eq!(kubectl.output_of("logs there --tail=1").await, "three\n");
+    holds(&kubectl.output_of("get pods --field-selector=spec.nodeName!=goose -o name").await, &["pod/there"]);
+    holds(&kubectl.output_of("get nodes").await, &["goose", "Ready"]);
+    holds(&kubectl.output_of("describe pod here").await, &["web:1", "goose"]);
+    holds(&kubectl.output_of("describe node goose").await, &["goose"]);
+    kubectl.output_of("events").await;
+    kubectl.output_of("get events").await;
     let mut follow = kubectl.command(&["logs", "-f", "there"]).spawn().unwrap();
     assert_eq!(until(&mut follow, "three").await, "three");
 }
@@ -203,19 +212,19 @@ async fn connects_with_pods(kubectl: &Kubectl) {
         "there",
         &json!({"spec": {"nodeName": "gander", "containers": containers}}),
     );
-    let said = kubectl.run(&["exec", "there", "--", "sh", "-c", "echo out; echo bad >&2; exit 3"], "").await;
-    assert_eq!((said.code, said.out.as_str()), (3, "out\n"), "{}", said.error);
-    holds(&said.error, &["bad"]);
+    let output = kubectl.run(&["exec", "there", "--", "sh", "-c", "echo out; echo bad >&2; exit 3"], "").await;
+    assert_eq!((output.code, output.out.as_str()), (3, "out\n"), "{}", output.error);
+    holds(&output.error, &["bad"]);
     let long = "0123456789abcde\n".repeat(1 << 16);
-    let said = kubectl.run(&["exec", "-i", "there", "--", "cat"], &long).await;
-    assert!(said.code == 0 && said.out == long, "{} of {} bytes: {}", said.out.len(), long.len(), said.error);
-    let said = kubectl.run(&["attach", "-i", "there"], "hello\n").await;
-    assert_eq!((said.code, said.out.as_str()), (0, "hello\n"), "{}", said.error);
+    let output = kubectl.run(&["exec", "-i", "there", "--", "cat"], &long).await;
+    assert!(output.code == 0 && output.out == long, "{} of {} bytes: {}", output.out.len(), long.len(), output.error);
+    let output = kubectl.run(&["attach", "-i", "there"], "hello\n").await;
+    assert_eq!((output.code, output.out.as_str()), (0, "hello\n"), "{}", output.error);
 
     let [file, copy, back] = ["file", "copy", "back"].map(|name| kubectl.home.path().join(name).display().to_string());
     std::fs::write(&file, &long).unwrap();
-    kubectl.says(&format!("cp {file} there:{copy}")).await;
-    kubectl.says(&format!("cp there:{copy} {back}")).await;
+    kubectl.output_of(&format!("cp {file} there:{copy}")).await;
+    kubectl.output_of(&format!("cp there:{copy} {back}")).await;
     assert!(std::fs::read_to_string(&back).unwrap() == long, "another file came back");
 
     let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -239,10 +248,10 @@ async fn connects_with_pods(kubectl: &Kubectl) {
 async fn kubectl_watches() {
     let kubectl = Kubectl::new().await;
     let map = |name: &str| format!("create configmap {name} --from-literal=a=b");
-    kubectl.says(&map("before")).await;
+    kubectl.output_of(&map("before")).await;
     let mut watch = kubectl.command(&["get", "configmaps", "-w"]).spawn().unwrap();
     until(&mut watch, "before").await;
-    kubectl.says(&map("after")).await;
+    kubectl.output_of(&map("after")).await;
     until_more(&mut watch, "after").await;
 }
 
@@ -257,8 +266,8 @@ async fn kubectl_applies_what_it_generates_from_files() {
                       configMapGenerator:\n- name: icon\n  files: [icon.bin]\n\
                       generatorOptions:\n  disableNameSuffixHash: true\n";
     std::fs::write(kubectl.home.path().join("kustomization.yaml"), generators).unwrap();
-    let said = kubectl.says(&format!("apply -k {}", kubectl.home.path().display())).await;
-    holds(&said, &["secret/door created", "configmap/icon created"]);
+    let output = kubectl.output_of(&format!("apply -k {}", kubectl.home.path().display())).await;
+    holds(&output, &["secret/door created", "configmap/icon created"]);
     let held = |kind: &str, name: &str| kubectl.world.fake.value(&reference(kind, "default", name)).unwrap();
     let secret = held("Secret", "door")["data"]["door.pem"].as_str().unwrap().to_owned();
     assert_eq!(BASE64.decode(secret).unwrap(), text.as_bytes());
@@ -273,9 +282,9 @@ async fn kubectl_applies_another_strategy_and_another_source_of_a_volume() {
     let file = |strategy: &str, source: &str| {
         web(2, "web:1").replace("  replicas: 2\n", &format!("  replicas: 2\n{strategy}")) + &volume(source)
     };
-    kubectl.says_with("apply -f -", &file("", "emptyDir: {}")).await;
+    kubectl.output_with("apply -f -", &file("", "emptyDir: {}")).await;
     let next = file("  strategy: {type: Recreate}\n", "configMap: {name: settings}");
-    holds(&kubectl.says_with("apply -f -", &next).await, &["deployment.apps/web configured"]);
+    holds(&kubectl.output_with("apply -f -", &next).await, &["deployment.apps/web configured"]);
     let spec = kubectl.world.fake.value(&reference("Deployment.apps", "default", "web")).unwrap()["spec"].clone();
     assert_eq!(spec["strategy"], json!({"type": "Recreate"}));
     let volumes = &spec["template"]["spec"]["volumes"];
@@ -332,19 +341,19 @@ async fn server_side_apply_owns_conflicts_and_takes_over() {
         .to_string()
     };
     let apply = "apply --server-side -f -";
-    holds(&kubectl.says_with(apply, &web("web:1", 2)).await, &["deployment.apps/web serverside-applied"]);
-    holds(&kubectl.says("scale deployment/web --replicas=4").await, &["scaled"]);
+    holds(&kubectl.output_with(apply, &web("web:1", 2)).await, &["deployment.apps/web serverside-applied"]);
+    holds(&kubectl.output_of("scale deployment/web --replicas=4").await, &["scaled"]);
     let refused = kubectl.complains(apply, &web("web:1", 2)).await;
     holds(&refused, &["Apply failed with 1 conflict", "using apps/v1: .spec.replicas", "--force-conflicts"]);
     holds(
-        &kubectl.says_with("apply --server-side --force-conflicts -f -", &web("web:1", 2)).await,
+        &kubectl.output_with("apply --server-side --force-conflicts -f -", &web("web:1", 2)).await,
         &["serverside-applied"],
     );
-    let raw = kubectl.says("get --raw /apis/apps/v1/namespaces/default/deployments/web").await;
+    let raw = kubectl.output_of("get --raw /apis/apps/v1/namespaces/default/deployments/web").await;
     holds(&raw, &["managedFields", "f:replicas", r#""operation":"Apply""#]);
     // What it applied itself before, at the client, it takes over.
-    holds(&kubectl.says("delete deployment web").await, &["deleted"]);
-    holds(&kubectl.says_with("apply -f -", &web("web:1", 2)).await, &["created"]);
-    holds(&kubectl.says_with(apply, &web("web:2", 3)).await, &["serverside-applied"]);
-    holds(&kubectl.says("get deployment web -o jsonpath={.spec.replicas}").await, &["3"]);
+    holds(&kubectl.output_of("delete deployment web").await, &["deleted"]);
+    holds(&kubectl.output_with("apply -f -", &web("web:1", 2)).await, &["created"]);
+    holds(&kubectl.output_with(apply, &web("web:2", 3)).await, &["serverside-applied"]);
+    holds(&kubectl.output_of("get deployment web -o jsonpath={.spec.replicas}").await, &["3"]);
 }

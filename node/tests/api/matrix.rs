@@ -118,8 +118,8 @@ async fn what_reviews_say_is_what_requests_are_answered() {
                 "verb": verb, "group": group, "resource": resource, "subresource": subresource,
                 "namespace": namespace, "name": name,
             });
-            let said = review("selfsubjectaccessreviews", json!({"resourceAttributes": attributes})).await;
-            let said = said["allowed"].as_bool().unwrap();
+            let response = review("selfsubjectaccessreviews", json!({"resourceAttributes": attributes})).await;
+            let response = response["allowed"].as_bool().unwrap();
             // A namespace that is asked about in none gives the rules of the cluster alone.
             let within = if namespace.is_empty() { "no-such" } else { namespace };
             let rules = review("selfsubjectrulesreviews", json!({"namespace": within})).await;
@@ -132,9 +132,9 @@ async fn what_reviews_say_is_what_requests_are_answered() {
                 _ => request,
             };
             let code = request.open().await.status().as_u16();
-            assert_eq!(said, listed, "{user} {verb} {}", one.path());
-            assert_eq!(said, code != 403, "{user} {} {}: {code}", one.method, one.path());
-            allowed_count += usize::from(said);
+            assert_eq!(response, listed, "{user} {verb} {}", one.path());
+            assert_eq!(response, code != 403, "{user} {} {}: {code}", one.method, one.path());
+            allowed_count += usize::from(response);
         }
         counts.push(allowed_count);
     }

@@ -45,8 +45,11 @@ async fn a_pod_keeps_the_labels_by_which_its_workload_selects_it() {
         let status = got.json();
         assert_eq!((got.status.as_u16(), &status["reason"]), (422, &json!("Invalid")), "{status}");
         assert_eq!(status["details"]["causes"][0]["field"], "metadata.labels");
-        let said = status["message"].as_str().unwrap();
-        assert!(said.contains("replicaset \"web\" selects this pod") && said.contains("kubectl debug"), "{said}");
+        let message = status["message"].as_str().unwrap();
+        assert!(
+            message.contains("replicaset \"web\" selects this pod") && message.contains("kubectl debug"),
+            "{message}"
+        );
     }
     assert_eq!(world.fake.writes().len(), 0);
     let got = label(json!({"tier": "b", "seen": "yes"})).send().await;

@@ -360,13 +360,13 @@ impl Spdy {
 
 /// What came on each stream of the two connections below until both were over.
 async fn hear_connections(spdy: &mut Spdy, mut more: impl AsyncFnMut() -> Vec<u8>) -> Vec<Vec<u8>> {
-    let (mut said, mut ends) = (vec![Vec::new(); 8], 0);
+    let (mut output, mut ends) = (vec![Vec::new(); 8], 0);
     while ends < 4 {
         spdy.parser.push(&more().await);
         while let Some(frame) = spdy.parser.frame().unwrap() {
             match frame {
                 Frame::Data { stream, bytes, fin } => {
-                    said[stream as usize].extend_from_slice(&bytes);
+                    output[stream as usize].extend_from_slice(&bytes);
                     ends += usize::from(fin);
                 }
                 Frame::Reply { .. } => {}
@@ -374,12 +374,15 @@ async fn hear_connections(spdy: &mut Spdy, mut more: impl AsyncFnMut() -> Vec<u8
             }
         }
     }
-    said
+    output
 }
 
-fn assert_forwarded(said: &[Vec<u8>], nobody: u16) {
-    assert_eq!((said[1].as_slice(), said[3].as_slice(), said[7].as_slice()), (&b""[..], &b"question"[..], &b""[..]));
-    let why = String::from_utf8(said[5].clone()).unwrap();
+fn assert_forwarded(output: &[Vec<u8>], nobody: u16) {
+    assert_eq!(
+        (output[1].as_slice(), output[3].as_slice(), output[7].as_slice()),
+        (&b""[..], &b"question"[..], &b""[..])
+    );
+    let why = String::from_utf8(output[5].clone()).unwrap();
     assert!(why.contains(&format!("error forwarding port {nobody} to pod there")), "{why}");
 }
 
@@ -394,8 +397,8 @@ async fn ports_are_forwarded_by_spdy_in_a_websocket_however_its_messages_cut_it(
     for piece in bytes.chunks(3) {
         socket.send(Message::Binary(Bytes::copy_from_slice(piece))).await.unwrap();
     }
-    let said = hear_connections(&mut spdy, async || next(&mut socket).await.into_data().to_vec()).await;
-    assert_forwarded(&said, nobody);
+    let output = hear_connections(&mut spdy, async || next(&mut socket).await.into_data().to_vec()).await;
+    assert_forwarded(&output, nobody);
 }
 
 /// Goes over to SPDY as old clients do.
@@ -437,8 +440,8 @@ async fn ports_are_forwarded_by_plain_spdy() {
     let mut bytes = spdy.connection(1, port, b"question");
     bytes.extend(spdy.connection(5, nobody, b"hello"));
     stream.write_all(&bytes).await.unwrap();
-    let said = hear_connections(&mut spdy, async || read_some(&mut stream).await).await;
-    assert_forwarded(&said, nobody);
+    let output = hear_connections(&mut spdy, async || read_some(&mut stream).await).await;
+    assert_forwarded(&output, nobody);
 }
 
 #[tokio::test]
@@ -455,18 +458,18 @@ async fn a_command_runs_over_plain_spdy_once_its_streams_are_open() {
     }
     let bytes = [spdy.data(3, b"hello", false), spdy.data(3, b"", true)].concat();
     stream.write_all(&bytes).await.unwrap();
-    let (mut said, mut ends) = (vec![Vec::new(); 8], 0);
+    let (mut output, mut ends) = (vec![Vec::new(); 8], 0);
     while ends < 3 {
         spdy.parser.push(&read_some(&mut stream).await);
         while let Some(frame) = spdy.parser.frame().unwrap() {
             if let Frame::Data { stream, bytes, fin } = frame {
-                said[stream as usize].extend_from_slice(&bytes);
+                output[stream as usize].extend_from_slice(&bytes);
                 ends += usize::from(fin);
             }
         }
     }
-    assert_eq!((said[5].as_slice(), said[7].as_slice()), (&b"hello"[..], &b"bad\n"[..]));
-    let status: Value = serde_json::from_slice(&said[1]).unwrap();
+    assert_eq!((output[5].as_slice(), output[7].as_slice()), (&b"hello"[..], &b"bad\n"[..]));
+    let status: Value = serde_json::from_slice(&output[1]).unwrap();
     assert_eq!(status["details"]["causes"][0]["message"], "3");
 }
 

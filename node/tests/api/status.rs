@@ -25,8 +25,8 @@ async fn a_balancer_says_where_a_service_is_and_changes_nothing_else_of_it() {
     let mut seen = world.request("GET", &service).send().await.json();
     (seen["status"], seen["spec"]["ports"][0]["port"]) = (at("10.0.0.1"), json!(81));
     seen["metadata"]["labels"] = json!({"a": "b"});
-    let said = world.request("PUT", &status).json(&seen).send().await;
-    assert_eq!((said.status.as_u16(), &said.json()["status"]), (200, &at("10.0.0.1")), "{}", said.text);
+    let response = world.request("PUT", &status).json(&seen).send().await;
+    assert_eq!((response.status.as_u16(), &response.json()["status"]), (200, &at("10.0.0.1")), "{}", response.text);
     let now = world.request("GET", &service).send().await.json();
     assert_eq!((&now["status"], &now["spec"]["ports"][0]["port"]), (&at("10.0.0.1"), &json!(80)));
     assert!(now["metadata"].get("labels").is_none());
@@ -49,8 +49,8 @@ async fn a_status_is_patched_in_every_form_and_tried_out() {
         ("json-patch+json", "", replace("10.0.0.3"), "10.0.0.3"),
         ("apply-patch+yaml", "?fieldManager=m", json!({"status": at("10.0.0.4")}), "10.0.0.4"),
     ] {
-        let said = world.request("PATCH", &format!("{status}{query}")).patch(form, &patch).send().await;
-        assert_eq!((said.status.as_u16(), &said.json()["status"]), (200, &at(ip)), "{form}: {}", said.text);
+        let response = world.request("PATCH", &format!("{status}{query}")).patch(form, &patch).send().await;
+        assert_eq!((response.status.as_u16(), &response.json()["status"]), (200, &at(ip)), "{form}: {}", response.text);
     }
     let tried = world.request("PATCH", &format!("{status}?dryRun=All")).patch("json-patch+json", &replace("x"));
     assert_eq!(tried.send().await.json()["status"], at("x"));
@@ -62,9 +62,14 @@ async fn what_skein_itself_says_of_an_object_stays_and_the_client_is_told() {
     let world = World::new().await;
     world.fake.put("Deployment.apps", "default", "web", &json!({"spec": {"replicas": 2}}));
     let (path, status) = ("/apis/apps/v1/namespaces/default/deployments/web", json!({"status": {"readyReplicas": 9}}));
-    let said = world.request("PATCH", &format!("{path}/status")).patch("merge-patch+json", &status).send().await;
-    assert_eq!((said.status.as_u16(), &said.json()["status"]["readyReplicas"]), (200, &json!(2)), "{}", said.text);
-    let warning = said.headers["warning"].to_str().unwrap();
+    let response = world.request("PATCH", &format!("{path}/status")).patch("merge-patch+json", &status).send().await;
+    assert_eq!(
+        (response.status.as_u16(), &response.json()["status"]["readyReplicas"]),
+        (200, &json!(2)),
+        "{}",
+        response.text
+    );
+    let warning = response.headers["warning"].to_str().unwrap();
     assert!(warning.contains("skein itself says how a Deployment is"), "{warning}");
     assert!(world.fake.writes().is_empty());
 }
@@ -77,7 +82,7 @@ async fn of_a_pod_the_conditions_of_its_readiness_gates_are_written() {
     for (kind, query, writes) in [("other", "", 0), ("a", "?dryRun=All", 0), ("a", "", 1)] {
         let path = format!("/api/v1/namespaces/default/pods/web/status{query}");
         let status = json!({"status": {"conditions": [{"type": kind, "status": "True"}]}});
-        let said = world.request("PATCH", &path).patch("strategic-merge-patch+json", &status).send().await;
-        assert_eq!((said.status.as_u16(), world.fake.writes().len()), (200, writes), "{}", said.text);
+        let response = world.request("PATCH", &path).patch("strategic-merge-patch+json", &status).send().await;
+        assert_eq!((response.status.as_u16(), world.fake.writes().len()), (200, writes), "{}", response.text);
     }
 }

@@ -49,7 +49,7 @@ async fn world() -> World {
     world
 }
 
-async fn says(world: &World, to: &str, words: &str) {
+async fn expect_output(world: &World, to: &str, words: &str) {
     let path = format!("/skein/v1/why?object=web&to={to}");
     let answer = world.request("GET", &path).send().await;
     let lines = answer.json()["lines"].as_array().cloned().unwrap_or_default();
@@ -76,7 +76,7 @@ async fn a_way_ends_where_it_is_said_to_end() {
         ("old", "old has an address of its container engine alone (172.17.0.2)"),
         ("far", "n3, on which far runs, has no pod network: there is no program nft"),
     ] {
-        says(&world, to, words).await;
+        expect_output(&world, to, words).await;
     }
     for (query, words) in
         [("object=nobody&to=db", "there is no pod \\\"nobody\\\""), ("object=web&to=db:x", "is no port")]
@@ -91,9 +91,13 @@ async fn policies_and_tunnels_that_are_in_the_way_are_named() {
     let world = world().await;
     let spec = json!({"podSelector": {"matchLabels": {"app": "db"}}, "policyTypes": ["Ingress"]});
     world.fake.put("NetworkPolicy.networking.k8s.io", "default", "deny", &json!({ "spec": spec }));
-    says(&world, "db", "NetworkPolicy deny does not let web in to TCP port 5432 of db-0").await;
-    says(&world, "pod/db-0", "does not let web in to every port of db-0; for one of them: skein why web db-0:PORT")
-        .await;
+    expect_output(&world, "db", "NetworkPolicy deny does not let web in to TCP port 5432 of db-0").await;
+    expect_output(
+        &world,
+        "pod/db-0",
+        "does not let web in to every port of db-0; for one of them: skein why web db-0:PORT",
+    )
+    .await;
     node(
         &world,
         "n4",
@@ -101,5 +105,5 @@ async fn policies_and_tunnels_that_are_in_the_way_are_named() {
         "UDP 7311 from n4 to n5 seems blocked; UDP 7311 from n4 to n1 seems blocked",
     );
     pod(&world, "there", "there", "n4", "10.160.4.2", true);
-    says(&world, "there", "UDP 7311 from n4 to n1 seems blocked").await;
+    expect_output(&world, "there", "UDP 7311 from n4 to n1 seems blocked").await;
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skein_core::runtime::network::{Dns, HOLDER, PodNetwork};
 use skein_core::runtime::{ContainerInfo, ContainerRef, ContainerSpec, ProbeAction, RuntimeAction, RuntimeEvent};
-use skein_node::runtime::{DockerClient, LinkRequest, LogOptions, RuntimeConfig, RuntimeHandle, Wires};
+use skein_node::runtime::{DockerClient, LinkRequest, LogOptions, RuntimeConfig, RuntimeHandle, StdStreams};
 use tokio::sync::mpsc;
 
 use super::dockerd::Dockerd;
@@ -73,9 +73,9 @@ async fn hold(runtime: &mut Runtime, address: &str) -> ContainerInfo {
     }
 }
 
-async fn says(runtime: &Runtime, of: &ContainerRef, line: &str) -> String {
+async fn output_of(runtime: &Runtime, of: &ContainerRef, line: &str) -> String {
     let command = ["sh", "-c", line].map(str::to_owned).to_vec();
-    let wires = Wires { stdin: false, stdout: true, stderr: true, tty: false };
+    let wires = StdStreams { stdin: false, stdout: true, stderr: true, tty: false };
     hear(runtime.handle.exec(of, command, wires).await.unwrap()).await.0
 }
 
@@ -98,9 +98,9 @@ async fn the_containers_of_a_pod_share_a_network_and_memory_that_outlive_them() 
                 head -n 9 /etc/hosts /etc/resolv.conf; exec sleep 600";
     runtime.run(ContainerSpec { id: beside.clone(), network_of: Some(holder()), ..script(UID, line) }).await;
     let memory = "busybox readlink /proc/self/ns/ipc";
-    let shared = says(&runtime, &id(UID), memory).await;
+    let shared = output_of(&runtime, &id(UID), memory).await;
     assert!(shared.starts_with("ipc:"), "{shared}");
-    assert_eq!(says(&runtime, &beside, memory).await, shared);
+    assert_eq!(output_of(&runtime, &beside, memory).await, shared);
 
     // The first one ends and starts again; the other one does not notice.
     runtime.handle.act(RuntimeAction::Stop { id: id(UID), grace: Duration::ZERO });
@@ -109,22 +109,22 @@ async fn the_containers_of_a_pod_share_a_network_and_memory_that_outlive_them() 
     assert_eq!(runtime.run(ContainerSpec { id: again.clone(), ..web }).await.ip.as_deref(), Some(ADDRESSES[0]));
     let tcp = || ProbeAction::TcpSocket { host: None, port: 8080 };
     let words = ["found\nme\n", "10.160.7.2\tme\n", "nameserver 169.254.1.1\n", "search shop.svc\n"];
-    let mut said = String::new();
+    let mut text = String::new();
     for _ in 0..100 {
-        said = read(&runtime, &beside, LogOptions::default()).await;
-        if runtime.probe(&again, tcp(), 1000).await.is_ok() && words.iter().all(|word| said.contains(word)) {
+        text = read(&runtime, &beside, LogOptions::default()).await;
+        if runtime.probe(&again, tcp(), 1000).await.is_ok() && words.iter().all(|word| text.contains(word)) {
             break;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     for word in words {
-        assert!(said.contains(word), "{word} not in {said}");
+        assert!(text.contains(word), "{word} not in {text}");
     }
 
     // The node has another subnet: the pod has another address, and nothing starts again.
     assert_eq!(hold(&mut runtime, ADDRESSES[1]).await.ip.as_deref(), Some(ADDRESSES[1]));
     assert_eq!(runtime.probe(&again, tcp(), 5000).await, Ok(()));
-    assert!(says(&runtime, &beside, "head /etc/hosts").await.contains("10.160.9.2\tme\n"));
+    assert!(output_of(&runtime, &beside, "head /etc/hosts").await.contains("10.160.9.2\tme\n"));
     let listed = runtime.list().await;
     let running: Vec<_> = listed.iter().filter(|info| info.ip.is_some()).map(|info| (&info.id, &info.ip)).collect();
     let address = Some(ADDRESSES[1].to_owned());

@@ -130,7 +130,7 @@ impl Drop for Dockerd {
 
 fn run(program: &str, args: &[&str]) -> String {
     let output = Command::new(program).args(args).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{program} {}: {said}", args.join(" "));
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{program} {}: {text}", args.join(" "));
     String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
 }

@@ -130,8 +130,8 @@ impl Cluster {
         self.input(0, Input::Admit(id, request));
         // A peer that has no link yet cannot say that it has the admission.
         self.pass(1_000);
-        let key = |said: &Envelope| ("members".to_owned(), said.digest().to_vec());
-        std::mem::take(&mut self.told).iter().map(|said| (key(said), said.encode())).collect()
+        let key = |message: &Envelope| ("members".to_owned(), message.digest().to_vec());
+        std::mem::take(&mut self.told).iter().map(|message| (key(message), message.encode())).collect()
     }
 
     fn write(&mut self, number: usize, op: WriteOp) {

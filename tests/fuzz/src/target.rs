@@ -27,7 +27,7 @@ pub trait Target {
 pub fn all() -> Vec<Box<dyn Target>> {
     vec![
         Box::new(words::Frames::new()),
-        Box::new(words::Words::new()),
+        Box::new(words::SignedMessages::new()),
         Box::new(words::Questions::new()),
         Box::new(words::Chunks::new()),
         Box::new(words::Reports::new()),
@@ -39,7 +39,7 @@ pub fn all() -> Vec<Box<dyn Target>> {
         Box::new(texts::Urls),
         Box::new(texts::Tokens),
         Box::new(texts::Codes),
-        Box::new(joining::Door::new()),
+        Box::new(joining::Inviter::new()),
         Box::new(streams::Spdy),
         Box::new(streams::Sessions),
     ]

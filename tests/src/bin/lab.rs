@@ -125,9 +125,9 @@ enum WayName {
 
 fn main() -> ExitCode {
     match run(Args::parse()) {
-        Ok(said) => {
+        Ok(output) => {
             // Nobody reads it any more, and all is done.
-            let _ = std::io::stdout().write_all(said.as_bytes());
+            let _ = std::io::stdout().write_all(output.as_bytes());
             ExitCode::SUCCESS
         }
         Err(failure) => {
@@ -178,8 +178,8 @@ fn run(args: Args) -> Outcome<String> {
     }
 }
 
-fn line(said: Outcome<String>) -> Outcome<String> {
-    Ok(said? + "\n")
+fn line(output: Outcome<String>) -> Outcome<String> {
+    Ok(output? + "\n")
 }
 
 fn nothing(done: Outcome<()>) -> Outcome<String> {

@@ -136,10 +136,10 @@ impl History {
                 offences.push(format!("h{peer} was not read in the end"));
             }
         }
-        Verdict { promise: "the history is whole", looked_at: self.in_words(), offences }
+        Verdict { promise: "the history is whole", looked_at: self.describe(), offences }
     }
 
-    fn in_words(&self) -> String {
+    fn describe(&self) -> String {
         let mut answers: BTreeMap<String, usize> = BTreeMap::new();
         for op in &self.ops {
             *answers.entry(format!("{:?}", op.answer).to_lowercase()).or_default() += 1;

@@ -184,7 +184,7 @@ impl Op {
     }
 
     /// The operation in a line, for messages.
-    pub fn in_words(&self) -> String {
+    pub fn describe(&self) -> String {
         let fields: Vec<String> = self.fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let ask = format!("{:?} {}", self.ask, self.object).to_lowercase();
         let detail = if self.detail.is_empty() { String::new() } else { format!(": {}", self.detail) };

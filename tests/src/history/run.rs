@@ -109,7 +109,7 @@ fn break_and_heal(faults: &[Planned], begun: u64, record: &Record, cluster: &mut
         match turn.step {
             Step::Begins => {
                 started[turn.fault] = record.now();
-                say(&format!("   {:6.1} s  {}", seconds(record), planned.in_words()));
+                say(&format!("   {:6.1} s  {}", seconds(record), planned.describe()));
                 make_broken(planned, cluster)?;
                 continue;
             }
@@ -119,9 +119,9 @@ fn break_and_heal(faults: &[Planned], begun: u64, record: &Record, cluster: &mut
             }
             Step::Ends => mend(planned, cluster)?,
         }
-        say(&format!("   {:6.1} s  over: {}", seconds(record), planned.in_words()));
+        say(&format!("   {:6.1} s  over: {}", seconds(record), planned.describe()));
         record.add(Line::Fault(Fault {
-            what: planned.in_words(),
+            what: planned.describe(),
             hosts: planned.hosts.clone(),
             down: planned.is_down(),
             lost: planned.kind == Kind::Lost,
@@ -147,7 +147,7 @@ fn turns(faults: &[Planned]) -> Vec<Turn> {
 
 fn make_broken(planned: &Planned, cluster: &mut Cluster) -> Outcome<()> {
     let others: Vec<usize> = cluster.members().into_iter().filter(|host| !planned.hosts.contains(host)).collect();
-    if planned.kind == Kind::Apart {
+    if planned.kind == Kind::Partitioned {
         return cluster.lab().partition(&planned.hosts, &others);
     }
     for host in planned.hosts.iter().copied() {
@@ -162,7 +162,7 @@ fn make_broken(planned: &Planned, cluster: &mut Cluster) -> Outcome<()> {
             }
             Kind::Killed => cluster.daemon(host).kill9(),
             Kind::Off | Kind::Lost => cluster.power_off(host)?,
-            Kind::Apart => {}
+            Kind::Partitioned => {}
         }
     }
     Ok(())

@@ -27,7 +27,7 @@ pub enum Kind {
     /// This share of the packets is lost, in percent.
     Lossy(u8),
     /// The hosts hear each other, and none of the others.
-    Apart,
+    Partitioned,
     /// The daemon is killed, and started again.
     Killed,
     /// The host is switched off, and on again.
@@ -53,7 +53,7 @@ pub struct Planned {
 
 impl Planned {
     /// A description of the fault.
-    pub fn in_words(&self) -> String {
+    pub fn describe(&self) -> String {
         let hosts: Vec<String> = self.hosts.iter().map(|host| format!("h{host}")).collect();
         let hosts = hosts.join(", ");
         match self.kind {
@@ -61,7 +61,7 @@ impl Planned {
             Kind::Deaf => format!("nothing arrives at {hosts}"),
             Kind::Mute => format!("nothing from {hosts} arrives"),
             Kind::Lossy(percent) => format!("{percent} % of all packets to and from {hosts} lost"),
-            Kind::Apart => format!("{hosts} cut from the others"),
+            Kind::Partitioned => format!("{hosts} cut from the others"),
             Kind::Killed => format!("the daemon of {hosts} killed"),
             Kind::Off => format!("{hosts} switched off"),
             Kind::Stranded(after_ms) => format!("{hosts} cut off, and switched off {after_ms} ms later"),
@@ -103,7 +103,7 @@ pub fn draw(seed: u64, hosts: usize, busy_ms: u64) -> Vec<Planned> {
     let (kind, lasts_ms) = match chance.between(0, 2) {
         0 if hosts > 2 => (Kind::Lost, chance.between(200, 2000)),
         1 => (Kind::Stranded(alone_ms), alone_ms + chance.between(200, 1000)),
-        _ => (Kind::Apart, LONG_MS.min(busy_ms / 2)),
+        _ => (Kind::Partitioned, LONG_MS.min(busy_ms / 2)),
     };
     // Nothing else may befall anybody then: two lost copies are more than what is promised.
     let from_ms = busy_ms - lasts_ms;
@@ -118,11 +118,11 @@ fn one(chance: &mut Chance, free: &[usize], hosts: usize) -> Option<(Kind, Vec<u
     let percent = u8::try_from(chance.between(10, 40)).unwrap_or(10);
     let stranded = Kind::Stranded(chance.between(ALONE_MS.0, ALONE_MS.1));
     let kinds =
-        [Kind::Cut, Kind::Deaf, Kind::Mute, Kind::Lossy(percent), Kind::Apart, Kind::Killed, Kind::Off, stranded];
+        [Kind::Cut, Kind::Deaf, Kind::Mute, Kind::Lossy(percent), Kind::Partitioned, Kind::Killed, Kind::Off, stranded];
     let kind = *chance.pick(&kinds)?;
     let first = *chance.pick(free)?;
     let mut chosen = vec![first];
-    if kind == Kind::Apart {
+    if kind == Kind::Partitioned {
         let others = free.iter().filter(|host| **host != first && chance.happens(40)).copied();
         chosen.extend(others.collect::<Vec<_>>());
         chosen.truncate(hosts.saturating_sub(1).max(1));
@@ -155,7 +155,7 @@ mod tests {
     fn seeds_differ_and_all_kinds_are_drawn() {
         let all: Vec<Planned> = (0..50).flat_map(|seed| draw(seed, 3, 40_000)).collect();
         assert!(all.len() > 200, "only {} faults", all.len());
-        for kind in [Kind::Cut, Kind::Deaf, Kind::Mute, Kind::Apart, Kind::Killed, Kind::Off, Kind::Lost] {
+        for kind in [Kind::Cut, Kind::Deaf, Kind::Mute, Kind::Partitioned, Kind::Killed, Kind::Off, Kind::Lost] {
             assert!(all.iter().any(|fault| fault.kind == kind), "{kind:?} is never drawn");
         }
         assert!(all.iter().any(|fault| matches!(fault.kind, Kind::Lossy(_))));

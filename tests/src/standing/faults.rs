@@ -61,7 +61,7 @@ impl Cut {
         }
     }
 
-    fn in_words(&self) -> String {
+    fn describe(&self) -> String {
         match self {
             Self::Between(one, other) => format!("{} cut from {}", names(one), names(other)),
             Self::Each { hosts, way: None, loss: None } => format!("{} cut off: the cable is pulled", names(hosts)),
@@ -103,7 +103,7 @@ impl Standing {
                 }
             }
         }
-        self.tell(cut.in_words())
+        self.tell(cut.describe())
     }
 
     /// Heals these hosts, or all that are on when none is named.
@@ -219,14 +219,14 @@ mod tests {
 
     #[test]
     fn what_is_no_cut_is_refused_with_what_to_say_instead() {
-        for (text, loss, said) in [
+        for (text, loss, output) in [
             ("three", None, "\"three\" is no host's number"),
             ("1,2 from 2,3", None, "host 2 cannot be on both sides"),
             ("1 and 2", None, "lab cut 1,2 from 3,4,5"),
             ("1 from 2", Some(20), "for single hosts"),
         ] {
             let failure = parse(text, None, loss).unwrap_err().to_string();
-            assert!(failure.contains(said), "{failure}");
+            assert!(failure.contains(output), "{failure}");
         }
     }
 }

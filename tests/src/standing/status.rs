@@ -43,7 +43,7 @@ impl Standing {
         let pods = pods.map_or_else(|_| "?".to_owned(), |pods| pods.len().to_string());
         let sees = watch::ask(&self.cluster.api(number));
         self.timeline().saw(number, &sees)?;
-        let sees = sees.in_words();
+        let sees = sees.describe();
         let cuts = if off { vec!["switched off".to_owned()] } else { self.cluster.lab().faults(number)? };
         let cuts = if cuts.is_empty() { "-".to_owned() } else { cuts.join("; ") };
         Ok([host.name.clone(), host.address().to_string(), daemon, engine.to_owned(), pods, sees, cuts])

@@ -103,14 +103,14 @@ impl Entry {
         let seconds = std::time::Duration::from_millis(self.at_ms.saturating_sub(begun)).as_secs_f64();
         match &self.what {
             What::Did(what) => format!("{seconds:9.1} s  {what}\n"),
-            What::Saw { host, seen } => format!("{seconds:9.1} s      h{host}: {}\n", seen.in_words()),
+            What::Saw { host, seen } => format!("{seconds:9.1} s      h{host}: {}\n", seen.describe()),
         }
     }
 }
 
 impl Seen {
     /// A short description of the view.
-    pub fn in_words(&self) -> String {
+    pub fn describe(&self) -> String {
         if !self.answers {
             return "no answer".to_owned();
         }

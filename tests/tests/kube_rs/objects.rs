@@ -79,8 +79,8 @@ pub(super) fn patched(cluster: &mut Cluster) -> Outcome<String> {
         })
         .await?;
         let stale = Deployment { metadata: made.metadata.clone(), ..found.clone() };
-        let said = refused(second.replace("web", &PostParams::default(), &stale).await, 409)?;
-        ensure(said.contains("the object has been modified"), || said.clone())?;
+        let output = refused(second.replace("web", &PostParams::default(), &stale).await, 409)?;
+        ensure(output.contains("the object has been modified"), || output.clone())?;
         let mut newer = found;
         newer.metadata.annotations.get_or_insert_default().insert("note".to_owned(), "replaced".to_owned());
         first.replace("web", &PostParams::default(), &newer).await?;
@@ -107,8 +107,8 @@ pub(super) fn applied(cluster: &mut Cluster) -> Outcome<String> {
         let (one, other) = (PatchParams::apply("one"), PatchParams::apply("other"));
         let _: ConfigMap = first.patch("applied", &one, &Patch::Apply(map("1", Some("m")))).await?;
         eventually("it at h2", async || Ok(second.get("applied").await?)).await?;
-        let said = refused(second.patch("applied", &other, &Patch::Apply(map("2", None))).await, 409)?;
-        ensure(said.contains("\"one\"") && said.contains(".data.key"), || said.clone())?;
+        let output = refused(second.patch("applied", &other, &Patch::Apply(map("2", None))).await, 409)?;
+        ensure(output.contains("\"one\"") && output.contains(".data.key"), || output.clone())?;
         second.patch("applied", &other.clone().force(), &Patch::Apply(map("2", None))).await?;
         eventually("the value that was forced, at h3", async || {
             let found = third.get("applied").await?;
@@ -126,7 +126,7 @@ pub(super) fn applied(cluster: &mut Cluster) -> Outcome<String> {
             ensure(value_of(&found, "more").is_empty(), || format!("{found:?}"))
         })
         .await?;
-        Ok(said)
+        Ok(output)
     })
 }
 

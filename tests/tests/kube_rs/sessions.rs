@@ -38,7 +38,7 @@ async fn pod(programs: &Programs) -> Outcome<(Api<Pod>, String)> {
 pub(super) fn executed(cluster: &mut Cluster) -> Outcome<String> {
     let programs = Programs::on(cluster);
     // Pods that are on their way out are no good for this.
-    cluster.kubectl_says(1, &["-n", super::NAMESPACE, "rollout", "status", "deployment/web", "--timeout=30s"], "")?;
+    cluster.kubectl_output(1, &["-n", super::NAMESPACE, "rollout", "status", "deployment/web", "--timeout=30s"], "")?;
     programs.run(async || {
         let (pods, name) = pod(&programs).await?;
         let piped = AttachParams::default().stdin(true).stderr(false);
@@ -47,9 +47,9 @@ pub(super) fn executed(cluster: &mut Cluster) -> Outcome<String> {
         stdin.write_all(&vec![b'x'; INPUT_BYTES]).await?;
         stdin.shutdown().await?;
         drop(stdin);
-        let mut said = String::new();
-        stdout.read_to_string(&mut said).await?;
-        ensure(said == format!("{INPUT_BYTES}\ndone\n"), || format!("it said {said:?}"))?;
+        let mut output = String::new();
+        stdout.read_to_string(&mut output).await?;
+        ensure(output == format!("{INPUT_BYTES}\ndone\n"), || format!("it said {output:?}"))?;
         let status = process.take_status().unwrap().await.unwrap_or_default();
         ensure(status.status.as_deref() == Some("Success"), || format!("{status:?}"))?;
 
@@ -81,8 +81,8 @@ pub(super) fn logged(cluster: &mut Cluster) -> Outcome<String> {
         say("first").await?;
         say("second").await?;
         eventually("both lines", async || {
-            let said = pods.logs(&name, &LogParams { tail_lines: Some(2), ..LogParams::default() }).await?;
-            ensure(said == "first\nsecond\n", || format!("it says {said:?}"))
+            let output = pods.logs(&name, &LogParams { tail_lines: Some(2), ..LogParams::default() }).await?;
+            ensure(output == "first\nsecond\n", || format!("it says {output:?}"))
         })
         .await?;
         let following = LogParams { follow: true, tail_lines: Some(1), ..LogParams::default() };
@@ -104,10 +104,10 @@ pub(super) fn forwarded(cluster: &mut Cluster) -> Outcome<String> {
         let mut forwarder = pods.portforward(&name, &[8080]).await?;
         let mut stream = forwarder.take_stream(8080).unwrap();
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
-        let mut said = Vec::new();
-        stream.read_to_end(&mut said).await?;
-        let said = String::from_utf8_lossy(&said).into_owned();
-        ensure(said.starts_with("HTTP/1") && said.ends_with("ok\n"), || format!("it said {said:?}"))?;
+        let mut output = Vec::new();
+        stream.read_to_end(&mut output).await?;
+        let output = String::from_utf8_lossy(&output).into_owned();
+        ensure(output.starts_with("HTTP/1") && output.ends_with("ok\n"), || format!("it said {output:?}"))?;
         // Where the other side closed first, kube-rs reports its own second close.
         forwarder.abort();
         Ok(String::new())

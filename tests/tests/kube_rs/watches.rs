@@ -54,12 +54,12 @@ pub(super) fn awaited(cluster: &mut Cluster) -> Outcome<String> {
 }
 
 /// A load balancer in front of the peers, like a shared name or address. It forwards connections to the selected peer.
-struct Door {
+struct Balancer {
     address: SocketAddr,
     open: watch::Sender<SocketAddr>,
 }
 
-impl Door {
+impl Balancer {
     async fn to(peer: SocketAddr) -> Outcome<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let (open, chosen) = watch::channel(peer);
@@ -84,9 +84,9 @@ pub(super) fn reflected(cluster: &mut Cluster) -> Outcome<String> {
     let [second, third] = [2, 3].map(|number| cluster.lab().host(number).api_socket());
     let daemon = cluster.daemon(2);
     let outcome = programs.run(async || {
-        let door = Door::to(second).await?;
+        let balancer = Balancer::to(second).await?;
         let mut config = programs.config(2).await?;
-        config.cluster_url = format!("https://{}", door.address).parse()?;
+        config.cluster_url = format!("https://{}", balancer.address).parse()?;
         config.tls_server_name = Some("localhost".to_owned());
         let watched: Api<ConfigMap> = Api::namespaced(Client::try_from(config)?, NAMESPACE);
         let maps: Api<ConfigMap> = programs.api(1).await?;
@@ -127,7 +127,7 @@ pub(super) fn reflected(cluster: &mut Cluster) -> Outcome<String> {
         // What happens while nobody is watched is not missed.
         maps.delete("before", &DeleteParams::default()).await?;
         make("between").await?;
-        door.open.send(third)?;
+        balancer.open.send(third)?;
         let begun = Instant::now();
         holds(&["between", "watched"]).await?;
         let took = begun.elapsed();

@@ -121,22 +121,22 @@ fn elsewhere(cluster: &Cluster, peer: usize) -> Outcome<String> {
 fn serve_page(cluster: &Cluster, peer: usize, pod: &str) -> Outcome<()> {
     let space = space(peer);
     let script = format!("wget -q -O - http://127.0.0.1:{PORT} >/dev/null || httpd -p {PORT} -h /www");
-    contains(&cluster.kubectl_says(peer, &["-n", &space, "exec", pod, "--", "sh", "-c", &script], "")?, &[])?;
+    contains(&cluster.kubectl_output(peer, &["-n", &space, "exec", pod, "--", "sh", "-c", &script], "")?, &[])?;
     std::thread::sleep(Duration::from_millis(100));
     Ok(())
 }
 
 /// The data received on each channel until the server closed.
 fn hear(socket: &mut skein_tests::api::Socket, channels: usize) -> Outcome<Vec<Vec<u8>>> {
-    let mut said = vec![Vec::new(); channels];
+    let mut output = vec![Vec::new(); channels];
     loop {
         match socket.read()? {
             Message::Binary(bytes) => {
                 let (channel, rest) = bytes.split_first().ok_or_else(|| Failure::new("an empty message"))?;
-                let place = said.get_mut(usize::from(*channel));
+                let place = output.get_mut(usize::from(*channel));
                 place.ok_or_else(|| Failure::new(format!("channel {channel}")))?.extend_from_slice(rest);
             }
-            Message::Close(Some(frame)) if u16::from(frame.code) == 1000 => return Ok(said),
+            Message::Close(Some(frame)) if u16::from(frame.code) == 1000 => return Ok(output),
             Message::Ping(_) | Message::Pong(_) => {}
             other => return Err(Failure::new(format!("{other:?}"))),
         }

@@ -8,7 +8,7 @@ pub(crate) struct Row {
     /// What is typed. `$NS` is the namespace, of which kubectl's configuration is told by the first line.
     pub(crate) script: &'static str,
     /// What must be printed.
-    pub(crate) says: &'static [&'static str],
+    pub(crate) prints: &'static [&'static str],
     /// The kubectl 1.x that has it first.
     pub(crate) since: u32,
 }
@@ -21,12 +21,12 @@ impl Row {
     }
 }
 
-const fn row(verb: &'static str, script: &'static str, says: &'static [&'static str]) -> Row {
-    Row { verb, script, says, since: 0 }
+const fn row(verb: &'static str, script: &'static str, prints: &'static [&'static str]) -> Row {
+    Row { verb, script, prints, since: 0 }
 }
 
-const fn newer(verb: &'static str, script: &'static str, says: &'static [&'static str]) -> Row {
-    Row { verb, script, says, since: 32 }
+const fn newer(verb: &'static str, script: &'static str, prints: &'static [&'static str]) -> Row {
+    Row { verb, script, prints, since: 32 }
 }
 
 /// Files in the directory that the lines are typed in. The pods run on h3, and h1 is asked.

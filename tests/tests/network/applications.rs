@@ -50,7 +50,7 @@ fn guestbook(cluster: &mut Cluster) -> Outcome<String> {
         manifest.push_str(&text.replace("# type: LoadBalancer", "type: LoadBalancer"));
         manifest.push_str("\n---\n");
     }
-    cluster.kubectl_says(1, &["-n", "guestbook", "apply", "-f", "-"], &manifest)?;
+    cluster.kubectl_output(1, &["-n", "guestbook", "apply", "-f", "-"], &manifest)?;
     for (number, guest) in MEMBERS.into_iter().zip(["alice", "bob", "carol"]) {
         let writes = client(cluster, OUTSIDE, number, 80);
         let write = || ask(&writes, &format!("/cgi-bin/guestbook?{guest}"));
@@ -58,8 +58,8 @@ fn guestbook(cluster: &mut Cluster) -> Outcome<String> {
         for reader in MEMBERS {
             let reads = client(cluster, OUTSIDE, reader, 80);
             let look = || {
-                let said = ask(&reads, "/cgi-bin/guestbook")?;
-                ensure(said.trim() == guest, || format!("it says {said:?}"))
+                let output = ask(&reads, "/cgi-bin/guestbook")?;
+                ensure(output.trim() == guest, || format!("it says {output:?}"))
             };
             eventually(&format!("{guest} in the guestbook at h{reader}"), PATIENCE, look)?;
         }
@@ -94,8 +94,8 @@ fn voting(cluster: &mut Cluster) -> Outcome<String> {
     }
     let result = client(cluster, OUTSIDE, 2, RESULT_PORT);
     let counts = |wanted: &str| {
-        let said = ask(&result, "/cgi-bin/result")?;
-        ensure(said.trim() == wanted, || format!("the result is {said:?}"))
+        let output = ask(&result, "/cgi-bin/result")?;
+        ensure(output.trim() == wanted, || format!("the result is {output:?}"))
     };
     eventually("a result without votes", PATIENCE, || counts(""))?;
     for (number, vote) in MEMBERS.into_iter().zip(["a", "b", "a"]) {
@@ -122,8 +122,8 @@ fn answers_every_way(cluster: &Cluster, namespace: &str, name: &str, path: &str,
         let found = lan_name::find(outside, &lan_name)?;
         ensure(found.len() == MEMBERS.len(), || format!("it is at {found:?}"))?;
         for to in found.into_iter().flat_map(|address| ports.map(|port| SocketAddr::new(address, port))) {
-            let said = ask(&Client { from: outside.clone(), to }, path)?;
-            ensure(said.trim() == page, || format!("{to} says {said:?}"))?;
+            let output = ask(&Client { from: outside.clone(), to }, path)?;
+            ensure(output.trim() == page, || format!("{to} says {output:?}"))?;
         }
         Ok(())
     };

@@ -47,15 +47,15 @@ impl Fault {
         let inside = format!("{}:{PORT}", cluster_address(cluster, "web")?).parse()?;
         let inside = Client { from: cluster.lab().host(2).netns.clone(), to: inside };
         let clients = [client(cluster, OUTSIDE, 1, PORT), inside];
-        let mut said = Vec::new();
+        let mut summary = Vec::new();
         for _ in 0..rounds() {
             let done = during(&clients, Duration::from_secs(self.within_s), || (self.happens)(cluster));
             // Whatever came of it, the next one begins with all hosts.
             (self.is_mended)(cluster)?;
-            said.push(done?);
+            summary.push(done?);
             leads_to(cluster, &MEMBERS, "web", 3)?;
         }
-        Ok(said.join("; "))
+        Ok(summary.join("; "))
     }
 }
 
@@ -69,7 +69,7 @@ fn update(cluster: &mut Cluster) -> Outcome<()> {
     let update = json!({"spec": {"template": template}});
     cluster.api(1).patch(&apps(NAMESPACE, "deployments/web"), &update)?;
     let status = ["-n", NAMESPACE, "rollout", "status", "deployment/web", "--timeout=60s"];
-    cluster.kubectl_says(2, &status, "").map(drop)
+    cluster.kubectl_output(2, &status, "").map(drop)
 }
 
 fn restart(cluster: &mut Cluster) -> Outcome<()> {

@@ -50,8 +50,8 @@ fn passes_every_port(cluster: &mut Cluster) -> Outcome<String> {
     cluster.api(3).create(&core(NAMESPACE, "services"), &service)?;
     let command = ["sh", "-c", "timeout 2 redis-cli -h my_redis ping 2>&1; true"];
     let answers = || {
-        let said = in_pod(cluster, 1, "deployment/web", &command)?;
-        ensure(said.contains("PONG"), || said.clone())
+        let output = in_pod(cluster, 1, "deployment/web", &command)?;
+        ensure(output.contains("PONG"), || output.clone())
     };
     let answered = eventually("Redis at a port that its Service does not name", PATIENCE, answers);
     cluster.api(1).delete(&core(NAMESPACE, "services/any"))?;

@@ -48,8 +48,8 @@ fn a_policy_is_between(cluster: &mut Cluster) -> Outcome<String> {
     cluster.api(3).create(POLICIES, &policy)?;
     let held = eventually("the policy", PATIENCE, || {
         ensure(!reaches_redis(cluster, &pod)?, || "Redis still answers".to_owned())?;
-        let said = why(cluster, &pod, "redis")?;
-        ensure(said.contains("NetworkPolicy nobody does not let"), || said.clone())
+        let output = why(cluster, &pod, "redis")?;
+        ensure(output.contains("NetworkPolicy nobody does not let"), || output.clone())
     });
     cluster.api(2).delete(&format!("{POLICIES}/nobody"))?;
     held?;
@@ -67,18 +67,19 @@ fn a_firewall_is_between(cluster: &mut Cluster) -> Outcome<String> {
     let host = cluster.lab().host(3);
     host.netns.filter(&closed)?;
     let found = eventually("what is said of the way", PATIENCE, || {
-        let said = why(cluster, &from, &format!("pod/{to}"))?;
+        let output = why(cluster, &from, &format!("pod/{to}"))?;
         let of_node = cluster.api(1).get(&format!("/skein/v1/why?namespace={NAMESPACE}&object=node/h2"))?.to_string();
-        let names_it = |said: &String| ensure(said.contains("UDP 7311 from h2 to h3 seems blocked"), || said.clone());
-        [said, of_node].iter().try_for_each(names_it)
+        let names_it =
+            |output: &String| ensure(output.contains("UDP 7311 from h2 to h3 seems blocked"), || output.clone());
+        [output, of_node].iter().try_for_each(names_it)
     });
     host.netns.filter(&format!("delete table {TABLE}"))?;
     let (_, took) = found?;
     for number in MEMBERS {
         let look = || {
-            let said =
+            let output =
                 cluster.api(number).get(&format!("/skein/v1/why?namespace={NAMESPACE}&object={from}&to=pod/{to}"))?;
-            ensure(!said.to_string().contains("seems blocked"), || said.to_string())
+            ensure(!output.to_string().contains("seems blocked"), || output.to_string())
         };
         eventually(&format!("the way at h{number}"), PATIENCE, look)?;
     }

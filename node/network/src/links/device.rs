@@ -10,7 +10,7 @@ use tun_rs::{DeviceBuilder, SyncDevice};
 
 use crate::plan::DEVICE;
 
-use super::{LinkError, While as _};
+use super::{ErrorContext as _, LinkError};
 
 pub(super) async fn create(handle: &Handle) -> Result<(), LinkError> {
     // Fails if the kernel lacks WireGuard, which is how support is detected.

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use crate::plan::{DEVICE, GATEWAY, Name, POD_LINK_PREFIX, Plan, Pod};
 use crate::tunnel::packets_per_batch;
 
-use super::{Link, LinkError, While as _, add_addresses, connect, device};
+use super::{ErrorContext as _, Link, LinkError, add_addresses, connect, device};
 
 /// The link's name in the pod.
 const INSIDE: &str = "eth0";

@@ -14,7 +14,7 @@ use rtnetlink::{Handle, IpVersion, RouteMessageBuilder};
 
 use crate::plan::Plan;
 
-use super::{LinkError, While as _, alone};
+use super::{ErrorContext as _, LinkError, alone};
 
 /// The main table's number.
 const MAIN: u32 = 254;

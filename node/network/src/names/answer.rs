@@ -41,13 +41,13 @@ pub(super) struct Chase {
 }
 
 /// The upstream result for a name.
-pub(super) enum Heard {
+pub(super) enum UpstreamResult {
     /// It exists, with these records of the type.
     Records(Vec<Record>),
     /// There is no such name.
     Missing,
     /// No valid response arrived.
-    Nobody,
+    NoResponse,
 }
 
 /// Decides how to handle a packet; `None` if it is not a query.
@@ -149,14 +149,14 @@ impl Question {
     }
 
     /// The response, given the upstream result for `name`; `None` to try the next name.
-    pub(super) fn heard(&self, zone: &Zone, chase: &Chase, name: &Name, heard: Heard) -> Option<Vec<u8>> {
+    pub(super) fn heard(&self, zone: &Zone, chase: &Chase, name: &Name, heard: UpstreamResult) -> Option<Vec<u8>> {
         let is_last = chase.names.last() == Some(name);
         let (code, found) = match heard {
-            Heard::Records(found) => (ResponseCode::NoError, found),
-            Heard::Missing if !is_last => return None,
-            Heard::Missing => (ResponseCode::NXDomain, Vec::new()),
+            UpstreamResult::Records(found) => (ResponseCode::NoError, found),
+            UpstreamResult::Missing if !is_last => return None,
+            UpstreamResult::Missing => (ResponseCode::NXDomain, Vec::new()),
             // It may exist, so the next one would be a wrong answer.
-            Heard::Nobody => (ResponseCode::ServFail, Vec::new()),
+            UpstreamResult::NoResponse => (ResponseCode::ServFail, Vec::new()),
         };
         let mut path = chase.path.clone();
         if path.is_empty() && code == ResponseCode::NoError {

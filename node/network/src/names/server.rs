@@ -27,7 +27,7 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(10);
 /// The longest question by UDP, in bytes.
 const QUESTION_BYTES: usize = 4096;
 /// The number of receiving tasks.
-const TAKERS: usize = 2;
+const RECEIVERS: usize = 2;
 /// The listen backlog.
 const BACKLOG: i32 = 128;
 /// A port from which nothing comes.
@@ -74,7 +74,7 @@ impl Server {
         let tcp = bind(at, Type::STREAM).map_err(in_use)?;
         tcp.listen(BACKLOG)?;
         let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(TAKERS)
+            .worker_threads(RECEIVERS)
             .thread_name("names")
             .enable_all()
             .build()?;
@@ -91,7 +91,7 @@ impl Server {
                 tokio::net::TcpListener::from_std(TcpListener::from(tcp))?,
             )
         };
-        for _ in 0..TAKERS {
+        for _ in 0..RECEIVERS {
             runtime.spawn(Arc::clone(&shared).take_packets(Arc::clone(&udp)));
         }
         runtime.spawn(Arc::clone(&shared).take_connections(tcp, left));

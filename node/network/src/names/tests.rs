@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use skein_core::network::endpoints::{Endpoints, NameIn};
 use skein_core::network::service::ServiceSpec;
 
-use super::answer::{Heard, Outcome, answer};
+use super::answer::{Outcome, UpstreamResult, answer};
 use super::zone::Zone;
 use super::*;
 
@@ -115,8 +115,8 @@ fn an_external_name_is_followed_here_and_upstream() {
     assert_eq!(target.to_string(), "deb.example.org.");
     let heard = records_of("deb.example.org.", "192.0.2.53");
     let reply = Message::from_vec(&question.heard(&zone(), &chase, target, heard).unwrap()).unwrap();
-    let said: Vec<String> = reply.answers.iter().map(|record| record.data.to_string()).collect();
-    assert_eq!(said, ["deb.example.org.", "192.0.2.53"]);
+    let output: Vec<String> = reply.answers.iter().map(|record| record.data.to_string()).collect();
+    assert_eq!(output, ["deb.example.org.", "192.0.2.53"]);
     // One that leads to itself ends.
     assert_eq!(reply_code("loop.default.svc.cluster.local.", RecordType::A), ResponseCode::ServFail);
 }
@@ -125,9 +125,9 @@ fn reply_code(name: &str, kind: RecordType) -> ResponseCode {
     reply(name, kind).metadata.response_code
 }
 
-fn records_of(name: &str, address: &str) -> Heard {
+fn records_of(name: &str, address: &str) -> UpstreamResult {
     let data = hickory_proto::rr::RData::A(hickory_proto::rr::rdata::A(address.parse().unwrap()));
-    Heard::Records(vec![hickory_proto::rr::Record::from_rdata(Name::from_ascii(name).unwrap(), 60, data)])
+    UpstreamResult::Records(vec![hickory_proto::rr::Record::from_rdata(Name::from_ascii(name).unwrap(), 60, data)])
 }
 
 #[test]
@@ -191,13 +191,16 @@ fn what_a_pod_appends_is_tried_in_one_round() {
     let hear = |name: &Name, heard| {
         question.heard(&zone(), &chase, name, heard).map(|bytes| Message::from_vec(&bytes).unwrap())
     };
-    assert!(hear(&chase.names[0], Heard::Missing).is_none());
+    assert!(hear(&chase.names[0], UpstreamResult::Missing).is_none());
     let found = hear(&chase.names[1], records_of("deb.example.org.", "192.0.2.53")).unwrap();
     let names: Vec<String> = found.answers.iter().map(|record| record.name.to_string()).collect();
     assert_eq!(names, ["deb.example.org.default.svc.cluster.local.", "deb.example.org."]);
-    assert_eq!(hear(&chase.names[1], Heard::Missing).unwrap().metadata.response_code, ResponseCode::NXDomain);
+    assert_eq!(hear(&chase.names[1], UpstreamResult::Missing).unwrap().metadata.response_code, ResponseCode::NXDomain);
     // Nobody knows whether the first one exists, so the second one may be wrong.
-    assert_eq!(hear(&chase.names[0], Heard::Nobody).unwrap().metadata.response_code, ResponseCode::ServFail);
+    assert_eq!(
+        hear(&chase.names[0], UpstreamResult::NoResponse).unwrap().metadata.response_code,
+        ResponseCode::ServFail
+    );
 }
 
 #[test]

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use super::answer::Heard;
+use super::answer::UpstreamResult;
 
 /// How long one server may take. Clients ask again after 5 seconds.
 const SERVER_LIMIT: Duration = Duration::from_secs(2);
@@ -29,19 +29,21 @@ pub(super) async fn forward(servers: &[SocketAddr], question: &[u8], by_tcp: boo
 }
 
 /// Asks for a name.
-pub(super) async fn resolve(servers: &[SocketAddr], name: &Name, kind: RecordType) -> Heard {
+pub(super) async fn resolve(servers: &[SocketAddr], name: &Name, kind: RecordType) -> UpstreamResult {
     let mut question = Message::query();
     question.metadata.recursion_desired = true;
     question.add_query(Query::query(name.clone(), kind));
-    let Ok(bytes) = question.to_vec() else { return Heard::Missing };
+    let Ok(bytes) = question.to_vec() else { return UpstreamResult::Missing };
     let mut answer = forward(servers, &bytes, false).await.and_then(|answer| Message::from_vec(&answer).ok());
     if answer.as_ref().is_some_and(|answer| answer.metadata.truncation) {
         answer = forward(servers, &bytes, true).await.and_then(|answer| Message::from_vec(&answer).ok());
     }
     match answer {
-        Some(answer) if answer.metadata.response_code == ResponseCode::NoError => Heard::Records(answer.answers),
-        Some(answer) if answer.metadata.response_code == ResponseCode::NXDomain => Heard::Missing,
-        _ => Heard::Nobody,
+        Some(answer) if answer.metadata.response_code == ResponseCode::NoError => {
+            UpstreamResult::Records(answer.answers)
+        }
+        Some(answer) if answer.metadata.response_code == ResponseCode::NXDomain => UpstreamResult::Missing,
+        _ => UpstreamResult::NoResponse,
     }
 }
 

@@ -14,7 +14,7 @@ use crate::plan::GATEWAY;
 /// How long an answer may be kept, in seconds. A change is everywhere after that.
 pub(super) const TTL: u32 = 5;
 /// The SOA refresh, retry and expire times, in seconds. There are no secondaries to use them.
-const COPIES: [i32; 3] = [7200, 1800, 86_400];
+const SOA_TIMERS: [i32; 3] = [7200, 1800, 86_400];
 /// The longest search list that counts, as in Kubernetes.
 const SEARCH_LIMIT: usize = 32;
 
@@ -62,7 +62,7 @@ fn data(record: &Record) -> Option<RData> {
         Record::Txt(text) => RData::TXT(TXT::new(vec![text.clone()])),
         Record::Ns(server) => RData::NS(NS(whole(server)?)),
         Record::Soa(server, mailbox) => {
-            let [refresh, retry, expire] = COPIES;
+            let [refresh, retry, expire] = SOA_TIMERS;
             RData::SOA(SOA::new(whole(server)?, whole(mailbox)?, 1, refresh, retry, expire, TTL))
         }
     })

@@ -15,15 +15,15 @@ use crate::plan::{Allowed, Peers, Policy, PortRange, Protocol};
 use super::{EGRESS, INGRESS, Table, set};
 
 /// Ingress or egress: the prefixes of policy and pod chains, the map of isolated pods, and the peer's address field.
-struct Way {
+struct Direction {
     policy: &'static str,
     pod: &'static str,
     map: &'static str,
     other: &'static str,
 }
 
-const IN: Way = Way { policy: "from", pod: "in", map: INGRESS, other: "saddr" };
-const OUT: Way = Way { policy: "to", pod: "out", map: EGRESS, other: "daddr" };
+const IN: Direction = Direction { policy: "from", pod: "in", map: INGRESS, other: "saddr" };
+const OUT: Direction = Direction { policy: "to", pod: "out", map: EGRESS, other: "daddr" };
 
 pub(super) fn add(table: &mut Table, policies: &[Policy]) {
     for way in [IN, OUT] {

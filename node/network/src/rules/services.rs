@@ -195,7 +195,7 @@ impl<'a> Port<'a> {
             let at = format!("{}/{target}", self.key);
             let memory = format!("aff-{seconds}-{at}");
             let about = format!("type ipv4_addr; flags dynamic,timeout; timeout {seconds}s; size {CLIENTS_LIMIT};");
-            table.memories.insert(memory.clone(), about);
+            table.affinity_sets.insert(memory.clone(), about);
             let rules = vec![format!("update @{memory} {{ ip saddr }}"), target.alone(self.port.protocol)];
             table.chain(format!("ep-{at}"), rules);
             (format!("ip saddr @{memory} goto ep-{at}"), format!("goto ep-{at}"))

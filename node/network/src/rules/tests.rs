@@ -209,7 +209,7 @@ fn with_affinity_a_client_is_remembered_for_its_time_at_the_endpoint_that_it_got
         table.rules("ep-default/web/tcp-80/10.64.1.2-8080"),
         ["update @aff-600-default/web/tcp-80/10.64.1.2-8080 { ip saddr }", "meta l4proto tcp dnat to 10.64.1.2:8080"]
     );
-    let memory = &table.memories["aff-600-default/web/tcp-80/10.64.1.2-8080"];
+    let memory = &table.affinity_sets["aff-600-default/web/tcp-80/10.64.1.2-8080"];
     assert!(memory.contains("timeout 600s;"), "{memory}");
 }
 

@@ -236,14 +236,14 @@ mod tests {
     #[test]
     fn the_kernel_knows_better_where_a_peer_is_unless_the_mesh_has_news() {
         let there = BTreeMap::from([(PublicKey::from([2; 32]), true)]);
-        let says_where = |after: &str, before: Option<&Mesh>| {
+        let sets_endpoint = |after: &str, before: Option<&Mesh>| {
             let messages = bytes(changes(FAMILY, &mesh(vec![peer(2, after)]), before, &there));
             let address: std::net::Ipv4Addr = after.parse().unwrap();
             messages.concat().windows(4).any(|part| part == address.octets())
         };
-        assert!(!says_where("10.99.0.7", None));
+        assert!(!sets_endpoint("10.99.0.7", None));
         let before = mesh(vec![peer(2, "10.99.0.2")]);
-        assert!(says_where("10.99.0.7", Some(&before)));
+        assert!(sets_endpoint("10.99.0.7", Some(&before)));
     }
 
     #[test]

@@ -66,7 +66,7 @@ impl Peer {
     }
 
     /// Where it last was, if it has a session now.
-    pub(super) fn in_touch(&self) -> Option<SocketAddr> {
+    pub(super) fn connected_at(&self) -> Option<SocketAddr> {
         self.tunnel().time_since_last_handshake().and(lock(&self.place).at)
     }
 
@@ -77,18 +77,18 @@ impl Peer {
 
     /// A message's destinations. A handshake initiation goes to all candidate endpoints unless the peer was heard
     /// recently; the first to answer is used from then on.
-    pub(super) fn goals(&self, message: &[u8]) -> Vec<SocketAddr> {
+    pub(super) fn destinations(&self, message: &[u8]) -> Vec<SocketAddr> {
         let place = lock(&self.place);
-        let mut goals = Vec::from_iter(place.at);
+        let mut destinations = Vec::from_iter(place.at);
         let lost = place.heard.is_none_or(|heard| heard.elapsed() > HEARD_LIMIT);
-        if goals.is_empty() || (lost && message.first() == Some(&INITIATION)) {
-            goals.extend(place.known.iter().filter_map(resolve).filter(|known| Some(*known) != place.at));
+        if destinations.is_empty() || (lost && message.first() == Some(&INITIATION)) {
+            destinations.extend(place.known.iter().filter_map(resolve).filter(|known| Some(*known) != place.at));
         }
-        goals
+        destinations
     }
 
     /// Whether a new handshake is due; if so, records the attempt.
-    pub(super) fn may_ask(&self) -> bool {
+    pub(super) fn may_initiate(&self) -> bool {
         let mut place = lock(&self.place);
         let may = place.asked.is_none_or(|asked| asked.elapsed() >= ASK_PERIOD);
         if may {
@@ -107,7 +107,7 @@ impl Peer {
 }
 
 /// All peers at one moment.
-pub(super) struct Roster {
+pub(super) struct PeerTable {
     pub(super) secret: StaticSecret,
     pub(super) public: PublicKey,
     generation: u32,
@@ -117,7 +117,7 @@ pub(super) struct Roster {
     ranges: Vec<(Ipv4Addr, Ipv4Addr, Arc<Peer>)>,
 }
 
-impl Roster {
+impl PeerTable {
     /// The roster of a mesh. Peers that `old` has keep their sessions. `generation` must differ from the predecessor's.
     pub(super) fn new(mesh: &Mesh, generation: bool, old: Option<&Self>) -> Self {
         let secret = StaticSecret::from(*mesh.secret.as_bytes());
@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn an_address_belongs_to_the_peer_whose_subnet_it_is_in() {
         let peers = vec![peer(3, "10.64.3.0/24", "10.0.0.3:1"), peer(2, "10.64.2.0/24", "10.0.0.2:1")];
-        let roster = Roster::new(&mesh(peers.clone()), false, None);
+        let roster = PeerTable::new(&mesh(peers.clone()), false, None);
         let owner = |address: &str| roster.owner(address.parse().unwrap()).map(|peer| peer.key);
         assert_eq!(owner("10.64.2.255"), Some(peers[1].key));
         assert_eq!(owner("10.64.3.0"), Some(peers[0].key));
@@ -230,13 +230,13 @@ mod tests {
     #[test]
     fn peers_keep_their_sessions_and_numbers_when_others_come_and_go() {
         let [one, two] = [peer(2, "10.64.2.0/24", "10.0.0.2:1"), peer(3, "10.64.3.0/24", "10.0.0.3:1")];
-        let before = Roster::new(&mesh(vec![one.clone()]), false, None);
-        let after = Roster::new(&mesh(vec![two, one.clone()]), false, Some(&before));
+        let before = PeerTable::new(&mesh(vec![one.clone()]), false, None);
+        let after = PeerTable::new(&mesh(vec![two, one.clone()]), false, Some(&before));
         let [old, new] = [&before, &after].map(|roster| Arc::clone(roster.by_key(one.key.as_bytes()).unwrap()));
         assert!(Arc::ptr_eq(&old, &new));
-        assert_eq!(Roster::new(&mesh(Vec::new()), false, Some(&after)).peers().count(), 0);
+        assert_eq!(PeerTable::new(&mesh(Vec::new()), false, Some(&after)).peers().count(), 0);
         // A process that starts again knows whom a number was given to, and that it was not given by this one.
-        let successor = Roster::new(&mesh(vec![one]), true, None);
+        let successor = PeerTable::new(&mesh(vec![one]), true, None);
         let number = old.index << 8 | 5;
         assert_eq!(successor.by_session(number).unwrap().key, old.key);
         assert!(before.is_ours(number) && !successor.is_ours(number));
@@ -245,13 +245,13 @@ mod tests {
     #[test]
     fn a_silent_peer_is_asked_wherever_it_may_be_and_one_that_speaks_only_there() {
         let at = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let roster = Roster::new(&mesh(vec![peer(2, "10.64.2.0/24", "10.0.0.2:1")]), false, None);
+        let roster = PeerTable::new(&mesh(vec![peer(2, "10.64.2.0/24", "10.0.0.2:1")]), false, None);
         let peer = roster.peers().next().unwrap();
-        assert_eq!(peer.goals(&[INITIATION]), [at("10.0.0.2:1")]);
+        assert_eq!(peer.destinations(&[INITIATION]), [at("10.0.0.2:1")]);
         peer.expect_at(at("10.0.0.7:1"));
-        assert_eq!(peer.goals(&[INITIATION]), [at("10.0.0.7:1"), at("10.0.0.2:1")]);
-        assert_eq!(peer.goals(&[4]), [at("10.0.0.7:1")]);
+        assert_eq!(peer.destinations(&[INITIATION]), [at("10.0.0.7:1"), at("10.0.0.2:1")]);
+        assert_eq!(peer.destinations(&[4]), [at("10.0.0.7:1")]);
         peer.heard_from(at("10.0.0.8:1"));
-        assert_eq!(peer.goals(&[INITIATION]), [at("10.0.0.8:1")]);
+        assert_eq!(peer.destinations(&[INITIATION]), [at("10.0.0.8:1")]);
     }
 }

@@ -141,9 +141,9 @@ pub(crate) fn ask_udp_from(socket: &UdpSocket, to: &str) -> Result<(String, IpAd
     Ok(told(&room[..length]))
 }
 
-fn told(said: &[u8]) -> (String, IpAddr) {
-    let said = std::str::from_utf8(said).unwrap().trim();
-    let (name, client) = said.split_once(' ').unwrap();
+fn told(printed: &[u8]) -> (String, IpAddr) {
+    let printed = std::str::from_utf8(printed).unwrap().trim();
+    let (name, client) = printed.split_once(' ').unwrap();
     (name.to_owned(), client.parse().unwrap())
 }
 
@@ -275,8 +275,9 @@ impl Host {
 
     /// The processes that serve this host's network.
     pub(crate) fn processes(&self) -> Vec<i32> {
-        let said = ["first.lock", "second.lock"].map(|lock| std::fs::read_to_string(self.directory.path().join(lock)));
-        let ids = said.into_iter().flatten().filter_map(|about| about.split(' ').next()?.parse().ok());
+        let printed =
+            ["first.lock", "second.lock"].map(|lock| std::fs::read_to_string(self.directory.path().join(lock)));
+        let ids = printed.into_iter().flatten().filter_map(|about| about.split(' ').next()?.parse().ok());
         ids.filter(|id| std::fs::read(format!("/proc/{id}/cmdline")).is_ok_and(|line| !line.is_empty())).collect()
     }
 }

@@ -6,7 +6,7 @@ use skein_kube::status::Status;
 
 use super::super::shell::{Shell, now_ms};
 use super::credential::Credential;
-use crate::pki::client::{Shown, Subject};
+use crate::pki::client::{ClientCertificate, Subject};
 use crate::pki::token::{API_AUDIENCE, Claims};
 
 /// The administrator's name: the user of the one token that never ends.
@@ -37,7 +37,7 @@ pub fn master(name: &str) -> User {
 /// 401 when neither names anybody, and 503 when the daemon stops.
 pub async fn caller(
     shell: &Shell,
-    certificate: Option<&Shown>,
+    certificate: Option<&ClientCertificate>,
     headers: &HeaderMap,
 ) -> Result<(User, Credential), Status> {
     if let Some(shown) = certificate {

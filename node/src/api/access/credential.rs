@@ -10,11 +10,11 @@ use skein_kube::status::Status;
 
 use super::super::backend::ApiRef;
 use super::super::shell::{Shell, now_ms};
-use crate::pki::client::Shown;
+use crate::pki::client::ClientCertificate;
 use crate::pki::token::{AccountClaims, Claims, Life, TokenError};
 
 /// The revalidation interval during a streaming response. Expiry and key rotation take effect immediately.
-pub const LOOK_EVERY: Duration = Duration::from_secs(5);
+pub const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The credential a client presented.
 #[derive(Debug, Clone)]
@@ -22,7 +22,7 @@ pub enum Credential {
     /// Access to the node's Unix socket.
     Socket,
     /// A certificate of one of the cluster's authorities.
-    Certificate(Shown),
+    Certificate(ClientCertificate),
     /// The administrator's token of an epoch.
     Admin(EpochId),
     /// A token signed with an epoch's key.
@@ -44,9 +44,9 @@ impl Credential {
         }
         let (user, issued_s) = match self {
             Credential::Socket | Credential::Admin(_) => return Ok(Ok(())),
-            Credential::Certificate(Shown { subject, .. }) => (&subject.user, subject.issued_s()),
+            Credential::Certificate(ClientCertificate { subject, .. }) => (&subject.user, subject.issued_s()),
             Credential::Token(claims, _) => match &claims.account {
-                Some(account) => return is_anybody_s(shell, account).await,
+                Some(account) => return bound_objects_exist(shell, account).await,
                 None => (&claims.sub, claims.iat),
             },
         };
@@ -77,15 +77,17 @@ impl Credential {
     fn pause(&self, shell: &Shell) -> Duration {
         let lapse_ms = self.epoch().and_then(|epoch| shell.identity.lapse_ms(epoch));
         let end_ms = [lapse_ms, self.end_ms()].into_iter().flatten().min();
-        end_ms.map_or(LOOK_EVERY, |end_ms| LOOK_EVERY.min(Duration::from_millis(end_ms.saturating_sub(now_ms()))))
+        end_ms.map_or(RECHECK_INTERVAL, |end_ms| {
+            RECHECK_INTERVAL.min(Duration::from_millis(end_ms.saturating_sub(now_ms())))
+        })
     }
 
     fn epoch(&self) -> Option<&EpochId> {
         match self {
             Credential::Socket => None,
-            Credential::Certificate(Shown { epoch, .. }) | Credential::Admin(epoch) | Credential::Token(_, epoch) => {
-                Some(epoch)
-            }
+            Credential::Certificate(ClientCertificate { epoch, .. })
+            | Credential::Admin(epoch)
+            | Credential::Token(_, epoch) => Some(epoch),
         }
     }
 
@@ -93,7 +95,7 @@ impl Credential {
     fn end_ms(&self) -> Option<u64> {
         match self {
             Credential::Socket | Credential::Admin(_) => None,
-            Credential::Certificate(Shown { subject, .. }) => Some(subject.until_s.saturating_add(1)),
+            Credential::Certificate(ClientCertificate { subject, .. }) => Some(subject.until_s.saturating_add(1)),
             Credential::Token(claims, _) => Some(claims.exp),
         }
         .map(|end_s| end_s.saturating_mul(1000))
@@ -101,7 +103,7 @@ impl Credential {
 }
 
 /// Whether the token's service account and bound object still exist, in the incarnations that it names.
-async fn is_anybody_s(shell: &Shell, account: &AccountClaims) -> Result<Result<(), String>, Status> {
+async fn bound_objects_exist(shell: &Shell, account: &AccountClaims) -> Result<Result<(), String>, Status> {
     let lives: [(&Resource, Option<&Life>); 3] = [
         (&SERVICE_ACCOUNTS, Some(&account.serviceaccount)),
         (&PODS, account.pod.as_ref()),

@@ -46,7 +46,7 @@ async fn may_store_role(
     new: &Value,
 ) -> Result<(), Status> {
     let is_cluster_role = *target.resource == CLUSTER_ROLES;
-    if old.is_some_and(|old| gives_the_same(is_cluster_role, old, new))
+    if old.is_some_and(|old| grants_unchanged(is_cluster_role, old, new))
         || may(shell, user, target, "escalate", target.name()).await?
     {
         return Ok(());
@@ -61,7 +61,7 @@ async fn may_store_role(
 }
 
 /// Whether a role's grants are unchanged. A ClusterRole's labels count too, since they select it for aggregation.
-fn gives_the_same(is_cluster_role: bool, old: &Value, new: &Value) -> bool {
+fn grants_unchanged(is_cluster_role: bool, old: &Value, new: &Value) -> bool {
     let nothing = |labels: &Value| labels.as_object().is_none_or(serde_json::Map::is_empty);
     let (before, now) = (&old["metadata"]["labels"], &new["metadata"]["labels"]);
     let same_labels = before == now || nothing(before) && nothing(now);

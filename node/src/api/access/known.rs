@@ -19,7 +19,7 @@ pub const REVOKED: (&str, &str) = ("kube-system", "skein-revoked");
 
 /// A snapshot of the authorization state.
 #[derive(Debug, Default)]
-pub struct Known {
+pub struct RbacSnapshot {
     /// Who may do what.
     pub policy: Policy,
     /// Bindings created concurrently with the same name and different roles. Roles and subjects merge separately, so
@@ -29,7 +29,7 @@ pub struct Known {
     revoked_s: BTreeMap<String, u64>,
 }
 
-impl Known {
+impl RbacSnapshot {
     /// Whether a binding gives nothing since its role was set concurrently.
     #[must_use]
     pub fn is_contested(&self, binding: &ApiRef) -> bool {
@@ -54,7 +54,7 @@ pub struct Cache {
 #[derive(Debug)]
 struct State {
     changes: broadcast::Receiver<Arc<Vec<ProjectedChange>>>,
-    current: Option<Arc<Known>>,
+    current: Option<Arc<RbacSnapshot>>,
 }
 
 impl Cache {
@@ -68,7 +68,7 @@ impl Cache {
     ///
     /// # Errors
     /// When the daemon stops.
-    pub async fn now(&self, backend: &dyn Backend) -> Result<Arc<Known>, Stopped> {
+    pub async fn now(&self, backend: &dyn Backend) -> Result<Arc<RbacSnapshot>, Stopped> {
         if let Some(known) = self.current() {
             return Ok(known);
         }
@@ -90,7 +90,7 @@ impl Cache {
         self.lock().take_in();
     }
 
-    fn current(&self) -> Option<Arc<Known>> {
+    fn current(&self) -> Option<Arc<RbacSnapshot>> {
         let mut state = self.lock();
         state.take_in();
         state.current.clone()
@@ -126,7 +126,7 @@ fn matters(object: &ApiRef) -> bool {
         || is_revocation()
 }
 
-async fn compile(backend: &dyn Backend) -> Result<Known, Stopped> {
+async fn compile(backend: &dyn Backend) -> Result<RbacSnapshot, Stopped> {
     let all = |resource: &Resource| backend.list(resource.kind(), None);
     let cluster_roles = all(&CLUSTER_ROLES).await?;
     let cluster_role_bindings = all(&CLUSTER_ROLE_BINDINGS).await?;
@@ -151,7 +151,7 @@ async fn compile(backend: &dyn Backend) -> Result<Known, Stopped> {
         roles: &values(&roles),
         role_bindings: &values(&role_bindings).into_iter().filter(counts).collect::<Vec<_>>(),
     });
-    Ok(Known { policy, contested, revoked_s })
+    Ok(RbacSnapshot { policy, contested, revoked_s })
 }
 
 fn values(objects: &[Arc<Rendered>]) -> Vec<&Value> {
@@ -181,7 +181,7 @@ mod tests {
         let data = json!({"data": {
             "a": "2026-01-31T12:00:00Z alice", "b": "2025-01-31T12:00:00Z alice", "c": "soon bob", "d": "carol",
         }});
-        let known = Known { revoked_s: revocations(&data), ..Known::default() };
+        let known = RbacSnapshot { revoked_s: revocations(&data), ..RbacSnapshot::default() };
         let at_s = parse_rfc3339("2026-01-31T12:00:00Z").unwrap_or_default() / 1000;
         assert!(known.is_revoked("alice", at_s) && !known.is_revoked("alice", at_s + 1));
         assert!(known.is_revoked("bob", u64::MAX) && known.is_revoked("carol", at_s));

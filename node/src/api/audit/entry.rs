@@ -18,7 +18,7 @@ use super::super::shell::{Origin, now_ms};
 /// The longest path and user agent that are kept, in characters.
 const TEXT_LIMIT: usize = 512;
 /// The same limit for unauthenticated requests.
-const STRANGER_LIMIT: usize = 64;
+const ANONYMOUS_TEXT_LIMIT: usize = 64;
 /// The longest part of a path that is kept of what it is about: the longest name that an object can have.
 const PART_LIMIT: usize = 253;
 /// The longest method that is kept: clients may send any word.
@@ -38,11 +38,11 @@ pub struct Entry {
     agent: String,
     user: Option<User>,
     by: Option<User>,
-    is_about_health: bool,
+    is_health_check: bool,
     code: u16,
     took: Duration,
     /// The number of unauthenticated requests suppressed before this one.
-    unsaid: u64,
+    suppressed: u64,
 }
 
 /// Which object or resource a path is about.
@@ -73,10 +73,10 @@ impl Entry {
             agent: cut(agent.unwrap_or_default(), TEXT_LIMIT),
             user: None,
             by: None,
-            is_about_health: false,
+            is_health_check: false,
             code: 0,
             took: Duration::ZERO,
-            unsaid: 0,
+            suppressed: 0,
         }
     }
 
@@ -94,14 +94,14 @@ impl Entry {
     }
 
     /// Records the caller.
-    pub fn is_from(&mut self, caller: &Caller) {
+    pub fn set_caller(&mut self, caller: &Caller) {
         self.user = Some(caller.user.clone());
         self.by.clone_from(&caller.by);
     }
 
     /// Marks the request as a served health check.
-    pub fn was_about_health(&mut self) {
-        self.is_about_health = true;
+    pub fn mark_health_check(&mut self) {
+        self.is_health_check = true;
     }
 
     /// The request, answered, or given up by its client ([`HUNG_UP`]).
@@ -112,15 +112,15 @@ impl Entry {
 
     /// Truncates the entry of a rejected unauthenticated request, and records how many were suppressed before it.
     #[must_use]
-    pub fn in_short(self, unsaid: u64) -> Self {
-        let (path, agent) = (cut(&self.path, STRANGER_LIMIT), cut(&self.agent, STRANGER_LIMIT));
-        Entry { unsaid, path, agent, reference: None, ..self }
+    pub fn truncated(self, suppressed: u64) -> Self {
+        let (path, agent) = (cut(&self.path, ANONYMOUS_TEXT_LIMIT), cut(&self.agent, ANONYMOUS_TEXT_LIMIT));
+        Entry { suppressed, path, agent, reference: None, ..self }
     }
 
     /// Whether it only asks for the node's health.
     #[must_use]
-    pub fn is_about_health(&self) -> bool {
-        self.is_about_health
+    pub fn is_health_check(&self) -> bool {
+        self.is_health_check
     }
 
     /// The source address, if the request was unauthenticated.
@@ -166,8 +166,8 @@ impl Entry {
             event["responseStatus"]["message"] =
                 "the client went away before it was answered; what it asked for may have been done".into();
         }
-        if self.unsaid > 0 {
-            event["annotations"]["skein.dev/not-written"] = self.unsaid.to_string().into();
+        if self.suppressed > 0 {
+            event["annotations"]["skein.dev/not-written"] = self.suppressed.to_string().into();
         }
         if let Some(other) = acts_as {
             event["impersonatedUser"] = describe(other);
@@ -228,8 +228,8 @@ impl Reference {
             ("name", &self.name),
             ("subresource", &self.subresource),
         ];
-        let said = fields.into_iter().filter(|(_, text)| !text.is_empty());
-        Value::Object(said.map(|(field, text)| (field.to_owned(), text.as_str().into())).collect::<Map<_, _>>())
+        let present = fields.into_iter().filter(|(_, text)| !text.is_empty());
+        Value::Object(present.map(|(field, text)| (field.to_owned(), text.as_str().into())).collect::<Map<_, _>>())
     }
 }
 
@@ -256,7 +256,7 @@ pub(super) mod tests {
         let request = Request::builder().method(method).uri(uri).header("user-agent", "kubectl/1");
         let request = request.header("authorization", "Bearer canary").body("canary").unwrap();
         let mut entry = Entry::begin(Origin::Network("192.0.2.7:99".parse().unwrap()), &request);
-        entry.is_from(&Caller { user: User::new("bob", []), by: Some(User::new("alice", ["dev".to_owned()])) });
+        entry.set_caller(&Caller { user: User::new("bob", []), by: Some(User::new("alice", ["dev".to_owned()])) });
         entry.end(403, Duration::from_millis(7))
     }
 

@@ -53,8 +53,8 @@ impl Coding {
             return Some(bytes);
         }
         let (stream, letters) = bytes.split_first()?;
-        let said = BASE64.decode(letters).ok()?;
-        Some([&[stream.checked_sub(b'0').filter(|stream| *stream < 10)?], said.as_slice()].concat().into())
+        let decoded = BASE64.decode(letters).ok()?;
+        Some([&[stream.checked_sub(b'0').filter(|stream| *stream < 10)?], decoded.as_slice()].concat().into())
     }
 
     /// A message as it is sent.
@@ -62,8 +62,8 @@ impl Coding {
     pub fn write(self, message: Message) -> Message {
         match (self, message) {
             (Coding::Base64, Message::Binary(bytes)) => {
-                let (stream, said) = bytes.split_first().unwrap_or((&0, &[]));
-                Message::Text(format!("{stream}{}", BASE64.encode(said)).into())
+                let (stream, decoded) = bytes.split_first().unwrap_or((&0, &[]));
+                Message::Text(format!("{stream}{}", BASE64.encode(decoded)).into())
             }
             (_, message) => message,
         }
@@ -107,10 +107,10 @@ pub fn close() -> Message {
 /// Splits a WebSocket into its reader and writer.
 #[must_use]
 pub fn split(socket: WebSocket) -> (SocketReader, SocketWriter) {
-    let speaks_plainly = socket.protocol().is_none_or(|name| !name.as_bytes().starts_with(b"v"));
+    let has_plain_status = socket.protocol().is_none_or(|name| !name.as_bytes().starts_with(b"v"));
     let coding = Coding::of(&socket);
     let (sink, stream) = socket.split();
-    (SocketReader { stream, coding }, SocketWriter { sink, coding, speaks_plainly })
+    (SocketReader { stream, coding }, SocketWriter { sink, coding, has_plain_status })
 }
 
 /// Reads from the client.
@@ -126,7 +126,7 @@ pub struct SocketWriter {
     sink: SplitSink<WebSocket, Message>,
     coding: Coding,
     /// Whether the final status is plain text instead of a Status.
-    speaks_plainly: bool,
+    has_plain_status: bool,
 }
 
 impl ClientReader for SocketReader {
@@ -134,8 +134,8 @@ impl ClientReader for SocketReader {
         // Reading on is also what answers the client's pings.
         loop {
             let message = self.stream.next().await?.ok()?;
-            if let Some(said) = self.coding.read(message).as_ref().and_then(decode) {
-                return Some(said);
+            if let Some(decoded) = self.coding.read(message).as_ref().and_then(decode) {
+                return Some(decoded);
             }
         }
     }
@@ -162,7 +162,7 @@ impl ClientWriter for SocketWriter {
 
     async fn end(&mut self, outcome: &Outcome) -> io::Result<()> {
         let status = outcome.to_status();
-        match (self.speaks_plainly, status["message"].as_str()) {
+        match (self.has_plain_status, status["message"].as_str()) {
             (false, _) => self.send(encode(ERROR, status.to_string().as_bytes())).await?,
             (true, Some(why)) => self.send(encode(ERROR, why.as_bytes())).await?,
             (true, None) => {}
@@ -179,11 +179,11 @@ mod tests {
 
     #[test]
     fn messages_mean_what_clients_mean_by_them() {
-        let said = |bytes: &'static [u8]| decode(&Bytes::from_static(bytes));
-        assert_eq!(said(b"\x00ls\n"), Some(FromClient::Input(Bytes::from_static(b"ls\n"))));
-        assert_eq!(said(b"\xff\x00"), Some(FromClient::InputEnd));
+        let decoded = |bytes: &'static [u8]| decode(&Bytes::from_static(bytes));
+        assert_eq!(decoded(b"\x00ls\n"), Some(FromClient::Input(Bytes::from_static(b"ls\n"))));
+        assert_eq!(decoded(b"\xff\x00"), Some(FromClient::InputEnd));
         let size = Size { width: 99, height: 33 };
-        assert_eq!(said(b"\x04{\"Width\":99,\"Height\":33}\n"), Some(FromClient::Resize(size)));
+        assert_eq!(decoded(b"\x04{\"Width\":99,\"Height\":33}\n"), Some(FromClient::Resize(size)));
         for nothing in [&b""[..], b"\x00", b"\x01", b"\x03", b"\x04{", b"\xff", b"\xff\x01", b"\x09x"] {
             assert_eq!(decode(&Bytes::from_static(nothing)), None, "{nothing:?}");
         }

@@ -37,13 +37,13 @@ pub(super) struct Target {
 
 /// Client input on a forwarded connection.
 #[derive(Debug)]
-enum Piece {
+enum ForwardInput {
     Bytes(Bytes),
     End,
 }
 
 /// The client-bound side of a forwarded connection. Errors mean that the client disconnected.
-trait Lane: Send {
+trait ForwardWriter: Send {
     /// Sends data from the pod.
     fn data(&mut self, bytes: Bytes) -> impl Future<Output = io::Result<()>> + Send;
     /// Sends a user-facing error, at most once.
@@ -55,7 +55,13 @@ trait Lane: Send {
 }
 
 /// Carries one connection until the pod closes it, or the client goes away: until `input` has no sender.
-async fn carry(target: &Target, port: u16, mut input: mpsc::Receiver<Piece>, mut lane: impl Lane, activity: &Activity) {
+async fn carry(
+    target: &Target,
+    port: u16,
+    mut input: mpsc::Receiver<ForwardInput>,
+    mut lane: impl ForwardWriter,
+    activity: &Activity,
+) {
     let request = SessionRequest { wanted: Wanted::Port { port }, ..target.pod.clone() };
     let failure = match open(&*target.backend, target.node, &request).await {
         Ok(session) => talk(session, &mut input, &mut lane, activity).await,
@@ -74,8 +80,8 @@ async fn carry(target: &Target, port: u16, mut input: mpsc::Receiver<Piece>, mut
 /// Why a connection ended, if it did not simply end. An error means that the client is gone.
 async fn talk(
     session: Session,
-    input: &mut mpsc::Receiver<Piece>,
-    lane: &mut impl Lane,
+    input: &mut mpsc::Receiver<ForwardInput>,
+    lane: &mut impl ForwardWriter,
     activity: &Activity,
 ) -> io::Result<Option<String>> {
     let Session { mut from_node, mut to_node } = session;
@@ -83,8 +89,8 @@ async fn talk(
         while let Some(piece) = input.recv().await {
             activity.seen();
             let frame = match piece {
-                Piece::Bytes(bytes) => Frame::Input(bytes),
-                Piece::End => Frame::InputEnd,
+                ForwardInput::Bytes(bytes) => Frame::Input(bytes),
+                ForwardInput::End => Frame::InputEnd,
             };
             if to_node.send(&frame).await.is_err() {
                 // The read half reports the reason.

@@ -58,8 +58,8 @@ impl std::fmt::Debug for SessionServer {
     }
 }
 
-type FromAsker = FrameReader<ReadHalf<PeerStream>>;
-type ToAsker = FrameWriter<WriteHalf<PeerStream>>;
+type FromRequester = FrameReader<ReadHalf<PeerStream>>;
+type ToRequester = FrameWriter<WriteHalf<PeerStream>>;
 
 impl SessionServer {
     /// Serves what a source has, until `stop`.
@@ -101,7 +101,7 @@ impl SessionServer {
         }
     }
 
-    async fn process(&self, request: SessionRequest, from: &mut FromAsker, to: &mut ToAsker) -> io::Result<()> {
+    async fn process(&self, request: SessionRequest, from: &mut FromRequester, to: &mut ToRequester) -> io::Result<()> {
         if let Err(why) = self.source.check(&request).await {
             return to.send(&Frame::Refused(cut(why))).await;
         }
@@ -121,15 +121,15 @@ impl SessionServer {
         };
         let Attached { stdin, output, resize, outcome } = attached;
         let output = async {
-            if let Some(error) = said(output, to, self.alive_every).await? {
+            if let Some(error) = relay_output(output, to, self.alive_every).await? {
                 return Ok(Outcome::failed(&format!("{verb}: {error}")));
             }
-            let ended = or_alive(outcome, to, self.alive_every).await?;
+            let ended = with_keep_alive(outcome, to, self.alive_every).await?;
             Ok(ended.map_or_else(|why| Outcome::failed(&format!("{verb}: {why}")), Outcome::Exited))
         };
         let ended: io::Result<Outcome> = tokio::select! {
             ended = output => ended,
-            () = heard(from, stdin, resize.as_ref()) => Err(io::ErrorKind::BrokenPipe.into()),
+            () = relay_input(from, stdin, resize.as_ref()) => Err(io::ErrorKind::BrokenPipe.into()),
             () = self.stop.cancelled() => Ok(Outcome::failed(STOPPING)),
         };
         to.send(&Frame::Outcome(ended?)).await
@@ -139,8 +139,8 @@ impl SessionServer {
         &self,
         request: &SessionRequest,
         port: u16,
-        from: &mut FromAsker,
-        to: &mut ToAsker,
+        from: &mut FromRequester,
+        to: &mut ToRequester,
     ) -> io::Result<()> {
         let connection = match self.source.dial(request, port).await {
             Ok(connection) => connection,
@@ -156,7 +156,7 @@ impl SessionServer {
         let output = async {
             let mut chunk = vec![0; PAYLOAD_LIMIT];
             loop {
-                let count = match or_alive(read.read(&mut chunk), to, self.alive_every).await? {
+                let count = match with_keep_alive(read.read(&mut chunk), to, self.alive_every).await? {
                     Ok(count) => count,
                     Err(error) => {
                         let why = format!("error forwarding port {port} to pod {}: {error}", request.pod);
@@ -171,7 +171,7 @@ impl SessionServer {
         };
         let ended: io::Result<Outcome> = tokio::select! {
             ended = output => ended,
-            () = heard(from, Some(Box::pin(write)), None) => Err(io::ErrorKind::BrokenPipe.into()),
+            () = relay_input(from, Some(Box::pin(write)), None) => Err(io::ErrorKind::BrokenPipe.into()),
             () = self.stop.cancelled() => Ok(Outcome::failed(STOPPING)),
         };
         to.send(&Frame::Outcome(ended?)).await
@@ -179,13 +179,13 @@ impl SessionServer {
 }
 
 /// Passes output on until its end; the result is why it broke, if it did.
-async fn said(
+async fn relay_output(
     mut output: futures::stream::BoxStream<'static, io::Result<Output>>,
-    to: &mut ToAsker,
+    to: &mut ToRequester,
     alive_every: Duration,
 ) -> io::Result<Option<io::Error>> {
     loop {
-        match or_alive(output.next(), to, alive_every).await? {
+        match with_keep_alive(output.next(), to, alive_every).await? {
             Some(Ok(Output::Stdout(bytes))) => to.send(&Frame::Output(bytes)).await?,
             Some(Ok(Output::Stderr(bytes))) => to.send(&Frame::ErrorOutput(bytes)).await?,
             Some(Err(error)) => return Ok(Some(error)),
@@ -195,7 +195,11 @@ async fn said(
 }
 
 /// Awaits a future while sending keep-alives. An error means that the requester disconnected.
-async fn or_alive<T>(what: impl Future<Output = T>, to: &mut ToAsker, alive_every: Duration) -> io::Result<T> {
+async fn with_keep_alive<T>(
+    what: impl Future<Output = T>,
+    to: &mut ToRequester,
+    alive_every: Duration,
+) -> io::Result<T> {
     let mut what = pin!(what);
     loop {
         match timeout(alive_every, &mut what).await {
@@ -206,7 +210,7 @@ async fn or_alive<T>(what: impl Future<Output = T>, to: &mut ToAsker, alive_ever
 }
 
 /// Handles the requester's frames until it disconnects.
-async fn heard(from: &mut FromAsker, mut stdin: Option<Input>, resize: Option<&crate::runtime::Resizer>) {
+async fn relay_input(from: &mut FromRequester, mut stdin: Option<Input>, resize: Option<&crate::runtime::Resizer>) {
     loop {
         match from.next().await {
             Ok(Some(Frame::Input(bytes))) => {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::runtime::Wires;
+use crate::runtime::StdStreams;
 
 /// The longest text of a failure that travels, in characters.
 const MESSAGE_CHARS: usize = 2000;
@@ -17,12 +17,12 @@ pub enum Wanted {
         /// The command and its arguments.
         command: Vec<String>,
         /// The attached streams.
-        wires: Wires,
+        wires: StdStreams,
     },
     /// To be connected with a container's own process.
     Attach {
         /// The attached streams.
-        wires: Wires,
+        wires: StdStreams,
     },
     /// One connection to a TCP port.
     Port {

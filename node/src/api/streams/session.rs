@@ -160,9 +160,9 @@ async fn up(
     if let Err(error) = to_node.send(&Frame::Start).await {
         return error;
     }
-    while let Some(said) = reader.next().await {
+    while let Some(input) = reader.next().await {
         activity.seen();
-        let frame = match said {
+        let frame = match input {
             FromClient::Input(bytes) => Frame::Input(bytes),
             FromClient::InputEnd => Frame::InputEnd,
             FromClient::Resize(size) => Frame::Resize(size),

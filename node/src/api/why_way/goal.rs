@@ -8,7 +8,7 @@ use skein_core::network::names::{Record, ZONE, Zone};
 
 /// The destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Goal {
+pub(super) enum Destination {
     /// A Service.
     Service(NameIn),
     /// A pod.
@@ -24,9 +24,9 @@ pub(super) fn find(
     is_pod: impl Fn(&NameIn) -> bool,
     namespace: &Arc<str>,
     text: &str,
-) -> Option<Goal> {
-    let service = |name: &NameIn| endpoints.spec(name).map(|_| Goal::Service(name.clone()));
-    let pod = |name: &NameIn| is_pod(name).then(|| Goal::Pod(name.clone()));
+) -> Option<Destination> {
+    let service = |name: &NameIn| endpoints.spec(name).map(|_| Destination::Service(name.clone()));
+    let pod = |name: &NameIn| is_pod(name).then(|| Destination::Pod(name.clone()));
     match text.split_once('/') {
         Some(("service" | "services" | "svc", own)) => return service(&(namespace.clone(), own.into())),
         Some(("pod" | "pods" | "po", own)) => return pod(&(namespace.clone(), own.into())),
@@ -43,7 +43,7 @@ pub(super) fn find(
 }
 
 /// What the cluster's servers answer a pod that asks for a name.
-fn resolve(endpoints: &Endpoints, namespace: &str, text: &str) -> Option<Goal> {
+fn resolve(endpoints: &Endpoints, namespace: &str, text: &str) -> Option<Destination> {
     let zone = Zone::of(endpoints);
     let ends = [format!(".{namespace}.svc.{ZONE}"), format!(".svc.{ZONE}"), format!(".{ZONE}"), String::new()];
     // A trailing dot marks a fully qualified name.
@@ -51,17 +51,17 @@ fn resolve(endpoints: &Endpoints, namespace: &str, text: &str) -> Option<Goal> {
     for whole in ends.map(|end| format!("{}{end}", text.trim_end_matches('.'))) {
         // A headless Service without a ready pod has a name, and no address.
         if let Some(service) = service_called(endpoints, &whole) {
-            return Some(Goal::Service(service));
+            return Some(Destination::Service(service));
         }
         match zone.find(&whole).unwrap_or_default().first() {
             Some(Record::A(address)) => return Some(behind(endpoints, *address)),
-            Some(Record::Cname(other)) => return Some(Goal::Outside(other.clone())),
+            Some(Record::Cname(other)) => return Some(Destination::Outside(other.clone())),
             _ => {}
         }
     }
     // Of the cluster's own names nobody else knows any.
     let whole = text.trim_end_matches('.');
-    (whole.contains('.') && !whole.ends_with(ZONE)).then(|| Goal::Outside(whole.to_owned()))
+    (whole.contains('.') && !whole.ends_with(ZONE)).then(|| Destination::Outside(whole.to_owned()))
 }
 
 /// The Service whose whole name this is.
@@ -72,9 +72,10 @@ fn service_called(endpoints: &Endpoints, whole: &str) -> Option<NameIn> {
 }
 
 /// Who has an address.
-fn behind(endpoints: &Endpoints, address: Ipv4Addr) -> Goal {
+fn behind(endpoints: &Endpoints, address: Ipv4Addr) -> Destination {
     let service = endpoints.services().find(|(_, spec)| spec.address == Some(address));
-    let service = service.map(|(name, _)| Goal::Service(name.clone()));
-    let pod = || endpoints.pods().find(|(_, pod)| pod.address == address).map(|(name, _)| Goal::Pod(name.clone()));
-    service.or_else(pod).unwrap_or_else(|| Goal::Outside(address.to_string()))
+    let service = service.map(|(name, _)| Destination::Service(name.clone()));
+    let pod =
+        || endpoints.pods().find(|(_, pod)| pod.address == address).map(|(name, _)| Destination::Pod(name.clone()));
+    service.or_else(pod).unwrap_or_else(|| Destination::Outside(address.to_string()))
 }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use skein_core::node::TokenRole;
 
 use super::super::host::Host;
-use super::super::invitations::{Offer, Over};
+use super::super::invitations::{EndReason, Offer};
 use super::*;
 
 const LIFE: Duration = Duration::from_secs(600);
@@ -82,7 +82,7 @@ async fn three_wrong_codes_end_the_invitation_and_its_token() {
         let error = redeem(&other_words(&code), &keys(9), &[member.address]).await.unwrap_err().to_string();
         assert!(error.contains("the code is wrong") && error.contains(left), "{error}");
     }
-    assert_eq!(member.host.standing(code.number()).unwrap().over, Some(Over::Guessed));
+    assert_eq!(member.host.standing(code.number()).unwrap().over, Some(EndReason::Guessed));
     assert_eq!(member.ended.recv().await, Some(member.token.clone()));
     assert!(member.host.find(code.number()).is_none(), "the right code is not looked at any more");
     member.net.shutdown().await;

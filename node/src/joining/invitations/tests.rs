@@ -12,8 +12,8 @@ fn joiner(n: u8) -> NodeId {
     NodeId([n; 32])
 }
 
-fn ends(n: u8) -> Ends {
-    Ends { joiner: joiner(n), member: MEMBER, cluster: ClusterId([3; 16]) }
+fn ends(n: u8) -> Parties {
+    Parties { joiner: joiner(n), member: MEMBER, cluster: ClusterId([3; 16]) }
 }
 
 fn token() -> JoinToken {
@@ -87,7 +87,7 @@ fn three_wrong_guesses_end_an_invitation_and_are_told_once() {
         assert_eq!(world.ask(n, wrong), Err(Refusal::OtherCode { tries_left }));
     }
     assert_eq!(world.ask(5, code), Err(Refusal::None), "the right code counts no more");
-    assert_eq!(world.standing().over, Some(Over::Guessed));
+    assert_eq!(world.standing().over, Some(EndReason::Guessed));
     assert_eq!(world.invitations.take_guessed(world.now), [(42, token())]);
     assert!(world.invitations.take_guessed(world.now).is_empty());
 }
@@ -104,7 +104,7 @@ fn a_guess_that_is_never_proved_counts_as_one() {
     assert_eq!(world.standing().over, None);
     world.now += SESSION_LIFETIME;
     assert_eq!(world.ask(4, code), Err(Refusal::None));
-    assert_eq!(world.standing().over, Some(Over::Guessed));
+    assert_eq!(world.standing().over, Some(EndReason::Guessed));
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn messages_that_are_replayed_or_taken_over_by_another_node_bring_nothing() {
 #[test]
 fn a_code_of_another_cluster_or_for_another_member_is_a_wrong_one() {
     let mut world = World::with(5);
-    for ends in [Ends { cluster: ClusterId([8; 16]), ..ends(1) }, Ends { member: NodeId([8; 32]), ..ends(1) }] {
+    for ends in [Parties { cluster: ClusterId([8; 16]), ..ends(1) }, Parties { member: NodeId([8; 32]), ..ends(1) }] {
         let session = SessionId([77; 16]);
         let (joining, hello) = Joiner::new(&world.code, &ends);
         let began = world.invitations.begin(world.now, &self::ends(1), 42, session, &hello).unwrap();
@@ -151,7 +151,7 @@ fn an_invitation_ends_with_its_time_and_makes_room_for_others() {
     let code = world.code;
     world.now += LIFE;
     assert_eq!(world.ask(1, code), Err(Refusal::None));
-    assert_eq!(world.standing().over, Some(Over::Expired));
+    assert_eq!(world.standing().over, Some(EndReason::Expired));
     let offer = || Offer { token: token(), uses: 1 };
     let mut numbers = BTreeSet::new();
     for _ in 0..MAX_INVITATIONS {

@@ -7,7 +7,7 @@ use bollard::{API_DEFAULT_VERSION, Docker};
 use hyper::header::HeaderValue;
 use hyper::{Request, Uri};
 
-use super::words;
+use super::messages;
 
 /// How long an engine may take to accept a connection and say its version.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
@@ -74,9 +74,9 @@ impl Connection {
             Address::Unix(path) => Docker::connect_with_unix(path, REQUEST_SECONDS, API_DEFAULT_VERSION),
             Address::Tcp(host) => Docker::connect_with_http(host, REQUEST_SECONDS, API_DEFAULT_VERSION),
         };
-        let fresh = fresh.map_err(|error| unanswered(words::of(&error)))?;
+        let fresh = fresh.map_err(|error| unanswered(messages::of(&error)))?;
         let docker = match tokio::time::timeout(CONNECT_LIMIT, fresh.negotiate_version()).await {
-            Ok(negotiated) => negotiated.map_err(|error| unanswered(words::of(&error)))?,
+            Ok(negotiated) => negotiated.map_err(|error| unanswered(messages::of(&error)))?,
             Err(_) => return Err(unanswered(format!("it was silent for {} s", CONNECT_LIMIT.as_secs()))),
         };
         let version = format!("/v{}", docker.client_version());
@@ -180,10 +180,10 @@ mod tests {
     #[tokio::test]
     async fn an_engine_that_is_not_there_is_named() {
         let connection = Connection::new(Some("/no/such/engine.sock"));
-        let words = match connection {
+        let text = match connection {
             Ok(connection) => connection.docker().await.map(drop),
             Err(error) => Err(error.to_string()),
         };
-        assert!(matches!(&words, Err(words) if words.contains("/no/such/engine.sock")), "{words:?}");
+        assert!(matches!(&text, Err(text) if text.contains("/no/such/engine.sock")), "{text:?}");
     }
 }

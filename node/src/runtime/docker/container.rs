@@ -88,7 +88,7 @@ pub(super) fn name(spec: &ContainerSpec) -> String {
 
 /// What the engine is asked to create. `network_of` is the engine's id of the container whose network is shared.
 pub(super) fn create_body(owner: &NodeLabels, spec: &ContainerSpec, network_of: Option<&str>) -> ContainerCreateBody {
-    let filled = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
+    let filled = |list: &[String]| (!list.is_empty()).then(|| list.to_vec());
     let own_network = network_of.is_none() && !spec.host_network;
     let (exposed, bindings) = if own_network { ports(spec) } else { (Vec::new(), PortMap::new()) };
     ContainerCreateBody {
@@ -139,7 +139,7 @@ fn host_config(spec: &ContainerSpec, network_of: Option<&str>, bindings: PortMap
         memory,
         // The same limit with swap: what is over it is killed, not swapped.
         memory_swap: memory,
-        ..powers(spec, network_of)
+        ..privileges(spec, network_of)
     }
 }
 
@@ -177,9 +177,9 @@ pub(super) fn check_non_root(spec: &ContainerSpec, of_image: &str) -> Result<(),
 }
 
 /// The container's privileges. Unspecified ones keep the engine's defaults.
-fn powers(spec: &ContainerSpec, network_of: Option<&str>) -> HostConfig {
+fn privileges(spec: &ContainerSpec, network_of: Option<&str>) -> HostConfig {
     let security = &spec.security;
-    let words = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
+    let list = |items: &[String]| (!items.is_empty()).then(|| items.to_vec());
     let groups: Vec<String> = security.groups.iter().map(u32::to_string).collect();
     let no_new_privileges = security.no_new_privileges.then(|| "no-new-privileges:true".to_owned());
     let seccomp = security.seccomp_unconfined.then(|| "seccomp=unconfined".to_owned());
@@ -191,14 +191,14 @@ fn powers(spec: &ContainerSpec, network_of: Option<&str>) -> HostConfig {
     let hosts = spec.host_aliases.iter().filter(|_| network_of.is_none()).map(|(name, ip)| format!("{name}:{ip}"));
     HostConfig {
         privileged: security.privileged.then_some(true),
-        cap_add: words(&security.add_capabilities),
-        cap_drop: words(&security.drop_capabilities),
+        cap_add: list(&security.add_capabilities),
+        cap_drop: list(&security.drop_capabilities),
         readonly_rootfs: security.read_only_root.then_some(true),
-        security_opt: words(&options),
-        group_add: words(&groups),
+        security_opt: list(&options),
+        group_add: list(&groups),
         pid_mode: security.host_pid.then(|| "host".to_owned()),
         ipc_mode: own_ipc.or(ipc_of_pod),
-        extra_hosts: words(&hosts.collect::<Vec<_>>()),
+        extra_hosts: list(&hosts.collect::<Vec<_>>()),
         ..HostConfig::default()
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval_at};
 
 use super::connection::Address;
-use super::{DockerEngine, image, words};
+use super::{DockerEngine, image, messages};
 
 /// How often the disk is looked at, as by a kubelet.
 const LOOK_EVERY: Duration = Duration::from_secs(300);
@@ -108,15 +108,15 @@ impl DockerEngine {
     /// Removes images until there is room, if the disk is full.
     async fn free_disk(&self) -> Result<(), String> {
         let docker = self.connection.docker().await?;
-        let said = |error: Error| words::of(&error);
-        let root = docker.info().await.map_err(said)?.docker_root_dir.unwrap_or_default();
+        let to_message = |error: Error| messages::of(&error);
+        let root = docker.info().await.map_err(to_message)?.docker_root_dir.unwrap_or_default();
         // An engine elsewhere has another disk.
         let is_here = matches!(self.connection.address(), Address::Unix(_));
         let look = || disk_of(Path::new(&root)).filter(|_| is_here);
         let options = ListContainersOptions { all: true, ..ListContainersOptions::default() };
-        let containers = docker.list_containers(Some(options)).await.map_err(said)?;
+        let containers = docker.list_containers(Some(options)).await.map_err(to_message)?;
         let in_use: BTreeSet<String> = containers.into_iter().filter_map(|container| container.image_id).collect();
-        let listed = docker.list_images(None::<ListImagesOptions>).await.map_err(said)?;
+        let listed = docker.list_images(None::<ListImagesOptions>).await.map_err(to_message)?;
         let images = listed.into_iter().map(|image| Image {
             is_in_use: in_use.contains(&image.id),
             names: image.repo_tags.into_iter().filter(|name| name != "<none>:<none>").collect(),

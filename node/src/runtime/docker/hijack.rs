@@ -75,8 +75,9 @@ async fn exchange<S>(stream: S, path: &str, body: &serde_json::Value) -> Result<
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let words = |error: hyper::Error| error.to_string();
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(words)?;
+    let to_message = |error: hyper::Error| error.to_string();
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(to_message)?;
     // It ends when the connection is handed over, or when nobody waits for its answer any more.
     tokio::spawn(connection.with_upgrades());
     let request = Request::post(path)
@@ -85,14 +86,14 @@ where
         .header("connection", "Upgrade")
         .header("upgrade", "tcp");
     let request = request.body(Full::new(Bytes::from(body.to_string()))).map_err(|error| error.to_string())?;
-    let answer = sender.send_request(request).await.map_err(words)?;
+    let answer = sender.send_request(request).await.map_err(to_message)?;
     if answer.status() == hyper::StatusCode::SWITCHING_PROTOCOLS {
-        return hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(words);
+        return hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(to_message);
     }
     let status = answer.status();
     let body = Limited::new(answer.into_body(), REFUSAL_LIMIT).collect().await.map(|body| body.to_bytes());
-    let said: serde_json::Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
-    Err(said["message"].as_str().map_or_else(|| format!("the engine answered {status}"), str::to_owned))
+    let content: serde_json::Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
+    Err(content["message"].as_str().map_or_else(|| format!("the engine answered {status}"), str::to_owned))
 }
 
 /// Demultiplexes stdout and stderr.
@@ -135,12 +136,12 @@ mod tests {
             cut in 1usize..30,
         ) {
             let mut bytes = Vec::new();
-            let mut said = [Vec::new(), Vec::new()];
+            let mut content = [Vec::new(), Vec::new()];
             for (is_error, piece) in &pieces {
                 bytes.extend([if *is_error { 2 } else { 1 }, 0, 0, 0]);
                 bytes.extend(u32::try_from(piece.len()).unwrap().to_be_bytes());
                 bytes.extend_from_slice(piece);
-                said[usize::from(*is_error)].extend_from_slice(piece);
+                content[usize::from(*is_error)].extend_from_slice(piece);
             }
             let (mut demux, mut heard) = (Demux::default(), [Vec::new(), Vec::new()]);
             for part in bytes.chunks(cut) {
@@ -152,7 +153,7 @@ mod tests {
                     }
                 }
             }
-            prop_assert_eq!(heard, said);
+            prop_assert_eq!(heard, content);
         }
     }
 

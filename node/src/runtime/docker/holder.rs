@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use super::super::engine::StartError;
 use super::connection::Address;
 use super::container::{self, NodeLabels};
-use super::{DockerEngine, installed, pause, words};
+use super::{DockerEngine, installed, messages, pause};
 
 /// The address that it was made for.
 const LABEL_ADDRESS: &str = "skein.dev/address";
@@ -54,8 +54,8 @@ fn own_address(table: &str) -> Option<Ipv4Addr> {
 
 /// Whether a process holds the network of a pod. Its number may be another one's by now, or one on the engine's own machine.
 fn holds(pid: i64, uid: &str) -> bool {
-    let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    words.split(|byte| *byte == 0).any(|word| word == uid.as_bytes())
+    let items = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    items.split(|byte| *byte == 0).any(|word| word == uid.as_bytes())
 }
 
 /// The file `/etc/hosts` of a pod with the address that the pod has now. What its own containers have written stays.
@@ -116,14 +116,14 @@ fn spec(network: &PodNetwork) -> ContainerSpec {
 
 fn create_body(owner: &NodeLabels, network: &PodNetwork) -> ContainerCreateBody {
     let mut body = container::create_body(owner, &spec(network), None);
-    let said = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
+    let non_empty = |items: &[String]| (!items.is_empty()).then(|| items.to_vec());
     body.host_config = body.host_config.map(|host| HostConfig {
         network_mode: Some("none".to_owned()),
         // The pod's containers join its IPC namespace too.
         ipc_mode: Some("shareable".to_owned()),
-        dns: said(&network.dns.servers),
-        dns_search: said(&network.dns.searches),
-        dns_options: said(&network.dns.options),
+        dns: non_empty(&network.dns.servers),
+        dns_search: non_empty(&network.dns.searches),
+        dns_options: non_empty(&network.dns.options),
         ..host
     });
     if let Some(labels) = &mut body.labels {
@@ -167,16 +167,16 @@ impl DockerEngine {
         let body = create_body(&self.owner, network);
         let options = || Some(CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() });
         let mut created = docker.create_container(options(), body.clone()).await;
-        if created.as_ref().is_err_and(words::is_missing) {
+        if created.as_ref().is_err_and(messages::is_missing) {
             // Nobody has made the image yet, or somebody has removed it. Each import would leave one without a name behind.
             let _alone = self.importing.lock().await;
             created = docker.create_container(options(), body.clone()).await;
-            if created.as_ref().is_err_and(words::is_missing) {
+            if created.as_ref().is_err_and(messages::is_missing) {
                 pause::import(docker).await.map_err(StartError::create)?;
                 created = docker.create_container(options(), body).await;
             }
         }
-        created.map(|created| created.id).map_err(|error| StartError::create(words::of(&error)))
+        created.map(|created| created.id).map_err(|error| StartError::create(messages::of(&error)))
     }
 
     /// The process that holds the network of a pod.
@@ -215,8 +215,8 @@ impl DockerEngine {
     /// Asks the engine what matters of it for [`Self::lacks_network`].
     pub(in super::super) async fn look_for_network(&self) -> Result<(), String> {
         let docker = self.connection.docker().await?;
-        let info = docker.info().await.map_err(|error| words::of(&error))?;
-        let version = docker.version().await.map_err(|error| words::of(&error))?;
+        let info = docker.info().await.map_err(|error| messages::of(&error))?;
+        let version = docker.version().await.map_err(|error| messages::of(&error))?;
         self.is_rootless.store(installed::is_rootless(&info), Ordering::Relaxed);
         self.is_podman.store(installed::is_podman(&version), Ordering::Relaxed);
         Ok(())

@@ -15,7 +15,7 @@ use skein_core::runtime::{Login, PullPolicy};
 use tokio::time::timeout;
 
 use super::super::engine::ImageError;
-use super::words;
+use super::messages;
 
 /// The longest reference, as registries have it.
 const REFERENCE_BYTES: usize = 512;
@@ -40,8 +40,8 @@ pub(super) async fn ensure(
     if policy != PullPolicy::Always {
         match docker.inspect_image(&full).await {
             Ok(_) => return Ok(false),
-            Err(error) if words::is_missing(&error) => {}
-            Err(error) => return Err(ImageError { message: words::of(&error), permanent: false }),
+            Err(error) if messages::is_missing(&error) => {}
+            Err(error) => return Err(ImageError { message: messages::of(&error), permanent: false }),
         }
     }
     if policy == PullPolicy::Never {
@@ -62,7 +62,7 @@ pub(super) async fn ensure(
     for login in attempts(logins, &of_node) {
         match pull(login).await {
             Ok(()) => return Ok(true),
-            Err(error) => failure = Some(words::of_pull(&error)),
+            Err(error) => failure = Some(messages::of_pull(&error)),
         }
     }
     let mut message = failure.unwrap_or_default();
@@ -117,7 +117,7 @@ pub(super) fn full(image: &str) -> String {
 
 /// The user that an image runs as, perhaps with a group; empty: the superuser.
 pub(super) async fn user(docker: &Docker, image: &str) -> Result<String, String> {
-    let found = docker.inspect_image(&full(image)).await.map_err(|error| words::of(&error))?;
+    let found = docker.inspect_image(&full(image)).await.map_err(|error| messages::of(&error))?;
     Ok(found.config.and_then(|config| config.user).unwrap_or_default())
 }
 
@@ -133,13 +133,13 @@ pub(super) async fn import(docker: &Docker, image: &str, tar: Bytes, changes: Ve
     };
     finish(docker.create_image(Some(options), Some(bollard::body_full(tar)), None), SILENCE_LIMIT)
         .await
-        .map_err(|error| format!("image \"{image}\" cannot be imported: {}", words::of(&error)))
+        .map_err(|error| format!("image \"{image}\" cannot be imported: {}", messages::of(&error)))
 }
 
 /// Removes an image, unless a container uses it. One that is gone is no failure.
 pub(super) async fn remove(docker: &Docker, image: &str) -> Result<(), String> {
     match docker.remove_image(image, None::<RemoveImageOptions>, None).await {
-        Err(error) if !words::is_missing(&error) => Err(words::of(&error)),
+        Err(error) if !messages::is_missing(&error) => Err(messages::of(&error)),
         _ => Ok(()),
     }
 }
@@ -268,7 +268,7 @@ mod tests {
         };
         assert!(finish(steps(8), silence).await.is_ok());
         let stuck = steps(1).chain(futures::stream::pending());
-        let error = finish(stuck, silence).await.map_err(|error| words::of(&error)).unwrap_err();
+        let error = finish(stuck, silence).await.map_err(|error| messages::of(&error)).unwrap_err();
         assert!(error.contains("nothing arrived"), "{error}");
     }
 

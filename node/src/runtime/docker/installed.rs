@@ -17,7 +17,7 @@ pub(super) fn is_rootless(info: &SystemInfo) -> bool {
 }
 
 /// Whether the engine has no control groups, as one without root on the first version of them.
-pub(super) fn is_groupless(info: &SystemInfo) -> bool {
+pub(super) fn lacks_cgroups(info: &SystemInfo) -> bool {
     info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::NONE)
 }
 
@@ -27,7 +27,7 @@ pub(super) fn is_podman(version: &SystemVersion) -> bool {
 }
 
 /// User-facing warnings about the engine, with remedies.
-pub(super) fn shortcomings(info: &SystemInfo) -> Vec<String> {
+pub(super) fn limitations(info: &SystemInfo) -> Vec<String> {
     let mut found = Vec::new();
     if is_rootless(info) {
         found.push(format!(
@@ -35,7 +35,7 @@ pub(super) fn shortcomings(info: &SystemInfo) -> Vec<String> {
             With Docker of the whole system both do (--docker-host unix:///var/run/docker.sock, as root)"
         ));
     }
-    if is_groupless(info) {
+    if lacks_cgroups(info) {
         let why = "this Docker has no control groups, so what pods may use of processors and memory is not limited. Start the machine \
             with their second version (systemd.unified_cgroup_hierarchy=1)";
         found.push(why.to_owned());
@@ -49,7 +49,10 @@ pub(super) fn shortcomings(info: &SystemInfo) -> Vec<String> {
 }
 
 /// A probe of a pod that is not reached: whether its port is open.
-pub(super) fn look_at_port(found: &ContainerInspectResponse, action: &ProbeAction) -> Result<Option<String>, String> {
+pub(super) fn probe_socket_table(
+    found: &ContainerInspectResponse,
+    action: &ProbeAction,
+) -> Result<Option<String>, String> {
     let (port, asks_more) = match action {
         ProbeAction::HttpGet { port, .. } | ProbeAction::Grpc { port, .. } => (*port, true),
         ProbeAction::TcpSocket { port, .. } => (*port, false),
@@ -92,9 +95,9 @@ mod tests {
             docker_root_dir: Some(dir.to_owned()),
             ..SystemInfo::default()
         };
-        assert_eq!(shortcomings(&info(&["name=seccomp,profile=default"], "/var/lib/docker")), [] as [&str; 0]);
+        assert_eq!(limitations(&info(&["name=seccomp,profile=default"], "/var/lib/docker")), [] as [&str; 0]);
         let rootless = info(&["name=seccomp,profile=default", "name=rootless"], "/home/me/.local/share/docker");
-        assert!(is_rootless(&rootless) && shortcomings(&rootless)[0].contains("--docker-host"));
+        assert!(is_rootless(&rootless) && limitations(&rootless)[0].contains("--docker-host"));
         let named = |name: &str| {
             let part = SystemVersionComponents { name: name.to_owned(), ..SystemVersionComponents::default() };
             is_podman(&SystemVersion { components: Some(vec![part]), ..SystemVersion::default() })
@@ -102,8 +105,8 @@ mod tests {
         assert!(named("Podman Engine") && !named("Engine"));
         let driver = Some(SystemInfoCgroupDriverEnum::NONE);
         let groupless = SystemInfo { cgroup_driver: driver, ..info(&[], "/var/lib/docker") };
-        assert!(is_groupless(&groupless) && shortcomings(&groupless)[0].contains("no control groups"));
-        assert!(shortcomings(&info(&[], "/var/snap/docker/common/var-lib-docker"))[0].contains("snap remove"));
+        assert!(lacks_cgroups(&groupless) && limitations(&groupless)[0].contains("no control groups"));
+        assert!(limitations(&info(&[], "/var/snap/docker/common/var-lib-docker"))[0].contains("snap remove"));
     }
 
     #[test]
@@ -130,10 +133,10 @@ mod tests {
         let own = of(Some(i64::from(std::process::id())));
         let tcp = ProbeAction::TcpSocket { host: None, port };
         let grpc = ProbeAction::Grpc { port, service: String::new() };
-        assert_eq!(look_at_port(&own, &tcp), Ok(None));
-        assert!(look_at_port(&own, &grpc).unwrap().unwrap().contains("is open"));
-        assert!(look_at_port(&of(Some(0)), &tcp).unwrap_err().contains("does not run"));
+        assert_eq!(probe_socket_table(&own, &tcp), Ok(None));
+        assert!(probe_socket_table(&own, &grpc).unwrap().unwrap().contains("is open"));
+        assert!(probe_socket_table(&of(Some(0)), &tcp).unwrap_err().contains("does not run"));
         drop(listener);
-        assert!(look_at_port(&own, &tcp).unwrap_err().contains(&port.to_string()));
+        assert!(probe_socket_table(&own, &tcp).unwrap_err().contains(&port.to_string()));
     }
 }

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::container::NodeLabels;
-use super::{DockerClient, holder, words};
+use super::{DockerClient, holder, messages};
 
 /// A container that runs.
 #[derive(Debug, Clone)]
@@ -45,7 +45,7 @@ impl DockerClient {
         let owner = NodeLabels { cluster: cluster.to_owned(), node: node.to_owned(), boot: String::new() };
         let options = ListContainersOptions { filters: Some(owner.filter(None)), ..ListContainersOptions::default() };
         let mut running = BTreeMap::new();
-        for summary in docker.list_containers(Some(options)).await.map_err(|error| words::of(&error))? {
+        for summary in docker.list_containers(Some(options)).await.map_err(|error| messages::of(&error))? {
             let id =
                 owner.container(summary.labels.as_ref()).filter(|id| pods.contains(&id.uid) && !holder::is_holder(id));
             let (Some(id), Some(engine_id)) = (id, summary.id.filter(|id| !id.is_empty())) else { continue };
@@ -62,6 +62,6 @@ impl DockerClient {
     /// Has the engine kill a container.
     pub(in crate::runtime) async fn kill(&self, engine_id: &str) -> Result<(), String> {
         let docker = self.0.docker().await?;
-        docker.kill_container(engine_id, None::<KillContainerOptions>).await.map_err(|error| words::of(&error))
+        docker.kill_container(engine_id, None::<KillContainerOptions>).await.map_err(|error| messages::of(&error))
     }
 }

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::super::logs::{LineFilter, LogOptions};
 use super::super::timestamp;
-use super::words;
+use super::messages;
 
 /// How many pieces are remembered, and asked for again at the end.
 const RECENT_LIMIT: usize = 32;
@@ -68,7 +68,7 @@ impl Feed<'_> {
                 None => return true,
                 Some(Ok(piece)) => self.take(&piece),
                 Some(Err(error)) => {
-                    let _ = self.sender.send(Err(io::Error::other(words::of(&error)))).await;
+                    let _ = self.sender.send(Err(io::Error::other(messages::of(&error)))).await;
                     return false;
                 }
             };

@@ -6,14 +6,15 @@ use bollard::models::PortSummaryTypeEnum;
 use bollard::query_parameters::ListContainersOptions;
 use skein_core::network::plan::Protocol;
 
-use super::{DockerEngine, words};
+use super::{DockerEngine, messages};
 
 impl DockerEngine {
     /// Those of all containers that run, be they ours or not.
     pub(in super::super) async fn published(&self) -> Result<BTreeSet<(Protocol, u16)>, String> {
         let docker = self.connection.docker().await?;
         // Without `all` it lists those that run.
-        let listed = docker.list_containers(None::<ListContainersOptions>).await.map_err(|error| words::of(&error))?;
+        let listed =
+            docker.list_containers(None::<ListContainersOptions>).await.map_err(|error| messages::of(&error))?;
         let ports = listed.into_iter().flat_map(|container| container.ports.unwrap_or_default());
         let published = ports.filter_map(|port| {
             let protocol = match port.typ {

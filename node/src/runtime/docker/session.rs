@@ -23,10 +23,10 @@ use skein_core::runtime::{ContainerRef, ContainerState};
 use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 
-use super::super::attached::{Attached, Input, Resizer, SessionError, Size, Wires};
+use super::super::attached::{Attached, Input, Resizer, SessionError, Size, StdStreams};
 use super::super::dial::dial;
 use super::hijack::{hijack, output};
-use super::{DockerEngine, container, installed, words};
+use super::{DockerEngine, container, installed, messages};
 
 /// How often and how many times it is asked how a command ended whose output is over: the engine learns it a moment later.
 const OUTCOME_EVERY: Duration = Duration::from_millis(50);
@@ -50,11 +50,11 @@ impl DockerEngine {
         &self,
         id: &ContainerRef,
         command: Vec<String>,
-        wires: Wires,
+        wires: StdStreams,
     ) -> Result<Attached, SessionError> {
         let (_, engine_id) = self.running(id).await?;
         let docker = self.connection.docker().await.map_err(SessionError::Failed)?;
-        let failed = |error: bollard::errors::Error| SessionError::failed(words::of(&error));
+        let failed = |error: bollard::errors::Error| SessionError::failed(messages::of(&error));
         let options = CreateExecOptions {
             cmd: Some(command),
             tty: Some(wires.tty),
@@ -85,7 +85,7 @@ impl DockerEngine {
     pub(in super::super) async fn open_attach(
         &self,
         id: &ContainerRef,
-        wires: Wires,
+        wires: StdStreams,
     ) -> Result<Attached, SessionError> {
         let (found, engine_id) = self.running(id).await?;
         let docker = self.connection.docker().await.map_err(SessionError::Failed)?;
@@ -171,7 +171,7 @@ fn resizer(
 
 async fn exit_code(docker: &Docker, exec: &str) -> Result<i32, String> {
     for _ in 0..OUTCOME_TRIES {
-        let ended = docker.inspect_exec(exec).await.map_err(|error| words::of(&error))?;
+        let ended = docker.inspect_exec(exec).await.map_err(|error| messages::of(&error))?;
         if ended.running != Some(true)
             && let Some(code) = ended.exit_code
         {

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use super::super::usage::{Counter, Counters, Processes};
 use super::cgroups::Group;
 use super::holder::is_holder;
-use super::{DockerEngine, words};
+use super::{DockerEngine, messages};
 
 /// How many containers are asked about at once. An answer may take an engine a second, however many it gives.
 const ASKED_AT_ONCE: usize = 128;
@@ -33,7 +33,7 @@ impl DockerEngine {
         // Without `all` it lists those that run.
         let options =
             ListContainersOptions { filters: Some(self.owner.filter(None)), ..ListContainersOptions::default() };
-        let listed = docker.list_containers(Some(options)).await.map_err(|error| words::of(&error))?;
+        let listed = docker.list_containers(Some(options)).await.map_err(|error| messages::of(&error))?;
         let ours = listed.into_iter().filter_map(|summary| {
             let id = self.owner.container(summary.labels.as_ref())?;
             // What holds a pod's network is none of its containers.
@@ -61,7 +61,7 @@ impl DockerEngine {
         });
         let new: Vec<(ContainerRef, String, i64)> =
             new.buffer_unordered(ASKED_AT_ONCE).filter_map(std::future::ready).collect().await;
-        let has_groups = !self.is_groupless.load(Ordering::Relaxed);
+        let has_groups = !self.lacks_cgroups.load(Ordering::Relaxed);
         let read = spawn_blocking(move || {
             let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
             let place = |engine_id: &str, pid: i64| match has_groups {

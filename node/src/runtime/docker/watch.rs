@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::super::ledger::Ledger;
 use super::super::{architecture, timestamp};
-use super::{DockerEngine, container, installed, words};
+use super::{DockerEngine, container, installed, messages};
 
 /// How often the list and the capacity are looked at.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
@@ -29,7 +29,7 @@ const IMAGES_LIMIT: usize = 200;
 
 /// Watches for ever.
 pub(super) async fn watch(engine: &DockerEngine, ledger: &Ledger, events: &mpsc::Sender<RuntimeEvent>) {
-    let mut watcher = Watcher { engine, ledger, events, told: None, shortcomings: Vec::new() };
+    let mut watcher = Watcher { engine, ledger, events, reported: None, limitations: Vec::new() };
     let mut pause = FIRST_PAUSE;
     loop {
         let begun = Instant::now();
@@ -37,7 +37,7 @@ pub(super) async fn watch(engine: &DockerEngine, ledger: &Ledger, events: &mpsc:
             Ok(docker) => watcher.follow(&docker).await,
             Err(message) => message,
         };
-        watcher.tell_away(message).await;
+        watcher.report_unavailable(message).await;
         // Retry at once after a stable connection; otherwise back off.
         pause = if begun.elapsed() > REFRESH_INTERVAL { FIRST_PAUSE } else { (pause * 2).min(LAST_PAUSE) };
         sleep(pause).await;
@@ -49,9 +49,9 @@ struct Watcher<'a> {
     ledger: &'a Ledger,
     events: &'a mpsc::Sender<RuntimeEvent>,
     /// The last reported capacity.
-    told: Option<Capacity>,
+    reported: Option<Capacity>,
     /// The engine limitations already logged.
-    shortcomings: Vec<String>,
+    limitations: Vec<String>,
 }
 
 impl Watcher<'_> {
@@ -73,11 +73,11 @@ impl Watcher<'_> {
                         let attributes = event.actor.and_then(|actor| actor.attributes);
                         if let Some(id) = self.engine.owner.container(attributes.as_ref()) {
                             // What takes longer is looked at with the next list.
-                            let _ = timeout(REFRESH_LIMIT, self.look_after(&id)).await;
+                            let _ = timeout(REFRESH_LIMIT, self.check_exit(&id)).await;
                         }
                         continue;
                     }
-                    Some(Err(error)) => return self.away(&words::of(&error)),
+                    Some(Err(error)) => return self.away(&messages::of(&error)),
                     None => return self.away("it ended the connection"),
                 },
                 () = self.ledger.changed() => false,
@@ -89,7 +89,7 @@ impl Watcher<'_> {
             };
             match timeout(REFRESH_LIMIT, work).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => return self.away(&words::of(&error)),
+                Ok(Err(error)) => return self.away(&messages::of(&error)),
                 Err(_) => return self.away("it did not answer in time"),
             }
         }
@@ -127,14 +127,14 @@ impl Watcher<'_> {
             .collect();
         for id in running {
             if found.get(&id) != Some(&true) {
-                self.look_after(&id).await;
+                self.check_exit(&id).await;
             }
         }
         Ok(())
     }
 
     /// Inspects one container and reports its exit, if any.
-    async fn look_after(&mut self, id: &ContainerRef) {
+    async fn check_exit(&mut self, id: &ContainerRef) {
         let exit = match self.engine.find(id).await {
             Ok(Some(found)) => match container::state(found.state.as_ref()) {
                 ContainerState::Exited(exit) => exit,
@@ -155,11 +155,11 @@ impl Watcher<'_> {
     async fn refresh(&mut self, docker: &Docker) -> Result<(), bollard::errors::Error> {
         let info = docker.info().await?;
         self.engine.is_rootless.store(installed::is_rootless(&info), Ordering::Relaxed);
-        self.engine.is_groupless.store(installed::is_groupless(&info), Ordering::Relaxed);
-        let shortcomings = installed::shortcomings(&info);
-        if shortcomings != self.shortcomings {
-            shortcomings.iter().for_each(|why| tracing::warn!("{why}"));
-            self.shortcomings = shortcomings;
+        self.engine.lacks_cgroups.store(installed::lacks_cgroups(&info), Ordering::Relaxed);
+        let limitations = installed::limitations(&info);
+        if limitations != self.limitations {
+            limitations.iter().for_each(|why| tracing::warn!("{why}"));
+            self.limitations = limitations;
         }
         let listed = docker.list_images(None::<ListImagesOptions>).await?;
         let mut images: Vec<(u64, String)> = listed
@@ -188,8 +188,8 @@ impl Watcher<'_> {
     }
 
     /// What the engine had stays in the report: it is expected back.
-    async fn tell_away(&mut self, message: String) {
-        let known = self.told.clone().unwrap_or_else(|| Capacity {
+    async fn report_unavailable(&mut self, message: String) {
+        let known = self.reported.clone().unwrap_or_else(|| Capacity {
             runtime_version: "docker://".to_owned(),
             max_pods: self.engine.max_pods,
             architecture: architecture(std::env::consts::ARCH).to_owned(),
@@ -199,8 +199,8 @@ impl Watcher<'_> {
     }
 
     async fn tell(&mut self, capacity: Capacity) {
-        if self.told.as_ref() != Some(&capacity) {
-            self.told = Some(capacity.clone());
+        if self.reported.as_ref() != Some(&capacity) {
+            self.reported = Some(capacity.clone());
             let _ = self.events.send(RuntimeEvent::Capacity(capacity)).await;
         }
     }

@@ -18,14 +18,14 @@ const SERVING: u64 = 1;
 
 /// Asks a server whether it serves `service`; empty: all of it.
 pub(super) async fn check(host: &str, port: u16, service: &str) -> Result<(), String> {
-    let said = |error: hyper::Error| format!("error: health rpc probe failed: {error}");
+    let to_message = |error: hyper::Error| format!("error: health rpc probe failed: {error}");
     let stream = connect(host, port).await.map_err(|error| format!("failed to connect service: {error}"))?;
     let io = TokioIo::new(stream);
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await;
-    let (mut sender, connection) = handshake.map_err(said)?;
+    let (mut sender, connection) = handshake.map_err(to_message)?;
     let request = request(host, port, service)?;
     let ask = async {
-        let answer = sender.send_request(request).await.map_err(said)?;
+        let answer = sender.send_request(request).await.map_err(to_message)?;
         verdict(answer).await
     };
     tokio::pin!(ask);
@@ -35,7 +35,7 @@ pub(super) async fn check(host: &str, port: u16, service: &str) -> Result<(), St
         answer = &mut ask => answer,
         ended = connection => match ended {
             Ok(()) => ask.await,
-            Err(error) => Err(said(error)),
+            Err(error) => Err(to_message(error)),
         },
     }
 }

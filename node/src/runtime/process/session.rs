@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio_util::io::ReaderStream;
 
-use super::super::attached::{Attached, CHUNK_BYTES, Input, Output, SessionError, Wires};
+use super::super::attached::{Attached, CHUNK_BYTES, Input, Output, SessionError, StdStreams};
 use super::super::dial::dial;
 use super::super::engine::Engine as _;
 use super::super::logs::LogOptions;
@@ -40,7 +40,7 @@ impl ProcessEngine {
         &self,
         id: &ContainerRef,
         command: &[String],
-        wires: Wires,
+        wires: StdStreams,
     ) -> Result<Attached, SessionError> {
         let record = self.running(id).await?;
         if wires.tty {
@@ -60,7 +60,7 @@ impl ProcessEngine {
     pub(in super::super) async fn open_attach(
         &self,
         id: &ContainerRef,
-        wires: Wires,
+        wires: StdStreams,
     ) -> Result<Attached, SessionError> {
         self.running(id).await?;
         if wires.stdin {
@@ -119,8 +119,8 @@ impl Drop for Running {
     }
 }
 
-fn spawn(words: &[String], record: &Record, wires: Wires) -> Result<Running, SessionError> {
-    let (program, args) = words.split_first().ok_or_else(|| SessionError::failed("there is no command"))?;
+fn spawn(argv: &[String], record: &Record, wires: StdStreams) -> Result<Running, SessionError> {
+    let (program, args) = argv.split_first().ok_or_else(|| SessionError::failed("there is no command"))?;
     let workplace = if record.spec.working_dir.is_empty() { "/" } else { &record.spec.working_dir };
     let wire = |connected: bool| if connected { Stdio::piped() } else { Stdio::null() };
     let mut command = Command::new(program);

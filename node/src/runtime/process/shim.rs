@@ -313,10 +313,10 @@ fn fifo(path: &Path) -> io::Result<File> {
 
 fn spawn(record: &Record) -> Result<Child, String> {
     let spec = &record.spec;
-    let mut words = spec.command.iter().chain(&spec.args);
-    let program = words.next().ok_or("there is no command")?;
+    let mut argv = spec.command.iter().chain(&spec.args);
+    let program = argv.next().ok_or("there is no command")?;
     let mut command = Command::new(program);
-    command.args(words).env_clear().envs(record.env.iter().map(|(name, value)| (name, value)));
+    command.args(argv).env_clear().envs(record.env.iter().map(|(name, value)| (name, value)));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
     let workplace = if spec.working_dir.is_empty() { "/" } else { &spec.working_dir };
     command.current_dir(workplace);

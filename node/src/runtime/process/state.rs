@@ -2,7 +2,7 @@
 //! daemon and the shim, which may be of different versions: fields are only ever added, with defaults.
 //!
 //! What a container is given (its environment, its command) may hold the values of Secrets and is kept in memory alone, in
-//! `whole`; the disk has the rest.
+//! `in_memory`; the disk has the rest.
 //!
 //! A directory has `spec.json` (daemon), then `lock` (held by the shim as long as it lives), `control` and `alive` (fifos),
 //! `log` and its rotated files, `started.json`, and at last `exit.json` (all shim).
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use skein_core::runtime::{ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Exit};
 
 use super::super::boot;
-use super::whole;
+use super::in_memory;
 
 /// The daemon's instructions to the shim.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -150,40 +150,40 @@ impl StateDir {
     pub(crate) fn create(&self, record: &Record) -> io::Result<()> {
         fs::DirBuilder::new().mode(0o700).create(&self.0)?;
         File::create(self.0.join("lock"))?;
-        whole::write(&self.0, record)?;
-        let mut told = record.clone();
-        told.env.clear();
-        told.spec.env.clear();
-        told.spec.command.clear();
-        told.spec.args.clear();
-        self.write("spec.json", &told)
+        in_memory::write(&self.0, record)?;
+        let mut redacted = record.clone();
+        redacted.env.clear();
+        redacted.spec.env.clear();
+        redacted.spec.command.clear();
+        redacted.spec.args.clear();
+        self.write("spec.json", &redacted)
     }
 
     /// Removes it at once for all who look for it, and then its files.
     pub(crate) fn remove(&self) -> io::Result<()> {
-        whole::remove(&self.0)?;
+        in_memory::remove(&self.0)?;
         let mut name = std::ffi::OsString::from(".removed-");
         name.push(self.0.file_name().unwrap_or_default());
-        let aside = self.0.with_file_name(name);
-        match fs::remove_dir_all(&aside) {
+        let temporary = self.0.with_file_name(name);
+        match fs::remove_dir_all(&temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        match fs::rename(&self.0, &aside) {
+        match fs::rename(&self.0, &temporary) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other?,
         }
-        fs::remove_dir_all(&aside)
+        fs::remove_dir_all(&temporary)
     }
 
     /// What the container was started with; after a restart of the machine without its environment and its command,
     /// which nothing needs any more then.
     pub(crate) fn record(&self) -> io::Result<Record> {
-        let told: Record = self.read("spec.json")?;
+        let redacted: Record = self.read("spec.json")?;
         // Ignore a record that another node left under the same name.
-        let whole =
-            whole::read(&self.0).filter(|whole: &Record| whole.spec.id == told.spec.id && whole.node == told.node);
-        Ok(whole.unwrap_or(told))
+        let whole = in_memory::read(&self.0)
+            .filter(|whole: &Record| whole.spec.id == redacted.spec.id && whole.node == redacted.node);
+        Ok(whole.unwrap_or(redacted))
     }
 
     pub(crate) fn write_started(&self, started: &Started) -> io::Result<()> {
@@ -260,10 +260,10 @@ impl StateDir {
     fn write<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
         let bytes = serde_json::to_vec(value).map_err(io::Error::other)?;
         // A pid in the name, since daemon and shim may write the same file.
-        let aside = self.0.join(format!(".{name}.{}", std::process::id()));
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
+        let temporary = self.0.join(format!(".{name}.{}", std::process::id()));
+        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
         file.write_all(&bytes)?;
-        fs::rename(&aside, self.0.join(name))
+        fs::rename(&temporary, self.0.join(name))
     }
 }
 
@@ -354,7 +354,7 @@ mod tests {
             let bytes = fs::read(entry.path()).unwrap();
             assert!(!bytes.windows(6).any(|window| window == b"canary"), "{}", entry.path().display());
         }
-        let whole = whole::place(dir.path());
+        let whole = in_memory::place(dir.path());
         assert!(fs::read_to_string(&whole).unwrap().contains("canary") && whole.starts_with("/dev/shm"));
         // As after a restart of the machine.
         fs::remove_file(&whole).unwrap();

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::{Orders, Target, try_lock};
 use crate::runtime::boot;
 use crate::runtime::docker::{DockerClient, Running};
-use crate::runtime::process::{kill_pods, whole};
+use crate::runtime::process::{in_memory, kill_pods};
 
 /// How often the clock is read. Timers stand still while the machine sleeps, so this is how late it acts after waking.
 const TICK: Duration = Duration::from_millis(50);
@@ -32,7 +32,7 @@ const SURVEY_LIMIT: Duration = Duration::from_secs(5);
 pub fn watchdog_main(lock: &Path) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     while let Some(held) = try_lock(lock)? {
-        let Some(orders) = whole::read(lock) else { break };
+        let Some(orders) = in_memory::read(lock) else { break };
         let watch = Watch {
             lock,
             orders: RefCell::new(orders),
@@ -125,7 +125,7 @@ impl Watch<'_> {
 
     /// Orders that cannot be read change nothing.
     fn reload(&self) {
-        if let Some(orders) = whole::read(self.lock) {
+        if let Some(orders) = in_memory::read(self.lock) {
             self.orders.replace(orders);
         }
     }

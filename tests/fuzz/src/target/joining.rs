@@ -5,21 +5,21 @@ use skein_node::joining::fuzz;
 use super::Target;
 
 /// Requests of the admission protocol. A sender without the code must never get the token.
-pub(super) struct Door(fuzz::Door);
+pub(super) struct Inviter(fuzz::Inviter);
 
-impl Door {
+impl Inviter {
     pub(super) fn new() -> Self {
-        Door(fuzz::Door::default())
+        Inviter(fuzz::Inviter::default())
     }
 }
 
-impl Target for Door {
+impl Target for Inviter {
     fn name(&self) -> &'static str {
         "admission"
     }
 
     fn seeds(&self) -> Vec<Vec<u8>> {
-        fuzz::Door::seeds()
+        fuzz::Inviter::seeds()
     }
 
     fn execute(&mut self, input: &[u8]) -> String {
@@ -27,6 +27,6 @@ impl Target for Door {
     }
 
     fn begin_again(&mut self) {
-        self.0 = fuzz::Door::default();
+        self.0 = fuzz::Inviter::default();
     }
 }

@@ -22,7 +22,7 @@ fn number_of(plural: &str) -> u8 {
     at.and_then(|at| u8::try_from(at).ok()).unwrap_or(0)
 }
 
-fn said(outcome: Result<impl Sized, Status>) -> String {
+fn classify(outcome: Result<impl Sized, Status>) -> String {
     outcome.map_or_else(|status| status.message.clone(), |_| "taken".into())
 }
 
@@ -98,7 +98,7 @@ impl Target for Manifests {
         let [kind, form, rest @ ..] = input else { return "short".into() };
         let (resource, form) = (served(*kind), TYPES[usize::from(*form) % 2]);
         let namespace = if resource.namespaced { "default" } else { "" };
-        said(prepare_create(resource, namespace, rest, Some(form), &WriteOptions::default(), "xxxxx"))
+        classify(prepare_create(resource, namespace, rest, Some(form), &WriteOptions::default(), "xxxxx"))
     }
 }
 
@@ -153,7 +153,7 @@ impl Target for Protobuf {
                 let options = WriteOptions::default();
                 resource.map_or_else(
                     || "another kind".into(),
-                    |resource| said(prepare_create(resource, "default", input, Some(TYPES[2]), &options, "x")),
+                    |resource| classify(prepare_create(resource, "default", input, Some(TYPES[2]), &options, "x")),
                 )
             }
             Err(error) => error.to_string(),
@@ -213,8 +213,8 @@ impl Target for Patches {
         let Some((form, patch)) = input.split_first() else { return "short".into() };
         let options = WriteOptions::default();
         match PATCH_TYPES.get(usize::from(*form) % 4) {
-            Some(form) => said(prepare_patch(&resource::DEPLOYMENTS, &self.0, patch, Some(form), &options)),
-            None => said(prepare_update(&resource::DEPLOYMENTS, &self.0, patch, Some(TYPES[0]), &options)),
+            Some(form) => classify(prepare_patch(&resource::DEPLOYMENTS, &self.0, patch, Some(form), &options)),
+            None => classify(prepare_update(&resource::DEPLOYMENTS, &self.0, patch, Some(TYPES[0]), &options)),
         }
     }
 }
@@ -236,9 +236,11 @@ impl Target for Applied {
         let value = body::decode(Some(TYPES[1]), rest);
         let resource = served(*kind);
         match value {
-            Ok(value) => {
-                said(skein_kube::admission::check_new(resource, value, skein_kube::structure::FieldValidation::Strict))
-            }
+            Ok(value) => classify(skein_kube::admission::check_new(
+                resource,
+                value,
+                skein_kube::structure::FieldValidation::Strict,
+            )),
             Err(status) => status.message.clone(),
         }
     }

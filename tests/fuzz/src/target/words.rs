@@ -109,7 +109,7 @@ impl Target for Questions {
 
 /// What comes of an input, without a network or a disk.
 fn drained(cluster: &mut Cluster, number: usize) -> String {
-    let (mut sent, mut persisted, mut said) = (0, 0, String::new());
+    let (mut sent, mut persisted, mut message) = (0, 0, String::new());
     let mut shown = BTreeSet::new();
     while let Some(effect) = cluster.nodes[number].poll_effect() {
         match effect {
@@ -126,16 +126,16 @@ fn drained(cluster: &mut Cluster, number: usize) -> String {
                 let now = cluster.now();
                 cluster.nodes[number].handle(now, Input::Persisted(batch));
             }
-            Effect::Offence { what, .. } => said.push_str(&what),
-            Effect::Notice(text) => said.push_str(&text),
+            Effect::Offence { what, .. } => message.push_str(&what),
+            Effect::Notice(text) => message.push_str(&text),
             _ => {}
         }
     }
     // Which frames answer is part of the kind, as letters, since numbers are not.
     let letters: String = sent.to_string().bytes().map(|digit| char::from(digit + 49)).collect();
-    let said: String = said.chars().take(60).collect();
+    let message: String = message.chars().take(60).collect();
     let shown: Vec<String> = shown.into_iter().collect();
-    format!("{letters} {} {said} {}", if persisted > 0 { "persisted" } else { "" }, shown.join(""))
+    format!("{letters} {} {message} {}", if persisted > 0 { "persisted" } else { "" }, shown.join(""))
 }
 
 /// Notes which fields clients are shown, a letter or two for each, so that what shows others is of another kind.
@@ -154,18 +154,18 @@ fn note_shape(value: &Value, path: &str, shown: &mut BTreeSet<String>) {
 }
 
 /// Bodies that a member has signed: changes, blobs, deletions, reports, statements about members.
-pub(super) struct Words {
+pub(super) struct SignedMessages {
     cluster: Cluster,
     number: u64,
 }
 
-impl Words {
+impl SignedMessages {
     pub(super) fn new() -> Self {
-        Words { cluster: Cluster::formed(), number: 1 << 40 }
+        SignedMessages { cluster: Cluster::formed(), number: 1 << 40 }
     }
 }
 
-impl Target for Words {
+impl Target for SignedMessages {
     fn name(&self) -> &'static str {
         "words"
     }
@@ -181,7 +181,7 @@ impl Target for Words {
     }
 
     fn begin_again(&mut self) {
-        *self = Words::new();
+        *self = SignedMessages::new();
     }
 }
 
@@ -263,10 +263,10 @@ impl Target for Reports {
 
     fn execute(&mut self, input: &[u8]) -> String {
         let Some((length, rest)) = input.split_first() else { return "nothing".into() };
-        let Some((section, said)) = rest.split_at_checked(usize::from(*length)) else { return "short".into() };
+        let Some((section, message)) = rest.split_at_checked(usize::from(*length)) else { return "short".into() };
         self.number += 1;
         let section: Arc<str> = String::from_utf8_lossy(section).into();
-        let body = Body::Report { section: section.as_ref().into(), stamp: Hlc(self.number), body: said.into() };
+        let body = Body::Report { section: section.as_ref().into(), stamp: Hlc(self.number), body: message.into() };
         heard(&mut self.cluster, self.number, &body)
     }
 
@@ -288,8 +288,8 @@ fn bodies(cluster: &Cluster) -> Vec<Body> {
 /// A node hears what a member has signed, as news that was pushed.
 fn heard(cluster: &mut Cluster, number: u64, body: &Body) -> String {
     let sequence = Sequence { boot: cluster.nodes[HOSTILE].store().boot(), number };
-    let said = Arc::new(Envelope::seal(&keys(HOSTILE), &cluster_id(), sequence, body));
-    let frame = skein_core::node::push_frame(vec![said]);
+    let message = Arc::new(Envelope::seal(&keys(HOSTILE), &cluster_id(), sequence, body));
+    let frame = skein_core::node::push_frame(vec![message]);
     let now = cluster.now();
     let before = cluster.nodes[0].store().drained();
     cluster.nodes[0].handle(now, Input::Frame { from: id(HOSTILE), bytes: frame.into() });

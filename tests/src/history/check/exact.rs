@@ -47,16 +47,16 @@ fn returned(history: &History, deletion: &Op) -> Vec<String> {
     for held in &history.finals {
         let Some(object) = held.objects.get(&deletion.object) else { continue };
         if object.uid == deletion.uid && deletion.answer == Answer::Ok {
-            offences.push(format!("h{} still has it: {}", held.peer, deletion.in_words()));
+            offences.push(format!("h{} still has it: {}", held.peer, deletion.describe()));
         } else if !history.ops.iter().any(|op| brings_back(history, op, deletion, &object.uid)) {
-            offences.push(format!("h{} has it again, and nobody created it: {}", held.peer, deletion.in_words()));
+            offences.push(format!("h{} has it again, and nobody created it: {}", held.peer, deletion.describe()));
         }
     }
     let seen = |op: &&Op| {
         op.ask == Ask::Read && op.peer == deletion.peer && deletion.is_before(op) && op.object == deletion.object
     };
     let seen = history.ops.iter().filter(seen).filter(|op| op.was_done() && op.uid == deletion.uid);
-    offences.extend(seen.map(|op| format!("{}\n      was read later: {}", deletion.in_words(), op.in_words())));
+    offences.extend(seen.map(|op| format!("{}\n      was read later: {}", deletion.describe(), op.describe())));
     offences
 }
 
@@ -66,9 +66,9 @@ fn brings_back(history: &History, op: &Op, deletion: &Op, uid: &str) -> bool {
     if op.ask != Ask::Create || op.answer == Answer::Refused || op.object != deletion.object {
         return false;
     }
-    let apart = || {
+    let concurrent = || {
         let meanwhile = |fault: &Fault| fault.start <= deletion.end && op.start <= fault.end;
         op.peer != deletion.peer && history.faults.iter().any(meanwhile)
     };
-    op.uid.is_empty() || op.uid == uid || op.end + SPREAD_MS >= deletion.start || apart()
+    op.uid.is_empty() || op.uid == uid || op.end + SPREAD_MS >= deletion.start || concurrent()
 }

@@ -37,7 +37,7 @@ pub(super) fn acknowledged_writes_are_kept(history: &History) -> Verdict {
         for read in ops.iter().filter(|op| observes(op)) {
             reads += 1;
             let object = Object { uid: read.uid.clone(), fields: read.fields.clone() };
-            let sight = Sight { who: read.in_words(), object: (read.code != 404).then_some(&object) };
+            let sight = Sight { who: read.describe(), object: (read.code != 404).then_some(&object) };
             let own = ops.iter().filter(|op| op.peer == read.peer && op.sets() && op.was_done() && op.is_before(read));
             offences.extend(own.filter_map(|write| missing(write, &sight, ops, read.end)));
         }
@@ -65,21 +65,21 @@ fn missing(write: &Op, sight: &Sight<'_>, ops: &[&Op], seen_at: u64) -> Option<S
             return None;
         }
         let instead = if sight.object.is_some() { "another life of it is there" } else { "it is not there" };
-        return Some(format!("nobody deleted it, yet {instead}: {}\n      seen by {}", write.in_words(), sight.who));
+        return Some(format!("nobody deleted it, yet {instead}: {}\n      seen by {}", write.describe(), sight.who));
     };
     write.fields.iter().find_map(|(field, value)| {
         let Some(found) = object.fields.get(field) else {
-            return Some(format!("{field} is gone: {}\n      seen by {}", write.in_words(), sight.who));
+            return Some(format!("{field} is gone: {}\n      seen by {}", write.describe(), sight.who));
         };
         let writers: Vec<&&Op> = ops.iter().filter(|op| may_have_set(op, field, found)).collect();
         // A value that nobody wrote is another offence.
         if found == value || writers.is_empty() || writers.iter().any(|writer| !writer.is_before(write)) {
             return None;
         }
-        let older: Vec<String> = writers.iter().map(|writer| writer.in_words()).collect();
+        let older: Vec<String> = writers.iter().map(|writer| writer.describe()).collect();
         Some(format!(
             "an older value of {field} stands: {}\n      instead {}\n      seen by {}",
-            write.in_words(),
+            write.describe(),
             older.join(" or "),
             sight.who
         ))
@@ -98,7 +98,7 @@ fn from_nowhere(name: &str, object: &Object, ops: &[&Op]) -> Vec<String> {
     let words = unwritten.map(|(field, value)| {
         let refused = ops.iter().find(|op| op.fields.get(field) == Some(value) && op.answer == Answer::Refused);
         let by =
-            refused.map_or_else(|| "nobody wrote it".to_owned(), |op| format!("it was refused: {}", op.in_words()));
+            refused.map_or_else(|| "nobody wrote it".to_owned(), |op| format!("it was refused: {}", op.describe()));
         format!("{name}: {field}={value} is there, and {by}")
     });
     words.collect()

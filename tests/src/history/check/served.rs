@@ -14,7 +14,7 @@ pub(super) fn writes_are_served(history: &History, limits: Limits) -> Verdict {
         longest.push(format!("h{peer} {} ms", until - from));
         if until - from > limits.unserved_ms {
             let tried = |op: &&Op| op.peer == peer && op.is_write() && op.start < until && op.end > from;
-            let tried: Vec<String> = history.ops.iter().filter(tried).map(Op::in_words).collect();
+            let tried: Vec<String> = history.ops.iter().filter(tried).map(Op::describe).collect();
             offences.push(format!(
                 "h{peer} served no write from {from} to {until} ms, more than {} ms, though it ran; it was asked:\n      {}",
                 limits.unserved_ms,
@@ -60,7 +60,7 @@ pub(super) fn no_call_fails(history: &History, limits: Limits) -> Verdict {
     let untouched: Vec<&Op> = history.ops.iter().filter(|op| !touched(op)).collect();
     let beside = |op: &&&Op| history.faults.iter().any(|fault| fault.start <= op.end && op.start <= fault.end);
     let others = untouched.iter().filter(beside).count();
-    let offences = untouched.iter().filter(|op| failed(op)).map(|op| op.in_words()).collect();
+    let offences = untouched.iter().filter(|op| failed(op)).map(|op| op.describe()).collect();
     let looked_at = format!(
         "{} calls at peers that nothing happened to, {others} of them while something happened to another",
         untouched.len()

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::channels::{Coding, close, encode};
 use super::super::session::Activity;
-use super::{INPUT_LIMIT, Lane, Piece, Target, carry};
+use super::{ForwardInput, ForwardWriter, INPUT_LIMIT, Target, carry};
 use crate::api::query::Query;
 
 /// How many ports one URL may name.
@@ -96,7 +96,7 @@ pub(in super::super) async fn over_channels(
 }
 
 /// Sends the port on both channels and carries its connection.
-async fn connection(target: &Target, input: mpsc::Receiver<Piece>, lane: Channels, activity: &Activity) {
+async fn connection(target: &Target, input: mpsc::Receiver<ForwardInput>, lane: Channels, activity: &Activity) {
     let port = lane.port;
     for channel in [lane.data, lane.data + 1] {
         if lane.send(encode(channel, &port.to_le_bytes())).await.is_err() {
@@ -107,11 +107,11 @@ async fn connection(target: &Target, input: mpsc::Receiver<Piece>, lane: Channel
 }
 
 /// A message's channel and content.
-fn decode(message: &Bytes) -> Option<(u8, Piece)> {
+fn decode(message: &Bytes) -> Option<(u8, ForwardInput)> {
     match *message.first()? {
-        CLOSE => Some((*message.get(1)?, Piece::End)),
+        CLOSE => Some((*message.get(1)?, ForwardInput::End)),
         _ if message.len() == 1 => None,
-        channel => Some((channel, Piece::Bytes(message.slice(1..)))),
+        channel => Some((channel, ForwardInput::Bytes(message.slice(1..)))),
     }
 }
 
@@ -128,7 +128,7 @@ impl Channels {
     }
 }
 
-impl Lane for Channels {
+impl ForwardWriter for Channels {
     async fn data(&mut self, bytes: Bytes) -> io::Result<()> {
         self.send(encode(self.data, &bytes)).await
     }
@@ -163,14 +163,14 @@ mod tests {
 
     #[test]
     fn a_message_says_which_channel_it_is_for() {
-        let said = |bytes: &'static [u8]| {
+        let decoded = |bytes: &'static [u8]| {
             decode(&Bytes::from_static(bytes)).map(|(channel, piece)| match piece {
-                Piece::Bytes(bytes) => (channel, Some(bytes)),
-                Piece::End => (channel, None),
+                ForwardInput::Bytes(bytes) => (channel, Some(bytes)),
+                ForwardInput::End => (channel, None),
             })
         };
-        assert_eq!(said(b"\x02GET"), Some((2, Some(Bytes::from_static(b"GET")))));
-        assert_eq!(said(b"\xff\x02"), Some((2, None)));
-        assert_eq!((said(b""), said(b"\x02"), said(b"\xff")), (None, None, None));
+        assert_eq!(decoded(b"\x02GET"), Some((2, Some(Bytes::from_static(b"GET")))));
+        assert_eq!(decoded(b"\xff\x02"), Some((2, None)));
+        assert_eq!((decoded(b""), decoded(b"\x02"), decoded(b"\xff")), (None, None, None));
     }
 }

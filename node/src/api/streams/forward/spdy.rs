@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::session::Activity;
 use super::super::spdy::{self, Frame, Headers, Sender, header};
-use super::{CONNECTIONS_LIMIT, INPUT_LIMIT, Lane, Piece, Target, carry};
+use super::{CONNECTIONS_LIMIT, ForwardInput, ForwardWriter, INPUT_LIMIT, Target, carry};
 
 /// Serves a client that speaks SPDY until it goes away, is idle, or the daemon stops.
 pub(in super::super) async fn over_spdy<S>(target: Arc<Target>, io: S, stop: &CancellationToken)
@@ -72,7 +72,7 @@ struct Forwarding {
 /// An open connection.
 struct Connection {
     /// Where its data goes to.
-    input: mpsc::Sender<Piece>,
+    input: mpsc::Sender<ForwardInput>,
     /// What carries it: it may wait for a pod that takes nothing in, and then sees nothing else.
     task: AbortHandle,
 }
@@ -99,8 +99,8 @@ impl Forwarding {
             Frame::Data { stream, bytes, fin } => {
                 // What comes on a stream for errors, or of a connection that is over, is for nobody.
                 let Some(Connection { input, .. }) = self.inputs.get(&stream) else { return Ok(()) };
-                let is_over = (!bytes.is_empty() && input.send(Piece::Bytes(bytes)).await.is_err())
-                    || (fin && input.send(Piece::End).await.is_err());
+                let is_over = (!bytes.is_empty() && input.send(ForwardInput::Bytes(bytes)).await.is_err())
+                    || (fin && input.send(ForwardInput::End).await.is_err());
                 if is_over {
                     self.inputs.remove(&stream);
                 }
@@ -169,7 +169,7 @@ impl Streams {
     }
 }
 
-impl Lane for Streams {
+impl ForwardWriter for Streams {
     async fn data(&mut self, bytes: Bytes) -> io::Result<()> {
         self.send(self.data, bytes, false).await
     }

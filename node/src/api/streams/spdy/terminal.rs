@@ -138,8 +138,8 @@ impl<S> TerminalReader<S> {
 impl<S: AsyncRead + Send> ClientReader for TerminalReader<S> {
     async fn next(&mut self) -> Option<FromClient> {
         loop {
-            if let Some(said) = self.waiting.pop_front() {
-                return Some(said);
+            if let Some(incoming) = self.waiting.pop_front() {
+                return Some(incoming);
             }
             match self.reader.next().await.ok()?? {
                 Frame::Open { stream, .. } => self.reader.send(Frame::Reset { stream }).await.ok()?,
@@ -199,7 +199,7 @@ mod tests {
         let (ours, theirs) = tokio::io::duplex(1 << 10);
         let (mut client, to_server, _writing) = split(theirs);
         let (reader, out, _ours) = split(ours);
-        let said = [
+        let incoming = [
             open(1, "error"),
             open(3, "stdin"),
             data(3, b"early", false),
@@ -210,7 +210,7 @@ mod tests {
             data(7, b",\"Height\":9}\n", false),
             data(3, b"late", true),
         ];
-        for frame in said {
+        for frame in incoming {
             to_server.send(frame).await.unwrap();
         }
         let expected = Expected { stdin: true, stdout: true, stderr: false, resize: true };

@@ -21,12 +21,12 @@ const LEAVE_LIMIT: Duration = Duration::from_millis(500);
 
 /// The open queues. Inbound packets are written to the first.
 #[derive(Default)]
-pub(super) struct Ends {
+pub(super) struct Queues {
     open: RwLock<Vec<Arc<SyncDevice>>>,
     left: AtomicBool,
 }
 
-impl Ends {
+impl Queues {
     fn read(&self) -> RwLockReadGuard<'_, Vec<Arc<SyncDevice>>> {
         // A panic cannot leave a push or truncation half done.
         self.open.read().unwrap_or_else(PoisonError::into_inner)

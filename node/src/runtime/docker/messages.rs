@@ -51,18 +51,18 @@ pub(crate) fn of_pull(error: &Error) -> String {
     ];
     const UNREACHABLE: [&str; 6] =
         ["dial tcp", "no such host", "connection refused", "i/o timeout", "TLS handshake", "Client.Timeout"];
-    let said = of(error);
-    let has = |words: &[&str]| words.iter().any(|word| said.contains(word));
+    let description = of(error);
+    let has = |words: &[&str]| words.iter().any(|word| description.contains(word));
     if has(&REFUSED) {
-        return format!("its registry has no such image, or asks for a login: {said}");
+        return format!("its registry has no such image, or asks for a login: {description}");
     }
     if has(&UNREACHABLE) {
-        return format!("its registry cannot be reached from this node: {said}");
+        return format!("its registry cannot be reached from this node: {description}");
     }
     if has(&["no space left"]) {
-        return format!("this node's disk is full: {said}");
+        return format!("this node's disk is full: {description}");
     }
-    said
+    description
 }
 
 fn status(error: &Error) -> Option<u16> {
@@ -154,14 +154,14 @@ fn cut(message: &str) -> String {
 mod tests {
     use super::*;
 
-    fn said(message: &str) -> Error {
+    fn description(message: &str) -> Error {
         Error::DockerResponseServerError { status_code: 500, message: message.to_owned() }
     }
 
     #[test]
     fn a_taken_port_is_told_plainly_in_whatever_words_the_engine_says_it() {
         let prefix = "failed to set up container networking: driver failed programming external connectivity on endpoint x (1f): ";
-        for said_last in [
+        for last_error in [
             "Bind for 0.0.0.0:8080 failed: port is already allocated",
             "Error starting userland proxy: listen tcp4 0.0.0.0:8080: bind: address already in use",
             "failed to bind host port for 0.0.0.0:8080:172.17.0.2:80/tcp: address already in use",
@@ -171,13 +171,13 @@ mod tests {
             "cannot listen on the UDP port: listen udp4 :8080: bind: address already in use",
         ] {
             assert_eq!(
-                of(&said(&format!("{prefix}{said_last}"))),
+                of(&description(&format!("{prefix}{last_error}"))),
                 "port 8080 of this host is taken already",
-                "{said_last}"
+                "{last_error}"
             );
         }
         let unnamed = "failed to bind host port for 127.0.0.1::172.17.0.15:8080/tcp: address already in use";
-        assert_eq!(of(&said(unnamed)), unnamed);
+        assert_eq!(of(&description(unnamed)), unnamed);
     }
 
     #[test]
@@ -185,7 +185,7 @@ mod tests {
         let path = "OCI runtime create failed: container_linux.go:380: starting container process caused: exec: \"foo\": executable file not found in $PATH: unknown";
         let absolute = "OCI runtime create failed: starting container process caused: exec: \"foo\": stat foo: no such file or directory: unknown";
         for message in [path, absolute] {
-            assert_eq!(of(&said(message)), "the image has no program \"foo\"");
+            assert_eq!(of(&description(message)), "the image has no program \"foo\"");
         }
     }
 
@@ -193,7 +193,7 @@ mod tests {
     fn an_engine_that_does_not_see_a_volume_is_named() {
         let message =
             "invalid mount config for type \"bind\": bind source path does not exist: /var/lib/skein/volumes/x";
-        assert!(of(&said(message)).starts_with("the engine does not see /var/lib/skein/volumes/x of this host"));
+        assert!(of(&description(message)).starts_with("the engine does not see /var/lib/skein/volumes/x of this host"));
     }
 
     #[test]
@@ -202,23 +202,23 @@ mod tests {
             "OCI runtime create failed: x.go:1: starting container process caused: {}: unknown",
             "a b\n ".repeat(1000)
         );
-        let words = of(&said(&message));
+        let words = of(&description(&message));
         assert!(words.starts_with("a b a b") && words.chars().count() == LENGTH_LIMIT + 1, "{words}");
-        assert_eq!(of(&said("")), "");
+        assert_eq!(of(&description("")), "");
         assert_eq!(
-            of(&said("Bind for x failed: port is already allocated")),
+            of(&description("Bind for x failed: port is already allocated")),
             "Bind for x failed: port is already allocated"
         );
     }
 
     #[test]
     fn why_a_pull_failed_is_told() {
-        let unreachable = of_pull(&said("Get \"https://r/v2/\": dial tcp: lookup r: no such host"));
+        let unreachable = of_pull(&description("Get \"https://r/v2/\": dial tcp: lookup r: no such host"));
         assert!(unreachable.starts_with("its registry cannot be reached"), "{unreachable}");
         for refused in ["manifest for a:1 not found: manifest unknown", "Head \"http://r/\": no basic auth credentials"]
         {
-            assert!(of_pull(&said(refused)).starts_with("its registry has no such image, or asks for a login"));
+            assert!(of_pull(&description(refused)).starts_with("its registry has no such image, or asks for a login"));
         }
-        assert_eq!(of_pull(&said("something else")), "something else");
+        assert_eq!(of_pull(&description("something else")), "something else");
     }
 }

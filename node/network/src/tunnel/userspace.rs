@@ -17,11 +17,11 @@ use boringtun::noise::{Packet, Tunn, TunnResult};
 use nix::poll::{PollFd, PollFlags, poll};
 use tun_rs::{GROTable, IDEAL_BATCH_SIZE, SyncDevice, VIRTIO_NET_HDR_LEN};
 
-use super::ends::Ends;
-use super::peers::{Peer, Roster};
+use super::peers::{Peer, PeerTable};
+use super::queues::Queues;
 use super::wire::{BATCH_BYTES, BATCH_PACKETS, Wire};
 use super::{Mesh, Tunnel};
-use crate::seat::{Seat, Word};
+use crate::seat::{Control, Seat};
 
 /// Room for one packet, in bytes: the largest that a host's network takes, and what the tunnel adds.
 const PACKET_BYTES: usize = 10_240;
@@ -44,13 +44,13 @@ const DATA: u8 = 4;
 
 /// The userspace tunnel. It runs until the process exits.
 #[derive(Clone)]
-pub struct Own(Arc<Shared>);
+pub struct Userspace(Arc<Shared>);
 
 struct Shared {
     mesh: Mutex<Mesh>,
-    roster: RwLock<Arc<Roster>>,
+    roster: RwLock<Arc<PeerTable>>,
     wire: Wire,
-    ends: Ends,
+    ends: Queues,
     limiter: RateLimiter,
     seat: Arc<Seat>,
     /// Whether new sessions are a successor's.
@@ -59,40 +59,40 @@ struct Shared {
     awaited: OnceLock<Vec<Arc<Peer>>>,
 }
 
-impl Tunnel for Own {
+impl Tunnel for Userspace {
     fn set(&mut self, mesh: &Mesh) -> io::Result<()> {
         let mut old = self.0.mesh.lock().unwrap_or_else(PoisonError::into_inner);
         if (old.port, &old.secret) != (mesh.port, &mesh.secret) {
             let reason = "the tunnel has another key or port now, so its process must start anew";
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         }
-        let roster = Roster::new(mesh, self.0.seat.second, Some(&self.0.roster()));
+        let roster = PeerTable::new(mesh, self.0.seat.second, Some(&self.0.roster()));
         *self.0.roster.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(roster);
         *old = mesh.clone();
         Ok(())
     }
 }
 
-impl Own {
+impl Userspace {
     /// Opens the port and starts to serve. A successor opens the device only when a peer has a session with it, so that
     /// packets wait for none.
     ///
     /// # Errors
     /// When the port or the device cannot be opened.
     pub(crate) fn start(mesh: &Mesh, seat: Arc<Seat>, succeeds: bool) -> io::Result<Self> {
-        let roster = Roster::new(mesh, seat.second, None);
+        let roster = PeerTable::new(mesh, seat.second, None);
         let shared = Arc::new(Shared {
             mesh: Mutex::new(mesh.clone()),
             limiter: RateLimiter::new(&roster.public, SESSIONS_PER_SECOND),
             roster: RwLock::new(Arc::new(roster)),
             wire: Wire::open(mesh.port)?,
-            ends: Ends::default(),
+            ends: Queues::default(),
             seat,
             succeeded: AtomicBool::new(false),
             awaited: OnceLock::new(),
         });
         if !succeeds {
-            shared.open_ends(1)?;
+            shared.open_queues(1)?;
         }
         for (name, work) in [("from-peers", Shared::serve_peers as fn(&Arc<Shared>)), ("timers", Shared::tick)] {
             let shared = Arc::clone(&shared);
@@ -104,8 +104,9 @@ impl Own {
     /// Makes sessions with all peers that the predecessor is in touch with. Returns when they are there, or after 2 seconds.
     pub(crate) fn take_over(&self) {
         let begun = Instant::now();
-        if self.0.seat.say(&Word::Hello) {
-            let done = || self.0.awaited.get().is_some_and(|peers| peers.iter().all(|peer| peer.in_touch().is_some()));
+        if self.0.seat.send_control(&Control::Hello) {
+            let done =
+                || self.0.awaited.get().is_some_and(|peers| peers.iter().all(|peer| peer.connected_at().is_some()));
             while !done() && begun.elapsed() < TAKE_OVER_LIMIT {
                 thread::sleep(Duration::from_millis(5));
             }
@@ -128,7 +129,7 @@ impl Own {
     }
 
     /// Delivers a decrypted packet that the predecessor no longer could.
-    pub(crate) fn hand_in(&self, packet: &[u8]) {
+    pub(crate) fn deliver_decrypted(&self, packet: &[u8]) {
         let mut inbox = Inbox::new(1);
         if packet.len() <= PACKET_BYTES {
             inbox.room(packet.len())[..packet.len()].copy_from_slice(packet);
@@ -138,14 +139,14 @@ impl Own {
     }
 
     /// Handles a message from the predecessor or successor.
-    pub(crate) fn hear(&self, word: Word) {
-        match word {
-            Word::Hello => {
+    pub(crate) fn hear(&self, control: Control) {
+        match control {
+            Control::Hello => {
                 self.0.succeeded.store(true, Ordering::Relaxed);
-                let known = self.0.roster().peers().filter_map(|peer| Some((peer.key, peer.in_touch()?))).collect();
-                self.0.seat.say(&Word::Known(known));
+                let known = self.0.roster().peers().filter_map(|peer| Some((peer.key, peer.connected_at()?))).collect();
+                self.0.seat.send_control(&Control::Known(known));
             }
-            Word::Known(known) => {
+            Control::Known(known) => {
                 let roster = self.0.roster();
                 let known = known.iter().filter_map(|(key, at)| {
                     let peer = roster.by_key(key.as_bytes())?;
@@ -155,7 +156,7 @@ impl Own {
                 });
                 let _ = self.0.awaited.set(known.collect());
             }
-            Word::End => {}
+            Control::End => {}
         }
     }
 
@@ -168,12 +169,12 @@ impl Own {
 }
 
 impl Shared {
-    fn roster(&self) -> Arc<Roster> {
+    fn roster(&self) -> Arc<PeerTable> {
         Arc::clone(&self.roster.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Opens the device, unless that was done.
-    fn open_ends(self: &Arc<Self>, count: usize) -> io::Result<()> {
+    fn open_queues(self: &Arc<Self>, count: usize) -> io::Result<()> {
         self.ends.open(count, |end| {
             let shared = Arc::clone(self);
             thread::Builder::new().name("to-peers".to_owned()).spawn(move || shared.serve_device(&end)).map(|_| ())
@@ -182,7 +183,7 @@ impl Shared {
 
     /// Opens the device beside a predecessor, unless that was done.
     fn open_beside(self: &Arc<Self>) {
-        if let Err(error) = self.open_ends(2) {
+        if let Err(error) = self.open_queues(2) {
             tracing::error!("cannot open the tunnel's device: {error}");
         }
     }
@@ -197,7 +198,7 @@ impl Shared {
 
     /// Sends one message to wherever the peer may be.
     fn send(&self, peer: &Peer, message: &[u8]) {
-        for goal in peer.goals(message) {
+        for goal in peer.destinations(message) {
             self.wire.send(message, message.len(), goal);
         }
     }
@@ -295,7 +296,7 @@ impl Shared {
     }
 
     /// Handles one packet from the network: payload goes to the inbox, and control messages are acted on.
-    fn take(self: &Arc<Self>, roster: &Roster, packet: &[u8], from: SocketAddr, passed_on: bool, inbox: &mut Inbox) {
+    fn take(self: &Arc<Self>, roster: &PeerTable, packet: &[u8], from: SocketAddr, passed_on: bool, inbox: &mut Inbox) {
         let Ok(message) = Tunn::parse_incoming_packet(packet) else { return };
         let number = match &message {
             Packet::HandshakeInit(_) => None,
@@ -328,15 +329,22 @@ impl Shared {
         let mut room = [0; ANSWER_BYTES];
         match self.limiter.verify_packet(Some(from.ip()), packet, &mut room) {
             Ok(_) => true,
-            Err(TunnResult::WriteToNetwork(word)) => {
-                self.wire.send(word, word.len(), from);
+            Err(TunnResult::WriteToNetwork(control)) => {
+                self.wire.send(control, control.len(), from);
                 false
             }
             Err(_) => false,
         }
     }
 
-    fn open(self: &Arc<Self>, roster: &Roster, peer: &Arc<Peer>, packet: &[u8], from: SocketAddr, inbox: &mut Inbox) {
+    fn open(
+        self: &Arc<Self>,
+        roster: &PeerTable,
+        peer: &Arc<Peer>,
+        packet: &[u8],
+        from: SocketAddr,
+        inbox: &mut Inbox,
+    ) {
         let mut tunnel = peer.tunnel();
         match tunnel.decapsulate(Some(from.ip()), packet, inbox.room(packet.len())) {
             TunnResult::WriteToNetwork(answer) => {
@@ -360,7 +368,7 @@ impl Shared {
             TunnResult::Err(_) if packet[0] == DATA => {
                 // The peer is using a session from before this process restarted, and would take 15 seconds to notice.
                 drop(tunnel);
-                if peer.may_ask() {
+                if peer.may_initiate() {
                     // Use the known endpoint, not the source of an unauthenticated packet.
                     self.ask(peer);
                 }
@@ -419,7 +427,7 @@ impl<'a> Outbox<'a> {
     }
 
     /// Seals a packet of this node for the peer that it goes to.
-    fn add(&mut self, roster: &Roster, packet: &[u8]) {
+    fn add(&mut self, roster: &PeerTable, packet: &[u8]) {
         let Some(peer) = destination(packet).and_then(|to| roster.owner(to)) else { return };
         if !self.goal.as_ref().is_some_and(|(last, _)| Arc::ptr_eq(last, peer)) {
             self.flush();
