@@ -1,5 +1,5 @@
-//! Names for the LAN: a Service can have one, by which everything that speaks multicast DNS finds it as `http://NAME.local`. Which Service
-//! has which name, and which of them this node announces, is decided here. Announcing them does not live here.
+//! Names for the LAN: a Service can have one, by which everything that speaks multicast DNS finds it as
+//! `http://NAME.local`. This module assigns the names and picks those that this node announces; it sends nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

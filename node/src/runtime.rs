@@ -67,7 +67,7 @@ const AUTO_LIMIT: Duration = Duration::from_secs(2);
 /// Which runtime the user asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RuntimeKind {
-    /// Docker, or what speaks its API.
+    /// Docker or an API-compatible engine.
     Docker,
     /// Host processes without isolation.
     Process,
@@ -81,7 +81,7 @@ pub enum RuntimeKind {
 pub struct ShimCommand {
     /// The program.
     pub program: PathBuf,
-    /// What comes before the state directory.
+    /// The arguments before the state directory.
     pub args: Vec<String>,
 }
 
@@ -134,7 +134,7 @@ impl RuntimeConfig {
 /// not ready, and retried.
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeError {
-    /// The engine's address makes no sense.
+    /// The engine's address is invalid.
     #[error(transparent)]
     DockerHost(#[from] DockerHostError),
     /// The state directory cannot be used.
@@ -219,7 +219,7 @@ impl RuntimeHandle {
         }
     }
 
-    /// Asks what [`Self::lacks_network`] depends on. An engine that does not answer within `limit` is taken for one that can.
+    /// Queries the engine for [`Self::lacks_network`]. Without a response within `limit`, pod networking is assumed to work.
     pub async fn look_for_network(&self, limit: Duration) {
         let Backend::Docker(engine) = &self.backend else { return };
         let result = timeout(limit, engine.look_for_network()).await.unwrap_or_else(|late| Err(late.to_string()));
@@ -278,7 +278,7 @@ impl RuntimeHandle {
         }
     }
 
-    /// Connects with a container's own process, as it goes on.
+    /// Attaches to a container's main process.
     pub async fn attach(&self, id: &ContainerRef, wires: StdStreams) -> Result<Attached, SessionError> {
         match &self.backend {
             Backend::Docker(engine) => engine.open_attach(id, wires).await,
@@ -295,7 +295,7 @@ impl RuntimeHandle {
         }
     }
 
-    /// What the containers of this node that run have used so far.
+    /// The cumulative usage of this node's running containers.
     ///
     /// # Errors
     /// When the engine does not answer; the message is for the user.

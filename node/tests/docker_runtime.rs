@@ -111,7 +111,7 @@ async fn a_container_lives_as_its_pod_says() {
     let tail = read(&runtime, &id("a1"), tail).await;
     assert!(tail.starts_with("20") && tail.ends_with("Z end"), "{tail}");
 
-    // What eats more memory than it may is killed, and the kernel is named.
+    // A container over its memory limit is reported as OOM-killed.
     let hungry = ContainerSpec { memory_limit_bytes: Some(16 << 20), ..script("a2", "tail /dev/zero") };
     runtime.run(hungry).await;
     let (_, exit) = runtime.exit().await;
@@ -283,7 +283,7 @@ async fn what_runs_outlives_the_daemon_and_what_is_not_ours_is_left_alone() {
     assert!(matches!(&found[1].state, ContainerState::Exited(exit) if exit.code == Some(5)));
     assert_eq!(second.run(script("c1", "something else")).await, running, "a start adopts what is there");
 
-    // Somebody else's hands.
+    // Killed from outside skein.
     engine.docker(&["kill", "skein_main_pod-c1_c1_0"]);
     let (ended, exit) = second.exit().await;
     assert_eq!((ended, exit.code), (id("c1"), Some(137)));

@@ -27,7 +27,7 @@ pub const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 /// A WebSocket to a peer.
 pub type Socket = WebSocket<rustls::StreamOwned<rustls::ClientConnection, TcpStream>>;
 
-/// What a client must know to be let in: the cluster's authority and a token.
+/// A client's credentials: the cluster's CA and a token.
 #[derive(Clone)]
 pub struct Credentials {
     tls: Arc<ClientConfig>,

@@ -43,7 +43,7 @@ pub fn parts_of(token: &str) -> Outcome<(ClusterId, [u8; 16])> {
     Ok((token.cluster, token.secret))
 }
 
-/// What a machine with a token asks.
+/// The admission request for a token.
 ///
 /// # Errors
 /// Never, in fact.
@@ -99,7 +99,7 @@ pub fn guess_code(
     })
 }
 
-/// What became of a guess.
+/// The result of a guess.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Guessed {
     /// It was compared with the code, and was another.
@@ -210,7 +210,7 @@ pub fn forged_vote() -> Outcome<Vec<u8>> {
     Ok(postcard::to_stdvec(&(1u8, vote))?)
 }
 
-/// A statement that its author admits somebody, as it is signed.
+/// A signed message in which its author admits a node.
 pub fn signed_admission(author: &Keypair, node: NodeId, cluster: ClusterId) -> Vec<u8> {
     let body = Body::Admission { node, name: "intruder".to_owned(), token: [0; 32], stamp: Hlc(1), role: Role::Member };
     Envelope::seal(author, &cluster, Sequence { boot: 1, number: 1 }, &body).encode()
@@ -236,7 +236,7 @@ pub fn noise_on_tcp(from: &Netns, to: SocketAddr, count: usize, seed: &mut u64) 
     for _ in 0..count {
         let mut stream = from.connect(to, REACH)?;
         stream.set_read_timeout(Some(REACH))?;
-        // Who has hung up already takes no bytes, which is what is wanted.
+        // The write fails if the peer has disconnected, which is expected.
         let _ = stream.write_all(&noise(seed, 512));
         let end = stream.read_to_end(&mut Vec::new());
         let reset = |error: &std::io::Error| error.kind() == std::io::ErrorKind::ConnectionReset;
@@ -253,7 +253,7 @@ pub fn noise_on_mdns(from: &Netns, to: SocketAddr, count: usize, seed: &mut u64)
     let socket = from.inside(|| UdpSocket::bind("0.0.0.0:0"))??;
     for _ in 0..count {
         let packet = noise(seed, 300);
-        // One that does not fit the queue is lost.
+        // Packets that overflow the queue are dropped.
         let _ = socket.send_to(&packet, MDNS);
         let _ = socket.send_to(&packet, to);
     }

@@ -13,7 +13,7 @@ const PATIENCE_S: u32 = 90;
 pub struct Opened {
     /// The document once its scripts have run, as HTML.
     pub document: String,
-    /// What was written to the console; errors of scripts are among it.
+    /// The console output, including script errors.
     pub console: Vec<String>,
 }
 

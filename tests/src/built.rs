@@ -57,7 +57,7 @@ pub fn program_with(variable: &str, package: &str, name: &str, feature: Option<&
     Ok(built.join(name))
 }
 
-/// What cargo told this test about its own package would look to build scripts like a change, and much would be built again.
+/// Clears cargo's package variables, which build scripts would see as a change that forces rebuilds.
 fn forget_this_package(build: &mut Command) {
     let own = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR";
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(own)) {

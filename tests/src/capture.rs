@@ -30,7 +30,7 @@ pub struct Capture {
 #[derive(Default)]
 pub struct Heard {
     streams: BTreeMap<[u8; 12], Stream>,
-    /// What is no TCP, frame after frame.
+    /// Non-TCP frames, concatenated.
     others: Vec<u8>,
     /// How many frames were heard.
     pub frames: usize,

@@ -274,7 +274,7 @@ impl Cluster {
         Ok(printed)
     }
 
-    /// Who leads, as a member sees it.
+    /// The leader, as a member sees it.
     ///
     /// # Errors
     /// When it knows of no leader or does not answer.
@@ -357,7 +357,7 @@ impl Cluster {
         hash.map(str::to_owned).ok_or_else(|| Failure::new(format!("h{number} reports no state hash: {answer}")))
     }
 
-    /// One of a member's own numbers.
+    /// One of a member's metrics.
     ///
     /// # Errors
     /// When it does not answer, or has no such number.
@@ -367,7 +367,7 @@ impl Cluster {
         value.ok_or_else(|| Failure::new(format!("h{number} has no metric {name}")))
     }
 
-    /// What a reader of a failed test wants to see: the ends of all logs, and where the whole of them was copied to.
+    /// Diagnostics for a failed test: the tail of each log, and where the full logs were copied.
     pub fn evidence(&mut self) -> String {
         let kept = keep_logs(&self.lab);
         let mut text = String::new();

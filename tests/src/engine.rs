@@ -253,7 +253,7 @@ impl Engine {
     pub fn remove_containers(&self, label: &str) -> Outcome<()> {
         for container in self.all_containers(label)? {
             let answer = self.call("DELETE", &format!("/containers/{}?force=1&v=1", container.id), None)?;
-            // One that is being removed already is as good as gone.
+            // A container already being removed counts as gone.
             ensure(answer.status < 300 || [404, 409].contains(&answer.status), || {
                 format!("removing: {}", answer.text())
             })?;
@@ -296,11 +296,11 @@ impl Drop for Engine {
     }
 }
 
-/// Takes away what the engine of the host in `directory` keeps where a machine's restart empties it: its sockets, its pids and
-/// what its containers ran in. Pids that it found there again might be somebody else's.
+/// Removes the engine state that a reboot would clear on the host in `directory`: sockets, pid files and container
+/// runtime state. Stale pids might name other processes.
 pub fn empty_runtime_directory(directory: &Path) {
     for file in [directory.join("engine.pid"), socket(directory)] {
-        // What is not there need not be taken away.
+        // It may not exist.
         let _ = std::fs::remove_file(file);
     }
     let _ = std::fs::remove_dir_all(directory.join("exec"));

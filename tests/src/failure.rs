@@ -5,7 +5,7 @@ use std::fmt;
 /// An error message.
 pub struct Failure(String);
 
-/// What every fallible step of the lab returns.
+/// The lab's result type.
 pub type Outcome<T> = Result<T, Failure>;
 
 impl Failure {

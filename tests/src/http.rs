@@ -19,7 +19,7 @@ pub struct Connection {
     reusable: bool,
 }
 
-/// What is asked.
+/// An HTTP request.
 pub struct Request<'a> {
     /// `GET`, `POST` ..
     pub method: &'a str,
@@ -31,7 +31,7 @@ pub struct Request<'a> {
     pub body: &'a [u8],
 }
 
-/// What was answered.
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub struct Response {
     /// The status code.

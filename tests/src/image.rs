@@ -16,10 +16,10 @@ pub mod services;
 pub const NAME: &str = "bb:1";
 /// Another name of the same image: a pod template that names it is another version.
 pub const SECOND_NAME: &str = "bb:2";
-/// What the image runs when the pod names no command: a web server on port 8080.
+/// The image's default command: a web server on port 8080.
 pub const COMMAND: &str = r#"CMD ["httpd","-f","-p","8080","-h","/www"]"#;
 
-/// What an image runs that stands in for one of a public project: it waits, whatever its arguments are, and answers on the ports
+/// The program in stand-ins for public projects' images: it waits, whatever its arguments are, and answers on the ports
 /// that the variable `LISTEN` names, separated by commas.
 pub const STAND_IN: &str = "/bin/stand-in";
 
@@ -30,8 +30,8 @@ for port in $(echo "$LISTEN" | tr , ' '); do nc -ll -p "$port" -e /bin/stand-in-
 while :; do sleep 1 & wait $!; done
 "#;
 
-/// What answers a connection: Redis' greeting, a call of gRPC's health protocol, or anything by HTTP. The frames of HTTP/2 are
-/// settings, their acknowledgement, and on stream 1 the headers, the message that all is served, and the status 0.
+/// The script that answers a connection: Redis' greeting, a call of gRPC's health protocol, or anything by HTTP. The frames of
+/// HTTP/2 are settings, their acknowledgement, and on stream 1 the headers, the message that all is served, and the status 0.
 const ANSWER_SCRIPT: &str = r#"#!/bin/sh
 IFS= read -r line
 case "$line" in

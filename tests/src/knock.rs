@@ -25,7 +25,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 /// The most bytes that are kept of an answer.
 const MAX_HEARD: usize = 1 << 20;
 
-/// Who knocks where, and how.
+/// The source, target and payload of a connection attempt.
 #[derive(Debug, Clone)]
 pub struct Knock {
     /// The secret key to come with; `None`: a fresh one.
@@ -34,7 +34,7 @@ pub struct Knock {
     pub to: SocketAddr,
     /// The protocol to open.
     pub protocol: &'static str,
-    /// What to say on it.
+    /// The bytes to send on it.
     pub bytes: Vec<u8>,
     /// Whether to close our side after that.
     pub close: bool,
@@ -42,7 +42,7 @@ pub struct Knock {
     pub listen: Duration,
 }
 
-/// What came of it.
+/// The result of a connection attempt.
 #[derive(Debug, Default)]
 pub struct Heard {
     /// The protocols that the peer advertises.
@@ -115,7 +115,7 @@ impl Knock {
     }
 }
 
-/// Waits until the peer has told what it speaks.
+/// Waits until the peer has advertised its protocols.
 async fn identified(swarm: &mut Swarm<Seen>, heard: &mut Heard) -> Outcome<()> {
     loop {
         match swarm.select_next_some().await {

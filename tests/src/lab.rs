@@ -87,7 +87,7 @@ impl Host {
         Ok(())
     }
 
-    /// What a power cut leaves of an engine and of what it ran, all of which was killed: its disk.
+    /// Simulates a power cut after the engine and its containers were killed: only the disk survives.
     fn lose_what_ran(&mut self) {
         if let Some(mut engine) = self.engine.take() {
             engine.kill9();
@@ -311,7 +311,7 @@ pub fn output(command: &mut Command) -> Outcome<std::process::Output> {
     command.output().map_err(|e| Failure::new(format!("{command:?}: {e}")))
 }
 
-/// What the machine must have for a lab, and how large it may be.
+/// Checks the prerequisites and the size of a lab.
 fn check(count: usize, bare: usize) -> Outcome<()> {
     requirements::check(count > 0)?;
     ensure(count + bare <= MAX_HOSTS, || format!("{} hosts are too many; {MAX_HOSTS} fit", count + bare))

@@ -37,7 +37,7 @@ fn ask(name: &str) -> io::Result<BTreeSet<IpAddr>> {
     Ok(found)
 }
 
-/// One question for IPv4 addresses.
+/// A DNS query for IPv4 addresses.
 pub(crate) fn question(name: &str) -> Vec<u8> {
     let mut packet = vec![0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {

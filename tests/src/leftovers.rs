@@ -18,7 +18,7 @@ use crate::pod_network;
 use crate::process::{self, is_zombie};
 use crate::steps::say;
 
-/// What the directories of labs are called, before the pid.
+/// The prefix of lab directories, before the pid.
 const PREFIX: &str = "skein-lab-";
 /// The file that makes a directory a lab's: no other is ever removed.
 const CLAIM: &str = "this-is-a-lab";
@@ -106,7 +106,7 @@ pub fn remove(directory: &Path) {
     lock().remove(directory);
 }
 
-/// What is left of the lab in `directory`, each thing in a few words; empty when nothing is.
+/// Short descriptions of the leftovers of the lab in `directory`.
 pub fn left_of(directory: &Path) -> Vec<String> {
     let mut left = Vec::new();
     if directory.exists() {

@@ -13,12 +13,12 @@ use crate::failure::{Outcome, ensure};
 use crate::http::Connection;
 use crate::manifests::{config_map, core};
 
-/// What a patch may take.
+/// The timeout of a patch.
 pub const PATCH_WITHIN: Duration = Duration::from_secs(1);
-/// What a creation may take.
+/// The timeout of a create.
 pub const CREATE_WITHIN: Duration = Duration::from_secs(3);
 
-/// What became of all writes.
+/// The results of all writes.
 #[derive(Default)]
 pub struct Account {
     /// Descriptions of the writes that failed or timed out.
@@ -49,7 +49,7 @@ impl Account {
 }
 
 impl Account {
-    /// Takes over what a later load wrote and was told of, not what failed.
+    /// Adds a later load's acknowledged writes, but not its failures.
     pub fn add(&mut self, later: Account) {
         self.created.extend(later.created);
         self.patched.extend(later.patched);

@@ -33,7 +33,7 @@ impl Netns {
         Ok(this)
     }
 
-    /// The namespace that somebody made already.
+    /// An existing namespace.
     pub fn existing(name: impl Into<String>) -> Self {
         Self { name: name.into() }
     }

@@ -34,7 +34,7 @@ pub fn kill_processes(host: &Host) -> Outcome<()> {
     let living = processes(host);
     ensure(!living.is_empty(), || format!("no process serves the pod network of {}", host.name))?;
     for pid in living {
-        // One that ends by itself meanwhile is as good.
+        // It may have exited already.
         let _ = kill(pid, Signal::SIGKILL);
     }
     Ok(())
@@ -90,7 +90,7 @@ pub fn take_away(host: &Host) {
     for pid in processes(host) {
         let _ = kill(pid, Signal::SIGKILL);
     }
-    // What is not there need not be taken away.
+    // The table may not exist.
     let _ = host.netns.filter(&format!("add table {TABLE}; delete table {TABLE}"));
     let _ = netns::ip(&format!("-n {} link delete skein0", host.netns.name()));
     forget_files(host.netns.name());

@@ -21,7 +21,7 @@ const QUIET: Duration = Duration::from_secs(5);
 /// How many failed requests a message repeats.
 const LISTED: usize = 8;
 
-/// Who asks whom.
+/// The source and target of requests.
 #[derive(Clone)]
 pub struct Client {
     /// From where.
@@ -30,7 +30,7 @@ pub struct Client {
     pub to: SocketAddr,
 }
 
-/// What became of the requests.
+/// The results of the requests.
 #[derive(Default)]
 struct Account {
     sent: usize,
@@ -54,7 +54,7 @@ pub struct Failures {
 /// When a request failed that was sent before the work began or later than `within` after that, or when the work failed.
 pub fn during(clients: &[Client], within: Duration, work: impl FnOnce() -> Outcome<()>) -> Outcome<String> {
     let (account, begun) = observe(clients, within, work)?;
-    // What was under way when it began may have been hit.
+    // Requests in flight at the start may be affected.
     let allowed = begun - EVERY * 2..=begun + within;
     let is_allowed = |at: &Instant| !within.is_zero() && allowed.contains(at);
     let wrong: Vec<String> =
@@ -78,7 +78,7 @@ pub fn failures(clients: &[Client], within: Duration, work: impl FnOnce() -> Out
     Ok(Failures { count: account.failed.len(), last: after.max().unwrap_or_default() })
 }
 
-/// What became of the requests, and when the work began.
+/// The results of the requests, and when the work began.
 fn observe(clients: &[Client], within: Duration, work: impl FnOnce() -> Outcome<()>) -> Outcome<(Account, Instant)> {
     let (stop, account) = (AtomicBool::new(false), Mutex::new(Account::default()));
     let (begun, done) = std::thread::scope(|scope| {

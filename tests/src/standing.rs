@@ -25,7 +25,7 @@ pub const DIRECTORY: &str = "/tmp/skein-lab";
 /// The file in a lab's directory that describes it. A directory without it was never finished.
 const RECORD: &str = "lab.json";
 
-/// What runs the containers on the hosts of a lab.
+/// The container runtime of a lab's hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Runtime {
@@ -35,7 +35,7 @@ pub enum Runtime {
     Process,
 }
 
-/// What is written down of a lab that stands.
+/// The saved description of a persistent lab.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Record {
     runtime: Runtime,
@@ -137,12 +137,12 @@ impl Standing {
         &self.cluster
     }
 
-    /// What was done to it and seen of it.
+    /// The lab's timeline.
     pub fn timeline(&self) -> Timeline {
         Timeline::of(&self.directory)
     }
 
-    /// What a person types to do `verb` to it.
+    /// The command line that runs `verb` on this lab.
     pub fn command(&self, verb: &str) -> String {
         command(&self.directory, verb)
     }
@@ -157,7 +157,7 @@ impl Standing {
         found.ok_or_else(|| Failure::new(format!("there is no host {number}; the lab has 1 to {}", hosts.len())))
     }
 
-    /// What a person wants to know of a lab that has just come up.
+    /// Usage hints for a new lab.
     pub fn how_to_use(&self) -> String {
         let kubeconfig = crate::cluster::kubeconfig_path(self.cluster.lab(), 1);
         let lines = [

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use crate::steps::say;
 
-/// Whose tests run now.
+/// The file whose tests are running.
 struct Running {
     file: &'static str,
     tests: usize,

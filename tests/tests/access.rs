@@ -119,7 +119,7 @@ fn partitioned(cluster: &mut Cluster) -> Outcome<String> {
         expect_output(cluster, host, "alice", "get configmaps", "colours")?;
         is_refused(cluster, host, "alice", "create configmap mine", "is forbidden")?;
     }
-    // What is given on one side counts there at once, and on the other one after the heal.
+    // A grant applies on its own side at once, and on the other after the heal.
     cluster.kubectl_output(
         1,
         &["-n", "shop", "create", "rolebinding", "more", "--clusterrole=edit", "--user=alice"],

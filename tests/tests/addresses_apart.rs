@@ -24,7 +24,7 @@ const SUBNETS: u8 = 31;
 /// The address that both Services ask for.
 const ADDRESS: &str = "10.64.31.77";
 const NAMESPACE: &str = "apart";
-/// Who lets whom in.
+/// Pairs of inviter and joiner.
 const SIDES: [(usize, usize); 2] = [(1, 3), (2, 4)];
 const ALL: [usize; 4] = [1, 2, 3, 4];
 /// How long a cut takes to be noticed.
@@ -90,7 +90,7 @@ impl Story {
     }
 }
 
-/// Gives a host ways to networks, or takes them away: where somebody's network is no node takes a subnet.
+/// Adds or removes a host's routes to LANs. Nodes avoid subnets that overlap one.
 fn lans(host: &Host, verb: &str, networks: &[String]) -> Outcome<()> {
     let namespace = host.netns.name();
     networks.iter().try_for_each(|network| netns::ip(&format!("-n {namespace} route {verb} {network} dev eth0")))

@@ -71,7 +71,7 @@ const STEPS: [(&str, Step); 12] = [
 #[test]
 fn a_hostile_host_is_refused_counted_and_disturbs_nobody() -> Outcome<()> {
     let _turn = turn::of(module_path!());
-    // What daemons may open they inherit; they are to raise it themselves.
+    // Daemons inherit this open file limit and must raise it themselves.
     let _before = OpenFilesBefore(limit_open_files(1024)?);
     let mut steps = Steps::of("the attacker");
     let mut cluster = Cluster::form(Lab::build(0, HOSTILE)?, REMOVED)?;
@@ -105,7 +105,7 @@ struct OpenFilesBefore(rlim_t);
 
 impl Drop for OpenFilesBefore {
     fn drop(&mut self) {
-        // What was allowed before is allowed again.
+        // Restore the previous limit.
         let _ = limit_open_files(self.0);
     }
 }
@@ -250,7 +250,7 @@ const OFFENCES: &str = "skein_member_offences_total";
 fn refused_at_the_door(story: &mut Story, request: &[u8], reason: &str) -> Outcome<String> {
     let (from, address, target) = (story.hostile(), story.address(), story.member(1)?);
     let keys = stranger(1);
-    // What is answered tells the reason and nothing of the cluster; what is not answered was too often.
+    // A response reveals only the reason. No response means that the request was rate-limited.
     let ask = || {
         let answer = attacker::ask_admission(&from, &keys, target, request)?;
         ensure(answer.as_ref().map_or(0, Vec::len) < 300, || format!("it was answered at length: {answer:?}"))
@@ -270,7 +270,7 @@ fn expired_token(story: &mut Story) -> Outcome<String> {
     refused_at_the_door(story, &attacker::question(cluster, secret, "intruder")?, "expired-token")
 }
 
-/// Somebody heard the very bytes with which another was let in.
+/// Replays the exact bytes with which another node was admitted.
 fn used_up_and_replayed(story: &mut Story) -> Outcome<String> {
     let token = story.cluster.daemon(1).start().skein_output(&["token", "create", "--uses", "1"])?;
     let host = story.cluster.lab().host(HOSTILE);
@@ -307,7 +307,7 @@ fn guesses(story: &mut Story) -> Outcome<String> {
     let (at, wrong, refused) = (AtomicUsize::new(0), AtomicUsize::new(0), AtomicUsize::new(0));
     let guess = || {
         let Some(number) = numbers.get(at.load(Ordering::Relaxed) / (GUESSES + 1)) else { return Ok(()) };
-        // What is not answered was too often, and is asked again.
+        // No response means rate limiting, so retry.
         let Some(guessed) = attacker::guess_code(&from, &keys, target, *number)? else { return Ok(()) };
         at.fetch_add(1, Ordering::Relaxed);
         let count = if guessed == attacker::Guessed::Wrong { &wrong } else { &refused };

@@ -134,7 +134,7 @@ fn one_of_two_documents(story: &mut Story) -> Outcome<String> {
     Ok(printed)
 }
 
-/// What kubectl refuses by itself, another client would send.
+/// Other clients may send what kubectl rejects locally.
 fn the_api_checks_by_itself(story: &mut Story) -> Outcome<String> {
     let api = story.cluster.api(2);
     let map = |data: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "raw"}, "data": data});
@@ -202,7 +202,7 @@ fn a_used_up_token(story: &mut Story) -> Outcome<String> {
     refused_join(story, &token, &["used", "skein token create"])
 }
 
-/// What the cluster's events say of edits that were lost.
+/// The cluster's events about lost edits.
 fn edits_lost(story: &Story) -> Outcome<Vec<String>> {
     let events = story.cluster.api(1).get("/api/v1/events")?;
     let all = events["items"].as_array().into_iter().flatten();
@@ -351,7 +351,7 @@ fn random_bytes(story: &mut Story) -> Outcome<String> {
     Ok(String::new())
 }
 
-/// Somebody with the key of a member, whose frames are too long, random, or cut off: each time the connection is dropped and
+/// A peer with a member's key, whose frames are too long, random, or cut off: each time the connection is dropped and
 /// counted, and each kind is logged once.
 fn nonsense_from_a_member(story: &mut Story) -> Outcome<String> {
     const COUNTED: &str = "skein_protocol_violations_total";

@@ -30,10 +30,10 @@ const VALUES: [&str; 6] = [
     "canary-value-literal-cre",
     "canary-value-replaced-aa",
 ];
-/// What is no Secret's value, and must not be seen on the wire either: names, other values, what commands say.
+/// Non-secret data that must not appear on the wire either: names, other values and command output.
 const NAMES: [&str; 6] =
     ["canary-namespace", "canary-secret", "canary-map", "canary-map-value", "canary-deployment", "canary-said"];
-/// What is sent and written in clear on purpose.
+/// The control: deliberately sent and written in plaintext.
 const CONTROL: &str = "canary-control-in-clear-a";
 const NAMESPACE: &str = "canary-namespace";
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// How long ten must stay ten to be believed.
 const STEADY: Duration = Duration::from_secs(3);
 
-/// What one cut took.
+/// The timings of one cut.
 struct Times {
     leader: Duration,
     survivors: Duration,
@@ -79,7 +79,7 @@ fn cut_and_heal(cluster: &Cluster) -> Outcome<Times> {
         (elected.join().unwrap(), refilled)
     });
     let (leader_after, survivors_after) = (elected?, refilled?);
-    // What the cut-off side does about its loneliness, it should have begun to do.
+    // Give the isolated side time to start reacting.
     std::thread::sleep(Duration::from_secs(8).saturating_sub(cut.elapsed()));
     cluster.lab().heal(leader)?;
     let healed =

@@ -96,7 +96,7 @@ fn other(code: &str) -> String {
 }
 
 fn by_code(world: &mut World) -> Outcome<String> {
-    // It waits until somebody has come, at most as long as the code counts.
+    // It waits until a node joins or the code expires.
     let mut inviting = world.founder().begin(&["invite", "--ttl", "2m"])?;
     let Some(output) = inviting.stdout.take() else { return Err(Failure::new("no output")) };
     let (mut output, mut code) = (BufReader::new(output), String::new());

@@ -113,7 +113,7 @@ fn raced(cluster: &mut Cluster) -> Outcome<String> {
     Ok(format!("{RACES} races of three, {refused} refused"))
 }
 
-/// What candidates were told: who took the Lease over as which holder in turn, and how often nobody could.
+/// The candidates' results: the holder at each transition, and the number of failed attempts.
 #[derive(Default)]
 struct Record {
     turns: BTreeMap<u64, String>,
@@ -195,7 +195,7 @@ fn competed(cluster: &mut Cluster) -> Outcome<String> {
     let record = record.into_inner().map_err(|_| Failure::new("a candidate panicked"))?;
     let turns = record.turns.len();
     ensure(turns > 20, || format!("there were {turns} turns"))?;
-    // Each turn was taken with knowledge of the one before, so none is missing but such as nobody was told of.
+    // Each transition saw the previous one, so only unacknowledged ones can be missing.
     let last = record.turns.keys().next_back().copied().unwrap_or(0);
     let path = format!("{LEASES}/lock");
     eventually("the last turn at all peers", SOON, || {

@@ -20,18 +20,18 @@ use skein_tests::wait::eventually;
 const KUBERNETES: &str = "/usr/local/lib/skein/manifests/kubernetes";
 const SOON: Duration = Duration::from_secs(20);
 const ROLLED_OUT: Duration = Duration::from_secs(60);
-/// What may be left behind. The account and the ConfigMap that each namespace has stay.
+/// The kinds checked for leftovers. The account and the ConfigMap that each namespace has stay.
 const KINDS: &str = "pods,replicasets,deployments,services,endpoints,endpointslices,configmaps,secrets,serviceaccounts";
 /// The programs that the manifests name.
 const PROGRAMS: [&str; 1] = ["/bin/redis-server"];
 
-/// What a project wants applied.
+/// A public project's manifests.
 struct Project {
     name: &'static str,
     namespace: &'static str,
     /// Below [`KUBERNETES`].
     files: &'static [&'static str],
-    /// What the project itself wants filled in, and with what.
+    /// The project's placeholders and their values.
     fill: &'static [(&'static str, &'static str)],
     /// Its images, and the ports that stand-ins for them answer on.
     images: &'static [(&'static str, &'static str)],
@@ -145,7 +145,7 @@ fn stand_ins(cluster: &Cluster) -> Outcome<()> {
 }
 
 impl Project {
-    /// What stands in for one of its images.
+    /// The stand-in for one of its images.
     fn image(&self, number: usize, edition: usize) -> String {
         format!("stand-in/{}-{number}:{edition}", self.deployments[0].0)
     }
@@ -259,7 +259,7 @@ impl Bench<'_> {
     }
 }
 
-/// What there was before, so that it is known what of it is the project's.
+/// The preexisting objects, to distinguish them from the project's.
 fn objects_before(bench: &Bench<'_>) -> Outcome<Vec<String>> {
     let name = bench.project.namespace;
     if !bench.cluster.api(1).exists(&format!("/api/v1/namespaces/{name}"))? {

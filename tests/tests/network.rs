@@ -34,7 +34,7 @@ const NAMESPACE: &str = "shop";
 const PORT: u16 = 8000;
 const NODE_PORT: u16 = 30080;
 const PATIENCE: Duration = Duration::from_secs(60);
-/// What a new PostgreSQL holds.
+/// The initial contents of PostgreSQL.
 const TABLES: &str =
     "create table greetings (greeting text); insert into greetings values ('hello'); create table votes (vote text);";
 
@@ -117,7 +117,7 @@ fn leads_to(cluster: &Cluster, members: &[usize], name: &str, count: usize) -> O
     Ok(())
 }
 
-/// Somebody on a host who asks a port of a member.
+/// A client on a host, for a member's port.
 fn client(cluster: &Cluster, from: usize, to: usize, port: u16) -> Client {
     let lab = cluster.lab();
     Client { from: lab.host(from).netns.clone(), to: SocketAddr::new(lab.host(to).address(), port) }

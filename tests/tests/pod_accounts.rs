@@ -99,7 +99,7 @@ fn token(cluster: &Cluster, pod: &str) -> Outcome<String> {
     Ok(text.trim().to_owned())
 }
 
-/// How a host answers somebody with a token.
+/// A host's response status for a token.
 fn status_with(cluster: &Cluster, host: usize, token: &str) -> Outcome<u16> {
     let credentials = cluster.credentials().with_authorization(Some(&format!("Bearer {token}")));
     let host = cluster.lab().host(host);

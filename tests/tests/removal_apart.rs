@@ -21,10 +21,10 @@ const AFTER_A_HEAL: Duration = Duration::from_secs(45);
 const NOTICED: Duration = Duration::from_secs(4);
 const REPLICAS: usize = 6;
 
-/// Who is who. The majority's two first hosts stay to the end but for one, see the last steps.
+/// The hosts' roles. The majority's two first hosts stay to the end but for one, see the last steps.
 struct Story {
     cluster: Cluster,
-    /// Who led when the network was cut, and another of its side.
+    /// The leader when the network was cut, and another of its side.
     leader: usize,
     second: usize,
     /// The three on the other side.

@@ -17,7 +17,7 @@ use skein_tests::wait::eventually;
 
 const ALL: [usize; 5] = [1, 2, 3, 4, 5];
 const NAMESPACE: &str = "shop";
-/// What may be promised to happen, but not here how fast.
+/// The timeout where this test checks the result but not its speed.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How long members that hear each other may take to take new keys over.
 const SOON: Duration = Duration::from_secs(10);

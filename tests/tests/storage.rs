@@ -1,4 +1,4 @@
-//! Storage and quotas on two hosts with engines, asked for with kubectl: a PersistentVolume that somebody wrote, a quota that holds a pod
+//! Storage and quotas on two hosts with engines, asked for with kubectl: a static PersistentVolume, a quota that holds a pod
 //! back, and pods that write more than they may. The workload has the fields that the manifests of public projects use.
 
 use std::path::PathBuf;

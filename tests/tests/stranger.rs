@@ -18,13 +18,13 @@ use skein_tests::manifests::{config_map, core, namespace};
 use skein_tests::steps::Steps;
 use skein_tests::turn;
 
-/// What must not be seen. It stands in a name, a key, a value, a label and a namespace.
+/// The marker that must not leak. It is in a name, a key, a value, a label and a namespace.
 const CANARY: &str = "canary-7f3a91c2";
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long a silent connection is listened to.
 const LISTEN: Duration = Duration::from_millis(700);
 
-/// What may be answered to anyone: that the daemon is there.
+/// The paths that are open to unauthenticated clients.
 const OPEN: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
 
 const URLS: [&str; 38] = [
@@ -68,7 +68,7 @@ const URLS: [&str; 38] = [
     "/%2e%2e/%2e%2e/api/v1/configmaps",
 ];
 
-/// What members speak among themselves, and what libp2p peers often do.
+/// skein's peer protocols, and common libp2p ones.
 const PROTOCOLS: [&str; 12] = [
     "/skein/control/1",
     "/skein/bulk/1",

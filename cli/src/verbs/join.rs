@@ -21,7 +21,7 @@ use crate::settings::failure;
 const TICKET_BYTES: u64 = 64 << 10;
 /// The environment variable for the token.
 const TOKEN_VAR: &str = "SKEIN_TOKEN";
-/// What every token begins with.
+/// The prefix of every token.
 const TOKEN: &str = "skein1-";
 
 /// The parsed arguments of `join`.

@@ -61,7 +61,7 @@ impl Program {
         let mut stdin = child.stdin.take();
         let write = async {
             if let Some(stdin) = &mut stdin {
-                // If it ends without having read all, its exit says why.
+                // If it exits before reading everything, its exit status explains why.
                 let _ = stdin.write_all(input.as_bytes()).await;
             }
             drop(stdin);

@@ -34,7 +34,7 @@ impl Firewall {
         };
         let change = table.change_from(&old);
         if !change.is_empty() && NFT.run(&["-f", "-"], &change).await.is_err() {
-            // Somebody else has changed it, or an earlier release wrote it.
+            // Another program has changed it, or an earlier release wrote it.
             NFT.run(&["-f", "-"], &table.whole()).await?;
         }
         self.written = Some(table);

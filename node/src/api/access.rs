@@ -47,7 +47,7 @@ impl Caller {
 /// # Errors
 /// 403 with kube-apiserver's message.
 pub async fn permit(shell: &Shell, user: &User, action: &Action<'_>) -> Result<(), Status> {
-    // The administrator waits for nothing.
+    // The administrator skips the RBAC cache.
     if user.is_master() {
         return Ok(());
     }

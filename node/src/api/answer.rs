@@ -13,7 +13,7 @@ use skein_kube::status::{self, Details, Status};
 
 use super::backend::Stopped;
 
-/// What every route returns.
+/// The response type of every route.
 pub type Answer = Response<Body>;
 
 /// The most warnings in one answer, and the longest of them in bytes: clients print each.
@@ -66,7 +66,7 @@ pub fn refused(resource: &Resource, name: &str, error: &WriteError) -> Status {
     }
 }
 
-/// A JSON answer. It ends with a line, as Kubernetes' do.
+/// A JSON response, with a trailing newline as in Kubernetes.
 #[must_use]
 pub fn json_answer(code: StatusCode, value: &impl Serialize) -> Answer {
     // Serialising into memory fails only for maps whose keys are not strings, which no answer has.
@@ -107,7 +107,7 @@ pub fn set_content_type(answer: &mut Answer, content_type: &str) {
 /// Adds `Warning` headers, which kubectl prints.
 pub fn add_warnings<'a>(headers: &mut HeaderMap, warnings: impl IntoIterator<Item = &'a String>) {
     for warning in warnings.into_iter().take(MAX_WARNINGS) {
-        // A quoted text of visible ASCII: what else there is would break the header.
+        // A quoted string of visible ASCII; other characters would break the header.
         let mut text = String::new();
         for c in warning.chars() {
             if text.len() >= MAX_WARNING_BYTES {

@@ -44,7 +44,7 @@ pub async fn apply_read(
             None => create(target, applied, options),
             Some((current, authored)) => update(shell, target, (&current, authored), applied, options),
         };
-        // What the tool may not do is not tried again.
+        // A rejected apply is not retried.
         let step = step?;
         let seen = step.current.as_ref().map(|current| current.heads.clone());
         match step.carry_out(shell, asked, target).await {
@@ -59,7 +59,7 @@ pub async fn apply_read(
 
 /// A computed write.
 struct Step {
-    /// What it replaces. `None`: it creates.
+    /// The object that it replaces; `None` for a create.
     current: Option<Rendered>,
     prepared: Prepared,
     change: Change,

@@ -35,7 +35,7 @@ pub const FILES_LIMIT: u32 = 4;
 /// The maximum number of unauthenticated requests logged per minute. A client with many addresses could otherwise fill
 /// the log.
 const ANONYMOUS_PER_MINUTE: u32 = 10;
-/// How many requests may wait to be written down.
+/// The capacity of the entry queue.
 const QUEUE_LIMIT: usize = 4096;
 
 /// A handle to the audit log.
@@ -123,7 +123,7 @@ impl Audit {
     }
 }
 
-/// Writes until nobody sends any more.
+/// Writes entries until all senders are gone.
 fn write_all(mut log: Log, entries: &Receiver<Entry>, dropped: &AtomicU64, metrics: &Metrics) {
     let mut number = 0;
     let mut fails = false;
@@ -158,7 +158,7 @@ fn write_all(mut log: Log, entries: &Receiver<Entry>, dropped: &AtomicU64, metri
     }
 }
 
-/// The file that is written to, and those before it.
+/// The current log file and its rotated predecessors.
 struct Log {
     path: PathBuf,
     file: BufWriter<File>,

@@ -39,7 +39,7 @@ pub struct AdminError(pub String);
 /// A node that was removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removal {
-    /// What it was called.
+    /// Its name.
     pub name: String,
     /// Whether it had been removed before.
     pub again: bool,
@@ -87,7 +87,7 @@ pub struct TokenAsk {
     pub uses: u32,
     /// Its lifetime.
     pub ttl: Duration,
-    /// What it is for.
+    /// The role that it admits.
     pub role: TokenRole,
     /// The role that a client is given; `None`: `view`.
     pub grant: Option<String>,
@@ -146,7 +146,7 @@ pub struct LogRequest {
 /// An object with its stored fields and their authors.
 pub type Known = (Arc<Rendered>, Authored);
 
-/// What a log is read from: chunks of text as they come, until the container has ended or the reader goes away.
+/// A log's chunks, until the container exits or the reader disconnects.
 pub type LogStream = BoxStream<'static, std::io::Result<Bytes>>;
 
 /// A byte stream to a peer.
@@ -176,12 +176,12 @@ pub trait LogSource: Send + Sync + 'static {
 
 /// Reports this node's resource usage.
 pub trait UsageSource: Send + Sync + 'static {
-    /// What it and its containers use now. It may take a second or two.
+    /// The current usage of the node and its containers. May take a second or two.
     fn usage(&self) -> BoxFuture<'_, NodeUsage>;
 }
 
-/// The node, as the API sees it. Calls may wait, but never for another node, but for [`Backend::write`] (at most as long
-/// as its durability says) and [`Backend::open_peer`].
+/// The node, as the API sees it. Only [`Backend::write`] (bounded by its durability setting) and [`Backend::open_peer`]
+/// wait for other nodes.
 pub trait Backend: LogSource + UsageSource {
     /// This node.
     fn me(&self) -> NodeId;
@@ -198,9 +198,9 @@ pub trait Backend: LogSource + UsageSource {
     /// Objects of a kind with an unresolved conflict in a field below this path.
     fn contested(&self, kind: Kind, below: &'static str) -> BoxFuture<'_, Result<Vec<ApiRef>, Stopped>>;
 
-    /// The leaves' edits that lead from one form of a stored object to another. Both are what clients may set: neither
-    /// has status or metadata that the system keeps. A key that is not stored yet has no leaves; the text of an error is
-    /// for the client.
+    /// The leaf edits between two versions of a stored object. Both are what clients may set: neither has status or
+    /// metadata that the system keeps. A key that is not stored yet has no leaves; the text of an error is for the
+    /// client.
     fn edits(
         &self,
         key: Option<ObjectKey>,
@@ -221,10 +221,10 @@ pub trait Backend: LogSource + UsageSource {
         Box::pin(std::future::ready(Ok(Ok(service))))
     }
 
-    /// Writes, and answers when the write is as safe as it asks to be.
+    /// Writes, and returns once the write has the requested durability.
     fn write(&self, request: WriteRequest) -> BoxFuture<'_, Result<Result<WriteReply, WriteError>, Stopped>>;
 
-    /// What changes for clients from now on. A read that comes after a change was sent sees it.
+    /// Subscribes to client-visible changes. A read made after a change was sent sees it.
     fn changes(&self) -> broadcast::Receiver<Arc<Vec<ProjectedChange>>>;
 
     /// A byte stream of its own to a peer, which reads `header` first. For a session with a pod the peer may be this node
@@ -234,7 +234,7 @@ pub trait Backend: LogSource + UsageSource {
     /// A join token.
     fn create_token(&self, ask: TokenAsk) -> BoxFuture<'_, Result<String, AdminError>>;
 
-    /// All tokens, those that are over included.
+    /// All tokens, including expired ones.
     fn tokens(&self) -> BoxFuture<'_, Result<Vec<TokenInfo>, AdminError>>;
 
     /// Revokes a token by id or id prefix. Returns the full id.
@@ -252,7 +252,7 @@ pub trait Backend: LogSource + UsageSource {
     /// The leader that this node follows, if there is one now.
     fn leader(&self) -> BoxFuture<'_, Result<Option<LeaderInfo>, AdminError>>;
 
-    /// Leaves the cluster; the daemon stops after the answer. Returns what runs on all the same, and how to end it, if anything does.
+    /// Leaves the cluster; the daemon stops after the answer. Returns what is still running and how to stop it, if anything.
     fn leave(&self) -> BoxFuture<'_, Result<Option<String>, AdminError>>;
 
     /// Removes a member for good, by its name or its id. One that was removed already stays so.
@@ -262,7 +262,7 @@ pub trait Backend: LogSource + UsageSource {
     /// Earlier credentials stay valid for the grace period.
     fn rotate(&self, grace: Duration) -> BoxFuture<'_, Result<Rotated, AdminError>>;
 
-    /// Why an object is as it is, line by line: a pod by its name, anything else as `KIND/NAME`.
+    /// Explains an object's state, line by line: a pod by its name, anything else as `KIND/NAME`.
     fn why(&self, namespace: String, object: String) -> BoxFuture<'_, Result<Vec<String>, AdminError>>;
 
     /// The hash of everything that is replicated, in hexadecimal.

@@ -26,7 +26,7 @@ pub async fn check(shell: &Shell, user: &str) -> Result<(), Status> {
     check_that_nobody_has(shell, user, None).await
 }
 
-/// Whether no binding gives anything to a user of this name, but for this one in the cluster.
+/// Checks that no binding names this user, except for the given cluster binding.
 async fn check_that_nobody_has(shell: &Shell, user: &str, own: Option<&str>) -> Result<(), Status> {
     for (resource, own) in [(&CLUSTER_ROLE_BINDINGS, own), (&ROLE_BINDINGS, None)] {
         for binding in shell.backend.list(resource.kind(), None).await? {
@@ -49,11 +49,11 @@ fn taken(user: &str) -> Status {
 /// A client that asks to enroll.
 #[derive(Debug, Clone, Copy)]
 pub struct Guest<'a> {
-    /// The key that it came with.
+    /// Its node id.
     pub node: NodeId,
-    /// What `skein token list` shows of its token.
+    /// Its token's id, as in `skein token list`.
     pub token: &'a str,
-    /// What it wants to be called.
+    /// The requested user name.
     pub user: &'a str,
 }
 

@@ -45,7 +45,7 @@ pub(super) fn is_derived(resource: &Resource, object: &Rendered) -> bool {
     may_be(resource) && object.key.is_none()
 }
 
-/// Why such an object cannot be written over. `None`: it can.
+/// Why a derived object cannot be overwritten; `None` if it can.
 fn why_fixed(resource: &Resource) -> Option<&'static str> {
     if *resource == CONFIG_MAPS {
         Some("it holds the certificate that clients trust this cluster by, and follows from it")
@@ -63,12 +63,12 @@ fn why_fixed(resource: &Resource) -> Option<&'static str> {
     }
 }
 
-/// Why such an object that is in no namespace cannot be deleted.
+/// Why a cluster-scoped derived object cannot be deleted.
 pub(super) fn why_undeletable(resource: &Resource) -> &'static str {
     if *resource == PERSISTENT_VOLUMES { OF_CLAIM } else { "nobody wrote it: it is built in" }
 }
 
-/// Why such an object is there again as soon as somebody deletes it.
+/// Why a derived object reappears after deletion.
 pub(super) fn why_recreated(resource: &Resource) -> &'static str {
     if *resource == SERVICES {
         "it leads to the API of this cluster"

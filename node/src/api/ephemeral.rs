@@ -64,7 +64,7 @@ pub async fn change(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> R
     Ok(answer)
 }
 
-/// The fields to write: what is new, and the end of what earlier pods of the same slot had.
+/// The edits that add the new containers and remove those of the slot's earlier pods.
 async fn edits(
     shell: &Shell,
     target: &Target,

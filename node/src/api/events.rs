@@ -104,7 +104,7 @@ pub async fn sweep(shell: &Shell, now_ms: u64) {
     }
 }
 
-/// What the names begin with by which this peer stores events.
+/// The prefix of this peer's stored event names.
 fn prefix_of(shell: &Shell) -> String {
     format!("{}.", shell.backend.me().short().to_lowercase())
 }

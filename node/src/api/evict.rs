@@ -50,7 +50,7 @@ fn is_of_use(pod: &Value) -> bool {
     !pod["metadata"]["deletionTimestamp"].is_string() && !matches!(phase, Some("Pending" | "Succeeded" | "Failed"))
 }
 
-/// Asks the budget that a pod is under, if there is one, and notes the eviction there.
+/// Checks the pod's disruption budget, if any, and records the eviction in it.
 async fn ask_budget(
     shell: &Arc<Shell>,
     asked: &Asked<'_>,
@@ -92,7 +92,7 @@ async fn ask_budget(
     Ok(())
 }
 
-/// Notes an eviction in the budget that allowed it, if that is still as it was.
+/// Records an eviction in its budget, conditional on the budget being unchanged.
 async fn note(shell: &Arc<Shell>, asked: &Asked<'_>, budget: &Rendered, pod: &Value) -> Result<(), Status> {
     let target = target_of(&budget.value);
     let known = shell.backend.authored(target.object.clone()).await?;

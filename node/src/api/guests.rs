@@ -47,7 +47,7 @@ struct Authenticated {
     open: Arc<SharedState>,
 }
 
-/// What is shared with the task that serves a connection.
+/// State shared with the task that serves a connection.
 #[derive(Debug, Default)]
 struct SharedState {
     /// Cancelled on eviction.
@@ -81,7 +81,7 @@ impl ConnectionLimits {
         Arc::new(Self(Mutex::new(State { places, unauthenticated: BTreeMap::new(), known: BTreeMap::new(), next: 0 })))
     }
 
-    /// Lets a connection in.
+    /// Admits a connection.
     pub(super) fn enter(self: &Arc<Self>, address: IpAddr) -> Arc<ConnectionPermit> {
         let mut state = self.lock();
         let (id, open) = (state.next, Arc::<SharedState>::default());
@@ -101,7 +101,7 @@ impl ConnectionLimits {
 }
 
 impl State {
-    /// Makes room for one more of a user's, if there is none.
+    /// Evicts connections as needed to fit one more for this user.
     fn make_room(&mut self, user: &User, address: IpAddr) -> Result<(), TooManyConnections> {
         let own = |known: &Authenticated| *known.user == *user.name;
         if !user.is_master() && self.count(own) >= CONNECTIONS_OF_USER_LIMIT {

@@ -43,7 +43,7 @@ pub struct Entry {
 /// Where a watch begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// With what comes from now on.
+    /// At the current end of the log.
     Now,
     /// After the change that a client saw with this resourceVersion.
     After(u64),
@@ -61,7 +61,7 @@ pub enum Refused {
 pub struct Subscription {
     /// What had happened since the position the client named, the oldest first.
     pub backlog: VecDeque<Arc<Entry>>,
-    /// What happens from now on. Ends when the watch is cut off or the daemon stops.
+    /// New entries. Ends when the watch is cut off or the daemon stops.
     pub queue: mpsc::Receiver<Arc<Entry>>,
     /// The log's end when the watch began.
     pub version: u64,
@@ -80,7 +80,7 @@ struct Inner {
     log: VecDeque<Arc<Entry>>,
     /// The position of the next entry.
     next: u64,
-    /// The cursor of the last entry: where a list stands.
+    /// The cursor of the last entry: the version of a list.
     last_cursor: u64,
     /// The greatest stamp ever given out.
     highest_stamp: u64,
@@ -234,7 +234,7 @@ pub fn stamp_of(version: u64) -> u64 {
 #[must_use]
 pub fn random_tag() -> u16 {
     let mut bytes = [0; 2];
-    // Without randomness the tag is 0: a client of another peer may then be believed by chance, never harmed for sure.
+    // Without randomness the tag is 0, so another peer's version may be accepted by chance.
     let _ = getrandom::fill(&mut bytes);
     u16::from_le_bytes(bytes)
 }

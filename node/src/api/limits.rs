@@ -11,8 +11,7 @@ use super::shell::Shell;
 
 /// Applies the namespace's LimitRanges to an object's containers. `current` is the previous version.
 ///
-/// # Errors
-/// 403 when it asks for more than may be, or less.
+/// # Errors 403 when it is above a maximum or below a minimum.
 pub(super) async fn admit(
     shell: &Shell,
     target: &Target,

@@ -26,7 +26,7 @@ use super::user_quotas::Full;
 pub const LOGS_LIMIT: usize = 256;
 /// How many of them one user may read that is no administrator; further ones are answered 429.
 pub const LOGS_OF_USER_LIMIT: usize = LOGS_LIMIT / 4;
-/// What a Node object's `spec.providerID` begins with; the node's id follows.
+/// The prefix of a Node's `spec.providerID`, before the node id.
 const PROVIDER_PREFIX: &str = "skein://";
 /// The annotation that names the container which is meant when a client names none.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -169,7 +169,7 @@ pub(super) fn id_of_node(node: &Value) -> Option<NodeId> {
     node["spec"]["providerID"].as_str()?.strip_prefix(PROVIDER_PREFIX)?.parse().ok()
 }
 
-/// The first so many bytes.
+/// Truncates a log to `limit` bytes.
 fn limited(log: LogStream, limit: Option<u64>) -> LogStream {
     let Some(limit) = limit else { return log };
     let cut = stream::unfold((log, limit), |(mut log, left)| async move {

@@ -14,7 +14,7 @@ use super::query::decode_part;
 /// The target of a URL path.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Route {
-    /// A document that is the same for all who ask for it in the same form: its content type and its text.
+    /// A static document: its content type and body.
     Document(String, Vec<u8>),
     /// A review: posted and answered immediately.
     Review {
@@ -45,8 +45,7 @@ pub enum Route {
 
 /// Reads a path without slashes at its end. `accept` chooses among the forms of discovery.
 ///
-/// # Errors
-/// 404 when it leads nowhere.
+/// # Errors 404 for an unknown path.
 pub fn parse(path: &str, accept: &str) -> Result<Route, Status> {
     let accept = parse_accept(accept);
     let parts = parts(path)?;
@@ -118,7 +117,7 @@ fn roots() -> Value {
 }
 
 fn in_version(group: &str, version: &str, parts: &[&str]) -> Option<Route> {
-    // A namespace's own parts, such as its status, are no resources in it.
+    // A namespace's subresources, such as its status, are not namespaced resources.
     if let ["namespaces", namespace, plural, rest @ ..] = parts
         && let Some(resource) = resource::find(group, version, plural).filter(|resource| resource.namespaced)
     {

@@ -1,4 +1,4 @@
-//! The query of a URL: percent-decoded fields. What a field means does not live here.
+//! Parses a URL's query into percent-decoded fields. The handlers interpret them.
 
 use skein_kube::status::Status;
 

@@ -22,7 +22,7 @@ pub(super) struct QuotaLocks {
     locks: [Mutex<()>; LOCKS],
 }
 
-/// Checks what an object takes more than `current` did. The caller keeps the result until the object is written.
+/// Checks an object's additional usage over `current`. The caller keeps the result until the object is written.
 ///
 /// # Errors
 /// 403 when a quota has no room for it.

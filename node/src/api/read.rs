@@ -131,7 +131,7 @@ pub async fn list(
     if asked.query.get("continue").is_some_and(|token| !token.is_empty()) {
         return Err(Status::expired("this peer continues no lists: it never cuts one; list again"));
     }
-    // All is answered at once, which the limit allows; what is no limit is a mistake all the same.
+    // The whole list is returned, which `limit` permits, but an invalid value is still an error.
     asked.query.number("limit")?;
     let objects = selection(shell, resource, namespace, &selector).await?;
     let mut bytes = match form {
@@ -150,7 +150,7 @@ async fn selection(
 ) -> Result<Vec<Arc<Rendered>>, Status> {
     let names_namespace = namespace.is_some() || !resource.namespaced;
     let mut objects = match selector.fields.name().filter(|_| names_namespace) {
-        // Clients that follow one object list it by its name: that costs what the object costs, not what there is beside it.
+        // Clients follow one object by listing it by name. Look it up directly instead of scanning.
         Some(name) => {
             let namespace = namespace.unwrap_or_default();
             let object = ApiRef { kind: resource.kind(), namespace, name: name.into() };

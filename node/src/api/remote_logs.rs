@@ -1,4 +1,4 @@
-//! Logs across peers: a byte stream of its own to the peer that runs the pod. Where a pod runs does not live here.
+//! Logs across peers: a byte stream of its own to the peer that runs the pod. The caller finds that peer.
 //!
 //! The header is `{"log": {...}}` ([`LogRequest`]). The answer is one line of JSON, `{}` or `{"missing": why}` or
 //! `{"failed": why}`, and then the log as it is, until the stream ends.

@@ -31,9 +31,9 @@ const DEFAULT_GRACE_S: u64 = 30;
 /// The warning for shortening the grace period of a pod that only exists in its node's report.
 const ALREADY_STOPPING: &str = "the pod is being stopped already, and as long as its node does not answer nobody can end it sooner; \
                               if the node never comes back, skein remove takes it and its pods out of the cluster";
-/// Namespaces that a cluster cannot be without.
+/// Namespaces that cannot be deleted.
 const IMMORTAL: [&str; 2] = ["default", "kube-system"];
-/// What owns its pods by its key, so that they cannot outlive it.
+/// Kinds whose pods are keyed under them, and so cannot be orphaned.
 const OWNS_PODS: [&Resource; 5] = [
     &resource::DEPLOYMENTS,
     &resource::REPLICA_SETS,
@@ -184,7 +184,7 @@ async fn give_grace(
     Ok(is_held.then_some(reply.heads))
 }
 
-/// Answers a deletion of a pod that is being stopped already: it may get less time than it has.
+/// Handles deleting a terminating pod, which may shorten its grace period.
 async fn end_sooner(
     shell: &Arc<Shell>,
     asked: &Asked<'_>,
@@ -274,7 +274,7 @@ async fn dependents(shell: &Shell, owner: &Rendered, key: &ObjectKey) -> Result<
     Ok(found)
 }
 
-/// Takes an object out of the owners of one that names it, so that this one outlives it.
+/// Orphans a dependent by removing its owner reference.
 async fn disown(
     shell: &Arc<Shell>,
     asked: &Asked<'_>,
@@ -299,7 +299,7 @@ async fn disown(
     update(shell, asked, target, dependent, prepared, Change::default()).await.map(drop)
 }
 
-/// Whether a deletion may go on, and which heads it is held to.
+/// Checks that a deletion is allowed, and returns the heads on which it is conditional.
 fn allowed(
     shell: &Shell,
     target: &Target,

@@ -36,7 +36,7 @@ impl Asked<'_> {
         self.call.header(header::CONTENT_TYPE.as_str())
     }
 
-    /// How the client wants its write to be taken.
+    /// The client's write options.
     ///
     /// # Errors When the options are invalid.
     pub fn write_options(&self) -> Result<WriteOptions, Status> {

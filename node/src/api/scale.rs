@@ -62,7 +62,7 @@ pub async fn patch(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Re
 /// Answers an apply of a scale: the tool owns how many replicas the object has, beside what it applied of the rest.
 async fn applied(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
     let options = ApplyOptions::of_query(asked.query.iter())?.of_part(Subresource::Scale);
-    // What has no scale, or does not exist, cannot be scaled into being.
+    // Applying a scale never creates the object.
     let current = read::object(shell, target).await?;
     let body = applied_scale(target.resource, &current.value, &asked.call.body)?;
     let (namespace, name) = (&*target.object.namespace, target.name());

@@ -213,8 +213,8 @@ async fn bind_socket(path: &Path) -> Result<UnixListener, ListenError> {
     made
 }
 
-/// Made in a directory that nobody else may enter, and moved when it is private itself: at no moment may others open it, wherever
-/// the data directory is and whatever the system gives to new files.
+/// Binds in a private directory, restricts the socket and then moves it, so that other users can never open it,
+/// whatever the data directory and umask.
 fn bind_privately(beside: &Path, path: &Path) -> io::Result<UnixListener> {
     std::fs::DirBuilder::new().mode(0o700).create(beside)?;
     let socket = beside.join("s");
@@ -224,7 +224,7 @@ fn bind_privately(beside: &Path, path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// What runs beside the requests: the watch log and the certificate's renewal.
+/// Background tasks: the watch log and the certificate's renewal.
 async fn feed(shell: Arc<Shell>) {
     let changes = shell.backend.changes();
     let mut renew = tokio::time::interval_at(tokio::time::Instant::now() + RENEW_EVERY, RENEW_EVERY);
@@ -343,7 +343,7 @@ async fn accept_unix(listener: UnixListener, shell: Arc<Shell>, tasks: TaskTrack
     }
 }
 
-/// An answer's body, and what is held until all of it is sent.
+/// A response body with a guard that is held until the body is sent.
 struct Holding<T> {
     body: Body,
     _held: T,

@@ -16,8 +16,8 @@ use super::routes::Target;
 use super::shell::Shell;
 use crate::lan_names;
 
-/// Gives a Service that is written its address and its ports on the nodes; `current` is what it was. Other kinds stay as they are.
-/// Returns what its author should know.
+/// Allocates a Service's cluster IP and node ports; `current` is its previous version. Other kinds are unchanged.
+/// Returns warnings.
 ///
 /// # Errors
 /// 422 when it cannot have what its author asks for; 403 or 409 for a Service in the place of the one that leads to the API.
@@ -116,7 +116,7 @@ pub(super) async fn name_in_certificate(shell: Arc<Shell>) {
     }
 }
 
-/// The Service that leads to the API.
+/// The Service `default/kubernetes`.
 fn api_service() -> ApiRef {
     let (namespace, name) = API_SERVICE;
     ApiRef { kind: SERVICES.kind(), namespace: namespace.into(), name: name.into() }

@@ -43,7 +43,7 @@ use crate::pki::client::ClientCertificate;
 
 /// The largest request body, in bytes: as much as Kubernetes takes.
 pub const BODY_LIMIT: usize = 3 << 20;
-/// How long a request may take until its answer's head. Watches and logs go on after that.
+/// How long a request may take until the response headers. Watches and logs go on after that.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(60);
 /// The longest name of a user that is kept with what they write, in characters.
 const USER_LIMIT: usize = 128;
@@ -119,7 +119,7 @@ pub struct Call {
     pub body: Bytes,
     /// Where it came from.
     pub origin: Origin,
-    /// Who sent it.
+    /// The caller.
     pub caller: Caller,
     /// The caller's credential. A streaming response ends when it becomes invalid.
     pub credential: Arc<Credential>,
@@ -166,7 +166,7 @@ impl Call {
 }
 
 impl Shell {
-    /// A shell around a node.
+    /// Creates the API's state for a node.
     #[must_use]
     pub fn new(
         backend: Arc<dyn Backend>,
@@ -198,7 +198,7 @@ impl Shell {
         }
     }
 
-    /// Counts what was refused to somebody, and logs it unless it was logged lately.
+    /// Counts a refusal, and logs it unless it was logged recently.
     pub fn refuse(&self, source: &dyn std::fmt::Display, reason: &'static str) {
         self.metrics.api_refusals.increment(reason);
         let now = skein_gossip::Instant(u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX));
@@ -218,7 +218,7 @@ impl Shell {
         request: Request<Body>,
     ) -> Answer {
         let mut line = AuditGuard::begin(self.clone(), origin, &request);
-        // The path only: a query may hold what is nobody's business, headers hold the token.
+        // Only the path: queries may be sensitive, and headers hold the token.
         let span = tracing::debug_span!("api", method = %request.method(), path = request.uri().path());
         let handled = self.limited(origin, certificate, request, &mut line).instrument(span.clone()).await;
         let answer = handled.unwrap_or_else(|status| answer::failure(&status));
@@ -317,8 +317,8 @@ impl Shell {
     }
 }
 
-/// A request's line in the audit log. It is written when the request is answered; or when nobody waits for the answer any
-/// more, since what was asked for may have been done by then.
+/// Writes a request's audit entry on response, or on drop if the client disconnected, since the request may still have
+/// taken effect.
 struct AuditGuard {
     shell: Arc<Shell>,
     started: Instant,

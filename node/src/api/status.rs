@@ -98,7 +98,7 @@ async fn keep(
         let key = current.key.clone().ok_or_else(|| Status::not_found(target.resource, target.name()))?;
         let (old, new) = (form(&current.value["status"]), form(&status));
         let mut edits = edits(shell, target, Some(key.clone()), target.resource.kind(), old, new).await?;
-        // What is shown of every object of the kind is not stored, so it is not there to be taken away.
+        // Fields derived for every object of the kind are not stored, so they cannot be unset.
         edits.retain(|edit| edit.value.is_some() || authored.leaves.contains_key(&edit.path));
         if !edits.is_empty() {
             let reply = send(shell, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;

@@ -51,13 +51,13 @@ pub const CLIENTS_LIMIT: usize = 256;
 const MESSAGE_LIMIT: usize = 4 << 20;
 /// How much is read from a WebSocket at once, in bytes.
 const READ_BYTES: usize = 16 << 10;
-/// SPDY's name in an upgrade, and the header by which it is agreed what its streams are for.
+/// SPDY's upgrade name, and the header that negotiates the stream protocol.
 const SPDY: &str = "SPDY/3.1";
 const STREAM_PROTOCOL: &str = "x-stream-protocol-version";
-/// What its streams may be for. Without the first, clients would lose exit codes.
+/// The stream protocols. Without the first, clients would lose exit codes.
 const TERMINAL_STREAMS: &str = "v4.channel.k8s.io";
 const FORWARD_STREAMS: &str = "portforward.k8s.io";
-/// What a WebSocket may be for when ports are forwarded, the better one first.
+/// The WebSocket subprotocols for port forwarding, in order of preference.
 const FORWARD_SOCKETS: [&str; 4] =
     [forward::TUNNEL, "v4.channel.k8s.io", "v5.channel.k8s.io", "v4.base64.channel.k8s.io"];
 
@@ -88,7 +88,7 @@ pub async fn serve(shell: &Arc<Shell>, asked: &Asked<'_>, pod: &Rendered, part: 
     Ok(upgrade.begin(shell, asked.call, client, permit))
 }
 
-/// What a client gets once it is connected.
+/// The session that a client gets after the upgrade.
 enum Client {
     /// A process, and which streams of it the client promised to open.
     Terminal(Session, Expected),
@@ -240,7 +240,7 @@ fn expected(wanted: &Wanted, has_size: bool) -> Expected {
     Expected { stdin: wires.stdin, stdout: wires.stdout, stderr: wires.stderr, resize: has_size }
 }
 
-/// What the node that has the pod is asked for.
+/// Builds the request for the pod's node.
 fn session_request(pod: &Value, query: &Query, part: Subresource) -> Result<SessionRequest, Status> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let (uid, name) = (text(&pod["metadata"]["uid"]), text(&pod["metadata"]["name"]));
@@ -289,7 +289,7 @@ fn wanted(pod: &Value, container: &str, query: &Query, part: Subresource) -> Res
     if command.is_empty() {
         return Err(Status::bad_request("you must specify at least one command for the container"));
     }
-    // What a terminal shows is one stream.
+    // A terminal merges stdout and stderr.
     wires.stderr &= !wires.tty;
     Ok(Wanted::Exec { command, wires })
 }

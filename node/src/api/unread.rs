@@ -15,8 +15,8 @@ use tokio::time::{Sleep, sleep};
 use super::backend::LogStream;
 use crate::metrics::Metrics;
 
-/// How long a client may read nothing of what waits for it; then its connection, or its log, is closed. A person may look at
-/// one page of a log for as long.
+/// How long a client may leave data unread before its connection or log is closed. It allows for a user paging through
+/// a log.
 pub(super) const UNREAD_LIMIT: Duration = Duration::from_secs(600);
 
 /// A connection on which writing fails when nothing could be written for too long.

@@ -61,7 +61,7 @@ pub async fn get(shell: &Shell, asked: &Asked<'_>, target: &Target) -> Result<An
     }
 }
 
-/// What containers use on some nodes, by the uids of their pods.
+/// Container usage on the given nodes, by pod uid.
 pub(crate) async fn by_pod(backend: &dyn Backend, nodes: BTreeSet<NodeId>) -> BTreeMap<String, Uses> {
     let mut pods: BTreeMap<String, Uses> = BTreeMap::new();
     for NodeUsage { mut containers, .. } in peers::ask(backend, nodes).await.into_values() {

@@ -42,7 +42,7 @@ pub struct QuotaPermit {
 }
 
 impl UserQuotas {
-    /// So many in all, and so many for each user but administrators.
+    /// Sets the total limit and the limit per non-administrator.
     #[must_use]
     pub fn new(in_all: usize, of_user: usize) -> Arc<Self> {
         Arc::new(UserQuotas { in_all, of_user, state: Mutex::default() })

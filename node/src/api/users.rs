@@ -25,7 +25,7 @@ const DEFAULT_TTL_S: u64 = 30 * 24 * 3600;
 /// The longest name of a user or a group, in characters, and the most groups.
 const MAX_NAME_CHARS: usize = 128;
 const MAX_GROUPS: usize = 32;
-/// What names of the system begin with.
+/// The prefix of reserved names.
 const RESERVED: &str = "system:";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
@@ -106,7 +106,7 @@ pub async fn revoke(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     check_name("user", &request.user)?;
     let (namespace, name) = REVOKED;
     let path = format!("/api/v1/namespaces/{namespace}/configmaps");
-    // A key of a ConfigMap may hold less than a name, which therefore stands in the value.
+    // ConfigMap keys allow fewer characters than user names, so the name is stored in the value.
     let mut key = String::new();
     for byte in request.user.bytes() {
         match byte {
@@ -129,7 +129,7 @@ pub async fn revoke(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
 
 pub(super) async fn issue(shell: &Shell, request: &UserRequest) -> Result<String, Status> {
     let (secrets, mut now_s) = (shell.identity.secrets(), now_ms() / 1000);
-    // What is made in the second of a revocation cannot be told from what was made before it.
+    // A credential issued in the second of a revocation would count as revoked.
     if shell.known.now(&*shell.backend).await?.is_revoked(&request.user, now_s) {
         now_s += 1;
     }
@@ -183,7 +183,7 @@ pub(super) async fn unbind(shell: &Arc<Shell>, call: &Call, request: &UserReques
     ask(shell, call, Method::DELETE, &path, &json!({})).await.map(drop)
 }
 
-/// What the binding of a role to a user is called.
+/// The name of a user's role binding.
 pub(super) fn binding_name(user: &str, role: &str) -> String {
     let plain = |c: char| if c.is_ascii_graphic() && !matches!(c, '/' | '%') { c } else { '-' };
     format!("skein:{user}:{role}").chars().map(plain).collect()

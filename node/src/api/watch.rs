@@ -45,7 +45,7 @@ pub type Selects = Box<dyn Fn(&Value) -> bool + Send + Sync>;
 /// resourceVersion. The flag says whether it is the first of the watch.
 pub type Shape = Box<dyn Fn(&Value, u64, bool, &mut Vec<u8>) + Send + Sync>;
 
-/// What a client asked to watch.
+/// A watch request.
 pub struct WatchRequest {
     /// The kind.
     pub kind: Kind,
@@ -72,7 +72,7 @@ pub struct WatchRequest {
 pub enum Begin {
     /// With an ADDED for everything that is there.
     Present,
-    /// With what comes.
+    /// With new changes only.
     Now,
     /// After the change that the client saw with this resourceVersion.
     After(u64),
@@ -94,7 +94,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Re
         Begin::After(version) => Start::After(version),
         Begin::Now | Begin::Present => Start::Now,
     };
-    // First the log, then the list: what changes in between is told twice rather than not at all.
+    // Subscribe before listing, so that a change in between is sent twice rather than lost.
     let subscribed = shell.hub.subscribe(&request.kind, request.namespace.clone(), start, share.out().clone());
     let subscription = match subscribed {
         Ok(subscription) => subscription,
@@ -131,7 +131,7 @@ struct Watch {
     initial: VecDeque<Arc<Rendered>>,
     mark: Option<bool>,
     ends_at: Instant,
-    /// Is over when the watch has to end whatever its client wants.
+    /// Resolves when the server must end the watch.
     ends: BoxFuture<'static, ()>,
     bookmark: Interval,
     first: bool,
@@ -148,7 +148,7 @@ impl Drop for OpenWatch {
     }
 }
 
-/// What woke a watch that waits.
+/// Why a waiting watch woke up.
 enum Woken {
     Entry(Arc<Entry>),
     CutOff,
@@ -251,7 +251,7 @@ impl Watch {
         let (event, object) = match (selected(&entry.old), selected(&entry.new)) {
             (None, Some(new)) => ("ADDED", new),
             (Some(_), Some(new)) => ("MODIFIED", new),
-            // Gone, or not selected any more: the client forgets it, at the place where that happened.
+            // Deleted or no longer selected: send DELETED at that position.
             (Some(old), None) => ("DELETED", old),
             (None, None) => return,
         };

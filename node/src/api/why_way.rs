@@ -162,7 +162,7 @@ struct NetworkPath<'a> {
 }
 
 impl NetworkPath<'_> {
-    /// What is in the way to a Service.
+    /// The obstacles on the path to a Service.
     fn to_service(&self, name: &NameIn) -> Vec<String> {
         let endpoints = &self.seen.endpoints;
         let Some(spec) = endpoints.spec(name) else { return Vec::new() };
@@ -202,7 +202,7 @@ impl NetworkPath<'_> {
         findings
     }
 
-    /// Why a Service leads nowhere.
+    /// Why a Service has no endpoints.
     fn without_pods(&self, name: &NameIn, spec: &ServiceSpec, called: &str) -> String {
         if spec.selector.is_empty() {
             return format!(
@@ -243,7 +243,7 @@ impl NetworkPath<'_> {
         format!("{called} has no ready pod: {} not; skein why {first} -n {namespace} says more", are_listed(&selected))
     }
 
-    /// What is in the way to a pod. Without a port it is what is in the way to any of its ports.
+    /// The obstacles on the path to a pod; without a port, to any of its ports.
     fn to_pod(&self, name: &NameIn, port: Option<(Protocol, u16)>) -> Vec<String> {
         let Some(server) = self.seen.endpoints.get(name) else {
             return vec![without_address(name, self.from)];
@@ -279,7 +279,7 @@ impl NetworkPath<'_> {
     }
 }
 
-/// What a pod, a Service or a policy is called by somebody in the namespace of another one.
+/// The name of a pod, Service or policy, relative to another object's namespace.
 fn called(name: &NameIn, by: &NameIn) -> String {
     if name.0 == by.0 { name.1.to_string() } else { format!("{}/{}", name.0, name.1) }
 }
@@ -298,7 +298,7 @@ fn with_port(text: &str) -> Result<(&str, Option<u16>), String> {
     }
 }
 
-/// The protocol that a pod says it speaks at a port.
+/// The protocol that a pod declares for a port.
 fn declared(pod: &Value, number: u16) -> Protocol {
     let of = |list: &str| pod["spec"][list].as_array().into_iter().flatten();
     let containers = of("containers").chain(of("initContainers").filter(|init| is_sidecar(init)));

@@ -1,4 +1,4 @@
-//! The file in the data directory that holds the sets of common secrets, sealed. What is in them does not live here.
+//! The sealed file in the data directory that stores the epochs' secrets.
 
 use std::fs;
 use std::io;

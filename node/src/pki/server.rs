@@ -343,7 +343,7 @@ fn certify(
     Ok(Arc::new(CertifiedKey::new(chain, signer)))
 }
 
-/// The year by the wall clock, never before the year this was written: a clock that says 1970 is wrong.
+/// The year by the wall clock, never before the year this was written: a clock that reads 1970 is wrong.
 fn this_year() -> i32 {
     const SECONDS_PER_YEAR: u64 = 31_556_952;
     let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();

@@ -52,8 +52,7 @@ pub type Input = Pin<Box<dyn AsyncWrite + Send>>;
 /// Resizes a terminal.
 pub type Resizer = Box<dyn Fn(Size) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// The connection with a process. Dropping it ends what can be ended: its input, and where the engine can do that, a
-/// command that was started for it.
+/// A connection to a process. Dropping it closes stdin and, if the engine supports it, kills an exec command.
 pub struct Attached {
     /// Its input, if it is connected.
     pub stdin: Option<Input>,

@@ -41,7 +41,7 @@ const LIST_LIMIT: Duration = Duration::from_secs(20);
 const START_LIMIT: Duration = Duration::from_secs(60);
 const REMOVE_LIMIT: Duration = Duration::from_secs(60);
 const VOLUMES_LIMIT: Duration = Duration::from_secs(60);
-/// What a stop may take beyond the grace, and a probe beyond its timeout.
+/// The extra time allowed beyond a stop's grace period or a probe's timeout.
 const SLACK: Duration = Duration::from_secs(20);
 
 /// Kubernetes' event reason for a probe that succeeded with a warning.
@@ -93,7 +93,7 @@ impl ActionQueue {
     }
 }
 
-/// What runs the actions.
+/// Executes the queued actions.
 pub(super) struct Dispatcher<E> {
     actions: mpsc::Receiver<Order>,
     refusals: mpsc::Receiver<RuntimeEvent>,
@@ -257,7 +257,7 @@ impl<E: Engine> Dispatcher<E> {
     }
 }
 
-/// What the tasks share.
+/// State shared by the tasks.
 struct Work<E> {
     engine: Arc<E>,
     ledger: Arc<Ledger>,
@@ -487,7 +487,7 @@ impl<E: Engine> Work<E> {
     }
 }
 
-/// The answer to what is not carried out.
+/// The failure event for a request that was not executed.
 fn failure(order: &Order, message: String) -> RuntimeEvent {
     let not_created = |id: &ContainerRef, message| RuntimeEvent::StartFailed {
         id: id.clone(),

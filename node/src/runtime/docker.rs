@@ -1,8 +1,8 @@
 //! Containers of a Docker engine, or of one that speaks its API from version 1.41 on, such as Podman's. Several nodes
 //! may share one engine: only containers that carry the labels of this cluster and this node are listed or touched.
 //!
-//! A container that shares another one's network (`network_of`) can publish no ports: the one that holds the network
-//! publishes those of the whole pod. Where there is a pod network that one is none of the pod's own, and publishes nothing: see `holder`.
+//! A container that shares another one's network (`network_of`) can publish no ports: the one that holds the network publishes
+//! those of the whole pod. With a pod network, that is a separate sandbox, which publishes nothing: see `holder`.
 
 mod cgroups;
 mod connection;
@@ -66,7 +66,7 @@ use super::{LABEL_CLUSTER, LABEL_NODE, RuntimeConfig, boot, probe, timestamp};
 const INSPECTIONS_LIMIT: usize = 8;
 /// How many containers are removed at once.
 const REMOVALS_LIMIT: usize = 8;
-/// What the engine may take beyond the grace to stop a container.
+/// The extra time that the engine has after the grace period to stop a container.
 const KILL_LIMIT: Duration = Duration::from_secs(15);
 /// The maximum output kept from an exec probe, in bytes.
 const PROBE_OUTPUT_BYTES: usize = 4096;
@@ -128,7 +128,7 @@ impl DockerClient {
         removed.into_iter().collect::<Result<(), String>>().map(|()| count)
     }
 
-    /// The containers with their ids. What the filter lets through is looked at again: removing is final.
+    /// The containers with their ids. The labels are checked again, since removal is irreversible.
     async fn listed(&self, docker: &Docker, cluster: &str) -> Result<Vec<(String, ListedContainer)>, String> {
         let filters = [("label".to_owned(), vec![format!("{LABEL_CLUSTER}={cluster}")])].into();
         let options = ListContainersOptions { all: true, filters: Some(filters), ..ListContainersOptions::default() };
@@ -165,7 +165,7 @@ pub(super) struct DockerEngine {
     /// The cgroups of running containers, filled on demand. `None`: not visible from here.
     groups: Mutex<BTreeMap<ContainerRef, Option<Group>>>,
     images: Images,
-    /// The first processes of the containers that hold pods' networks.
+    /// The pids of the pod sandboxes.
     holders: Mutex<BTreeMap<ContainerRef, i64>>,
     /// Held while importing the pause image.
     importing: tokio::sync::Mutex<()>,

@@ -16,7 +16,7 @@ use super::logs::{LogError, LogOptions, LogStream};
 #[error("{message}")]
 pub(super) struct ImageError {
     pub(super) message: String,
-    /// A retry will not mend it.
+    /// A retry will not help.
     pub(super) permanent: bool,
 }
 
@@ -62,12 +62,12 @@ pub(super) trait Engine: Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), ImageError>> + Send;
     /// Creates and starts, or adopts what is there under this id. On failure nothing is left of it.
     fn start(&self, spec: &ContainerSpec) -> impl Future<Output = Result<ContainerInfo, StartError>> + Send;
-    /// Makes the container that holds a pod's network, or tells the one that is there its pod's address. Its link is not its matter. On
-    /// failure something may be left.
+    /// Creates a pod's sandbox, or updates an existing one's address. Does not create the link. A failure may leave it
+    /// behind.
     fn hold(&self, _network: &PodNetwork) -> impl Future<Output = Result<ContainerInfo, StartError>> + Send {
         std::future::ready(Err(StartError::create("pods have no network of their own here")))
     }
-    /// Ends it; what is gone has ended with code `None`.
+    /// Stops a container. A missing one counts as exited with code `None`.
     fn stop(&self, id: &ContainerRef, grace: Duration) -> impl Future<Output = Result<Exit, String>> + Send;
     /// Removes it with its logs, killing it first if it still runs; removing what is gone succeeds.
     fn remove(&self, id: &ContainerRef) -> impl Future<Output = Result<(), String>> + Send;

@@ -64,7 +64,7 @@ fn listed_file(line: &str) -> Option<PathBuf> {
     file.starts_with('/').then(|| PathBuf::from(file))
 }
 
-/// What matters of an ELF file's program headers.
+/// The relevant parts of an ELF file's program headers.
 #[derive(Debug)]
 struct Headers {
     /// The loader; `None` for a static executable.

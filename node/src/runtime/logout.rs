@@ -13,7 +13,7 @@ const USERS: &str = "/run/systemd/users";
 const LINGER: &str = "/var/lib/systemd/linger";
 const SETTINGS: &str = "/etc/systemd/logind.conf";
 
-/// What people should know before they log out; `None`: nothing is taken.
+/// The logout warning; `None` if nothing would be removed.
 pub(super) fn warning() -> Option<String> {
     let user = User::from_uid(geteuid()).ok()??;
     let stays = !Path::new(USERS).is_dir() || Path::new(LINGER).join(&user.name).exists();

@@ -45,9 +45,9 @@ pub(super) const SECRET_VARIABLES: [&str; 2] = ["SKEIN_PASSPHRASE", "SKEIN_TOKEN
 const SHIM_LIMIT: Duration = Duration::from_secs(10);
 /// How long after the grace a container may take to be gone.
 const KILL_LIMIT: Duration = Duration::from_secs(10);
-/// How often a log that is followed is looked at.
+/// The poll interval of a followed log.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a container is looked at although nothing was heard of it.
+/// The interval for checking a container without a notification.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum output kept from an exec probe, in bytes.
 const PROBE_OUTPUT_BYTES: u64 = 4096;
@@ -91,7 +91,7 @@ impl ProcessEngine {
         StateDir::of(&self.root, id)
     }
 
-    /// What is there under this id and is ours. A shim that is about to say that it started is waited for.
+    /// The state of our container with this id. Waits for a shim that is still starting.
     async fn look(&self, id: &ContainerRef) -> io::Result<Found> {
         let Some(dir) = self.dir(id) else { return Ok(Found::Absent) };
         let found = settled(&dir).await?;
@@ -164,7 +164,7 @@ impl ProcessEngine {
             // Silence is judged below, whatever the reason.
             let _ = timeout(SHIM_LIMIT, printed.read_line(&mut line)).await;
         }
-        // Somebody has to collect the shim when it ends before the daemon does.
+        // Reap the shim if it exits before the daemon.
         tokio::spawn(async move { child.wait().await });
         match line.trim_end().split_once(' ') {
             None if line == "started\n" => Ok(()),
@@ -353,7 +353,7 @@ impl Engine for ProcessEngine {
 }
 
 impl ProcessEngine {
-    /// What our containers that run have used so far.
+    /// The cumulative usage of our running containers.
     pub(super) async fn usage(&self) -> Result<Counters, String> {
         let dirs = StateDir::all(&self.root).map_err(|error| format!("{}: {error}", self.root.display()))?;
         let running = |dir: StateDir| match dir.look() {
@@ -384,12 +384,12 @@ impl ProcessEngine {
     }
 }
 
-/// What a container asks for that host processes cannot be given.
+/// A requested feature that host processes cannot provide, if any.
 fn beyond(spec: &ContainerSpec) -> Option<&'static str> {
     let see_and_nothing_else =
         Security { host_pid: spec.security.host_pid, host_ipc: spec.security.host_ipc, ..Security::default() };
     match spec {
-        // A token that a pod did not ask for it does without.
+        // An automatically mounted token is skipped.
         spec if spec.mounts.iter().any(|mount| !is_given(&mount.volume) || mount.path != MOUNT_PATH) => {
             Some("mount volumes")
         }
@@ -400,7 +400,7 @@ fn beyond(spec: &ContainerSpec) -> Option<&'static str> {
     }
 }
 
-/// What is there, once a shim that has just begun is done with it.
+/// The directory's state, once its shim has finished starting.
 async fn settled(dir: &StateDir) -> io::Result<Found> {
     for _ in 0..SHIM_LIMIT.as_millis() / 20 {
         match dir.look()? {
@@ -418,7 +418,7 @@ async fn until_free(dir: &StateDir) {
         if !dir.is_held() {
             return;
         }
-        // The fifo has an end when the shim has. Where that cannot be seen, the lock is looked at again.
+        // The fifo reaches EOF when the shim exits. If it is unavailable, poll the lock.
         match alive {
             Ok(mut alive) => drop(timeout(RECHECK_INTERVAL, alive.read(&mut [0; 16])).await),
             Err(_) => sleep(FOLLOW_INTERVAL).await,

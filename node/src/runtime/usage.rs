@@ -21,10 +21,10 @@ pub struct Counter {
     pub memory_bytes: u64,
 }
 
-/// What the containers of this node have used so far.
+/// The cumulative usage of this node's containers.
 pub type Counters = BTreeMap<ContainerRef, Counter>;
 
-/// What this machine has used so far; `None` where the kernel does not say.
+/// The machine's cumulative usage; `None` if the kernel does not report it.
 #[must_use]
 pub fn of_machine() -> Option<Counter> {
     let seen = Instant::now();
@@ -73,8 +73,7 @@ impl Processes {
         Processes(pids.filter_map(|pid| process(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)).collect())
     }
 
-    /// What a process has used with all that it started, at whatever remove, as long as they are its group, its session or
-    /// its descendants.
+    /// The cumulative usage of a process with its group, session and descendants.
     pub(super) fn used_by(&self, root: i32) -> Counter {
         let mut members: Vec<&Process> = Vec::new();
         let belongs = |process: &Process| process.pid == root || process.group == root || process.session == root;
@@ -108,7 +107,7 @@ fn process(stat: &str) -> Option<Process> {
     Some(Process { pid, parent: id(4)?, group: id(5)?, session: id(6)?, cpu_ns: nanoseconds(ticks) })
 }
 
-/// What a process has in memory, in bytes.
+/// A process's resident memory, in bytes.
 fn resident(pid: i32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let kilobytes = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));

@@ -183,7 +183,7 @@ impl VolumeStore {
         made.map(|()| dir.clone()).map_err(|error| format!("{}: {error}", dir.display()))
     }
 
-    /// The directory in memory must be one, and this user's: everybody may write beside it.
+    /// Checks that the tmpfs root is a directory owned by this user, since its parent is world-writable.
     fn memory_root(&self) -> Result<(), String> {
         let failed = |error: io::Error| format!("{}: {error}", self.memory.display());
         let no_memory = |why: &str| format!("{MEMORY_ROOT} {why}, and what belongs in memory is not written to a disk");
@@ -259,7 +259,7 @@ fn remove_all(dir: &Path) -> Result<(), String> {
     }
 }
 
-/// Looks at what must be there, and makes what may be made.
+/// Validates a hostPath, and creates it if its type allows.
 fn host(path: &Path, kind: &str) -> Result<(), String> {
     if !path.is_absolute() {
         return Err(format!("{} is not an absolute path", path.display()));

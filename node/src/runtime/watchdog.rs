@@ -30,7 +30,7 @@ struct Orders {
     fences: Vec<Fence>,
 }
 
-/// What runs the containers.
+/// The container runtime.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Target {
     /// A Docker engine at this address.
@@ -63,7 +63,7 @@ impl Watchdog {
         in_memory::read(&self.lock).filter(is_ours).map(|orders| orders.fences).unwrap_or_default()
     }
 
-    /// Tells it all that it must enforce, and starts it if it does not run.
+    /// Replaces the watchdog's fences, and starts it if necessary.
     pub(super) fn enforce(&self, fences: &[Fence]) -> io::Result<()> {
         in_memory::write(&self.lock, &Orders { fences: fences.to_vec(), ..self.orders.clone() })?;
         if fences.is_empty() || try_lock(&self.lock)?.is_none() {

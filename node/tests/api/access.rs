@@ -43,7 +43,7 @@ async fn who_has_no_role_is_refused_in_kubernetes_words() {
         let got = world.user("alice", &[], "GET", path).send().await;
         assert_eq!(got.status.as_u16(), 403, "{path}: {}", got.text);
     }
-    // What is served everybody may know who is somebody.
+    // Discovery is open to every authenticated user.
     for path in ["/api", "/apis", "/apis/apps/v1", "/openapi/v3", "/version"] {
         assert_eq!(world.user("alice", &[], "GET", path).send().await.status.as_u16(), 200, "{path}");
     }
@@ -160,7 +160,7 @@ async fn nobody_gives_away_more_than_they_have() {
         let got = ask("POST", BINDINGS, &binding(role, role, "bob")).await;
         assert_eq!(got.status.as_u16(), code, "{role}: {}", got.text);
     }
-    // Who may bind a role binds it, whatever is in it.
+    // The `bind` verb allows binding a role, whatever it grants.
     world.fake.put(
         "ClusterRole.rbac.authorization.k8s.io",
         "",

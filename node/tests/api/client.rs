@@ -42,7 +42,7 @@ impl World {
         World::of(Fake::new()).await
     }
 
-    /// One with this node behind it.
+    /// An API server backed by this node.
     pub async fn of(fake: Arc<Fake>) -> Self {
         let secrets = ClusterSecrets::found("home").unwrap();
         let identity =

@@ -27,7 +27,7 @@ async fn a_deletion_shows_what_went_where_clients_expect_it() {
     let gone = world.request("DELETE", "/api/v1/namespaces/default/services/s").send().await.json();
     assert_eq!((&gone["kind"], &gone["spec"]["ports"][0]["port"]), (&json!("Service"), &json!(80)));
     assert!(gone["metadata"].get("deletionTimestamp").is_none());
-    // What comes of an eviction is a Status, as of a create with its code; its text is that of a real server.
+    // An eviction returns a Status with the code of a create, and kube-apiserver's text.
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "c"}});
     let evicted = world.request("POST", &format!("{pods}/c/eviction")).json(&eviction).send().await;
     assert_eq!(evicted.status.as_u16(), 201);
@@ -89,7 +89,7 @@ async fn a_lone_pod_that_is_being_stopped_can_be_ended_sooner_too() {
     let pod = world.fake.put("Pod", "default", "solo", &json!({"metadata": metadata, "spec": spec}));
     world.fake.let_go(&pod);
     let path = "/api/v1/namespaces/default/pods/solo";
-    // Who asks twice is answered the same.
+    // A repeated request gets the same response.
     for _ in 0..2 {
         let gone = world.request("DELETE", path).json(&json!({"gracePeriodSeconds": 0})).send().await;
         let given = gone.json()["metadata"]["deletionGracePeriodSeconds"].clone();

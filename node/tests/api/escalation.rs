@@ -81,7 +81,7 @@ async fn a_label_puts_no_role_into_another_that_gives_more_than_its_author_holds
         }
         assert_eq!(world.user("bob", &[], "GET", SECRETS).send().await.status.as_u16(), 403, "{name}");
     }
-    // What gives nothing may be changed, and so may what gives no more than its author holds.
+    // Changes that grant nothing, or no more than their author has, are allowed.
     let notes = json!({"metadata": {"annotations": {"a": "b"}}});
     for name in ["big", "made-of"] {
         assert_eq!(merged(&world, name, &notes).await.status.as_u16(), 200, "{name}");
@@ -130,7 +130,7 @@ async fn a_binding_whose_role_was_set_apart_gives_nothing_and_is_settled_by_who_
     world.fake.put(BINDING, "", "met", &json!({"roleRef": role, "subjects": subjects}));
     assert_eq!(world.user(subject, &[], "GET", SECRETS).send().await.status.as_u16(), 200);
     world.fake.contest(&reference(BINDING, "", "met"));
-    // What is known is known again once something of that kind changed.
+    // A change to any binding rebuilds the cache.
     world.bind("carol", "view", "");
     assert_eq!(world.user(subject, &[], "GET", SECRETS).send().await.status.as_u16(), 403);
     let rules = json!([{"verbs": ["get", "patch"], "apiGroups": ["rbac.authorization.k8s.io"], "resources": ["clusterrolebindings"]}]);

@@ -64,9 +64,9 @@ pub struct Fake {
 #[derive(Default)]
 struct Inner {
     objects: BTreeMap<ApiRef, Stored>,
-    /// What is shown in the place of objects.
+    /// Stale versions served instead of the current objects.
     held_back: BTreeMap<ApiRef, Option<Stored>>,
-    /// What was set concurrently.
+    /// Objects with conflicting values.
     contested: BTreeSet<ApiRef>,
     lives: BTreeMap<NameKey, u32>,
     clock: u64,
@@ -101,7 +101,7 @@ impl Fake {
         Fake::with_sessions(|sessions| sessions)
     }
 
-    /// One whose sessions are served in another way.
+    /// A fake with a customized session server.
     pub fn with_sessions(change: impl FnOnce(SessionServer) -> SessionServer) -> Arc<Self> {
         let inner = Inner { clock: 1 << 46, message: "test\troot".into(), ..Inner::default() };
         let node_stops = CancellationToken::new();
@@ -152,7 +152,7 @@ impl Fake {
         let _ = self.changes.send(Arc::new(vec![change]));
     }
 
-    /// Somebody else deletes what is created or edited next, and creates it again, before the write is answered.
+    /// Another client deletes what is created or edited next, and creates it again, before the write is answered.
     pub fn next_incarnation_comes(&self) {
         self.inner.lock().unwrap().next_incarnation_comes = true;
     }
@@ -169,7 +169,7 @@ impl Fake {
         self.inner.lock().unwrap().contested.insert(object.clone());
     }
 
-    /// What was held back is shown.
+    /// Serves the current version of a held-back object.
     pub fn show(&self, object: &ApiRef) {
         let mut inner = self.inner.lock().unwrap();
         let old = inner.held_back.remove(object).flatten().map(|stored| stored.rendered);

@@ -351,7 +351,7 @@ async fn server_side_apply_owns_conflicts_and_takes_over() {
     );
     let raw = kubectl.output_of("get --raw /apis/apps/v1/namespaces/default/deployments/web").await;
     holds(&raw, &["managedFields", "f:replicas", r#""operation":"Apply""#]);
-    // What it applied itself before, at the client, it takes over.
+    // Server-side apply takes over the fields of kubectl's earlier client-side apply.
     holds(&kubectl.output_of("delete deployment web").await, &["deleted"]);
     holds(&kubectl.output_with("apply -f -", &web("web:1", 2)).await, &["created"]);
     holds(&kubectl.output_with(apply, &web("web:2", 3)).await, &["serverside-applied"]);

@@ -12,7 +12,7 @@ use crate::rotation::{ask, rotate};
 use crate::sessions::{self, dial_as, hear};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// How often it is looked whether what a client showed counts still, and time to notice.
+/// The credential revalidation interval, plus a margin.
 const SOON: Duration = Duration::from_secs(7);
 
 fn with<'a>(world: &'a World, token: &str, path: &str) -> Ask<'a> {

@@ -53,7 +53,7 @@ async fn half_open_connections_of_one_address_keep_no_client_out() {
 async fn who_is_no_client_is_counted_by_what_was_wrong() {
     let world = World::new().await;
     for _ in 0..3 {
-        // Who only looks whether somebody listens has done nothing wrong.
+        // A bare TCP health check is not a failure.
         drop(connect([127, 0, 0, 1], world.server.address()).await);
         let mut stream = connect([127, 0, 0, 1], world.server.address()).await;
         stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();

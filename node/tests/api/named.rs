@@ -7,7 +7,7 @@ use crate::client::World;
 const ROLE: &str = "ClusterRole.rbac.authorization.k8s.io";
 const WATCH: &str = "&timeoutSeconds=1";
 
-/// Two Secrets in each of two namespaces, and somebody who may see one of them in one.
+/// Two Secrets in each of two namespaces, and a user who may see one of them in one.
 async fn world() -> World {
     let world = World::new().await;
     world.fake.put("Namespace", "", "shop", &json!({}));

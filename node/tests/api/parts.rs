@@ -180,7 +180,7 @@ async fn containers_are_added_to_a_pod_that_runs_and_never_taken_away() {
     }});
     let refused = world.request("POST", "/api/v1/namespaces/default/pods").json(&on_create).send().await;
     assert!(refused.text.contains("spec.ephemeralContainers: Forbidden: cannot be set on create"), "{}", refused.text);
-    // What a pod that had the slot before was given goes with the next that is added.
+    // The next addition removes the containers added to the slot's previous pod.
     let stale = world.fake.writes().iter().filter(|write| matches!(write.op, WriteOp::Edit { .. })).count();
     assert_eq!(stale, 2);
 }

@@ -83,7 +83,7 @@ impl Case {
         object.to_string()
     }
 
-    /// What is wrong with an answer.
+    /// How a response differs from the expected one.
     fn differs(&self, code: u16, text: &str) -> Option<String> {
         let status: Value = serde_json::from_str(text).unwrap_or_default();
         let found: Vec<String> = status["details"]["causes"]

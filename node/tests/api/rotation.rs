@@ -75,7 +75,7 @@ async fn a_token_on_an_open_connection_counts_until_the_rotation_lapses() {
     assert_eq!(ask(&mut open, &header).await, "401", "after it");
     assert_eq!(ask(&mut open, &format!("authorization: Bearer {}\r\n", new.admin_token)).await, "401");
     assert_eq!(ask(&mut open, &format!("authorization: Bearer {}\r\n", newer.admin_token)).await, "200");
-    // Who trusts the first authority alone has come in again all the same.
+    // A client that trusts only the first CA can still reconnect.
     assert_eq!(world.request("GET", PODS).send().await.status.as_u16(), 401);
 }
 

@@ -35,7 +35,7 @@ async fn a_service_is_given_an_address_and_keeps_it() {
     assert!(address.starts_with("10.191."), "{made}");
     assert_eq!((&made["clusterIPs"], &made["ipFamilies"]), (&json!([address]), &json!(["IPv4"])));
     assert_eq!((&made["ipFamilyPolicy"], &made["internalTrafficPolicy"]), (&json!("SingleStack"), &json!("Cluster")));
-    // Who knows nothing of the address keeps it all the same.
+    // An update that omits the address keeps it.
     let web = format!("{SERVICES}/web");
     let replaced = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 81}]}});
     let after = world.request("PUT", &web).json(&replaced).send().await.json();

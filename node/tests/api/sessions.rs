@@ -30,7 +30,7 @@ pub async fn world() -> World {
     with_pods(World::new().await)
 }
 
-/// One whose nodes soon notice that nobody listens any more.
+/// A world whose nodes detect disconnects quickly.
 async fn world_that_notices() -> World {
     let fake = Fake::with_sessions(|sessions| sessions.alive_every(Duration::from_millis(50)));
     with_pods(World::of(fake).await)

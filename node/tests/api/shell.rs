@@ -106,7 +106,7 @@ async fn verbs_that_give_out_secrets_are_on_the_socket_alone() {
     assert!(kubeconfig.text.contains("https://127.0.0.1:7443"));
 }
 
-/// What it would show is empty, and a client would take everything for deleted.
+/// Clients would mistake its empty lists for deletions.
 #[tokio::test]
 async fn a_node_that_lost_its_state_shows_nothing_and_says_why() {
     let world = World::new().await;
@@ -168,7 +168,7 @@ async fn a_second_daemon_on_the_same_address_or_directory_is_told_so() {
     assert!(taken.contains("--api"), "{taken}");
     let running = crate::client::listen_again(&world, "127.0.0.1:0".parse().unwrap(), world.dir.path()).await;
     assert!(running.unwrap_err().to_string().contains("--data-dir"));
-    // What a daemon that was killed leaves behind is no obstacle.
+    // A stale socket from a killed daemon is replaced.
     drop(std::os::unix::net::UnixListener::bind(other.path().join(skein_node::api::server::SOCKET_FILE)).unwrap());
     let second = crate::client::listen_again(&world, "127.0.0.1:0".parse().unwrap(), other.path()).await.unwrap();
     second.shutdown().await;

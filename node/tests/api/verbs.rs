@@ -151,7 +151,7 @@ async fn a_version_locks_against_writes_but_not_against_status() {
     let world = World::new().await;
     let path = format!("{MAPS}/x");
     let mut seen = world.request("POST", MAPS).json(&map("x")).send().await.json();
-    // Somebody's status changes: the version that the client saw still means the same heads.
+    // The status changes: the version that the client saw still means the same heads.
     world.fake.report(&reference("ConfigMap", "default", "x"), &json!({"looks": "fine"}));
     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     seen["data"]["a"] = json!("2");
@@ -159,7 +159,7 @@ async fn a_version_locks_against_writes_but_not_against_status() {
     assert_eq!(put.status.as_u16(), 200, "{}", put.text);
     let WriteOp::Edit { if_heads, .. } = world.fake.writes().pop().unwrap().op else { panic!("no edit") };
     assert!(if_heads.is_some());
-    // Somebody writes: the version is an old one.
+    // After a write, that version is stale.
     seen["data"]["a"] = json!("3");
     refused(&world.request("PUT", &path).json(&seen).send().await, 409, "Conflict", "the object has been modified");
     let locked = json!({"metadata": {"resourceVersion": seen["metadata"]["resourceVersion"]}, "data": {"c": "3"}});

@@ -17,7 +17,7 @@ use skein_gossip::{Instant, Keypair, NodeId, Now};
 pub const NODES: usize = 3;
 const NONCE: [u8; 32] = [7; 32];
 const TOKEN: [u8; 32] = [9; 32];
-/// What no record and no frame may hold: each node writes it into a Secret.
+/// A Secret value that each node writes. It must not appear in any record or frame.
 const CANARY: &str = "canary-in-a-coal-mine-";
 const WALL_MS: u64 = 1_790_000_000_000;
 /// The most effects that are carried out one after another; a cluster that is never quiet is a mistake.
@@ -34,7 +34,7 @@ pub struct Cluster {
     pub disks: Vec<Rows>,
     /// All frames that went from one to another.
     pub frames: Vec<(usize, usize, Arc<[u8]>)>,
-    /// What the last that was admitted was told.
+    /// The membership records sent to the last admitted node.
     told: Vec<Arc<Envelope>>,
     now_ms: u64,
     next_request: u64,
@@ -248,7 +248,7 @@ impl Cluster {
     }
 }
 
-/// What a node is told once.
+/// A node's configuration.
 #[must_use]
 pub fn config(number: usize) -> NodeConfig {
     NodeConfig {

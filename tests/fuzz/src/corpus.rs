@@ -102,7 +102,7 @@ pub fn distilled(target: &str) -> io::Result<Vec<Vec<u8>>> {
 /// When the file cannot be written.
 pub fn distil(target: &str, answered: &[(Vec<u8>, String)], most: usize) -> io::Result<()> {
     let mut inputs = Vec::new();
-    // First of each kind that can be told by how an answer begins, then of the finer ones.
+    // Coarse outcome classes first (by prefix), then finer ones.
     for letters in [24, 60, 160] {
         let mut kinds = BTreeSet::new();
         let mut by_length: Vec<&(Vec<u8>, String)> = answered.iter().collect();

@@ -8,7 +8,7 @@ use skein_gossip::Rng;
 pub const MAX_INPUT_BYTES: usize = 32 * 1024;
 /// The most changes that are made to an input at once.
 const MAX_CHANGES: usize = 6;
-/// What parsers care about.
+/// A dictionary of tokens that are significant to parsers.
 const WORDS: [&[u8]; 36] = [
     b"\0",
     b"\xff",

@@ -27,7 +27,7 @@ pub struct Limits {
     pub time: Duration,
 }
 
-/// What became of a slice.
+/// The result of a slice.
 #[derive(Debug)]
 pub struct Report {
     /// How many inputs were executed.
@@ -107,7 +107,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// What a target begins with: what it makes itself, what comes with the source, and what earlier runs have kept.
+/// A target's seeds: generated, checked in, and kept by earlier runs.
 fn begins_with(target: &dyn Target, directory: &Path) -> io::Result<Vec<Vec<u8>>> {
     let mut inputs = target.seeds();
     inputs.extend(corpus::distilled(target.name())?);

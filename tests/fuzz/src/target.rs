@@ -9,7 +9,7 @@ mod words;
 
 /// A decoder or parser.
 pub trait Target {
-    /// What it is called.
+    /// The target's name.
     fn name(&self) -> &'static str;
 
     /// Valid inputs to begin with.

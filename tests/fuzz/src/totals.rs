@@ -1,5 +1,5 @@
-//! What all runs on one corpus have come to: a file for each target beside the inputs, so that a long total can be reached in pieces, and
-//! by programs side by side that run different targets.
+//! Totals over all runs on a corpus. There is one file per target, so that runs can accumulate and different targets
+//! can run in parallel.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// The directory of the files, in the corpus's.
 const DIRECTORY: &str = "totals";
 
-/// What a target was given so far.
+/// A target's totals so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Total {
     /// How many inputs.
@@ -27,13 +27,13 @@ pub struct Total {
 pub struct Totals(PathBuf);
 
 impl Totals {
-    /// Those of a corpus; none if it is new.
+    /// The totals of a corpus; empty if it is new.
     #[must_use]
     pub fn of_corpus(corpus: &Path) -> Self {
         Totals(corpus.join(DIRECTORY))
     }
 
-    /// One target's.
+    /// One target's totals.
     ///
     /// # Errors
     /// When its file cannot be read or is no total.

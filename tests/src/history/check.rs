@@ -26,15 +26,15 @@ pub struct History {
     pub ops: Vec<Op>,
     /// All faults.
     pub faults: Vec<Fault>,
-    /// What the peers hold in the end.
+    /// Each peer's final state.
     pub finals: Vec<Final>,
-    /// What runs in the end.
+    /// The final container counts.
     pub running: Vec<Running>,
     /// When it ended, and how long after the last heal it had settled.
     pub ended: Option<(u64, Option<u64>)>,
 }
 
-/// What is promised for how long, in ms.
+/// The guarantees' time limits, in ms.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// The longest time without a served write at a peer whose host is up.
@@ -54,9 +54,9 @@ impl Default for Limits {
 pub struct Verdict {
     /// The promise.
     pub promise: &'static str,
-    /// What was looked at, in a line.
+    /// A one-line summary of what was checked.
     pub looked_at: String,
-    /// What shows that it did not hold; empty when it did.
+    /// The violations; empty if the guarantee held.
     pub offences: Vec<String>,
 }
 

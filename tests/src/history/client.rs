@@ -1,9 +1,9 @@
 //! The clients of a history: at every peer one that works on ConfigMaps and one that works on Deployments. Their
 //! operations are drawn from the seed, run sequentially and never retried.
 //!
-//! Every value is written once only, so that it tells who wrote it. Numbers of replicas cannot be: each peer has some of its
-//! own, and takes one that the object cannot have now. To set what is there already is no write, and would not count as a
-//! later one.
+//! Each value is written once, so it identifies its writer. Replica counts cannot be unique: each peer has its own set,
+//! and picks one that the object cannot have now. Setting the current value is a no-op and would not count as a later
+//! write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

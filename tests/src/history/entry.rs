@@ -15,11 +15,11 @@ pub type Objects = BTreeMap<String, Object>;
 pub enum Line {
     /// The first line.
     Begun(Begun),
-    /// What one client asked, and what it was answered.
+    /// A client's request and its response.
     Op(Op),
-    /// What was broken, from when until when.
+    /// A fault, with its start and end.
     Fault(Fault),
-    /// What one peer holds after all is healed and quiet.
+    /// A peer's state after healing and convergence.
     Final(Final),
     /// How many containers of a workload run on a host then, as the host reports.
     Running(Running),
@@ -36,15 +36,15 @@ pub enum Line {
 /// How a history was made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Begun {
-    /// What its faults were drawn from.
+    /// The seed of its faults.
     pub seed: u64,
     /// How many hosts there were, numbered 1 and on.
     pub hosts: usize,
-    /// What ran the containers.
+    /// The container runtime.
     pub runtime: String,
 }
 
-/// What is asked.
+/// The type of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Ask {
@@ -58,7 +58,7 @@ pub enum Ask {
     Read,
 }
 
-/// What became of it.
+/// The outcome of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Answer {
@@ -77,7 +77,7 @@ pub enum Answer {
 pub struct Op {
     /// A number that no other operation has.
     pub id: u64,
-    /// Who asked.
+    /// The client.
     pub client: String,
     /// The number of the peer that was asked.
     pub peer: usize,
@@ -85,17 +85,17 @@ pub struct Op {
     pub start: u64,
     /// When the answer was there, or was given up on.
     pub end: u64,
-    /// What was asked.
+    /// The operation's type.
     pub ask: Ask,
     /// Of which object.
     pub object: String,
-    /// What was to be written, or was read.
+    /// The fields written or read.
     #[serde(default, skip_serializing_if = "Fields::is_empty")]
     pub fields: Fields,
     /// The uid of the object's incarnation that the answer was about; empty when the answer names none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub uid: String,
-    /// What became of it.
+    /// The outcome.
     pub answer: Answer,
     /// The HTTP status; 0 without one.
     pub code: u16,
@@ -104,7 +104,7 @@ pub struct Op {
     pub detail: String,
 }
 
-/// What was broken.
+/// An injected fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
     /// A description.
@@ -122,7 +122,7 @@ pub struct Fault {
     pub end: u64,
 }
 
-/// What one peer holds in the end.
+/// A peer's final state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Final {
     /// Which peer.
@@ -142,7 +142,7 @@ pub struct Object {
     pub fields: Fields,
 }
 
-/// What runs in the end.
+/// A final container count.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Running {
     /// The name of the Deployment.

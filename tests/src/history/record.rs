@@ -55,7 +55,7 @@ impl Record {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         let text = serde_json::to_string(&line).map_err(|error| error.to_string());
         let done = text.and_then(|text| writeln!(written.file, "{text}").map_err(|error| error.to_string()));
-        // Told at the end: a client cannot do anything about it.
+        // Reported at the end: a client cannot do anything about it.
         written.failed = written.failed.take().or(done.err());
         written.history.add(line);
     }

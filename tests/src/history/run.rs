@@ -20,10 +20,10 @@ use crate::wait::eventually;
 /// How long what stays may take to be at all peers.
 const SPREAD: Duration = Duration::from_secs(10);
 
-/// What to run.
+/// The parameters of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// What faults and clients are drawn from.
+    /// The seed for faults and clients.
     pub seed: u64,
     /// How many hosts.
     pub hosts: usize,
@@ -42,7 +42,7 @@ struct Turn {
     step: Step,
 }
 
-/// What becomes of a fault.
+/// A phase of a fault.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     Begins,

@@ -15,7 +15,7 @@ const LONG_MS: u64 = 8000;
 /// be out of reach for part of it.
 const ALONE_MS: (u64, u64) = (500, 1500);
 
-/// What is done to hosts.
+/// The kind of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// The cable is pulled.

@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// How long a peer that is busy catching up may take until it can be read.
 const READ: Duration = Duration::from_secs(30);
 
-/// What is so in the end.
+/// The final state.
 struct End {
     finals: Vec<Final>,
     running: Vec<Running>,

@@ -7,7 +7,7 @@ use crate::failure::{Outcome, ensure};
 
 /// The image's name in every engine.
 pub const NAME: &str = "services:1";
-/// What it runs when a pod names nothing else: a web server on port 8080, or on the one that the variable `PORT` names. It serves on for
+/// The default entrypoint: a web server on port 8080, or on the one that the variable `PORT` names. It serves on for
 /// two seconds after it was asked to end.
 pub const ENTRYPOINT: &str = r#"ENTRYPOINT ["serve"]"#;
 

@@ -26,7 +26,7 @@ enum From {
 }
 
 impl Lab {
-    /// Pulls a host's cable: nothing comes or goes, and nobody is told.
+    /// Pulls a host's cable: all packets are dropped silently.
     ///
     /// # Errors
     /// When iproute2 fails.

@@ -7,9 +7,9 @@ use crate::failure::{Failure, Outcome, ensure};
 /// One direction of a host's cable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
-    /// What others send to it.
+    /// Inbound.
     In,
-    /// What it sends.
+    /// Outbound.
     Out,
 }
 

@@ -51,7 +51,7 @@ impl Standing {
         self.exec(number, &words.map(OsString::from))
     }
 
-    /// Becomes a look at a host's log: its last `lines`, and what comes after them if `follow`.
+    /// Replaces this process with a log viewer: the last `lines` of a host's log, and new ones if `follow`.
     ///
     /// # Errors
     /// When there is no such host or no such log.

@@ -21,7 +21,7 @@ pub struct Timeline {
 pub struct Seen {
     /// Whether it answered at all.
     pub answers: bool,
-    /// Who leads, by name; empty when it knows of nobody.
+    /// The leader's name; empty if unknown.
     pub leader: String,
     /// In which term.
     pub term: u64,

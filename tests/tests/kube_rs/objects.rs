@@ -119,7 +119,7 @@ pub(super) fn applied(cluster: &mut Cluster) -> Outcome<String> {
         })
         .await?;
         refused(third.patch("applied", &one, &Patch::Apply(map("3", Some("m")))).await, 409)?;
-        // Who applies without a field that is its own takes it away.
+        // A manager that omits a field it owns removes it.
         third.patch("applied", &one, &Patch::Apply(map("2", None))).await?;
         eventually("the end of the field that nobody applies, at h1", async || {
             let found = first.get("applied").await?;

@@ -21,7 +21,7 @@ async fn pod(programs: &Programs) -> Outcome<(Api<Pod>, String)> {
         let ready = listed.items.into_iter().find(|pod| {
             let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
             let is_ready = conditions.into_iter().any(|c| c.type_ == "Ready" && c.status == "True");
-            // One of the former template goes soon.
+            // A pod of the old template is about to go.
             is_ready && pod.metadata.deletion_timestamp.is_none()
         });
         ready.ok_or_else(|| Failure::new("no pod is ready"))

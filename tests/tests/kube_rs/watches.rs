@@ -124,7 +124,7 @@ pub(super) fn reflected(cluster: &mut Cluster) -> Outcome<String> {
         make("watched").await?;
         holds(&["before", "watched"]).await?;
         daemon.kill9();
-        // What happens while nobody is watched is not missed.
+        // Changes made while the watch is disconnected are not missed.
         maps.delete("before", &DeleteParams::default()).await?;
         make("between").await?;
         balancer.open.send(third)?;
@@ -141,7 +141,7 @@ pub(super) fn reflected(cluster: &mut Cluster) -> Outcome<String> {
     outcome
 }
 
-/// When somebody took itself for the leader.
+/// A period in which a candidate considered itself the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Reign {
     who: &'static str,

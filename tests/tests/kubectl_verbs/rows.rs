@@ -5,9 +5,9 @@
 pub(crate) struct Row {
     /// The verb.
     pub(crate) verb: &'static str,
-    /// What is typed. `$NS` is the namespace, of which kubectl's configuration is told by the first line.
+    /// The shell script. `$NS` is the namespace, which the first row sets in the kubeconfig.
     pub(crate) script: &'static str,
-    /// What must be printed.
+    /// The expected output.
     pub(crate) prints: &'static [&'static str],
     /// The kubectl 1.x that has it first.
     pub(crate) since: u32,

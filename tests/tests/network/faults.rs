@@ -19,9 +19,9 @@ const VICTIM: usize = 3;
 /// Its address, and another one.
 const ADDRESSES: [&str; 2] = ["10.99.0.3", "10.99.0.103"];
 
-/// One thing that happens.
+/// A fault scenario.
 pub(super) struct Fault {
-    /// What it is.
+    /// Its name.
     pub(super) name: &'static str,
     /// For how long after it began requests may fail, in seconds.
     within_s: u64,
@@ -42,7 +42,7 @@ pub(super) const ALL: [Fault; 9] = [
 ];
 
 impl Fault {
-    /// Lets it happen as often as is asked for, while somebody outside asks one member, and another member asks the Service's address.
+    /// Repeats the fault as configured, while an external client queries one member and another member queries the Service's address.
     pub(super) fn run(&self, cluster: &mut Cluster) -> Outcome<String> {
         let inside = format!("{}:{PORT}", cluster_address(cluster, "web")?).parse()?;
         let inside = Client { from: cluster.lab().host(2).netns.clone(), to: inside };

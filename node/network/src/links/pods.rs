@@ -25,7 +25,7 @@ use super::{ErrorContext as _, Link, LinkError, add_addresses, connect, device};
 /// The link's name in the pod.
 const INSIDE: &str = "eth0";
 
-/// What the host's end of a pod's link is called.
+/// The name of the host end of a pod's link.
 fn name_of(address: Ipv4Addr) -> String {
     format!("{POD_LINK_PREFIX}{:08x}", u32::from(address))
 }

@@ -59,7 +59,7 @@ struct Port<'a> {
     cluster: Ipv4Net,
     service: &'a Service,
     port: &'a ServicePort,
-    /// What its chains are called after the prefix.
+    /// The suffix of its chain names.
     key: String,
     all: Vec<Target>,
     here: Vec<Target>,

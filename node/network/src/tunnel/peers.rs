@@ -25,7 +25,7 @@ const INITIATION: u8 = 1;
 /// One peer.
 pub(super) struct Peer {
     pub(super) key: plan::PublicKey,
-    /// What its sessions' numbers begin with.
+    /// The prefix of its session indexes.
     index: u32,
     tunnel: Mutex<Tunn>,
     place: Mutex<PeerLocation>,

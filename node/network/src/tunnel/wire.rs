@@ -21,7 +21,7 @@ const BUFFER_BYTES: usize = 4 << 20;
 /// A port from which nothing comes.
 const DISCARD: u16 = 9;
 
-/// What WireGuard adds to a packet, in bytes.
+/// WireGuard's overhead per packet, in bytes.
 const SEAL_BYTES: usize = 32;
 
 /// How many packets of `mtu` bytes are sent in one call.

@@ -9,7 +9,7 @@ use super::credential::Credential;
 use crate::pki::client::{ClientCertificate, Subject};
 use crate::pki::token::{API_AUDIENCE, Claims};
 
-/// The administrator's name: the user of the one token that never ends.
+/// The administrator's name: the user of the one token that never expires.
 pub const ADMIN: &str = "admin";
 /// The user of requests on the Unix socket, which only the owner of the data directory can open.
 pub const ROOT: &str = "root";
@@ -33,8 +33,7 @@ pub fn master(name: &str) -> User {
 
 /// Authenticates a network request by client certificate or token. Returns the user and the credential used.
 ///
-/// # Errors
-/// 401 when neither names anybody, and 503 when the daemon stops.
+/// # Errors 401 without a valid credential, and 503 when the daemon stops.
 pub async fn caller(
     shell: &Shell,
     certificate: Option<&ClientCertificate>,
@@ -52,7 +51,7 @@ pub async fn caller(
     let Some(token) = bearer(headers) else { return Err(Status::unauthorized()) };
     let verified = verify(shell, token, &[API_AUDIENCE]).await?;
     verified.map(|verified| (verified.user, verified.credential)).map_err(|why| {
-        // The client learns no more than a real server says; the daemon's log says why.
+        // The client gets only kube-apiserver's generic message; the reason is logged.
         tracing::debug!(%why, "a token was refused");
         Status::unauthorized()
     })

@@ -30,7 +30,7 @@ pub struct RbacSnapshot {
 }
 
 impl RbacSnapshot {
-    /// Whether a binding gives nothing since its role was set concurrently.
+    /// Whether a binding is inactive because of a conflict on its role.
     #[must_use]
     pub fn is_contested(&self, binding: &ApiRef) -> bool {
         self.contested.contains(binding)
@@ -78,7 +78,7 @@ impl Cache {
         }
         let known = Arc::new(compile(backend).await?);
         let mut state = self.lock();
-        // What changed meanwhile may or may not be in it: it serves this request, which came before, and no later one.
+        // The snapshot may miss concurrent changes, so it serves this earlier request but is not cached.
         if state.take_in() {
             state.current = Some(known.clone());
         }
@@ -139,7 +139,7 @@ async fn compile(backend: &dyn Backend) -> Result<RbacSnapshot, Stopped> {
     for resource in [&CLUSTER_ROLE_BINDINGS, &ROLE_BINDINGS] {
         contested.extend(backend.contested(resource.kind(), "roleRef").await?);
     }
-    // A binding of the whole cluster has no namespace, so the two kinds are told apart by it.
+    // ClusterRoleBindings have no namespace, which distinguishes the two kinds.
     let names: BTreeSet<(&str, &str)> = contested.iter().map(|other| (&*other.namespace, &*other.name)).collect();
     let counts = |binding: &&Value| {
         let text = |field: &str| binding["metadata"][field].as_str().unwrap_or_default();

@@ -20,7 +20,7 @@ use crate::pki::token::{API_AUDIENCE, AccountClaims, Claims, Life, MAX_TTL_S};
 /// A token's default and minimum lifetime in seconds, as in kube-apiserver.
 pub const DEFAULT_TTL_S: u64 = 3600;
 const MIN_TTL_S: u64 = 600;
-/// The longest that may be asked for; more than [`MAX_TTL_S`] is cut down to that.
+/// The maximum requested lifetime. Values above [`MAX_TTL_S`] are capped.
 const MAX_ASKED_S: u64 = 1 << 32;
 /// The most audiences of one token, and the longest name of one in bytes.
 const MAX_AUDIENCES: usize = 16;
@@ -30,8 +30,7 @@ const TOKEN_REQUEST: &str = "TokenRequest";
 
 /// Answers a request for a token of an account.
 ///
-/// # Errors
-/// When there is no such account, or what the token is to be bound to is not there; when it asks for what cannot be.
+/// # Errors When the account or bound object does not exist, or the request is invalid.
 pub async fn create(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
     let mut request = body::decode(asked.content_type(), &asked.call.body)?;
     let (spec, problems) = (&request["spec"], problems_of(&request["spec"]));

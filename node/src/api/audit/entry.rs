@@ -150,7 +150,7 @@ impl Entry {
             "apiVersion": "audit.k8s.io/v1",
             "level": "Metadata",
             "auditID": format!("{:x}-{number:x}", self.received_ms),
-            // A watch, a log and a session go on after their answer has begun. What is given up has none.
+            // Watches, logs and sessions continue after the response starts. An abandoned request has no response.
             "stage": if self.code == HUNG_UP { "ResponseComplete" } else { "ResponseStarted" },
             "requestURI": self.path,
             "verb": self.verb(),

@@ -70,8 +70,7 @@ impl Coding {
     }
 }
 
-/// What a message of a client means. `None`: nothing, such as an empty message, which some clients begin with, or a stream
-/// that there is not.
+/// Decodes a client's message. `None` for an empty one, which some clients send first, or an unknown stream.
 #[must_use]
 pub fn decode(message: &Bytes) -> Option<FromClient> {
     match *message.first()? {
@@ -88,7 +87,7 @@ pub fn encode(stream: u8, bytes: &[u8]) -> Message {
     Message::Binary([&[stream], bytes].concat().into())
 }
 
-/// What a WebSocket message carries; clients send text and bytes alike. `None` for what is the WebSocket's own.
+/// A WebSocket message's payload, text or binary. `None` for control frames.
 #[must_use]
 pub fn payload(message: Message) -> Option<Bytes> {
     match message {

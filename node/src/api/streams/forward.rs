@@ -22,7 +22,7 @@ use crate::api::backend::Backend;
 
 /// How many connections one client may have forwarded at once over one connection of its own.
 pub(super) const CONNECTIONS_LIMIT: usize = 64;
-/// Pieces of a client's that wait for the node; at the limit the client's other connections wait too.
+/// The capacity of a connection's input queue. When it is full, the client's other connections wait too.
 const INPUT_LIMIT: usize = 4;
 
 /// The pod whose ports are forwarded.

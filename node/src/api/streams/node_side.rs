@@ -19,8 +19,7 @@ use super::request::{Outcome, SessionRequest, Wanted};
 use crate::api::backend::PeerStream;
 use crate::runtime::{Attached, Input, Output, SessionError};
 
-/// What a peer's stream begins with when it is a session. The request follows in the stream: a command may be longer than
-/// a header.
+/// The header of a peer's session stream. The request follows in the stream: a command may be longer than a header.
 pub const HEADER: &[u8] = br#"{"session":{}}"#;
 /// How many sessions (commands, attachments, forwarded connections) this node serves at once in total; further ones are
 /// told to try again.

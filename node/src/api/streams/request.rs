@@ -43,7 +43,7 @@ pub struct SessionRequest {
     pub container: String,
     /// The container's attempt number, from 0.
     pub attempt: u32,
-    /// What is wanted of it.
+    /// The kind of session.
     pub wanted: Wanted,
 }
 
@@ -64,7 +64,7 @@ impl Outcome {
         Outcome::Failed(message.chars().take(MESSAGE_CHARS).collect())
     }
 
-    /// The Status that clients are told it by; kubectl's exit code is that of its cause.
+    /// The Status sent to clients. kubectl takes its exit code from the cause.
     #[must_use]
     pub fn to_status(&self) -> Value {
         match self {

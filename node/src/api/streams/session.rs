@@ -142,8 +142,7 @@ pub async fn run(
         () = stop.cancelled() => Ok(Outcome::failed(STOPPED)),
     };
     let Ok(outcome) = ended else { return };
-    // Input that nobody reads any more is thrown away until the client closes: were the socket closed before, what it has
-    // not read yet could be lost.
+    // Discard input until the client closes. Closing first could lose output that it has not read yet.
     let last = async {
         if writer.end(&outcome).await.is_ok() {
             while reader.next().await.is_some() {}

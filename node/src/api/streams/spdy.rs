@@ -182,7 +182,7 @@ impl Parser {
             }
             SYN_REPLY | HEADERS => {
                 let stream = number(&mut payload)? & !(1 << 31);
-                // Unpacked also where nobody reads them: all headers of a connection are packed as one.
+                // Decompress even unused headers: a connection's headers form one zlib stream.
                 self.inflate.headers(&payload)?;
                 (kind == SYN_REPLY).then_some(Frame::Reply { stream })
             }

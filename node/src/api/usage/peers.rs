@@ -12,9 +12,9 @@ use tokio::time::timeout;
 use super::{Answers, Nodes};
 use crate::api::backend::{Backend, NodeUsage, PeerStream, UsageSource};
 
-/// What a peer's stream begins with when it asks this.
+/// The stream header of a usage query.
 pub const HEADER: &[u8] = br#"{"usage":{}}"#;
-/// The longest answer, in bytes; a longer one is none.
+/// The longest answer, in bytes; a longer one is invalid.
 const ANSWER_LIMIT: u64 = 1 << 20;
 /// The timeout per node. A node not queried recently takes two samples, a second apart.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);

@@ -17,8 +17,8 @@ pub(super) enum Destination {
     Outside(String),
 }
 
-/// What a text means to a pod of this namespace: `NAME`, `KIND/NAME` or `NAMESPACE/NAME` of a Service or a pod, the Service first; an
-/// address; or a name as programs ask for it. `None`: there is nothing like it.
+/// Resolves a destination for a pod of this namespace: `NAME`, `KIND/NAME` or `NAMESPACE/NAME` of a Service or a pod,
+/// the Service first; an address; or a DNS name. `None`: no match.
 pub(super) fn find(
     endpoints: &Endpoints,
     is_pod: impl Fn(&NameIn) -> bool,
@@ -42,7 +42,7 @@ pub(super) fn find(
     named.or_else(at).or_else(|| resolve(endpoints, namespace, text))
 }
 
-/// What the cluster's servers answer a pod that asks for a name.
+/// Resolves a name as cluster DNS would for a pod.
 fn resolve(endpoints: &Endpoints, namespace: &str, text: &str) -> Option<Destination> {
     let zone = Zone::of(endpoints);
     let ends = [format!(".{namespace}.svc.{ZONE}"), format!(".svc.{ZONE}"), format!(".{ZONE}"), String::new()];
@@ -59,7 +59,7 @@ fn resolve(endpoints: &Endpoints, namespace: &str, text: &str) -> Option<Destina
             _ => {}
         }
     }
-    // Of the cluster's own names nobody else knows any.
+    // Names in the cluster domain cannot be external.
     let whole = text.trim_end_matches('.');
     (whole.contains('.') && !whole.ends_with(ZONE)).then(|| Destination::Outside(whole.to_owned()))
 }
@@ -71,7 +71,7 @@ fn service_called(endpoints: &Endpoints, whole: &str) -> Option<NameIn> {
     endpoints.spec(&name).map(|_| name)
 }
 
-/// Who has an address.
+/// The owner of an address.
 fn behind(endpoints: &Endpoints, address: Ipv4Addr) -> Destination {
     let service = endpoints.services().find(|(_, spec)| spec.address == Some(address));
     let service = service.map(|(name, _)| Destination::Service(name.clone()));

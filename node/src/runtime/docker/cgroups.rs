@@ -25,13 +25,13 @@ pub(super) enum Group {
 }
 
 impl Group {
-    /// That of a container whose first process is `pid`; `None` where it is not seen from here. `mounts` is this process's
-    /// `/proc/self/mountinfo`.
+    /// The cgroup of a container whose init process is `pid`; `None` where it is not seen from here. `mounts` is this
+    /// process's `/proc/self/mountinfo`.
     pub(super) fn of(pid: i64, engine_id: &str, mounts: &str) -> Option<Group> {
         find(&fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?, engine_id, mounts)
     }
 
-    /// What the container has used so far; `None` once it has ended.
+    /// The container's cumulative usage; `None` once it has exited.
     pub(super) fn read(&self, processes: &LazyCell<Processes>) -> Option<Counter> {
         let number = |path: PathBuf| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
         let (cpu_ns, memory, stat, files) = match self {
@@ -39,7 +39,7 @@ impl Group {
                 number(processor.join("cpuacct.usage"))?,
                 number(memory.join("memory.usage_in_bytes"))?,
                 memory.join("memory.stat"),
-                // The plain one does not count what is below.
+                // The field without `total_` excludes child cgroups.
                 "total_inactive_file",
             ),
             Group::Second(all) => (

@@ -53,7 +53,7 @@ impl Connection {
         Ok(Connection { address, known: Arc::default() })
     }
 
-    /// Where it leads.
+    /// The engine's address.
     pub(crate) fn address(&self) -> &Address {
         &self.address
     }

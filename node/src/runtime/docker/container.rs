@@ -22,7 +22,7 @@ const LABEL_POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 const LABEL_POD_NAME: &str = "io.kubernetes.pod.name";
 /// The CFS period in microseconds, as in the kubelet.
 const CPU_PERIOD_US: i64 = 100_000;
-/// The most of it for each period, in microseconds: more than any machine has, and what the kernel still takes.
+/// The maximum CFS quota in microseconds: more than any machine has, but accepted by the kernel.
 const CPU_QUOTA_LIMIT_US: i64 = 1 << 40;
 /// Docker refuses a container that may take less. Kubernetes allows it.
 const LEAST_MEMORY_BYTES: u64 = 6 << 20;
@@ -86,7 +86,7 @@ pub(super) fn name(spec: &ContainerSpec) -> String {
     format!("skein_{}_{}_{uid}_{}", spec.id.container, spec.pod, spec.id.attempt)
 }
 
-/// What the engine is asked to create. `network_of` is the engine's id of the container whose network is shared.
+/// The body of the create request. `network_of` is the engine's id of the container whose network is shared.
 pub(super) fn create_body(owner: &NodeLabels, spec: &ContainerSpec, network_of: Option<&str>) -> ContainerCreateBody {
     let filled = |list: &[String]| (!list.is_empty()).then(|| list.to_vec());
     let own_network = network_of.is_none() && !spec.host_network;
@@ -240,7 +240,7 @@ pub(super) fn info(owner: &NodeLabels, found: &ContainerInspectResponse, ip: Opt
     })
 }
 
-/// What it does now.
+/// Converts the engine's container state.
 pub(super) fn state(state: Option<&EngineState>) -> ContainerState {
     let Some(state) = state else { return ContainerState::Exited(Exit::default()) };
     match state.status {

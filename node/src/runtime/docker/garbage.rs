@@ -16,7 +16,7 @@ use tokio::time::{MissedTickBehavior, interval_at};
 use super::connection::Address;
 use super::{DockerEngine, image, messages};
 
-/// How often the disk is looked at, as by a kubelet.
+/// The interval of disk checks, as in the kubelet.
 const LOOK_EVERY: Duration = Duration::from_secs(300);
 /// The file in the data directory that lists pulled images.
 const FILE: &str = "images.json";
@@ -27,12 +27,12 @@ pub(super) struct Images {
     file: PathBuf,
     begun: tokio::time::Instant,
     pulled: Mutex<Pulled>,
-    /// Something is to be written down.
+    /// Signals that the list must be saved.
     news: Notify,
 }
 
 impl Images {
-    /// What earlier runs of the daemon have pulled. If that cannot be read it is forgotten, and stays on the node.
+    /// Loads the images pulled by earlier runs. If the file is unreadable, they are never collected.
     pub(super) fn open(data_dir: &Path) -> Images {
         let file = data_dir.join(FILE);
         let pulled = std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
@@ -51,7 +51,7 @@ impl Images {
         self.lock().used(self.now(), id);
     }
 
-    /// The next one that may go, of those that were not tried yet.
+    /// The next untried image to remove.
     fn next(&self, images: &[Image], tried: &BTreeSet<String>) -> Option<Image> {
         self.lock().idle(self.now(), images).find(|image| !tried.contains(&image.id)).cloned()
     }
@@ -60,7 +60,7 @@ impl Images {
         serde_json::to_vec(&*self.lock()).unwrap_or_default()
     }
 
-    /// Writes it down; whether that worked. If it did not, images stay after a restart, which costs nothing but room.
+    /// Saves the list and returns whether that worked. A failure only leaves images uncollected after a restart.
     async fn write(&self, text: &[u8]) -> bool {
         let beside = self.file.with_extension("new");
         let written = match tokio::fs::write(&beside, text).await {
@@ -83,7 +83,7 @@ impl Images {
     }
 }
 
-/// Looks at the disk from time to time, for ever, and writes down what was pulled.
+/// Periodically checks the disk and saves the list of pulled images. Never returns.
 pub(super) async fn collect(engine: &DockerEngine) {
     let mut tick = interval_at(tokio::time::Instant::now() + LOOK_EVERY, LOOK_EVERY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -24,7 +24,7 @@ use super::connection::Address;
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 /// The most that is read of an engine's refusal, in bytes.
 const REFUSAL_LIMIT: usize = 64 << 10;
-/// What comes before each piece where there is no terminal: which output, three bytes of nothing, and a length.
+/// The frame header without a terminal: the stream, three padding bytes and a length.
 const HEAD: usize = 8;
 
 /// Posts a request that the engine answers by handing the connection over. Errors are user-facing messages.

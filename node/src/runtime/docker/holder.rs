@@ -33,7 +33,7 @@ pub(super) fn is_holder(id: &ContainerRef) -> bool {
     *id.container == *HOLDER
 }
 
-/// The address of the network that a container holds; `None`: it is none of these.
+/// A sandbox's address; `None` for other containers.
 pub(super) fn address(found: &ContainerInspectResponse) -> Option<String> {
     let made_for = found.config.as_ref()?.labels.as_ref()?.get(LABEL_ADDRESS)?;
     let pid = found.state.as_ref().and_then(|state| state.pid).unwrap_or(0);
@@ -52,7 +52,7 @@ fn own_address(table: &str) -> Option<Ipv4Addr> {
     })
 }
 
-/// Whether a process holds the network of a pod. Its number may be another one's by now, or one on the engine's own machine.
+/// Whether a process is a pod's sandbox. The pid may have been reused, or belong to a remote engine.
 fn holds(pid: i64, uid: &str) -> bool {
     let items = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     items.split(|byte| *byte == 0).any(|word| word == uid.as_bytes())
@@ -72,7 +72,7 @@ fn renewed(text: &str, network: &PodNetwork) -> String {
     text.lines().map(line).collect()
 }
 
-/// The way leads through the holder's own files, which no program of the pod can change.
+/// Writes through the sandbox's file system, which the pod's programs cannot change.
 fn renew_hosts(pid: i64, network: &PodNetwork) -> io::Result<()> {
     let path = format!("/proc/{pid}/root/etc/hosts");
     let text = fs::read_to_string(&path)?;
@@ -133,7 +133,7 @@ fn create_body(owner: &NodeLabels, network: &PodNetwork) -> ContainerCreateBody 
 }
 
 impl DockerEngine {
-    /// Makes it, or finds the one that is there and tells it the pod's address.
+    /// Creates the sandbox, or updates the address of an existing one.
     pub(super) async fn hold_network(&self, network: &PodNetwork) -> Result<ContainerInfo, StartError> {
         let docker = self.connection.docker().await.map_err(StartError::create)?;
         let engine_id = self.create_holder(&docker, network).await?;
@@ -168,7 +168,7 @@ impl DockerEngine {
         let options = || Some(CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() });
         let mut created = docker.create_container(options(), body.clone()).await;
         if created.as_ref().is_err_and(messages::is_missing) {
-            // Nobody has made the image yet, or somebody has removed it. Each import would leave one without a name behind.
+            // The image is missing. Import it only once, since duplicates would leave untagged images.
             let _alone = self.importing.lock().await;
             created = docker.create_container(options(), body.clone()).await;
             if created.as_ref().is_err_and(messages::is_missing) {

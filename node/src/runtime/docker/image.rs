@@ -73,7 +73,7 @@ pub(super) async fn ensure(
     Err(ImageError { message, permanent: false })
 }
 
-/// With which logins to pull, one after the other. One of this node may be old, and what is public comes without any.
+/// The credentials to try, in order. The node's may be stale, and public images need none.
 fn attempts<'a>(of_pod: &'a [Login], of_node: &'a [Login]) -> Vec<Option<&'a Login>> {
     let without = of_pod.is_empty().then_some(None);
     of_pod.iter().chain(of_node).map(Some).chain(without).collect()
@@ -85,9 +85,9 @@ fn home() -> Option<PathBuf> {
     named.or_else(|| Some(User::from_uid(geteuid()).ok()??.dir))
 }
 
-/// What `docker login` has left there for an image.
+/// The credentials that `docker login` stored there for an image.
 async fn logins_below(home: &Path, image: &str) -> Vec<Login> {
-    // Most have none, and one that cannot be read is none.
+    // A missing or unreadable file means no credentials.
     let config = tokio::fs::read(home.join(CONFIG)).await.unwrap_or_default();
     fitting(image, [config.as_slice()])
 }
@@ -105,12 +105,12 @@ fn credentials(login: &Login) -> DockerCredentials {
 
 /// The engine's id of an image, if it is there.
 pub(super) async fn id(docker: &Docker, image: &str) -> Option<String> {
-    // What is no name must not get into a request.
+    // An invalid reference must not reach a request.
     let full = Reference::parse(image)?.to_string();
     docker.inspect_image(&full).await.ok()?.id
 }
 
-/// An image's name with its tag. What is no name stays as it is.
+/// An image's name with its tag. Invalid names are unchanged.
 pub(super) fn full(image: &str) -> String {
     Reference::parse(image).map_or_else(|| image.to_owned(), |reference| reference.to_string())
 }

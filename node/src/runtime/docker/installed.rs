@@ -8,7 +8,7 @@ use std::fs;
 use bollard::models::{ContainerInspectResponse, SystemInfo, SystemInfoCgroupDriverEnum, SystemVersion};
 use skein_core::runtime::ProbeAction;
 
-/// What the probes and the ports of pods of an engine without root come to.
+/// The message for probes and ports of pods on a rootless engine.
 pub(super) const UNREACHABLE: &str = "Docker runs without root here, so this host does not reach its pods";
 
 /// Whether the engine runs without root.
@@ -68,7 +68,7 @@ pub(super) fn probe_socket_table(
     Ok(asks_more.then(|| format!("{UNREACHABLE}: all that is known is that port {port} is open")))
 }
 
-/// Whether somebody listens on a port for others than itself, by the kernel's table of connections.
+/// Whether the kernel's socket table has a non-loopback listener on a port.
 fn listens(table: &str, port: u16) -> bool {
     const LISTENS: &str = "0A";
     const LOOPBACK_6: &str = "00000000000000000000000001000000";

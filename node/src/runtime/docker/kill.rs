@@ -23,7 +23,7 @@ pub(in crate::runtime) struct Running {
 impl Running {
     /// Kills it without the engine, if this user may.
     pub(in crate::runtime) fn kill(&self) {
-        // The number may be that of another machine's process, or have been given out again.
+        // The pid may be another machine's, or have been reused.
         let is_its = |pid: &i32| {
             std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|groups| groups.contains(&self.engine_id))
         };

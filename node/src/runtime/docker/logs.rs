@@ -1,5 +1,4 @@
-//! The log of a container, from the engine. It keeps the files; here they are asked for, and what Docker leaves out when a
-//! container ends is asked for again.
+//! Container logs from the engine. The tail that Docker omits when a container exits is requested again.
 
 use std::collections::VecDeque;
 use std::io;

@@ -10,7 +10,7 @@ const DEFAULT_VERSION: &str = "nfsvers=4.1";
 /// Mounts `path` of a server at `target`. Errors are user-facing messages.
 pub(super) fn mount(export: &NfsExport, path: &str, target: &str, read_only: bool) -> Result<Mount, String> {
     let server = export.server.trim_matches(['[', ']']);
-    // It stands among the options, to which a comma would add.
+    // It becomes part of the mount options, where a comma would inject another.
     if server.is_empty() || !server.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:".contains(c)) {
         return Err(format!("the NFS server \"{server}\" is neither a host name nor an address"));
     }

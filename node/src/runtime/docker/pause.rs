@@ -19,7 +19,7 @@ const PAGE_BYTES: u64 = 0x1_0000;
 /// The file's header, and that of its only segment.
 const HEADERS_BYTES: u64 = 64 + 56;
 
-/// What ELF calls the processor.
+/// The ELF machine type.
 const MACHINE: u16 = if cfg!(target_arch = "x86_64") { 62 } else { 183 };
 /// The instructions. `SIGCHLD` is 17; the set of it, `SIGINT` and `SIGTERM` is 0x14002.
 #[cfg(target_arch = "x86_64")]

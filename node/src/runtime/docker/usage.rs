@@ -26,7 +26,7 @@ const ASKED_AT_ONCE: usize = 128;
 const ANSWERS_LIMIT: Duration = Duration::from_millis(1400);
 
 impl DockerEngine {
-    /// What our containers that run have used so far. One that ends meanwhile is left out.
+    /// The cumulative usage of our running containers, except those that exit meanwhile.
     pub(in super::super) async fn usage(&self) -> Result<Counters, String> {
         let begun = Instant::now();
         let docker = self.connection.docker().await?;
@@ -36,7 +36,7 @@ impl DockerEngine {
         let listed = docker.list_containers(Some(options)).await.map_err(|error| messages::of(&error))?;
         let ours = listed.into_iter().filter_map(|summary| {
             let id = self.owner.container(summary.labels.as_ref())?;
-            // What holds a pod's network is none of its containers.
+            // The sandbox does not count as one of the pod's containers.
             Some((id, summary.id?)).filter(|(id, _)| !is_holder(id))
         });
         let ours: BTreeMap<ContainerRef, String> = ours.collect();

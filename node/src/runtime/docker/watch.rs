@@ -17,7 +17,7 @@ use super::super::ledger::Ledger;
 use super::super::{architecture, timestamp};
 use super::{DockerEngine, container, installed, messages};
 
-/// How often the list and the capacity are looked at.
+/// The interval for relisting containers and capacity.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the engine may take for all of a refresh, before it counts as away.
 const REFRESH_LIMIT: Duration = Duration::from_secs(20);
@@ -72,7 +72,7 @@ impl Watcher<'_> {
                     Some(Ok(event)) => {
                         let attributes = event.actor.and_then(|actor| actor.attributes);
                         if let Some(id) = self.engine.owner.container(attributes.as_ref()) {
-                            // What takes longer is looked at with the next list.
+                            // On a timeout, the next relist catches it.
                             let _ = timeout(REFRESH_LIMIT, self.check_exit(&id)).await;
                         }
                         continue;
@@ -187,7 +187,7 @@ impl Watcher<'_> {
         Ok(())
     }
 
-    /// What the engine had stays in the report: it is expected back.
+    /// Reports the engine as unavailable. Its capacity stays in the report, since it is expected back.
     async fn report_unavailable(&mut self, message: String) {
         let known = self.reported.clone().unwrap_or_else(|| Capacity {
             runtime_version: "docker://".to_owned(),

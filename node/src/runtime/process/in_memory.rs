@@ -53,7 +53,7 @@ pub(in crate::runtime) fn write<T: Serialize>(dir: &Path, value: &T) -> io::Resu
 /// Reads it; `None` when it is not there any more.
 pub(in crate::runtime) fn read<T: DeserializeOwned>(dir: &Path) -> Option<T> {
     let file = fs::File::open(place(dir)).ok()?;
-    // Everybody may write beside the directory in memory, and nobody else may have written this.
+    // The parent tmpfs is world-writable, so check the file's owner.
     let own = file.metadata().ok()?.uid() == nix::unistd::geteuid().as_raw();
     if own { serde_json::from_reader(io::BufReader::new(file)).ok() } else { None }
 }

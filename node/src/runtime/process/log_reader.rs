@@ -12,7 +12,7 @@ use super::log_writer::{FILES_LIMIT, aged};
 /// How much is read at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// A place in a log. Blocking: run it where blocking is allowed.
+/// A position in a log. Blocking: run it where blocking is allowed.
 #[derive(Debug)]
 pub(crate) struct LogReader {
     path: PathBuf,

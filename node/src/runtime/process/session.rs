@@ -22,11 +22,11 @@ use super::super::logs::LogOptions;
 use super::ProcessEngine;
 use super::state::{Found, Record};
 
-/// How often it is looked whether a command whose output is over has ended.
+/// The interval for polling a command's exit after its output ends.
 const OUTCOME_EVERY: Duration = Duration::from_millis(10);
 
 impl ProcessEngine {
-    /// What is known of a container that runs.
+    /// The record of a running container.
     pub(in super::super) async fn running(&self, id: &ContainerRef) -> Result<Box<Record>, SessionError> {
         match self.look(id).await {
             Ok(Found::Running(record, _)) => Ok(record),
@@ -93,7 +93,7 @@ impl Running {
     /// Waits for its end and kills what it leaves behind: unlike a container's, nothing else would ever end it.
     async fn ended(&mut self) -> Result<i32, String> {
         let pid = self.group.ok_or("it was killed")?;
-        // It is collected only after its group was killed: until then the group's number is nobody else's.
+        // Reap it only after killing its group, so that the group id cannot be reused first.
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         while let Ok(WaitStatus::StillAlive) | Err(Errno::EINTR) = waitid(Id::Pid(pid), flags) {
             tokio::time::sleep(OUTCOME_EVERY).await;
@@ -101,7 +101,7 @@ impl Running {
         self.kill();
         let status = self.child.wait().await.map_err(|error| error.to_string())?;
         let signal = std::os::unix::process::ExitStatusExt::signal(&status);
-        // As a shell tells it.
+        // The shell's convention.
         status.code().or(signal.map(|number| 128 + number)).ok_or_else(|| "nobody saw how it ended".to_owned())
     }
 

@@ -29,11 +29,11 @@ use super::state::{Ended, Record, Started, StateDir, identify};
 
 /// The container's grace period when a signal, rather than the daemon, stops the shim.
 const SIGNAL_GRACE: Duration = Duration::from_secs(10);
-/// How long output is still read after the container has ended, should somebody who escaped hold the pipe.
+/// How long output is still read after the container has ended, should an escaped process hold the pipe.
 const DRAIN_LIMIT: Duration = Duration::from_millis(500);
 /// How often what the container left behind is killed, before the shim gives up on it.
 const SWEEPS_LIMIT: u32 = 100;
-/// A longer request is no request.
+/// The maximum request size.
 const REQUEST_BYTES: usize = 256;
 
 /// Runs a container's shim on its state directory until the container has ended. Prints `started`, or `failed` and why,
@@ -187,7 +187,7 @@ impl Shim {
         if !grace.is_zero() {
             self.kill_group(Signal::SIGTERM);
         }
-        // A grace beyond what the clock can tell is for ever, but for a century.
+        // Capped at a century, to avoid overflowing the clock.
         let at = Instant::now().checked_add(grace.min(Duration::from_secs(3_000_000_000)));
         self.kill_at = match (self.kill_at, at) {
             (Some(known), Some(at)) => Some(known.min(at)),
@@ -216,9 +216,9 @@ impl Shim {
         false
     }
 
-    /// Collects all children that have ended; the container's end, if it is among them.
+    /// Reaps all exited children. Returns the container's exit if it is among them.
     ///
-    /// The container's own process is collected last of all: until then its pid, which names the group, is not reused.
+    /// The container's own process is reaped last of all: until then its pid, which names the group, is not reused.
     fn reap(&mut self) -> Option<Ended> {
         loop {
             let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
@@ -305,7 +305,7 @@ fn take_lock(dir: &StateDir) -> io::Result<Flock<File>> {
     }
 }
 
-/// Opened for both, so that it has no end as long as the shim lives.
+/// Opened read-write, so that it has no EOF while the shim lives.
 fn fifo(path: &Path) -> io::Result<File> {
     nix::unistd::mkfifo(path, Mode::S_IRUSR | Mode::S_IWUSR)?;
     OpenOptions::new().read(true).write(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)

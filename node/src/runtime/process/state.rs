@@ -206,7 +206,7 @@ impl StateDir {
         matches!(Flock::lock(file, FlockArg::LockSharedNonblock), Err((_, Errno::EWOULDBLOCK)))
     }
 
-    /// Looks what is there.
+    /// Reads the container's state.
     pub(crate) fn look(&self) -> io::Result<Found> {
         if !self.0.exists() {
             return Ok(Found::Absent);

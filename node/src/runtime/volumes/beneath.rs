@@ -1,8 +1,8 @@
-//! Finds what a `subPath` names without ever leaving its volume. Containers write there, and one may put a link in the way of
-//! any part of a path between two looks at it. So the kernel resolves paths beneath the volume's root in one call, and what
-//! is made is made in a directory that was opened so.
+//! Resolves a `subPath` without escaping its volume. A container can swap any path component for a symlink between two
+//! checks. So the kernel resolves paths beneath the volume's root in one call, and directories are created relative to
+//! one opened that way.
 //!
-//! The engine mounts by path: what is found is handed over as the path that the opened file has, once more compared with it.
+//! The engine mounts by path, so the result is the opened file's path, checked against that file once more.
 
 use std::fs;
 use std::io;
@@ -17,13 +17,13 @@ use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
 /// Why a path below a volume cannot be resolved.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BeneathError {
-    /// It, or a link in it, leads elsewhere.
+    /// The path, or a symlink in it, escapes the volume.
     #[error("it leads out of the volume")]
     LeadsOut,
     /// It is not there, and may not be made.
     #[error("there is no such file")]
     Missing,
-    /// It was replaced while it was looked at.
+    /// It was replaced during resolution.
     #[error("it is changed while it is mounted")]
     Changes,
     /// The kernel is older than Linux 5.6.
@@ -53,7 +53,7 @@ fn beneath(root: &OwnedFd, path: &Path, flags: OFlag) -> Result<OwnedFd, Beneath
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS;
     let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(resolve);
     openat2(root, path, how).map_err(|error| match error {
-        // That of links that lead nowhere but to themselves, or through `/proc`.
+        // `ELOOP` covers symlink loops and `/proc` magic links.
         Errno::EXDEV | Errno::ELOOP => BeneathError::LeadsOut,
         Errno::ENOENT => BeneathError::Missing,
         // A path above it was moved meanwhile.
@@ -75,12 +75,12 @@ fn make(root: &OwnedFd, path: &Path) -> Result<OwnedFd, BeneathError> {
         at = match beneath(root, &so_far, OFlag::O_PATH) {
             Err(BeneathError::Missing) => {
                 match mkdirat(&at, name, mode) {
-                    // Somebody else made it, or a link stands there that leads nowhere.
+                    // Created concurrently, or a dangling symlink.
                     Ok(()) | Err(Errno::EEXIST) => {}
                     Err(error) => return Err(error.into()),
                 }
                 let made = beneath(root, &so_far, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
-                // The daemon's mask does not count.
+                // Override the daemon's umask.
                 fchmod(&made, mode)?;
                 made
             }

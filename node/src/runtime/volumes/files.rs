@@ -10,7 +10,7 @@ use std::path::{Component, Path, PathBuf};
 
 use skein_core::runtime::FileSpec;
 
-/// The link to the directory that counts.
+/// The symlink to the current directory.
 const DATA: &str = "..data";
 /// Where the next one is made.
 const NEXT: &str = "..data_tmp";

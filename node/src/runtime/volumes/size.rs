@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-/// The most entries that are looked at; what they take counts for the whole.
+/// The maximum number of entries visited; their size is taken as the total.
 const MAX_ENTRIES: usize = 1_000_000;
 /// The unit in which Linux counts blocks.
 const BLOCK_BYTES: u64 = 512;

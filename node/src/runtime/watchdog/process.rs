@@ -106,7 +106,7 @@ impl Watch<'_> {
         }
     }
 
-    /// Learns what runs, and kills what has no lease; how many containers that were.
+    /// Lists running containers and kills those without a lease. Returns how many.
     async fn survey(&self) -> Result<usize, String> {
         let orders = self.orders.borrow().clone();
         let client = match &orders.engine {

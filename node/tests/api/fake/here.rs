@@ -68,7 +68,7 @@ impl Fake {
         self.derive(&service);
     }
 
-    /// What the node gives a Service.
+    /// Allocates a Service's address and ports.
     pub(super) fn given(
         &self,
         name: &ApiRef,

@@ -92,7 +92,7 @@ impl Target for Codes {
     fn execute(&mut self, input: &[u8]) -> String {
         let text = String::from_utf8_lossy(input);
         match text.parse::<Code>() {
-            // What is read must be the same code when it is written and read again.
+            // A parsed code must round-trip.
             Ok(code) => {
                 assert_eq!(code.to_string().parse(), Ok(code), "{text:?}");
                 "a code".into()

@@ -107,7 +107,7 @@ impl Target for Questions {
     }
 }
 
-/// What comes of an input, without a network or a disk.
+/// The effects of an input, without a network or a disk.
 fn drained(cluster: &mut Cluster, number: usize) -> String {
     let (mut sent, mut persisted, mut message) = (0, 0, String::new());
     let mut shown = BTreeSet::new();

@@ -7,7 +7,7 @@ use crate::history::entry::{Answer, Ask, Fault, Op};
 
 /// The field with a workload's desired replica count.
 pub(in crate::history) const REPLICAS: &str = "spec.replicas";
-/// What the objects with containers begin with.
+/// The path prefix of workloads.
 const WORKLOADS: &str = "deployments/";
 /// How long after a creation a deletion may still not have seen it, with all connected, in ms.
 const SPREAD_MS: u64 = 2000;

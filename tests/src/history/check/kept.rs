@@ -1,16 +1,16 @@
-//! P2: what was acknowledged without a Warning is there in the end, unless somebody wrote the same field later or at the same
-//! time, or deleted the object. And a peer's reads see what was written at it before.
+//! P2: a write acknowledged without a Warning survives, unless the field was written later or concurrently, or the
+//! object was deleted. A peer's reads also see its earlier writes.
 //!
-//! Values are unique among the writers of a field, or at least no two peers write the same one, so a value tells its writers.
-//! All hosts share one clock: of two writes that knew nothing of each other, the later one counts. So a value whose every
-//! writer was done before an acknowledged write was asked is no excuse for that write's absence.
+//! No two peers write the same value to a field, so a value identifies its writers. All hosts share one clock, so the
+//! later of two concurrent writes wins. A value whose writes all finished before an acknowledged write began therefore
+//! cannot excuse that write's absence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{History, Verdict};
 use crate::history::entry::{Answer, Ask, Object, Op};
 
-/// What was seen of an object, by whom.
+/// An observation of an object, and its observer.
 struct Sight<'a> {
     who: String,
     /// `None`: it was not there.

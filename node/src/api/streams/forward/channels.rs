@@ -85,8 +85,8 @@ pub(in super::super) async fn over_channels(
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        // It comes to its end after all connections, or at once when the client is gone: a pod that takes nothing in keeps
-        // what the client sends from being read, and its end with it.
+        // Ends after all connections, or at once on a disconnect. The read side may miss that while a pod is not
+        // reading its input.
         () = outbound => {}
         () = carrying => {}
         () = inbound => {}

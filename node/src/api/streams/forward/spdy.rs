@@ -65,7 +65,7 @@ struct Forwarding {
     halves: BTreeMap<String, Half>,
     /// The open connections by their data stream.
     inputs: BTreeMap<u32, Connection>,
-    /// What carries the connections; each results in its data stream.
+    /// One task per connection; each returns its data stream's id.
     tasks: JoinSet<u32>,
 }
 
@@ -73,7 +73,7 @@ struct Forwarding {
 struct Connection {
     /// Where its data goes to.
     input: mpsc::Sender<ForwardInput>,
-    /// What carries it: it may wait for a pod that takes nothing in, and then sees nothing else.
+    /// Aborts its task, which may be blocked on a pod that is not reading.
     task: AbortHandle,
 }
 
@@ -97,7 +97,7 @@ impl Forwarding {
                 }
             }
             Frame::Data { stream, bytes, fin } => {
-                // What comes on a stream for errors, or of a connection that is over, is for nobody.
+                // Ignore data on error streams and closed connections.
                 let Some(Connection { input, .. }) = self.inputs.get(&stream) else { return Ok(()) };
                 let is_over = (!bytes.is_empty() && input.send(ForwardInput::Bytes(bytes)).await.is_err())
                     || (fin && input.send(ForwardInput::End).await.is_err());

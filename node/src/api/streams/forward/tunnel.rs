@@ -48,8 +48,8 @@ pub(in super::super) async fn over_tunnel(target: Arc<Target>, socket: WebSocket
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        // It comes to its end after what it serves, or at once when the client is gone: a pod that takes nothing in keeps
-        // what the client sends from being read, and its end with it.
+        // Ends after the SPDY connection, or at once on a disconnect. The read side may miss that while a pod is not
+        // reading its input.
         () = outbound => {}
         () = serving => {}
         () = inbound => {}

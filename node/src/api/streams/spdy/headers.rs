@@ -11,7 +11,7 @@ const UNPACKED_LIMIT: usize = 64 << 10;
 const HEADERS_LIMIT: usize = 100;
 const GROWTH: usize = 4 << 10;
 
-/// Unpacks one side's headers.
+/// Decompresses one side's headers.
 #[derive(Debug)]
 pub(super) struct Inflate {
     zlib: Decompress,
@@ -58,7 +58,7 @@ impl Inflate {
     }
 }
 
-/// Packs one side's headers.
+/// Compresses one side's headers.
 #[derive(Debug)]
 pub(super) struct Deflate {
     zlib: Compress,
