@@ -54,7 +54,7 @@ fn filter(level: &str) -> Result<EnvFilter, Failure> {
     let is_level = |word: &str| !word.is_empty() && LevelFilter::from_str(word).is_ok();
     // A word alone would be taken for the name of a module, and nothing but that module would log.
     if let Some(word) = level.split(',').find(|word| !word.contains('=') && !is_level(word)) {
-        return Err(wrong(format!("\"{word}\" is no level")));
+        return Err(wrong(format!("\"{word}\" is not a log level")));
     }
     let directives = if is_level(level) { format!("{level},{QUIET}") } else { level.to_owned() };
     EnvFilter::builder().parse(&directives).map_err(|error| wrong(format!("\"{level}\": {error}")))

@@ -9,7 +9,7 @@ const NAME_LIMIT: usize = 63;
 ///
 /// # Errors When it is invalid, zero or too large.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("\"{text}\" is no duration; write it like 90s, 30m, 1h30m or 7d");
+    let wrong = || format!("\"{text}\" is not a duration; write it like 90s, 30m, 1h30m or 7d");
     let mut seconds: u64 = 0;
     let mut number = String::new();
     for c in text.chars() {

@@ -224,7 +224,7 @@ impl RuntimeHandle {
         let Backend::Docker(engine) = &self.backend else { return };
         let result = timeout(limit, engine.look_for_network()).await.unwrap_or_else(|late| Err(late.to_string()));
         if let Err(why) = result {
-            tracing::debug!("the engine has not said yet whether pods can have a network of their own: {why}");
+            tracing::debug!("the engine has not yet reported whether pods can have a network of their own: {why}");
         }
     }
 

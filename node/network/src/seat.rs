@@ -149,7 +149,7 @@ impl Seat {
     pub(crate) fn hear<'a>(&self, room: &'a mut Vec<u8>) -> io::Result<Incoming<'a>> {
         room.resize(DATAGRAM_BYTES, 0);
         let length = self.socket.recv(room)?;
-        let strange = || io::Error::new(io::ErrorKind::InvalidData, "the other process said something strange");
+        let strange = || io::Error::new(io::ErrorKind::InvalidData, "the other process sent an invalid message");
         let (first, rest) = room[..length].split_first().ok_or_else(strange)?;
         match *first {
             CONTROL => return Ok(Incoming::Control(serde_json::from_slice(rest)?)),

@@ -129,7 +129,7 @@ impl Hub {
             match changes.recv().await {
                 Ok(batch) => self.append(&batch),
                 Err(RecvError::Lagged(missed)) => {
-                    tracing::warn!(missed, "the watch log fell behind; all watches start anew");
+                    tracing::warn!(missed, "the watch log fell behind; all watches restart");
                     self.reset(random_tag());
                 }
                 Err(RecvError::Closed) => return self.close(),

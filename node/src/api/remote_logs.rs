@@ -79,7 +79,7 @@ async fn ask(backend: &dyn Backend, peer: NodeId, request: LogRequest) -> Result
         Ok(FirstLine { missing: Some(why), .. }) => Err(LogError::NotFound(why)),
         Ok(FirstLine { failed: Some(why), .. }) => Err(LogError::Unavailable(why)),
         Ok(_) => Ok(ReaderStream::with_capacity(stream, CHUNK_BYTES).boxed()),
-        Err(error) => Err(unavailable(format!("it gave an answer that is none: {error}"))),
+        Err(error) => Err(unavailable(format!("it gave an invalid answer: {error}"))),
     }
 }
 

@@ -173,7 +173,7 @@ impl Tls {
         if made.0 != generation {
             match self.identity.tls() {
                 Ok(config) => *made = (generation, TlsAcceptor::from(Arc::new(config))),
-                Err(error) => tracing::error!(%error, "TLS cannot be set up anew and goes on as it was"),
+                Err(error) => tracing::error!(%error, "TLS cannot be reconfigured and keeps its old settings"),
             }
         }
         made.1.clone()

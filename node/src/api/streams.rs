@@ -7,7 +7,7 @@
 //! | older kubectl, and newer after a refusal | an upgrade to SPDY/3.1 | [`spdy`] |
 //! | kubectl from 1.31, for ports | WebSocket `SPDY/3.1+portforward.k8s.io` | SPDY in messages |
 //! | kube-rs, Python, for ports | WebSocket `v4.channel.k8s.io`, `?ports=` | two channels for each port |
-//! | kr8s, and whoever names no protocol | WebSocket | the same channels |
+//! | kr8s, and clients that name no protocol | WebSocket | the same channels |
 //! | consoles in browsers | WebSocket `base64.channel.k8s.io`, `v4.base64.channel.k8s.io` | the same in letters |
 
 pub mod channels;

@@ -80,7 +80,7 @@ impl FromStr for Code {
             let Some(word) = parts.next() else { return wrong(format!("it has fewer than {CODE_WORDS} words")) };
             let Some(known) = index_of(word) else {
                 // The input may be a typo of the right code, so it is not echoed.
-                return wrong("one of its words is none that codes have".into());
+                return wrong("one of its words is not in the word list".into());
             };
             *place = known;
         }

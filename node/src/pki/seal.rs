@@ -93,7 +93,7 @@ pub enum SealError {
         wanted: String,
     },
     /// The key file does not hold a key.
-    #[error("{path} is no sealing key: a key has 32 bytes, it has {bytes}; put the key back there, or say where it is with --seal-key FILE", path = path.display())]
+    #[error("{path} is not a sealing key: a key has 32 bytes, it has {bytes}; put the key back there, or say where it is with --seal-key FILE", path = path.display())]
     NotAKey {
         /// The key file.
         path: PathBuf,

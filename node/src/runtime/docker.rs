@@ -330,7 +330,7 @@ impl DockerEngine {
         let sources = sources.await.map_err(|error| StartError::create(error.to_string()))?;
         let mount = |(mount, source): (&skein_core::runtime::Mount, PathBuf)| {
             let source = source.into_os_string().into_string();
-            let source = source.map_err(|_| StartError::create("a volume's path is no text"))?;
+            let source = source.map_err(|_| StartError::create("a volume's path is not valid UTF-8"))?;
             if let VolumeLocation::Nfs(export) = &mount.place {
                 return nfs::mount(export, &source, &mount.path, mount.read_only).map_err(StartError::configure);
             }

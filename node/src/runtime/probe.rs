@@ -116,7 +116,7 @@ async fn ask(
         return exchange(stream, place, request).await;
     }
     let host = &place.host;
-    let name = ServerName::try_from(host.clone()).map_err(|_| format!("\"{host}\" is no host name"))?;
+    let name = ServerName::try_from(host.clone()).map_err(|_| format!("\"{host}\" is not a host name"))?;
     let connector = TlsConnector::from(Arc::new(insecure::client_config()?));
     let stream = connector.connect(name, stream).await.map_err(|error| format!("TLS with {host}: {error}"))?;
     exchange(stream, place, request).await

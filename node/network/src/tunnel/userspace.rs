@@ -63,7 +63,7 @@ impl Tunnel for Userspace {
     fn set(&mut self, mesh: &Mesh) -> io::Result<()> {
         let mut old = self.0.mesh.lock().unwrap_or_else(PoisonError::into_inner);
         if (old.port, &old.secret) != (mesh.port, &mesh.secret) {
-            let reason = "the tunnel has another key or port now, so its process must start anew";
+            let reason = "the tunnel has another key or port now, so its process must restart";
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         }
         let roster = PeerTable::new(mesh, self.0.seat.second, Some(&self.0.roster()));

@@ -89,7 +89,7 @@ async fn ask(backend: &dyn Backend, node: NodeId, request: &SessionRequest) -> R
     match timeout(OPEN_WAIT, asked).await {
         Ok(Ok(Some(Frame::Opened))) => Ok(Session { from_node, to_node }),
         Ok(Ok(Some(Frame::Refused(why)))) => Err(OpenError::Refused(why)),
-        Ok(Ok(Some(_))) => Err(unreachable("it gave an answer that is none")),
+        Ok(Ok(Some(_))) => Err(unreachable("it gave an invalid answer")),
         Ok(Ok(None)) => Err(unreachable("it hung up before it answered")),
         Ok(Err(error)) => Err(unreachable(&error.to_string())),
         Err(_) => Err(unreachable(&format!("it did not answer within {} s", OPEN_WAIT.as_secs()))),
@@ -138,7 +138,7 @@ pub async fn run(
     let ended: io::Result<Outcome> = tokio::select! {
         ended = down(&mut from_node, &mut writer, &activity) => ended,
         gone = up(&mut to_node, &mut reader, &activity) => Err(gone),
-        () = activity.idle() => Ok(Outcome::failed(&format!("nobody said anything for {} s", IDLE_LIMIT.as_secs()))),
+        () = activity.idle() => Ok(Outcome::failed(&format!("the session was idle for {} s", IDLE_LIMIT.as_secs()))),
         () = stop.cancelled() => Ok(Outcome::failed(STOPPED)),
     };
     let Ok(outcome) = ended else { return };

@@ -17,7 +17,7 @@ const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 
 /// An invalid engine address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{0}\" is no address of a Docker engine: give unix:///path/to/docker.sock or tcp://host:port")]
+#[error("\"{0}\" is not the address of a Docker engine: give unix:///path/to/docker.sock or tcp://host:port")]
 pub struct DockerHostError(pub String);
 
 /// Where an engine listens.

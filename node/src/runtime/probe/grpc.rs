@@ -103,7 +103,7 @@ async fn verdict(answer: Response<hyper::body::Incoming>) -> Result<(), String> 
             };
             Err(format!("service unhealthy (responded with \"{name}\")"))
         }
-        None => Err("error: health rpc probe failed: the answer is no HealthCheckResponse".to_owned()),
+        None => Err("error: health rpc probe failed: the answer is not a HealthCheckResponse".to_owned()),
     }
 }
 
