@@ -121,7 +121,8 @@ impl Client {
 
     /// Reads JSON.
     ///
-    /// # Errors When the daemon is unreachable or the request fails.
+    /// # Errors
+    /// When the daemon is unreachable or the request fails.
     pub(crate) async fn get(&self, path: &str) -> Result<Value, ClientError> {
         self.get_as(path, JSON).await
     }
@@ -229,7 +230,8 @@ pub(crate) struct Lines {
 impl Lines {
     /// The next value; `None` at the end. Cancel safe.
     ///
-    /// # Errors When the stream breaks, or a line is invalid.
+    /// # Errors
+    /// When the stream breaks, or a line is invalid.
     pub(crate) async fn next(&mut self) -> Result<Option<Value>, ClientError> {
         loop {
             if let Some(end) = self.read.iter().position(|&byte| byte == b'\n') {

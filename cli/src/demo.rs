@@ -29,8 +29,9 @@ const ENGINE_LIMIT: Duration = Duration::from_secs(2);
 
 /// Runs the demo.
 ///
-/// # Errors When the cluster misbehaved or the demo was interrupted. Everything is still cleaned up, unless the error
-/// reports otherwise.
+/// # Errors
+/// When the cluster misbehaved or the demo was interrupted. Everything is still cleaned up, unless the error reports
+/// otherwise.
 pub(crate) async fn run(flags: DemoFlags) -> Result<(), Failure> {
     let interrupted = interrupted()?;
     let (containers, why) = choose(flags.runtime).await?;

@@ -59,7 +59,8 @@ pub(crate) fn data_dir(asked: Option<PathBuf>) -> Result<PathBuf, Failure> {
 
 /// Puts the settings together.
 ///
-/// # Errors When the file cannot be read or has an invalid setting.
+/// # Errors
+/// When the file cannot be read or has an invalid setting.
 pub(crate) fn resolve(flags: DaemonFlags, data_dir: PathBuf) -> Result<Settings, Failure> {
     let file = read_file(flags.config.as_deref(), &data_dir)?;
     let opener = opener(&flags.opener, &OpenerVars::read(), &file)?;

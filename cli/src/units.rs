@@ -7,7 +7,8 @@ const NAME_LIMIT: usize = 63;
 
 /// Reads a duration such as `90s`, `30m`, `1h30m` or `7d`.
 ///
-/// # Errors When it is invalid, zero or too large.
+/// # Errors
+/// When it is invalid, zero or too large.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let wrong = || format!("\"{text}\" is not a duration; write it like 90s, 30m, 1h30m or 7d");
     let mut seconds: u64 = 0;

@@ -267,7 +267,8 @@ impl Cluster {
 
     /// As [`Cluster::run_kubectl`] for a command that must succeed; returns its stdout.
     ///
-    /// # Errors On a non-zero exit, with its output.
+    /// # Errors
+    /// On a non-zero exit, with its output.
     pub fn kubectl_output(&self, number: usize, arguments: &[&str], input: &str) -> Outcome<String> {
         let (code, printed, error) = self.run_kubectl(number, arguments, input)?;
         ensure(code == 0, || format!("h{number}: kubectl {}: exit {code}: {printed} {error}", arguments.join(" ")))?;
@@ -350,7 +351,8 @@ impl Cluster {
 
     /// The hash of everything that a member holds, as it reports it itself.
     ///
-    /// # Errors When it does not answer or reports none.
+    /// # Errors
+    /// When it does not answer or reports none.
     pub fn state_hash(&self, number: usize) -> Outcome<String> {
         let answer = self.api(number).get("/skein/v1/state-hash")?;
         let hash = answer["hash"].as_str().filter(|hash| !hash.is_empty());

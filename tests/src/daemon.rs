@@ -142,7 +142,8 @@ impl Start {
 
     /// As [`Start::skein`], for a command that must succeed; returns its stdout without the last newline.
     ///
-    /// # Errors On a non-zero exit, with its output.
+    /// # Errors
+    /// On a non-zero exit, with its output.
     pub fn skein_output(&self, arguments: &[&str]) -> Outcome<String> {
         let output = self.skein(arguments)?;
         let printed = String::from_utf8_lossy(&output.stdout).trim_end().to_owned();

@@ -236,7 +236,8 @@ impl Engine {
 
     /// Asks the engine anything of its API. Null for an answer without a body.
     ///
-    /// # Errors When the engine fails or times out.
+    /// # Errors
+    /// When the engine fails or times out.
     pub fn ask(&self, method: &str, path: &str, body: Option<&Value>, within: Duration) -> Outcome<Value> {
         let answer = accepted(call(&self.socket(), method, path, body, within)?, path)?;
         Ok(if answer.body.is_empty() {

@@ -100,8 +100,9 @@ impl Connection {
 
     /// Sends `request` and reads the whole answer.
     ///
-    /// # Errors `TimedOut` when `within` is over before the last byte came; socket errors; `InvalidData` for an answer
-    /// that is no HTTP. Afterwards the connection is not reusable.
+    /// # Errors
+    /// `TimedOut` when `within` is over before the last byte came; socket errors; `InvalidData` for an answer that is
+    /// no HTTP. Afterwards the connection is not reusable.
     pub fn call(&mut self, request: &Request<'_>, within: Duration) -> io::Result<Response> {
         let (mut response, framing) = self.begin(request, within)?;
         response.body = match framing {

@@ -211,7 +211,8 @@ impl Lab {
 
     /// Switches a host off as a power cut would: no packet, and all that ran on it is gone. What is on its disk stays.
     ///
-    /// # Errors When iproute2 fails, or when something outlived it.
+    /// # Errors
+    /// When iproute2 fails, or when something outlived it.
     pub fn power_off(&mut self, number: usize) -> Outcome<()> {
         self.cut(number)?;
         let host = &mut self.hosts[number - 1];
@@ -232,7 +233,8 @@ impl Lab {
 
     /// Switches a host on: its cable, and its engine if it ever had one. The caller starts its daemon.
     ///
-    /// # Errors When iproute2 fails, or when the engine does not start.
+    /// # Errors
+    /// When iproute2 fails, or when the engine does not start.
     pub fn power_on(&mut self, number: usize) -> Outcome<()> {
         self.heal(number)?;
         self.start_engine(number)

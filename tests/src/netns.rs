@@ -80,7 +80,8 @@ impl Netns {
 
     /// Opens a TCP connection from inside the namespace.
     ///
-    /// # Errors The connect error, or `TimedOut`.
+    /// # Errors
+    /// The connect error, or `TimedOut`.
     pub fn connect(&self, to: SocketAddr, within: Duration) -> io::Result<TcpStream> {
         self.inside(|| TcpStream::connect_timeout(&to, within))?
     }
@@ -95,7 +96,8 @@ impl Netns {
 
     /// Loads `rules` into the packet filter of the namespace.
     ///
-    /// # Errors When nft rejects the rules.
+    /// # Errors
+    /// When nft rejects the rules.
     pub fn filter(&self, rules: &str) -> Outcome<()> {
         run(self.command("nft").arg(rules))
     }
@@ -103,7 +105,8 @@ impl Netns {
 
 /// Runs iproute2 with `arguments`, none of which holds a blank.
 ///
-/// # Errors Its stderr output.
+/// # Errors
+/// Its stderr output.
 pub fn ip(arguments: &str) -> Outcome<()> {
     run(Command::new("ip").args(arguments.split(' ')))
 }

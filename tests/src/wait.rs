@@ -9,7 +9,8 @@ const REST_MS: u64 = 50;
 
 /// Looks again and again until `look` succeeds. Returns what it found and how long that took.
 ///
-/// # Errors After `within`: what was waited for, and the last check's error.
+/// # Errors
+/// After `within`: what was waited for, and the last check's error.
 pub fn eventually<T>(what: &str, within: Duration, mut look: impl FnMut() -> Outcome<T>) -> Outcome<(T, Duration)> {
     let start = Instant::now();
     loop {

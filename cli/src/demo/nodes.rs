@@ -96,7 +96,8 @@ impl Node {
 
     /// `skein token create`.
     ///
-    /// # Errors The command's error output.
+    /// # Errors
+    /// The command's error output.
     pub(crate) async fn create_token(&self, uses: usize) -> Result<String, Failure> {
         let mut command = self.command();
         command.arg("--data-dir").arg(&self.dir).args(["token", "create", "--uses", &uses.to_string()]);

@@ -13,7 +13,8 @@ use crate::settings;
 
 /// Seals the data directory's key again.
 ///
-/// # Errors When a daemon runs there, or the current key or passphrase is wrong.
+/// # Errors
+/// When a daemon runs there, or the current key or passphrase is wrong.
 pub(crate) fn change(flags: SealFlags, dir: &Path) -> Result<(), Failure> {
     if UnixStream::connect(dir.join(SOCKET_FILE)).is_ok() {
         let what = format!("a daemon runs in {}", dir.display());

@@ -24,7 +24,8 @@ pub struct Firewall {
 impl Firewall {
     /// Applies `plan` to the table atomically. Established connections continue.
     ///
-    /// # Errors When `nft` fails. The next call writes the whole table.
+    /// # Errors
+    /// When `nft` fails. The next call writes the whole table.
     pub async fn apply(&mut self, plan: &Plan) -> Result<(), CommandError> {
         let table = Table::of(plan);
         let old = match self.written.take() {

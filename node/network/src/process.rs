@@ -88,7 +88,8 @@ fn write(directory: &Path, name: &str, content: &impl Serialize) -> io::Result<(
 /// Sees to it that a process with this program's code serves `directory`. `command` is this program and what makes it call
 /// [`run`]; the directory comes after that. Call it at the start, and again every few seconds.
 ///
-/// # Errors When no process can be started, or it ends at once: then with its output.
+/// # Errors
+/// When no process can be started, or it ends at once: then with its output.
 pub fn ensure(directory: &Path, command: &[&str]) -> io::Result<()> {
     let running = seat::taken(directory)?;
     let current = running.iter().any(|about| about.split(' ').nth(1) == Some(REVISION));

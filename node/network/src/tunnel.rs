@@ -39,8 +39,8 @@ pub struct Mesh {
 pub trait Tunnel: Send {
     /// Applies `mesh`. Sessions with remaining peers continue.
     ///
-    /// # Errors When the kernel refuses. `Unsupported` when this implementation cannot change its key or port while it
-    /// runs.
+    /// # Errors
+    /// When the kernel refuses. `Unsupported` when this implementation cannot change its key or port while it runs.
     fn set(&mut self, mesh: &Mesh) -> io::Result<()>;
 }
 

@@ -19,7 +19,8 @@ use super::write::{self, Change, RACES_LIMIT};
 
 /// Answers an apply.
 ///
-/// # Errors When the body or the result is invalid, other managers own conflicting fields, or every retry lost a race.
+/// # Errors
+/// When the body or the result is invalid, other managers own conflicting fields, or every retry lost a race.
 pub async fn apply(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
     let options = ApplyOptions::of_query(asked.query.iter())?;
     let (namespace, name) = (&*target.object.namespace, target.name());

@@ -171,7 +171,8 @@ impl SharedState {
 impl ConnectionPermit {
     /// Marks the connection as authenticated. It no longer times out, but can still be evicted.
     ///
-    /// # Errors When the limit is reached; the connection then stays unauthenticated.
+    /// # Errors
+    /// When the limit is reached; the connection then stays unauthenticated.
     pub(super) fn mark_authenticated(&self, user: &User) -> Result<(), TooManyConnections> {
         if self.is_authenticated.load(Ordering::Relaxed) {
             return Ok(());

@@ -160,7 +160,8 @@ impl Hub {
 
     /// Begins a watch.
     ///
-    /// # Errors When the position is not in this log, or too many watches are open; then nothing was changed.
+    /// # Errors
+    /// When the position is not in this log, or too many watches are open; then nothing was changed.
     pub fn subscribe(
         &self,
         kind: &Kind,

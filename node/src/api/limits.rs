@@ -11,7 +11,8 @@ use super::shell::Shell;
 
 /// Applies the namespace's LimitRanges to an object's containers. `current` is the previous version.
 ///
-/// # Errors 403 when it is above a maximum or below a minimum.
+/// # Errors
+/// 403 when it is above a maximum or below a minimum.
 pub(super) async fn admit(
     shell: &Shell,
     target: &Target,

@@ -45,7 +45,8 @@ pub enum Route {
 
 /// Reads a path without slashes at its end. `accept` chooses among the forms of discovery.
 ///
-/// # Errors 404 for an unknown path.
+/// # Errors
+/// 404 for an unknown path.
 pub fn parse(path: &str, accept: &str) -> Result<Route, Status> {
     let accept = parse_accept(accept);
     let parts = parts(path)?;

@@ -38,7 +38,8 @@ impl Asked<'_> {
 
     /// The client's write options.
     ///
-    /// # Errors When the options are invalid.
+    /// # Errors
+    /// When the options are invalid.
     pub fn write_options(&self) -> Result<WriteOptions, Status> {
         WriteOptions::of_query(self.query.iter())
     }

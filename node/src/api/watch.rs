@@ -80,8 +80,9 @@ pub enum Begin {
 
 /// Starts a watch.
 ///
-/// # Errors When too many are open, or the daemon stops. A position that is not in the log (any more) is no error here:
-/// the answer is a stream that reports it, since that is what clients recover from.
+/// # Errors
+/// When too many are open, or the daemon stops. A position that is not in the log (any more) is no error here: the
+/// answer is a stream that reports it, since that is what clients recover from.
 pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Result<Answer, Status> {
     let share = shell.watches.take(call.caller.own()).map_err(|full| {
         let message = match full {

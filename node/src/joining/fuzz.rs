@@ -92,7 +92,8 @@ impl Inviter {
 
     /// Handles a request and returns a label for the outcome.
     ///
-    /// # Panics When a sender without the code is given the invitation's secret.
+    /// # Panics
+    /// When a sender without the code is given the invitation's secret.
     pub fn hear(&mut self, bytes: &[u8]) -> &'static str {
         // A joiner reads what a member answers, which may be anything as well.
         let _ = read::<Result<Began, Refusal>>(bytes);

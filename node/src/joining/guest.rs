@@ -38,7 +38,8 @@ type Found = Option<(NodeId, Vec<SocketAddr>, ClusterId)>;
 
 /// Finds the inviting member and exchanges the code for a token. Tries `addresses` as well as peers found by mDNS.
 ///
-/// # Errors When no member is found, or the code is wrong or no longer valid.
+/// # Errors
+/// When no member is found, or the code is wrong or no longer valid.
 pub async fn redeem(code: &Code, keys: &Keypair, addresses: &[SocketAddr]) -> Result<JoinToken, JoinError> {
     let config = NetConfig { mdns: true, tells_strangers: true, ..NetConfig::new(keys.clone(), Vec::new()) };
     let started = Net::start(config, |_| false).await;

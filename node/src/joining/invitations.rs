@@ -138,7 +138,8 @@ impl Invitations {
 
     /// Handles a joiner's hello, which counts as a wrong guess until the proof arrives.
     ///
-    /// # Errors When there is no such invitation, no try is left, or the hello is invalid.
+    /// # Errors
+    /// When there is no such invitation, no try is left, or the hello is invalid.
     pub(crate) fn begin(
         &mut self,
         now: Instant,
@@ -163,7 +164,8 @@ impl Invitations {
 
     /// Verifies a joiner's proof and returns the encrypted token. Ends the session either way.
     ///
-    /// # Errors When the code is wrong, or that node has no such session.
+    /// # Errors
+    /// When the code is wrong, or that node has no such session.
     pub(crate) fn prove(
         &mut self,
         now: Instant,

@@ -213,7 +213,8 @@ impl ServerIdentity {
 
     /// Verifies a token against the valid epochs. Returns its claims and epoch.
     ///
-    /// # Errors When the token is invalid, or it or its epoch has expired.
+    /// # Errors
+    /// When the token is invalid, or it or its epoch has expired.
     pub fn verify_token(&self, token: &str, now_ms: u64) -> Result<(Claims, EpochId), TokenError> {
         let known = self.known();
         for held in &known.by_age {

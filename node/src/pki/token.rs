@@ -132,7 +132,8 @@ impl TokenKey {
 
     /// Verifies a token's signature and expiry.
     ///
-    /// # Errors When it is invalid or expired.
+    /// # Errors
+    /// When it is invalid or expired.
     pub fn verify(&self, token: &str, now_s: u64) -> Result<Claims, TokenError> {
         if token.len() > MAX_TOKEN_BYTES {
             return Err(TokenError::Foreign);

@@ -32,7 +32,8 @@ pub enum Cut {
 impl Cut {
     /// Reads `3`, `1,2` or `1,2 from 3,4,5`.
     ///
-    /// # Errors When the arguments are invalid, or incompatible with a direction or loss.
+    /// # Errors
+    /// When the arguments are invalid, or incompatible with a direction or loss.
     pub fn parse(words: &[String], way: Option<Way>, loss: Option<u8>) -> Outcome<Self> {
         match words {
             [hosts] => Ok(Self::Each { hosts: numbers(hosts)?, way, loss }),

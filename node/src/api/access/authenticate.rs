@@ -33,7 +33,8 @@ pub fn master(name: &str) -> User {
 
 /// Authenticates a network request by client certificate or token. Returns the user and the credential used.
 ///
-/// # Errors 401 without a valid credential, and 503 when the daemon stops.
+/// # Errors
+/// 401 without a valid credential, and 503 when the daemon stops.
 pub async fn caller(
     shell: &Shell,
     certificate: Option<&ClientCertificate>,

@@ -19,7 +19,8 @@ const UNAUTHENTICATED: &str = "system:unauthenticated";
 
 /// Resolves the effective caller of a request.
 ///
-/// # Errors 403 when impersonation is forbidden, 400 when the headers are invalid or unsupported.
+/// # Errors
+/// 403 when impersonation is forbidden, 400 when the headers are invalid or unsupported.
 pub async fn caller(shell: &Shell, user: User, headers: &HeaderMap) -> Result<Caller, Status> {
     let texts = |name: &str| headers.get_all(name).iter().map(|value| value.to_str().map(str::to_owned));
     let wrong = |_| Status::bad_request("an Impersonate header is not text");

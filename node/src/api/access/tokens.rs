@@ -30,7 +30,8 @@ const TOKEN_REQUEST: &str = "TokenRequest";
 
 /// Answers a request for a token of an account.
 ///
-/// # Errors When the account or bound object does not exist, or the request is invalid.
+/// # Errors
+/// When the account or bound object does not exist, or the request is invalid.
 pub async fn create(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
     let mut request = body::decode(asked.content_type(), &asked.call.body)?;
     let (spec, problems) = (&request["spec"], problems_of(&request["spec"]));

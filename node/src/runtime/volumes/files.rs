@@ -17,7 +17,8 @@ const NEXT: &str = "..data_tmp";
 
 /// Makes a volume hold exactly these files. If it does already nothing is touched.
 ///
-/// # Errors When the file system fails, or a path leads out of the volume. Then the volume holds what it held.
+/// # Errors
+/// When the file system fails, or a path leads out of the volume. Then the volume holds what it held.
 pub(super) fn write(dir: &Path, files: &BTreeMap<String, FileSpec>, group: Option<u32>) -> io::Result<()> {
     if files.keys().any(|path| !is_within(path)) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "a file's path leads out of the volume"));
