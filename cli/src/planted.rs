@@ -1,5 +1,5 @@
-//! Which rule the daemon is to break: `SKEIN_PLANTED` in the environment says it, in builds with the feature `planted-bugs`. The
-//! rules and where they are broken live in skein-gossip's `planted`.
+//! Reads the bug to inject from `SKEIN_PLANTED`, in builds with the feature `planted-bugs`. skein-gossip defines the
+//! bugs.
 
 use skein_gossip::planted::Bug;
 use tracing::warn;
@@ -37,8 +37,8 @@ mod tests {
         for bug in Bug::ALL {
             assert_eq!(named(&bug.to_string()).unwrap(), bug);
         }
-        let said = named("ack_before_disk").unwrap_err().to_string();
-        assert_eq!(said, "SKEIN_PLANTED: there is no rule \"ack_before_disk\" to break");
+        let message = named("ack_before_disk").unwrap_err().to_string();
+        assert_eq!(message, "SKEIN_PLANTED: there is no rule \"ack_before_disk\" to break");
         assert!(named("").is_err());
     }
 }

@@ -1,5 +1,4 @@
-//! Where lines go: to stdout, one after the other, or on a terminal also into a block that is drawn again in place. What
-//! they say does not live here.
+//! Output to stdout: appended lines, and on a terminal also a block that is redrawn in place.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -29,8 +28,8 @@ impl Screen {
     /// Writes lines that stay. A block that was drawn is wiped first.
     ///
     /// # Errors
-    /// When nobody reads any more.
-    pub(crate) fn say<T: AsRef<str>>(&mut self, lines: impl IntoIterator<Item = T>) -> Result<(), Failure> {
+    /// When stdout is closed.
+    pub(crate) fn print_lines<T: AsRef<str>>(&mut self, lines: impl IntoIterator<Item = T>) -> Result<(), Failure> {
         let mut out = io::stdout().lock();
         self.wipe(&mut out).map_err(unread)?;
         for line in lines {
@@ -42,7 +41,7 @@ impl Screen {
     /// Draws a block over the one before. Lines and rows that do not fit are cut off. Only for terminals.
     ///
     /// # Errors
-    /// When nobody reads any more.
+    /// When stdout is closed.
     pub(crate) fn draw(&mut self, lines: &[String]) -> Result<(), Failure> {
         let (width, height) = terminal::size().unwrap_or((80, 24));
         let mut out = io::stdout().lock();
@@ -72,7 +71,7 @@ impl Screen {
 /// Prints one text as it is.
 ///
 /// # Errors
-/// When nobody reads.
+/// When stdout is closed.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(unread)

@@ -1,6 +1,6 @@
-//! The container runtimes as the daemon sees them: one handle that takes [`RuntimeAction`]s, sends [`RuntimeEvent`]s and
-//! reads logs. Which engine carries an action out is decided here once, at the start; how it does so lives in
-//! `docker` and `process`. What should run is decided elsewhere, by the agent in skein-core.
+//! The daemon's interface to the container runtimes: one handle that takes [`RuntimeAction`]s, emits [`RuntimeEvent`]s
+//! and reads logs. The engine, `docker` or `process`, is chosen once at startup. The agent in skein-core decides what
+//! should run.
 
 mod attached;
 mod boot;
@@ -36,7 +36,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub use self::attached::{Attached, Input, Output, Resizer, SessionError, Size, Wires};
+pub use self::attached::{Attached, Input, Output, Resizer, SessionError, Size, StdStreams};
 pub(crate) use self::boot::since_boot;
 pub use self::dispatch::ACTION_QUEUE_LIMIT;
 pub use self::docker::{DockerClient, DockerHostError, ListedContainer};
@@ -67,7 +67,7 @@ const AUTO_LIMIT: Duration = Duration::from_secs(2);
 /// Which runtime the user asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RuntimeKind {
-    /// Docker, or what speaks its API.
+    /// Docker or an API-compatible engine.
     Docker,
     /// Host processes without isolation.
     Process,
@@ -81,11 +81,11 @@ pub enum RuntimeKind {
 pub struct ShimCommand {
     /// The program.
     pub program: PathBuf,
-    /// What comes before the state directory.
+    /// The arguments before the state directory.
     pub args: Vec<String>,
 }
 
-/// What a runtime needs to know. Nothing of it changes while the daemon runs.
+/// The runtime's configuration, fixed while the daemon runs.
 #[derive(Debug, Clone)]
 pub struct RuntimeConfig {
     /// Which runtime.
@@ -104,9 +104,9 @@ pub struct RuntimeConfig {
     pub max_pods: u32,
     /// When a log file of the `process` runtime is rotated, in bytes. Three files are kept.
     pub log_max_bytes: u64,
-    /// Who signs the tokens that pods are given; `None`: nobody, and what needs one is not laid out.
+    /// Signs pods' tokens. With `None`, volumes that need one are not set up.
     pub tokens: Option<Arc<dyn TokenSigner>>,
-    /// Who links pods that have a network of their own with the others; `None`: nobody, and none has one.
+    /// Receives requests to attach pods to the pod network. `None`: there is no pod network.
     pub links: Option<mpsc::Sender<LinkRequest>>,
 }
 
@@ -130,11 +130,11 @@ impl RuntimeConfig {
     }
 }
 
-/// Why a runtime could not be started at all. An engine that is merely away is no error: it is reported as capacity
-/// that is not ready, and looked for again.
+/// Why a runtime could not be started at all. An engine that is down is no error: it is reported as capacity that is
+/// not ready, and retried.
 #[derive(Debug, thiserror::Error)]
 pub enum RuntimeError {
-    /// The engine's address makes no sense.
+    /// The engine's address is invalid.
     #[error(transparent)]
     DockerHost(#[from] DockerHostError),
     /// The state directory cannot be used.
@@ -165,8 +165,8 @@ enum Backend {
     Process(Arc<ProcessEngine>),
 }
 
-/// Starts the runtime that `config` asks for. Everything it has to say goes to `events`; a receiver that does not keep
-/// up slows the runtime down, a dropped one silences it.
+/// Starts the runtime that `config` asks for. All events go to `events`; a receiver that does not keep up slows the
+/// runtime down, a dropped one silences it.
 pub async fn start(config: RuntimeConfig, events: mpsc::Sender<RuntimeEvent>) -> Result<RuntimeHandle, RuntimeError> {
     let (use_docker, why) = match config.kind {
         RuntimeKind::Docker => (true, String::new()),
@@ -219,12 +219,12 @@ impl RuntimeHandle {
         }
     }
 
-    /// Asks what [`Self::lacks_network`] depends on. An engine that does not answer within `limit` is taken for one that can.
+    /// Queries the engine for [`Self::lacks_network`]. Without a response within `limit`, pod networking is assumed to work.
     pub async fn look_for_network(&self, limit: Duration) {
         let Backend::Docker(engine) = &self.backend else { return };
-        let said = timeout(limit, engine.look_for_network()).await.unwrap_or_else(|late| Err(late.to_string()));
-        if let Err(why) = said {
-            tracing::debug!("the engine has not said yet whether pods can have a network of their own: {why}");
+        let result = timeout(limit, engine.look_for_network()).await.unwrap_or_else(|late| Err(late.to_string()));
+        if let Err(why) = result {
+            tracing::debug!("the engine has not yet reported whether pods can have a network of their own: {why}");
         }
     }
 
@@ -236,10 +236,10 @@ impl RuntimeHandle {
         }
     }
 
-    /// The ports of this host that the runtime leads to containers, be they ours or not.
+    /// The host ports that the runtime publishes, for any container, ours or not.
     ///
     /// # Errors
-    /// When the engine does not answer; the text is for a person.
+    /// When the engine does not answer; the message is for the user.
     pub async fn published_ports(&self) -> Result<BTreeSet<(Protocol, u16)>, String> {
         match &self.backend {
             Backend::Docker(engine) => engine.published().await,
@@ -266,15 +266,20 @@ impl RuntimeHandle {
     }
 
     /// Runs a command in a container.
-    pub async fn exec(&self, id: &ContainerRef, command: Vec<String>, wires: Wires) -> Result<Attached, SessionError> {
+    pub async fn exec(
+        &self,
+        id: &ContainerRef,
+        command: Vec<String>,
+        wires: StdStreams,
+    ) -> Result<Attached, SessionError> {
         match &self.backend {
             Backend::Docker(engine) => engine.open_exec(id, command, wires).await,
             Backend::Process(engine) => engine.open_exec(id, &command, wires).await,
         }
     }
 
-    /// Connects with a container's own process, as it goes on.
-    pub async fn attach(&self, id: &ContainerRef, wires: Wires) -> Result<Attached, SessionError> {
+    /// Attaches to a container's main process.
+    pub async fn attach(&self, id: &ContainerRef, wires: StdStreams) -> Result<Attached, SessionError> {
         match &self.backend {
             Backend::Docker(engine) => engine.open_attach(id, wires).await,
             Backend::Process(engine) => engine.open_attach(id, wires).await,
@@ -290,10 +295,10 @@ impl RuntimeHandle {
         }
     }
 
-    /// What the containers of this node that run have used so far.
+    /// The cumulative usage of this node's running containers.
     ///
     /// # Errors
-    /// When the engine does not answer; the text is for a person.
+    /// When the engine does not answer; the message is for the user.
     pub async fn usage(&self) -> Result<Counters, String> {
         match &self.backend {
             Backend::Docker(engine) => engine.usage().await,
@@ -327,7 +332,7 @@ impl RuntimeHandle {
     pub async fn shutdown(&self) {
         self.stop.cancel();
         self.tasks.close();
-        // Whoever is still at it after that is left behind; the next start adopts what it has begun.
+        // Unfinished tasks are abandoned; the next run adopts their work.
         let _ = timeout(Duration::from_secs(2), self.tasks.wait()).await;
     }
 }

@@ -1,7 +1,7 @@
-//! What this node and its containers use now: the difference of two looks at what they have used so far.
+//! Current resource usage of this node and its containers: the difference between two samples of cumulative counters.
 //!
-//! Nobody looks as long as nobody asks, so a cluster whose use nobody wants to know pays nothing for it. The last look is kept,
-//! so that whoever asks again is answered at once, and for all the time since.
+//! Sampling is on demand, so unused metrics cost nothing. The last sample is kept, so the next request is answered at
+//! once and covers the time since.
 
 use std::collections::btree_map::Entry;
 use std::time::Duration;
@@ -14,16 +14,16 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::runtime::RuntimeHandle;
 use crate::runtime::usage::{Counter, Counters, of_machine};
 
-/// The shortest time that is looked at. An answer is given again to who asks before so much has gone by.
+/// The shortest window. Requests within it get the cached result.
 const SHORTEST: Duration = Duration::from_secs(1);
-/// The longest: what was used before says nothing about now.
+/// The longest window; older samples are stale.
 const LONGEST: Duration = Duration::from_secs(60);
-/// How long the engine may take for one look. Both together, and the time between, are less than a peer waits.
-const LOOK_LIMIT: Duration = Duration::from_millis(1500);
-/// The most containers that are told of.
+/// The engine's timeout per sample. Two samples and the gap between them fit within a peer's timeout.
+const SAMPLE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The maximum number of containers reported.
 const CONTAINERS_LIMIT: usize = 4096;
 
-/// What something uses.
+/// CPU and memory usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Used {
@@ -33,13 +33,13 @@ pub struct Used {
     pub memory_bytes: u64,
 }
 
-/// What a node and its containers use. It travels to the peer that asks.
+/// The usage of a node and its containers, as sent to the requesting peer.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeUsage {
-    /// At the end of the time that was looked at, in milliseconds since the Unix epoch.
+    /// The end of the window, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// How long that was, in milliseconds.
+    /// The window's length, in milliseconds.
     pub window_ms: u64,
     /// The whole machine; nothing where that cannot be known.
     pub machine: Option<Used>,
@@ -47,7 +47,7 @@ pub struct NodeUsage {
     pub containers: Vec<ContainerUsage>,
 }
 
-/// What a container uses.
+/// A container's usage.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ContainerUsage {
@@ -55,75 +55,75 @@ pub struct ContainerUsage {
     pub uid: String,
     /// Its name in the pod.
     pub container: String,
-    /// Which start of it.
+    /// Its attempt number.
     pub attempt: u32,
     /// What it uses.
     pub used: Used,
 }
 
-/// What is looked at.
-pub trait Gauge: Send + Sync + 'static {
-    /// What everything has used so far.
-    fn look(&self) -> BoxFuture<'_, Look>;
+/// A source of samples.
+pub trait Sampler: Send + Sync + 'static {
+    /// Takes a sample.
+    fn sample(&self) -> BoxFuture<'_, Sample>;
 }
 
-/// What everything has used so far.
+/// A sample of all cumulative counters.
 #[derive(Debug, Clone, Default)]
-pub struct Look {
+pub struct Sample {
     /// The machine.
     pub machine: Option<Counter>,
     /// Its containers.
     pub containers: Counters,
 }
 
-impl Gauge for RuntimeHandle {
-    fn look(&self) -> BoxFuture<'_, Look> {
+impl Sampler for RuntimeHandle {
+    fn sample(&self) -> BoxFuture<'_, Sample> {
         Box::pin(async move {
-            let looked = timeout(LOOK_LIMIT, self.usage()).await;
+            let looked = timeout(SAMPLE_TIMEOUT, self.usage()).await;
             let looked = looked.unwrap_or_else(|_| Err("the engine did not answer in time".to_owned()));
             let containers = looked.unwrap_or_else(|why| {
                 tracing::debug!("what containers use cannot be known: {why}");
                 Counters::new()
             });
-            Look { machine: of_machine(), containers }
+            Sample { machine: of_machine(), containers }
         })
     }
 }
 
-/// Answers what is used.
+/// Computes usage from samples.
 pub struct Meter<G> {
-    gauge: G,
+    sampler: G,
     shortest: Duration,
     last: Mutex<Option<Kept>>,
 }
 
 struct Kept {
     at: Instant,
-    look: Look,
+    sample: Sample,
     answer: NodeUsage,
 }
 
-impl<G: Gauge> Meter<G> {
-    /// Looks at a gauge whenever somebody asks.
-    pub fn new(gauge: G) -> Self {
-        Meter { gauge, shortest: SHORTEST, last: Mutex::new(None) }
+impl<G: Sampler> Meter<G> {
+    /// A meter that samples on demand.
+    pub fn new(sampler: G) -> Self {
+        Meter { sampler, shortest: SHORTEST, last: Mutex::new(None) }
     }
 
-    /// What is used now. Who asks while others are being answered gets their answer.
+    /// The current usage. Concurrent callers share one result.
     pub async fn usage(&self) -> NodeUsage {
         let mut last = self.last.lock().await;
         if let Some(kept) = last.as_ref().filter(|kept| kept.at.elapsed() < self.shortest) {
             return kept.answer.clone();
         }
         let recent = last.take().filter(|kept| kept.at.elapsed() <= LONGEST);
-        let mut before = recent.map_or_else(Look::default, |kept| kept.look);
-        let mut now = self.gauge.look().await;
+        let mut before = recent.map_or_else(Sample::default, |kept| kept.sample);
+        let mut now = self.sampler.sample().await;
         if before.fill(&now) {
             sleep(self.shortest).await;
-            now = self.gauge.look().await;
+            now = self.sampler.sample().await;
         }
         let answer = difference(&before, &now);
-        *last = Some(Kept { at: Instant::now(), look: now, answer: answer.clone() });
+        *last = Some(Kept { at: Instant::now(), sample: now, answer: answer.clone() });
         answer
     }
 }
@@ -134,9 +134,9 @@ impl<G> std::fmt::Debug for Meter<G> {
     }
 }
 
-impl Look {
-    /// Takes over what is new. Whether there was anything, which has to be looked at a second time.
-    fn fill(&mut self, now: &Look) -> bool {
+impl Sample {
+    /// Adds new entries. Returns whether there were any, since they need a second sample.
+    fn fill(&mut self, now: &Sample) -> bool {
         let mut filled = false;
         if self.machine.is_none() && now.machine.is_some() {
             (self.machine, filled) = (now.machine, true);
@@ -151,7 +151,7 @@ impl Look {
     }
 }
 
-fn difference(before: &Look, now: &Look) -> NodeUsage {
+fn difference(before: &Sample, now: &Sample) -> NodeUsage {
     let machine = before.machine.zip(now.machine);
     let pairs = now.containers.iter().filter_map(|(id, now)| Some((id, before.containers.get(id)?, now)));
     let containers = pairs.clone().take(CONTAINERS_LIMIT).map(|(id, before, now)| ContainerUsage {
@@ -170,8 +170,8 @@ fn difference(before: &Look, now: &Look) -> NodeUsage {
     }
 }
 
-/// What was used between two looks. Processor time that seems to run backwards, as when a process ends whose time nobody takes
-/// over, was none.
+/// The usage between two samples. A decrease in CPU time, as when an exited process's time is not inherited, counts as
+/// zero.
 fn used(before: &Counter, now: &Counter) -> Used {
     let window = now.seen.duration_since(before.seen).as_nanos().max(1);
     let cores = u128::from(now.cpu_ns.saturating_sub(before.cpu_ns)) * 1_000_000_000 / window;
@@ -185,8 +185,8 @@ mod tests {
     use skein_core::runtime::ContainerRef;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    /// A machine that uses half a core, and containers that use a quarter each: one from the first look on, another one from
-    /// the second.
+    /// A machine that uses half a core, and containers that use a quarter each: one from the first sample on, another
+    /// one from the second.
     struct Steady {
         begun: Instant,
         looks: AtomicU64,
@@ -196,23 +196,23 @@ mod tests {
         ContainerRef { uid: uid.into(), container: "web".into(), attempt: 1 }
     }
 
-    impl Gauge for Steady {
-        fn look(&self) -> BoxFuture<'_, Look> {
+    impl Sampler for Steady {
+        fn sample(&self) -> BoxFuture<'_, Sample> {
             Box::pin(async move {
-                let look = self.looks.fetch_add(1, Ordering::SeqCst);
+                let sample = self.looks.fetch_add(1, Ordering::SeqCst);
                 let seen = Instant::now();
                 let ns = u64::try_from((seen - self.begun).as_nanos()).unwrap();
                 let counter = |part| Counter { seen, cpu_ns: ns / part, memory_bytes: 1 << 20 };
-                let names = if look == 0 { &["a"][..] } else { &["a", "b"] };
+                let names = if sample == 0 { &["a"][..] } else { &["a", "b"] };
                 let containers = names.iter().map(|name| (id(name), counter(4))).collect();
-                Look { machine: Some(counter(2)), containers }
+                Sample { machine: Some(counter(2)), containers }
             })
         }
     }
 
     fn meter() -> Meter<Steady> {
-        let gauge = Steady { begun: Instant::now(), looks: AtomicU64::new(0) };
-        Meter { shortest: Duration::from_millis(50), ..Meter::new(gauge) }
+        let sampler = Steady { begun: Instant::now(), looks: AtomicU64::new(0) };
+        Meter { shortest: Duration::from_millis(50), ..Meter::new(sampler) }
     }
 
     fn cores(used: Used) -> f64 {
@@ -225,10 +225,10 @@ mod tests {
         let first = meter.usage().await;
         assert!((cores(first.machine.unwrap()) - 0.5).abs() < 0.01, "{first:?}");
         assert!(first.window_ms >= 50 && first.at_ms > 0, "{first:?}");
-        // What was there at one look alone is not told of.
+        // A container seen in only one sample is not reported.
         assert_eq!(first.containers.len(), 1);
         assert!((cores(first.containers[0].used) - 0.25).abs() < 0.01, "{first:?}");
-        assert_eq!((meter.usage().await, meter.gauge.looks.load(Ordering::SeqCst)), (first, 2));
+        assert_eq!((meter.usage().await, meter.sampler.looks.load(Ordering::SeqCst)), (first, 2));
     }
 
     #[tokio::test]

@@ -20,7 +20,7 @@ use skein_core::runtime::{
     RuntimeAction, RuntimeEvent, Security, VolumeKind, VolumeLocation, VolumeSpec,
 };
 use skein_node::runtime::{
-    Attached, DockerClient, LogOptions, Output, RuntimeConfig, RuntimeKind, Size, Wires, image_from_executable,
+    Attached, DockerClient, LogOptions, Output, RuntimeConfig, RuntimeKind, Size, StdStreams, image_from_executable,
 };
 use skein_node::usage::Meter;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -82,9 +82,9 @@ async fn a_container_lives_as_its_pod_says() {
     assert_eq!(runtime.handle.kind(), "docker");
 
     // More cores than any machine has are allowed, as in Kubernetes.
-    let said = script("a1", "echo $GREETING from `hostname`; echo bad >&2; sleep 0.4; printf end; exit 7");
+    let printed = script("a1", "echo $GREETING from `hostname`; echo bad >&2; sleep 0.4; printf end; exit 7");
     let info = runtime
-        .run(ContainerSpec { memory_limit_bytes: Some(64 << 20), cpu_limit_millis: Some(9_000_000), ..said })
+        .run(ContainerSpec { memory_limit_bytes: Some(64 << 20), cpu_limit_millis: Some(9_000_000), ..printed })
         .await;
     assert!(info.runtime_id.starts_with("docker://") && info.image == IMAGE && info.image_id.contains("sha256"));
     assert!(info.ip.is_some_and(|ip| ip.starts_with("172.")) && info.started_at_ms > 1_600_000_000_000);
@@ -111,13 +111,13 @@ async fn a_container_lives_as_its_pod_says() {
     let tail = read(&runtime, &id("a1"), tail).await;
     assert!(tail.starts_with("20") && tail.ends_with("Z end"), "{tail}");
 
-    // What eats more memory than it may is killed, and the kernel is named.
+    // A container over its memory limit is reported as OOM-killed.
     let hungry = ContainerSpec { memory_limit_bytes: Some(16 << 20), ..script("a2", "tail /dev/zero") };
     runtime.run(hungry).await;
     let (_, exit) = runtime.exit().await;
     assert!(exit.oom_killed && exit.code == Some(137), "{exit:?}");
 
-    // A container that hears nothing is killed after the grace, one that was never there has ended.
+    // A container that ignores SIGTERM is killed after the grace period; a missing one counts as exited.
     runtime.run(script("a3", "trap '' TERM; while :; do sleep 1; done")).await;
     let begun = Instant::now();
     runtime.handle.act(RuntimeAction::Stop { id: id("a3"), grace: Duration::from_secs(1) });
@@ -283,7 +283,7 @@ async fn what_runs_outlives_the_daemon_and_what_is_not_ours_is_left_alone() {
     assert!(matches!(&found[1].state, ContainerState::Exited(exit) if exit.code == Some(5)));
     assert_eq!(second.run(script("c1", "something else")).await, running, "a start adopts what is there");
 
-    // Somebody else's hands.
+    // Killed from outside skein.
     engine.docker(&["kill", "skein_main_pod-c1_c1_0"]);
     let (ended, exit) = second.exit().await;
     assert_eq!((ended, exit.code), (id("c1"), Some(137)));
@@ -319,8 +319,11 @@ async fn an_image_can_be_made_of_an_executable_of_this_machine() {
     let mut runtime = Runtime::start(config(&engine, "n1")).await;
     runtime.run(ContainerSpec { image: "skein-demo:1".to_owned(), ..server("d1") }).await;
     let mut log = runtime.handle.logs(id("d1"), LogOptions { follow: true, ..LogOptions::default() }).await.unwrap();
-    let said = String::from_utf8(log.next().await.unwrap().unwrap().to_vec()).unwrap();
-    assert!(said.starts_with("failed") && said.contains("/no/such/directory"), "it runs with its libraries: {said}");
+    let printed = String::from_utf8(log.next().await.unwrap().unwrap().to_vec()).unwrap();
+    assert!(
+        printed.starts_with("failed") && printed.contains("/no/such/directory"),
+        "it runs with its libraries: {printed}"
+    );
     assert_eq!(runtime.exit().await.1.code, Some(1));
     assert_eq!(client.remove_containers_of("another").await, Ok(0));
     assert_eq!(client.remove_containers_of("c1").await, Ok(1));
@@ -339,7 +342,7 @@ async fn people_are_connected_with_commands_containers_and_ports() {
     runtime.run(server("s2")).await;
     let handle = runtime.handle.clone();
     let words = |text: &str| vec!["sh".to_owned(), "-c".to_owned(), text.to_owned()];
-    let wires = Wires { stdin: true, stdout: true, stderr: true, tty: false };
+    let wires = StdStreams { stdin: true, stdout: true, stderr: true, tty: false };
 
     let mut attached = handle.exec(&id("s2"), words("busybox wc -c; echo bad >&2; exit 4"), wires).await.unwrap();
     let mut stdin = attached.stdin.take().unwrap();
@@ -348,7 +351,7 @@ async fn people_are_connected_with_commands_containers_and_ports() {
     let (out, error, code) = hear(attached).await;
     assert_eq!((out.trim(), error.as_str(), code), ("1048576", "bad\n", Ok(4)));
 
-    let tty = Wires { tty: true, ..wires };
+    let tty = StdStreams { tty: true, ..wires };
     let attached = handle.exec(&id("s2"), words("sleep 1; busybox stty size"), tty).await.unwrap();
     attached.resize.as_ref().unwrap()(Size { width: 99, height: 33 }).await;
     let (out, error, code) = hear(attached).await;
@@ -374,7 +377,7 @@ async fn people_are_connected_with_commands_containers_and_ports() {
     runtime.clean_up().await;
 }
 
-/// What a process says on each of its outputs, and its exit code.
+/// A process's stdout, stderr and exit code.
 async fn hear(attached: Attached) -> (String, String, Result<i32, String>) {
     let (mut out, mut errors) = (Vec::new(), Vec::new());
     let Attached { mut output, outcome, .. } = attached;
@@ -480,7 +483,7 @@ async fn a_pods_containers_share_its_volumes_and_see_changes_and_nothing_is_left
     runtime.event(|event| matches!(event, RuntimeEvent::VolumesRemoved { .. })).await;
     assert!(!held.exists());
 
-    // What an earlier life left of a pod without containers goes with the first list.
+    // The first list removes what an earlier run left of a pod without containers.
     lay_out(&mut runtime, "v2", volumes("one")).await.unwrap();
     runtime.handle.shutdown().await;
     let mut later = Runtime::start(config(&engine, "n1")).await;
@@ -561,8 +564,8 @@ async fn a_container_that_is_added_sees_the_processes_and_the_network_of_the_one
         ContainerSpec { id: beside.clone(), network_of: Some(id("p1")), pid_of: Some(id("p1")), ..script("p1", look) };
     runtime.run(spec).await;
     let (ended, exit) = runtime.exit().await;
-    let said = read(&runtime, &beside, LogOptions::default()).await;
-    assert_eq!((&ended, exit.code), (&beside, Some(0)), "{said}");
-    assert!(said.contains("httpd -f -p 8080") && said.contains("found"), "{said}");
+    let printed = read(&runtime, &beside, LogOptions::default()).await;
+    assert_eq!((&ended, exit.code), (&beside, Some(0)), "{printed}");
+    assert!(printed.contains("httpd -f -p 8080") && printed.contains("found"), "{printed}");
     runtime.clean_up().await;
 }

@@ -1,4 +1,4 @@
-//! The API of one peer, spoken to from the host that the peer is on: one request, one answer, never a retry.
+//! A client for one peer's API, connecting from that peer's host. It never retries.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -27,7 +27,7 @@ pub const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 /// A WebSocket to a peer.
 pub type Socket = WebSocket<rustls::StreamOwned<rustls::ClientConnection, TcpStream>>;
 
-/// What a client must know to be let in: the cluster's authority and a token.
+/// A client's credentials: the cluster's CA and a token.
 #[derive(Clone)]
 pub struct Credentials {
     tls: Arc<ClientConfig>,

@@ -1,4 +1,4 @@
-//! A headless browser that opens one page: what its scripts made of it, and what they complained of.
+//! Opens a page in a headless browser, and returns the rendered result and script errors.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,7 +13,7 @@ const PATIENCE_S: u32 = 90;
 pub struct Opened {
     /// The document once its scripts have run, as HTML.
     pub document: String,
-    /// What was written to the console; errors of scripts are among it.
+    /// The console output, including script errors.
     pub console: Vec<String>,
 }
 
@@ -37,8 +37,8 @@ pub fn open(page: &Path) -> Outcome<Opened> {
         .arg(format!("file://{}", page.display()))
         .output()?;
     let _ = std::fs::remove_dir_all(&profile);
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure(output.status.success(), || format!("chromium ended with {}:\n{said}", output.status))?;
-    let console = said.lines().filter(|line| line.contains(":CONSOLE")).map(str::to_owned).collect();
+    let text = String::from_utf8_lossy(&output.stderr);
+    ensure(output.status.success(), || format!("chromium ended with {}:\n{text}", output.status))?;
+    let console = text.lines().filter(|line| line.contains(":CONSOLE")).map(str::to_owned).collect();
     Ok(Opened { document: String::from_utf8_lossy(&output.stdout).into_owned(), console })
 }

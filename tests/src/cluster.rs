@@ -1,4 +1,4 @@
-//! A cluster on a lab: a daemon on each of its first hosts, all members of one cluster, and the ways to ask them things.
+//! A cluster on a lab: a daemon on each of its first hosts, all members of one cluster, and clients for them.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -42,7 +42,7 @@ impl Cluster {
         Self::form_of(lab, members, Start::on)
     }
 
-    /// As [`Cluster::form`], with daemons that `start` says how to start.
+    /// As [`Cluster::form`], with daemons configured by `start`.
     ///
     /// # Errors
     /// As [`Cluster::form`].
@@ -53,11 +53,11 @@ impl Cluster {
         let founder = start(lab.host(1));
         let mut daemons = BTreeMap::from([(1, founder.up()?)]);
         daemons.values_mut().try_for_each(|daemon| daemon.wait_ready().map(|_| ()))?;
-        let kubeconfig = serde_yaml_ng::from_str(&founder.skein_says(&["kubeconfig"])?)?;
+        let kubeconfig = serde_yaml_ng::from_str(&founder.skein_output(&["kubeconfig"])?)?;
         let credentials = Credentials::from_kubeconfig(&kubeconfig)?;
         if members > 1 {
             let uses = (members - 1).to_string();
-            let token = founder.skein_says(&["token", "create", "--uses", &uses, "--ttl", "1h"])?;
+            let token = founder.skein_output(&["token", "create", "--uses", &uses, "--ttl", "1h"])?;
             for number in 2..=members {
                 daemons.insert(number, start(lab.host(number)).join(&token)?);
             }
@@ -215,7 +215,7 @@ impl Cluster {
     /// # Errors
     /// When the member gives none, or a host does not know them in time.
     pub fn take_credentials(&mut self, from: usize, hosts: &[usize]) -> Outcome<()> {
-        let kubeconfig = serde_yaml_ng::from_str(&self.daemon(from).start().skein_says(&["kubeconfig"])?)?;
+        let kubeconfig = serde_yaml_ng::from_str(&self.daemon(from).start().skein_output(&["kubeconfig"])?)?;
         self.credentials = Credentials::from_kubeconfig(&kubeconfig)?;
         for number in hosts {
             write_kubeconfig(&self.lab, *number, &kubeconfig)?;
@@ -256,8 +256,8 @@ impl Cluster {
         let mut process = command.spawn()?;
         let stdin = process.stdin.take();
         let output = std::thread::scope(|scope| {
-            // Beside the reading, since what goes in may come out again. A kubectl that fails before it has read everything
-            // says so by its exit code.
+            // Write concurrently, since input may be echoed. If kubectl fails before reading it all, its exit code
+            // shows that.
             scope.spawn(move || stdin.map(|mut stdin| stdin.write_all(input.as_bytes())));
             process.wait_with_output()
         })?;
@@ -268,23 +268,24 @@ impl Cluster {
     /// As [`Cluster::run_kubectl`] for a command that must succeed; returns its stdout.
     ///
     /// # Errors
-    /// When it exits with anything but 0: what it said.
-    pub fn kubectl_says(&self, number: usize, arguments: &[&str], input: &str) -> Outcome<String> {
-        let (code, said, error) = self.run_kubectl(number, arguments, input)?;
-        ensure(code == 0, || format!("h{number}: kubectl {}: exit {code}: {said} {error}", arguments.join(" ")))?;
-        Ok(said)
+    /// On a non-zero exit, with its output.
+    pub fn kubectl_output(&self, number: usize, arguments: &[&str], input: &str) -> Outcome<String> {
+        let (code, printed, error) = self.run_kubectl(number, arguments, input)?;
+        ensure(code == 0, || format!("h{number}: kubectl {}: exit {code}: {printed} {error}", arguments.join(" ")))?;
+        Ok(printed)
     }
 
-    /// Who leads, as a member sees it.
+    /// The leader, as a member sees it.
     ///
     /// # Errors
     /// When it knows of no leader or does not answer.
     pub fn leader(&self, number: usize) -> Outcome<usize> {
         let daemon = self.daemons.get(&number).ok_or_else(|| Failure::new(format!("h{number} is no member")))?;
-        let said = daemon.start().skein_says(&["leader"])?;
-        let name = said.split_whitespace().next().unwrap_or_default();
+        let printed = daemon.start().skein_output(&["leader"])?;
+        let name = printed.split_whitespace().next().unwrap_or_default();
         let host = self.lab.hosts().iter().find(|host| host.name == name);
-        host.map(|host| host.number).ok_or_else(|| Failure::new(format!("`skein leader` on h{number} says {said:?}")))
+        host.map(|host| host.number)
+            .ok_or_else(|| Failure::new(format!("`skein leader` on h{number} says {printed:?}")))
     }
 
     /// Waits until all of `among` name the same leader, one of themselves. Returns who, and how long that took.
@@ -351,14 +352,14 @@ impl Cluster {
     /// The hash of everything that a member holds, as it reports it itself.
     ///
     /// # Errors
-    /// When it does not answer or says none.
+    /// When it does not answer or reports none.
     pub fn state_hash(&self, number: usize) -> Outcome<String> {
         let answer = self.api(number).get("/skein/v1/state-hash")?;
         let hash = answer["hash"].as_str().filter(|hash| !hash.is_empty());
         hash.map(str::to_owned).ok_or_else(|| Failure::new(format!("h{number} reports no state hash: {answer}")))
     }
 
-    /// One of a member's own numbers.
+    /// One of a member's metrics.
     ///
     /// # Errors
     /// When it does not answer, or has no such number.
@@ -368,7 +369,7 @@ impl Cluster {
         value.ok_or_else(|| Failure::new(format!("h{number} has no metric {name}")))
     }
 
-    /// What a reader of a failed test wants to see: the ends of all logs, and where the whole of them was copied to.
+    /// Diagnostics for a failed test: the tail of each log, and where the full logs were copied.
     pub fn evidence(&mut self) -> String {
         let kept = keep_logs(&self.lab);
         let mut text = String::new();

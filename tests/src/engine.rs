@@ -1,5 +1,5 @@
 //! One host's Docker engine: started in the host's namespace on directories of its own, and asked over its socket what
-//! it runs. What the tests say about containers they have from here, never from skein.
+//! it runs. Tests read container state from here, never from skein.
 
 use std::fs::File;
 use std::io;
@@ -92,7 +92,7 @@ impl Engine {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // An interrupt at the terminal is for whoever holds the lab.
+            // Ctrl-C should reach only the process that owns the lab.
             .process_group(0)
             .spawn()?;
         let process = Process::of(process);
@@ -132,7 +132,7 @@ impl Engine {
     /// Makes an image called `name` of a packed file system, with what the lines of a Dockerfile in `changes` say.
     ///
     /// # Errors
-    /// What the engine says.
+    /// When the engine fails.
     pub fn import(&self, name: &str, image: &[u8], changes: &[&str]) -> Outcome<()> {
         let (repository, tag) = name.rsplit_once(':').unwrap_or((name, "latest"));
         let changes: String = changes.iter().map(|change| format!("&changes={}", encode(change))).collect();
@@ -145,7 +145,7 @@ impl Engine {
     /// Makes an image called `name` of one that is there, with what a line of a Dockerfile changes.
     ///
     /// # Errors
-    /// What the engine says.
+    /// When the engine fails.
     pub fn derive(&self, name: &str, from: &str, change: &str) -> Outcome<()> {
         let (repository, tag) = name.rsplit_once(':').unwrap_or((name, "latest"));
         let idle = json!({"Image": from, "Cmd": ["true"]});
@@ -213,7 +213,7 @@ impl Engine {
     /// Starts a container of the lab's image that skein knows nothing about. Returns its id.
     ///
     /// # Errors
-    /// What the engine says.
+    /// When the engine fails.
     pub fn run(&self, name: &str, command: &[&str], labels: &[(&str, &str)]) -> Outcome<String> {
         let labels: serde_json::Map<String, Value> =
             labels.iter().map(|(key, value)| ((*key).to_owned(), json!(value))).collect();
@@ -228,7 +228,7 @@ impl Engine {
     /// Sends a signal to a container's first process.
     ///
     /// # Errors
-    /// What the engine says.
+    /// When the engine fails.
     pub fn signal(&self, id: &str, signal: &str) -> Outcome<()> {
         let path = format!("/containers/{id}/kill?signal={signal}");
         accepted(self.call("POST", &path, None)?, "signalling").map(|_| ())
@@ -237,7 +237,7 @@ impl Engine {
     /// Asks the engine anything of its API. Null for an answer without a body.
     ///
     /// # Errors
-    /// What the engine says, or when it does not answer in time.
+    /// When the engine fails or times out.
     pub fn ask(&self, method: &str, path: &str, body: Option<&Value>, within: Duration) -> Outcome<Value> {
         let answer = accepted(call(&self.socket(), method, path, body, within)?, path)?;
         Ok(if answer.body.is_empty() {
@@ -250,11 +250,11 @@ impl Engine {
     /// Removes all containers that carry `label` (`name` or `name=value`), running or not.
     ///
     /// # Errors
-    /// What the engine says.
+    /// When the engine fails.
     pub fn remove_containers(&self, label: &str) -> Outcome<()> {
         for container in self.all_containers(label)? {
             let answer = self.call("DELETE", &format!("/containers/{}?force=1&v=1", container.id), None)?;
-            // One that is being removed already is as good as gone.
+            // A container already being removed counts as gone.
             ensure(answer.status < 300 || [404, 409].contains(&answer.status), || {
                 format!("removing: {}", answer.text())
             })?;
@@ -297,11 +297,11 @@ impl Drop for Engine {
     }
 }
 
-/// Takes away what the engine of the host in `directory` keeps where a machine's restart empties it: its sockets, its pids and
-/// what its containers ran in. Pids that it found there again might be somebody else's.
+/// Removes the engine state that a reboot would clear on the host in `directory`: sockets, pid files and container
+/// runtime state. Stale pids might name other processes.
 pub fn empty_runtime_directory(directory: &Path) {
     for file in [directory.join("engine.pid"), socket(directory)] {
-        // What is not there need not be taken away.
+        // It may not exist.
         let _ = std::fs::remove_file(file);
     }
     let _ = std::fs::remove_dir_all(directory.join("exec"));
@@ -338,7 +338,7 @@ fn stop_engine(host: &Path) {
     }
     let pid = std::fs::read_to_string(host.join("engine.pid")).ok().and_then(|text| text.trim().parse().ok());
     let Some(pid) = pid.map(Pid::from_raw) else { return };
-    // The pid in the file may belong to somebody else by now, unless the process says that this is its directory.
+    // The pid may have been reused, so check that its command line names this directory.
     let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     if !command.contains(&*host.to_string_lossy()) || kill(pid, Signal::SIGTERM).is_err() {
         return;

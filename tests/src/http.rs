@@ -19,7 +19,7 @@ pub struct Connection {
     reusable: bool,
 }
 
-/// What is asked.
+/// An HTTP request.
 pub struct Request<'a> {
     /// `GET`, `POST` ..
     pub method: &'a str,
@@ -31,7 +31,7 @@ pub struct Request<'a> {
     pub body: &'a [u8],
 }
 
-/// What was answered.
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub struct Response {
     /// The status code.
@@ -101,8 +101,8 @@ impl Connection {
     /// Sends `request` and reads the whole answer.
     ///
     /// # Errors
-    /// `TimedOut` when `within` is over before the last byte came; what the socket says; `InvalidData` for an answer that
-    /// is no HTTP. Afterwards the connection is not reusable.
+    /// `TimedOut` when `within` is over before the last byte came; socket errors; `InvalidData` for an answer that is
+    /// no HTTP. Afterwards the connection is not reusable.
     pub fn call(&mut self, request: &Request<'_>, within: Duration) -> io::Result<Response> {
         let (mut response, framing) = self.begin(request, within)?;
         response.body = match framing {
@@ -175,7 +175,7 @@ impl Connection {
         bytes.extend_from_slice(request.body);
         let wire = self.reader.get_mut();
         let sent = wire.write_all(&bytes).and_then(|()| wire.flush());
-        // Whoever refuses a long body may stop reading it, and has said why.
+        // A server that rejects a long body may stop reading, but has sent a response.
         if sent.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::BrokenPipe) {
             sent?;
         }

@@ -1,5 +1,5 @@
-//! A peer that keeps to no rule: plain libp2p, which shares no code with skein. It opens any protocol by its name at a peer's
-//! port, says what it likes, and keeps every byte that it hears.
+//! A misbehaving peer on plain libp2p, sharing no code with skein. It opens any protocol by name, sends arbitrary bytes
+//! and records all it receives.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 /// The most bytes that are kept of an answer.
 const MAX_HEARD: usize = 1 << 20;
 
-/// Who knocks where, and how.
+/// The source, target and payload of a connection attempt.
 #[derive(Debug, Clone)]
 pub struct Knock {
     /// The secret key to come with; `None`: a fresh one.
@@ -34,7 +34,7 @@ pub struct Knock {
     pub to: SocketAddr,
     /// The protocol to open.
     pub protocol: &'static str,
-    /// What to say on it.
+    /// The bytes to send on it.
     pub bytes: Vec<u8>,
     /// Whether to close our side after that.
     pub close: bool,
@@ -42,14 +42,14 @@ pub struct Knock {
     pub listen: Duration,
 }
 
-/// What came of it.
+/// The result of a connection attempt.
 #[derive(Debug, Default)]
 pub struct Heard {
-    /// The protocols that the peer says it speaks.
+    /// The protocols that the peer advertises.
     pub protocols: Vec<String>,
     /// Whether the protocol was opened to us.
     pub opened: bool,
-    /// What was said on it.
+    /// The bytes received on it.
     pub bytes: Vec<u8>,
     /// Whether the peer dropped the connection.
     pub dropped: bool,
@@ -115,7 +115,7 @@ impl Knock {
     }
 }
 
-/// Waits until the peer has told what it speaks.
+/// Waits until the peer has advertised its protocols.
 async fn identified(swarm: &mut Swarm<Seen>, heard: &mut Heard) -> Outcome<()> {
     loop {
         match swarm.select_next_some().await {
@@ -132,7 +132,7 @@ async fn identified(swarm: &mut Swarm<Seen>, heard: &mut Heard) -> Outcome<()> {
     }
 }
 
-/// Says its piece, then listens until nothing more comes.
+/// Sends the payload, then reads until nothing more arrives.
 async fn talk(stream: &mut Stream, knock: &Knock, heard: &mut Vec<u8>) {
     // A peer that hangs up on the first byte is as good as one that does so on the last.
     let _ = stream.write_all(&knock.bytes).await;

@@ -87,7 +87,7 @@ impl Host {
         Ok(())
     }
 
-    /// What a power cut leaves of an engine and of what it ran, all of which was killed: its disk.
+    /// Simulates a power cut after the engine and its containers were killed: only the disk survives.
     fn lose_what_ran(&mut self) {
         if let Some(mut engine) = self.engine.take() {
             engine.kill9();
@@ -212,7 +212,7 @@ impl Lab {
     /// Switches a host off as a power cut would: no packet, and all that ran on it is gone. What is on its disk stays.
     ///
     /// # Errors
-    /// What iproute2 says, or when something outlived it.
+    /// When iproute2 fails, or when something outlived it.
     pub fn power_off(&mut self, number: usize) -> Outcome<()> {
         self.cut(number)?;
         let host = &mut self.hosts[number - 1];
@@ -231,10 +231,10 @@ impl Lab {
         ensure(left.is_empty(), || format!("all hosts were killed, and these still run: {left:?}"))
     }
 
-    /// Switches a host on: its cable, and its engine if it ever had one. Its daemon is started by whoever holds it.
+    /// Switches a host on: its cable, and its engine if it ever had one. The caller starts its daemon.
     ///
     /// # Errors
-    /// What iproute2 says, or when the engine does not start.
+    /// When iproute2 fails, or when the engine does not start.
     pub fn power_on(&mut self, number: usize) -> Outcome<()> {
         self.heal(number)?;
         self.start_engine(number)
@@ -313,7 +313,7 @@ pub fn output(command: &mut Command) -> Outcome<std::process::Output> {
     command.output().map_err(|e| Failure::new(format!("{command:?}: {e}")))
 }
 
-/// What the machine must have for a lab, and how large it may be.
+/// Checks the prerequisites and the size of a lab.
 fn check(count: usize, bare: usize) -> Outcome<()> {
     requirements::check(count > 0)?;
     ensure(count + bare <= MAX_HOSTS, || format!("{} hosts are too many; {MAX_HOSTS} fit", count + bare))

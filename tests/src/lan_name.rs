@@ -1,4 +1,4 @@
-//! Asks for a name as a phone does that knows of no server: by multicast DNS, from a port of its own.
+//! Resolves a name by multicast DNS from an ephemeral port, like a phone without a DNS server.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -37,7 +37,7 @@ fn ask(name: &str) -> io::Result<BTreeSet<IpAddr>> {
     Ok(found)
 }
 
-/// One question for IPv4 addresses.
+/// A DNS query for IPv4 addresses.
 pub(crate) fn question(name: &str) -> Vec<u8> {
     let mut packet = vec![0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {

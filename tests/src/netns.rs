@@ -33,7 +33,7 @@ impl Netns {
         Ok(this)
     }
 
-    /// The namespace that somebody made already.
+    /// An existing namespace.
     pub fn existing(name: impl Into<String>) -> Self {
         Self { name: name.into() }
     }
@@ -81,7 +81,7 @@ impl Netns {
     /// Opens a TCP connection from inside the namespace.
     ///
     /// # Errors
-    /// Whatever connecting says, or `TimedOut`.
+    /// The connect error, or `TimedOut`.
     pub fn connect(&self, to: SocketAddr, within: Duration) -> io::Result<TcpStream> {
         self.inside(|| TcpStream::connect_timeout(&to, within))?
     }
@@ -97,7 +97,7 @@ impl Netns {
     /// Loads `rules` into the packet filter of the namespace.
     ///
     /// # Errors
-    /// What nft says about the rules.
+    /// When nft rejects the rules.
     pub fn filter(&self, rules: &str) -> Outcome<()> {
         run(self.command("nft").arg(rules))
     }
@@ -106,7 +106,7 @@ impl Netns {
 /// Runs iproute2 with `arguments`, none of which holds a blank.
 ///
 /// # Errors
-/// What it says on stderr.
+/// Its stderr output.
 pub fn ip(arguments: &str) -> Outcome<()> {
     run(Command::new("ip").args(arguments.split(' ')))
 }
@@ -120,6 +120,6 @@ pub fn run(command: &mut Command) -> Outcome<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(Failure::new(format!("{command:?}: {}: {}", output.status, said.trim())))
+    let text = String::from_utf8_lossy(&output.stderr);
+    Err(Failure::new(format!("{command:?}: {}: {}", output.status, text.trim())))
 }

@@ -34,7 +34,7 @@ pub fn kill_processes(host: &Host) -> Outcome<()> {
     let living = processes(host);
     ensure(!living.is_empty(), || format!("no process serves the pod network of {}", host.name))?;
     for pid in living {
-        // One that ends by itself meanwhile is as good.
+        // It may have exited already.
         let _ = kill(pid, Signal::SIGKILL);
     }
     Ok(())
@@ -43,7 +43,7 @@ pub fn kill_processes(host: &Host) -> Outcome<()> {
 /// Takes all rules away that let pods' packets through, as the reload of a firewall does that knows nothing of them.
 ///
 /// # Errors
-/// What nft or iptables says.
+/// When nft or iptables fails.
 pub fn forget_rules(host: &Host) -> Outcome<()> {
     host.netns.filter(&format!("delete table {TABLE}"))?;
     netns::run(host.netns.command("iptables").args(["-w", "5", "-F", "DOCKER-USER"]))
@@ -52,7 +52,7 @@ pub fn forget_rules(host: &Host) -> Outcome<()> {
 /// Gives a host another address in the lab's network instead of the one that it has.
 ///
 /// # Errors
-/// What iproute2 says.
+/// When iproute2 fails.
 pub fn change_address(host: &Host, old: &str, new: &str) -> Outcome<()> {
     let namespace = host.netns.name();
     netns::ip(&format!("-n {namespace} address delete {old}/24 dev eth0"))?;
@@ -90,7 +90,7 @@ pub fn take_away(host: &Host) {
     for pid in processes(host) {
         let _ = kill(pid, Signal::SIGKILL);
     }
-    // What is not there need not be taken away.
+    // The table may not exist.
     let _ = host.netns.filter(&format!("add table {TABLE}; delete table {TABLE}"));
     let _ = netns::ip(&format!("-n {} link delete skein0", host.netns.name()));
     forget_files(host.netns.name());

@@ -1,5 +1,5 @@
-//! Requests to web servers at a steady rate, each on a connection of its own, while something happens: what a user of a Service meets. Who
-//! serves, and what happens, is not known here.
+//! A steady stream of HTTP requests, one connection each, to measure what a Service's user sees during a disruption.
+//! The caller supplies the servers and the disruption.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +21,7 @@ const QUIET: Duration = Duration::from_secs(5);
 /// How many failed requests a message repeats.
 const LISTED: usize = 8;
 
-/// Who asks whom.
+/// The source and target of requests.
 #[derive(Clone)]
 pub struct Client {
     /// From where.
@@ -30,7 +30,7 @@ pub struct Client {
     pub to: SocketAddr,
 }
 
-/// What became of the requests.
+/// The results of the requests.
 #[derive(Default)]
 struct Account {
     sent: usize,
@@ -47,14 +47,14 @@ pub struct Failures {
     pub last: Duration,
 }
 
-/// Has all clients ask for `/` while `work` is done, and on until none has failed for a while. Returns how many requests there were and how
-/// many failed, in words.
+/// Has all clients ask for `/` while `work` is done, and on until none has failed for a while. Returns how many
+/// requests there were and how many failed, as text.
 ///
 /// # Errors
 /// When a request failed that was sent before the work began or later than `within` after that, or when the work failed.
 pub fn during(clients: &[Client], within: Duration, work: impl FnOnce() -> Outcome<()>) -> Outcome<String> {
     let (account, begun) = observe(clients, within, work)?;
-    // What was under way when it began may have been hit.
+    // Requests in flight at the start may be affected.
     let allowed = begun - EVERY * 2..=begun + within;
     let is_allowed = |at: &Instant| !within.is_zero() && allowed.contains(at);
     let wrong: Vec<String> =
@@ -78,7 +78,7 @@ pub fn failures(clients: &[Client], within: Duration, work: impl FnOnce() -> Out
     Ok(Failures { count: account.failed.len(), last: after.max().unwrap_or_default() })
 }
 
-/// What became of the requests, and when the work began.
+/// The results of the requests, and when the work began.
 fn observe(clients: &[Client], within: Duration, work: impl FnOnce() -> Outcome<()>) -> Outcome<(Account, Instant)> {
     let (stop, account) = (AtomicBool::new(false), Mutex::new(Account::default()));
     let (begun, done) = std::thread::scope(|scope| {
@@ -126,7 +126,7 @@ fn ask_until(stop: &AtomicBool, client: &Client, account: &Mutex<Account>) {
     std::thread::scope(|scope| {
         let mut due = Instant::now();
         while !stop.load(Ordering::Relaxed) {
-            // One that waits for its answer holds up no other.
+            // A slow request must not delay the others.
             scope.spawn(|| {
                 let sent = Instant::now();
                 let outcome = ask(client, "/");

@@ -1,6 +1,6 @@
-//! A lab that stands after the program which built it has ended: brought up, found again by the next command, taken down.
-//! What is done to it lives in `faults`, what is seen of it in `status`, `watch` and `timeline`, programs run on its hosts in
-//! `inside`. How hosts, engines and daemons work is not known here: see `lab` and `cluster`.
+//! A persistent lab, which outlives the command that built it: brought up, found again by the next command, taken down.
+//! What is done to it lives in `faults`, what is seen of it in `status`, `watch` and `timeline`, programs run on its
+//! hosts in `inside`. How hosts, engines and daemons work is not known here: see `lab` and `cluster`.
 
 pub mod faults;
 pub mod inside;
@@ -20,12 +20,12 @@ use crate::failure::{Failure, Outcome, ensure};
 use crate::lab::{Host, Lab};
 use crate::leftovers;
 
-/// Where a lab stands when nothing else is said.
+/// The default lab directory.
 pub const DIRECTORY: &str = "/tmp/skein-lab";
-/// The file in a lab's directory that says what it is. A directory without it was never finished.
+/// The file in a lab's directory that describes it. A directory without it was never finished.
 const RECORD: &str = "lab.json";
 
-/// What runs the containers on the hosts of a lab.
+/// The container runtime of a lab's hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Runtime {
@@ -35,7 +35,7 @@ pub enum Runtime {
     Process,
 }
 
-/// What is written down of a lab that stands.
+/// The saved description of a persistent lab.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Record {
     runtime: Runtime,
@@ -77,7 +77,7 @@ impl Standing {
         let cluster = Cluster::form(lab, count)?;
         let mut this = Self { record: Record { runtime, skein, off: BTreeSet::new() }, directory, cluster };
         this.write_record()?;
-        let what = format!("up: {count} hosts, {}", this.runtime_in_words());
+        let what = format!("up: {count} hosts, {}", this.runtime_name());
         this.timeline().did(&what)?;
         watch::start(&this)?;
         this.cluster.let_go();
@@ -137,12 +137,12 @@ impl Standing {
         &self.cluster
     }
 
-    /// What was done to it and seen of it.
+    /// The lab's timeline.
     pub fn timeline(&self) -> Timeline {
         Timeline::of(&self.directory)
     }
 
-    /// What a person types to do `verb` to it.
+    /// The command line that runs `verb` on this lab.
     pub fn command(&self, verb: &str) -> String {
         command(&self.directory, verb)
     }
@@ -157,7 +157,7 @@ impl Standing {
         found.ok_or_else(|| Failure::new(format!("there is no host {number}; the lab has 1 to {}", hosts.len())))
     }
 
-    /// What a person wants to know of a lab that has just come up.
+    /// Usage hints for a new lab.
     pub fn how_to_use(&self) -> String {
         let kubeconfig = crate::cluster::kubeconfig_path(self.cluster.lab(), 1);
         let lines = [
@@ -174,7 +174,7 @@ impl Standing {
              Their network is theirs alone: a program reaches it from one of the hosts.\nKUBECONFIG={}\n",
             self.directory.display(),
             self.cluster.lab().hosts().len(),
-            self.runtime_in_words(),
+            self.runtime_name(),
             self.record.skein.display(),
             kubeconfig.display()
         );
@@ -184,7 +184,7 @@ impl Standing {
         text
     }
 
-    fn runtime_in_words(&self) -> &'static str {
+    fn runtime_name(&self) -> &'static str {
         match self.record.runtime {
             Runtime::Docker => "a Docker engine each",
             Runtime::Process => "containers as plain processes",

@@ -1,6 +1,6 @@
-//! Two sides of a cut each let a machine in, and each gives an address away. Both machines take the one subnet that is left to them, and two
-//! Services have one address. After the heal each has its own, all reach all, and nothing was started again but the containers that had been told
-//! the address which their pod lost.
+//! Both sides of a partition admit a node and allocate an address, so two nodes get the last subnet and two Services
+//! the same IP. After the heal all are unique and reachable, and only containers that were given their pod's old
+//! address have restarted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -24,7 +24,7 @@ const SUBNETS: u8 = 31;
 /// The address that both Services ask for.
 const ADDRESS: &str = "10.64.31.77";
 const NAMESPACE: &str = "apart";
-/// Who lets whom in.
+/// Pairs of inviter and joiner.
 const SIDES: [(usize, usize); 2] = [(1, 3), (2, 4)];
 const ALL: [usize; 4] = [1, 2, 3, 4];
 /// How long a cut takes to be noticed.
@@ -90,7 +90,7 @@ impl Story {
     }
 }
 
-/// Gives a host ways to networks, or takes them away: where somebody's network is no node takes a subnet.
+/// Adds or removes a host's routes to LANs. Nodes avoid subnets that overlap one.
 fn lans(host: &Host, verb: &str, networks: &[String]) -> Outcome<()> {
     let namespace = host.netns.name();
     networks.iter().try_for_each(|network| netns::ip(&format!("-n {namespace} route {verb} {network} dev eth0")))
@@ -114,7 +114,7 @@ fn same_subnet(story: &mut Story) -> Outcome<String> {
     }
     let mut tokens = Vec::new();
     for (member, _) in SIDES {
-        tokens.push(story.cluster.daemon(member).start().skein_says(&["token", "create"])?);
+        tokens.push(story.cluster.daemon(member).start().skein_output(&["token", "create"])?);
     }
     story.cluster.lab().partition(&[1, 3], &[2, 4])?;
     std::thread::sleep(NOTICED);
@@ -127,7 +127,7 @@ fn same_subnet(story: &mut Story) -> Outcome<String> {
         let (subnet, _) = eventually(&format!("a subnet of h{host}"), PATIENCE, || story.subnet_of(host, member))?;
         ensure(subnet == story.subnet, || format!("h{host} has {subnet}, not {}", story.subnet))?;
     }
-    // Whoever has to move may go anywhere now.
+    // The node that has to move may go anywhere now.
     for (_, host) in SIDES {
         lans(story.cluster.lab().host(host), "delete", &free)?;
     }
@@ -173,7 +173,7 @@ fn same_address(story: &mut Story) -> Outcome<String> {
 
 fn sound(story: &mut Story) -> Outcome<String> {
     story.cluster.lab().heal_all()?;
-    let apart = || -> Outcome<()> {
+    let partitioned = || -> Outcome<()> {
         for at in ALL {
             let subnets = ALL.iter().map(|host| story.subnet_of(*host, at)).collect::<Outcome<BTreeSet<String>>>()?;
             ensure(subnets.len() == ALL.len(), || format!("at h{at} the nodes have {subnets:?}"))?;
@@ -183,7 +183,7 @@ fn sound(story: &mut Story) -> Outcome<String> {
         }
         Ok(())
     };
-    let (_, took) = eventually("addresses of their own", PATIENCE, apart)?;
+    let (_, took) = eventually("addresses of their own", PATIENCE, partitioned)?;
     let services = || -> Outcome<Vec<String>> {
         let api = story.cluster.api(4);
         let address = |(_, host): (usize, usize)| -> Outcome<String> {

@@ -20,18 +20,18 @@ use skein_tests::wait::eventually;
 const KUBERNETES: &str = "/usr/local/lib/skein/manifests/kubernetes";
 const SOON: Duration = Duration::from_secs(20);
 const ROLLED_OUT: Duration = Duration::from_secs(60);
-/// What may be left behind. The account and the ConfigMap that each namespace has stay.
+/// The kinds checked for leftovers. The account and the ConfigMap that each namespace has stay.
 const KINDS: &str = "pods,replicasets,deployments,services,endpoints,endpointslices,configmaps,secrets,serviceaccounts";
 /// The programs that the manifests name.
 const PROGRAMS: [&str; 1] = ["/bin/redis-server"];
 
-/// What a project wants applied.
+/// A public project's manifests.
 struct Project {
     name: &'static str,
     namespace: &'static str,
     /// Below [`KUBERNETES`].
     files: &'static [&'static str],
-    /// What the project itself wants filled in, and with what.
+    /// The project's placeholders and their values.
     fill: &'static [(&'static str, &'static str)],
     /// Its images, and the ports that stand-ins for them answer on.
     images: &'static [(&'static str, &'static str)],
@@ -145,7 +145,7 @@ fn stand_ins(cluster: &Cluster) -> Outcome<()> {
 }
 
 impl Project {
-    /// What stands in for one of its images.
+    /// The stand-in for one of its images.
     fn image(&self, number: usize, edition: usize) -> String {
         format!("stand-in/{}-{number}:{edition}", self.deployments[0].0)
     }
@@ -191,15 +191,15 @@ impl Bench<'_> {
     fn kubectl(&self, turn: usize, line: &str, input: &str) -> Outcome<String> {
         let mut arguments = vec!["-n", self.project.namespace];
         arguments.extend(line.split_whitespace());
-        self.cluster.kubectl_says((self.turn + turn) % 3 + 1, &arguments, input)
+        self.cluster.kubectl_output((self.turn + turn) % 3 + 1, &arguments, input)
     }
 
     fn get(&self, turn: usize, line: &str) -> Outcome<Value> {
         Ok(serde_json::from_str(&self.kubectl(turn, &format!("get {line} -o json"), "")?)?)
     }
 
-    /// All Deployments are rolled out, as many pods are ready and as many containers run as the manifest says, and those of the
-    /// first Deployment with images of that edition.
+    /// All Deployments are rolled out, as many pods are ready and as many containers run as the manifest specifies, and
+    /// those of the first Deployment with images of that edition.
     fn rolled_out(&self, turn: usize, edition: usize) -> Outcome<()> {
         for (name, ..) in self.project.deployments {
             let line = format!("rollout status deployment/{name} --timeout={}s", ROLLED_OUT.as_secs());
@@ -259,7 +259,7 @@ impl Bench<'_> {
     }
 }
 
-/// What there was before, so that it is known what of it is the project's.
+/// The preexisting objects, to distinguish them from the project's.
 fn objects_before(bench: &Bench<'_>) -> Outcome<Vec<String>> {
     let name = bench.project.namespace;
     if !bench.cluster.api(1).exists(&format!("/api/v1/namespaces/{name}"))? {
@@ -269,11 +269,11 @@ fn objects_before(bench: &Bench<'_>) -> Outcome<Vec<String>> {
 }
 
 fn applied(bench: &Bench<'_>) -> Outcome<String> {
-    let said = bench.kubectl(0, "apply -f -", &bench.project.manifest(1)?)?;
-    let other = said.lines().find(|line| !line.ends_with(" created"));
-    ensure(other.is_none(), || format!("not all of it was created: {said}"))?;
+    let output = bench.kubectl(0, "apply -f -", &bench.project.manifest(1)?)?;
+    let other = output.lines().find(|line| !line.ends_with(" created"));
+    ensure(other.is_none(), || format!("not all of it was created: {output}"))?;
     bench.rolled_out(1, 1)?;
-    Ok(format!("{} objects, {} containers", said.lines().count(), bench.project.containers()))
+    Ok(format!("{} objects, {} containers", output.lines().count(), bench.project.containers()))
 }
 
 fn updated(bench: &Bench<'_>) -> Outcome<String> {
@@ -290,8 +290,8 @@ fn updated(bench: &Bench<'_>) -> Outcome<String> {
 fn undone(bench: &Bench<'_>) -> Outcome<String> {
     let deployment = bench.project.deployments[0].0;
     let line = format!("deployment/{deployment}");
-    let said = bench.kubectl(1, &format!("rollout undo {line}"), "")?;
-    ensure(said.contains("rolled back"), || said.clone())?;
+    let output = bench.kubectl(1, &format!("rollout undo {line}"), "")?;
+    ensure(output.contains("rolled back"), || output.clone())?;
     bench.rolled_out(2, 1)?;
     let sets = bench.get(0, "replicasets")?;
     let sets = sets["items"].as_array().into_iter().flatten();
@@ -307,11 +307,11 @@ fn unchanged(bench: &Bench<'_>) -> Outcome<String> {
         bench.kubectl(1, "apply -f -", &manifest)?;
     }
     let before = generations(bench)?;
-    let said = bench.kubectl(0, "apply -f -", &manifest)?;
-    // Of a Deployment that names a part of its strategy kubectl says each time which parts stay, and calls that "configured".
+    let output = bench.kubectl(0, "apply -f -", &manifest)?;
+    // For a Deployment with a partial strategy, kubectl always sends the keys to retain and prints "configured".
     let has_changed = |line: &&str| !line.ends_with(" unchanged") && !line.starts_with("deployment.apps/");
-    let other = said.lines().find(has_changed);
-    ensure(other.is_none() && generations(bench)? == before, || format!("not all of it is unchanged: {said}"))?;
+    let other = output.lines().find(has_changed);
+    ensure(other.is_none() && generations(bench)? == before, || format!("not all of it is unchanged: {output}"))?;
     Ok(String::new())
 }
 
@@ -323,8 +323,8 @@ fn generations(bench: &Bench<'_>) -> Outcome<Vec<Value>> {
 }
 
 fn same(bench: &Bench<'_>) -> Outcome<String> {
-    let said = bench.kubectl(2, "diff -f -", &bench.project.manifest(1)?)?;
-    ensure(said.is_empty(), || said.clone())?;
+    let output = bench.kubectl(2, "diff -f -", &bench.project.manifest(1)?)?;
+    ensure(output.is_empty(), || output.clone())?;
     Ok(String::new())
 }
 

@@ -1,5 +1,5 @@
-//! Two clients edit one Deployment on the two sides of a cut: after the heal edits of different fields both stand, and where
-//! both set one field, people are told of the value that is not in force, by whom it was set, where and when.
+//! Two clients edit one Deployment across a partition. After the heal, edits to different fields both survive; for a
+//! conflicting field, the losing value is reported with its author, node and time.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use skein_tests::wait::eventually;
 const ALL: [usize; 3] = [1, 2, 3];
 /// How long news may take between hosts that hear each other.
 const SOON: Duration = Duration::from_secs(10);
-/// How long hosts that were apart may take to find each other again and to hear what they missed.
+/// How long partitioned hosts may take to reconnect and catch up.
 const AFTER_A_HEAL: Duration = Duration::from_secs(30);
 /// How long a cut takes to be noticed.
 const NOTICED: Duration = Duration::from_secs(4);
@@ -67,15 +67,15 @@ fn events(cluster: &Cluster, at: usize) -> Outcome<Vec<Value>> {
 }
 
 fn edited_concurrently(cluster: &mut Cluster) -> Outcome<String> {
-    cluster.kubectl_says(1, &["apply", "-f", "-"], &web())?;
+    cluster.kubectl_output(1, &["apply", "-f", "-"], &web())?;
     for at in ALL {
         eventually(&format!("the Deployment at h{at}"), SOON, || deployment(cluster, at).map(|_| ()))?;
     }
     cluster.lab().cut(3)?;
     std::thread::sleep(NOTICED);
-    let patch = |at: usize, text: &str| cluster.kubectl_says(at, &["patch", "deployment", "web", "-p", text], "");
+    let patch = |at: usize, text: &str| cluster.kubectl_output(at, &["patch", "deployment", "web", "-p", text], "");
     patch(1, r#"{"spec": {"minReadySeconds": 5, "revisionHistoryLimit": 4}}"#)?;
-    // The later one of the two, so that it is the one that stands.
+    // Makes this the later write, so that it wins.
     std::thread::sleep(Duration::from_millis(1500));
     patch(3, r#"{"spec": {"minReadySeconds": 8, "progressDeadlineSeconds": 99}}"#)?;
     for at in [1, 3] {
@@ -114,8 +114,8 @@ fn told(cluster: &mut Cluster) -> Outcome<String> {
     }
     let words =
         ["spec.minReadySeconds", "8 stands", "not in force: 5", "on h1 at 20", "on h3 at 20", "by ", "with kubectl"];
-    let described = cluster.kubectl_says(2, &["describe", "deployment", "web"], "")?;
-    let why = cluster.daemon(2).start().skein_says(&["why", "deployment/web"])?;
+    let described = cluster.kubectl_output(2, &["describe", "deployment", "web"], "")?;
+    let why = cluster.daemon(2).start().skein_output(&["why", "deployment/web"])?;
     for (what, text) in [("describe", &described), ("skein why", &why)] {
         for word in words {
             ensure(text.contains(word), || format!("{what} does not say \"{word}\":\n{text}"))?;
@@ -128,7 +128,7 @@ fn told(cluster: &mut Cluster) -> Outcome<String> {
 
 fn settled(cluster: &mut Cluster) -> Outcome<String> {
     let text = r#"{"spec": {"minReadySeconds": 6}}"#;
-    cluster.kubectl_says(2, &["patch", "deployment", "web", "-p", text], "")?;
+    cluster.kubectl_output(2, &["patch", "deployment", "web", "-p", text], "")?;
     for at in ALL {
         let look = || {
             let found = events(cluster, at)?;
@@ -136,7 +136,7 @@ fn settled(cluster: &mut Cluster) -> Outcome<String> {
         };
         eventually(&format!("no event at h{at}"), SOON, look)?;
     }
-    let why = cluster.daemon(3).start().skein_says(&["why", "deployment/web"])?;
+    let why = cluster.daemon(3).start().skein_output(&["why", "deployment/web"])?;
     ensure(why.contains("None of its fields was set apart"), || why.clone())?;
     Ok("no peer tells of it any more".to_owned())
 }

@@ -1,5 +1,5 @@
-//! Removals on both sides of a cut: the leader, a node that lets somebody in meanwhile, and two that remove each other. After the
-//! heal all of them are out at every peer, and the rest goes on.
+//! Removals on both sides of a partition: the leader, a node that admits another meanwhile, and two that remove each
+//! other. After the heal all of them are out at every peer, and the rest goes on.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use skein_tests::wait::eventually;
 
 /// How long news may take between hosts that hear each other.
 const SOON: Duration = Duration::from_secs(10);
-/// How long hosts that were apart may take to find each other again, and pods to start.
+/// How long partitioned hosts may take to reconnect, and pods to start.
 const AFTER_A_HEAL: Duration = Duration::from_secs(45);
 /// How long a cut takes to be noticed.
 const NOTICED: Duration = Duration::from_secs(4);
 const REPLICAS: usize = 6;
 
-/// Who is who. The majority's two first hosts stay to the end but for one, see the last steps.
+/// The hosts' roles. The majority's two first hosts stay to the end but for one, see the last steps.
 struct Story {
     cluster: Cluster,
-    /// Who led when the network was cut, and another of its side.
+    /// The leader when the network was cut, and another of its side.
     leader: usize,
     second: usize,
     /// The three on the other side.
@@ -36,7 +36,10 @@ struct Story {
 type Step = fn(&mut Story) -> Outcome<String>;
 
 const STEPS: [(&str, Step); 5] = [
-    ("the leader and its neighbour are removed by the other side of a cut, and the neighbour lets somebody in", apart),
+    (
+        "the leader and its neighbour are removed by the other side of a cut, and the neighbour lets somebody in",
+        partitioned,
+    ),
     ("after the heal all three are out at every peer and nobody talks to them", out),
     ("what was asked for runs on the rest, and kubectl works at each of them", runs),
     ("two that remove each other apart are both out, and the last one goes on alone", each_other),
@@ -60,7 +63,7 @@ fn whoever_was_removed_apart_is_out_everywhere_after_the_heal() -> Outcome<()> {
 
 impl Story {
     fn skein(&mut self, host: usize, arguments: &[&str]) -> Outcome<String> {
-        self.cluster.daemon(host).start().skein_says(arguments)
+        self.cluster.daemon(host).start().skein_output(arguments)
     }
 
     /// The row of a host's list of peers about another.
@@ -79,9 +82,9 @@ impl Story {
     }
 }
 
-fn apart(story: &mut Story) -> Outcome<String> {
+fn partitioned(story: &mut Story) -> Outcome<String> {
     let (leader, second, others) = (story.leader, story.second, story.others.clone());
-    story.cluster.kubectl_says(1, &["apply", "-f", "-"], &sleeper("web", REPLICAS).to_string())?;
+    story.cluster.kubectl_output(1, &["apply", "-f", "-"], &sleeper("web", REPLICAS).to_string())?;
     let token = story.skein(leader, &["token", "create"])?;
     let minority = [leader, second, 6];
     story.cluster.lab().partition(&minority, &others)?;
@@ -129,7 +132,7 @@ fn out(story: &mut Story) -> Outcome<String> {
     }
     // What is written now reaches none of them.
     let (by, config) = (others[0], skein_tests::manifests::config_map("after", "k", "canary"));
-    story.cluster.kubectl_says(by, &["apply", "-f", "-"], &config.to_string())?;
+    story.cluster.kubectl_output(by, &["apply", "-f", "-"], &config.to_string())?;
     for at in &others {
         let seen = || story.cluster.api(*at).get(&core("default", "configmaps/after")).map(|_| ());
         eventually("the write", SOON, seen)?;
@@ -160,7 +163,7 @@ fn runs(story: &mut Story) -> Outcome<String> {
             ensure(web["status"]["readyReplicas"] == REPLICAS, || format!("h{at}: {}", web["status"]))
         };
         eventually(&format!("{REPLICAS} pods at h{at}"), AFTER_A_HEAL, look)?;
-        story.cluster.kubectl_says(*at, &["annotate", "deployment", "web", &format!("seen/h{at}=yes")], "")?;
+        story.cluster.kubectl_output(*at, &["annotate", "deployment", "web", &format!("seen/h{at}=yes")], "")?;
     }
     Ok(String::new())
 }
@@ -172,13 +175,13 @@ fn each_other(story: &mut Story) -> Outcome<String> {
     std::thread::sleep(NOTICED);
     let (one, other) = (format!("h{a}"), format!("h{b}"));
     let second = story.cluster.daemon(b).start().clone();
-    let removal = std::thread::spawn(move || second.skein_says(&["remove", &one]).map_err(|error| error.to_string()));
+    let removal = std::thread::spawn(move || second.skein_output(&["remove", &one]).map_err(|error| error.to_string()));
     let first = story.skein(a, &["remove", &other]);
     let second = removal.join().map_err(|_| Failure::new("the thread panicked"))?;
-    // Whoever hears of its own removal first cannot remove the other any more.
+    // A node that learns of its own removal first cannot remove the other any more.
     ensure(first.is_ok() || second.is_ok(), || format!("{first:?} {second:?}"))?;
     story.cluster.lab().heal_all()?;
-    // Both are out, unless one was removed before anybody had heard what it said of the other: then that stays with it.
+    // Both are out, unless one was removed before its own removal of the other reached any peer.
     let mut out = Vec::new();
     let look = || {
         out.clear();
@@ -200,7 +203,7 @@ fn each_other(story: &mut Story) -> Outcome<String> {
     let rest: Vec<usize> = [a, b, last].into_iter().filter(|host| !out.contains(host)).collect();
     let (leader, _) = story.cluster.agreed_leader(&rest, AFTER_A_HEAL)?;
     story.cluster.take_credentials(last, &rest)?;
-    let look = || story.cluster.kubectl_says(last, &["annotate", "deployment", "web", "seen/last=yes"], "");
+    let look = || story.cluster.kubectl_output(last, &["annotate", "deployment", "web", "seen/last=yes"], "");
     eventually("a write at the last one", AFTER_A_HEAL, look)?;
     Ok(format!("{}, h{leader} leads", if both { "both are out" } else { "one was faster" }))
 }

@@ -1,4 +1,4 @@
-//! A stranger who reaches every port and tries every protocol and every URL never receives a planted canary, nor any other
+//! A non-member that reaches every port and tries every protocol and every URL never receives a canary, nor any other
 //! byte of what the cluster holds.
 
 #![allow(clippy::unwrap_used)]
@@ -18,13 +18,13 @@ use skein_tests::manifests::{config_map, core, namespace};
 use skein_tests::steps::Steps;
 use skein_tests::turn;
 
-/// What must not be seen. It stands in a name, a key, a value, a label and a namespace.
+/// The marker that must not leak. It is in a name, a key, a value, a label and a namespace.
 const CANARY: &str = "canary-7f3a91c2";
 const PATIENCE: Duration = Duration::from_secs(10);
 /// How long a silent connection is listened to.
 const LISTEN: Duration = Duration::from_millis(700);
 
-/// What may be answered to anyone: that the daemon is there.
+/// The paths that are open to unauthenticated clients.
 const OPEN: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
 
 const URLS: [&str; 38] = [
@@ -68,7 +68,7 @@ const URLS: [&str; 38] = [
     "/%2e%2e/%2e%2e/api/v1/configmaps",
 ];
 
-/// What members speak among themselves, and what libp2p peers often do.
+/// skein's peer protocols, and common libp2p ones.
 const PROTOCOLS: [&str; 12] = [
     "/skein/control/1",
     "/skein/bulk/1",
@@ -143,7 +143,7 @@ fn every_url(cluster: &Cluster, authorization: Option<&str>) -> Outcome<String> 
                 let answer = api.call((method, url), ("", &[]), PATIENCE)?;
                 asked += 1;
                 let headers = format!("{:?}", answer.headers);
-                let clean = !says_canary(&answer.body) && !says_canary(headers.as_bytes());
+                let clean = !contains_canary(&answer.body) && !contains_canary(headers.as_bytes());
                 // The name that was asked for may come back in an error; nothing else may.
                 let echo = url.contains(CANARY) && (400..500).contains(&answer.status);
                 ensure(clean || echo, || format!("{method} {url} at h{number}: {}", answer.text()))?;
@@ -181,12 +181,12 @@ fn plain_http(cluster: &Cluster) -> Outcome<String> {
     let request = Request { method: "GET", path: "/api/v1/configmaps", headers: &[], body: &[] };
     // No answer at all is as good as a refusal.
     if let Ok(answer) = connection.call(&request, PATIENCE) {
-        ensure(answer.status >= 400 && !says_canary(&answer.body), || answer.text())?;
+        ensure(answer.status >= 400 && !contains_canary(&answer.body), || answer.text())?;
     }
     Ok(String::new())
 }
 
-/// Says nothing, or the beginnings of some protocols, and listens to what comes.
+/// Sends nothing, or the openings of some protocols, and records the response.
 fn raw_connections(cluster: &Cluster) -> Outcome<String> {
     let openings: [&[u8]; 5] =
         [b"", b"\x13/multistream/1.0.0\n", b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\x00\x05hello", &[0; 64]];
@@ -196,7 +196,7 @@ fn raw_connections(cluster: &Cluster) -> Outcome<String> {
         for to in [host.peer_socket(), host.api_socket()] {
             for opening in openings {
                 let bytes = answer_to(cluster, to, opening)?;
-                ensure(!says_canary(&bytes), || format!("{to} told the canary to {opening:?}"))?;
+                ensure(!contains_canary(&bytes), || format!("{to} told the canary to {opening:?}"))?;
                 received += bytes.len();
             }
         }
@@ -207,14 +207,14 @@ fn raw_connections(cluster: &Cluster) -> Outcome<String> {
 fn answer_to(cluster: &Cluster, to: SocketAddr, opening: &[u8]) -> Outcome<Vec<u8>> {
     let mut stream = cluster.lab().host(3).netns.connect(to, PATIENCE)?;
     stream.set_read_timeout(Some(LISTEN))?;
-    // Who hangs up at once has said nothing.
+    // The peer may disconnect at once without sending anything.
     let _ = stream.write_all(opening);
     let mut bytes = Vec::new();
     let _ = stream.read_to_end(&mut bytes);
     Ok(bytes)
 }
 
-/// Opens each protocol by its name and says nothing, nonsense, an empty frame and a long one's beginning.
+/// Opens each protocol by its name and sends nothing, nonsense, an empty frame and a long one's beginning.
 fn every_protocol(cluster: &Cluster) -> Outcome<String> {
     let openings: [&[u8]; 4] = [b"", b"\x00\x00\x00\x00", b"\x00\x00\x00\x05hello", &[0xff; 300]];
     let (mut knocks, mut heard_bytes) = (0, 0);
@@ -229,7 +229,7 @@ fn every_protocol(cluster: &Cluster) -> Outcome<String> {
                 })?;
                 let offered = heard.protocols.iter().find(|name| !OPEN_PROTOCOLS.contains(&name.as_str()));
                 ensure(offered.is_none(), || format!("h{number} offers {offered:?} to a stranger"))?;
-                ensure(!says_canary(&heard.bytes), || format!("{protocol} at h{number} told the canary"))?;
+                ensure(!contains_canary(&heard.bytes), || format!("{protocol} at h{number} told the canary"))?;
                 (knocks, heard_bytes) = (knocks + 1, heard_bytes + heard.bytes.len());
             }
         }
@@ -246,7 +246,7 @@ fn foreign_daemon(cluster: &Cluster) -> Outcome<String> {
     daemon.wait_ready()?;
     // The two clusters hear each other's announcements; that must not introduce anybody.
     std::thread::sleep(Duration::from_secs(5));
-    let peers = founder.skein_says(&["peers"])?;
+    let peers = founder.skein_output(&["peers"])?;
     // By name alone: the letters "h1" may well be found within a machine's identity.
     let names: Vec<&str> = peers.lines().skip(1).filter_map(|line| line.split_whitespace().next()).collect();
     ensure(names == ["h3"], || format!("it lists peers that are none of its own: {peers}"))?;
@@ -256,7 +256,9 @@ fn foreign_daemon(cluster: &Cluster) -> Outcome<String> {
         ensure(!nodes.contains("\"h3\""), || format!("h{number} lists the stranger"))?;
     }
     for file in files_below(founder.directory()) {
-        ensure(!says_canary(&std::fs::read(&file)?), || format!("the stranger's {} holds the canary", file.display()))?;
+        ensure(!contains_canary(&std::fs::read(&file)?), || {
+            format!("the stranger's {} holds the canary", file.display())
+        })?;
     }
     Ok(String::new())
 }
@@ -272,6 +274,6 @@ fn files_below(directory: &std::path::Path) -> Vec<std::path::PathBuf> {
         .collect()
 }
 
-fn says_canary(bytes: &[u8]) -> bool {
+fn contains_canary(bytes: &[u8]) -> bool {
     bytes.windows(CANARY.len()).any(|window| window == CANARY.as_bytes())
 }

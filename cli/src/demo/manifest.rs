@@ -1,4 +1,4 @@
-//! The manifest that the demo applies: the one in `examples/`, built in. What becomes of it does not live here.
+//! The demo's manifest, embedded from `examples/`.
 
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -47,7 +47,7 @@ impl Manifest {
     /// Creates its objects.
     ///
     /// # Errors
-    /// When nobody answers, or one is refused; those before it are there.
+    /// When the daemon is unreachable, or one is refused; those before it are there.
     pub(crate) async fn apply(&self, client: &Client) -> Result<(), Failure> {
         for object in &self.objects {
             let kind = object["kind"].as_str().unwrap_or_default();
@@ -69,8 +69,8 @@ mod tests {
         assert_eq!(manifest.replicas(), 6);
         assert!(!manifest.image().is_empty());
         let container = &manifest.objects[0]["spec"]["template"]["spec"]["containers"][0];
-        let words = container["command"].as_array().unwrap().iter().filter_map(Value::as_str);
+        let argv = container["command"].as_array().unwrap().iter().filter_map(Value::as_str);
         use clap::Parser as _;
-        assert!(crate::args::Args::try_parse_from(words).is_ok());
+        assert!(crate::args::Args::try_parse_from(argv).is_ok());
     }
 }

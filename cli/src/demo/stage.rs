@@ -1,5 +1,4 @@
-//! What the story is told on: the nodes, what runs their containers, the screen and the clock. And how all of it is
-//! removed again.
+//! The demo's environment (nodes, runtime, screen and clock) and its cleanup.
 
 use std::ffi::OsString;
 use std::os::unix::fs::symlink;
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use super::containers::Containers;
-use super::look::Look;
+use super::look::Snapshot;
 use super::nodes::{Common, Node, free_addresses};
 use crate::failure::Failure;
 use crate::screen::Screen;
@@ -18,12 +17,12 @@ use crate::screen::Screen;
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// How the program is called in the manifest.
 const PROGRAM: &str = "skein";
-/// How often it is looked at the cluster.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(150);
-/// How many lines of each log are shown when the story failed.
+/// The interval for polling the cluster.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(150);
+/// How many lines of each log are shown when the demo failed.
 const LOG_LINES: usize = 6;
 
-/// The stage.
+/// The demo's environment.
 #[derive(Debug)]
 pub(crate) struct Stage {
     /// The three nodes.
@@ -33,7 +32,7 @@ pub(crate) struct Stage {
     base: TempDir,
     screen: Screen,
     begun: Instant,
-    /// What was last shown of the cluster: drawn in place below what is said, or said in a line.
+    /// The last cluster view shown: redrawn below the messages, or printed as a line.
     block: Vec<String>,
     last_line: String,
 }
@@ -80,13 +79,13 @@ impl Stage {
         self.image = Some(image.to_owned());
     }
 
-    /// Says what will happen, before the clock begins.
+    /// Prints the introduction, before the clock starts.
     ///
     /// # Errors
-    /// When nobody reads.
+    /// When stdout is closed.
     pub(crate) fn open(&mut self, why: &str) -> Result<(), Failure> {
         let place = self.base.path().display();
-        self.screen.say([
+        self.screen.print_lines([
             "skein demo: three nodes on this machine, and the loss of the leader".to_owned(),
             String::new(),
             why.to_owned(),
@@ -97,22 +96,22 @@ impl Stage {
         Ok(())
     }
 
-    /// Says one thing, with the time.
+    /// Prints a timestamped message.
     ///
     /// # Errors
-    /// When nobody reads.
-    pub(crate) fn say(&mut self, what: &str) -> Result<(), Failure> {
+    /// When stdout is closed.
+    pub(crate) fn announce(&mut self, what: &str) -> Result<(), Failure> {
         let at = self.begun.elapsed().as_secs_f64();
-        self.screen.say([format!("{at:5.1} s  {what}")])?;
+        self.screen.print_lines([format!("{at:5.1} s  {what}")])?;
         if self.block.is_empty() { Ok(()) } else { self.screen.draw(&self.block) }
     }
 
-    /// Says lines as they are.
+    /// Prints lines verbatim.
     ///
     /// # Errors
-    /// When nobody reads.
-    pub(crate) fn say_plain(&mut self, lines: &[String]) -> Result<(), Failure> {
-        self.screen.say(lines)
+    /// When stdout is closed.
+    pub(crate) fn print_plain(&mut self, lines: &[String]) -> Result<(), Failure> {
+        self.screen.print_lines(lines)
     }
 
     /// Leaves what is drawn as it is.
@@ -123,8 +122,8 @@ impl Stage {
     /// Shows the cluster: in place on a terminal, elsewhere in a line whenever it has changed.
     ///
     /// # Errors
-    /// When nobody reads.
-    pub(crate) fn show(&mut self, look: &Look) -> Result<(), Failure> {
+    /// When stdout is closed.
+    pub(crate) fn show(&mut self, look: &Snapshot) -> Result<(), Failure> {
         if look.nodes.is_empty() {
             return Ok(());
         }
@@ -137,7 +136,7 @@ impl Stage {
         if line == self.last_line {
             return Ok(());
         }
-        self.say(&format!("   {line}"))?;
+        self.announce(&format!("   {line}"))?;
         self.last_line = line;
         Ok(())
     }
@@ -147,7 +146,7 @@ impl Stage {
     /// # Errors
     /// Which one did.
     pub(crate) async fn wait(&mut self) -> Result<(), Failure> {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         self.nodes.iter_mut().try_for_each(Node::check)
     }
 
@@ -158,8 +157,8 @@ impl Stage {
             lines.push(format!("The end of the log of {}:", node.name));
             lines.extend(node.log_end(LOG_LINES).into_iter().map(|line| format!("  {line}")));
         }
-        // Whoever went away does not read them.
-        let _ = self.screen.say(lines);
+        // Stdout may be closed.
+        let _ = self.screen.print_lines(lines);
     }
 
     /// Ends and removes everything.

@@ -13,13 +13,13 @@ use crate::screen::{Screen, print};
 use crate::table::Table;
 use crate::units;
 
-/// Prints who leads, the name first.
+/// Prints the leader, name first.
 ///
 /// # Errors
 /// While no leader is known, or when nobody answers.
 pub(crate) async fn leader(client: Client) -> Result<(), Failure> {
     let leader: LeaderInfo = read(client.get("/skein/v1/leader").await?)?;
-    // What comes from a peer may be anything.
+    // Values from a peer are untrusted.
     let ends = Duration::try_from_secs_f64(leader.tenure_ends_in_seconds).unwrap_or_default();
     let backed = if leader.quorate { "backed by most voters" } else { "not backed by most voters" };
     print(&format!("{}  (term {}, {backed}, for another {})\n", leader.name, leader.term, units::short(ends)))
@@ -28,17 +28,17 @@ pub(crate) async fn leader(client: Client) -> Result<(), Failure> {
 /// Prints the members.
 ///
 /// # Errors
-/// When nobody answers.
+/// When the daemon is unreachable.
 pub(crate) async fn peers(client: Client) -> Result<(), Failure> {
     let mut answer = client.get("/skein/v1/peers").await?;
     let peers: Vec<PeerInfo> = read(answer["peers"].take())?;
-    Screen::stdout().say(peers_table(peers).lines())
+    Screen::stdout().print_lines(peers_table(peers).lines())
 }
 
 /// Prints a new token, lists all, or revokes one.
 ///
 /// # Errors
-/// When nobody answers, or it is refused.
+/// When the daemon is unreachable, or it is refused.
 pub(crate) async fn token(client: Client, verb: TokenVerb) -> Result<(), Failure> {
     match verb {
         TokenVerb::Create { uses, ttl, role, grant } => {
@@ -51,9 +51,9 @@ pub(crate) async fn token(client: Client, verb: TokenVerb) -> Result<(), Failure
             let mut answer = client.get("/skein/v1/tokens").await?;
             let tokens: Vec<TokenInfo> = read(answer["tokens"].take())?;
             if tokens.is_empty() {
-                return Screen::stdout().say(["there are no tokens"]);
+                return Screen::stdout().print_lines(["there are no tokens"]);
             }
-            Screen::stdout().say(tokens_table(tokens).lines())
+            Screen::stdout().print_lines(tokens_table(tokens).lines())
         }
         TokenVerb::Revoke { id } => {
             let answer = client.post("/skein/v1/revoke-token", &json!({"id": id})).await?;
@@ -66,7 +66,7 @@ pub(crate) async fn token(client: Client, verb: TokenVerb) -> Result<(), Failure
 /// Prints a kubeconfig: the administrator's, or that of a user, who is given a role first.
 ///
 /// # Errors
-/// When nobody answers, a name cannot be, or there is no such role.
+/// When the daemon is unreachable, a name cannot be, or there is no such role.
 pub(crate) async fn kubeconfig(client: Client, flags: KubeconfigFlags) -> Result<(), Failure> {
     let Some(user) = flags.user else { return print(&client.text("/skein/v1/kubeconfig").await?) };
     let asked = json!({
@@ -80,10 +80,10 @@ pub(crate) async fn kubeconfig(client: Client, flags: KubeconfigFlags) -> Result
     print(&client.post_for_text("/skein/v1/users", &asked).await?)
 }
 
-/// Ends all that was issued to a user.
+/// Revokes all of a user's credentials.
 ///
 /// # Errors
-/// When nobody answers, or it could not be written.
+/// When the daemon is unreachable, or it could not be written.
 pub(crate) async fn revoke(client: Client, user: &str) -> Result<(), Failure> {
     client.post("/skein/v1/revoke", &json!({"user": user})).await?;
     print(&format!("what was issued to {user} until now counts no more; roles that are bound to {user} stay\n"))
@@ -92,7 +92,7 @@ pub(crate) async fn revoke(client: Client, user: &str) -> Result<(), Failure> {
 /// Leaves the cluster.
 ///
 /// # Errors
-/// When nobody answers, or leaving is refused; as the last machine also without `yes`.
+/// When the daemon is unreachable, or leaving is refused; as the last machine also without `yes`.
 pub(crate) async fn leave(client: Client, yes: bool) -> Result<(), Failure> {
     let mut answer = client.get("/skein/v1/peers").await?;
     let peers: Vec<PeerInfo> = read(answer["peers"].take())?;
@@ -101,10 +101,10 @@ pub(crate) async fn leave(client: Client, yes: bool) -> Result<(), Failure> {
         return Err(Failure::new(what)
             .next("skein leave --yes if you mean that; to switch it off for a while, stop the daemon"));
     }
-    Screen::stdout().say(left_lines(&client.post("/skein/v1/leave", &json!({})).await?))
+    Screen::stdout().print_lines(left_lines(&client.post("/skein/v1/leave", &json!({})).await?))
 }
 
-/// What there is to say once a node has left.
+/// The output after a node has left.
 fn left_lines(answer: &Value) -> Vec<String> {
     let left_running = answer["warning"].as_str().map(|warning| format!("warning: {warning}"));
     std::iter::once("this node has left its cluster, and its daemon ends".to_owned()).chain(left_running).collect()
@@ -115,10 +115,10 @@ fn is_last(peers: &[PeerInfo]) -> bool {
     peers.iter().filter(|peer| !["left", "removed", "unvouched"].contains(&&*peer.state)).count() <= 1
 }
 
-/// Removes another node, and changes the keys that it knew.
+/// Removes another node, and rotates the keys that it knew.
 ///
 /// # Errors
-/// When nobody answers, or there is no such node.
+/// When the daemon is unreachable, or there is no such node.
 pub(crate) async fn remove(client: Client, flags: &RemoveFlags) -> Result<(), Failure> {
     let asked = json!({"peer": flags.peer, "grace_seconds": flags.grace.as_secs(), "keep_keys": flags.keep_keys});
     let mut answer = client.post("/skein/v1/remove", &asked).await?;
@@ -143,19 +143,19 @@ pub(crate) async fn remove(client: Client, flags: &RemoveFlags) -> Result<(), Fa
         None => {}
     }
     lines.extend(removed.warnings.into_iter().map(|warning| format!("warning: {warning}")));
-    Screen::stdout().say(lines)
+    Screen::stdout().print_lines(lines)
 }
 
-/// Changes the keys that members hold in common.
+/// Rotates the cluster keys.
 ///
 /// # Errors
-/// When nobody answers, or they could not be changed.
+/// When the daemon is unreachable, or they could not be changed.
 pub(crate) async fn rotate(client: Client, grace: Duration) -> Result<(), Failure> {
     let rotated: Rotated = read(client.post("/skein/v1/rotate", &json!({"grace_seconds": grace.as_secs()})).await?)?;
-    Screen::stdout().say(rotated_lines(&rotated, now_ms()))
+    Screen::stdout().print_lines(rotated_lines(&rotated, now_ms()))
 }
 
-/// What a rotation means for whoever asked for it.
+/// The output after a rotation.
 fn rotated_lines(rotated: &Rotated, now_ms: u64) -> Vec<String> {
     let left = Duration::from_millis(rotated.lapse_ms.saturating_sub(now_ms));
     let mut lines =
@@ -180,16 +180,16 @@ fn now_ms() -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Prints why an object is as it is, or what is between a pod and whom it does not reach.
+/// Explains an object's state, or why a pod cannot reach a destination.
 ///
 /// # Errors
-/// When nobody answers, or there is no such object.
+/// When the daemon is unreachable, or there is no such object.
 pub(crate) async fn why(client: Client, flags: WhyFlags) -> Result<(), Failure> {
     let (object, namespace) = (encode(&flags.object), encode(&flags.namespace));
     let to = flags.to.as_deref().map(|to| format!("&to={}", encode(to))).unwrap_or_default();
     let mut answer = client.get(&format!("/skein/v1/why?object={object}&namespace={namespace}{to}")).await?;
     let lines: Vec<String> = read(answer["lines"].take())?;
-    Screen::stdout().say(lines)
+    Screen::stdout().print_lines(lines)
 }
 
 fn read<T: DeserializeOwned>(answer: Value) -> Result<T, Failure> {
@@ -232,14 +232,14 @@ mod tests {
     #[test]
     fn a_rotation_says_how_long_what_was_made_before_counts_and_what_to_do() {
         let rotated = Rotated { epoch: "00ff".into(), lapse_ms: 60_000, warnings: vec!["one disk".into()] };
-        let said = |now_ms| rotated_lines(&rotated, now_ms).join("\n");
-        assert!(said(0).contains("for another 1m") && said(0).contains("before that"), "{}", said(0));
+        let output = |now_ms| rotated_lines(&rotated, now_ms).join("\n");
+        assert!(output(0).contains("for another 1m") && output(0).contains("before that"), "{}", output(0));
         assert!(
-            said(60_000).contains("count no more") && said(60_000).contains("skein kubeconfig"),
+            output(60_000).contains("count no more") && output(60_000).contains("skein kubeconfig"),
             "{}",
-            said(60_000)
+            output(60_000)
         );
-        assert!(said(0).ends_with("warning: one disk"));
+        assert!(output(0).ends_with("warning: one disk"));
     }
 
     fn peer(state: &str) -> PeerInfo {

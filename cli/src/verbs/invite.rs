@@ -1,9 +1,9 @@
-//! `invite`: prints a code, says until when it counts, and tells what becomes of it.
+//! `invite`: prints a code and its expiry, then reports its use.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein_node::joining::{Over, Standing};
+use skein_node::joining::{EndReason, Standing};
 
 use crate::args::{InviteFlags, Role};
 use crate::client::{Client, ClientError};
@@ -11,13 +11,13 @@ use crate::failure::Failure;
 use crate::screen::{Screen, print};
 use crate::units;
 
-/// How often it is asked what has become of the code.
+/// The interval for polling the invitation's status.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// Invites somebody, and waits until they have come or the code counts no more.
+/// Creates an invitation and waits until it is used or invalid.
 ///
 /// # Errors
-/// When nobody answers, the invitation is refused, or wrong codes or its time have ended it.
+/// When the daemon is unreachable, the invitation is refused, or wrong codes or its time have ended it.
 pub(crate) async fn invite(client: Client, flags: InviteFlags) -> Result<(), Failure> {
     let asked = json!({
         "uses": flags.uses,
@@ -35,7 +35,7 @@ pub(crate) async fn invite(client: Client, flags: InviteFlags) -> Result<(), Fai
     } else {
         ""
     };
-    screen.say([format!(
+    screen.print_lines([format!(
         "on the other machine: skein join {code}{rest}\nit counts for {} and {} {}, or until three wrong codes were tried",
         units::short(flags.ttl),
         flags.uses,
@@ -48,7 +48,7 @@ pub(crate) async fn invite(client: Client, flags: InviteFlags) -> Result<(), Fai
     wait(&client, &number, flags.uses, &mut screen).await
 }
 
-/// Tells what becomes of an invitation until it is over or as many have come as were invited.
+/// Reports an invitation's progress until it ends or is used up.
 async fn wait(client: &Client, number: &str, uses: u32, screen: &mut Screen) -> Result<(), Failure> {
     let (mut came, mut tries_left) = (0, None);
     loop {
@@ -56,23 +56,23 @@ async fn wait(client: &Client, number: &str, uses: u32, screen: &mut Screen) -> 
         let standing: Option<Standing> = read(answer["invitation"].take())?;
         let forgotten = "the daemon was restarted, and the code with it forgotten";
         let standing = standing.ok_or_else(|| Failure::new(forgotten).next("skein invite makes a new one"))?;
-        for guest in standing.came.iter().skip(came) {
-            screen.say([format!("{guest} has shown the code and comes in as {}", standing.role)])?;
+        for joiner in standing.came.iter().skip(came) {
+            screen.print_lines([format!("{joiner} has shown the code and comes in as {}", standing.role)])?;
         }
         came = standing.came.len();
         if standing.tries_left < *tries_left.get_or_insert(standing.tries_left) && standing.over.is_none() {
-            screen.say([format!("a wrong code was tried; {} more end the invitation", standing.tries_left)])?;
+            screen.print_lines([format!("a wrong code was tried; {} more end the invitation", standing.tries_left)])?;
         }
         tries_left = Some(standing.tries_left);
         match standing.over {
-            Some(Over::UsedUp) => return Ok(()),
+            Some(EndReason::UsedUp) => return Ok(()),
             _ if came >= uses as usize => return Ok(()),
-            Some(Over::Expired) => {
+            Some(EndReason::Expired) => {
                 let what =
                     if came == 0 { "nobody came in time".to_owned() } else { format!("{came} of {uses} came in time") };
                 return Err(Failure::new(what).next("skein invite makes a new code"));
             }
-            Some(Over::Guessed) => {
+            Some(EndReason::Guessed) => {
                 let what = "wrong codes were tried three times, which has ended the invitation";
                 let next = "somebody on this network may be guessing; skein invite makes a new code";
                 return Err(Failure::new(what).next(next));

@@ -1,8 +1,7 @@
-//! The packet filter of this host: our table in it, and a way through the rules of others.
+//! The host's packet filter: our table, and accept rules in other programs' chains.
 //!
-//! What the table says is decided in [`crate::rules`]; here `nft` is run. Docker, and firewalls that drop what they do not know,
-//! have chains of their own, and an accept in one table does not undo a drop in another. So pods' links are let through there
-//! as well.
+//! [`crate::rules`] generates the table; this module runs `nft`. Docker and default-deny firewalls have their own
+//! chains, and an accept in one table does not override a drop in another, so pod interfaces are accepted there too.
 
 use std::io;
 
@@ -18,25 +17,25 @@ pub(crate) const ENTRY_CHAIN: &str = "nat-pre";
 #[derive(Debug, Default)]
 pub struct Firewall {
     written: Option<Table>,
-    /// Where UDP was last led.
+    /// The last applied UDP endpoints.
     datagrams: Option<Endpoints>,
 }
 
 impl Firewall {
-    /// Makes the table as `plan` asks for: all of it or, if something is refused, none. Connections that are open go on.
+    /// Applies `plan` to the table atomically. Established connections continue.
     ///
     /// # Errors
-    /// What `nft` says. The next call writes the whole table.
+    /// When `nft` fails. The next call writes the whole table.
     pub async fn apply(&mut self, plan: &Plan) -> Result<(), CommandError> {
         let table = Table::of(plan);
         let old = match self.written.take() {
             Some(old) => old,
-            // A daemon before this one may have left a table, and with it the memory of which client went where.
+            // An earlier daemon may have left a table, including session affinity state.
             None => self.listed().await?,
         };
         let change = table.change_from(&old);
         if !change.is_empty() && NFT.run(&["-f", "-"], &change).await.is_err() {
-            // Somebody else has changed it, or an earlier release wrote it.
+            // Another program has changed it, or an earlier release wrote it.
             NFT.run(&["-f", "-"], &table.whole()).await?;
         }
         self.written = Some(table);
@@ -44,7 +43,7 @@ impl Firewall {
         Ok(())
     }
 
-    /// UDP clients that ask on and on go to the endpoints of now.
+    /// Deletes stale conntrack entries, so that active UDP clients move to current endpoints.
     async fn forget_flows(&mut self, plan: &Plan) {
         let datagrams = flows::endpoints(plan);
         if self.datagrams.as_ref() == Some(&datagrams) {
@@ -64,11 +63,11 @@ impl Firewall {
         Ok(Table::listed(&chains, &NFT.run(&["list", "sets", "ip"], "").await?))
     }
 
-    /// Looks whether somebody took our rules away, as the reload of a firewall does, and puts them back. Call it every few seconds.
-    /// The result says whether something was missing.
+    /// Restores our rules if they were removed, as by a firewall reload. Call it every few seconds. Returns whether any
+    /// were missing.
     ///
     /// # Errors
-    /// What `nft` or `iptables` says.
+    /// When `nft` or `iptables` fails.
     pub async fn look_again(&mut self) -> Result<bool, CommandError> {
         let mut missing = false;
         if let Some(table) = &self.written {
@@ -79,7 +78,7 @@ impl Firewall {
                 missing = true;
             }
         }
-        for rule in ways_through(&IPTABLES.run(&["-w", "5", "-S"], "").await?) {
+        for rule in missing_accept_rules(&IPTABLES.run(&["-w", "5", "-S"], "").await?) {
             let rule: Vec<&str> = ["-w", "5", "-I"].into_iter().chain(rule.split(' ')).collect();
             IPTABLES.run(&rule, "").await?;
             missing = true;
@@ -87,10 +86,10 @@ impl Firewall {
         Ok(missing)
     }
 
-    /// Takes our table and the ways through others away.
+    /// Removes our table and our accept rules in other chains.
     ///
     /// # Errors
-    /// What `nft` or `iptables` says.
+    /// When `nft` or `iptables` fails.
     pub async fn remove(&mut self) -> Result<(), CommandError> {
         *self = Self::default();
         NFT.run(&["-f", "-"], &format!("add table {TABLE}\ndelete table {TABLE}\n")).await?;
@@ -104,7 +103,7 @@ impl Firewall {
 }
 
 /// The rules that are missing from a filter table, as `iptables -S` lists it: each a chain and what follows it.
-fn ways_through(listing: &str) -> Vec<String> {
+fn missing_accept_rules(listing: &str) -> Vec<String> {
     let has = |start: &str| listing.lines().any(|line| line.starts_with(start));
     // Docker leaves this chain to others. Where it is not, a chain without rules and with the policy ACCEPT needs none of ours.
     let guards = |chain: &str| has(&format!("-A {chain} ")) || !has(&format!("-P {chain} ACCEPT"));
@@ -121,12 +120,12 @@ fn ways_through(listing: &str) -> Vec<String> {
     wanted
 }
 
-/// What comes from pods and other nodes, and what goes to them.
+/// Accepts forwarded traffic from and to pods and other nodes.
 fn forwarded(chain: &str) -> [String; 2] {
     [format!("{chain} -i sk+ -j ACCEPT"), format!("{chain} -o sk+ -j ACCEPT")]
 }
 
-/// What pods ask this host itself, names above all. Written as `iptables -S` does, so that it is found again.
+/// Accepts pods' traffic to this host, mainly DNS. Written as `iptables -S` does, so that it is found again.
 fn names() -> String {
     format!("INPUT -d {GATEWAY}/32 -i sk+ -j ACCEPT")
 }
@@ -144,28 +143,28 @@ mod tests {
 
     #[test]
     fn dockers_own_chain_for_others_lets_pods_through() {
-        assert_eq!(ways_through(DOCKER), ["DOCKER-USER -i sk+ -j ACCEPT", "DOCKER-USER -o sk+ -j ACCEPT"]);
+        assert_eq!(missing_accept_rules(DOCKER), ["DOCKER-USER -i sk+ -j ACCEPT", "DOCKER-USER -o sk+ -j ACCEPT"]);
     }
 
     #[test]
     fn what_is_there_is_not_added_again() {
         let one = format!("{DOCKER}-A DOCKER-USER -i sk+ -j ACCEPT\n");
-        assert_eq!(ways_through(&one), ["DOCKER-USER -o sk+ -j ACCEPT"]);
+        assert_eq!(missing_accept_rules(&one), ["DOCKER-USER -o sk+ -j ACCEPT"]);
         let guarded = "-P INPUT DROP\n-P FORWARD DROP\n";
-        let added: String = ways_through(guarded).iter().map(|rule| format!("-A {rule}\n")).collect();
-        assert_eq!(ways_through(&format!("{guarded}{added}")), [""; 0]);
+        let added: String = missing_accept_rules(guarded).iter().map(|rule| format!("-A {rule}\n")).collect();
+        assert_eq!(missing_accept_rules(&format!("{guarded}{added}")), [""; 0]);
     }
 
     #[test]
     fn a_firewall_that_drops_lets_pods_through_and_ask_for_names() {
         assert_eq!(
-            ways_through("-P INPUT DROP\n-P FORWARD DROP\n-P OUTPUT ACCEPT\n"),
+            missing_accept_rules("-P INPUT DROP\n-P FORWARD DROP\n-P OUTPUT ACCEPT\n"),
             ["FORWARD -i sk+ -j ACCEPT", "FORWARD -o sk+ -j ACCEPT", "INPUT -d 169.254.1.1/32 -i sk+ -j ACCEPT"]
         );
     }
 
     #[test]
     fn a_host_without_a_firewall_gets_no_rules() {
-        assert_eq!(ways_through("-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n"), [""; 0]);
+        assert_eq!(missing_accept_rules("-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n"), [""; 0]);
     }
 }

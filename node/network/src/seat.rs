@@ -1,7 +1,7 @@
-//! The places for the network's process: one that works, and one for a successor that takes over from it.
+//! Handover between network processes. There are two seats: one for the active process and one for its successor.
 //!
-//! Whoever has a place holds its lock, which the system takes away when it ends, however that comes. The two speak by datagrams
-//! in the same directory. What they have to say to each other about the tunnel does not live here.
+//! A seat is a file lock, which the kernel releases however the process exits. The two processes exchange datagrams in
+//! the same directory. The tunnel interprets them.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -16,40 +16,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::PublicKey;
 
-/// The longest word, in bytes: a packet and its sender, or where so many peers are that a node may have.
-const WORD_BYTES: usize = 200_000;
+/// The maximum datagram size in bytes: enough for a packet and its sender, or the endpoints of the most peers a node can have.
+const DATAGRAM_BYTES: usize = 200_000;
 
-/// How long what is said waits for the other one to listen: it may be stuck, and packets wait meanwhile.
-const PATIENCE: Duration = Duration::from_millis(50);
+/// The send timeout. The other process may be stuck, and packets wait meanwhile.
+const SEND_TIMEOUT: Duration = Duration::from_millis(50);
 /// How often a lock is tried, a millisecond apart.
 const TRIES: usize = 5;
 
-/// What the two say to each other.
+/// A control message between the two processes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Word {
+pub(crate) enum Control {
     /// The successor is there.
     Hello,
-    /// The peers with which the older one is in touch, and where they are.
+    /// The predecessor's connected peers and their endpoints.
     Known(Vec<(PublicKey, SocketAddr)>),
     /// All is taken over: the older one may end.
     End,
 }
 
-/// What is read from the other one.
+/// A datagram from the other process.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Heard<'a> {
-    Word(Word),
+pub(crate) enum Incoming<'a> {
+    Control(Control),
     /// A packet that came to the wrong one of the two, and its sender.
     Packet(SocketAddr, &'a [u8]),
-    /// An opened packet for this node, of one that has left the device already.
+    /// A decrypted packet for this node, from a process that has already closed the device.
     Opened(&'a [u8]),
 }
 
-/// The first byte of what is said; any other one is the length of a sender before its packet.
-const WORD: u8 = 0;
+/// Tags in a datagram's first byte. Any other value is the length of the sender address before a packet.
+const CONTROL: u8 = 0;
 const OPENED: u8 = u8::MAX;
 
-/// One of the two places.
+/// One of the two seats.
 pub(crate) struct Seat {
     directory: PathBuf,
     /// Which of the two it is.
@@ -66,7 +66,7 @@ fn socket_of(directory: &Path, second: bool) -> PathBuf {
     directory.join(if second { "second.socket" } else { "first.socket" })
 }
 
-/// Takes the lock of a place; `None` if somebody has it.
+/// Locks a seat; `None` if it is taken.
 fn lock(directory: &Path, second: bool) -> io::Result<Option<Flock<File>>> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
@@ -76,13 +76,13 @@ fn lock(directory: &Path, second: bool) -> io::Result<Option<Flock<File>>> {
             Ok(lock) => return Ok(Some(lock)),
             Err((back, _)) => file = back,
         }
-        // Whoever only looks whether a place is free has its lock for a moment.
+        // A check for a free seat holds the lock briefly.
         std::thread::sleep(Duration::from_millis(1));
     }
     Ok(None)
 }
 
-/// What whoever runs in `directory` wrote into its lock: the older and the newer one, if any.
+/// The lock file contents of the processes running in `directory`: the older and the newer, if any.
 pub(crate) fn taken(directory: &Path) -> io::Result<Vec<String>> {
     let mut found = Vec::new();
     for second in [false, true] {
@@ -94,7 +94,7 @@ pub(crate) fn taken(directory: &Path) -> io::Result<Vec<String>> {
 }
 
 impl Seat {
-    /// Takes a free place in `directory`, and writes `about` into its lock.
+    /// Takes a free seat in `directory`, and writes `about` into its lock.
     ///
     /// # Errors
     /// When there is none: a successor is at work already.
@@ -104,10 +104,10 @@ impl Seat {
             lock.set_len(0)?;
             lock.write_all(about.as_bytes())?;
             let at = socket_of(directory, second);
-            // Left by one that ended: nobody else has this place.
+            // A stale socket: no other process has this seat.
             let _ = std::fs::remove_file(&at);
             let socket = UnixDatagram::bind(at)?;
-            socket.set_write_timeout(Some(PATIENCE))?;
+            socket.set_write_timeout(Some(SEND_TIMEOUT))?;
             return Ok(Self { directory: directory.to_owned(), second, socket, _lock: lock });
         }
         Err(io::Error::new(
@@ -116,16 +116,16 @@ impl Seat {
         ))
     }
 
-    /// Whether the other place is taken.
-    pub(crate) fn has_company(&self) -> bool {
+    /// Whether the other seat is taken.
+    pub(crate) fn is_other_taken(&self) -> bool {
         lock(&self.directory, !self.second).is_ok_and(|free| free.is_none())
     }
 
-    /// Says a word to the other one; `false` if there is none.
-    pub(crate) fn say(&self, word: &Word) -> bool {
-        let mut bytes = vec![WORD];
-        // A word is plain data, which always has a form as text.
-        serde_json::to_writer(&mut bytes, word).is_ok() && self.send(&bytes)
+    /// Sends a message to the other process; `false` if there is none.
+    pub(crate) fn send_control(&self, control: &Control) -> bool {
+        let mut bytes = vec![CONTROL];
+        // Messages are plain data and always serialize.
+        serde_json::to_writer(&mut bytes, control).is_ok() && self.send(&bytes)
     }
 
     /// Passes a packet on to the other one; `false` if there is none.
@@ -136,7 +136,7 @@ impl Seat {
         self.send(&[&[length], from.as_bytes(), packet].concat())
     }
 
-    /// Gives the other one an opened packet for this node.
+    /// Passes a decrypted packet for this node to the other process.
     pub(crate) fn hand_over(&self, packet: &[u8]) -> bool {
         self.send(&[&[OPENED], packet].concat())
     }
@@ -145,20 +145,20 @@ impl Seat {
         self.socket.send_to(bytes, socket_of(&self.directory, !self.second)).is_ok()
     }
 
-    /// Waits for the other one to say something.
-    pub(crate) fn hear<'a>(&self, room: &'a mut Vec<u8>) -> io::Result<Heard<'a>> {
-        room.resize(WORD_BYTES, 0);
+    /// Waits for a datagram from the other process.
+    pub(crate) fn hear<'a>(&self, room: &'a mut Vec<u8>) -> io::Result<Incoming<'a>> {
+        room.resize(DATAGRAM_BYTES, 0);
         let length = self.socket.recv(room)?;
-        let strange = || io::Error::new(io::ErrorKind::InvalidData, "the other process said something strange");
+        let strange = || io::Error::new(io::ErrorKind::InvalidData, "the other process sent an invalid message");
         let (first, rest) = room[..length].split_first().ok_or_else(strange)?;
         match *first {
-            WORD => return Ok(Heard::Word(serde_json::from_slice(rest)?)),
-            OPENED => return Ok(Heard::Opened(rest)),
+            CONTROL => return Ok(Incoming::Control(serde_json::from_slice(rest)?)),
+            OPENED => return Ok(Incoming::Opened(rest)),
             _ => {}
         }
         let (from, packet) = rest.split_at_checked(usize::from(*first)).ok_or_else(strange)?;
         let from = std::str::from_utf8(from).ok().and_then(|from| from.parse().ok()).ok_or_else(strange)?;
-        Ok(Heard::Packet(from, packet))
+        Ok(Incoming::Packet(from, packet))
     }
 }
 
@@ -172,24 +172,24 @@ mod tests {
     fn there_are_two_places_and_who_has_them_speak_with_each_other() {
         let directory = tempfile::tempdir().unwrap();
         let first = Seat::take(directory.path(), "one").unwrap();
-        assert!(!first.has_company() && !first.say(&Word::Hello));
+        assert!(!first.is_other_taken() && !first.send_control(&Control::Hello));
         let second = Seat::take(directory.path(), "two").unwrap();
-        assert!(first.has_company() && second.has_company());
+        assert!(first.is_other_taken() && second.is_other_taken());
         assert_eq!(taken(directory.path()).unwrap(), ["one", "two"]);
         assert!(Seat::take(directory.path(), "three").is_err());
 
         let mut room = Vec::new();
-        let known = Word::Known(vec![(PublicKey::from([3; 32]), "[fe80::1%2]:7311".parse().unwrap())]);
-        assert!(second.say(&known));
-        assert_eq!(first.hear(&mut room).unwrap(), Heard::Word(known));
+        let known = Control::Known(vec![(PublicKey::from([3; 32]), "[fe80::1%2]:7311".parse().unwrap())]);
+        assert!(second.send_control(&known));
+        assert_eq!(first.hear(&mut room).unwrap(), Incoming::Control(known));
         let from = "[fe80::1%2]:7311".parse().unwrap();
         assert!(first.pass_on(from, b"packet"));
-        assert_eq!(second.hear(&mut room).unwrap(), Heard::Packet(from, b"packet"));
+        assert_eq!(second.hear(&mut room).unwrap(), Incoming::Packet(from, b"packet"));
         assert!(first.hand_over(b"opened"));
-        assert_eq!(second.hear(&mut room).unwrap(), Heard::Opened(b"opened"));
+        assert_eq!(second.hear(&mut room).unwrap(), Incoming::Opened(b"opened"));
 
         drop(first);
-        assert!(!second.has_company());
+        assert!(!second.is_other_taken());
         assert!(!Seat::take(directory.path(), "four").unwrap().second);
     }
 }

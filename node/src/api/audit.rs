@@ -1,9 +1,9 @@
-//! The audit log: who asked for what, from where, and what came of it; one line of JSON for each request, in the form of
-//! Kubernetes' audit events of level Metadata. Bodies, queries and credentials are never in it. What a line says is in `entry`.
+//! The audit log: one JSON line per request, as a Kubernetes audit event of level Metadata. It never contains bodies,
+//! queries or credentials. `entry` defines the fields.
 //!
-//! A thread of its own writes. A request waits for no disk: what finds the queue full is dropped, counted, and the log says
-//! how many are missing. Health checks are not written down. Whoever does not show who they are is written down once a minute
-//! for each address, and so often in all: what strangers can do as often as they like must not push out what others did.
+//! A dedicated thread writes, so requests never wait for the disk. When the queue is full, entries are dropped and the
+//! log records how many. Health checks are skipped. Unauthenticated requests are logged once a minute per address, up
+//! to a global limit, so that they cannot push out other entries.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write as _};
@@ -32,54 +32,54 @@ pub const AUDIT_FILE: &str = "audit.log";
 pub const FILE_BYTES_LIMIT: u64 = 16 << 20;
 /// How many files there are, with the one that is written to.
 pub const FILES_LIMIT: u32 = 4;
-/// How many requests of those who do not show who they are, are written down in a minute. Whoever has many addresses would fill the
-/// log otherwise.
-const STRANGERS_LIMIT: u32 = 10;
-/// How many requests may wait to be written down.
+/// The maximum number of unauthenticated requests logged per minute. A client with many addresses could otherwise fill
+/// the log.
+const ANONYMOUS_PER_MINUTE: u32 = 10;
+/// The capacity of the entry queue.
 const QUEUE_LIMIT: usize = 4096;
 
-/// Where requests are written down.
+/// A handle to the audit log.
 #[derive(Debug)]
 pub struct Audit {
     queue: SyncSender<Entry>,
     dropped: Arc<AtomicU64>,
     metrics: Arc<Metrics>,
-    strangers: Mutex<Strangers>,
+    strangers: Mutex<AnonymousLimiter>,
 }
 
-/// Of whom that did not show who they are something was written down lately.
+/// The rate limiter for logging unauthenticated requests.
 #[derive(Debug)]
-struct Strangers {
+struct AnonymousLimiter {
     started: Instant,
     once: Once<IpAddr>,
-    /// The minute that is counted in, and what was written down in it.
+    /// The current minute, and the entries logged in it.
     minute: u64,
     written: u32,
-    /// What was not, since too much was.
-    unsaid: u64,
+    /// The number of suppressed entries.
+    suppressed: u64,
 }
 
-impl Default for Strangers {
+impl Default for AnonymousLimiter {
     fn default() -> Self {
-        Strangers { started: Instant::now(), once: Once::default(), minute: 0, written: 0, unsaid: 0 }
+        AnonymousLimiter { started: Instant::now(), once: Once::default(), minute: 0, written: 0, suppressed: 0 }
     }
 }
 
-impl Strangers {
-    /// Whether a request from an address is to be written down, and how many were not since the last one that was.
+impl AnonymousLimiter {
+    /// Whether to log a request from this address; if so, how many were suppressed since the last entry.
     fn say(&mut self, elapsed: Duration, address: IpAddr) -> Option<u64> {
         let minute = elapsed.as_secs() / 60;
         if minute != self.minute {
             (self.minute, self.written) = (minute, 0);
         }
-        if self.written >= STRANGERS_LIMIT {
-            self.unsaid += 1;
+        if self.written >= ANONYMOUS_PER_MINUTE {
+            self.suppressed += 1;
             return None;
         }
         let now = skein_gossip::Instant(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
-        let unsaid = self.once.say(now, address)?;
+        let suppressed = self.once.say(now, address)?;
         self.written += 1;
-        Some(unsaid + std::mem::take(&mut self.unsaid))
+        Some(suppressed + std::mem::take(&mut self.suppressed))
     }
 }
 
@@ -102,9 +102,9 @@ impl Audit {
         Audit { queue, dropped, metrics, strangers: Mutex::default() }
     }
 
-    /// Has a request written down, if there is room and if it is one of those that are. Never waits.
+    /// Queues an entry, unless it is filtered out or the queue is full. Never blocks.
     pub fn write(&self, entry: Entry) {
-        if entry.is_about_health() {
+        if entry.is_health_check() {
             return;
         }
         let entry = match entry.stranger() {
@@ -112,8 +112,8 @@ impl Audit {
             Some(address) => {
                 let mut strangers = self.strangers.lock().unwrap_or_else(PoisonError::into_inner);
                 let elapsed = strangers.started.elapsed();
-                let Some(unsaid) = strangers.say(elapsed, address) else { return };
-                entry.in_short(unsaid)
+                let Some(suppressed) = strangers.say(elapsed, address) else { return };
+                entry.truncated(suppressed)
             }
         };
         if self.queue.try_send(entry).is_err() {
@@ -123,7 +123,7 @@ impl Audit {
     }
 }
 
-/// Writes until nobody sends any more.
+/// Writes entries until all senders are gone.
 fn write_all(mut log: Log, entries: &Receiver<Entry>, dropped: &AtomicU64, metrics: &Metrics) {
     let mut number = 0;
     let mut fails = false;
@@ -132,7 +132,7 @@ fn write_all(mut log: Log, entries: &Receiver<Entry>, dropped: &AtomicU64, metri
             Ok(entry) => entry,
             Err(TryRecvError::Disconnected) => return log.flush(),
             Err(TryRecvError::Empty) => {
-                // Whoever looks at the log sees all that there is once nothing more comes.
+                // Flush when idle, so that readers see every entry.
                 log.flush();
                 match entries.recv() {
                     Ok(entry) => entry,
@@ -158,7 +158,7 @@ fn write_all(mut log: Log, entries: &Receiver<Entry>, dropped: &AtomicU64, metri
     }
 }
 
-/// The file that is written to, and those before it.
+/// The current log file and its rotated predecessors.
 struct Log {
     path: PathBuf,
     file: BufWriter<File>,
@@ -228,18 +228,18 @@ mod tests {
 
     #[test]
     fn strangers_are_written_down_once_a_minute_each_and_so_often_in_all() {
-        let mut strangers = Strangers::default();
+        let mut strangers = AnonymousLimiter::default();
         let at = Duration::from_secs;
         let one = IpAddr::from([10, 0, 0, 1]);
         assert_eq!(strangers.say(at(0), one), Some(0));
         assert!((0..50).all(|second| strangers.say(at(second), one).is_none()));
         assert_eq!(strangers.say(at(60), one), Some(50));
-        let many = |minute: u64, strangers: &mut Strangers| {
+        let many = |minute: u64, strangers: &mut AnonymousLimiter| {
             (0..=255).filter(|n| strangers.say(at(60 * minute), IpAddr::from([10, 0, 1, *n])).is_some()).count()
         };
-        assert_eq!(many(2, &mut strangers), STRANGERS_LIMIT as usize);
-        let unsaid = strangers.say(at(180), IpAddr::from([10, 0, 2, 1]));
-        assert_eq!(unsaid, Some(256 - u64::from(STRANGERS_LIMIT)));
+        assert_eq!(many(2, &mut strangers), ANONYMOUS_PER_MINUTE as usize);
+        let suppressed = strangers.say(at(180), IpAddr::from([10, 0, 2, 1]));
+        assert_eq!(suppressed, Some(256 - u64::from(ANONYMOUS_PER_MINUTE)));
     }
 
     #[test]

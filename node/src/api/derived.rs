@@ -1,5 +1,5 @@
-//! Objects that are there without being written: what every namespace is given, roles that are built in, the Service that leads to the API,
-//! and where Services lead. What may be done to them, and what whoever tries is told.
+//! Derived objects, which exist without being stored: per-namespace defaults, built-in roles, the API's Service and
+//! endpoints. Decides which writes to them are allowed, and the error messages.
 
 use std::sync::Arc;
 
@@ -32,20 +32,20 @@ const DERIVED: [&Resource; 10] = [
     &PRIORITY_CLASSES,
     &PERSISTENT_VOLUMES,
 ];
-/// What is said of a volume that a claim was given.
+/// The message for a volume provisioned for a claim.
 const OF_CLAIM: &str = "it follows from its claim: change or delete that";
 
-/// Whether objects of a kind may be there without being written.
+/// Whether objects of this kind can be derived.
 pub(super) fn may_be(resource: &Resource) -> bool {
     DERIVED.contains(&resource)
 }
 
-/// Whether an object follows from another one and is there without being written.
+/// Whether an object is derived rather than stored.
 pub(super) fn is_derived(resource: &Resource, object: &Rendered) -> bool {
     may_be(resource) && object.key.is_none()
 }
 
-/// Why such an object cannot be written over. `None`: it can.
+/// Why a derived object cannot be overwritten; `None` if it can.
 fn why_fixed(resource: &Resource) -> Option<&'static str> {
     if *resource == CONFIG_MAPS {
         Some("it holds the certificate that clients trust this cluster by, and follows from it")
@@ -63,13 +63,13 @@ fn why_fixed(resource: &Resource) -> Option<&'static str> {
     }
 }
 
-/// Why such an object that is in no namespace cannot be deleted.
-pub(super) fn why_kept(resource: &Resource) -> &'static str {
+/// Why a cluster-scoped derived object cannot be deleted.
+pub(super) fn why_undeletable(resource: &Resource) -> &'static str {
     if *resource == PERSISTENT_VOLUMES { OF_CLAIM } else { "nobody wrote it: it is built in" }
 }
 
-/// Why such an object is there again as soon as somebody deletes it.
-pub(super) fn why_back(resource: &Resource) -> &'static str {
+/// Why a derived object reappears after deletion.
+pub(super) fn why_recreated(resource: &Resource) -> &'static str {
     if *resource == SERVICES {
         "it leads to the API of this cluster"
     } else if *resource == ENDPOINTS || *resource == ENDPOINT_SLICES {
@@ -93,7 +93,7 @@ pub(super) fn unbind_volume(resource: &Resource, current: &Rendered, old: &mut V
     Some(PersistentVolume::unbind())
 }
 
-/// Writes an object for the first time that was there without being written.
+/// Stores a previously derived object for the first time.
 ///
 /// # Errors
 /// When it cannot be written over, or the write was not taken.

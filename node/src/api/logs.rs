@@ -21,12 +21,12 @@ use super::shell::{Call, Shell, now_ms};
 use super::unread::{UNREAD_LIMIT, log_while_read};
 use super::user_quotas::Full;
 
-/// How many logs may be read through this peer at once, those that are followed among them. When all are, a further one takes the
-/// place of the oldest of who has most, or is answered 429.
+/// The maximum number of concurrent log reads through this peer, including followed ones. At the limit, a new read
+/// evicts the oldest of the heaviest user or gets 429.
 pub const LOGS_LIMIT: usize = 256;
 /// How many of them one user may read that is no administrator; further ones are answered 429.
 pub const LOGS_OF_USER_LIMIT: usize = LOGS_LIMIT / 4;
-/// What a Node object's `spec.providerID` begins with; the node's id follows.
+/// The prefix of a Node's `spec.providerID`, before the node id.
 const PROVIDER_PREFIX: &str = "skein://";
 /// The annotation that names the container which is meant when a client names none.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -60,7 +60,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, pod: &Rendered, query: &Quer
         LogError::Unavailable(message) => Status::unavailable(message, 0),
     })?;
     let log = log_while_read(limited(log, limit), UNREAD_LIMIT, shell.metrics.clone());
-    let log = log.take_until(shell.stop.clone().cancelled_owned()).take_until(call.while_counts(shell, share));
+    let log = log.take_until(shell.stop.clone().cancelled_owned()).take_until(call.until_revoked(shell, share));
     let mut answer = Response::new(Body::from_stream(log));
     *answer.status_mut() = StatusCode::OK;
     set_content_type(&mut answer, "text/plain");
@@ -153,8 +153,7 @@ pub(super) async fn node_id(shell: &Shell, node: &str, pod: &Value) -> Result<No
     id.ok_or_else(|| Status::unavailable(format!("node {node} is not known (any more), and what ran there with it"), 0))
 }
 
-/// Why something that is on a node cannot be had, for a person: who reads it knows nodes by their names, and not by the ids that the
-/// network's errors have.
+/// A user-facing error about a node. It uses the node's name, since network errors only have its id.
 pub(super) async fn on_node(backend: &dyn Backend, node: NodeId, what: &str, why: &str) -> String {
     let nodes = backend.list(Kind::new("Node"), None).await.unwrap_or_default();
     let object = nodes.iter().find(|object| id_of_node(&object.value) == Some(node));
@@ -165,12 +164,12 @@ pub(super) async fn on_node(backend: &dyn Backend, node: NodeId, what: &str, why
     format!("{what} is on node {name}: {why}")
 }
 
-/// The id that a Node object tells.
+/// The node id in a Node object.
 pub(super) fn id_of_node(node: &Value) -> Option<NodeId> {
     node["spec"]["providerID"].as_str()?.strip_prefix(PROVIDER_PREFIX)?.parse().ok()
 }
 
-/// The first so many bytes.
+/// Truncates a log to `limit` bytes.
 fn limited(log: LogStream, limit: Option<u64>) -> LogStream {
     let Some(limit) = limit else { return log };
     let cut = stream::unfold((log, limit), |(mut log, left)| async move {

@@ -1,4 +1,4 @@
-//! The ResourceQuotas of a namespace, which are asked when an object is created or grows. What they say does not live here.
+//! ResourceQuota admission, when an object is created or grows. The rules are evaluated elsewhere.
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -15,14 +15,14 @@ use super::shell::Shell;
 /// How many locks all namespaces share. Two that have the same one wait for each other's writes.
 const LOCKS: usize = 32;
 
-/// Lets the writes that a quota covers take turns, so that two at this peer do not both get the last of its room.
+/// Serializes this peer's writes under a quota, so that two cannot both use its last capacity.
 #[derive(Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct QuotaLocks {
     hasher: RandomState,
     locks: [Mutex<()>; LOCKS],
 }
 
-/// Checks what an object takes more than `current` did. The caller keeps the result until the object is written.
+/// Checks an object's additional usage over `current`. The caller keeps the result until the object is written.
 ///
 /// # Errors
 /// 403 when a quota has no room for it.
@@ -44,7 +44,7 @@ pub(super) async fn admit<'s>(
     if !target.resource.namespaced || charge.is_empty() || covering(shell, target, &charge).await?.is_empty() {
         return Ok(None);
     }
-    let Turns { hasher, locks } = &shell.quota_turns;
+    let QuotaLocks { hasher, locks } = &shell.quota_turns;
     let turn = locks[hasher.hash_one(&target.object.namespace) as usize % LOCKS].lock().await;
     match covering(shell, target, &charge).await?.iter().find_map(|quota| quota.refusal(&charge)) {
         Some(why) => Err(Status::forbidden(target.resource, target.name(), &why)),

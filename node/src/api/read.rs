@@ -131,7 +131,7 @@ pub async fn list(
     if asked.query.get("continue").is_some_and(|token| !token.is_empty()) {
         return Err(Status::expired("this peer continues no lists: it never cuts one; list again"));
     }
-    // All is answered at once, which the limit allows; what is no limit is a mistake all the same.
+    // The whole list is returned, which `limit` permits, but an invalid value is still an error.
     asked.query.number("limit")?;
     let objects = selection(shell, resource, namespace, &selector).await?;
     let mut bytes = match form {
@@ -148,9 +148,9 @@ async fn selection(
     namespace: Option<Arc<str>>,
     selector: &Selector,
 ) -> Result<Vec<Arc<Rendered>>, Status> {
-    let namespace_is_said = namespace.is_some() || !resource.namespaced;
-    let mut objects = match selector.fields.name().filter(|_| namespace_is_said) {
-        // Clients that follow one object list it by its name: that costs what the object costs, not what there is beside it.
+    let names_namespace = namespace.is_some() || !resource.namespaced;
+    let mut objects = match selector.fields.name().filter(|_| names_namespace) {
+        // Clients follow one object by listing it by name. Look it up directly instead of scanning.
         Some(name) => {
             let namespace = namespace.unwrap_or_default();
             let object = ApiRef { kind: resource.kind(), namespace, name: name.into() };
@@ -207,8 +207,8 @@ pub async fn watch(
         selects: selects(selector),
         shape: shape(resource, form),
         begin,
-        // A client that begins with what is there and knows bookmarks learns at once where it stands, since the versions
-        // of old objects are no places in the log.
+        // A client that takes initial events and bookmarks gets a bookmark at once, since old objects' versions are not
+        // log positions.
         mark: (bookmarks && begin == Begin::Present).then_some(sends_initial),
         bookmarks,
         timeout: asked.query.number("timeoutSeconds")?.filter(|s| *s > 0).map(Duration::from_secs),

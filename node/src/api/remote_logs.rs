@@ -1,4 +1,4 @@
-//! Logs across peers: a byte stream of its own to the peer that runs the pod. Where a pod runs does not live here.
+//! Logs across peers: a byte stream of its own to the peer that runs the pod. The caller finds that peer.
 //!
 //! The header is `{"log": {...}}` ([`LogRequest`]). The answer is one line of JSON, `{}` or `{"missing": why}` or
 //! `{"failed": why}`, and then the log as it is, until the stream ends.
@@ -79,11 +79,11 @@ async fn ask(backend: &dyn Backend, peer: NodeId, request: LogRequest) -> Result
         Ok(FirstLine { missing: Some(why), .. }) => Err(LogError::NotFound(why)),
         Ok(FirstLine { failed: Some(why), .. }) => Err(LogError::Unavailable(why)),
         Ok(_) => Ok(ReaderStream::with_capacity(stream, CHUNK_BYTES).boxed()),
-        Err(error) => Err(unavailable(format!("it gave an answer that is none: {error}"))),
+        Err(error) => Err(unavailable(format!("it gave an invalid answer: {error}"))),
     }
 }
 
-/// The side that has the logs.
+/// Serves this node's logs to peers.
 pub struct LogServer {
     source: Arc<dyn LogSource>,
     room: Semaphore,
@@ -130,8 +130,8 @@ impl LogServer {
     }
 }
 
-/// Copies a log to a peer. The peer sends nothing, so that whatever its side says means that it went away; without that
-/// a log that says nothing would be followed for ever.
+/// Copies a log to a peer. The peer sends nothing, so any completed read means it disconnected. Without this check, a
+/// silent log would be followed forever.
 async fn copy(mut log: LogStream, stream: &mut PeerStream) {
     let (mut from_peer, mut to_peer) = tokio::io::split(stream);
     let mut nothing = [0; 1];

@@ -1,4 +1,4 @@
-//! Delete. That ends a life; what it owned ends with it, since children are named by their owner.
+//! Deletion. It ends an incarnation and everything that it owned, since a child's key includes its owner.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,20 +20,20 @@ use skein_kube::time::rfc3339;
 
 use super::answer::{Answer, add_warnings, status_answer};
 use super::backend::{ApiRef, Rendered};
-use super::derived::{is_derived, why_back, why_kept};
+use super::derived::{is_derived, why_recreated, why_undeletable};
 use super::read::{self, object_answer};
 use super::routes::{Asked, Target};
 use super::shell::{Shell, now_ms};
 use super::write::{Change, lock, send, update};
 
-/// How long a pod has that does not say, in seconds.
+/// A pod's default termination grace period, in seconds.
 const DEFAULT_GRACE_S: u64 = 30;
-/// What is said to who would end a pod sooner of which nothing is left but what its node says.
-const NOBODY_TO_TELL: &str = "the pod is being stopped already, and as long as its node does not answer nobody can end it sooner; \
+/// The warning for shortening the grace period of a pod that only exists in its node's report.
+const ALREADY_STOPPING: &str = "the pod is being stopped already, and as long as its node does not answer nobody can end it sooner; \
                               if the node never comes back, skein remove takes it and its pods out of the cluster";
-/// Namespaces that a cluster cannot be without.
+/// Namespaces that cannot be deleted.
 const IMMORTAL: [&str; 2] = ["default", "kube-system"];
-/// What owns its pods by its key, so that they cannot outlive it.
+/// Kinds whose pods are keyed under them, and so cannot be orphaned.
 const OWNS_PODS: [&Resource; 5] = [
     &resource::DEPLOYMENTS,
     &resource::REPLICA_SETS,
@@ -73,7 +73,7 @@ pub async fn collection(
         let reference = ApiRef { kind: resource.kind(), namespace, name };
         let target = Target { resource, object: reference };
         match remove(shell, asked, &target, &object, &options).await {
-            // Somebody else was faster: it is gone, as was asked.
+            // Deleted concurrently, which counts as success.
             Err(failure) if failure.code == 404 => {}
             other => drop(other?),
         }
@@ -102,7 +102,7 @@ pub(super) async fn remove(
             return Ok(there_again(shell, target, current));
         }
         if is_derived(target.resource, current) {
-            return Err(Status::method_not_allowed(why_kept(target.resource)));
+            return Err(Status::method_not_allowed(why_undeletable(target.resource)));
         }
         let message = format!("{} are reported by nodes and fall out by themselves", target.resource.plural);
         return Err(Status::method_not_allowed(&message));
@@ -154,20 +154,20 @@ pub(super) async fn remove(
     Ok(deleted(shell, target, current, options, &warnings))
 }
 
-/// Answers a deletion of what follows from other objects. With Kubernetes a controller makes it again, under another uid, by which clients that
-/// wait for the end know that it has come; here it was never gone, and the answer names no life that ended.
+/// Handles deleting a derived object. In Kubernetes a controller recreates it with a new uid, which tells waiting
+/// clients that the deletion finished. Here it never disappears, so the response names no deleted incarnation.
 fn there_again(shell: &Shell, target: &Target, current: &Rendered) -> Answer {
     let mut value = (*current.value).clone();
     if let Some(metadata) = value["metadata"].as_object_mut() {
         metadata.remove("uid");
     }
     let nobody = Rendered { value: Arc::new(value), ..current.clone() };
-    let warning = format!("{} is there again at once: {}", target.name(), why_back(target.resource));
+    let warning = format!("{} is there again at once: {}", target.name(), why_recreated(target.resource));
     deleted(shell, target, &nobody, &DeleteOptions::default(), &[warning])
 }
 
-/// Writes into the document of a pod that nothing owns how long it has, before the document goes: its node reads it there. Returns the
-/// heads that the deletion is held to.
+/// Writes the grace period into an unowned pod's document before deletion, for its node to read. Returns the heads on
+/// which the deletion is conditional.
 async fn give_grace(
     shell: &Shell,
     asked: &Asked<'_>,
@@ -184,7 +184,7 @@ async fn give_grace(
     Ok(is_held.then_some(reply.heads))
 }
 
-/// Answers a deletion of a pod that is being stopped already: it may get less time than it has.
+/// Handles deleting a terminating pod, which may shorten its grace period.
 async fn end_sooner(
     shell: &Arc<Shell>,
     asked: &Asked<'_>,
@@ -208,10 +208,10 @@ async fn end_sooner(
             // The same was asked before.
             Err(failure) if failure.code == 409 => {}
             // The slot went, too, or the namespace.
-            Err(failure) if failure.code == 404 => warnings.push(NOBODY_TO_TELL.to_owned()),
+            Err(failure) if failure.code == 404 => warnings.push(ALREADY_STOPPING.to_owned()),
             reply => warnings.extend(reply?.warnings),
         },
-        None => warnings.push(NOBODY_TO_TELL.to_owned()),
+        None => warnings.push(ALREADY_STOPPING.to_owned()),
     }
     let mut answer = object_answer(shell, target.resource, StatusCode::OK, &at_its_end(target, current, options));
     add_warnings(answer.headers_mut(), &warnings);
@@ -224,7 +224,7 @@ fn runs(target: &Target, current: &Rendered) -> bool {
     *target.resource == resource::PODS && current.value["spec"]["nodeName"].is_string() && !is_over
 }
 
-/// How long an object has that is deleted, in seconds: a pod as long as it is given, or else as it says itself.
+/// The grace period in seconds: for a pod, from the delete options or else from its spec.
 fn given_s(target: &Target, current: &Rendered, options: &DeleteOptions) -> u32 {
     if !runs(target, current) {
         return 0;
@@ -237,8 +237,8 @@ fn uid_of(object: &Rendered) -> &str {
     object.value["metadata"]["uid"].as_str().unwrap_or_default()
 }
 
-/// The finalizers that an object waits for once it is deleted. Whoever does not care any more what goes first takes away the one
-/// that an earlier deletion left.
+/// The finalizers that an object waits for once it is deleted. A deletion that no longer asks for ordering removes the
+/// finalizer left by an earlier one.
 fn finalizers_for(current: &Rendered, goes_last: bool, propagation: Propagation) -> Vec<String> {
     let known = current.value["metadata"]["finalizers"].as_array().into_iter().flatten();
     let mut finalizers: Vec<String> = known.filter_map(|text| text.as_str().map(str::to_owned)).collect();
@@ -274,7 +274,7 @@ async fn dependents(shell: &Shell, owner: &Rendered, key: &ObjectKey) -> Result<
     Ok(found)
 }
 
-/// Takes an object out of the owners of one that names it, so that this one outlives it.
+/// Orphans a dependent by removing its owner reference.
 async fn disown(
     shell: &Arc<Shell>,
     asked: &Asked<'_>,
@@ -299,7 +299,7 @@ async fn disown(
     update(shell, asked, target, dependent, prepared, Change::default()).await.map(drop)
 }
 
-/// Whether a deletion may go on, and which heads it is held to.
+/// Checks that a deletion is allowed, and returns the heads on which it is conditional.
 fn allowed(
     shell: &Shell,
     target: &Target,
@@ -363,7 +363,7 @@ fn deleted(shell: &Shell, target: &Target, current: &Rendered, options: &DeleteO
     answer
 }
 
-/// An object as it is once it was told to go. What runs of a pod goes on for a while.
+/// The object as shown after deletion. A pod's containers keep running for a while.
 fn at_its_end(target: &Target, current: &Rendered, options: &DeleteOptions) -> Rendered {
     if !runs(target, current) {
         return current.clone();

@@ -24,19 +24,19 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::audit::Audit;
-use super::guests::{ConnectionLimits, Guest};
+use super::guests::{ConnectionLimits, ConnectionPermit};
 use super::shell::{Origin, Shell, now_ms};
-use super::unread::{Impatient, UNREAD_LIMIT};
+use super::unread::{UNREAD_LIMIT, WriteTimeout};
 use super::{events, services};
 use crate::pki::ServerIdentity;
-use crate::pki::client::{Shown, Subject};
+use crate::pki::client::{ClientCertificate, Subject};
 
 /// The Unix socket's name in the data directory.
 pub const SOCKET_FILE: &str = "skein.sock";
 /// Where the socket is made. The path of a socket must be short: this one is no longer than that of the socket itself.
 const MAKING_DIRECTORY: &str = ".making";
-/// How many connections may be open at once, TLS (of clients who have shown who they are) and socket each; over TLS a further one
-/// takes the place of another, on the socket it is closed at once.
+/// The maximum number of open connections, for authenticated TLS and for the socket each. At the limit, a new TLS
+/// connection evicts another; a new socket connection is closed.
 pub const CONNECTIONS_LIMIT: usize = 2000;
 /// How many requests one HTTP/2 connection may have open at once. A client's watches share one connection.
 const STREAMS_LIMIT: u32 = 500;
@@ -55,7 +55,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(3);
 const BACKLOG: u32 = 1024;
 /// How often the server certificate is made again.
 const RENEW_EVERY: Duration = Duration::from_secs(30 * 24 * 3600);
-/// How often changes of objects are looked through for roles while nobody asks for any.
+/// How often the RBAC cache drains its changes while unused.
 const SETTLE_EVERY: Duration = Duration::from_secs(5);
 /// How often events of clients that are too old are looked for.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
@@ -81,7 +81,7 @@ pub enum ListenError {
         /// Why.
         source: io::Error,
     },
-    /// Requests cannot be written down.
+    /// The audit log cannot be opened.
     #[error("the audit log in {dir} cannot be written: {source}", dir = dir.display())]
     Audit {
         /// The data directory.
@@ -135,7 +135,7 @@ pub async fn listen(shell: Arc<Shell>, api: SocketAddr, data_dir: &Path) -> Resu
 }
 
 impl Server {
-    /// Where TLS is spoken.
+    /// The TLS listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -154,7 +154,7 @@ impl Server {
     }
 }
 
-/// How TLS is spoken: as the sets of secrets say that are known when a connection is opened.
+/// The TLS configuration, following the epochs known when a connection opens.
 struct Tls {
     identity: Arc<ServerIdentity>,
     made: Mutex<(u64, TlsAcceptor)>,
@@ -173,17 +173,17 @@ impl Tls {
         if made.0 != generation {
             match self.identity.tls() {
                 Ok(config) => *made = (generation, TlsAcceptor::from(Arc::new(config))),
-                Err(error) => tracing::error!(%error, "TLS cannot be set up anew and goes on as it was"),
+                Err(error) => tracing::error!(%error, "TLS cannot be reconfigured and keeps its old settings"),
             }
         }
         made.1.clone()
     }
 
-    /// Whom a connection's certificate is of, and which set stands behind it.
-    fn shown(&self, stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<Arc<Shown>> {
+    /// The subject of a connection's client certificate, and the epoch that signed it.
+    fn shown(&self, stream: &tokio_rustls::server::TlsStream<TcpStream>) -> Option<Arc<ClientCertificate>> {
         let certificate = stream.get_ref().1.peer_certificates()?.first()?;
         let epoch = self.identity.signer_of(certificate)?;
-        Some(Arc::new(Shown { subject: Subject::of(certificate)?, epoch }))
+        Some(Arc::new(ClientCertificate { subject: Subject::of(certificate)?, epoch }))
     }
 }
 
@@ -213,8 +213,8 @@ async fn bind_socket(path: &Path) -> Result<UnixListener, ListenError> {
     made
 }
 
-/// Made in a directory that nobody else may enter, and moved when it is private itself: at no moment may others open it, wherever
-/// the data directory is and whatever the system gives to new files.
+/// Binds in a private directory, restricts the socket and then moves it, so that other users can never open it,
+/// whatever the data directory and umask.
 fn bind_privately(beside: &Path, path: &Path) -> io::Result<UnixListener> {
     std::fs::DirBuilder::new().mode(0o700).create(beside)?;
     let socket = beside.join("s");
@@ -224,7 +224,7 @@ fn bind_privately(beside: &Path, path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// What runs beside the requests: the watch log and the certificate's renewal.
+/// Background tasks: the watch log and the certificate's renewal.
 async fn feed(shell: Arc<Shell>) {
     let changes = shell.backend.changes();
     let mut renew = tokio::time::interval_at(tokio::time::Instant::now() + RENEW_EVERY, RENEW_EVERY);
@@ -246,7 +246,7 @@ async fn feed(shell: Arc<Shell>) {
 }
 
 async fn accept_tls(listener: TcpListener, tls: Arc<Tls>, shell: Arc<Shell>, tasks: TaskTracker) {
-    let guests = ConnectionLimits::new();
+    let limits = ConnectionLimits::new();
     loop {
         let accepted = tokio::select! {
             () = shell.stop.cancelled() => return,
@@ -261,12 +261,12 @@ async fn accept_tls(listener: TcpListener, tls: Arc<Tls>, shell: Arc<Shell>, tas
             }
         };
         let address = from.ip().to_canonical();
-        let guest = guests.enter(address);
+        let connection_permit = limits.enter(address);
         let (shell, tls) = (shell.clone(), tls.clone());
         tasks.spawn(async move {
             tokio::select! {
-                () = serve_tls(stream, from, &tls, &guest, &shell) => {}
-                reason = guest.must_go() => {
+                () = serve_tls(stream, from, &tls, &connection_permit, &shell) => {}
+                reason = connection_permit.evicted() => {
                     shell.metrics.api_connections_refused.increment();
                     shell.refuse(&address, reason);
                 }
@@ -275,11 +275,18 @@ async fn accept_tls(listener: TcpListener, tls: Arc<Tls>, shell: Arc<Shell>, tas
     }
 }
 
-async fn serve_tls(stream: TcpStream, from: SocketAddr, tls: &Tls, guest: &Arc<Guest>, shell: &Arc<Shell>) {
+async fn serve_tls(
+    stream: TcpStream,
+    from: SocketAddr,
+    tls: &Tls,
+    connection_permit: &Arc<ConnectionPermit>,
+    shell: &Arc<Shell>,
+) {
     match handshake(stream, &tls.acceptor(), shell).await {
         Ok(Some(stream)) => {
             let shown = tls.shown(&stream);
-            serve_connection(stream, Origin::Network(from), shown, Some(guest.clone()), shell.clone()).await;
+            serve_connection(stream, Origin::Network(from), shown, Some(connection_permit.clone()), shell.clone())
+                .await;
         }
         // Nothing was asked for.
         Ok(None) => {}
@@ -291,7 +298,7 @@ async fn serve_tls(stream: TcpStream, from: SocketAddr, tls: &Tls, guest: &Arc<G
     }
 }
 
-/// Begins to speak TLS. `None`: the client only looked whether somebody listens, as balancers and the pod network do all the time.
+/// Runs the TLS handshake. `None`: only a TCP health check, as load balancers and the pod network send constantly.
 async fn handshake(
     stream: TcpStream,
     tls: &TlsAcceptor,
@@ -336,7 +343,7 @@ async fn accept_unix(listener: UnixListener, shell: Arc<Shell>, tasks: TaskTrack
     }
 }
 
-/// An answer's body, and what is held until all of it is sent.
+/// A response body with a guard that is held until the body is sent.
 struct Holding<T> {
     body: Body,
     _held: T,
@@ -365,14 +372,14 @@ impl<T: Unpin> HttpBody for Holding<T> {
 async fn serve_connection<S>(
     stream: S,
     origin: Origin,
-    certificate: Option<Arc<Shown>>,
-    guest: Option<Arc<Guest>>,
+    certificate: Option<Arc<ClientCertificate>>,
+    connection_permit: Option<Arc<ConnectionPermit>>,
     shell: Arc<Shell>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let _open = shell.metrics.api_connections.hold();
-    let stream = Impatient::new(stream, UNREAD_LIMIT, shell.metrics.clone());
+    let stream = WriteTimeout::new(stream, UNREAD_LIMIT, shell.metrics.clone());
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD_LIMIT).max_headers(HEADERS_LIMIT);
     builder.http1().max_buf_size(HEADER_BYTES_LIMIT);
@@ -380,12 +387,12 @@ async fn serve_connection<S>(
     builder.http2().max_header_list_size(u32::try_from(HEADER_BYTES_LIMIT).unwrap_or(u32::MAX));
     builder.http2().keep_alive_interval(PROBE_EVERY).keep_alive_timeout(PROBE_LIMIT);
     let service = service_fn(|request: Request<Incoming>| {
-        let (shell, certificate, guest) = (shell.clone(), certificate.clone(), guest.clone());
+        let (shell, certificate, connection_permit) = (shell.clone(), certificate.clone(), connection_permit.clone());
         async move {
             let mut request = request.map(Body::new);
-            let busy = guest.as_ref().map(|guest| guest.busy());
-            if let Some(guest) = guest {
-                request.extensions_mut().insert(guest);
+            let busy = connection_permit.as_ref().map(|connection_permit| connection_permit.busy());
+            if let Some(connection_permit) = connection_permit {
+                request.extensions_mut().insert(connection_permit);
             }
             let answer: Response<Body> = shell.answer(origin, certificate.as_deref(), request).await;
             Ok::<_, std::convert::Infallible>(answer.map(|body| Holding { body, _held: busy }))

@@ -1,4 +1,4 @@
-//! Services: what they are given when they are written, and the one that leads to the API. How addresses are chosen lives in the node.
+//! Service admission, and the API's own Service. The node allocates the addresses.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use super::routes::Target;
 use super::shell::Shell;
 use crate::lan_names;
 
-/// Gives a Service that is written its address and its ports on the nodes; `current` is what it was. Other kinds stay as they are.
-/// Returns what its author should know.
+/// Allocates a Service's cluster IP and node ports; `current` is its previous version. Other kinds are unchanged.
+/// Returns warnings.
 ///
 /// # Errors
 /// 422 when it cannot have what its author asks for; 403 or 409 for a Service in the place of the one that leads to the API.
@@ -60,8 +60,8 @@ pub(super) async fn admit(
     }))
 }
 
-/// Refuses a name for the LAN that a Service or a node has already, unless the Service has asked for it before: then it came about apart, and a
-/// fixed order says whose it is.
+/// Rejects a LAN name that another Service or a node has, unless this Service already requested it: the requests were
+/// then concurrent, and a fixed order picks the winner.
 async fn check_lan_name(shell: &Shell, target: &Target, current: Option<&Rendered>, new: &Value) -> Result<(), Status> {
     let asked_before = current.and_then(|current| lan_names::asked_by(&current.value));
     let Some(name) = lan_names::asked_by(new).filter(|name| asked_before != Some(*name)) else { return Ok(()) };
@@ -84,7 +84,7 @@ async fn check_lan_name(shell: &Shell, target: &Target, current: Option<&Rendere
     Err(Status::invalid(SERVICES.group, SERVICES.kind_name, target.name(), &[problem]))
 }
 
-/// What is to be said to who creates an object that does nothing without a pod network, if the cluster has none.
+/// The warning for creating an object that needs a pod network, if the cluster has none.
 ///
 /// # Errors
 /// When the node stops.
@@ -116,7 +116,7 @@ pub(super) async fn name_in_certificate(shell: Arc<Shell>) {
     }
 }
 
-/// The Service that leads to the API.
+/// The Service `default/kubernetes`.
 fn api_service() -> ApiRef {
     let (namespace, name) = API_SERVICE;
     ApiRef { kind: SERVICES.kind(), namespace: namespace.into(), name: name.into() }

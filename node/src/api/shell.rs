@@ -1,5 +1,4 @@
-//! One request, from its head to its answer: who asks, how long it may take, what happens when a handler fails, and the
-//! line in the log. Where it leads is decided in `routes` and `admin`.
+//! The request pipeline: authentication, timeout, handler failures and logging. `routes` and `admin` dispatch.
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -30,21 +29,21 @@ use super::answer::{self, Answer, too_many};
 use super::audit::entry::HUNG_UP;
 use super::audit::{Audit, Entry};
 use super::backend::Backend;
-use super::guests::Guest;
+use super::guests::ConnectionPermit;
 use super::hub::{Hub, random_tag};
 use super::logs::{LOGS_LIMIT, LOGS_OF_USER_LIMIT};
-use super::quotas::Turns;
+use super::quotas::QuotaLocks;
 use super::streams::CLIENTS_LIMIT;
-use super::user_quotas::{Share, UserQuotas};
+use super::user_quotas::{QuotaPermit, UserQuotas};
 use super::watch::{WATCHES_LIMIT, WATCHES_OF_USER_LIMIT};
 use super::{admin, health, routes};
 use crate::metrics::Metrics;
 use crate::pki::ServerIdentity;
-use crate::pki::client::Shown;
+use crate::pki::client::ClientCertificate;
 
 /// The largest request body, in bytes: as much as Kubernetes takes.
 pub const BODY_LIMIT: usize = 3 << 20;
-/// How long a request may take until its answer's head. Watches and logs go on after that.
+/// How long a request may take until the response headers. Watches and logs go on after that.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(60);
 /// The longest name of a user that is kept with what they write, in characters.
 const USER_LIMIT: usize = 128;
@@ -55,49 +54,49 @@ const STAMP_COUNTER_BITS: u32 = 6;
 /// Where a request came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Origin {
-    /// Over TLS: it must say who it is from.
+    /// Over TLS; must authenticate.
     Network(SocketAddr),
     /// Over the socket, which only this node's administrator can open.
     #[default]
     Socket,
-    /// Over what peers speak: somebody showed a token to become a client.
+    /// Over the peer protocol: a client enrolling with a token.
     Peer(NodeId),
 }
 
 /// Where clients reach the API now.
 pub type ServerUrl = Box<dyn Fn() -> String + Send + Sync>;
 
-/// What the API is made of. One for the daemon.
+/// The API server's shared state. One per daemon.
 pub struct Shell {
     /// The node behind it.
     pub backend: Arc<dyn Backend>,
     /// The watch log.
     pub hub: Hub,
-    /// The numbers.
+    /// The metrics.
     pub metrics: Arc<Metrics>,
     /// The certificate, and what tokens are signed with.
     pub identity: Arc<ServerIdentity>,
-    /// Who may do what.
+    /// The RBAC cache.
     pub known: Cache,
-    /// Where requests are written down, once the API is open.
+    /// The audit log, once the API listens.
     pub audit: OnceLock<Audit>,
     /// The cluster's name, for the kubeconfig.
     pub cluster: String,
     /// Gives the URL that the kubeconfig names, such as `https://192.0.2.7:7443`: the machine's address may change.
     pub server_url: ServerUrl,
-    /// Room for watches.
+    /// Quotas for watches.
     pub watches: Arc<UserQuotas>,
-    /// Room for logs that are read.
+    /// Quotas for log reads.
     pub logs: Arc<UserQuotas>,
-    /// Room for clients that have sessions with pods.
+    /// Permits for clients with pod sessions.
     pub sessions: Arc<Semaphore>,
     /// Their sessions, which go on when their connections are no HTTP any more.
     pub session_tasks: TaskTracker,
-    /// What was refused to whom, so that the log says it once in a minute.
-    pub said: Mutex<Once<(String, &'static str)>>,
+    /// Recent refusals by source and reason, so that each is logged once a minute.
+    pub refusal_log: Mutex<Once<(String, &'static str)>>,
     /// Cancelled when the daemon stops.
     pub stop: CancellationToken,
-    pub(super) quota_turns: Turns,
+    pub(super) quota_turns: QuotaLocks,
     started: Instant,
 }
 
@@ -120,11 +119,11 @@ pub struct Call {
     pub body: Bytes,
     /// Where it came from.
     pub origin: Origin,
-    /// Who sent it.
+    /// The caller.
     pub caller: Caller,
-    /// By what they showed it. An answer that goes on ends when that counts no more.
+    /// The caller's credential. A streaming response ends when it becomes invalid.
     pub credential: Arc<Credential>,
-    /// Its connection, for who may go over to another protocol.
+    /// The connection, for handlers that upgrade it.
     pub upgrade: Option<OnUpgrade>,
 }
 
@@ -141,7 +140,7 @@ impl Call {
         self.uri.path().trim_end_matches('/')
     }
 
-    /// Who asks, for blame: of somebody who acts as somebody else both.
+    /// The user recorded as a write's author; with impersonation, both users.
     #[must_use]
     pub fn user(&self) -> String {
         let name = match &self.caller.by {
@@ -151,10 +150,10 @@ impl Call {
         name.chars().map(|c| if c.is_control() { ' ' } else { c }).take(USER_LIMIT).collect()
     }
 
-    /// Waits until an answer that goes on has to end, whatever its client wants: when what the caller showed counts no more, or
-    /// its place was given to another. The place is held until this is dropped.
+    /// Resolves when a streaming response must end: the credential became invalid or the permit was evicted. Holds the
+    /// permit until dropped.
     #[must_use]
-    pub fn while_counts(&self, shell: &Arc<Shell>, share: Share) -> BoxFuture<'static, ()> {
+    pub fn until_revoked(&self, shell: &Arc<Shell>, share: QuotaPermit) -> BoxFuture<'static, ()> {
         let over = self.credential.clone().over(shell.clone());
         async move {
             tokio::select! {
@@ -167,7 +166,7 @@ impl Call {
 }
 
 impl Shell {
-    /// A shell around a node.
+    /// Creates the API's state for a node.
     #[must_use]
     pub fn new(
         backend: Arc<dyn Backend>,
@@ -182,7 +181,7 @@ impl Shell {
         Shell {
             backend,
             hub,
-            quota_turns: Turns::default(),
+            quota_turns: QuotaLocks::default(),
             known,
             audit: OnceLock::new(),
             metrics,
@@ -194,17 +193,18 @@ impl Shell {
             sessions: Arc::new(Semaphore::new(CLIENTS_LIMIT)),
             session_tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
-            said: Mutex::default(),
+            refusal_log: Mutex::default(),
             started: Instant::now(),
         }
     }
 
-    /// Counts what was refused to somebody, and logs it unless it was logged lately.
+    /// Counts a refusal, and logs it unless it was logged recently.
     pub fn refuse(&self, source: &dyn std::fmt::Display, reason: &'static str) {
         self.metrics.api_refusals.increment(reason);
         let now = skein_gossip::Instant(u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX));
-        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner).say(now, (source.to_string(), reason));
-        if let Some(unsaid) = said {
+        let to_log =
+            self.refusal_log.lock().unwrap_or_else(PoisonError::into_inner).say(now, (source.to_string(), reason));
+        if let Some(unsaid) = to_log {
             tracing::warn!(%source, reason, unsaid, "refused by the API");
         }
     }
@@ -214,11 +214,11 @@ impl Shell {
     pub async fn answer(
         self: &Arc<Self>,
         origin: Origin,
-        certificate: Option<&Shown>,
+        certificate: Option<&ClientCertificate>,
         request: Request<Body>,
     ) -> Answer {
-        let mut line = Line::begin(self.clone(), origin, &request);
-        // The path only: a query may hold what is nobody's business, headers hold the token.
+        let mut line = AuditGuard::begin(self.clone(), origin, &request);
+        // Only the path: queries may be sensitive, and headers hold the token.
         let span = tracing::debug_span!("api", method = %request.method(), path = request.uri().path());
         let handled = self.limited(origin, certificate, request, &mut line).instrument(span.clone()).await;
         let answer = handled.unwrap_or_else(|status| answer::failure(&status));
@@ -233,9 +233,9 @@ impl Shell {
     async fn limited(
         self: &Arc<Self>,
         origin: Origin,
-        certificate: Option<&Shown>,
+        certificate: Option<&ClientCertificate>,
         request: Request<Body>,
-        line: &mut Line,
+        line: &mut AuditGuard,
     ) -> Result<Answer, Status> {
         let work = AssertUnwindSafe(self.admitted(origin, certificate, request, line)).catch_unwind();
         match tokio::time::timeout(REQUEST_LIMIT, work).await {
@@ -255,23 +255,23 @@ impl Shell {
     async fn admitted(
         self: &Arc<Self>,
         origin: Origin,
-        certificate: Option<&Shown>,
+        certificate: Option<&ClientCertificate>,
         request: Request<Body>,
-        line: &mut Line,
+        line: &mut AuditGuard,
     ) -> Result<Answer, Status> {
         if let Some(answer) = health::answer(self, request.uri()).await {
-            line.entry().was_about_health();
+            line.entry().mark_health_check();
             return Ok(answer);
         }
         let (user, credential) = self.user(origin, certificate, request.headers()).await?;
-        // Before it is asked whom they may act as: who is refused that is known all the same.
-        line.entry().is_from(&Caller::of(user.clone()));
-        if let Some(guest) = request.extensions().get::<Arc<Guest>>() {
+        // Recorded first, so that a refused impersonation is still attributed.
+        line.entry().set_caller(&Caller::of(user.clone()));
+        if let Some(connection_permit) = request.extensions().get::<Arc<ConnectionPermit>>() {
             let crowded = |_| too_many("too many connections are open to this peer; try again, or ask another peer", 5);
-            guest.is_known_now(&user).map_err(crowded)?;
+            connection_permit.mark_authenticated(&user).map_err(crowded)?;
         }
         let caller = impersonate::caller(self, user, request.headers()).await?;
-        line.entry().is_from(&caller);
+        line.entry().set_caller(&caller);
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
         let body = match Limited::new(body, BODY_LIMIT).collect().await {
@@ -298,11 +298,11 @@ impl Shell {
         routes::serve(self, call).await
     }
 
-    /// Who sends a request, and by what they show it.
+    /// Authenticates a request: its user and credential.
     async fn user(
         &self,
         origin: Origin,
-        certificate: Option<&Shown>,
+        certificate: Option<&ClientCertificate>,
         headers: &HeaderMap,
     ) -> Result<(User, Credential), Status> {
         let Origin::Network(from) = origin else {
@@ -317,25 +317,25 @@ impl Shell {
     }
 }
 
-/// A request's line in the audit log. It is written when the request is answered; or when nobody waits for the answer any
-/// more, since what was asked for may have been done by then.
-struct Line {
+/// Writes a request's audit entry on response, or on drop if the client disconnected, since the request may still have
+/// taken effect.
+struct AuditGuard {
     shell: Arc<Shell>,
     started: Instant,
     entry: Entry,
     is_written: bool,
 }
 
-impl Line {
+impl AuditGuard {
     fn begin(shell: Arc<Shell>, origin: Origin, request: &Request<Body>) -> Self {
-        Line { shell, started: Instant::now(), entry: Entry::begin(origin, request), is_written: false }
+        AuditGuard { shell, started: Instant::now(), entry: Entry::begin(origin, request), is_written: false }
     }
 
     fn entry(&mut self) -> &mut Entry {
         &mut self.entry
     }
 
-    /// Says what the answer is; how long it took.
+    /// Records the status code and returns the duration.
     fn end(mut self, code: u16) -> Duration {
         self.write(code)
     }
@@ -352,7 +352,7 @@ impl Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for AuditGuard {
     fn drop(&mut self) {
         if !self.is_written {
             self.write(HUNG_UP);

@@ -1,5 +1,5 @@
-//! Writes of `/status`, by which controllers say what became of an object: MetalLB of a Service, ingress-nginx of an Ingress. The status is kept
-//! in the object's document. Of kinds of which skein itself says how they are, nothing is kept but the conditions of a pod's readiness gates.
+//! Writes of `/status`, by which controllers report on an object: MetalLB of a Service, ingress-nginx of an Ingress. The status is kept in
+//! the object's document. For kinds whose status skein derives, nothing is stored except the conditions of a pod's readiness gates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -98,7 +98,7 @@ async fn keep(
         let key = current.key.clone().ok_or_else(|| Status::not_found(target.resource, target.name()))?;
         let (old, new) = (form(&current.value["status"]), form(&status));
         let mut edits = edits(shell, target, Some(key.clone()), target.resource.kind(), old, new).await?;
-        // What is shown of every object of the kind is not stored, so it is not there to be taken away.
+        // Fields derived for every object of the kind are not stored, so they cannot be unset.
         edits.retain(|edit| edit.value.is_some() || authored.leaves.contains_key(&edit.path));
         if !edits.is_empty() {
             let reply = send(shell, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;
@@ -121,8 +121,8 @@ fn with_conditions(pod: &Value, changes: BTreeMap<String, Option<Value>>) -> Val
     pod
 }
 
-/// A status as a part of its object; one that says nothing is none.
+/// Wraps a status in its object; an empty status is omitted.
 fn form(status: &Value) -> Value {
-    let says_something = status.as_object().is_some_and(|fields| !fields.is_empty());
-    if says_something { json!({"status": status}) } else { json!({}) }
+    let has_content = status.as_object().is_some_and(|fields| !fields.is_empty());
+    if has_content { json!({"status": status}) } else { json!({}) }
 }

@@ -1,5 +1,5 @@
-//! `exec`, `attach` and `portforward`: checks what is asked, finds the node that has the pod, and hands the client's
-//! connection over to the dialect that it speaks. The same session then crosses peers, whatever the dialect.
+//! `exec`, `attach` and `portforward`: validates the request, finds the pod's node, and upgrades the connection to the
+//! client's protocol. Between peers, all sessions use one protocol.
 //!
 //! | client | asks by | dialect |
 //! |---|---|---|
@@ -7,7 +7,7 @@
 //! | older kubectl, and newer after a refusal | an upgrade to SPDY/3.1 | [`spdy`] |
 //! | kubectl from 1.31, for ports | WebSocket `SPDY/3.1+portforward.k8s.io` | SPDY in messages |
 //! | kube-rs, Python, for ports | WebSocket `v4.channel.k8s.io`, `?ports=` | two channels for each port |
-//! | kr8s, and whoever names no protocol | WebSocket | the same channels |
+//! | kr8s, and clients that name no protocol | WebSocket | the same channels |
 //! | consoles in browsers | WebSocket `base64.channel.k8s.io`, `v4.base64.channel.k8s.io` | the same in letters |
 
 pub mod channels;
@@ -43,7 +43,7 @@ use super::logs;
 use super::query::Query;
 use super::routes::Asked;
 use super::shell::{Call, Shell};
-use crate::runtime::{SessionError, Wires};
+use crate::runtime::{SessionError, StdStreams};
 
 /// How many clients may have sessions through this peer at once; further ones are told to try again.
 pub const CLIENTS_LIMIT: usize = 256;
@@ -51,13 +51,13 @@ pub const CLIENTS_LIMIT: usize = 256;
 const MESSAGE_LIMIT: usize = 4 << 20;
 /// How much is read from a WebSocket at once, in bytes.
 const READ_BYTES: usize = 16 << 10;
-/// SPDY's name in an upgrade, and the header by which it is agreed what its streams are for.
+/// SPDY's upgrade name, and the header that negotiates the stream protocol.
 const SPDY: &str = "SPDY/3.1";
 const STREAM_PROTOCOL: &str = "x-stream-protocol-version";
-/// What its streams may be for. Without the first, clients would lose exit codes.
+/// The stream protocols. Without the first, clients would lose exit codes.
 const TERMINAL_STREAMS: &str = "v4.channel.k8s.io";
 const FORWARD_STREAMS: &str = "portforward.k8s.io";
-/// What a WebSocket may be for when ports are forwarded, the better one first.
+/// The WebSocket subprotocols for port forwarding, in order of preference.
 const FORWARD_SOCKETS: [&str; 4] =
     [forward::TUNNEL, "v4.channel.k8s.io", "v5.channel.k8s.io", "v4.base64.channel.k8s.io"];
 
@@ -88,7 +88,7 @@ pub async fn serve(shell: &Arc<Shell>, asked: &Asked<'_>, pod: &Rendered, part: 
     Ok(upgrade.begin(shell, asked.call, client, permit))
 }
 
-/// What a client gets once it is connected.
+/// The session that a client gets after the upgrade.
 enum Client {
     /// A process, and which streams of it the client promised to open.
     Terminal(Session, Expected),
@@ -96,7 +96,7 @@ enum Client {
     Ports(Arc<Target>, Vec<u16>),
 }
 
-/// To what a client's connection goes over.
+/// The protocol that a client's connection upgrades to.
 enum Upgrade {
     WebSocket(Box<WebSocketUpgrade>),
     Spdy(OnUpgrade, &'static str),
@@ -137,7 +137,7 @@ impl Upgrade {
         }
     }
 
-    /// The answer by which the connection goes over; what comes after it is served beside.
+    /// Returns the upgrade response and serves the session in a separate task.
     fn begin(self, shell: &Arc<Shell>, call: &Call, client: Client, permit: OwnedSemaphorePermit) -> Answer {
         let is_spdy = self.is_spdy();
         let (stop, tasks) = (shell.stop.child_token(), shell.session_tasks.clone());
@@ -171,7 +171,7 @@ impl Upgrade {
     }
 }
 
-/// Carries a session on, and has it end when what its client showed counts no more.
+/// Runs a session, and ends it when the client's credential becomes invalid.
 async fn until_over(over: impl Future<Output = ()>, stop: &CancellationToken, session: impl Future<Output = ()>) {
     let mut session = std::pin::pin!(session);
     tokio::select! {
@@ -192,7 +192,7 @@ async fn websocket(call: &Call, on: OnUpgrade, protocols: &[&'static str]) -> Re
     let upgrade = upgrade.max_message_size(MESSAGE_LIMIT).max_frame_size(MESSAGE_LIMIT).read_buffer_size(READ_BYTES);
     let upgrade = upgrade.protocols(protocols.iter().copied());
     let offered: Vec<&str> = upgrade.requested_protocols().filter_map(|name| name.to_str().ok()).collect();
-    // Who names none gets channels, as of a kubelet.
+    // Channels are the default subprotocol, as in the kubelet.
     if upgrade.selected_protocol().is_some() || offered.is_empty() {
         return Ok(upgrade);
     }
@@ -235,12 +235,12 @@ where
 fn expected(wanted: &Wanted, has_size: bool) -> Expected {
     let wires = match wanted {
         Wanted::Exec { wires, .. } | Wanted::Attach { wires } => *wires,
-        Wanted::Port { .. } => Wires::default(),
+        Wanted::Port { .. } => StdStreams::default(),
     };
     Expected { stdin: wires.stdin, stdout: wires.stdout, stderr: wires.stderr, resize: has_size }
 }
 
-/// What the node that has the pod is asked for.
+/// Builds the request for the pod's node.
 fn session_request(pod: &Value, query: &Query, part: Subresource) -> Result<SessionRequest, Status> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let (uid, name) = (text(&pod["metadata"]["uid"]), text(&pod["metadata"]["name"]));
@@ -264,7 +264,7 @@ fn session_request(pod: &Value, query: &Query, part: Subresource) -> Result<Sess
 fn wanted(pod: &Value, container: &str, query: &Query, part: Subresource) -> Result<Wanted, Status> {
     let flag = |name: &str| query.flag(name);
     let mut wires =
-        Wires { stdin: flag("stdin")?, stdout: flag("stdout")?, stderr: flag("stderr")?, tty: flag("tty")? };
+        StdStreams { stdin: flag("stdin")?, stdout: flag("stdout")?, stderr: flag("stderr")?, tty: flag("tty")? };
     if !wires.stdin && !wires.stdout && !wires.stderr {
         return Err(Status::bad_request("you must specify at least 1 of stdin, stdout, stderr"));
     }
@@ -289,7 +289,7 @@ fn wanted(pod: &Value, container: &str, query: &Query, part: Subresource) -> Res
     if command.is_empty() {
         return Err(Status::bad_request("you must specify at least one command for the container"));
     }
-    // What a terminal shows is one stream.
+    // A terminal merges stdout and stderr.
     wires.stderr &= !wires.tty;
     Ok(Wanted::Exec { command, wires })
 }
@@ -335,7 +335,7 @@ mod tests {
     fn a_command_is_asked_for_as_the_query_says() {
         let running = pod(&json!({"running": {}}));
         let request = ask(&running, "command=ls&command=-l&stdin=1&stdout=true", Subresource::Exec).unwrap();
-        let wires = Wires { stdin: true, stdout: true, ..Wires::default() };
+        let wires = StdStreams { stdin: true, stdout: true, ..StdStreams::default() };
         assert_eq!(request.wanted, Wanted::Exec { command: vec!["ls".into(), "-l".into()], wires });
         assert_eq!((request.attempt, request.container.as_str()), (2, "web"));
         let both = ask(&running, "command=sh&stdout=1&stderr=1&tty=1", Subresource::Exec).unwrap();
@@ -366,6 +366,9 @@ mod tests {
     #[test]
     fn whether_an_attachment_has_a_terminal_is_the_container_s_matter() {
         let request = ask(&pod(&json!({"running": {}})), "stdout=1&stderr=1", Subresource::Attach).unwrap();
-        assert_eq!(request.wanted, Wanted::Attach { wires: Wires { stdout: true, tty: true, ..Wires::default() } });
+        assert_eq!(
+            request.wanted,
+            Wanted::Attach { wires: StdStreams { stdout: true, tty: true, ..StdStreams::default() } }
+        );
     }
 }

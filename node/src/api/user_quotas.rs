@@ -1,6 +1,5 @@
-//! Places for answers that go on, such as watches and logs: so many in all, and a share of them for each user. When all are
-//! taken, whoever has fewer than another gets the place that the other has had for the longest time: who holds all that can be
-//! held keeps out nobody but itself. What an answer is does not live here.
+//! Quotas for streaming responses such as watches and logs, in total and per user. When all permits are taken, a user
+//! with fewer evicts the oldest permit of the heaviest user, so no user can starve others.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use skein_kube::authorize::User;
 use tokio_util::sync::CancellationToken;
 
-/// Places of one sort.
+/// The quotas for one kind of streaming response.
 #[derive(Debug)]
 pub struct UserQuotas {
     in_all: usize,
@@ -20,11 +19,11 @@ pub struct UserQuotas {
 struct State {
     next: u64,
     count: usize,
-    /// Who holds what; a user's oldest place has the lowest number.
+    /// Permits by user; the oldest has the lowest number.
     held: BTreeMap<Arc<str>, BTreeMap<u64, CancellationToken>>,
 }
 
-/// Why there is no place.
+/// Why no permit is available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Full {
     /// The user has as many as one may have.
@@ -33,9 +32,9 @@ pub enum Full {
     InAll,
 }
 
-/// A place. It is free again when this is dropped.
+/// A permit, released on drop.
 #[derive(Debug)]
-pub struct Share {
+pub struct QuotaPermit {
     user_quotas: Arc<UserQuotas>,
     user: Arc<str>,
     number: u64,
@@ -43,30 +42,30 @@ pub struct Share {
 }
 
 impl UserQuotas {
-    /// So many in all, and so many for each user but administrators.
+    /// Sets the total limit and the limit per non-administrator.
     #[must_use]
     pub fn new(in_all: usize, of_user: usize) -> Arc<Self> {
         Arc::new(UserQuotas { in_all, of_user, state: Mutex::default() })
     }
 
-    /// A place for a user.
+    /// Acquires a permit for a user.
     ///
     /// # Errors
     /// When there is none for them.
-    pub fn take(self: &Arc<Self>, user: &User) -> Result<Share, Full> {
+    pub fn take(self: &Arc<Self>, user: &User) -> Result<QuotaPermit, Full> {
         let mut state = self.lock();
         let own = state.held.get(user.name.as_str()).map_or(0, BTreeMap::len);
         if own >= self.of_user && !user.is_master() {
             return Err(Full::OfUser);
         }
-        if state.count >= self.in_all && !state.give_way(own) {
+        if state.count >= self.in_all && !state.evict_one(own) {
             return Err(Full::InAll);
         }
         let (number, out, name) = (state.next, CancellationToken::new(), Arc::from(user.name.as_str()));
         state.next += 1;
         state.count += 1;
         state.held.entry(Arc::clone(&name)).or_default().insert(number, out.clone());
-        Ok(Share { user_quotas: self.clone(), user: name, number, out })
+        Ok(QuotaPermit { user_quotas: self.clone(), user: name, number, out })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -75,9 +74,9 @@ impl UserQuotas {
 }
 
 impl State {
-    /// Takes the oldest place of whoever has most, if that is more than somebody else would then have. So two that are alike do
-    /// not take one place from each other in turn.
-    fn give_way(&mut self, own: usize) -> bool {
+    /// Evicts the oldest permit of the heaviest user, if that user has more than the requester would then have. This
+    /// keeps equal users from evicting each other in turn.
+    fn evict_one(&mut self, own: usize) -> bool {
         let most = self.held.iter().max_by_key(|(_, places)| places.len());
         let Some((user, places)) = most.filter(|(_, places)| places.len() > own + 1) else { return false };
         let (user, number) = (user.clone(), places.first_key_value().map(|(number, _)| *number));
@@ -98,15 +97,15 @@ impl State {
     }
 }
 
-impl Share {
-    /// Cancelled when the place was given to another.
+impl QuotaPermit {
+    /// Cancelled on eviction.
     #[must_use]
     pub fn out(&self) -> &CancellationToken {
         &self.out
     }
 }
 
-impl Drop for Share {
+impl Drop for QuotaPermit {
     fn drop(&mut self) {
         self.user_quotas.lock().free(&self.user, self.number);
     }
@@ -122,7 +121,7 @@ mod tests {
         User::new(name, [])
     }
 
-    fn all(user_quotas: &Arc<UserQuotas>, user: &User) -> Vec<Share> {
+    fn all(user_quotas: &Arc<UserQuotas>, user: &User) -> Vec<QuotaPermit> {
         std::iter::from_fn(|| user_quotas.take(user).ok()).collect()
     }
 
@@ -147,7 +146,7 @@ mod tests {
         assert_eq!(alice.len() + bob.len(), 8);
         let carol = all(&user_quotas, &user("carol"));
         assert_eq!(user_quotas.take(&user("carol")).err(), Some(Full::InAll), "nobody has more than a place more");
-        let stay = |user_quotas: &[Share]| user_quotas.iter().filter(|share| !share.out().is_cancelled()).count();
+        let stay = |user_quotas: &[QuotaPermit]| user_quotas.iter().filter(|share| !share.out().is_cancelled()).count();
         assert_eq!((stay(&alice), stay(&bob), stay(&carol)), (3, 3, 2));
         assert!(alice[0].out().is_cancelled() && bob[0].out().is_cancelled());
         // What was taken away is given back once.

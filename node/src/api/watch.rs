@@ -23,17 +23,16 @@ use super::shell::{Call, Shell};
 use super::user_quotas::Full;
 use crate::metrics::Metrics;
 
-/// How many watches may be open at once. When all are, a further one takes the place of the oldest of who has most, or is
-/// answered 429.
+/// How many watches may be open at once. At the limit, a new watch evicts the oldest of the heaviest user or gets 429.
 pub const WATCHES_LIMIT: usize = 1000;
 /// How many of them one user may have that is no administrator; further ones are answered 429.
 pub const WATCHES_OF_USER_LIMIT: usize = WATCHES_LIMIT / 4;
-/// How long a watch goes on at least whose client does not say how long, and twice that at most. That differs from watch to
-/// watch, so that not all clients come back at once.
+/// The minimum default timeout of a watch; the maximum is twice that. The jitter keeps clients from reconnecting all at
+/// once.
 const SHORTEST: Duration = Duration::from_secs(30 * 60);
 /// The longest that a client may ask for.
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
-/// How often a client that wants bookmarks hears where it stands.
+/// The bookmark interval.
 pub const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
 /// How many events go into one piece of the answer.
 const BATCH_LIMIT: usize = 64;
@@ -46,7 +45,7 @@ pub type Selects = Box<dyn Fn(&Value) -> bool + Send + Sync>;
 /// resourceVersion. The flag says whether it is the first of the watch.
 pub type Shape = Box<dyn Fn(&Value, u64, bool, &mut Vec<u8>) + Send + Sync>;
 
-/// What a client asked to watch.
+/// A watch request.
 pub struct WatchRequest {
     /// The kind.
     pub kind: Kind,
@@ -64,7 +63,7 @@ pub struct WatchRequest {
     pub mark: Option<bool>,
     /// Whether to send bookmarks now and then.
     pub bookmarks: bool,
-    /// How long it is to go on, if the client said so.
+    /// The client's timeout, if any.
     pub timeout: Option<Duration>,
 }
 
@@ -73,7 +72,7 @@ pub struct WatchRequest {
 pub enum Begin {
     /// With an ADDED for everything that is there.
     Present,
-    /// With what comes.
+    /// With new changes only.
     Now,
     /// After the change that the client saw with this resourceVersion.
     After(u64),
@@ -82,8 +81,8 @@ pub enum Begin {
 /// Starts a watch.
 ///
 /// # Errors
-/// When too many are open, or the daemon stops. A place that is not in the log (any more) is no error here: the answer
-/// is a stream that says so, since that is what clients recover from.
+/// When too many are open, or the daemon stops. A position that is not in the log (any more) is no error here: the
+/// answer is a stream that reports it, since that is what clients recover from.
 pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Result<Answer, Status> {
     let share = shell.watches.take(call.caller.own()).map_err(|full| {
         let message = match full {
@@ -96,7 +95,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Re
         Begin::After(version) => Start::After(version),
         Begin::Now | Begin::Present => Start::Now,
     };
-    // First the log, then the list: what changes in between is told twice rather than not at all.
+    // Subscribe before listing, so that a change in between is sent twice rather than lost.
     let subscribed = shell.hub.subscribe(&request.kind, request.namespace.clone(), start, share.out().clone());
     let subscription = match subscribed {
         Ok(subscription) => subscription,
@@ -107,7 +106,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, request: WatchRequest) -> Re
         let all = shell.backend.list(request.kind.clone(), request.namespace.clone()).await?;
         initial = all.into_iter().filter(|object| (request.selects)(&object.value)).collect();
     }
-    let ends = call.while_counts(shell, share);
+    let ends = call.until_revoked(shell, share);
     let watch = Watch::new(shell.clone(), request, subscription, initial, ends);
     Ok(stream_answer(Body::from_stream(stream::unfold(watch, Watch::next))))
 }
@@ -118,8 +117,8 @@ fn stream_answer(body: Body) -> Answer {
     answer
 }
 
-/// How long a watch goes on whose client does not say.
-fn some_while() -> Duration {
+/// A jittered default timeout.
+fn jittered_timeout() -> Duration {
     let mut drawn = [0; 2];
     // Without randomness all of them are as short.
     let _ = getrandom::fill(&mut drawn);
@@ -133,7 +132,7 @@ struct Watch {
     initial: VecDeque<Arc<Rendered>>,
     mark: Option<bool>,
     ends_at: Instant,
-    /// Is over when the watch has to end whatever its client wants.
+    /// Resolves when the server must end the watch.
     ends: BoxFuture<'static, ()>,
     bookmark: Interval,
     first: bool,
@@ -150,7 +149,7 @@ impl Drop for OpenWatch {
     }
 }
 
-/// What woke a watch that waits.
+/// Why a waiting watch woke up.
 enum Woken {
     Entry(Arc<Entry>),
     CutOff,
@@ -170,7 +169,7 @@ impl Watch {
         let mut bookmark = interval_at(Instant::now() + BOOKMARK_EVERY, BOOKMARK_EVERY);
         bookmark.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let open = OpenWatch(shell.metrics.clone());
-        let ends_at = Instant::now() + request.timeout.map_or_else(some_while, |timeout| timeout.min(LONGEST));
+        let ends_at = Instant::now() + request.timeout.map_or_else(jittered_timeout, |timeout| timeout.min(LONGEST));
         let mark = request.mark;
         let (first, over) = (true, false);
         Watch { shell, request, subscription, initial, mark, ends_at, ends, bookmark, first, over, _open: open }
@@ -194,7 +193,7 @@ impl Watch {
                     Woken::TimeOver => self.over = true,
                     Woken::CutOff => {
                         self.over = true;
-                        // A daemon that stops only ends the stream: the place is gone with it, and the next peer says so.
+                        // On shutdown just end the stream; the next peer reports the position as expired.
                         if !self.shell.hub.is_closed() {
                             piece.extend(error_event(&expired()));
                         }
@@ -253,7 +252,7 @@ impl Watch {
         let (event, object) = match (selected(&entry.old), selected(&entry.new)) {
             (None, Some(new)) => ("ADDED", new),
             (Some(_), Some(new)) => ("MODIFIED", new),
-            // Gone, or not selected any more: the client forgets it, at the place where that happened.
+            // Deleted or no longer selected: send DELETED at that position.
             (Some(old), None) => ("DELETED", old),
             (None, None) => return,
         };
@@ -268,8 +267,8 @@ impl Watch {
         self.first = false;
     }
 
-    /// Says where the watch stands, if all that happened up to there has been sent. The place is read before the queue
-    /// is looked at: what came to that place is in the queue by then.
+    /// Writes a bookmark if all earlier events were sent. The position is read before the queue is checked, so every
+    /// event up to it is queued by then.
     fn write_bookmark_if_drained(&mut self, piece: &mut Vec<u8>) {
         let version = self.shell.hub.version();
         match self.subscription.queue.try_recv() {
@@ -310,7 +309,7 @@ mod tests {
 
     #[test]
     fn a_watch_whose_client_says_nothing_ends_after_half_an_hour_to_an_hour_and_not_with_all_others() {
-        let drawn: Vec<Duration> = (0..100).map(|_| some_while()).collect();
+        let drawn: Vec<Duration> = (0..100).map(|_| jittered_timeout()).collect();
         assert!(drawn.iter().all(|one| (SHORTEST..=2 * SHORTEST).contains(one)));
         assert!(drawn.iter().any(|one| *one != drawn[0]));
     }

@@ -1,4 +1,4 @@
-//! What the fuzzer drives: a member with one open invitation, and a stranger that sends whatever it likes.
+//! The fuzz target: a member with one open invitation, receiving arbitrary input from a non-member.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use skein_crdt_state::store::new_cluster;
 use skein_crdt_state::{ClusterId, Envelope, Identity, MergeCache, Store};
 use skein_gossip::{Keypair, NodeId, Now};
 
-use super::exchange::{Ends, Joiner, SessionId};
+use super::exchange::{Joiner, Parties, SessionId};
 use super::invitations::{Invitations, Offer};
 use super::wire::{Began, Question, Refusal, read};
 use crate::daemon::token::JoinToken;
@@ -20,8 +20,8 @@ const CLUSTER: ClusterId = ClusterId([3; 16]);
 const NONCE: [u8; 32] = [7; 32];
 const NOW: Now = Now { mono: skein_gossip::Instant::ZERO, wall_ms: 1_790_000_000_000 };
 
-/// A member that has invited somebody with a code that nobody was told.
-pub struct Door {
+/// A member with an open invitation whose code was never shared.
+pub struct Inviter {
     members: Store,
     invitations: Invitations,
     now: Instant,
@@ -29,22 +29,22 @@ pub struct Door {
     sessions: u64,
 }
 
-impl std::fmt::Debug for Door {
+impl std::fmt::Debug for Inviter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Door({})", self.number)
     }
 }
 
-impl Default for Door {
+impl Default for Inviter {
     fn default() -> Self {
         let (members, invitations) = (founder(), Invitations::default());
-        let mut door = Door { members, invitations, now: Instant::now(), number: 0, sessions: 0 };
-        door.open();
-        door
+        let mut inviter = Inviter { members, invitations, now: Instant::now(), number: 0, sessions: 0 };
+        inviter.open();
+        inviter
     }
 }
 
-/// What a founder knows of who is a member.
+/// A founder's membership state.
 fn founder() -> Store {
     let keys = Keypair::from_secret([7; 32]);
     let cluster = new_cluster(&keys, &NONCE);
@@ -55,17 +55,17 @@ fn founder() -> Store {
     store
 }
 
-/// Statements that it has made and that the one of the door has not heard.
+/// Signed messages from the founder that the member under test has not seen.
 fn admitted_by_founder() -> Vec<Arc<Envelope>> {
     let mut store = founder();
     [5, 6].map(|n| store.admit(NOW, NodeId([n; 32]), "n5", [9; 32])).into()
 }
 
-impl Door {
-    /// Questions as honest strangers ask them.
+impl Inviter {
+    /// Valid requests, as seeds.
     #[must_use]
     pub fn seeds() -> Vec<Vec<u8>> {
-        let ends = Ends { joiner: STRANGER, member: NodeId([2; 32]), cluster: CLUSTER };
+        let ends = Parties { joiner: STRANGER, member: NodeId([2; 32]), cluster: CLUSTER };
         let (joiner, hello) = Joiner::new(&super::Code::new(7, [1, 2, 3, 4]), &ends);
         let session = SessionId([0; 16]);
         let (_, other) = Joiner::new(&super::Code::new(7, [4, 3, 2, 1]), &ends);
@@ -90,16 +90,16 @@ impl Door {
         self.number = code.map(|code| code.number()).unwrap_or_default();
     }
 
-    /// Takes a question; what came of it, in a word.
+    /// Handles a request and returns a label for the outcome.
     ///
     /// # Panics
-    /// When a stranger that does not know the code is given what only whoever knows it may have.
+    /// When a sender without the code is given the invitation's secret.
     pub fn hear(&mut self, bytes: &[u8]) -> &'static str {
         // A joiner reads what a member answers, which may be anything as well.
         let _ = read::<Result<Began, Refusal>>(bytes);
         let _ = read::<Result<Vec<u8>, Refusal>>(bytes);
         let Some(question) = Question::decode(bytes) else { return "no question" };
-        let ends = Ends { joiner: STRANGER, member: NodeId([2; 32]), cluster: CLUSTER };
+        let ends = Parties { joiner: STRANGER, member: NodeId([2; 32]), cluster: CLUSTER };
         match question {
             Question::Admit { .. } => "admit",
             Question::Client { .. } => "client",

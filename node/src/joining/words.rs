@@ -28,14 +28,14 @@ pub(super) const WORDS: [&str; 256] = [
     "waffle", "walnut", "walrus", "whisper", "willow", "window", "winter", "wizard", "yogurt", "zebra", "zipper",
 ];
 
-/// How many letters say which word it is.
-const TELLING: usize = 4;
+/// The length of the prefix that identifies a word.
+const PREFIX_LETTERS: usize = 4;
 
-/// The place of a word, of which the first four letters count; capitals are read as well.
-pub(super) fn place_of(word: &str) -> Option<u8> {
-    let told = |word: &str| word.chars().take(TELLING).flat_map(char::to_lowercase).collect::<String>();
+/// A word's index, matched case-insensitively by its first four letters.
+pub(super) fn index_of(word: &str) -> Option<u8> {
+    let told = |word: &str| word.chars().take(PREFIX_LETTERS).flat_map(char::to_lowercase).collect::<String>();
     let wanted = told(word);
-    // Nobody says a word by fewer letters than tell it apart, unless it has no more.
+    // A shorter prefix matches only a word that is itself that short.
     let found = WORDS.iter().position(|known| told(known) == wanted)?;
     u8::try_from(found).ok()
 }
@@ -48,13 +48,13 @@ mod tests {
 
     #[test]
     fn no_two_words_begin_alike_and_all_can_be_typed() {
-        let beginnings: BTreeSet<&str> = WORDS.iter().map(|word| &word[..TELLING]).collect();
+        let beginnings: BTreeSet<&str> = WORDS.iter().map(|word| &word[..PREFIX_LETTERS]).collect();
         assert_eq!(beginnings.len(), WORDS.len());
         assert!(WORDS.iter().all(|word| word.bytes().all(|byte| byte.is_ascii_lowercase()) && word.len() <= 9));
         assert!(WORDS.is_sorted());
         assert_eq!(
-            (place_of("ZEBRA"), place_of("kangaroo"), place_of("ze"), place_of("")),
-            (place_of("zebra"), None, None, None)
+            (index_of("ZEBRA"), index_of("kangaroo"), index_of("ze"), index_of("")),
+            (index_of("zebra"), None, None, None)
         );
     }
 }

@@ -1,6 +1,5 @@
-//! What this node shows to clients and what it believes of them: the server's certificate with the word of earlier
-//! authorities for the current one, and which set's authority or key stands behind what a client shows. It changes while
-//! the daemon runs, when a rotation is heard of. Which sets count is decided in `epochs`.
+//! The API server's TLS identity and client verification: its certificate with the cross-signed CA chain, and the epoch
+//! that issued a client's credential. Updated at runtime on rotation. `epochs` decides which epochs are valid.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,45 +20,45 @@ use super::{ClusterSecrets, FIRST_YEAR, LAST_YEAR, PkiError, certificate, name};
 
 /// The most names and addresses in one server certificate; further ones are not added.
 pub const MAX_SUBJECT_NAMES: usize = 64;
-/// What pods call the API, whatever their search lists complete.
+/// The API's in-cluster DNS names, in every form that a search list completes.
 const API_NAMES: [&str; 4] =
     ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local"];
 /// A server certificate is valid to the end of the year after next; it is made again at each start and each renewal.
 const SERVER_YEARS: i32 = 3;
 
-/// The certificate that this node shows, made again when a client arrives at an address that it does not name yet, and
-/// what it verifies clients by.
+/// This node's server certificate and client verifiers. The certificate is reissued when a client connects to an
+/// address that it lacks.
 ///
 /// A laptop changes its address while the daemon runs; a certificate made at start would then be refused.
 pub struct ServerIdentity {
-    known: RwLock<Arc<Known>>,
-    shown: Mutex<Shown>,
-    /// Says that what counts may have changed, with the generation.
+    known: RwLock<Arc<TrustState>>,
+    shown: Mutex<ServerCertificate>,
+    /// Publishes the generation whenever credential validity may have changed.
     changed: watch::Sender<u64>,
 }
 
-/// All that follows from the sets and rotations that this node knows of.
-struct Known {
+/// The state derived from the known sets and rotations.
+struct TrustState {
     epochs: Epochs,
     /// The current one first.
-    by_age: Vec<Arc<Held>>,
-    /// What stands behind the server's certificate: earlier authorities' words, one for the next, the latest first.
+    by_age: Vec<Arc<EpochKeys>>,
+    /// The cross-signed CA certificates behind the server's, newest first.
     chain: Vec<CertificateDer<'static>>,
-    /// Verifies by all authorities; which one it was, and whether it counts, is asked for each request.
+    /// Accepts any of the CAs; the issuing epoch's validity is checked per request.
     verifier: Arc<dyn ClientCertVerifier>,
     /// Rises with each change.
     generation: u64,
 }
 
-/// A set with what is made of it.
-struct Held {
+/// A set and the state derived from it.
+struct EpochKeys {
     id: EpochId,
     secrets: Arc<ClusterSecrets>,
     tokens: Arc<TokenKey>,
     verifier: Arc<dyn ClientCertVerifier>,
 }
 
-struct Shown {
+struct ServerCertificate {
     names: BTreeSet<String>,
     addresses: BTreeSet<IpAddr>,
     key: Arc<CertifiedKey>,
@@ -80,9 +79,9 @@ impl ServerIdentity {
         let names = common.chain(names).take(MAX_SUBJECT_NAMES).collect();
         let addresses = local.into_iter().chain(addresses.into_iter().map(|a| a.to_canonical()));
         let addresses = addresses.filter(|a| !a.is_unspecified()).take(MAX_SUBJECT_NAMES).collect();
-        let known = Known::of(epochs, 0)?;
+        let known = TrustState::of(epochs, 0)?;
         let key = certify(&known, &names, &addresses)?;
-        let shown = Mutex::new(Shown { names, addresses, key });
+        let shown = Mutex::new(ServerCertificate { names, addresses, key });
         Ok(ServerIdentity { known: RwLock::new(Arc::new(known)), shown, changed: watch::Sender::new(0) })
     }
 
@@ -115,7 +114,7 @@ impl ServerIdentity {
         Ok(())
     }
 
-    /// Makes the certificate again, with a later end.
+    /// Reissues the certificate with a later expiry.
     ///
     /// # Errors
     /// When it could not be signed; the old one stays in use.
@@ -125,7 +124,7 @@ impl ServerIdentity {
         Ok(())
     }
 
-    /// Changes what is known of sets and rotations, and shows a certificate of the current authority from now on.
+    /// Updates the known sets and rotations, and switches to a certificate from the current CA.
     ///
     /// # Errors
     /// When a set cannot be used; then all stays as it was.
@@ -135,7 +134,7 @@ impl ServerIdentity {
         let before = self.known();
         let mut epochs = before.epochs.clone();
         change(&mut epochs);
-        let known = Known::of(epochs, before.generation + 1)?;
+        let known = TrustState::of(epochs, before.generation + 1)?;
         shown.key = certify(&known, &shown.names, &shown.addresses)?;
         let generation = known.generation;
         *self.known.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(known);
@@ -143,7 +142,7 @@ impl ServerIdentity {
         Ok(())
     }
 
-    /// Whether a change could be made: for whoever writes it down first.
+    /// A dry run of a change, for callers that persist it first.
     ///
     /// # Errors
     /// As [`ServerIdentity::change`], which would end with it.
@@ -155,16 +154,16 @@ impl ServerIdentity {
             let shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
             (shown.names.clone(), shown.addresses.clone())
         };
-        certify(&Known::of(epochs, before.generation + 1)?, &names, &addresses).map(drop)
+        certify(&TrustState::of(epochs, before.generation + 1)?, &names, &addresses).map(drop)
     }
 
-    /// Tells of each change of sets and rotations.
+    /// Subscribes to changes of sets and rotations.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// Takes over what rotations there are, the earliest first.
+    /// Replaces the known rotations, earliest first.
     ///
     /// # Errors
     /// As [`ServerIdentity::change`].
@@ -178,7 +177,7 @@ impl ServerIdentity {
         self.known().epochs.clone()
     }
 
-    /// Rises whenever sets or rotations change: what was made of them before is to be made again.
+    /// Increases whenever sets or rotations change, invalidating derived state.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.known().generation
@@ -198,24 +197,24 @@ impl ServerIdentity {
         known.current().secrets.clone()
     }
 
-    /// The certificates by which the cluster is known at a time, PEM, the current authority's first.
+    /// The CA bundle at a time, PEM, the current authority's first.
     #[must_use]
     pub fn authorities(&self, now_ms: u64) -> String {
         self.known().epochs.authorities(now_ms)
     }
 
-    /// Of which set a token is the administrator's, if that set counts. Which it is may show in the time that it takes.
+    /// The epoch of an administrator's token, if that epoch is valid. Timing may reveal which epoch matched.
     #[must_use]
     pub fn admin_of(&self, token: &[u8], now_ms: u64) -> Option<EpochId> {
         let known = self.known();
-        let is_admin = |held: &&Arc<Held>| held.secrets.is_admin(token) && known.epochs.counts(&held.id, now_ms);
+        let is_admin = |held: &&Arc<EpochKeys>| held.secrets.is_admin(token) && known.epochs.counts(&held.id, now_ms);
         known.by_age.iter().find(is_admin).map(|held| held.id)
     }
 
-    /// Reads a token that a set signed which counts, and says which.
+    /// Verifies a token against the valid epochs. Returns its claims and epoch.
     ///
     /// # Errors
-    /// When it is another text, or it or its set has ended.
+    /// When the token is invalid, or it or its epoch has expired.
     pub fn verify_token(&self, token: &str, now_ms: u64) -> Result<(Claims, EpochId), TokenError> {
         let known = self.known();
         for held in &known.by_age {
@@ -231,29 +230,29 @@ impl ServerIdentity {
     /// Which set's authority signed a client's certificate.
     #[must_use]
     pub fn signer_of(&self, certificate: &CertificateDer<'_>) -> Option<EpochId> {
-        let by = |held: &&Arc<Held>| held.verifier.verify_client_cert(certificate, &[], UnixTime::now()).is_ok();
+        let by = |held: &&Arc<EpochKeys>| held.verifier.verify_client_cert(certificate, &[], UnixTime::now()).is_ok();
         self.known().by_age.iter().find(by).map(|held| held.id)
     }
 
-    /// Whether what a set gave out counts at a time.
+    /// Whether an epoch's credentials are valid at that time.
     #[must_use]
     pub fn counts(&self, epoch: &EpochId, now_ms: u64) -> bool {
         self.known().epochs.counts(epoch, now_ms)
     }
 
-    /// When what a set gave out ends, as far as is known now; `None`: it counts no more, or never did.
+    /// When an epoch's credentials expire, as far as is known. `None`: they are no longer valid, or never were.
     #[must_use]
     pub fn lapse_ms(&self, epoch: &EpochId) -> Option<u64> {
         self.known().epochs.lapse_ms(epoch)
     }
 
-    /// How TLS is spoken from now on. Connections that are open go on as they began.
+    /// The TLS configuration for new connections. Open ones are unaffected.
     ///
     /// # Errors
     /// When the TLS library refuses.
     pub fn tls(self: &Arc<Self>) -> Result<rustls::ServerConfig, rustls::Error> {
         let builder = rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-        // A certificate of the cluster's authority says who a client is; who shows none must bring a token.
+        // A certificate from the cluster's CA authenticates a client; without one it needs a token.
         let verifier = self.known().verifier.clone();
         let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(self.clone());
         // HTTP/1.1 is what upgrades (exec, port-forward) need; all else may share one connection.
@@ -261,7 +260,7 @@ impl ServerIdentity {
         Ok(config)
     }
 
-    fn known(&self) -> Arc<Known> {
+    fn known(&self) -> Arc<TrustState> {
         self.known.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -278,27 +277,27 @@ impl ResolvesServerCert for ServerIdentity {
     }
 }
 
-impl Known {
+impl TrustState {
     fn of(epochs: Epochs, generation: u64) -> Result<Self, PkiError> {
         let mut by_age = Vec::new();
         for (id, secrets) in epochs.newest_first().into_iter().filter_map(|id| Some((id, epochs.get(&id)?.clone()))) {
             let verifier = verifier([&secrets])?;
             let tokens = Arc::new(TokenKey::of(&secrets));
-            by_age.push(Arc::new(Held { id, secrets, tokens, verifier }));
+            by_age.push(Arc::new(EpochKeys { id, secrets, tokens, verifier }));
         }
-        let vouching = epochs.vouching();
-        let words = vouching.windows(2).filter_map(|pair| match pair {
-            [next, earlier] => Some(earlier.vouch_for(next)),
+        let cross_signers = epochs.cross_signers();
+        let cross_signed = cross_signers.windows(2).filter_map(|pair| match pair {
+            [next, earlier] => Some(earlier.cross_sign(next)),
             _ => None,
         });
-        let chain = words.collect::<Result<_, _>>()?;
+        let chain = cross_signed.collect::<Result<_, _>>()?;
         let verifier = verifier(by_age.iter().map(|held| &held.secrets))?;
-        Ok(Known { epochs, by_age, chain, verifier, generation })
+        Ok(TrustState { epochs, by_age, chain, verifier, generation })
     }
 
-    /// The set that is the cluster's now.
+    /// The current set.
     #[expect(clippy::indexing_slicing, reason = "the founding set is always among them")]
-    fn current(&self) -> &Held {
+    fn current(&self) -> &EpochKeys {
         &self.by_age[0]
     }
 }
@@ -319,7 +318,7 @@ fn verifier<'a>(
 }
 
 fn certify(
-    known: &Known,
+    known: &TrustState,
     names: &BTreeSet<String>,
     addresses: &BTreeSet<IpAddr>,
 ) -> Result<Arc<CertifiedKey>, PkiError> {
@@ -345,7 +344,7 @@ fn certify(
     Ok(Arc::new(CertifiedKey::new(chain, signer)))
 }
 
-/// The year by the wall clock, never before the year this was written: a clock that says 1970 is wrong.
+/// The year by the wall clock, never before the year this was written: a clock that reads 1970 is wrong.
 fn this_year() -> i32 {
     const SECONDS_PER_YEAR: u64 = 31_556_952;
     let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();

@@ -1,8 +1,8 @@
 //! Containers of a Docker engine, or of one that speaks its API from version 1.41 on, such as Podman's. Several nodes
 //! may share one engine: only containers that carry the labels of this cluster and this node are listed or touched.
 //!
-//! A container that shares another one's network (`network_of`) can publish no ports: the one that holds the network
-//! publishes those of the whole pod. Where there is a pod network that one is none of the pod's own, and publishes nothing: see `holder`.
+//! A container that shares another one's network (`network_of`) can publish no ports: the one that holds the network publishes
+//! those of the whole pod. With a pod network, that is a separate sandbox, which publishes nothing: see `holder`.
 
 mod cgroups;
 mod connection;
@@ -14,13 +14,13 @@ mod image;
 mod installed;
 mod kill;
 mod logs;
+mod messages;
 mod nfs;
 mod pause;
 mod published;
 mod session;
 mod usage;
 mod watch;
-mod words;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -66,12 +66,12 @@ use super::{LABEL_CLUSTER, LABEL_NODE, RuntimeConfig, boot, probe, timestamp};
 const INSPECTIONS_LIMIT: usize = 8;
 /// How many containers are removed at once.
 const REMOVALS_LIMIT: usize = 8;
-/// What the engine may take beyond the grace to stop a container.
+/// The extra time that the engine has after the grace period to stop a container.
 const KILL_LIMIT: Duration = Duration::from_secs(15);
-/// The most that is kept of what a probe's command says, in bytes.
+/// The maximum output kept from an exec probe, in bytes.
 const PROBE_OUTPUT_BYTES: usize = 4096;
 
-/// An engine's images, and the containers of a whole cluster on it: for who sets up a cluster and takes it down again.
+/// Manages an engine's images and a whole cluster's containers, for cluster setup and teardown.
 #[derive(Debug, Clone)]
 pub struct DockerClient(Connection);
 
@@ -81,7 +81,7 @@ impl DockerClient {
         Connection::new(host).map(DockerClient)
     }
 
-    /// Whether an engine answers within `limit`; if not, why, in words for a person.
+    /// Whether an engine answers within `limit`; if not, a user-facing reason.
     pub async fn answers(&self, limit: Duration) -> Result<(), String> {
         match timeout(limit, self.0.connect()).await {
             Ok(answer) => answer.map(drop),
@@ -128,11 +128,11 @@ impl DockerClient {
         removed.into_iter().collect::<Result<(), String>>().map(|()| count)
     }
 
-    /// The containers with their ids. What the filter lets through is looked at again: removing is final.
+    /// The containers with their ids. The labels are checked again, since removal is irreversible.
     async fn listed(&self, docker: &Docker, cluster: &str) -> Result<Vec<(String, ListedContainer)>, String> {
         let filters = [("label".to_owned(), vec![format!("{LABEL_CLUSTER}={cluster}")])].into();
         let options = ListContainersOptions { all: true, filters: Some(filters), ..ListContainersOptions::default() };
-        let found = docker.list_containers(Some(options)).await.map_err(|error| words::of(&error))?;
+        let found = docker.list_containers(Some(options)).await.map_err(|error| messages::of(&error))?;
         let listed = found.into_iter().filter_map(|summary| {
             let labels = summary.labels.unwrap_or_default();
             let node = labels.get(LABEL_NODE).cloned().unwrap_or_default();
@@ -160,18 +160,18 @@ pub(super) struct DockerEngine {
     owner: NodeLabels,
     max_pods: u32,
     volumes: Arc<VolumeStore>,
-    /// The engine's ids of our containers, to find them without a search. What it says is checked by the labels.
+    /// The engine's ids of our containers, to find them without a search. Entries are verified against the labels.
     ids: Mutex<BTreeMap<ContainerRef, String>>,
-    /// Where the kernel counts what those use that run, as far as somebody asked; `None`: that is not seen from here.
+    /// The cgroups of running containers, filled on demand. `None`: not visible from here.
     groups: Mutex<BTreeMap<ContainerRef, Option<Group>>>,
     images: Images,
-    /// The first processes of the containers that hold pods' networks.
+    /// The pids of the pod sandboxes.
     holders: Mutex<BTreeMap<ContainerRef, i64>>,
-    /// Held by who gives the engine the image of those containers.
+    /// Held while importing the pause image.
     importing: tokio::sync::Mutex<()>,
-    /// Whether the engine runs without root, and whether it has no control groups, as it said last.
+    /// Whether the engine is rootless, and whether it lacks cgroups, as last reported.
     is_rootless: AtomicBool,
-    is_groupless: AtomicBool,
+    lacks_cgroups: AtomicBool,
     /// Whether it is Podman, and whether its processes are not seen from here.
     is_podman: AtomicBool,
     is_elsewhere: AtomicBool,
@@ -190,7 +190,7 @@ impl DockerEngine {
             holders: Mutex::default(),
             importing: tokio::sync::Mutex::default(),
             is_rootless: AtomicBool::new(false),
-            is_groupless: AtomicBool::new(false),
+            lacks_cgroups: AtomicBool::new(false),
             is_podman: AtomicBool::new(false),
             is_elsewhere: AtomicBool::new(false),
         })
@@ -205,7 +205,7 @@ impl DockerEngine {
         DockerClient(self.connection.clone())
     }
 
-    /// A container of ours, by its labels. Errors are words for a person.
+    /// A container of ours, by its labels. Errors are user-facing messages.
     async fn find(&self, id: &ContainerRef) -> Result<Option<ContainerInspectResponse>, String> {
         let docker = self.connection.docker().await?;
         let known = self.ids().get(id).cloned();
@@ -217,7 +217,7 @@ impl DockerEngine {
         }
         let filters = Some(self.owner.filter(Some(id)));
         let options = ListContainersOptions { all: true, filters, ..ListContainersOptions::default() };
-        let listed = docker.list_containers(Some(options)).await.map_err(|error| words::of(&error))?;
+        let listed = docker.list_containers(Some(options)).await.map_err(|error| messages::of(&error))?;
         for summary in listed {
             let Some(engine_id) = summary.id else { continue };
             if let Some(found) = self.inspect(&docker, &engine_id).await?
@@ -234,8 +234,8 @@ impl DockerEngine {
     async fn inspect(&self, docker: &Docker, name: &str) -> Result<Option<ContainerInspectResponse>, String> {
         match docker.inspect_container(name, None::<InspectContainerOptions>).await {
             Ok(found) => Ok(Some(found)),
-            Err(error) if words::is_missing(&error) => Ok(None),
-            Err(error) => Err(words::of(&error)),
+            Err(error) if messages::is_missing(&error) => Ok(None),
+            Err(error) => Err(messages::of(&error)),
         }
     }
 
@@ -301,13 +301,15 @@ impl DockerEngine {
         let options = CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
         match docker.create_container(Some(options), body).await {
             Ok(created) => Ok(created.id),
-            Err(error) if words::is_conflict(&error) => {
-                self.created(docker, &name, spec).await?.ok_or_else(|| StartError::create(words::of(&error)))
+            Err(error) if messages::is_conflict(&error) => {
+                self.created(docker, &name, spec).await?.ok_or_else(|| StartError::create(messages::of(&error)))
             }
-            Err(error) if words::is_missing(&error) => {
-                Err(StartError::create(format!("image \"{}\" is not on this node: {}", spec.image, words::of(&error))))
-            }
-            Err(error) => Err(StartError::create(words::of(&error))),
+            Err(error) if messages::is_missing(&error) => Err(StartError::create(format!(
+                "image \"{}\" is not on this node: {}",
+                spec.image,
+                messages::of(&error)
+            ))),
+            Err(error) => Err(StartError::create(messages::of(&error))),
         }
     }
 
@@ -319,7 +321,7 @@ impl DockerEngine {
         found.and_then(|found| found.id).ok_or_else(gone).map(Some)
     }
 
-    /// Where the mounts lead to. Lets the file system work without making others wait.
+    /// Resolves mount sources without blocking other tasks.
     async fn mounts(&self, spec: &ContainerSpec) -> Result<Vec<Mount>, StartError> {
         let (volumes, uid, mounts) = (Arc::clone(&self.volumes), Arc::clone(&spec.id.uid), spec.mounts.clone());
         let sources = spawn_blocking(move || -> Result<Vec<PathBuf>, String> {
@@ -328,7 +330,7 @@ impl DockerEngine {
         let sources = sources.await.map_err(|error| StartError::create(error.to_string()))?;
         let mount = |(mount, source): (&skein_core::runtime::Mount, PathBuf)| {
             let source = source.into_os_string().into_string();
-            let source = source.map_err(|_| StartError::create("a volume's path is no text"))?;
+            let source = source.map_err(|_| StartError::create("a volume's path is not valid UTF-8"))?;
             if let VolumeLocation::Nfs(export) = &mount.place {
                 return nfs::mount(export, &source, &mount.path, mount.read_only).map_err(StartError::configure);
             }
@@ -360,7 +362,7 @@ impl DockerEngine {
             docker
                 .start_container(engine_id, None::<StartContainerOptions>)
                 .await
-                .map_err(|error| StartError::run(words::of(&error)))?;
+                .map_err(|error| StartError::run(messages::of(&error)))?;
             found = self.inspect(docker, engine_id).await.map_err(StartError::run)?.ok_or_else(vanished)?;
         }
         self.info(docker, &found).await.ok_or_else(vanished)
@@ -368,25 +370,25 @@ impl DockerEngine {
 
     async fn exec(&self, engine_id: &str, command: &[String]) -> Result<(), String> {
         let docker = self.connection.docker().await?;
-        let said = |error: Error| format!("exec probe: {}", words::of(&error));
+        let to_message = |error: Error| format!("exec probe: {}", messages::of(&error));
         let options = CreateExecOptions {
             cmd: Some(command.to_vec()),
             attach_stdout: Some(true),
             attach_stderr: Some(true),
             ..CreateExecOptions::default()
         };
-        let exec = docker.create_exec(engine_id, options).await.map_err(said)?;
+        let exec = docker.create_exec(engine_id, options).await.map_err(to_message)?;
         let mut output = Vec::new();
         if let StartExecResults::Attached { output: mut stream, .. } =
-            docker.start_exec(&exec.id, None::<StartExecOptions>).await.map_err(said)?
+            docker.start_exec(&exec.id, None::<StartExecOptions>).await.map_err(to_message)?
         {
             while let Some(piece) = stream.next().await {
-                let piece = piece.map_err(said)?.into_bytes();
+                let piece = piece.map_err(to_message)?.into_bytes();
                 let room = PROBE_OUTPUT_BYTES.saturating_sub(output.len());
                 output.extend_from_slice(&piece[..piece.len().min(room)]);
             }
         }
-        let ended = docker.inspect_exec(&exec.id).await.map_err(said)?;
+        let ended = docker.inspect_exec(&exec.id).await.map_err(to_message)?;
         probe::exec_result(ended.exit_code, &output)
     }
 
@@ -401,12 +403,12 @@ impl Engine for DockerEngine {
         let docker = self.connection.docker().await?;
         let filters = Some(self.owner.filter(None));
         let options = ListContainersOptions { all: true, filters, ..ListContainersOptions::default() };
-        let listed = docker.list_containers(Some(options)).await.map_err(|error| words::of(&error))?;
+        let listed = docker.list_containers(Some(options)).await.map_err(|error| messages::of(&error))?;
         let docker = &docker;
         let ids = listed.into_iter().filter_map(|summary| summary.id);
         let inspected: Vec<Result<Option<ContainerInfo>, String>> = stream::iter(ids)
             .map(|engine_id| async move {
-                // One that is removed meanwhile is none.
+                // Skip containers removed in the meantime.
                 let Some(found) = self.inspect(docker, &engine_id).await? else { return Ok(None) };
                 Ok(self.info(docker, &found).await)
             })
@@ -473,7 +475,7 @@ impl Engine for DockerEngine {
         let seconds = i32::try_from(grace.as_millis().div_ceil(1000)).unwrap_or(i32::MAX);
         let options = StopContainerOptions { t: Some(seconds), ..StopContainerOptions::default() };
         match docker.stop_container(found.id.as_deref().unwrap_or_default(), Some(options)).await {
-            Err(error) if !words::is_missing(&error) => return Err(words::of(&error)),
+            Err(error) if !messages::is_missing(&error) => return Err(messages::of(&error)),
             _ => {}
         }
         match self.find(id).await? {
@@ -509,7 +511,7 @@ impl Engine for DockerEngine {
             ProbeAction::HttpGet { host: Some(host), .. } | ProbeAction::TcpSocket { host: Some(host), .. } => {
                 host.clone()
             }
-            _ if self.is_rootless.load(Ordering::Relaxed) => return installed::look_at_port(&found, action),
+            _ if self.is_rootless.load(Ordering::Relaxed) => return installed::probe_socket_table(&found, action),
             _ => self.reachable_at(&found).await?,
         };
         match action {
@@ -546,12 +548,12 @@ impl Engine for DockerEngine {
 async fn remove(docker: &Docker, engine_id: &str) -> Result<(), String> {
     let options = RemoveContainerOptions { force: true, v: true, link: false };
     match docker.remove_container(engine_id, Some(options)).await {
-        Err(error) if !words::is_missing(&error) => Err(words::of(&error)),
+        Err(error) if !messages::is_missing(&error) => Err(messages::of(&error)),
         _ => Ok(()),
     }
 }
 
-/// How the engine is told who sees what is mounted below a volume later; `None`: nobody does.
+/// The engine's options for mount propagation; `None`: no propagation.
 fn propagation(asked: Propagation) -> Option<MountBindOptions> {
     let propagation = match asked {
         Propagation::None => return None,

@@ -1,4 +1,4 @@
-//! What an engine must be able to do. Queues, limits and the order of events are the dispatcher's, not the engine's.
+//! The container engine trait. Queues, limits and the order of events are the dispatcher's, not the engine's.
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use tokio::sync::mpsc;
 use super::ledger::Ledger;
 use super::logs::{LogError, LogOptions, LogStream};
 
-/// An image that cannot be had.
+/// A failure to get an image.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(super) struct ImageError {
     pub(super) message: String,
-    /// A retry will not mend it.
+    /// A retry will not help.
     pub(super) permanent: bool,
 }
 
@@ -35,7 +35,7 @@ impl StartError {
         StartError { reason: "CreateContainerError", message: message.into() }
     }
 
-    /// What it is to be is not allowed.
+    /// Its configuration is not allowed.
     pub(super) fn configure(message: impl Into<String>) -> StartError {
         StartError { reason: "CreateContainerConfigError", message: message.into() }
     }
@@ -47,7 +47,7 @@ impl StartError {
 }
 
 /// One way of running containers. All methods may be called concurrently, but never two of `start`, `stop` and `remove`
-/// for the same container at once, but for a stop that is to hasten another. Errors are words for a person.
+/// for the same container at once, but for a stop that is to hasten another. Errors are user-facing messages.
 pub(super) trait Engine: Send + Sync + 'static {
     /// All containers of this node.
     fn list(&self) -> impl Future<Output = Result<Vec<ContainerInfo>, String>> + Send;
@@ -62,12 +62,12 @@ pub(super) trait Engine: Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), ImageError>> + Send;
     /// Creates and starts, or adopts what is there under this id. On failure nothing is left of it.
     fn start(&self, spec: &ContainerSpec) -> impl Future<Output = Result<ContainerInfo, StartError>> + Send;
-    /// Makes the container that holds a pod's network, or tells the one that is there its pod's address. Its link is not its matter. On
-    /// failure something may be left.
+    /// Creates a pod's sandbox, or updates an existing one's address. Does not create the link. A failure may leave it
+    /// behind.
     fn hold(&self, _network: &PodNetwork) -> impl Future<Output = Result<ContainerInfo, StartError>> + Send {
         std::future::ready(Err(StartError::create("pods have no network of their own here")))
     }
-    /// Ends it; what is gone has ended with code `None`.
+    /// Stops a container. A missing one counts as exited with code `None`.
     fn stop(&self, id: &ContainerRef, grace: Duration) -> impl Future<Output = Result<Exit, String>> + Send;
     /// Removes it with its logs, killing it first if it still runs; removing what is gone succeeds.
     fn remove(&self, id: &ContainerRef) -> impl Future<Output = Result<(), String>> + Send;

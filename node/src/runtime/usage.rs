@@ -1,5 +1,4 @@
-//! What containers and the machine have used so far, as the kernel counts it. What follows from two such looks is made in
-//! `crate::usage`.
+//! Cumulative kernel usage counters of containers and the machine. `crate::usage` computes rates from two samples.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,21 +10,21 @@ use tokio::time::Instant;
 /// The kernel's unit of processor time in `/proc`: a hundredth of a second on all machines that this runs on.
 const TICK: Duration = Duration::from_millis(10);
 
-/// What something has used so far.
+/// One sample of cumulative usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Counter {
     /// When this was seen.
     pub seen: Instant,
     /// Processor time since it began, in nanoseconds of one core.
     pub cpu_ns: u64,
-    /// Memory that it holds now and that could not be taken away from it at once, in bytes.
+    /// The working set (memory that is not immediately reclaimable), in bytes.
     pub memory_bytes: u64,
 }
 
-/// What the containers of this node have used so far.
+/// The cumulative usage of this node's containers.
 pub type Counters = BTreeMap<ContainerRef, Counter>;
 
-/// What this machine has used so far; `None` where the kernel does not say.
+/// The machine's cumulative usage; `None` if the kernel does not report it.
 #[must_use]
 pub fn of_machine() -> Option<Counter> {
     let seen = Instant::now();
@@ -34,7 +33,7 @@ pub fn of_machine() -> Option<Counter> {
     Some(Counter { seen, cpu_ns, memory_bytes })
 }
 
-/// The processor time of all that is not idle. What guests take is part of `user` and `nice` already.
+/// The processor time of all that is not idle. VM guest time is part of `user` and `nice` already.
 fn machine_ns(stat: &str) -> Option<u64> {
     let line = stat.lines().find_map(|line| line.strip_prefix("cpu "))?;
     let fields: Vec<u64> = line.split_ascii_whitespace().map_while(|field| field.parse().ok()).collect();
@@ -74,8 +73,7 @@ impl Processes {
         Processes(pids.filter_map(|pid| process(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)).collect())
     }
 
-    /// What a process has used with all that it started, at whatever remove, as long as they are its group, its session or
-    /// its descendants.
+    /// The cumulative usage of a process with its group, session and descendants.
     pub(super) fn used_by(&self, root: i32) -> Counter {
         let mut members: Vec<&Process> = Vec::new();
         let belongs = |process: &Process| process.pid == root || process.group == root || process.session == root;
@@ -109,7 +107,7 @@ fn process(stat: &str) -> Option<Process> {
     Some(Process { pid, parent: id(4)?, group: id(5)?, session: id(6)?, cpu_ns: nanoseconds(ticks) })
 }
 
-/// What a process has in memory, in bytes.
+/// A process's resident memory, in bytes.
 fn resident(pid: i32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let kilobytes = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));

@@ -39,7 +39,7 @@ pub(super) struct VolumeStore {
 impl VolumeStore {
     /// The volumes of one node. Makes nothing yet.
     pub(super) fn new(data_dir: &Path, node: &str) -> VolumeStore {
-        // Short, and no other's: many nodes may share one machine.
+        // Short and unique: many nodes may share one machine.
         let digest = Sha256::new().chain_update(data_dir.as_os_str().as_encoded_bytes()).chain_update(node).finalize();
         let name: String = digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
         let memory = Path::new(MEMORY_ROOT).join(format!("skein-{name}"));
@@ -47,7 +47,7 @@ impl VolumeStore {
         VolumeStore { data, disk, memory, touched: Mutex::default(), signer: None }
     }
 
-    /// The same, with somebody who signs the tokens among the files.
+    /// Sets the signer for projected tokens.
     pub(super) fn signed_by(self, signer: Option<Arc<dyn TokenSigner>>) -> VolumeStore {
         VolumeStore { signer, ..self }
     }
@@ -55,7 +55,7 @@ impl VolumeStore {
     /// Lays out all volumes of a pod. What is there already stays, other than files that are different now.
     ///
     /// # Errors
-    /// In words for a person.
+    /// A user-facing message.
     pub(super) fn write(&self, uid: &str, volumes: &[VolumeSpec]) -> Result<(), String> {
         let uid = sound(uid)?;
         self.touched().insert(uid.to_owned());
@@ -68,7 +68,7 @@ impl VolumeStore {
     /// Removes what there is of a pod.
     ///
     /// # Errors
-    /// In words for a person.
+    /// A user-facing message.
     pub(super) fn remove(&self, uid: &str) -> Result<(), String> {
         let uid = sound(uid)?;
         for root in [&self.disk, &self.memory] {
@@ -106,7 +106,7 @@ impl VolumeStore {
     /// The path that a container mounts, of the host or of an NFS server. On the host a directory that a `subPath` names is made.
     ///
     /// # Errors
-    /// When the path leads out of its volume, or cannot be made; in words for a person.
+    /// When the path leads out of its volume, or cannot be made; with a user-facing message.
     pub(super) fn source(&self, uid: &str, mount: &Mount) -> Result<PathBuf, String> {
         let base = match &mount.place {
             // The folder of a claim has a path below the data directory; any other path stays what it is.
@@ -183,7 +183,7 @@ impl VolumeStore {
         made.map(|()| dir.clone()).map_err(|error| format!("{}: {error}", dir.display()))
     }
 
-    /// The directory in memory must be one, and this user's: everybody may write beside it.
+    /// Checks that the tmpfs root is a directory owned by this user, since its parent is world-writable.
     fn memory_root(&self) -> Result<(), String> {
         let failed = |error: io::Error| format!("{}: {error}", self.memory.display());
         let no_memory = |why: &str| format!("{MEMORY_ROOT} {why}, and what belongs in memory is not written to a disk");
@@ -230,7 +230,7 @@ fn empty(dir: &Path, group: Option<u32>) -> io::Result<()> {
     fs::set_permissions(dir, Permissions::from_mode(if group.is_some() { 0o2777 } else { 0o777 }))
 }
 
-/// A uid or a name that is one directory and no other.
+/// Checks that a uid or name is a single path component.
 fn sound(name: &str) -> Result<&str, String> {
     let is_sound = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
     match !name.is_empty() && name.len() <= 253 && name.bytes().all(is_sound) {
@@ -259,7 +259,7 @@ fn remove_all(dir: &Path) -> Result<(), String> {
     }
 }
 
-/// Looks at what must be there, and makes what may be made.
+/// Validates a hostPath, and creates it if its type allows.
 fn host(path: &Path, kind: &str) -> Result<(), String> {
     if !path.is_absolute() {
         return Err(format!("{} is not an absolute path", path.display()));

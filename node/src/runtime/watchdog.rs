@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use skein_core::lease::Fence;
 
 use super::RuntimeConfig;
-use super::process::{SECRET_VARIABLES, whole};
+use super::process::{SECRET_VARIABLES, in_memory};
 
 mod process;
 
@@ -20,7 +20,7 @@ pub use process::watchdog_main;
 /// The hidden verb that runs [`watchdog_main`] with the path that follows it.
 pub const WATCHDOG_VERB: &str = "__watchdog";
 
-/// What the watchdog is told. It may be of another version than the daemon: fields are only ever added, with defaults.
+/// The watchdog's instructions. The watchdog may be of another version than the daemon: fields are only ever added, with defaults.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Orders {
     cluster: String,
@@ -30,7 +30,7 @@ struct Orders {
     fences: Vec<Fence>,
 }
 
-/// What runs the containers.
+/// The container runtime.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Target {
     /// A Docker engine at this address.
@@ -57,15 +57,15 @@ impl Watchdog {
         Watchdog { program: config.shim.program.clone(), lock: directory.join("watchdog.lock"), orders }
     }
 
-    /// What it was told last, by this daemon or an earlier one.
+    /// The fences last set, by this daemon or an earlier one.
     pub(super) fn fences(&self) -> Vec<Fence> {
         let is_ours = |orders: &Orders| (&orders.cluster, &orders.node) == (&self.orders.cluster, &self.orders.node);
-        whole::read(&self.lock).filter(is_ours).map(|orders| orders.fences).unwrap_or_default()
+        in_memory::read(&self.lock).filter(is_ours).map(|orders| orders.fences).unwrap_or_default()
     }
 
-    /// Tells it all that it must enforce, and starts it if it does not run.
+    /// Replaces the watchdog's fences, and starts it if necessary.
     pub(super) fn enforce(&self, fences: &[Fence]) -> io::Result<()> {
-        whole::write(&self.lock, &Orders { fences: fences.to_vec(), ..self.orders.clone() })?;
+        in_memory::write(&self.lock, &Orders { fences: fences.to_vec(), ..self.orders.clone() })?;
         if fences.is_empty() || try_lock(&self.lock)?.is_none() {
             return Ok(());
         }

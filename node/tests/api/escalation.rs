@@ -1,4 +1,4 @@
-//! What nobody can give themselves or others through roles that are made of others, by whatever verb they write.
+//! Privilege escalation through aggregated roles is prevented for every write verb.
 
 use serde_json::{Value, json};
 
@@ -81,7 +81,7 @@ async fn a_label_puts_no_role_into_another_that_gives_more_than_its_author_holds
         }
         assert_eq!(world.user("bob", &[], "GET", SECRETS).send().await.status.as_u16(), 403, "{name}");
     }
-    // What gives nothing may be changed, and so may what gives no more than its author holds.
+    // Changes that grant nothing, or no more than their author has, are allowed.
     let notes = json!({"metadata": {"annotations": {"a": "b"}}});
     for name in ["big", "made-of"] {
         assert_eq!(merged(&world, name, &notes).await.status.as_u16(), 200, "{name}");
@@ -110,7 +110,7 @@ async fn what_a_role_is_made_of_is_said_by_those_alone_who_hold_everything() {
     ] {
         assert_eq!(merged(&world, "made-of", &patch).await.status.as_u16(), 403, "{patch}");
     }
-    // Who holds everything, or may escalate, says what they like.
+    // A user with all permissions, or with `escalate`, may write any rule.
     let may = json!({"rules": [{"verbs": ["escalate"], "apiGroups": ["*"], "resources": ["clusterroles"]}]});
     world.fake.put(ROLE, "", "escalator", &may);
     world.bind("alice", "escalator", "");
@@ -130,7 +130,7 @@ async fn a_binding_whose_role_was_set_apart_gives_nothing_and_is_settled_by_who_
     world.fake.put(BINDING, "", "met", &json!({"roleRef": role, "subjects": subjects}));
     assert_eq!(world.user(subject, &[], "GET", SECRETS).send().await.status.as_u16(), 200);
     world.fake.contest(&reference(BINDING, "", "met"));
-    // What is known is known again once something of that kind changed.
+    // A change to any binding rebuilds the cache.
     world.bind("carol", "view", "");
     assert_eq!(world.user(subject, &[], "GET", SECRETS).send().await.status.as_u16(), 403);
     let rules = json!([{"verbs": ["get", "patch"], "apiGroups": ["rbac.authorization.k8s.io"], "resources": ["clusterrolebindings"]}]);

@@ -46,7 +46,7 @@ pub struct Fake {
     inner: Arc<Mutex<Inner>>,
     changes: broadcast::Sender<Arc<Vec<ProjectedChange>>>,
     layout: Layout,
-    /// What runs in pods, wherever they are said to be.
+    /// Serves the sessions of all pods, on any node.
     sessions: Arc<SessionServer>,
     /// Held by a test, writes are done and not answered.
     pub answering: tokio::sync::RwLock<()>,
@@ -64,19 +64,19 @@ pub struct Fake {
 #[derive(Default)]
 struct Inner {
     objects: BTreeMap<ApiRef, Stored>,
-    /// What is shown in the place of objects.
+    /// Stale versions served instead of the current objects.
     held_back: BTreeMap<ApiRef, Option<Stored>>,
-    /// What was set concurrently.
+    /// Objects with conflicting values.
     contested: BTreeSet<ApiRef>,
     lives: BTreeMap<NameKey, u32>,
     clock: u64,
-    /// What each change says of who asked for it.
+    /// Each change's message, which names its requester.
     messages: BTreeMap<WriteId, Arc<str>>,
-    /// What the change says that is being made.
+    /// The message of the change in progress.
     message: Arc<str>,
     /// All writes, for tests that look at them.
     writes: Vec<WriteRequest>,
-    /// Whether a peer's deletion and its next life arrive before the next edit is answered.
+    /// Whether a peer's deletion and its next incarnation arrive before the next edit is answered.
     next_incarnation_comes: bool,
 }
 
@@ -101,7 +101,7 @@ impl Fake {
         Fake::with_sessions(|sessions| sessions)
     }
 
-    /// One whose sessions are served in another way.
+    /// A fake with a customized session server.
     pub fn with_sessions(change: impl FnOnce(SessionServer) -> SessionServer) -> Arc<Self> {
         let inner = Inner { clock: 1 << 46, message: "test\troot".into(), ..Inner::default() };
         let node_stops = CancellationToken::new();
@@ -152,7 +152,7 @@ impl Fake {
         let _ = self.changes.send(Arc::new(vec![change]));
     }
 
-    /// Somebody else deletes what is created or edited next, and creates it again, before the write is answered.
+    /// Another client deletes what is created or edited next, and creates it again, before the write is answered.
     pub fn next_incarnation_comes(&self) {
         self.inner.lock().unwrap().next_incarnation_comes = true;
     }
@@ -164,12 +164,12 @@ impl Fake {
         inner.held_back.insert(object.clone(), now);
     }
 
-    /// Different values of an object were set concurrently. Whoever asked before is told of a change.
+    /// Marks an object as having conflicting values, and notifies subscribers.
     pub fn contest(&self, object: &ApiRef) {
         self.inner.lock().unwrap().contested.insert(object.clone());
     }
 
-    /// What was held back is shown.
+    /// Serves the current version of a held-back object.
     pub fn show(&self, object: &ApiRef) {
         let mut inner = self.inner.lock().unwrap();
         let old = inner.held_back.remove(object).flatten().map(|stored| stored.rendered);

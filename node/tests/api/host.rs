@@ -1,4 +1,4 @@
-//! What runs in the pods of the node in memory: commands of this machine, and its ports.
+//! The fake node's pod sessions, backed by this machine's commands and ports.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,14 +12,14 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use skein_node::api::backend::PeerStream;
 use skein_node::api::streams::node_side::SessionSource;
 use skein_node::api::streams::request::{SessionRequest, Wanted};
-use skein_node::runtime::{Attached, Input, Output, SessionError, Wires};
+use skein_node::runtime::{Attached, Input, Output, SessionError, StdStreams};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::process::Command;
 use tokio_util::io::ReaderStream;
 
-/// A container that its pod says to run and that is gone.
+/// A container that its pod reports as running, but that is gone.
 pub const GONE: &str = "gone";
-/// Below this one are ports where somebody listens who takes no byte and says none.
+/// Ports below this accept connections but never read or write.
 pub const DEAF_BELOW: u16 = 10;
 
 /// How many connections to each deaf port have ended.
@@ -91,7 +91,7 @@ impl SessionSource for Host {
     }
 }
 
-fn run(command: &[String], wires: Wires) -> Result<Attached, SessionError> {
+fn run(command: &[String], wires: StdStreams) -> Result<Attached, SessionError> {
     let wire = |connected: bool| if connected { Stdio::piped() } else { Stdio::null() };
     let mut child = Command::new(&command[0])
         .args(&command[1..])

@@ -1,5 +1,5 @@
-//! What clients get wrong, case by case: each is refused with the code, the reason and the causes that a Kubernetes API server
-//! gives, and nothing is written. The cases are in tests/fixtures, where the tests against real daemons take them from, too.
+//! Invalid requests, case by case: each is refused with the code, the reason and the causes that a Kubernetes API server gives,
+//! and nothing is written. The cases are in tests/fixtures, where the tests against real daemons take them from, too.
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -83,7 +83,7 @@ impl Case {
         object.to_string()
     }
 
-    /// What is wrong with an answer.
+    /// How a response differs from the expected one.
     fn differs(&self, code: u16, text: &str) -> Option<String> {
         let status: Value = serde_json::from_str(text).unwrap_or_default();
         let found: Vec<String> = status["details"]["causes"]

@@ -1,4 +1,4 @@
-//! Services: the addresses that they are given, the one that leads to the API, and where Services lead.
+//! Services: address allocation, the API's Service, and endpoints.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ async fn a_service_is_given_an_address_and_keeps_it() {
     assert!(address.starts_with("10.191."), "{made}");
     assert_eq!((&made["clusterIPs"], &made["ipFamilies"]), (&json!([address]), &json!(["IPv4"])));
     assert_eq!((&made["ipFamilyPolicy"], &made["internalTrafficPolicy"]), (&json!("SingleStack"), &json!("Cluster")));
-    // Who knows nothing of the address keeps it all the same.
+    // An update that omits the address keeps it.
     let web = format!("{SERVICES}/web");
     let replaced = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 81}]}});
     let after = world.request("PUT", &web).json(&replaced).send().await.json();
@@ -97,7 +97,7 @@ async fn a_name_for_the_lan_is_one_services_alone_and_no_nodes() {
     refused(&create("other", "shop").await, 422, "another Service has this name");
     refused(&create("other", "goose").await, 422, "a node of this cluster is called so");
     refused(&create("other", "shop.local").await, 422, "a lowercase RFC 1123 label");
-    // Who has it changes what else there is to change, and who came to it apart does too.
+    // The name's owner can still be updated, and so can a Service that requested it concurrently.
     let metadata = json!({"annotations": {"skein.dev/lan-name": "shop"}});
     let spec = json!({"type": "LoadBalancer", "ports": [{"port": 81, "protocol": "TCP"}]});
     world.fake.put("Service", "default", "apart", &json!({"metadata": metadata, "spec": spec}));

@@ -1,5 +1,4 @@
-//! A Docker engine of a test's own, in a network namespace of its own that leads nowhere. Both go with the value, also
-//! when the test fails.
+//! A per-test Docker engine in an isolated network namespace. Both are removed on drop, even if the test fails.
 #![allow(unreachable_pub)]
 
 use std::fs::{self, File};
@@ -131,7 +130,7 @@ impl Drop for Dockerd {
 
 fn run(program: &str, args: &[&str]) -> String {
     let output = Command::new(program).args(args).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{program} {}: {said}", args.join(" "));
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{program} {}: {text}", args.join(" "));
     String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
 }

@@ -1,4 +1,4 @@
-//! How an input becomes another one: bits, bytes, numbers and pieces are changed, and pieces of other inputs come in.
+//! Mutations: changes to bits, bytes, numbers and ranges, and splices from other inputs.
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -8,7 +8,7 @@ use skein_gossip::Rng;
 pub const MAX_INPUT_BYTES: usize = 32 * 1024;
 /// The most changes that are made to an input at once.
 const MAX_CHANGES: usize = 6;
-/// What parsers care about.
+/// A dictionary of tokens that are significant to parsers.
 const WORDS: [&[u8]; 36] = [
     b"\0",
     b"\xff",

@@ -1,4 +1,4 @@
-//! What hostile bytes are given to, each by a name.
+//! The fuzz targets, by name.
 
 mod joining;
 mod kube;
@@ -9,13 +9,13 @@ mod words;
 
 /// A decoder or parser.
 pub trait Target {
-    /// What it is called.
+    /// The target's name.
     fn name(&self) -> &'static str;
 
     /// Valid inputs to begin with.
     fn seeds(&self) -> Vec<Vec<u8>>;
 
-    /// Gives it an input. The answer says what became of it, so that inputs of other kinds are told apart.
+    /// Runs one input. The result describes the outcome, which is used to classify inputs.
     fn execute(&mut self, input: &[u8]) -> String;
 
     /// Forgets what earlier inputs have left behind.
@@ -27,7 +27,7 @@ pub trait Target {
 pub fn all() -> Vec<Box<dyn Target>> {
     vec![
         Box::new(words::Frames::new()),
-        Box::new(words::Words::new()),
+        Box::new(words::SignedMessages::new()),
         Box::new(words::Questions::new()),
         Box::new(words::Chunks::new()),
         Box::new(words::Reports::new()),
@@ -39,7 +39,7 @@ pub fn all() -> Vec<Box<dyn Target>> {
         Box::new(texts::Urls),
         Box::new(texts::Tokens),
         Box::new(texts::Codes),
-        Box::new(joining::Door::new()),
+        Box::new(joining::Inviter::new()),
         Box::new(streams::Spdy),
         Box::new(streams::Sessions),
     ]

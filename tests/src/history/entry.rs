@@ -15,13 +15,13 @@ pub type Objects = BTreeMap<String, Object>;
 pub enum Line {
     /// The first line.
     Begun(Begun),
-    /// What one client asked, and what it was answered.
+    /// A client's request and its response.
     Op(Op),
-    /// What was broken, from when until when.
+    /// A fault, with its start and end.
     Fault(Fault),
-    /// What one peer holds after all is healed and quiet.
+    /// A peer's state after healing and convergence.
     Final(Final),
-    /// How many containers of a workload run on a host then, as the host says.
+    /// How many containers of a workload run on a host then, as the host reports.
     Running(Running),
     /// The last line.
     Ended {
@@ -36,15 +36,15 @@ pub enum Line {
 /// How a history was made.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Begun {
-    /// What its faults were drawn from.
+    /// The seed of its faults.
     pub seed: u64,
     /// How many hosts there were, numbered 1 and on.
     pub hosts: usize,
-    /// What ran the containers.
+    /// The container runtime.
     pub runtime: String,
 }
 
-/// What is asked.
+/// The type of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Ask {
@@ -58,7 +58,7 @@ pub enum Ask {
     Read,
 }
 
-/// What became of it.
+/// The outcome of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Answer {
@@ -66,9 +66,9 @@ pub enum Answer {
     Ok,
     /// Done, with a Warning that fewer disks have it than was asked for.
     Warned,
-    /// Not done, and certainly so: the peer said why, or was never reached.
+    /// Definitely not applied: the peer rejected it or was never reached.
     Refused,
-    /// Nobody can tell: no answer in time, the connection broke, or the peer said that it does not know.
+    /// Indeterminate: a timeout, a broken connection, or the peer reported an unknown outcome.
     Unknown,
 }
 
@@ -77,7 +77,7 @@ pub enum Answer {
 pub struct Op {
     /// A number that no other operation has.
     pub id: u64,
-    /// Who asked.
+    /// The client.
     pub client: String,
     /// The number of the peer that was asked.
     pub peer: usize,
@@ -85,29 +85,29 @@ pub struct Op {
     pub start: u64,
     /// When the answer was there, or was given up on.
     pub end: u64,
-    /// What was asked.
+    /// The operation's type.
     pub ask: Ask,
     /// Of which object.
     pub object: String,
-    /// What was to be written, or was read.
+    /// The fields written or read.
     #[serde(default, skip_serializing_if = "Fields::is_empty")]
     pub fields: Fields,
-    /// The uid of the object's life that the answer was about; empty when the answer names none.
+    /// The uid of the object's incarnation that the answer was about; empty when the answer names none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub uid: String,
-    /// What became of it.
+    /// The outcome.
     pub answer: Answer,
     /// The HTTP status; 0 without one.
     pub code: u16,
-    /// The Warning, or what went wrong, in words.
+    /// The Warning or error message.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
 }
 
-/// What was broken.
+/// An injected fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
-    /// In words.
+    /// A description.
     pub what: String,
     /// The hosts that it happened to; the others only missed them.
     pub hosts: Vec<usize>,
@@ -122,14 +122,14 @@ pub struct Fault {
     pub end: u64,
 }
 
-/// What one peer holds in the end.
+/// A peer's final state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Final {
     /// Which peer.
     pub peer: usize,
     /// All objects that the judge's clients may write.
     pub objects: Objects,
-    /// What the peer says is the hash of everything that it holds.
+    /// The state hash that the peer reports.
     pub hash: String,
 }
 
@@ -142,7 +142,7 @@ pub struct Object {
     pub fields: Fields,
 }
 
-/// What runs in the end.
+/// A final container count.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Running {
     /// The name of the Deployment.
@@ -184,7 +184,7 @@ impl Op {
     }
 
     /// The operation in a line, for messages.
-    pub fn in_words(&self) -> String {
+    pub fn describe(&self) -> String {
         let fields: Vec<String> = self.fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let ask = format!("{:?} {}", self.ask, self.object).to_lowercase();
         let detail = if self.detail.is_empty() { String::new() } else { format!(": {}", self.detail) };

@@ -1,5 +1,5 @@
-//! What a person does to a lab that stands: cut, heal, kill, start. Each says in a sentence what is so now, and enters it in
-//! the timeline. How it is done lives in `lab` and `cluster`.
+//! Manual faults on a persistent lab: cut, heal, kill, start. Each describes the new state and adds it to the timeline.
+//! `lab` and `cluster` implement them.
 
 use super::{Runtime, Standing};
 use crate::failure::{Failure, Outcome, ensure};
@@ -7,9 +7,9 @@ use crate::failure::{Failure, Outcome, ensure};
 /// One direction of a host's cable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
-    /// What others send to it.
+    /// Inbound.
     In,
-    /// What it sends.
+    /// Outbound.
     Out,
 }
 
@@ -20,9 +20,9 @@ pub enum Cut {
     Each {
         /// Which hosts.
         hosts: Vec<usize>,
-        /// Which way; both when not said.
+        /// The direction; both by default.
         way: Option<Way>,
-        /// How many of a hundred packets are lost; all when not said.
+        /// The packet loss in percent; total by default.
         loss: Option<u8>,
     },
     /// Two groups from each other.
@@ -33,7 +33,7 @@ impl Cut {
     /// Reads `3`, `1,2` or `1,2 from 3,4,5`.
     ///
     /// # Errors
-    /// What is wrong with the words, or that they do not go with a way or a loss.
+    /// When the arguments are invalid, or incompatible with a direction or loss.
     pub fn parse(words: &[String], way: Option<Way>, loss: Option<u8>) -> Outcome<Self> {
         match words {
             [hosts] => Ok(Self::Each { hosts: numbers(hosts)?, way, loss }),
@@ -62,7 +62,7 @@ impl Cut {
         }
     }
 
-    fn in_words(&self) -> String {
+    fn describe(&self) -> String {
         match self {
             Self::Between(one, other) => format!("{} cut from {}", names(one), names(other)),
             Self::Each { hosts, way: None, loss: None } => format!("{} cut off: the cable is pulled", names(hosts)),
@@ -104,7 +104,7 @@ impl Standing {
                 }
             }
         }
-        self.tell(cut.in_words())
+        self.tell(cut.describe())
     }
 
     /// Heals these hosts, or all that are on when none is named.
@@ -220,14 +220,14 @@ mod tests {
 
     #[test]
     fn what_is_no_cut_is_refused_with_what_to_say_instead() {
-        for (text, loss, said) in [
+        for (text, loss, output) in [
             ("three", None, "\"three\" is no host's number"),
             ("1,2 from 2,3", None, "host 2 cannot be on both sides"),
             ("1 and 2", None, "lab cut 1,2 from 3,4,5"),
             ("1 from 2", Some(20), "for single hosts"),
         ] {
             let failure = parse(text, None, loss).unwrap_err().to_string();
-            assert!(failure.contains(said), "{failure}");
+            assert!(failure.contains(output), "{failure}");
         }
     }
 }

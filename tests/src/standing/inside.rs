@@ -1,5 +1,5 @@
-//! Programs that a person runs on a host of a lab that stands: a command, a shell, a look at its logs. They take the place of
-//! the tool's own process, so that terminals, signals and exit codes are theirs.
+//! Runs a command, shell or log viewer on a host of a persistent lab. They replace this process, so they own the
+//! terminal, signals and exit code.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -51,7 +51,7 @@ impl Standing {
         self.exec(number, &words.map(OsString::from))
     }
 
-    /// Becomes a look at a host's log: its last `lines`, and what comes after them if `follow`.
+    /// Replaces this process with a log viewer: the last `lines` of a host's log, and new ones if `follow`.
     ///
     /// # Errors
     /// When there is no such host or no such log.

@@ -28,7 +28,7 @@ use super::{NAMESPACE, Programs, eventually};
 const LEASE: &str = "leader";
 /// How long a leader counts as one after it was last heard of, in the eyes of the others.
 const LEASE_LASTS: Duration = Duration::from_secs(2);
-/// How long it takes itself for the leader after it last said so: shorter, so that there are never two.
+/// How long a candidate considers itself leader after its last renewal: shorter, so that there are never two.
 const LEADS: Duration = Duration::from_millis(1500);
 const RENEWED_EVERY: Duration = Duration::from_millis(300);
 
@@ -53,14 +53,13 @@ pub(super) fn awaited(cluster: &mut Cluster) -> Outcome<String> {
     })
 }
 
-/// A balancer in front of the peers, as a name or an address is that several of them share: whoever connects to it is led
-/// to the peer that is open.
-struct Door {
+/// A load balancer in front of the peers, like a shared name or address. It forwards connections to the selected peer.
+struct Balancer {
     address: SocketAddr,
     open: watch::Sender<SocketAddr>,
 }
 
-impl Door {
+impl Balancer {
     async fn to(peer: SocketAddr) -> Outcome<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let (open, chosen) = watch::channel(peer);
@@ -85,9 +84,9 @@ pub(super) fn reflected(cluster: &mut Cluster) -> Outcome<String> {
     let [second, third] = [2, 3].map(|number| cluster.lab().host(number).api_socket());
     let daemon = cluster.daemon(2);
     let outcome = programs.run(async || {
-        let door = Door::to(second).await?;
+        let balancer = Balancer::to(second).await?;
         let mut config = programs.config(2).await?;
-        config.cluster_url = format!("https://{}", door.address).parse()?;
+        config.cluster_url = format!("https://{}", balancer.address).parse()?;
         config.tls_server_name = Some("localhost".to_owned());
         let watched: Api<ConfigMap> = Api::namespaced(Client::try_from(config)?, NAMESPACE);
         let maps: Api<ConfigMap> = programs.api(1).await?;
@@ -125,10 +124,10 @@ pub(super) fn reflected(cluster: &mut Cluster) -> Outcome<String> {
         make("watched").await?;
         holds(&["before", "watched"]).await?;
         daemon.kill9();
-        // What happens while nobody is watched is not missed.
+        // Changes made while the watch is disconnected are not missed.
         maps.delete("before", &DeleteParams::default()).await?;
         make("between").await?;
-        door.open.send(third)?;
+        balancer.open.send(third)?;
         let begun = Instant::now();
         holds(&["between", "watched"]).await?;
         let took = begun.elapsed();
@@ -142,7 +141,7 @@ pub(super) fn reflected(cluster: &mut Cluster) -> Outcome<String> {
     outcome
 }
 
-/// When somebody took itself for the leader.
+/// A period in which a candidate considered itself the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Reign {
     who: &'static str,
@@ -218,7 +217,7 @@ pub(super) fn elected(cluster: &mut Cluster) -> Outcome<String> {
         let begun = Instant::now();
         leads("second").await?;
         let took = begun.elapsed();
-        // One that comes back finds another one in its place.
+        // A returning candidate finds another leader.
         let again = tokio::spawn(stand(programs.api(3).await?, "first", Arc::clone(&reigns)));
         tokio::time::sleep(2 * LEASE_LASTS).await;
         leads("second").await?;

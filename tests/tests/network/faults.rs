@@ -1,4 +1,4 @@
-//! What happens to machines while requests come, and how long they may fail: the table of docs/network.md.
+//! Host faults under load, and how long requests may fail: the table of docs/network.md.
 
 use std::time::Duration;
 
@@ -19,9 +19,9 @@ const VICTIM: usize = 3;
 /// Its address, and another one.
 const ADDRESSES: [&str; 2] = ["10.99.0.3", "10.99.0.103"];
 
-/// One thing that happens.
+/// A fault scenario.
 pub(super) struct Fault {
-    /// What it is.
+    /// Its name.
     pub(super) name: &'static str,
     /// For how long after it began requests may fail, in seconds.
     within_s: u64,
@@ -42,20 +42,20 @@ pub(super) const ALL: [Fault; 9] = [
 ];
 
 impl Fault {
-    /// Lets it happen as often as is asked for, while somebody outside asks one member, and another member asks the Service's address.
+    /// Repeats the fault as configured, while an external client queries one member and another member queries the Service's address.
     pub(super) fn run(&self, cluster: &mut Cluster) -> Outcome<String> {
         let inside = format!("{}:{PORT}", cluster_address(cluster, "web")?).parse()?;
         let inside = Client { from: cluster.lab().host(2).netns.clone(), to: inside };
         let clients = [client(cluster, OUTSIDE, 1, PORT), inside];
-        let mut said = Vec::new();
+        let mut summary = Vec::new();
         for _ in 0..rounds() {
             let done = during(&clients, Duration::from_secs(self.within_s), || (self.happens)(cluster));
             // Whatever came of it, the next one begins with all hosts.
             (self.is_mended)(cluster)?;
-            said.push(done?);
+            summary.push(done?);
             leads_to(cluster, &MEMBERS, "web", 3)?;
         }
-        Ok(said.join("; "))
+        Ok(summary.join("; "))
     }
 }
 
@@ -69,7 +69,7 @@ fn update(cluster: &mut Cluster) -> Outcome<()> {
     let update = json!({"spec": {"template": template}});
     cluster.api(1).patch(&apps(NAMESPACE, "deployments/web"), &update)?;
     let status = ["-n", NAMESPACE, "rollout", "status", "deployment/web", "--timeout=60s"];
-    cluster.kubectl_says(2, &status, "").map(drop)
+    cluster.kubectl_output(2, &status, "").map(drop)
 }
 
 fn restart(cluster: &mut Cluster) -> Outcome<()> {

@@ -1,4 +1,4 @@
-//! Questions to the servers that the host itself asks.
+//! Queries to the host's upstream DNS servers.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use super::answer::Heard;
+use super::answer::UpstreamResult;
 
 /// How long one server may take. Clients ask again after 5 seconds.
 const SERVER_LIMIT: Duration = Duration::from_secs(2);
@@ -29,25 +29,27 @@ pub(super) async fn forward(servers: &[SocketAddr], question: &[u8], by_tcp: boo
 }
 
 /// Asks for a name.
-pub(super) async fn resolve(servers: &[SocketAddr], name: &Name, kind: RecordType) -> Heard {
+pub(super) async fn resolve(servers: &[SocketAddr], name: &Name, kind: RecordType) -> UpstreamResult {
     let mut question = Message::query();
     question.metadata.recursion_desired = true;
     question.add_query(Query::query(name.clone(), kind));
-    let Ok(bytes) = question.to_vec() else { return Heard::Missing };
+    let Ok(bytes) = question.to_vec() else { return UpstreamResult::Missing };
     let mut answer = forward(servers, &bytes, false).await.and_then(|answer| Message::from_vec(&answer).ok());
     if answer.as_ref().is_some_and(|answer| answer.metadata.truncation) {
         answer = forward(servers, &bytes, true).await.and_then(|answer| Message::from_vec(&answer).ok());
     }
     match answer {
-        Some(answer) if answer.metadata.response_code == ResponseCode::NoError => Heard::Records(answer.answers),
-        Some(answer) if answer.metadata.response_code == ResponseCode::NXDomain => Heard::Missing,
-        _ => Heard::Nobody,
+        Some(answer) if answer.metadata.response_code == ResponseCode::NoError => {
+            UpstreamResult::Records(answer.answers)
+        }
+        Some(answer) if answer.metadata.response_code == ResponseCode::NXDomain => UpstreamResult::Missing,
+        _ => UpstreamResult::NoResponse,
     }
 }
 
 async fn ask_by_udp(server: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
     let any = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    // A port of its own for each question, that nobody can guess.
+    // A fresh, unpredictable source port per query.
     let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await.ok()?;
     socket.connect(server).await.ok()?;
     socket.send(question).await.ok()?;
@@ -70,7 +72,7 @@ async fn ask_by_tcp(server: SocketAddr, question: &[u8]) -> Option<Vec<u8>> {
     answers(question, &room).then_some(room)
 }
 
-/// Whether a packet is the answer to a question: it has the same number, and repeats what was asked.
+/// Whether a packet answers a query: it has the same id and question section.
 fn answers(question: &[u8], answer: &[u8]) -> bool {
     let is_answer = answer.get(2).is_some_and(|flags| flags & 0x80 != 0) && answer.get(..2) == question.get(..2);
     // A name ends with an empty label, and its type and class come after it.

@@ -1,4 +1,4 @@
-//! NetworkPolicy: for each guarded pod a chain that asks its policies one after the other, and for each policy one that accepts.
+//! NetworkPolicy: one chain per isolated pod that tries its policies in turn, and one accepting chain per policy.
 //!
 //! | chain | of |
 //! |---|---|
@@ -14,17 +14,16 @@ use crate::plan::{Allowed, Peers, Policy, PortRange, Protocol};
 
 use super::{EGRESS, INGRESS, Table, set};
 
-/// One way that connections take: how chains of policies and of pods begin, the map of guarded pods, and which address is the
-/// other side's.
-struct Way {
+/// Ingress or egress: the prefixes of policy and pod chains, the map of isolated pods, and the peer's address field.
+struct Direction {
     policy: &'static str,
     pod: &'static str,
     map: &'static str,
     other: &'static str,
 }
 
-const IN: Way = Way { policy: "from", pod: "in", map: INGRESS, other: "saddr" };
-const OUT: Way = Way { policy: "to", pod: "out", map: EGRESS, other: "daddr" };
+const IN: Direction = Direction { policy: "from", pod: "in", map: INGRESS, other: "saddr" };
+const OUT: Direction = Direction { policy: "to", pod: "out", map: EGRESS, other: "daddr" };
 
 pub(super) fn add(table: &mut Table, policies: &[Policy]) {
     for way in [IN, OUT] {

@@ -1,4 +1,4 @@
-//! The peers of the tunnel in this process: their sessions, where they are, and which addresses are theirs.
+//! The userspace tunnel's peers: sessions, endpoints and allowed addresses.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,37 +12,37 @@ use boringtun::x25519::{PublicKey, StaticSecret};
 use super::{Mesh, resolve};
 use crate::plan::{self, Endpoint, PEER_ENDPOINTS_LIMIT, PEERS_LIMIT};
 
-/// How long a peer is taken to be where it last spoke from.
+/// How long a peer's last source address is trusted as its endpoint.
 const HEARD_LIMIT: Duration = Duration::from_secs(10);
-/// How often a peer is asked for a new session because its packets cannot be opened.
+/// The minimum interval between handshakes triggered by undecryptable packets.
 const ASK_PERIOD: Duration = Duration::from_secs(5);
 /// A session's number has a part for its peer (24 bits) and one that counts its sessions (8 bits). Of the first, this bit tells
 /// a process from its successor.
 const GENERATION: u32 = 1 << 23;
-/// The first byte of a message that asks for a session.
+/// The first byte of a handshake initiation.
 const INITIATION: u8 = 1;
 
 /// One peer.
 pub(super) struct Peer {
     pub(super) key: plan::PublicKey,
-    /// What its sessions' numbers begin with.
+    /// The prefix of its session indexes.
     index: u32,
     tunnel: Mutex<Tunn>,
     place: Mutex<PeerLocation>,
 }
 
-/// Where a peer is.
+/// A peer's endpoints.
 #[derive(Default)]
 struct PeerLocation {
-    /// Where it last spoke from, with proof that it was the peer.
+    /// The source of its last authenticated packet.
     at: Option<SocketAddr>,
     heard: Option<Instant>,
     asked: Option<Instant>,
-    /// Where it may be.
+    /// Its candidate endpoints.
     known: Vec<Endpoint>,
 }
 
-/// Whoever panicked while it held a lock left nothing half done in these.
+/// Ignores poisoning: a panic cannot leave this data inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -53,7 +53,7 @@ impl Peer {
         lock(&self.tunnel)
     }
 
-    /// Notes that the peer spoke, with proof, from there.
+    /// Records the source of an authenticated packet.
     pub(super) fn heard_from(&self, at: SocketAddr) {
         let mut place = lock(&self.place);
         (place.at, place.heard) = (Some(at), Some(Instant::now()));
@@ -66,29 +66,29 @@ impl Peer {
     }
 
     /// Where it last was, if it has a session now.
-    pub(super) fn in_touch(&self) -> Option<SocketAddr> {
+    pub(super) fn connected_at(&self) -> Option<SocketAddr> {
         self.tunnel().time_since_last_handshake().and(lock(&self.place).at)
     }
 
-    /// Takes over what a process before this one knew.
+    /// Adopts the endpoint that the predecessor knew.
     pub(super) fn expect_at(&self, at: SocketAddr) {
         lock(&self.place).at.get_or_insert(at);
     }
 
-    /// Where a message goes. One that asks for a session is sent to wherever the peer may be, unless it was just heard: the way
-    /// that is answered first is taken from then on.
-    pub(super) fn goals(&self, message: &[u8]) -> Vec<SocketAddr> {
+    /// A message's destinations. A handshake initiation goes to all candidate endpoints unless the peer was heard
+    /// recently; the first to answer is used from then on.
+    pub(super) fn destinations(&self, message: &[u8]) -> Vec<SocketAddr> {
         let place = lock(&self.place);
-        let mut goals = Vec::from_iter(place.at);
+        let mut destinations = Vec::from_iter(place.at);
         let lost = place.heard.is_none_or(|heard| heard.elapsed() > HEARD_LIMIT);
-        if goals.is_empty() || (lost && message.first() == Some(&INITIATION)) {
-            goals.extend(place.known.iter().filter_map(resolve).filter(|known| Some(*known) != place.at));
+        if destinations.is_empty() || (lost && message.first() == Some(&INITIATION)) {
+            destinations.extend(place.known.iter().filter_map(resolve).filter(|known| Some(*known) != place.at));
         }
-        goals
+        destinations
     }
 
-    /// Whether it is time to ask for a new session, and notes that it is done.
-    pub(super) fn may_ask(&self) -> bool {
+    /// Whether a new handshake is due; if so, records the attempt.
+    pub(super) fn may_initiate(&self) -> bool {
         let mut place = lock(&self.place);
         let may = place.asked.is_none_or(|asked| asked.elapsed() >= ASK_PERIOD);
         if may {
@@ -97,7 +97,7 @@ impl Peer {
         may
     }
 
-    /// Writes a message that asks for a session; none if one is asked for already.
+    /// Writes a handshake initiation, unless one is in progress.
     pub(super) fn initiate<'a>(&self, room: &'a mut [u8]) -> Option<&'a [u8]> {
         match self.tunnel().format_handshake_initiation(room, false) {
             TunnResult::WriteToNetwork(message) => Some(message),
@@ -107,7 +107,7 @@ impl Peer {
 }
 
 /// All peers at one moment.
-pub(super) struct Roster {
+pub(super) struct PeerTable {
     pub(super) secret: StaticSecret,
     pub(super) public: PublicKey,
     generation: u32,
@@ -117,9 +117,8 @@ pub(super) struct Roster {
     ranges: Vec<(Ipv4Addr, Ipv4Addr, Arc<Peer>)>,
 }
 
-impl Roster {
-    /// The roster of a mesh. Peers that `old` has keep their sessions. `generation` is another one than that of a process whose
-    /// place this one takes.
+impl PeerTable {
+    /// The roster of a mesh. Peers that `old` has keep their sessions. `generation` must differ from the predecessor's.
     pub(super) fn new(mesh: &Mesh, generation: bool, old: Option<&Self>) -> Self {
         let secret = StaticSecret::from(*mesh.secret.as_bytes());
         let mut this = Self {
@@ -130,7 +129,7 @@ impl Roster {
             by_index: BTreeMap::new(),
             ranges: Vec::new(),
         };
-        // Sessions are counted where they come in, for all peers together.
+        // Handshakes are rate-limited on receipt, across all peers.
         let limiter = Arc::new(RateLimiter::new(&this.public, u64::MAX));
         let mut sorted: Vec<_> = mesh.peers.iter().take(PEERS_LIMIT).collect();
         sorted.sort_by_key(|peer| peer.key);
@@ -153,7 +152,7 @@ impl Roster {
         this
     }
 
-    /// A number that follows from the key, so that a process that starts again knows who speaks to a session that it has not.
+    /// An index derived from the key, so that a restarted process can identify the peer of an unknown session.
     fn free_index(&self, key: &plan::PublicKey, old: Option<&Self>) -> u32 {
         let [a, b, c, ..] = *key.as_bytes();
         let first = u32::from_le_bytes([a, b, c, 0]) & (GENERATION - 1);
@@ -219,7 +218,7 @@ mod tests {
     #[test]
     fn an_address_belongs_to_the_peer_whose_subnet_it_is_in() {
         let peers = vec![peer(3, "10.64.3.0/24", "10.0.0.3:1"), peer(2, "10.64.2.0/24", "10.0.0.2:1")];
-        let roster = Roster::new(&mesh(peers.clone()), false, None);
+        let roster = PeerTable::new(&mesh(peers.clone()), false, None);
         let owner = |address: &str| roster.owner(address.parse().unwrap()).map(|peer| peer.key);
         assert_eq!(owner("10.64.2.255"), Some(peers[1].key));
         assert_eq!(owner("10.64.3.0"), Some(peers[0].key));
@@ -231,13 +230,13 @@ mod tests {
     #[test]
     fn peers_keep_their_sessions_and_numbers_when_others_come_and_go() {
         let [one, two] = [peer(2, "10.64.2.0/24", "10.0.0.2:1"), peer(3, "10.64.3.0/24", "10.0.0.3:1")];
-        let before = Roster::new(&mesh(vec![one.clone()]), false, None);
-        let after = Roster::new(&mesh(vec![two, one.clone()]), false, Some(&before));
+        let before = PeerTable::new(&mesh(vec![one.clone()]), false, None);
+        let after = PeerTable::new(&mesh(vec![two, one.clone()]), false, Some(&before));
         let [old, new] = [&before, &after].map(|roster| Arc::clone(roster.by_key(one.key.as_bytes()).unwrap()));
         assert!(Arc::ptr_eq(&old, &new));
-        assert_eq!(Roster::new(&mesh(Vec::new()), false, Some(&after)).peers().count(), 0);
+        assert_eq!(PeerTable::new(&mesh(Vec::new()), false, Some(&after)).peers().count(), 0);
         // A process that starts again knows whom a number was given to, and that it was not given by this one.
-        let successor = Roster::new(&mesh(vec![one]), true, None);
+        let successor = PeerTable::new(&mesh(vec![one]), true, None);
         let number = old.index << 8 | 5;
         assert_eq!(successor.by_session(number).unwrap().key, old.key);
         assert!(before.is_ours(number) && !successor.is_ours(number));
@@ -246,13 +245,13 @@ mod tests {
     #[test]
     fn a_silent_peer_is_asked_wherever_it_may_be_and_one_that_speaks_only_there() {
         let at = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let roster = Roster::new(&mesh(vec![peer(2, "10.64.2.0/24", "10.0.0.2:1")]), false, None);
+        let roster = PeerTable::new(&mesh(vec![peer(2, "10.64.2.0/24", "10.0.0.2:1")]), false, None);
         let peer = roster.peers().next().unwrap();
-        assert_eq!(peer.goals(&[INITIATION]), [at("10.0.0.2:1")]);
+        assert_eq!(peer.destinations(&[INITIATION]), [at("10.0.0.2:1")]);
         peer.expect_at(at("10.0.0.7:1"));
-        assert_eq!(peer.goals(&[INITIATION]), [at("10.0.0.7:1"), at("10.0.0.2:1")]);
-        assert_eq!(peer.goals(&[4]), [at("10.0.0.7:1")]);
+        assert_eq!(peer.destinations(&[INITIATION]), [at("10.0.0.7:1"), at("10.0.0.2:1")]);
+        assert_eq!(peer.destinations(&[4]), [at("10.0.0.7:1")]);
         peer.heard_from(at("10.0.0.8:1"));
-        assert_eq!(peer.goals(&[INITIATION]), [at("10.0.0.8:1")]);
+        assert_eq!(peer.destinations(&[INITIATION]), [at("10.0.0.8:1")]);
     }
 }

@@ -1,5 +1,5 @@
-//! What somebody showed, and until when it counts: asked at each request, and again and again while an answer goes on (a watch,
-//! a log, a session with a pod). This is the one place that knows what ends a credential.
+//! Credential validity, checked on every request and periodically during watches, logs and pod sessions. Only this
+//! module knows what invalidates a credential.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,28 +10,27 @@ use skein_kube::status::Status;
 
 use super::super::backend::ApiRef;
 use super::super::shell::{Shell, now_ms};
-use crate::pki::client::Shown;
+use crate::pki::client::ClientCertificate;
 use crate::pki::token::{AccountClaims, Claims, Life, TokenError};
 
-/// How often it is looked whether what somebody showed counts still, while an answer to them goes on. Ends that are known before,
-/// and rotations, are noticed at once.
-pub const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// The revalidation interval during a streaming response. Expiry and key rotation take effect immediately.
+pub const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What somebody showed.
+/// The credential a client presented.
 #[derive(Debug, Clone)]
 pub enum Credential {
-    /// That they can open the node's own socket.
+    /// Access to the node's Unix socket.
     Socket,
     /// A certificate of one of the cluster's authorities.
-    Certificate(Shown),
-    /// The administrator's token of a set.
+    Certificate(ClientCertificate),
+    /// The administrator's token of an epoch.
     Admin(EpochId),
-    /// A token that was signed with a set's key.
+    /// A token signed with an epoch's key.
     Token(Box<Claims>, EpochId),
 }
 
 impl Credential {
-    /// Whether it counts now, as far as this peer knows; otherwise why not.
+    /// Checks that the credential is still valid in this peer's view; otherwise gives the reason.
     ///
     /// # Errors
     /// 503 when the daemon stops.
@@ -45,9 +44,9 @@ impl Credential {
         }
         let (user, issued_s) = match self {
             Credential::Socket | Credential::Admin(_) => return Ok(Ok(())),
-            Credential::Certificate(Shown { subject, .. }) => (&subject.user, subject.issued_s()),
+            Credential::Certificate(ClientCertificate { subject, .. }) => (&subject.user, subject.issued_s()),
             Credential::Token(claims, _) => match &claims.account {
-                Some(account) => return is_anybody_s(shell, account).await,
+                Some(account) => return bound_objects_exist(shell, account).await,
                 None => (&claims.sub, claims.iat),
             },
         };
@@ -56,7 +55,7 @@ impl Credential {
         Ok(if revoked { Err(format!("what was issued to {user} before has been revoked")) } else { Ok(()) })
     }
 
-    /// Waits until it counts no more, or the daemon stops.
+    /// Waits until the credential becomes invalid or the daemon stops.
     pub async fn over(self: Arc<Self>, shell: Arc<Shell>) {
         let mut rotations = shell.identity.changes();
         loop {
@@ -74,35 +73,37 @@ impl Credential {
         }
     }
 
-    /// How long it may be believed without another look.
+    /// The time until the next check.
     fn pause(&self, shell: &Shell) -> Duration {
         let lapse_ms = self.epoch().and_then(|epoch| shell.identity.lapse_ms(epoch));
         let end_ms = [lapse_ms, self.end_ms()].into_iter().flatten().min();
-        end_ms.map_or(LOOK_EVERY, |end_ms| LOOK_EVERY.min(Duration::from_millis(end_ms.saturating_sub(now_ms()))))
+        end_ms.map_or(RECHECK_INTERVAL, |end_ms| {
+            RECHECK_INTERVAL.min(Duration::from_millis(end_ms.saturating_sub(now_ms())))
+        })
     }
 
     fn epoch(&self) -> Option<&EpochId> {
         match self {
             Credential::Socket => None,
-            Credential::Certificate(Shown { epoch, .. }) | Credential::Admin(epoch) | Credential::Token(_, epoch) => {
-                Some(epoch)
-            }
+            Credential::Certificate(ClientCertificate { epoch, .. })
+            | Credential::Admin(epoch)
+            | Credential::Token(_, epoch) => Some(epoch),
         }
     }
 
-    /// When it ends by itself: the first millisecond in which it counts no more.
+    /// The expiry: the first millisecond at which the credential is invalid.
     fn end_ms(&self) -> Option<u64> {
         match self {
             Credential::Socket | Credential::Admin(_) => None,
-            Credential::Certificate(Shown { subject, .. }) => Some(subject.until_s.saturating_add(1)),
+            Credential::Certificate(ClientCertificate { subject, .. }) => Some(subject.until_s.saturating_add(1)),
             Credential::Token(claims, _) => Some(claims.exp),
         }
         .map(|end_s| end_s.saturating_mul(1000))
     }
 }
 
-/// Whether the account of a token and what the token is bound to are there still, in the lives that it names.
-async fn is_anybody_s(shell: &Shell, account: &AccountClaims) -> Result<Result<(), String>, Status> {
+/// Whether the token's service account and bound object still exist, in the incarnations that it names.
+async fn bound_objects_exist(shell: &Shell, account: &AccountClaims) -> Result<Result<(), String>, Status> {
     let lives: [(&Resource, Option<&Life>); 3] = [
         (&SERVICE_ACCOUNTS, Some(&account.serviceaccount)),
         (&PODS, account.pod.as_ref()),

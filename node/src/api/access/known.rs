@@ -1,5 +1,5 @@
-//! What this peer knows of roles, bindings and revoked credentials, compiled once for each change of them. A decision is a
-//! lookup; a request that comes after a write of a binding was answered is decided by it.
+//! A cache of roles, bindings and revocations, compiled once per change, so that authorization is a lookup. A request
+//! sees every binding write acknowledged before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,58 +17,58 @@ use super::super::backend::{ApiRef, Backend, ProjectedChange, Rendered, Stopped}
 /// Where revocations are kept: a ConfigMap, whose every value is `TIME USER`.
 pub const REVOKED: (&str, &str) = ("kube-system", "skein-revoked");
 
-/// What is known at one moment.
+/// A snapshot of the authorization state.
 #[derive(Debug, Default)]
-pub struct Known {
+pub struct RbacSnapshot {
     /// Who may do what.
     pub policy: Policy,
-    /// Bindings that were made concurrently with one name and different roles. Their roles and subjects merge one by one, so what they say
-    /// together nobody was ever allowed to say: they give nothing until somebody settles it who may.
+    /// Bindings created concurrently with the same name and different roles. Roles and subjects merge separately, so
+    /// the result was never authorized: they grant nothing until an authorized user resolves the conflict.
     contested: BTreeSet<ApiRef>,
-    /// Users, and the moment (in seconds since the Unix epoch) up to which what was issued to them counts no more.
+    /// Per user: credentials issued up to this time (seconds since the Unix epoch) are revoked.
     revoked_s: BTreeMap<String, u64>,
 }
 
-impl Known {
-    /// Whether a binding gives nothing since its role was set concurrently.
+impl RbacSnapshot {
+    /// Whether a binding is inactive because of a conflict on its role.
     #[must_use]
     pub fn is_contested(&self, binding: &ApiRef) -> bool {
         self.contested.contains(binding)
     }
 
-    /// Whether what was issued to a user then counts no more.
+    /// Whether a user's credential issued at that time is revoked.
     #[must_use]
     pub fn is_revoked(&self, user: &str, issued_s: u64) -> bool {
         self.revoked_s.get(user).is_some_and(|until_s| issued_s <= *until_s)
     }
 }
 
-/// The latest that is known, and what may have changed since.
+/// The latest snapshot and the changes that may invalidate it.
 #[derive(Debug)]
 pub struct Cache {
     state: Mutex<State>,
-    /// Held by who compiles, so that many requests after a change do it once.
+    /// Held while compiling, so that many requests after a change do it once.
     compiling: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
 struct State {
     changes: broadcast::Receiver<Arc<Vec<ProjectedChange>>>,
-    current: Option<Arc<Known>>,
+    current: Option<Arc<RbacSnapshot>>,
 }
 
 impl Cache {
-    /// Knows nothing yet. `changes` must be what the backend says from now on.
+    /// An empty cache. `changes` must carry all of the backend's changes from now on.
     #[must_use]
     pub fn new(changes: broadcast::Receiver<Arc<Vec<ProjectedChange>>>) -> Self {
         Cache { state: Mutex::new(State { changes, current: None }), compiling: tokio::sync::Mutex::default() }
     }
 
-    /// What is known now.
+    /// The current snapshot.
     ///
     /// # Errors
     /// When the daemon stops.
-    pub async fn now(&self, backend: &dyn Backend) -> Result<Arc<Known>, Stopped> {
+    pub async fn now(&self, backend: &dyn Backend) -> Result<Arc<RbacSnapshot>, Stopped> {
         if let Some(known) = self.current() {
             return Ok(known);
         }
@@ -78,19 +78,19 @@ impl Cache {
         }
         let known = Arc::new(compile(backend).await?);
         let mut state = self.lock();
-        // What changed meanwhile may or may not be in it: it serves this request, which came before, and no later one.
+        // The snapshot may miss concurrent changes, so it serves this earlier request but is not cached.
         if state.take_in() {
             state.current = Some(known.clone());
         }
         Ok(known)
     }
 
-    /// Takes in what changed, so that a peer that nobody but the administrator asks holds no old changes.
+    /// Drains pending changes, so that they do not pile up on a peer that only the administrator uses.
     pub fn settle(&self) {
         self.lock().take_in();
     }
 
-    fn current(&self) -> Option<Arc<Known>> {
+    fn current(&self) -> Option<Arc<RbacSnapshot>> {
         let mut state = self.lock();
         state.take_in();
         state.current.clone()
@@ -102,7 +102,7 @@ impl Cache {
 }
 
 impl State {
-    /// Whether nothing of what came since the last call matters here; otherwise what was known is forgotten.
+    /// Drains pending changes. Returns true if none was relevant; otherwise drops the snapshot.
     fn take_in(&mut self) -> bool {
         let mut same = true;
         loop {
@@ -126,7 +126,7 @@ fn matters(object: &ApiRef) -> bool {
         || is_revocation()
 }
 
-async fn compile(backend: &dyn Backend) -> Result<Known, Stopped> {
+async fn compile(backend: &dyn Backend) -> Result<RbacSnapshot, Stopped> {
     let all = |resource: &Resource| backend.list(resource.kind(), None);
     let cluster_roles = all(&CLUSTER_ROLES).await?;
     let cluster_role_bindings = all(&CLUSTER_ROLE_BINDINGS).await?;
@@ -139,7 +139,7 @@ async fn compile(backend: &dyn Backend) -> Result<Known, Stopped> {
     for resource in [&CLUSTER_ROLE_BINDINGS, &ROLE_BINDINGS] {
         contested.extend(backend.contested(resource.kind(), "roleRef").await?);
     }
-    // A binding of the whole cluster has no namespace, so the two kinds are told apart by it.
+    // ClusterRoleBindings have no namespace, which distinguishes the two kinds.
     let names: BTreeSet<(&str, &str)> = contested.iter().map(|other| (&*other.namespace, &*other.name)).collect();
     let counts = |binding: &&Value| {
         let text = |field: &str| binding["metadata"][field].as_str().unwrap_or_default();
@@ -151,7 +151,7 @@ async fn compile(backend: &dyn Backend) -> Result<Known, Stopped> {
         roles: &values(&roles),
         role_bindings: &values(&role_bindings).into_iter().filter(counts).collect::<Vec<_>>(),
     });
-    Ok(Known { policy, contested, revoked_s })
+    Ok(RbacSnapshot { policy, contested, revoked_s })
 }
 
 fn values(objects: &[Arc<Rendered>]) -> Vec<&Value> {
@@ -181,7 +181,7 @@ mod tests {
         let data = json!({"data": {
             "a": "2026-01-31T12:00:00Z alice", "b": "2025-01-31T12:00:00Z alice", "c": "soon bob", "d": "carol",
         }});
-        let known = Known { revoked_s: revocations(&data), ..Known::default() };
+        let known = RbacSnapshot { revoked_s: revocations(&data), ..RbacSnapshot::default() };
         let at_s = parse_rfc3339("2026-01-31T12:00:00Z").unwrap_or_default() / 1000;
         assert!(known.is_revoked("alice", at_s) && !known.is_revoked("alice", at_s + 1));
         assert!(known.is_revoked("bob", u64::MAX) && known.is_revoked("carol", at_s));

@@ -1,4 +1,4 @@
-//! The account of a pod that is created. What a pod gets by it follows where pods are shown and run; it is not stored.
+//! Checks a new pod's service account. What the pod gets from it is derived when the pod is shown or run, not stored.
 
 use serde_json::Value;
 use skein_core::model::account::{DEFAULT_ACCOUNT, name_of};
@@ -12,7 +12,7 @@ use super::super::shell::Shell;
 /// Refuses a pod whose account is not there, as far as this peer knows.
 ///
 /// # Errors
-/// 403 in the words of a real server.
+/// 403 with kube-apiserver's message.
 pub async fn is_there(shell: &Shell, target: &Target, object: &Value) -> Result<(), Status> {
     let name = name_of(&object["spec"]);
     // Every namespace has that one.

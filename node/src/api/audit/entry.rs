@@ -1,5 +1,5 @@
-//! One request as a line of the audit log: who asked, from where, for what, and what came of it. What it asked for is read as
-//! the routes read it, decoded and in parts, so that no way of writing a path hides an object.
+//! One audit log entry: user, source, target and outcome. The path is decoded and split as the routes do it, so that no
+//! encoding can hide an object.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -17,16 +17,16 @@ use super::super::shell::{Origin, now_ms};
 
 /// The longest path and user agent that are kept, in characters.
 const TEXT_LIMIT: usize = 512;
-/// The same of who does not show who they are.
-const STRANGER_LIMIT: usize = 64;
+/// The same limit for unauthenticated requests.
+const ANONYMOUS_TEXT_LIMIT: usize = 64;
 /// The longest part of a path that is kept of what it is about: the longest name that an object can have.
 const PART_LIMIT: usize = 253;
 /// The longest method that is kept: clients may send any word.
 const METHOD_LIMIT: usize = 16;
-/// What is said of a request whose client went away before it was answered, as nginx says it.
+/// nginx's status code for a client that disconnected before the response.
 pub const HUNG_UP: u16 = 499;
 
-/// One request, as it will be written down.
+/// The audit record of one request.
 #[derive(Debug, Default)]
 pub struct Entry {
     received_ms: u64,
@@ -38,11 +38,11 @@ pub struct Entry {
     agent: String,
     user: Option<User>,
     by: Option<User>,
-    is_about_health: bool,
+    is_health_check: bool,
     code: u16,
     took: Duration,
-    /// How many requests of strangers were not written down before it.
-    unsaid: u64,
+    /// The number of unauthenticated requests suppressed before this one.
+    suppressed: u64,
 }
 
 /// Which object or resource a path is about.
@@ -73,14 +73,14 @@ impl Entry {
             agent: cut(agent.unwrap_or_default(), TEXT_LIMIT),
             user: None,
             by: None,
-            is_about_health: false,
+            is_health_check: false,
             code: 0,
             took: Duration::ZERO,
-            unsaid: 0,
+            suppressed: 0,
         }
     }
 
-    /// Somebody who becomes a client by a token, of which this is what `skein token list` shows.
+    /// An entry for a client enrolling with a token. `token` is the id shown by `skein token list`.
     #[must_use]
     pub fn of_client(stranger: NodeId, token: &str, user: &str, role: &str) -> Self {
         Entry {
@@ -93,15 +93,15 @@ impl Entry {
         }
     }
 
-    /// Says who it is from.
-    pub fn is_from(&mut self, caller: &Caller) {
+    /// Records the caller.
+    pub fn set_caller(&mut self, caller: &Caller) {
         self.user = Some(caller.user.clone());
         self.by.clone_from(&caller.by);
     }
 
-    /// Says that it asked for the node's health, and got it.
-    pub fn was_about_health(&mut self) {
-        self.is_about_health = true;
+    /// Marks the request as a served health check.
+    pub fn mark_health_check(&mut self) {
+        self.is_health_check = true;
     }
 
     /// The request, answered, or given up by its client ([`HUNG_UP`]).
@@ -110,20 +110,20 @@ impl Entry {
         Entry { code, took, ..self }
     }
 
-    /// The request of a stranger, before which so many were not written down. It led nowhere, so that little is kept of it.
+    /// Truncates the entry of a rejected unauthenticated request, and records how many were suppressed before it.
     #[must_use]
-    pub fn in_short(self, unsaid: u64) -> Self {
-        let (path, agent) = (cut(&self.path, STRANGER_LIMIT), cut(&self.agent, STRANGER_LIMIT));
-        Entry { unsaid, path, agent, reference: None, ..self }
+    pub fn truncated(self, suppressed: u64) -> Self {
+        let (path, agent) = (cut(&self.path, ANONYMOUS_TEXT_LIMIT), cut(&self.agent, ANONYMOUS_TEXT_LIMIT));
+        Entry { suppressed, path, agent, reference: None, ..self }
     }
 
     /// Whether it only asks for the node's health.
     #[must_use]
-    pub fn is_about_health(&self) -> bool {
-        self.is_about_health
+    pub fn is_health_check(&self) -> bool {
+        self.is_health_check
     }
 
-    /// Where it came from, if it did not show who it is from.
+    /// The source address, if the request was unauthenticated.
     #[must_use]
     pub fn stranger(&self) -> Option<IpAddr> {
         match (&self.user, self.origin) {
@@ -140,7 +140,7 @@ impl Entry {
             Origin::Peer(node) => format!("peer {node}"),
         };
         let took_ms = u64::try_from(self.took.as_millis()).unwrap_or(u64::MAX);
-        // Of somebody who acts as another, `user` is themselves and `impersonatedUser` the other.
+        // With impersonation, `user` is the authenticated user and `impersonatedUser` the effective one.
         let (user, acts_as) = match &self.by {
             Some(by) => (Some(by), self.user.as_ref()),
             None => (self.user.as_ref(), None),
@@ -150,7 +150,7 @@ impl Entry {
             "apiVersion": "audit.k8s.io/v1",
             "level": "Metadata",
             "auditID": format!("{:x}-{number:x}", self.received_ms),
-            // A watch, a log and a session go on after their answer has begun. What is given up has none.
+            // Watches, logs and sessions continue after the response starts. An abandoned request has no response.
             "stage": if self.code == HUNG_UP { "ResponseComplete" } else { "ResponseStarted" },
             "requestURI": self.path,
             "verb": self.verb(),
@@ -166,8 +166,8 @@ impl Entry {
             event["responseStatus"]["message"] =
                 "the client went away before it was answered; what it asked for may have been done".into();
         }
-        if self.unsaid > 0 {
-            event["annotations"]["skein.dev/not-written"] = self.unsaid.to_string().into();
+        if self.suppressed > 0 {
+            event["annotations"]["skein.dev/not-written"] = self.suppressed.to_string().into();
         }
         if let Some(other) = acts_as {
             event["impersonatedUser"] = describe(other);
@@ -228,8 +228,8 @@ impl Reference {
             ("name", &self.name),
             ("subresource", &self.subresource),
         ];
-        let said = fields.into_iter().filter(|(_, text)| !text.is_empty());
-        Value::Object(said.map(|(field, text)| (field.to_owned(), text.as_str().into())).collect::<Map<_, _>>())
+        let present = fields.into_iter().filter(|(_, text)| !text.is_empty());
+        Value::Object(present.map(|(field, text)| (field.to_owned(), text.as_str().into())).collect::<Map<_, _>>())
     }
 }
 
@@ -237,7 +237,7 @@ fn cut(text: &str, limit: usize) -> String {
     text.chars().take(limit).collect()
 }
 
-/// A path as it was sent. Of one that is too long both ends: what it leads to stands at the last.
+/// The raw path. An overlong one keeps both ends, because the target is named last.
 fn both_ends(path: &str) -> String {
     let count = path.chars().count();
     if count <= TEXT_LIMIT {
@@ -256,7 +256,7 @@ pub(super) mod tests {
         let request = Request::builder().method(method).uri(uri).header("user-agent", "kubectl/1");
         let request = request.header("authorization", "Bearer canary").body("canary").unwrap();
         let mut entry = Entry::begin(Origin::Network("192.0.2.7:99".parse().unwrap()), &request);
-        entry.is_from(&Caller { user: User::new("bob", []), by: Some(User::new("alice", ["dev".to_owned()])) });
+        entry.set_caller(&Caller { user: User::new("bob", []), by: Some(User::new("alice", ["dev".to_owned()])) });
         entry.end(403, Duration::from_millis(7))
     }
 

@@ -1,7 +1,7 @@
-//! `v4.channel.k8s.io` and `v5.channel.k8s.io`: the streams of a session as WebSocket messages whose first byte says which
-//! stream. Version 5 adds the message that closes one stream. Before version 4, and where a client names no protocol, the last word
-//! is a plain text, and there is none when all went well. Consoles in browsers ask for the same in letters: the number of the stream as a digit,
-//! and the rest in base64.
+//! `v4.channel.k8s.io` and `v5.channel.k8s.io`: the streams of a session as WebSocket messages whose first byte says
+//! which stream. Version 5 adds the message that closes one stream. Before version 4, and where a client names no
+//! protocol, the final status is plain text, and there is none when all went well. Consoles in browsers use a text
+//! variant: the number of the stream as a digit, and the rest in base64.
 
 use std::io;
 
@@ -15,7 +15,7 @@ use futures::{SinkExt as _, StreamExt as _};
 use super::request::Outcome;
 use super::session::{ClientReader, ClientWriter, FromClient};
 
-/// The protocols, the better one first.
+/// The subprotocols, in order of preference.
 pub const PROTOCOLS: [&str; 5] =
     ["v5.channel.k8s.io", "v4.channel.k8s.io", FIRST, "v4.base64.channel.k8s.io", "base64.channel.k8s.io"];
 /// The protocol before it had versions.
@@ -33,7 +33,7 @@ const CLOSE: u8 = 255;
 pub enum Coding {
     /// As they are.
     Bytes,
-    /// In letters.
+    /// As base64 text.
     Base64,
 }
 
@@ -45,7 +45,7 @@ impl Coding {
         if name.contains("base64") { Coding::Base64 } else { Coding::Bytes }
     }
 
-    /// What a message carries: the stream's number and what is said on it. `None` for what is the WebSocket's own, or cannot be read.
+    /// Decodes a message to its stream number and payload. `None` for control frames and invalid data.
     #[must_use]
     pub fn read(self, message: Message) -> Option<Bytes> {
         let bytes = payload(message)?;
@@ -53,8 +53,8 @@ impl Coding {
             return Some(bytes);
         }
         let (stream, letters) = bytes.split_first()?;
-        let said = BASE64.decode(letters).ok()?;
-        Some([&[stream.checked_sub(b'0').filter(|stream| *stream < 10)?], said.as_slice()].concat().into())
+        let decoded = BASE64.decode(letters).ok()?;
+        Some([&[stream.checked_sub(b'0').filter(|stream| *stream < 10)?], decoded.as_slice()].concat().into())
     }
 
     /// A message as it is sent.
@@ -62,16 +62,15 @@ impl Coding {
     pub fn write(self, message: Message) -> Message {
         match (self, message) {
             (Coding::Base64, Message::Binary(bytes)) => {
-                let (stream, said) = bytes.split_first().unwrap_or((&0, &[]));
-                Message::Text(format!("{stream}{}", BASE64.encode(said)).into())
+                let (stream, decoded) = bytes.split_first().unwrap_or((&0, &[]));
+                Message::Text(format!("{stream}{}", BASE64.encode(decoded)).into())
             }
             (_, message) => message,
         }
     }
 }
 
-/// What a message of a client means. `None`: nothing, such as an empty message, which some clients begin with, or a stream
-/// that there is not.
+/// Decodes a client's message. `None` for an empty one, which some clients send first, or an unknown stream.
 #[must_use]
 pub fn decode(message: &Bytes) -> Option<FromClient> {
     match *message.first()? {
@@ -88,7 +87,7 @@ pub fn encode(stream: u8, bytes: &[u8]) -> Message {
     Message::Binary([&[stream], bytes].concat().into())
 }
 
-/// What a WebSocket message carries; clients send text and bytes alike. `None` for what is the WebSocket's own.
+/// A WebSocket message's payload, text or binary. `None` for control frames.
 #[must_use]
 pub fn payload(message: Message) -> Option<Bytes> {
     match message {
@@ -104,29 +103,29 @@ pub fn close() -> Message {
     Message::Close(Some(CloseFrame { code: close_code::NORMAL, reason: "".into() }))
 }
 
-/// Both sides of a client that speaks this dialect.
+/// Splits a WebSocket into its reader and writer.
 #[must_use]
 pub fn split(socket: WebSocket) -> (SocketReader, SocketWriter) {
-    let speaks_plainly = socket.protocol().is_none_or(|name| !name.as_bytes().starts_with(b"v"));
+    let has_plain_status = socket.protocol().is_none_or(|name| !name.as_bytes().starts_with(b"v"));
     let coding = Coding::of(&socket);
     let (sink, stream) = socket.split();
-    (SocketReader { stream, coding }, SocketWriter { sink, coding, speaks_plainly })
+    (SocketReader { stream, coding }, SocketWriter { sink, coding, has_plain_status })
 }
 
-/// What the client says.
+/// Reads from the client.
 #[derive(Debug)]
 pub struct SocketReader {
     stream: SplitStream<WebSocket>,
     coding: Coding,
 }
 
-/// What the client hears.
+/// Writes to the client.
 #[derive(Debug)]
 pub struct SocketWriter {
     sink: SplitSink<WebSocket, Message>,
     coding: Coding,
-    /// Whether the last word is a text and no Status.
-    speaks_plainly: bool,
+    /// Whether the final status is plain text instead of a Status.
+    has_plain_status: bool,
 }
 
 impl ClientReader for SocketReader {
@@ -134,8 +133,8 @@ impl ClientReader for SocketReader {
         // Reading on is also what answers the client's pings.
         loop {
             let message = self.stream.next().await?.ok()?;
-            if let Some(said) = self.coding.read(message).as_ref().and_then(decode) {
-                return Some(said);
+            if let Some(decoded) = self.coding.read(message).as_ref().and_then(decode) {
+                return Some(decoded);
             }
         }
     }
@@ -162,7 +161,7 @@ impl ClientWriter for SocketWriter {
 
     async fn end(&mut self, outcome: &Outcome) -> io::Result<()> {
         let status = outcome.to_status();
-        match (self.speaks_plainly, status["message"].as_str()) {
+        match (self.has_plain_status, status["message"].as_str()) {
             (false, _) => self.send(encode(ERROR, status.to_string().as_bytes())).await?,
             (true, Some(why)) => self.send(encode(ERROR, why.as_bytes())).await?,
             (true, None) => {}
@@ -179,11 +178,11 @@ mod tests {
 
     #[test]
     fn messages_mean_what_clients_mean_by_them() {
-        let said = |bytes: &'static [u8]| decode(&Bytes::from_static(bytes));
-        assert_eq!(said(b"\x00ls\n"), Some(FromClient::Input(Bytes::from_static(b"ls\n"))));
-        assert_eq!(said(b"\xff\x00"), Some(FromClient::InputEnd));
+        let decoded = |bytes: &'static [u8]| decode(&Bytes::from_static(bytes));
+        assert_eq!(decoded(b"\x00ls\n"), Some(FromClient::Input(Bytes::from_static(b"ls\n"))));
+        assert_eq!(decoded(b"\xff\x00"), Some(FromClient::InputEnd));
         let size = Size { width: 99, height: 33 };
-        assert_eq!(said(b"\x04{\"Width\":99,\"Height\":33}\n"), Some(FromClient::Resize(size)));
+        assert_eq!(decoded(b"\x04{\"Width\":99,\"Height\":33}\n"), Some(FromClient::Resize(size)));
         for nothing in [&b""[..], b"\x00", b"\x01", b"\x03", b"\x04{", b"\xff", b"\xff\x01", b"\x09x"] {
             assert_eq!(decode(&Bytes::from_static(nothing)), None, "{nothing:?}");
         }

@@ -1,5 +1,5 @@
-//! `portforward`: connections to ports of a pod, each a session of its own with the node that has the pod. How a client's
-//! dialect tells them apart lives in the modules below.
+//! `portforward`: connections to ports of a pod, each a session of its own with the node that has the pod. The
+//! submodules multiplex them for each client protocol.
 
 mod channels;
 mod spdy;
@@ -22,7 +22,7 @@ use crate::api::backend::Backend;
 
 /// How many connections one client may have forwarded at once over one connection of its own.
 pub(super) const CONNECTIONS_LIMIT: usize = 64;
-/// Pieces of a client's that wait for the node; at the limit the client's other connections wait too.
+/// The capacity of a connection's input queue. When it is full, the client's other connections wait too.
 const INPUT_LIMIT: usize = 4;
 
 /// The pod whose ports are forwarded.
@@ -35,27 +35,33 @@ pub(super) struct Target {
     pub(super) pod: SessionRequest,
 }
 
-/// What a client says on a connection.
+/// Client input on a forwarded connection.
 #[derive(Debug)]
-enum Piece {
+enum ForwardInput {
     Bytes(Bytes),
     End,
 }
 
-/// What a client hears of a connection. Errors mean that it is gone.
-trait Lane: Send {
-    /// What the pod said.
+/// The client-bound side of a forwarded connection. Errors mean that the client disconnected.
+trait ForwardWriter: Send {
+    /// Sends data from the pod.
     fn data(&mut self, bytes: Bytes) -> impl Future<Output = io::Result<()>> + Send;
-    /// What went wrong, for a person. Said once at most.
+    /// Sends a user-facing error, at most once.
     fn error(&mut self, text: String) -> impl Future<Output = io::Result<()>> + Send;
-    /// Nothing; whether somebody listens is noticed by it.
+    /// Sends a keep-alive, to detect a disconnect.
     fn alive(&mut self) -> impl Future<Output = io::Result<()>> + Send;
-    /// The connection is over. Said last.
+    /// Ends the connection. Called last.
     fn end(&mut self) -> impl Future<Output = io::Result<()>> + Send;
 }
 
 /// Carries one connection until the pod closes it, or the client goes away: until `input` has no sender.
-async fn carry(target: &Target, port: u16, mut input: mpsc::Receiver<Piece>, mut lane: impl Lane, activity: &Activity) {
+async fn carry(
+    target: &Target,
+    port: u16,
+    mut input: mpsc::Receiver<ForwardInput>,
+    mut lane: impl ForwardWriter,
+    activity: &Activity,
+) {
     let request = SessionRequest { wanted: Wanted::Port { port }, ..target.pod.clone() };
     let failure = match open(&*target.backend, target.node, &request).await {
         Ok(session) => talk(session, &mut input, &mut lane, activity).await,
@@ -74,8 +80,8 @@ async fn carry(target: &Target, port: u16, mut input: mpsc::Receiver<Piece>, mut
 /// Why a connection ended, if it did not simply end. An error means that the client is gone.
 async fn talk(
     session: Session,
-    input: &mut mpsc::Receiver<Piece>,
-    lane: &mut impl Lane,
+    input: &mut mpsc::Receiver<ForwardInput>,
+    lane: &mut impl ForwardWriter,
     activity: &Activity,
 ) -> io::Result<Option<String>> {
     let Session { mut from_node, mut to_node } = session;
@@ -83,11 +89,11 @@ async fn talk(
         while let Some(piece) = input.recv().await {
             activity.seen();
             let frame = match piece {
-                Piece::Bytes(bytes) => Frame::Input(bytes),
-                Piece::End => Frame::InputEnd,
+                ForwardInput::Bytes(bytes) => Frame::Input(bytes),
+                ForwardInput::End => Frame::InputEnd,
             };
             if to_node.send(&frame).await.is_err() {
-                // Why is heard on the other half.
+                // The read half reports the reason.
                 std::future::pending::<()>().await;
             }
         }

@@ -1,5 +1,5 @@
-//! The side that has the pod: serves sessions to peers, and to this node's own API, until they end, whoever asked goes
-//! away, or the daemon stops.
+//! The side that has the pod: serves sessions to peers, and to this node's own API, until they end, the requester
+//! disconnects, or the daemon stops.
 
 use std::io;
 use std::pin::pin;
@@ -19,16 +19,15 @@ use super::request::{Outcome, SessionRequest, Wanted};
 use crate::api::backend::PeerStream;
 use crate::runtime::{Attached, Input, Output, SessionError};
 
-/// What a peer's stream begins with when it is a session. The request follows in the stream: a command may be longer than
-/// a header.
+/// The header of a peer's session stream. The request follows in the stream: a command may be longer than a header.
 pub const HEADER: &[u8] = br#"{"session":{}}"#;
-/// How many sessions (commands, attachments, forwarded connections) this node serves at once, whoever asks; further ones are
+/// How many sessions (commands, attachments, forwarded connections) this node serves at once in total; further ones are
 /// told to try again.
 pub const SESSIONS_LIMIT: usize = 256;
-/// How long a request, and then the word to begin, may take.
+/// The timeouts for the request and for the start frame.
 const REQUEST_WAIT: Duration = Duration::from_secs(10);
 const START_WAIT: Duration = Duration::from_secs(60);
-/// How often something is said although there is nothing to say: only who is written to is noticed to be gone.
+/// The keep-alive interval. Only a write detects a disconnect.
 const ALIVE_EVERY: Duration = Duration::from_secs(15);
 const STOPPING: &str = "the node that runs it is stopping";
 
@@ -58,8 +57,8 @@ impl std::fmt::Debug for SessionServer {
     }
 }
 
-type FromAsker = FrameReader<ReadHalf<PeerStream>>;
-type ToAsker = FrameWriter<WriteHalf<PeerStream>>;
+type FromRequester = FrameReader<ReadHalf<PeerStream>>;
+type ToRequester = FrameWriter<WriteHalf<PeerStream>>;
 
 impl SessionServer {
     /// Serves what a source has, until `stop`.
@@ -68,7 +67,7 @@ impl SessionServer {
         SessionServer { source, room: Semaphore::new(SESSIONS_LIMIT), stop, alive_every: ALIVE_EVERY }
     }
 
-    /// The same, saying that it is there so often while there is nothing else to say.
+    /// Sets the keep-alive interval.
     #[must_use]
     pub fn alive_every(self, alive_every: Duration) -> Self {
         SessionServer { alive_every, ..self }
@@ -95,18 +94,18 @@ impl SessionServer {
                 Wanted::Exec { .. } | Wanted::Attach { .. } => self.process(request, &mut from, &mut to).await,
             },
         };
-        // An error means that whoever asked is gone.
+        // An error means that the requester disconnected.
         if served.is_ok() {
             let _ = to.shutdown().await;
         }
     }
 
-    async fn process(&self, request: SessionRequest, from: &mut FromAsker, to: &mut ToAsker) -> io::Result<()> {
+    async fn process(&self, request: SessionRequest, from: &mut FromRequester, to: &mut ToRequester) -> io::Result<()> {
         if let Err(why) = self.source.check(&request).await {
             return to.send(&Frame::Refused(cut(why))).await;
         }
         to.send(&Frame::Opened).await?;
-        // The command does not run before there is somebody to see it: until then the client may still turn away.
+        // Start the command only once the client is connected; until then it may still give up.
         match timeout(START_WAIT, from.next()).await {
             Ok(Ok(Some(Frame::Start))) => {}
             _ => return Err(io::ErrorKind::TimedOut.into()),
@@ -121,15 +120,15 @@ impl SessionServer {
         };
         let Attached { stdin, output, resize, outcome } = attached;
         let output = async {
-            if let Some(error) = said(output, to, self.alive_every).await? {
+            if let Some(error) = relay_output(output, to, self.alive_every).await? {
                 return Ok(Outcome::failed(&format!("{verb}: {error}")));
             }
-            let ended = or_alive(outcome, to, self.alive_every).await?;
+            let ended = with_keep_alive(outcome, to, self.alive_every).await?;
             Ok(ended.map_or_else(|why| Outcome::failed(&format!("{verb}: {why}")), Outcome::Exited))
         };
         let ended: io::Result<Outcome> = tokio::select! {
             ended = output => ended,
-            () = heard(from, stdin, resize.as_ref()) => Err(io::ErrorKind::BrokenPipe.into()),
+            () = relay_input(from, stdin, resize.as_ref()) => Err(io::ErrorKind::BrokenPipe.into()),
             () = self.stop.cancelled() => Ok(Outcome::failed(STOPPING)),
         };
         to.send(&Frame::Outcome(ended?)).await
@@ -139,13 +138,13 @@ impl SessionServer {
         &self,
         request: &SessionRequest,
         port: u16,
-        from: &mut FromAsker,
-        to: &mut ToAsker,
+        from: &mut FromRequester,
+        to: &mut ToRequester,
     ) -> io::Result<()> {
         let connection = match self.source.dial(request, port).await {
             Ok(connection) => connection,
             Err(why) => {
-                // These are kubelet's words.
+                // The same message as the kubelet's.
                 let (pod, uid) = (&request.pod, &request.uid);
                 let why = format!("error forwarding port {port} to pod {pod}, uid {uid}: {why}");
                 return to.send(&Frame::Refused(cut(SessionError::Failed(why)))).await;
@@ -156,7 +155,7 @@ impl SessionServer {
         let output = async {
             let mut chunk = vec![0; PAYLOAD_LIMIT];
             loop {
-                let count = match or_alive(read.read(&mut chunk), to, self.alive_every).await? {
+                let count = match with_keep_alive(read.read(&mut chunk), to, self.alive_every).await? {
                     Ok(count) => count,
                     Err(error) => {
                         let why = format!("error forwarding port {port} to pod {}: {error}", request.pod);
@@ -171,7 +170,7 @@ impl SessionServer {
         };
         let ended: io::Result<Outcome> = tokio::select! {
             ended = output => ended,
-            () = heard(from, Some(Box::pin(write)), None) => Err(io::ErrorKind::BrokenPipe.into()),
+            () = relay_input(from, Some(Box::pin(write)), None) => Err(io::ErrorKind::BrokenPipe.into()),
             () = self.stop.cancelled() => Ok(Outcome::failed(STOPPING)),
         };
         to.send(&Frame::Outcome(ended?)).await
@@ -179,13 +178,13 @@ impl SessionServer {
 }
 
 /// Passes output on until its end; the result is why it broke, if it did.
-async fn said(
+async fn relay_output(
     mut output: futures::stream::BoxStream<'static, io::Result<Output>>,
-    to: &mut ToAsker,
+    to: &mut ToRequester,
     alive_every: Duration,
 ) -> io::Result<Option<io::Error>> {
     loop {
-        match or_alive(output.next(), to, alive_every).await? {
+        match with_keep_alive(output.next(), to, alive_every).await? {
             Some(Ok(Output::Stdout(bytes))) => to.send(&Frame::Output(bytes)).await?,
             Some(Ok(Output::Stderr(bytes))) => to.send(&Frame::ErrorOutput(bytes)).await?,
             Some(Err(error)) => return Ok(Some(error)),
@@ -194,8 +193,12 @@ async fn said(
     }
 }
 
-/// What something comes to. Until then says now and then that it is there. An error means that nobody listens.
-async fn or_alive<T>(what: impl Future<Output = T>, to: &mut ToAsker, alive_every: Duration) -> io::Result<T> {
+/// Awaits a future while sending keep-alives. An error means that the requester disconnected.
+async fn with_keep_alive<T>(
+    what: impl Future<Output = T>,
+    to: &mut ToRequester,
+    alive_every: Duration,
+) -> io::Result<T> {
     let mut what = pin!(what);
     loop {
         match timeout(alive_every, &mut what).await {
@@ -205,8 +208,8 @@ async fn or_alive<T>(what: impl Future<Output = T>, to: &mut ToAsker, alive_ever
     }
 }
 
-/// Carries out what whoever asked says, until he is gone.
-async fn heard(from: &mut FromAsker, mut stdin: Option<Input>, resize: Option<&crate::runtime::Resizer>) {
+/// Handles the requester's frames until it disconnects.
+async fn relay_input(from: &mut FromRequester, mut stdin: Option<Input>, resize: Option<&crate::runtime::Resizer>) {
     loop {
         match from.next().await {
             Ok(Some(Frame::Input(bytes))) => {

@@ -1,14 +1,14 @@
-//! What is asked of the node that runs a pod, and how a command's end is told to clients.
+//! Session requests to a pod's node, and command outcomes as reported to clients.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::runtime::Wires;
+use crate::runtime::StdStreams;
 
 /// The longest text of a failure that travels, in characters.
 const MESSAGE_CHARS: usize = 2000;
 
-/// What is wanted of a pod.
+/// The kind of session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Wanted {
@@ -16,13 +16,13 @@ pub enum Wanted {
     Exec {
         /// The command and its arguments.
         command: Vec<String>,
-        /// What of it is connected.
-        wires: Wires,
+        /// The attached streams.
+        wires: StdStreams,
     },
     /// To be connected with a container's own process.
     Attach {
-        /// What of it is connected.
-        wires: Wires,
+        /// The attached streams.
+        wires: StdStreams,
     },
     /// One connection to a TCP port.
     Port {
@@ -31,7 +31,7 @@ pub enum Wanted {
     },
 }
 
-/// What the node that runs a pod is asked for.
+/// A session request to the node that runs a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SessionRequest {
@@ -41,9 +41,9 @@ pub struct SessionRequest {
     pub pod: String,
     /// The container's name.
     pub container: String,
-    /// Which start of it, from 0.
+    /// The container's attempt number, from 0.
     pub attempt: u32,
-    /// What is wanted of it.
+    /// The kind of session.
     pub wanted: Wanted,
 }
 
@@ -53,7 +53,7 @@ pub struct SessionRequest {
 pub enum Outcome {
     /// With this exit code.
     Exited(i32),
-    /// It could not be run, or it is not known how it ended; in words for a person.
+    /// It could not be run, or it is not known how it ended. The message is for the user.
     Failed(String),
 }
 
@@ -64,7 +64,7 @@ impl Outcome {
         Outcome::Failed(message.chars().take(MESSAGE_CHARS).collect())
     }
 
-    /// The Status that clients are told it by; kubectl's exit code is that of its cause.
+    /// The Status sent to clients. kubectl takes its exit code from the cause.
     #[must_use]
     pub fn to_status(&self) -> Value {
         match self {

@@ -1,4 +1,4 @@
-//! What is meant where somebody names the other end of a way: a Service, a pod, or something outside of the cluster.
+//! Resolves the destination of a network path: a Service, a pod, or something outside the cluster.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -6,9 +6,9 @@ use std::sync::Arc;
 use skein_core::network::endpoints::{Endpoints, NameIn};
 use skein_core::network::names::{Record, ZONE, Zone};
 
-/// The other end.
+/// The destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Goal {
+pub(super) enum Destination {
     /// A Service.
     Service(NameIn),
     /// A pod.
@@ -17,16 +17,16 @@ pub(super) enum Goal {
     Outside(String),
 }
 
-/// What a text means to a pod of this namespace: `NAME`, `KIND/NAME` or `NAMESPACE/NAME` of a Service or a pod, the Service first; an
-/// address; or a name as programs ask for it. `None`: there is nothing like it.
+/// Resolves a destination for a pod of this namespace: `NAME`, `KIND/NAME` or `NAMESPACE/NAME` of a Service or a pod,
+/// the Service first; an address; or a DNS name. `None`: no match.
 pub(super) fn find(
     endpoints: &Endpoints,
     is_pod: impl Fn(&NameIn) -> bool,
     namespace: &Arc<str>,
     text: &str,
-) -> Option<Goal> {
-    let service = |name: &NameIn| endpoints.spec(name).map(|_| Goal::Service(name.clone()));
-    let pod = |name: &NameIn| is_pod(name).then(|| Goal::Pod(name.clone()));
+) -> Option<Destination> {
+    let service = |name: &NameIn| endpoints.spec(name).map(|_| Destination::Service(name.clone()));
+    let pod = |name: &NameIn| is_pod(name).then(|| Destination::Pod(name.clone()));
     match text.split_once('/') {
         Some(("service" | "services" | "svc", own)) => return service(&(namespace.clone(), own.into())),
         Some(("pod" | "pods" | "po", own)) => return pod(&(namespace.clone(), own.into())),
@@ -42,26 +42,26 @@ pub(super) fn find(
     named.or_else(at).or_else(|| resolve(endpoints, namespace, text))
 }
 
-/// What the cluster's servers answer a pod that asks for a name.
-fn resolve(endpoints: &Endpoints, namespace: &str, text: &str) -> Option<Goal> {
+/// Resolves a name as cluster DNS would for a pod.
+fn resolve(endpoints: &Endpoints, namespace: &str, text: &str) -> Option<Destination> {
     let zone = Zone::of(endpoints);
     let ends = [format!(".{namespace}.svc.{ZONE}"), format!(".svc.{ZONE}"), format!(".{ZONE}"), String::new()];
-    // A dot at its end says that it is the whole of a name.
+    // A trailing dot marks a fully qualified name.
     let ends = ends.iter().filter(|end| end.is_empty() || !text.ends_with('.'));
     for whole in ends.map(|end| format!("{}{end}", text.trim_end_matches('.'))) {
         // A headless Service without a ready pod has a name, and no address.
         if let Some(service) = service_called(endpoints, &whole) {
-            return Some(Goal::Service(service));
+            return Some(Destination::Service(service));
         }
         match zone.find(&whole).unwrap_or_default().first() {
             Some(Record::A(address)) => return Some(behind(endpoints, *address)),
-            Some(Record::Cname(other)) => return Some(Goal::Outside(other.clone())),
+            Some(Record::Cname(other)) => return Some(Destination::Outside(other.clone())),
             _ => {}
         }
     }
-    // Of the cluster's own names nobody else knows any.
+    // Names in the cluster domain cannot be external.
     let whole = text.trim_end_matches('.');
-    (whole.contains('.') && !whole.ends_with(ZONE)).then(|| Goal::Outside(whole.to_owned()))
+    (whole.contains('.') && !whole.ends_with(ZONE)).then(|| Destination::Outside(whole.to_owned()))
 }
 
 /// The Service whose whole name this is.
@@ -71,10 +71,11 @@ fn service_called(endpoints: &Endpoints, whole: &str) -> Option<NameIn> {
     endpoints.spec(&name).map(|_| name)
 }
 
-/// Who has an address.
-fn behind(endpoints: &Endpoints, address: Ipv4Addr) -> Goal {
+/// The owner of an address.
+fn behind(endpoints: &Endpoints, address: Ipv4Addr) -> Destination {
     let service = endpoints.services().find(|(_, spec)| spec.address == Some(address));
-    let service = service.map(|(name, _)| Goal::Service(name.clone()));
-    let pod = || endpoints.pods().find(|(_, pod)| pod.address == address).map(|(name, _)| Goal::Pod(name.clone()));
-    service.or_else(pod).unwrap_or_else(|| Goal::Outside(address.to_string()))
+    let service = service.map(|(name, _)| Destination::Service(name.clone()));
+    let pod =
+        || endpoints.pods().find(|(_, pod)| pod.address == address).map(|(name, _)| Destination::Pod(name.clone()));
+    service.or_else(pod).unwrap_or_else(|| Destination::Outside(address.to_string()))
 }

@@ -1,4 +1,4 @@
-//! The way to the engine: where it listens, which version of its API it speaks, and whether it answers.
+//! The connection to the engine: address, API version and reachability.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use bollard::{API_DEFAULT_VERSION, Docker};
 use hyper::header::HeaderValue;
 use hyper::{Request, Uri};
 
-use super::words;
+use super::messages;
 
 /// How long an engine may take to accept a connection and say its version.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
@@ -15,9 +15,9 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 const REQUEST_SECONDS: u64 = 60;
 const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 
-/// An address that no engine can listen on.
+/// An invalid engine address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{0}\" is no address of a Docker engine: give unix:///path/to/docker.sock or tcp://host:port")]
+#[error("\"{0}\" is not the address of a Docker engine: give unix:///path/to/docker.sock or tcp://host:port")]
 pub struct DockerHostError(pub String);
 
 /// Where an engine listens.
@@ -53,12 +53,12 @@ impl Connection {
         Ok(Connection { address, known: Arc::default() })
     }
 
-    /// Where it leads.
+    /// The engine's address.
     pub(crate) fn address(&self) -> &Address {
         &self.address
     }
 
-    /// The engine, with a version of the API that both sides speak. Errors are words for a person.
+    /// The engine, with a version of the API that both sides speak. Errors are user-facing messages.
     pub(crate) async fn docker(&self) -> Result<Docker, String> {
         if let Some(docker) = self.lock().clone() {
             return Ok(docker);
@@ -74,9 +74,9 @@ impl Connection {
             Address::Unix(path) => Docker::connect_with_unix(path, REQUEST_SECONDS, API_DEFAULT_VERSION),
             Address::Tcp(host) => Docker::connect_with_http(host, REQUEST_SECONDS, API_DEFAULT_VERSION),
         };
-        let fresh = fresh.map_err(|error| unanswered(words::of(&error)))?;
+        let fresh = fresh.map_err(|error| unanswered(messages::of(&error)))?;
         let docker = match tokio::time::timeout(CONNECT_LIMIT, fresh.negotiate_version()).await {
-            Ok(negotiated) => negotiated.map_err(|error| unanswered(words::of(&error)))?,
+            Ok(negotiated) => negotiated.map_err(|error| unanswered(messages::of(&error)))?,
             Err(_) => return Err(unanswered(format!("it was silent for {} s", CONNECT_LIMIT.as_secs()))),
         };
         let version = format!("/v{}", docker.client_version());
@@ -91,8 +91,8 @@ impl Connection {
     }
 }
 
-/// Puts into a request what bollard leaves out: the version of the API, which it drops from the path, and the alphabet in which
-/// engines read logins, which is that for URLs.
+/// Puts into a request what bollard leaves out: the version of the API, which it drops from the path, and the URL-safe
+/// base64 that engines expect for registry credentials.
 fn mend<B>(mut request: Request<B>, version: &str) -> Request<B> {
     let mut uri = request.uri().clone().into_parts();
     let path = uri.path_and_query.as_ref().map_or("/", |path| path.as_str());
@@ -180,10 +180,10 @@ mod tests {
     #[tokio::test]
     async fn an_engine_that_is_not_there_is_named() {
         let connection = Connection::new(Some("/no/such/engine.sock"));
-        let words = match connection {
+        let text = match connection {
             Ok(connection) => connection.docker().await.map(drop),
             Err(error) => Err(error.to_string()),
         };
-        assert!(matches!(&words, Err(words) if words.contains("/no/such/engine.sock")), "{words:?}");
+        assert!(matches!(&text, Err(text) if text.contains("/no/such/engine.sock")), "{text:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Connections that go over from HTTP to a process's own bytes, and how its two outputs are told apart on them.
+//! Hijacked HTTP connections that carry a process's raw streams, and the demultiplexing of stdout and stderr.
 //!
 //! bollard offers these too, but guesses from the first byte of what arrives whether there is a terminal: a program could
 //! make it wait for a piece of 4 GB by printing a few bytes. Here it is known.
@@ -20,14 +20,14 @@ use tokio_util::io::ReaderStream;
 use super::super::attached::{CHUNK_BYTES, Output};
 use super::connection::Address;
 
-/// How long the engine may take to go over.
+/// The timeout for the upgrade.
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 /// The most that is read of an engine's refusal, in bytes.
 const REFUSAL_LIMIT: usize = 64 << 10;
-/// What comes before each piece where there is no terminal: which output, three bytes of nothing, and a length.
+/// The frame header without a terminal: the stream, three padding bytes and a length.
 const HEAD: usize = 8;
 
-/// Posts a request that the engine answers by handing the connection over. Errors are words for a person.
+/// Posts a request that the engine answers by handing the connection over. Errors are user-facing messages.
 pub(super) async fn hijack(
     address: &Address,
     path: &str,
@@ -49,7 +49,7 @@ pub(super) async fn hijack(
     tokio::time::timeout(ANSWER_LIMIT, opened).await.map_err(late)?
 }
 
-/// What a process says, from a connection of the engine's.
+/// A process's output, read from a hijacked connection.
 pub(super) fn output<R>(connection: R, has_terminal: bool) -> BoxStream<'static, io::Result<Output>>
 where
     R: AsyncRead + Send + Unpin + 'static,
@@ -75,8 +75,9 @@ async fn exchange<S>(stream: S, path: &str, body: &serde_json::Value) -> Result<
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let words = |error: hyper::Error| error.to_string();
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(words)?;
+    let to_message = |error: hyper::Error| error.to_string();
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(to_message)?;
     // It ends when the connection is handed over, or when nobody waits for its answer any more.
     tokio::spawn(connection.with_upgrades());
     let request = Request::post(path)
@@ -85,17 +86,17 @@ where
         .header("connection", "Upgrade")
         .header("upgrade", "tcp");
     let request = request.body(Full::new(Bytes::from(body.to_string()))).map_err(|error| error.to_string())?;
-    let answer = sender.send_request(request).await.map_err(words)?;
+    let answer = sender.send_request(request).await.map_err(to_message)?;
     if answer.status() == hyper::StatusCode::SWITCHING_PROTOCOLS {
-        return hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(words);
+        return hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(to_message);
     }
     let status = answer.status();
     let body = Limited::new(answer.into_body(), REFUSAL_LIMIT).collect().await.map(|body| body.to_bytes());
-    let said: serde_json::Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
-    Err(said["message"].as_str().map_or_else(|| format!("the engine answered {status}"), str::to_owned))
+    let content: serde_json::Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
+    Err(content["message"].as_str().map_or_else(|| format!("the engine answered {status}"), str::to_owned))
 }
 
-/// Tells a process's two outputs apart.
+/// Demultiplexes stdout and stderr.
 #[derive(Debug, Default)]
 struct Demux {
     buffer: BytesMut,
@@ -135,12 +136,12 @@ mod tests {
             cut in 1usize..30,
         ) {
             let mut bytes = Vec::new();
-            let mut said = [Vec::new(), Vec::new()];
+            let mut content = [Vec::new(), Vec::new()];
             for (is_error, piece) in &pieces {
                 bytes.extend([if *is_error { 2 } else { 1 }, 0, 0, 0]);
                 bytes.extend(u32::try_from(piece.len()).unwrap().to_be_bytes());
                 bytes.extend_from_slice(piece);
-                said[usize::from(*is_error)].extend_from_slice(piece);
+                content[usize::from(*is_error)].extend_from_slice(piece);
             }
             let (mut demux, mut heard) = (Demux::default(), [Vec::new(), Vec::new()]);
             for part in bytes.chunks(cut) {
@@ -152,7 +153,7 @@ mod tests {
                     }
                 }
             }
-            prop_assert_eq!(heard, said);
+            prop_assert_eq!(heard, content);
         }
     }
 

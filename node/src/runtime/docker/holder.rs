@@ -1,5 +1,5 @@
-//! The container that holds a pod's network, in the place of the engine's own: it does nothing, and the pod's others join it. Which links lead
-//! into it is the daemon's to say. Its address is what the kernel says that it has, since an engine's labels never change.
+//! The pod sandbox: an idle container that holds the network namespace, instead of the engine's networking. The pod's containers
+//! join it, and the daemon creates its links. Its address is read from the kernel, since an engine's labels are immutable.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,20 +20,20 @@ use tokio::time::sleep;
 use super::super::engine::StartError;
 use super::connection::Address;
 use super::container::{self, NodeLabels};
-use super::{DockerEngine, installed, pause, words};
+use super::{DockerEngine, installed, messages, pause};
 
 /// The address that it was made for.
 const LABEL_ADDRESS: &str = "skein.dev/address";
-/// How often, and how many times, it is looked whether the program runs that an engine says that it has started.
+/// The interval and number of polls for a process that the engine reports as started.
 const APPEARS_EVERY: Duration = Duration::from_millis(5);
 const APPEARS_TRIES: u32 = 1000;
 
-/// Whether a container is one of these.
+/// Whether a container is a sandbox.
 pub(super) fn is_holder(id: &ContainerRef) -> bool {
     *id.container == *HOLDER
 }
 
-/// The address of the network that a container holds; `None`: it is none of these.
+/// A sandbox's address; `None` for other containers.
 pub(super) fn address(found: &ContainerInspectResponse) -> Option<String> {
     let made_for = found.config.as_ref()?.labels.as_ref()?.get(LABEL_ADDRESS)?;
     let pid = found.state.as_ref().and_then(|state| state.pid).unwrap_or(0);
@@ -52,10 +52,10 @@ fn own_address(table: &str) -> Option<Ipv4Addr> {
     })
 }
 
-/// Whether a process holds the network of a pod. Its number may be another one's by now, or one on the engine's own machine.
+/// Whether a process is a pod's sandbox. The pid may have been reused, or belong to a remote engine.
 fn holds(pid: i64, uid: &str) -> bool {
-    let words = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    words.split(|byte| *byte == 0).any(|word| word == uid.as_bytes())
+    let items = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    items.split(|byte| *byte == 0).any(|word| word == uid.as_bytes())
 }
 
 /// The file `/etc/hosts` of a pod with the address that the pod has now. What its own containers have written stays.
@@ -72,7 +72,7 @@ fn renewed(text: &str, network: &PodNetwork) -> String {
     text.lines().map(line).collect()
 }
 
-/// The way leads through the holder's own files, which no program of the pod can change.
+/// Writes through the sandbox's file system, which the pod's programs cannot change.
 fn renew_hosts(pid: i64, network: &PodNetwork) -> io::Result<()> {
     let path = format!("/proc/{pid}/root/etc/hosts");
     let text = fs::read_to_string(&path)?;
@@ -88,7 +88,7 @@ fn spec(network: &PodNetwork) -> ContainerSpec {
         slot: network.slot.clone(),
         write: network.write.clone(),
         image: pause::IMAGE.to_owned(),
-        // The program reads none of it. By the uid it is known among all processes, by the rest people know it.
+        // The program ignores its arguments. The uid identifies the process; the rest is for people.
         command: vec![
             pause::PATH.to_owned(),
             format!("{}/{}", network.namespace, network.pod),
@@ -116,14 +116,14 @@ fn spec(network: &PodNetwork) -> ContainerSpec {
 
 fn create_body(owner: &NodeLabels, network: &PodNetwork) -> ContainerCreateBody {
     let mut body = container::create_body(owner, &spec(network), None);
-    let said = |words: &[String]| (!words.is_empty()).then(|| words.to_vec());
+    let non_empty = |items: &[String]| (!items.is_empty()).then(|| items.to_vec());
     body.host_config = body.host_config.map(|host| HostConfig {
         network_mode: Some("none".to_owned()),
-        // The others join its memory segments and queues, too.
+        // The pod's containers join its IPC namespace too.
         ipc_mode: Some("shareable".to_owned()),
-        dns: said(&network.dns.servers),
-        dns_search: said(&network.dns.searches),
-        dns_options: said(&network.dns.options),
+        dns: non_empty(&network.dns.servers),
+        dns_search: non_empty(&network.dns.searches),
+        dns_options: non_empty(&network.dns.options),
         ..host
     });
     if let Some(labels) = &mut body.labels {
@@ -133,7 +133,7 @@ fn create_body(owner: &NodeLabels, network: &PodNetwork) -> ContainerCreateBody 
 }
 
 impl DockerEngine {
-    /// Makes it, or finds the one that is there and tells it the pod's address.
+    /// Creates the sandbox, or updates the address of an existing one.
     pub(super) async fn hold_network(&self, network: &PodNetwork) -> Result<ContainerInfo, StartError> {
         let docker = self.connection.docker().await.map_err(StartError::create)?;
         let engine_id = self.create_holder(&docker, network).await?;
@@ -167,16 +167,16 @@ impl DockerEngine {
         let body = create_body(&self.owner, network);
         let options = || Some(CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() });
         let mut created = docker.create_container(options(), body.clone()).await;
-        if created.as_ref().is_err_and(words::is_missing) {
-            // Nobody has made the image yet, or somebody has removed it. Each import would leave one without a name behind.
+        if created.as_ref().is_err_and(messages::is_missing) {
+            // The image is missing. Import it only once, since duplicates would leave untagged images.
             let _alone = self.importing.lock().await;
             created = docker.create_container(options(), body.clone()).await;
-            if created.as_ref().is_err_and(words::is_missing) {
+            if created.as_ref().is_err_and(messages::is_missing) {
                 pause::import(docker).await.map_err(StartError::create)?;
                 created = docker.create_container(options(), body).await;
             }
         }
-        created.map(|created| created.id).map_err(|error| StartError::create(words::of(&error)))
+        created.map(|created| created.id).map_err(|error| StartError::create(messages::of(&error)))
     }
 
     /// The process that holds the network of a pod.
@@ -193,7 +193,7 @@ impl DockerEngine {
         self.holder_of(uid).map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net")))
     }
 
-    /// Why pods cannot have a network of their own with this engine, as far as it has said yet.
+    /// Why pods cannot have a network of their own with this engine, by its reports so far.
     pub(in super::super) fn lacks_network(&self) -> Option<String> {
         let at = self.connection.address();
         if pause::program().is_none() {
@@ -215,14 +215,14 @@ impl DockerEngine {
     /// Asks the engine what matters of it for [`Self::lacks_network`].
     pub(in super::super) async fn look_for_network(&self) -> Result<(), String> {
         let docker = self.connection.docker().await?;
-        let info = docker.info().await.map_err(|error| words::of(&error))?;
-        let version = docker.version().await.map_err(|error| words::of(&error))?;
+        let info = docker.info().await.map_err(|error| messages::of(&error))?;
+        let version = docker.version().await.map_err(|error| messages::of(&error))?;
         self.is_rootless.store(installed::is_rootless(&info), Ordering::Relaxed);
         self.is_podman.store(installed::is_podman(&version), Ordering::Relaxed);
         Ok(())
     }
 
-    /// The first processes of those that run, as far as the engine has told of them.
+    /// The pids of running sandboxes, as reported by the engine.
     pub(super) fn holders(&self) -> std::sync::MutexGuard<'_, BTreeMap<ContainerRef, i64>> {
         // Single insertions and removals cannot be left half done.
         self.holders.lock().unwrap_or_else(PoisonError::into_inner)

@@ -15,7 +15,7 @@ use skein_core::runtime::{Login, PullPolicy};
 use tokio::time::timeout;
 
 use super::super::engine::ImageError;
-use super::words;
+use super::messages;
 
 /// The longest reference, as registries have it.
 const REFERENCE_BYTES: usize = 512;
@@ -24,8 +24,8 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(10 * 60);
 /// Where Docker keeps the logins of a user, below its home directory.
 const CONFIG: &str = ".docker/config.json";
 
-/// Makes sure that an image is there. The pod's logins are tried one after the other, then those of this daemon's user, and the
-/// last failure is told. Says whether it was pulled.
+/// Makes sure that an image is there. The pod's logins are tried one after the other, then those of this daemon's user,
+/// and the last failure is returned. The result is whether it was pulled.
 pub(super) async fn ensure(
     docker: &Docker,
     image: &str,
@@ -40,8 +40,8 @@ pub(super) async fn ensure(
     if policy != PullPolicy::Always {
         match docker.inspect_image(&full).await {
             Ok(_) => return Ok(false),
-            Err(error) if words::is_missing(&error) => {}
-            Err(error) => return Err(ImageError { message: words::of(&error), permanent: false }),
+            Err(error) if messages::is_missing(&error) => {}
+            Err(error) => return Err(ImageError { message: messages::of(&error), permanent: false }),
         }
     }
     if policy == PullPolicy::Never {
@@ -62,7 +62,7 @@ pub(super) async fn ensure(
     for login in attempts(logins, &of_node) {
         match pull(login).await {
             Ok(()) => return Ok(true),
-            Err(error) => failure = Some(words::of_pull(&error)),
+            Err(error) => failure = Some(messages::of_pull(&error)),
         }
     }
     let mut message = failure.unwrap_or_default();
@@ -73,7 +73,7 @@ pub(super) async fn ensure(
     Err(ImageError { message, permanent: false })
 }
 
-/// With which logins to pull, one after the other. One of this node may be old, and what is public comes without any.
+/// The credentials to try, in order. The node's may be stale, and public images need none.
 fn attempts<'a>(of_pod: &'a [Login], of_node: &'a [Login]) -> Vec<Option<&'a Login>> {
     let without = of_pod.is_empty().then_some(None);
     of_pod.iter().chain(of_node).map(Some).chain(without).collect()
@@ -85,9 +85,9 @@ fn home() -> Option<PathBuf> {
     named.or_else(|| Some(User::from_uid(geteuid()).ok()??.dir))
 }
 
-/// What `docker login` has left there for an image.
+/// The credentials that `docker login` stored there for an image.
 async fn logins_below(home: &Path, image: &str) -> Vec<Login> {
-    // Most have none, and one that cannot be read is none.
+    // A missing or unreadable file means no credentials.
     let config = tokio::fs::read(home.join(CONFIG)).await.unwrap_or_default();
     fitting(image, [config.as_slice()])
 }
@@ -105,19 +105,19 @@ fn credentials(login: &Login) -> DockerCredentials {
 
 /// The engine's id of an image, if it is there.
 pub(super) async fn id(docker: &Docker, image: &str) -> Option<String> {
-    // What is no name must not get into a request.
+    // An invalid reference must not reach a request.
     let full = Reference::parse(image)?.to_string();
     docker.inspect_image(&full).await.ok()?.id
 }
 
-/// An image's name with its tag. What is no name stays as it is.
+/// An image's name with its tag. Invalid names are unchanged.
 pub(super) fn full(image: &str) -> String {
     Reference::parse(image).map_or_else(|| image.to_owned(), |reference| reference.to_string())
 }
 
 /// The user that an image runs as, perhaps with a group; empty: the superuser.
 pub(super) async fn user(docker: &Docker, image: &str) -> Result<String, String> {
-    let found = docker.inspect_image(&full(image)).await.map_err(|error| words::of(&error))?;
+    let found = docker.inspect_image(&full(image)).await.map_err(|error| messages::of(&error))?;
     Ok(found.config.and_then(|config| config.user).unwrap_or_default())
 }
 
@@ -133,13 +133,13 @@ pub(super) async fn import(docker: &Docker, image: &str, tar: Bytes, changes: Ve
     };
     finish(docker.create_image(Some(options), Some(bollard::body_full(tar)), None), SILENCE_LIMIT)
         .await
-        .map_err(|error| format!("image \"{image}\" cannot be imported: {}", words::of(&error)))
+        .map_err(|error| format!("image \"{image}\" cannot be imported: {}", messages::of(&error)))
 }
 
 /// Removes an image, unless a container uses it. One that is gone is no failure.
 pub(super) async fn remove(docker: &Docker, image: &str) -> Result<(), String> {
     match docker.remove_image(image, None::<RemoveImageOptions>, None).await {
-        Err(error) if !words::is_missing(&error) => Err(words::of(&error)),
+        Err(error) if !messages::is_missing(&error) => Err(messages::of(&error)),
         _ => Ok(()),
     }
 }
@@ -173,7 +173,7 @@ impl std::fmt::Display for Reference {
         match (&self.tag, &self.digest) {
             (None, None) => f.write_str(":latest"),
             (Some(tag), None) => write!(f, ":{tag}"),
-            // The digest says it all, and some engines take no tag beside it.
+            // The digest is sufficient, and some engines take no tag beside it.
             (_, Some(digest)) => write!(f, "@{digest}"),
         }
     }
@@ -268,7 +268,7 @@ mod tests {
         };
         assert!(finish(steps(8), silence).await.is_ok());
         let stuck = steps(1).chain(futures::stream::pending());
-        let error = finish(stuck, silence).await.map_err(|error| words::of(&error)).unwrap_err();
+        let error = finish(stuck, silence).await.map_err(|error| messages::of(&error)).unwrap_err();
         assert!(error.contains("nothing arrived"), "{error}");
     }
 

@@ -1,5 +1,4 @@
-//! The log of a container, from the engine. It keeps the files; here they are asked for, and what Docker leaves out when a
-//! container ends is asked for again.
+//! Container logs from the engine. The tail that Docker omits when a container exits is requested again.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::super::logs::{LineFilter, LogOptions};
 use super::super::timestamp;
-use super::words;
+use super::messages;
 
 /// How many pieces are remembered, and asked for again at the end.
 const RECENT_LIMIT: usize = 32;
@@ -68,7 +67,7 @@ impl Feed<'_> {
                 None => return true,
                 Some(Ok(piece)) => self.take(&piece),
                 Some(Err(error)) => {
-                    let _ = self.sender.send(Err(io::Error::other(words::of(&error)))).await;
+                    let _ = self.sender.send(Err(io::Error::other(messages::of(&error)))).await;
                     return false;
                 }
             };

@@ -7,10 +7,10 @@ use skein_core::runtime::storage::NfsExport;
 /// The engine calls the kernel itself, which negotiates no version and would take 3, with its need for a lock daemon.
 const DEFAULT_VERSION: &str = "nfsvers=4.1";
 
-/// Mounts `path` of a server at `target`. Errors are words for a person.
+/// Mounts `path` of a server at `target`. Errors are user-facing messages.
 pub(super) fn mount(export: &NfsExport, path: &str, target: &str, read_only: bool) -> Result<Mount, String> {
     let server = export.server.trim_matches(['[', ']']);
-    // It stands among the options, to which a comma would add.
+    // It becomes part of the mount options, where a comma would inject another.
     if server.is_empty() || !server.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:".contains(c)) {
         return Err(format!("the NFS server \"{server}\" is neither a host name nor an address"));
     }
@@ -26,8 +26,8 @@ pub(super) fn mount(export: &NfsExport, path: &str, target: &str, read_only: boo
     Ok(Mount {
         typ: Some(MountType::VOLUME),
         target: Some(target.to_owned()),
-        // Docker refuses `ReadOnly` of a volume without a name, so the option `ro` says it. Without `no_copy` it would fill an empty
-        // export with the image's files.
+        // Docker refuses `ReadOnly` of a volume without a name, so the option `ro` is used. Without `no_copy` it would
+        // fill an empty export with the image's files.
         volume_options: Some(MountVolumeOptions {
             no_copy: Some(true),
             driver_config: Some(driver),

@@ -1,5 +1,5 @@
-//! The program that holds a pod's network, and an image of it that comes from no registry. It sleeps until it is told to end, and takes
-//! leave of children that nobody else waits for.
+//! The pause program, which holds a pod's network namespace, and its locally built image. It sleeps until signalled and
+//! reaps orphans.
 //!
 //! There is one of it for each pod, so it has some 200 bytes of machine code rather than this whole executable with its libraries.
 
@@ -19,7 +19,7 @@ const PAGE_BYTES: u64 = 0x1_0000;
 /// The file's header, and that of its only segment.
 const HEADERS_BYTES: u64 = 64 + 56;
 
-/// What ELF calls the processor.
+/// The ELF machine type.
 const MACHINE: u16 = if cfg!(target_arch = "x86_64") { 62 } else { 183 };
 /// The instructions. `SIGCHLD` is 17; the set of it, `SIGINT` and `SIGTERM` is 0x14002.
 #[cfg(target_arch = "x86_64")]

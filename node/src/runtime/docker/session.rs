@@ -1,9 +1,8 @@
-//! Connections with processes in containers of an engine: a command that is run beside the container's own, the container's
-//! own, and its ports.
+//! Exec, attach and port-forward for Docker containers.
 //!
-//! The engine's API has no way to end a command that was started in a container. When whoever asked goes away, its
-//! input ends and nobody reads its output any more, which ends most commands; the rest end with the container. Kubernetes
-//! does no better.
+//! The engine's API has no way to end a command that was started in a container. When the client disconnects, the
+//! command's input ends and nobody reads its output any more, which ends most commands; the rest end with the
+//! container. Kubernetes does no better.
 
 use std::io;
 use std::pin::Pin;
@@ -24,10 +23,10 @@ use skein_core::runtime::{ContainerRef, ContainerState};
 use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 
-use super::super::attached::{Attached, Input, Resizer, SessionError, Size, Wires};
+use super::super::attached::{Attached, Input, Resizer, SessionError, Size, StdStreams};
 use super::super::dial::dial;
 use super::hijack::{hijack, output};
-use super::{DockerEngine, container, installed, words};
+use super::{DockerEngine, container, installed, messages};
 
 /// How often and how many times it is asked how a command ended whose output is over: the engine learns it a moment later.
 const OUTCOME_EVERY: Duration = Duration::from_millis(50);
@@ -51,11 +50,11 @@ impl DockerEngine {
         &self,
         id: &ContainerRef,
         command: Vec<String>,
-        wires: Wires,
+        wires: StdStreams,
     ) -> Result<Attached, SessionError> {
         let (_, engine_id) = self.running(id).await?;
         let docker = self.connection.docker().await.map_err(SessionError::Failed)?;
-        let failed = |error: bollard::errors::Error| SessionError::failed(words::of(&error));
+        let failed = |error: bollard::errors::Error| SessionError::failed(messages::of(&error));
         let options = CreateExecOptions {
             cmd: Some(command),
             tty: Some(wires.tty),
@@ -86,7 +85,7 @@ impl DockerEngine {
     pub(in super::super) async fn open_attach(
         &self,
         id: &ContainerRef,
-        wires: Wires,
+        wires: StdStreams,
     ) -> Result<Attached, SessionError> {
         let (found, engine_id) = self.running(id).await?;
         let docker = self.connection.docker().await.map_err(SessionError::Failed)?;
@@ -125,8 +124,8 @@ impl DockerEngine {
     }
 }
 
-/// The input of a container that reads from whoever comes next, too. Were its end told to the engine, that would end the whole
-/// attachment, with output that is still to come.
+/// A container's stdin that stays open for the next client. Passing EOF to the engine would end the whole attachment
+/// and lose later output.
 struct StaysOpen(Input);
 
 impl AsyncWrite for StaysOpen {
@@ -172,7 +171,7 @@ fn resizer(
 
 async fn exit_code(docker: &Docker, exec: &str) -> Result<i32, String> {
     for _ in 0..OUTCOME_TRIES {
-        let ended = docker.inspect_exec(exec).await.map_err(|error| words::of(&error))?;
+        let ended = docker.inspect_exec(exec).await.map_err(|error| messages::of(&error))?;
         if ended.running != Some(true)
             && let Some(code) = ended.exit_code
         {

@@ -1,5 +1,4 @@
-//! What the containers of an engine have used so far: as the kernel counts it where that is seen from here, and as the engine
-//! says of the others.
+//! Cumulative resource usage of Docker containers: from cgroups where visible, otherwise from the engine's stats.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
@@ -19,25 +18,25 @@ use tokio::time::{Instant, sleep_until};
 use super::super::usage::{Counter, Counters, Processes};
 use super::cgroups::Group;
 use super::holder::is_holder;
-use super::{DockerEngine, words};
+use super::{DockerEngine, messages};
 
 /// How many containers are asked about at once. An answer may take an engine a second, however many it gives.
 const ASKED_AT_ONCE: usize = 128;
-/// How long a look at all of them may take. One that the engine has not told of by then is left out.
+/// The timeout for sampling all containers. Those without stats by then are omitted.
 const ANSWERS_LIMIT: Duration = Duration::from_millis(1400);
 
 impl DockerEngine {
-    /// What our containers that run have used so far. One that ends meanwhile is left out.
+    /// The cumulative usage of our running containers, except those that exit meanwhile.
     pub(in super::super) async fn usage(&self) -> Result<Counters, String> {
         let begun = Instant::now();
         let docker = self.connection.docker().await?;
         // Without `all` it lists those that run.
         let options =
             ListContainersOptions { filters: Some(self.owner.filter(None)), ..ListContainersOptions::default() };
-        let listed = docker.list_containers(Some(options)).await.map_err(|error| words::of(&error))?;
+        let listed = docker.list_containers(Some(options)).await.map_err(|error| messages::of(&error))?;
         let ours = listed.into_iter().filter_map(|summary| {
             let id = self.owner.container(summary.labels.as_ref())?;
-            // What holds a pod's network is none of its containers.
+            // The sandbox does not count as one of the pod's containers.
             Some((id, summary.id?)).filter(|(id, _)| !is_holder(id))
         });
         let ours: BTreeMap<ContainerRef, String> = ours.collect();
@@ -62,7 +61,7 @@ impl DockerEngine {
         });
         let new: Vec<(ContainerRef, String, i64)> =
             new.buffer_unordered(ASKED_AT_ONCE).filter_map(std::future::ready).collect().await;
-        let has_groups = !self.is_groupless.load(Ordering::Relaxed);
+        let has_groups = !self.lacks_cgroups.load(Ordering::Relaxed);
         let read = spawn_blocking(move || {
             let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
             let place = |engine_id: &str, pid: i64| match has_groups {
@@ -87,7 +86,7 @@ impl DockerEngine {
 }
 
 async fn counter(docker: &Docker, id: ContainerRef, engine_id: &str) -> Option<(ContainerRef, Counter)> {
-    // One look, at once: otherwise the engine itself waits for a second one.
+    // One-shot, or the engine waits for a second sample.
     let options = StatsOptions { stream: false, one_shot: true };
     let mut answers = Box::pin(docker.stats(engine_id, Some(options)));
     let stats = answers.next().await?.ok()?;
@@ -100,7 +99,7 @@ fn read(stats: &ContainerStatsResponse) -> Option<Counter> {
     Some(Counter { seen: Instant::now(), cpu_ns, memory_bytes })
 }
 
-/// What could not be taken away from it at once: all but the files that it has not touched lately.
+/// The working set: memory usage minus inactive file pages.
 fn working_set(memory: &ContainerMemoryStats) -> Option<u64> {
     let none = HashMap::new();
     let counted = memory.stats.as_ref().unwrap_or(&none);

@@ -1,5 +1,5 @@
-//! Watches the engine: tells what it has, when it goes and comes, and which containers ended. Its event stream is
-//! prompt but may lose events, and the engine may be restarted, so a list from time to time makes sure.
+//! Watches the engine and reports its capacity, availability and container exits. The event stream is prompt but lossy,
+//! and the engine may restart, so containers are also relisted periodically.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -15,9 +15,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::super::ledger::Ledger;
 use super::super::{architecture, timestamp};
-use super::{DockerEngine, container, installed, words};
+use super::{DockerEngine, container, installed, messages};
 
-/// How often the list and the capacity are looked at.
+/// The interval for relisting containers and capacity.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the engine may take for all of a refresh, before it counts as away.
 const REFRESH_LIMIT: Duration = Duration::from_secs(20);
@@ -29,7 +29,7 @@ const IMAGES_LIMIT: usize = 200;
 
 /// Watches for ever.
 pub(super) async fn watch(engine: &DockerEngine, ledger: &Ledger, events: &mpsc::Sender<RuntimeEvent>) {
-    let mut watcher = Watcher { engine, ledger, events, told: None, shortcomings: Vec::new() };
+    let mut watcher = Watcher { engine, ledger, events, reported: None, limitations: Vec::new() };
     let mut pause = FIRST_PAUSE;
     loop {
         let begun = Instant::now();
@@ -37,8 +37,8 @@ pub(super) async fn watch(engine: &DockerEngine, ledger: &Ledger, events: &mpsc:
             Ok(docker) => watcher.follow(&docker).await,
             Err(message) => message,
         };
-        watcher.tell_away(message).await;
-        // One that answered for a while is tried again at once; one that is away, less and less often.
+        watcher.report_unavailable(message).await;
+        // Retry at once after a stable connection; otherwise back off.
         pause = if begun.elapsed() > REFRESH_INTERVAL { FIRST_PAUSE } else { (pause * 2).min(LAST_PAUSE) };
         sleep(pause).await;
     }
@@ -48,14 +48,14 @@ struct Watcher<'a> {
     engine: &'a DockerEngine,
     ledger: &'a Ledger,
     events: &'a mpsc::Sender<RuntimeEvent>,
-    /// The capacity that was told last.
-    told: Option<Capacity>,
-    /// What the log says that the engine cannot do.
-    shortcomings: Vec<String>,
+    /// The last reported capacity.
+    reported: Option<Capacity>,
+    /// The engine limitations already logged.
+    limitations: Vec<String>,
 }
 
 impl Watcher<'_> {
-    /// Follows the engine until it goes away; says why.
+    /// Follows the engine until it becomes unavailable, and returns the reason.
     async fn follow(&mut self, docker: &Docker) -> String {
         let mut filters = self.engine.owner.filter(None);
         filters.insert("type".to_owned(), vec!["container".to_owned()]);
@@ -72,12 +72,12 @@ impl Watcher<'_> {
                     Some(Ok(event)) => {
                         let attributes = event.actor.and_then(|actor| actor.attributes);
                         if let Some(id) = self.engine.owner.container(attributes.as_ref()) {
-                            // What takes longer is looked at with the next list.
-                            let _ = timeout(REFRESH_LIMIT, self.look_after(&id)).await;
+                            // On a timeout, the next relist catches it.
+                            let _ = timeout(REFRESH_LIMIT, self.check_exit(&id)).await;
                         }
                         continue;
                     }
-                    Some(Err(error)) => return self.away(&words::of(&error)),
+                    Some(Err(error)) => return self.away(&messages::of(&error)),
                     None => return self.away("it ended the connection"),
                 },
                 () = self.ledger.changed() => false,
@@ -89,7 +89,7 @@ impl Watcher<'_> {
             };
             match timeout(REFRESH_LIMIT, work).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => return self.away(&words::of(&error)),
+                Ok(Err(error)) => return self.away(&messages::of(&error)),
                 Err(_) => return self.away("it did not answer in time"),
             }
         }
@@ -99,7 +99,7 @@ impl Watcher<'_> {
         format!("no Docker engine answers at {}: {why}", self.engine.connection.address())
     }
 
-    /// Tells the ends that no event told.
+    /// Reports exits that the event stream missed.
     async fn reconcile(&mut self, docker: &Docker) -> Result<(), bollard::errors::Error> {
         // Before the list: what is started after it may be missing there.
         let running = self.ledger.all_running();
@@ -127,14 +127,14 @@ impl Watcher<'_> {
             .collect();
         for id in running {
             if found.get(&id) != Some(&true) {
-                self.look_after(&id).await;
+                self.check_exit(&id).await;
             }
         }
         Ok(())
     }
 
-    /// Looks at one container, and tells its end if it has ended.
-    async fn look_after(&mut self, id: &ContainerRef) {
+    /// Inspects one container and reports its exit, if any.
+    async fn check_exit(&mut self, id: &ContainerRef) {
         let exit = match self.engine.find(id).await {
             Ok(Some(found)) => match container::state(found.state.as_ref()) {
                 ContainerState::Exited(exit) => exit,
@@ -155,11 +155,11 @@ impl Watcher<'_> {
     async fn refresh(&mut self, docker: &Docker) -> Result<(), bollard::errors::Error> {
         let info = docker.info().await?;
         self.engine.is_rootless.store(installed::is_rootless(&info), Ordering::Relaxed);
-        self.engine.is_groupless.store(installed::is_groupless(&info), Ordering::Relaxed);
-        let shortcomings = installed::shortcomings(&info);
-        if shortcomings != self.shortcomings {
-            shortcomings.iter().for_each(|why| tracing::warn!("{why}"));
-            self.shortcomings = shortcomings;
+        self.engine.lacks_cgroups.store(installed::lacks_cgroups(&info), Ordering::Relaxed);
+        let limitations = installed::limitations(&info);
+        if limitations != self.limitations {
+            limitations.iter().for_each(|why| tracing::warn!("{why}"));
+            self.limitations = limitations;
         }
         let listed = docker.list_images(None::<ListImagesOptions>).await?;
         let mut images: Vec<(u64, String)> = listed
@@ -187,9 +187,9 @@ impl Watcher<'_> {
         Ok(())
     }
 
-    /// What the engine had stays in the report: it is expected back.
-    async fn tell_away(&mut self, message: String) {
-        let known = self.told.clone().unwrap_or_else(|| Capacity {
+    /// Reports the engine as unavailable. Its capacity stays in the report, since it is expected back.
+    async fn report_unavailable(&mut self, message: String) {
+        let known = self.reported.clone().unwrap_or_else(|| Capacity {
             runtime_version: "docker://".to_owned(),
             max_pods: self.engine.max_pods,
             architecture: architecture(std::env::consts::ARCH).to_owned(),
@@ -199,8 +199,8 @@ impl Watcher<'_> {
     }
 
     async fn tell(&mut self, capacity: Capacity) {
-        if self.told.as_ref() != Some(&capacity) {
-            self.told = Some(capacity.clone());
+        if self.reported.as_ref() != Some(&capacity) {
+            self.reported = Some(capacity.clone());
             let _ = self.events.send(RuntimeEvent::Capacity(capacity)).await;
         }
     }

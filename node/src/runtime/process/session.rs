@@ -1,5 +1,5 @@
-//! Connections with processes of the `process` runtime: a command that is run as the container would run it, the
-//! container's own output, and its ports. There are no terminals, and a container's own process has no input.
+//! Exec, attach and port-forward for the `process` runtime. There are no terminals, and a container's own process has
+//! no input.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -15,18 +15,18 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio_util::io::ReaderStream;
 
-use super::super::attached::{Attached, CHUNK_BYTES, Input, Output, SessionError, Wires};
+use super::super::attached::{Attached, CHUNK_BYTES, Input, Output, SessionError, StdStreams};
 use super::super::dial::dial;
 use super::super::engine::Engine as _;
 use super::super::logs::LogOptions;
 use super::ProcessEngine;
 use super::state::{Found, Record};
 
-/// How often it is looked whether a command whose output is over has ended.
+/// The interval for polling a command's exit after its output ends.
 const OUTCOME_EVERY: Duration = Duration::from_millis(10);
 
 impl ProcessEngine {
-    /// What is known of a container that runs.
+    /// The record of a running container.
     pub(in super::super) async fn running(&self, id: &ContainerRef) -> Result<Box<Record>, SessionError> {
         match self.look(id).await {
             Ok(Found::Running(record, _)) => Ok(record),
@@ -40,7 +40,7 @@ impl ProcessEngine {
         &self,
         id: &ContainerRef,
         command: &[String],
-        wires: Wires,
+        wires: StdStreams,
     ) -> Result<Attached, SessionError> {
         let record = self.running(id).await?;
         if wires.tty {
@@ -56,11 +56,11 @@ impl ProcessEngine {
         Ok(Attached { stdin, output: stream::select(stdout, stderr).boxed(), resize: None, outcome })
     }
 
-    /// Follows what a container says from now on.
+    /// Follows a container's output from now on.
     pub(in super::super) async fn open_attach(
         &self,
         id: &ContainerRef,
-        wires: Wires,
+        wires: StdStreams,
     ) -> Result<Attached, SessionError> {
         self.running(id).await?;
         if wires.stdin {
@@ -93,7 +93,7 @@ impl Running {
     /// Waits for its end and kills what it leaves behind: unlike a container's, nothing else would ever end it.
     async fn ended(&mut self) -> Result<i32, String> {
         let pid = self.group.ok_or("it was killed")?;
-        // It is collected only after its group was killed: until then the group's number is nobody else's.
+        // Reap it only after killing its group, so that the group id cannot be reused first.
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         while let Ok(WaitStatus::StillAlive) | Err(Errno::EINTR) = waitid(Id::Pid(pid), flags) {
             tokio::time::sleep(OUTCOME_EVERY).await;
@@ -101,7 +101,7 @@ impl Running {
         self.kill();
         let status = self.child.wait().await.map_err(|error| error.to_string())?;
         let signal = std::os::unix::process::ExitStatusExt::signal(&status);
-        // As a shell tells it.
+        // The shell's convention.
         status.code().or(signal.map(|number| 128 + number)).ok_or_else(|| "nobody saw how it ended".to_owned())
     }
 
@@ -119,8 +119,8 @@ impl Drop for Running {
     }
 }
 
-fn spawn(words: &[String], record: &Record, wires: Wires) -> Result<Running, SessionError> {
-    let (program, args) = words.split_first().ok_or_else(|| SessionError::failed("there is no command"))?;
+fn spawn(argv: &[String], record: &Record, wires: StdStreams) -> Result<Running, SessionError> {
+    let (program, args) = argv.split_first().ok_or_else(|| SessionError::failed("there is no command"))?;
     let workplace = if record.spec.working_dir.is_empty() { "/" } else { &record.spec.working_dir };
     let wire = |connected: bool| if connected { Stdio::piped() } else { Stdio::null() };
     let mut command = Command::new(program);

@@ -1,5 +1,5 @@
-//! The process that holds one container's process: starts it, keeps its log, ends it on request, and writes down how it
-//! ended. It outlives the daemon, and needs nothing of it.
+//! The shim: starts one container's process, writes its log, stops it on request and records its exit. It outlives the
+//! daemon and does not depend on it.
 //!
 //! One thread, one `poll`; only published ports have threads of their own. No runtime: there is one shim for each container.
 
@@ -27,13 +27,13 @@ use super::forward;
 use super::log_writer::{LogWriter, Source};
 use super::state::{Ended, Record, Started, StateDir, identify};
 
-/// What a shim that is asked to end by a signal, not by the daemon, gives its container.
+/// The container's grace period when a signal, rather than the daemon, stops the shim.
 const SIGNAL_GRACE: Duration = Duration::from_secs(10);
-/// How long output is still read after the container has ended, should somebody who escaped hold the pipe.
+/// How long output is still read after the container has ended, should an escaped process hold the pipe.
 const DRAIN_LIMIT: Duration = Duration::from_millis(500);
 /// How often what the container left behind is killed, before the shim gives up on it.
 const SWEEPS_LIMIT: u32 = 100;
-/// A longer request is no request.
+/// The maximum request size.
 const REQUEST_BYTES: usize = 256;
 
 /// Runs a container's shim on its state directory until the container has ended. Prints `started`, or `failed` and why,
@@ -57,7 +57,7 @@ pub fn shim_main(dir: &Path) -> i32 {
 
 /// A container that runs.
 struct Shim {
-    // Fields are dropped in this order: who sees the end of `alive` must find the lock free.
+    // Fields are dropped in this order: a reader that sees EOF on `alive` must find the lock free.
     _lock: Flock<File>,
     _alive: File,
     _address: Option<std::net::UdpSocket>,
@@ -128,7 +128,7 @@ impl Shim {
         self.sweep();
         self.drain();
         self.log.finish();
-        // A full disk loses the code: the daemon then says that nobody saw it.
+        // A full disk loses the code: the daemon then reports it as unknown.
         let _ = self.dir.write_ended(&ended);
     }
 
@@ -182,12 +182,12 @@ impl Shim {
         }
     }
 
-    /// Asks the container to end, and sets the time for the end without asking. A second request can only hasten it.
+    /// Asks the container to stop and sets the kill deadline. A second request can only shorten it.
     fn stop(&mut self, grace: Duration) {
         if !grace.is_zero() {
             self.kill_group(Signal::SIGTERM);
         }
-        // A grace beyond what the clock can tell is for ever, but for a century.
+        // Capped at a century, to avoid overflowing the clock.
         let at = Instant::now().checked_add(grace.min(Duration::from_secs(3_000_000_000)));
         self.kill_at = match (self.kill_at, at) {
             (Some(known), Some(at)) => Some(known.min(at)),
@@ -216,9 +216,9 @@ impl Shim {
         false
     }
 
-    /// Collects all children that have ended; the container's end, if it is among them.
+    /// Reaps all exited children. Returns the container's exit if it is among them.
     ///
-    /// The container's own process is collected last of all: until then its pid, which names the group, is not reused.
+    /// The container's own process is reaped last of all: until then its pid, which names the group, is not reused.
     fn reap(&mut self) -> Option<Ended> {
         loop {
             let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
@@ -293,7 +293,7 @@ fn readable(fds: [Option<BorrowedFd<'_>>; 4], timeout: PollTimeout) -> [bool; 4]
     fds.map(|fd| fd.is_some() && answers.next().unwrap_or(false))
 }
 
-/// Who looks whether the lock is held may hold it for a moment, so one failure says nothing.
+/// A liveness check may hold the lock briefly, so one failure is not conclusive.
 fn take_lock(dir: &StateDir) -> io::Result<Flock<File>> {
     let mut tries = 0;
     loop {
@@ -305,7 +305,7 @@ fn take_lock(dir: &StateDir) -> io::Result<Flock<File>> {
     }
 }
 
-/// Opened for both, so that it has no end as long as the shim lives.
+/// Opened read-write, so that it has no EOF while the shim lives.
 fn fifo(path: &Path) -> io::Result<File> {
     nix::unistd::mkfifo(path, Mode::S_IRUSR | Mode::S_IWUSR)?;
     OpenOptions::new().read(true).write(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path)
@@ -313,10 +313,10 @@ fn fifo(path: &Path) -> io::Result<File> {
 
 fn spawn(record: &Record) -> Result<Child, String> {
     let spec = &record.spec;
-    let mut words = spec.command.iter().chain(&spec.args);
-    let program = words.next().ok_or("there is no command")?;
+    let mut argv = spec.command.iter().chain(&spec.args);
+    let program = argv.next().ok_or("there is no command")?;
     let mut command = Command::new(program);
-    command.args(words).env_clear().envs(record.env.iter().map(|(name, value)| (name, value)));
+    command.args(argv).env_clear().envs(record.env.iter().map(|(name, value)| (name, value)));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
     let workplace = if spec.working_dir.is_empty() { "/" } else { &spec.working_dir };
     command.current_dir(workplace);

@@ -2,7 +2,7 @@
 //! daemon and the shim, which may be of different versions: fields are only ever added, with defaults.
 //!
 //! What a container is given (its environment, its command) may hold the values of Secrets and is kept in memory alone, in
-//! `whole`; the disk has the rest.
+//! `in_memory`; the disk has the rest.
 //!
 //! A directory has `spec.json` (daemon), then `lock` (held by the shim as long as it lives), `control` and `alive` (fifos),
 //! `log` and its rotated files, `started.json`, and at last `exit.json` (all shim).
@@ -21,9 +21,9 @@ use serde::{Deserialize, Serialize};
 use skein_core::runtime::{ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Exit};
 
 use super::super::boot;
-use super::whole;
+use super::in_memory;
 
-/// What the daemon tells the shim.
+/// The daemon's instructions to the shim.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) cluster: String,
@@ -39,7 +39,7 @@ pub(crate) struct Record {
     pub(crate) log_max_bytes: u64,
 }
 
-/// What the shim says once the process runs. Pid, start time and boot together name one process for ever.
+/// Written by the shim once the process runs. Pid, start time and boot together name one process for ever.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Started {
     pub(crate) pid: i32,
@@ -68,10 +68,10 @@ pub(crate) struct Ended {
     pub(crate) message: String,
 }
 
-/// What a state directory amounts to.
+/// The container state found in a state directory.
 #[derive(Debug, Clone)]
 pub(crate) enum Found {
-    /// Its shim lives, and says so or will in a moment.
+    /// Its shim is alive and about to report the start.
     Starting,
     /// It runs.
     Running(Box<Record>, Started),
@@ -150,40 +150,40 @@ impl StateDir {
     pub(crate) fn create(&self, record: &Record) -> io::Result<()> {
         fs::DirBuilder::new().mode(0o700).create(&self.0)?;
         File::create(self.0.join("lock"))?;
-        whole::write(&self.0, record)?;
-        let mut told = record.clone();
-        told.env.clear();
-        told.spec.env.clear();
-        told.spec.command.clear();
-        told.spec.args.clear();
-        self.write("spec.json", &told)
+        in_memory::write(&self.0, record)?;
+        let mut redacted = record.clone();
+        redacted.env.clear();
+        redacted.spec.env.clear();
+        redacted.spec.command.clear();
+        redacted.spec.args.clear();
+        self.write("spec.json", &redacted)
     }
 
     /// Removes it at once for all who look for it, and then its files.
     pub(crate) fn remove(&self) -> io::Result<()> {
-        whole::remove(&self.0)?;
+        in_memory::remove(&self.0)?;
         let mut name = std::ffi::OsString::from(".removed-");
         name.push(self.0.file_name().unwrap_or_default());
-        let aside = self.0.with_file_name(name);
-        match fs::remove_dir_all(&aside) {
+        let temporary = self.0.with_file_name(name);
+        match fs::remove_dir_all(&temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        match fs::rename(&self.0, &aside) {
+        match fs::rename(&self.0, &temporary) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other?,
         }
-        fs::remove_dir_all(&aside)
+        fs::remove_dir_all(&temporary)
     }
 
     /// What the container was started with; after a restart of the machine without its environment and its command,
     /// which nothing needs any more then.
     pub(crate) fn record(&self) -> io::Result<Record> {
-        let told: Record = self.read("spec.json")?;
-        // One that another node left in a place of the same name says nothing of this one.
-        let whole =
-            whole::read(&self.0).filter(|whole: &Record| whole.spec.id == told.spec.id && whole.node == told.node);
-        Ok(whole.unwrap_or(told))
+        let redacted: Record = self.read("spec.json")?;
+        // Ignore a record that another node left under the same name.
+        let whole = in_memory::read(&self.0)
+            .filter(|whole: &Record| whole.spec.id == redacted.spec.id && whole.node == redacted.node);
+        Ok(whole.unwrap_or(redacted))
     }
 
     pub(crate) fn write_started(&self, started: &Started) -> io::Result<()> {
@@ -194,7 +194,7 @@ impl StateDir {
         self.write("exit.json", ended)
     }
 
-    /// Takes the lock that says that a shim lives.
+    /// Takes the shim's liveness lock.
     pub(crate) fn lock(&self) -> io::Result<Flock<File>> {
         let file = OpenOptions::new().write(true).open(self.0.join("lock"))?;
         Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, error)| error.into())
@@ -206,7 +206,7 @@ impl StateDir {
         matches!(Flock::lock(file, FlockArg::LockSharedNonblock), Err((_, Errno::EWOULDBLOCK)))
     }
 
-    /// Looks what is there.
+    /// Reads the container's state.
     pub(crate) fn look(&self) -> io::Result<Found> {
         if !self.0.exists() {
             return Ok(Found::Absent);
@@ -241,7 +241,7 @@ impl StateDir {
         control.write_all(format!("stop {grace_ms}\n").as_bytes())
     }
 
-    /// The shim is gone without a word: killed, or the machine was restarted. What it held must not go on unseen.
+    /// The shim recorded no exit: it was killed, or the machine rebooted. Its process must not keep running unsupervised.
     fn abandoned(&self, started: &Started) -> io::Result<Ended> {
         started.kill();
         let message = "the process that held it is gone, so nobody saw how it ended".to_owned();
@@ -260,14 +260,14 @@ impl StateDir {
     fn write<T: Serialize>(&self, name: &str, value: &T) -> io::Result<()> {
         let bytes = serde_json::to_vec(value).map_err(io::Error::other)?;
         // A pid in the name, since daemon and shim may write the same file.
-        let aside = self.0.join(format!(".{name}.{}", std::process::id()));
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&aside)?;
+        let temporary = self.0.join(format!(".{name}.{}", std::process::id()));
+        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
         file.write_all(&bytes)?;
-        fs::rename(&aside, self.0.join(name))
+        fs::rename(&temporary, self.0.join(name))
     }
 }
 
-/// What the agent is told about a container.
+/// A container's info for the agent.
 pub(crate) fn info(record: &Record, started: Option<&Started>, ended: Option<&Ended>) -> ContainerInfo {
     let spec = &record.spec;
     let state = match ended {
@@ -290,7 +290,7 @@ pub(crate) fn info(record: &Record, started: Option<&Started>, ended: Option<&En
     }
 }
 
-/// The end of a container in the agent's words.
+/// Converts an exit to the agent's type.
 pub(crate) fn exit(ended: &Ended) -> Exit {
     Exit { code: ended.code, oom_killed: false, finished_at_ms: ended.finished_at_ms, message: ended.message.clone() }
 }
@@ -354,7 +354,7 @@ mod tests {
             let bytes = fs::read(entry.path()).unwrap();
             assert!(!bytes.windows(6).any(|window| window == b"canary"), "{}", entry.path().display());
         }
-        let whole = whole::place(dir.path());
+        let whole = in_memory::place(dir.path());
         assert!(fs::read_to_string(&whole).unwrap().contains("canary") && whole.starts_with("/dev/shm"));
         // As after a restart of the machine.
         fs::remove_file(&whole).unwrap();

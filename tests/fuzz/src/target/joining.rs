@@ -1,25 +1,25 @@
-//! What a stranger asks a member that has invited somebody: to be let in, whether a number is open, the steps of an exchange.
+//! A non-member's requests to an inviting member: admission, invitation lookup and the steps of the key exchange.
 
 use skein_node::joining::fuzz;
 
 use super::Target;
 
-/// The questions of the admission protocol. Whoever has not the code must never be given what it stands for.
-pub(super) struct Door(fuzz::Door);
+/// Requests of the admission protocol. A sender without the code must never get the token.
+pub(super) struct Inviter(fuzz::Inviter);
 
-impl Door {
+impl Inviter {
     pub(super) fn new() -> Self {
-        Door(fuzz::Door::default())
+        Inviter(fuzz::Inviter::default())
     }
 }
 
-impl Target for Door {
+impl Target for Inviter {
     fn name(&self) -> &'static str {
         "admission"
     }
 
     fn seeds(&self) -> Vec<Vec<u8>> {
-        fuzz::Door::seeds()
+        fuzz::Inviter::seeds()
     }
 
     fn execute(&mut self, input: &[u8]) -> String {
@@ -27,6 +27,6 @@ impl Target for Door {
     }
 
     fn begin_again(&mut self) {
-        self.0 = fuzz::Door::default();
+        self.0 = fuzz::Inviter::default();
     }
 }

@@ -1,4 +1,4 @@
-//! Short texts: URLs with their queries and selectors, times and quantities, join tokens.
+//! Short strings: URLs with their queries and selectors, times and quantities, join tokens.
 
 use skein_kube::field_selector::FieldSelector;
 use skein_kube::resource;
@@ -92,7 +92,7 @@ impl Target for Codes {
     fn execute(&mut self, input: &[u8]) -> String {
         let text = String::from_utf8_lossy(input);
         match text.parse::<Code>() {
-            // What is read must be the same code when it is written and read again.
+            // A parsed code must round-trip.
             Ok(code) => {
                 assert_eq!(code.to_string().parse(), Ok(code), "{text:?}");
                 "a code".into()

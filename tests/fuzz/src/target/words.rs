@@ -1,4 +1,4 @@
-//! What peers send: frames as they are, and words that a member has signed, however wrong they are.
+//! Peer input: raw frames, and arbitrary messages validly signed by a member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::cluster::{Cluster, cluster_id, id, keyring, keys};
 
 /// The most seeds that are taken of a cluster's traffic.
 const MAX_SEEDS: usize = 400;
-/// The author of hostile words: a member.
+/// The member that signs the malicious messages.
 const HOSTILE: usize = 2;
 
 /// Frames of a member's. They reach membership, election, anti-entropy, decisions and all that is pushed.
@@ -32,7 +32,7 @@ impl Target for Frames {
     }
 
     fn seeds(&self) -> Vec<Vec<u8>> {
-        // Of those that are much the same a few are enough: what they are says the first byte, and how long they are.
+        // Keep only a few of each class, by first byte and length.
         let mut seen = std::collections::BTreeMap::new();
         for (_, _, bytes) in &self.0.frames {
             let kind = (bytes.first().copied(), bytes.get(1).copied(), bytes.len() / 32);
@@ -107,13 +107,13 @@ impl Target for Questions {
     }
 }
 
-/// What comes of an input, without a network or a disk.
+/// The effects of an input, without a network or a disk.
 fn drained(cluster: &mut Cluster, number: usize) -> String {
-    let (mut sent, mut persisted, mut said) = (0, 0, String::new());
+    let (mut sent, mut persisted, mut message) = (0, 0, String::new());
     let mut shown = BTreeSet::new();
     while let Some(effect) = cluster.nodes[number].poll_effect() {
         match effect {
-            // What an answer is says its first byte, and what it says has about its length.
+            // Classify a reply by its first byte and approximate length.
             Effect::Send { bytes, .. } => {
                 sent = sent * 31 % 997 + usize::from(bytes.first().copied().unwrap_or(0)) + bytes.len() / 16 + 1;
             }
@@ -126,16 +126,16 @@ fn drained(cluster: &mut Cluster, number: usize) -> String {
                 let now = cluster.now();
                 cluster.nodes[number].handle(now, Input::Persisted(batch));
             }
-            Effect::Offence { what, .. } => said.push_str(&what),
-            Effect::Notice(text) => said.push_str(&text),
+            Effect::Offence { what, .. } => message.push_str(&what),
+            Effect::Notice(text) => message.push_str(&text),
             _ => {}
         }
     }
     // Which frames answer is part of the kind, as letters, since numbers are not.
     let letters: String = sent.to_string().bytes().map(|digit| char::from(digit + 49)).collect();
-    let said: String = said.chars().take(60).collect();
+    let message: String = message.chars().take(60).collect();
     let shown: Vec<String> = shown.into_iter().collect();
-    format!("{letters} {} {said} {}", if persisted > 0 { "persisted" } else { "" }, shown.join(""))
+    format!("{letters} {} {message} {}", if persisted > 0 { "persisted" } else { "" }, shown.join(""))
 }
 
 /// Notes which fields clients are shown, a letter or two for each, so that what shows others is of another kind.
@@ -154,18 +154,18 @@ fn note_shape(value: &Value, path: &str, shown: &mut BTreeSet<String>) {
 }
 
 /// Bodies that a member has signed: changes, blobs, deletions, reports, statements about members.
-pub(super) struct Words {
+pub(super) struct SignedMessages {
     cluster: Cluster,
     number: u64,
 }
 
-impl Words {
+impl SignedMessages {
     pub(super) fn new() -> Self {
-        Words { cluster: Cluster::formed(), number: 1 << 40 }
+        SignedMessages { cluster: Cluster::formed(), number: 1 << 40 }
     }
 }
 
-impl Target for Words {
+impl Target for SignedMessages {
     fn name(&self) -> &'static str {
         "words"
     }
@@ -181,7 +181,7 @@ impl Target for Words {
     }
 
     fn begin_again(&mut self) {
-        *self = Words::new();
+        *self = SignedMessages::new();
     }
 }
 
@@ -251,7 +251,7 @@ impl Target for Reports {
     }
 
     fn seeds(&self) -> Vec<Vec<u8>> {
-        // The section's length, its name, and what is said.
+        // The section's length, its name, and its content.
         let section = |body| match body {
             Body::Report { section, body, .. } => {
                 Some([&[u8::try_from(section.len()).unwrap_or(0)], section.as_bytes(), &body[..]].concat())
@@ -263,10 +263,10 @@ impl Target for Reports {
 
     fn execute(&mut self, input: &[u8]) -> String {
         let Some((length, rest)) = input.split_first() else { return "nothing".into() };
-        let Some((section, said)) = rest.split_at_checked(usize::from(*length)) else { return "short".into() };
+        let Some((section, message)) = rest.split_at_checked(usize::from(*length)) else { return "short".into() };
         self.number += 1;
         let section: Arc<str> = String::from_utf8_lossy(section).into();
-        let body = Body::Report { section: section.as_ref().into(), stamp: Hlc(self.number), body: said.into() };
+        let body = Body::Report { section: section.as_ref().into(), stamp: Hlc(self.number), body: message.into() };
         heard(&mut self.cluster, self.number, &body)
     }
 
@@ -275,7 +275,7 @@ impl Target for Reports {
     }
 }
 
-/// All bodies that were said while the cluster formed.
+/// All bodies that were sent while the cluster formed.
 fn bodies(cluster: &Cluster) -> Vec<Body> {
     let store = cluster.nodes[0].store();
     let reports = store.reports().map(|(_, _, report)| report.envelope.clone());
@@ -288,8 +288,8 @@ fn bodies(cluster: &Cluster) -> Vec<Body> {
 /// A node hears what a member has signed, as news that was pushed.
 fn heard(cluster: &mut Cluster, number: u64, body: &Body) -> String {
     let sequence = Sequence { boot: cluster.nodes[HOSTILE].store().boot(), number };
-    let said = Arc::new(Envelope::seal(&keys(HOSTILE), &cluster_id(), sequence, body));
-    let frame = skein_core::node::push_frame(vec![said]);
+    let message = Arc::new(Envelope::seal(&keys(HOSTILE), &cluster_id(), sequence, body));
+    let frame = skein_core::node::push_frame(vec![message]);
     let now = cluster.now();
     let before = cluster.nodes[0].store().drained();
     cluster.nodes[0].handle(now, Input::Frame { from: id(HOSTILE), bytes: frame.into() });

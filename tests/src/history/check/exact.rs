@@ -1,13 +1,13 @@
-//! P5: in the end exactly the asked-for replicas run, as the hosts say, and what was acknowledged as deleted is not there.
+//! P5: in the end exactly the desired replicas run, as the hosts report, and what was acknowledged as deleted is not there.
 
 use std::collections::BTreeSet;
 
 use super::{History, Verdict};
 use crate::history::entry::{Answer, Ask, Fault, Op};
 
-/// The field that says how many containers a workload is to have.
+/// The field with a workload's desired replica count.
 pub(in crate::history) const REPLICAS: &str = "spec.replicas";
-/// What the objects with containers begin with.
+/// The path prefix of workloads.
 const WORKLOADS: &str = "deployments/";
 /// How long after a creation a deletion may still not have seen it, with all connected, in ms.
 const SPREAD_MS: u64 = 2000;
@@ -41,34 +41,34 @@ pub(super) fn what_is_asked_for_runs(history: &History) -> Verdict {
     Verdict { promise: "P5 what is asked for runs, what is deleted stays away", looked_at, offences }
 }
 
-/// Where a deleted life is seen again, and where an object is there again though nobody created it again.
+/// Finds deleted incarnations that reappear, and objects that return without being recreated.
 fn returned(history: &History, deletion: &Op) -> Vec<String> {
     let mut offences = Vec::new();
     for held in &history.finals {
         let Some(object) = held.objects.get(&deletion.object) else { continue };
         if object.uid == deletion.uid && deletion.answer == Answer::Ok {
-            offences.push(format!("h{} still has it: {}", held.peer, deletion.in_words()));
+            offences.push(format!("h{} still has it: {}", held.peer, deletion.describe()));
         } else if !history.ops.iter().any(|op| brings_back(history, op, deletion, &object.uid)) {
-            offences.push(format!("h{} has it again, and nobody created it: {}", held.peer, deletion.in_words()));
+            offences.push(format!("h{} has it again, and nobody created it: {}", held.peer, deletion.describe()));
         }
     }
     let seen = |op: &&Op| {
         op.ask == Ask::Read && op.peer == deletion.peer && deletion.is_before(op) && op.object == deletion.object
     };
     let seen = history.ops.iter().filter(seen).filter(|op| op.was_done() && op.uid == deletion.uid);
-    offences.extend(seen.map(|op| format!("{}\n      was read later: {}", deletion.in_words(), op.in_words())));
+    offences.extend(seen.map(|op| format!("{}\n      was read later: {}", deletion.describe(), op.describe())));
     offences
 }
 
-/// Whether a creation explains that the object is there with another uid than the deleted one: it made that life, nobody can
-/// tell which it made, or the deleter cannot have seen it, so that it goes on as the next life.
+/// Whether a create explains the object's new uid: it made that incarnation, its result is unknown, or it was
+/// concurrent with the delete and survives as the next incarnation.
 fn brings_back(history: &History, op: &Op, deletion: &Op, uid: &str) -> bool {
     if op.ask != Ask::Create || op.answer == Answer::Refused || op.object != deletion.object {
         return false;
     }
-    let apart = || {
+    let concurrent = || {
         let meanwhile = |fault: &Fault| fault.start <= deletion.end && op.start <= fault.end;
         op.peer != deletion.peer && history.faults.iter().any(meanwhile)
     };
-    op.uid.is_empty() || op.uid == uid || op.end + SPREAD_MS >= deletion.start || apart()
+    op.uid.is_empty() || op.uid == uid || op.end + SPREAD_MS >= deletion.start || concurrent()
 }

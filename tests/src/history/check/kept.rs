@@ -1,16 +1,16 @@
-//! P2: what was acknowledged without a Warning is there in the end, unless somebody wrote the same field later or at the same
-//! time, or deleted the object. And a peer's reads see what was written at it before.
+//! P2: a write acknowledged without a Warning survives, unless the field was written later or concurrently, or the
+//! object was deleted. A peer's reads also see its earlier writes.
 //!
-//! Values are unique among the writers of a field, or at least no two peers write the same one, so a value tells its writers.
-//! All hosts share one clock: of two writes that knew nothing of each other, the later one counts. So a value whose every
-//! writer was done before an acknowledged write was asked is no excuse for that write's absence.
+//! No two peers write the same value to a field, so a value identifies its writers. All hosts share one clock, so the
+//! later of two concurrent writes wins. A value whose writes all finished before an acknowledged write began therefore
+//! cannot excuse that write's absence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{History, Verdict};
 use crate::history::entry::{Answer, Ask, Object, Op};
 
-/// What was seen of an object, by whom.
+/// An observation of an object, and its observer.
 struct Sight<'a> {
     who: String,
     /// `None`: it was not there.
@@ -37,7 +37,7 @@ pub(super) fn acknowledged_writes_are_kept(history: &History) -> Verdict {
         for read in ops.iter().filter(|op| observes(op)) {
             reads += 1;
             let object = Object { uid: read.uid.clone(), fields: read.fields.clone() };
-            let sight = Sight { who: read.in_words(), object: (read.code != 404).then_some(&object) };
+            let sight = Sight { who: read.describe(), object: (read.code != 404).then_some(&object) };
             let own = ops.iter().filter(|op| op.peer == read.peer && op.sets() && op.was_done() && op.is_before(read));
             offences.extend(own.filter_map(|write| missing(write, &sight, ops, read.end)));
         }
@@ -47,7 +47,7 @@ pub(super) fn acknowledged_writes_are_kept(history: &History) -> Verdict {
     Verdict { promise: "P2 acknowledged writes are kept", looked_at, offences: offences.into_iter().collect() }
 }
 
-/// Whether an operation says what there was: a read, or the answer that there was nothing.
+/// Whether an operation observes state: a read, or a "not found" response.
 fn observes(op: &Op) -> bool {
     op.ask == Ask::Read && op.answer == Answer::Ok || op.ask != Ask::Create && op.code == 404
 }
@@ -65,29 +65,29 @@ fn missing(write: &Op, sight: &Sight<'_>, ops: &[&Op], seen_at: u64) -> Option<S
             return None;
         }
         let instead = if sight.object.is_some() { "another life of it is there" } else { "it is not there" };
-        return Some(format!("nobody deleted it, yet {instead}: {}\n      seen by {}", write.in_words(), sight.who));
+        return Some(format!("nobody deleted it, yet {instead}: {}\n      seen by {}", write.describe(), sight.who));
     };
     write.fields.iter().find_map(|(field, value)| {
         let Some(found) = object.fields.get(field) else {
-            return Some(format!("{field} is gone: {}\n      seen by {}", write.in_words(), sight.who));
+            return Some(format!("{field} is gone: {}\n      seen by {}", write.describe(), sight.who));
         };
         let writers: Vec<&&Op> = ops.iter().filter(|op| may_have_set(op, field, found)).collect();
         // A value that nobody wrote is another offence.
         if found == value || writers.is_empty() || writers.iter().any(|writer| !writer.is_before(write)) {
             return None;
         }
-        let older: Vec<String> = writers.iter().map(|writer| writer.in_words()).collect();
+        let older: Vec<String> = writers.iter().map(|writer| writer.describe()).collect();
         Some(format!(
             "an older value of {field} stands: {}\n      instead {}\n      seen by {}",
-            write.in_words(),
+            write.describe(),
             older.join(" or "),
             sight.who
         ))
     })
 }
 
-/// Whether the value may be this operation's, in whichever life: a creation that a deleter had not seen goes on as the next
-/// life, with what was written to it.
+/// Whether this operation may have written the value, in any incarnation: a create concurrent with a delete survives as
+/// the next incarnation, with its writes.
 fn may_have_set(op: &Op, field: &str, value: &str) -> bool {
     op.sets() && op.answer != Answer::Refused && op.fields.get(field).is_some_and(|written| written == value)
 }
@@ -98,7 +98,7 @@ fn from_nowhere(name: &str, object: &Object, ops: &[&Op]) -> Vec<String> {
     let words = unwritten.map(|(field, value)| {
         let refused = ops.iter().find(|op| op.fields.get(field) == Some(value) && op.answer == Answer::Refused);
         let by =
-            refused.map_or_else(|| "nobody wrote it".to_owned(), |op| format!("it was refused: {}", op.in_words()));
+            refused.map_or_else(|| "nobody wrote it".to_owned(), |op| format!("it was refused: {}", op.describe()));
         format!("{name}: {field}={value} is there, and {by}")
     });
     words.collect()

@@ -1,7 +1,7 @@
-//! WireGuard in this process, around `boringtun`'s sessions: packets come from the device and go out by UDP, and the other way.
+//! Userspace WireGuard on `boringtun`: moves packets between the TUN device and a UDP socket.
 //!
-//! What makes it fast is that both ends hand over many packets at once, and that packets which come one by one are gathered as
-//! long as more wait. Three threads: one for each direction, and one for what is due by time.
+//! Its speed comes from batching: both sides transfer many packets per call, and single packets are gathered while more
+//! are pending. There are three threads: one per direction and one for timers.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,23 +17,23 @@ use boringtun::noise::{Packet, Tunn, TunnResult};
 use nix::poll::{PollFd, PollFlags, poll};
 use tun_rs::{GROTable, IDEAL_BATCH_SIZE, SyncDevice, VIRTIO_NET_HDR_LEN};
 
-use super::ends::Ends;
-use super::peers::{Peer, Roster};
+use super::peers::{Peer, PeerTable};
+use super::queues::Queues;
 use super::wire::{BATCH_BYTES, BATCH_PACKETS, Wire};
 use super::{Mesh, Tunnel};
-use crate::seat::{Seat, Word};
+use crate::seat::{Control, Seat};
 
 /// Room for one packet, in bytes: the largest that a host's network takes, and what the tunnel adds.
 const PACKET_BYTES: usize = 10_240;
-/// Room for the longest message that is no data, in bytes.
+/// The buffer size for the longest control message, in bytes.
 const ANSWER_BYTES: usize = 256;
 /// The most that the device hands over at once, in bytes.
 const FRAME_BYTES: usize = VIRTIO_NET_HDR_LEN + 65_535;
 /// How many times the device is asked again before what was gathered is sent and changes of the mesh are seen.
 const FRAMES_LIMIT: usize = 64;
-/// How often sessions are looked at.
+/// The interval of session timers.
 const TICK: Duration = Duration::from_millis(250);
-/// How many requests for sessions are answered each second before whoever asks must show that it is where it says.
+/// Handshakes answered per second before initiators must prove their address with a cookie.
 const SESSIONS_PER_SECOND: u64 = 1000;
 /// How long a successor waits for the peers that its predecessor knew.
 const TAKE_OVER_LIMIT: Duration = Duration::from_secs(2);
@@ -42,57 +42,57 @@ const LEAVE_POLL_MS: u8 = 250;
 /// The first byte of a packet with data.
 const DATA: u8 = 4;
 
-/// The tunnel in this process. It goes on until the process ends.
+/// The userspace tunnel. It runs until the process exits.
 #[derive(Clone)]
-pub struct Own(Arc<Shared>);
+pub struct Userspace(Arc<Shared>);
 
 struct Shared {
     mesh: Mutex<Mesh>,
-    roster: RwLock<Arc<Roster>>,
+    roster: RwLock<Arc<PeerTable>>,
     wire: Wire,
-    ends: Ends,
+    ends: Queues,
     limiter: RateLimiter,
     seat: Arc<Seat>,
     /// Whether new sessions are a successor's.
     succeeded: AtomicBool,
-    /// The peers that a predecessor was in touch with, once it has said so.
+    /// The predecessor's connected peers, once it has sent them.
     awaited: OnceLock<Vec<Arc<Peer>>>,
 }
 
-impl Tunnel for Own {
+impl Tunnel for Userspace {
     fn set(&mut self, mesh: &Mesh) -> io::Result<()> {
         let mut old = self.0.mesh.lock().unwrap_or_else(PoisonError::into_inner);
         if (old.port, &old.secret) != (mesh.port, &mesh.secret) {
-            let reason = "the tunnel has another key or port now, so its process must start anew";
+            let reason = "the tunnel has another key or port now, so its process must restart";
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         }
-        let roster = Roster::new(mesh, self.0.seat.second, Some(&self.0.roster()));
+        let roster = PeerTable::new(mesh, self.0.seat.second, Some(&self.0.roster()));
         *self.0.roster.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(roster);
         *old = mesh.clone();
         Ok(())
     }
 }
 
-impl Own {
-    /// Opens the port and starts to serve. Whoever succeeds another process opens the device only when a peer has a session with
-    /// it, so that packets wait for none.
+impl Userspace {
+    /// Opens the port and starts to serve. A successor opens the device only when a peer has a session with it, so that
+    /// packets wait for none.
     ///
     /// # Errors
     /// When the port or the device cannot be opened.
     pub(crate) fn start(mesh: &Mesh, seat: Arc<Seat>, succeeds: bool) -> io::Result<Self> {
-        let roster = Roster::new(mesh, seat.second, None);
+        let roster = PeerTable::new(mesh, seat.second, None);
         let shared = Arc::new(Shared {
             mesh: Mutex::new(mesh.clone()),
             limiter: RateLimiter::new(&roster.public, SESSIONS_PER_SECOND),
             roster: RwLock::new(Arc::new(roster)),
             wire: Wire::open(mesh.port)?,
-            ends: Ends::default(),
+            ends: Queues::default(),
             seat,
             succeeded: AtomicBool::new(false),
             awaited: OnceLock::new(),
         });
         if !succeeds {
-            shared.open_ends(1)?;
+            shared.open_queues(1)?;
         }
         for (name, work) in [("from-peers", Shared::serve_peers as fn(&Arc<Shared>)), ("timers", Shared::tick)] {
             let shared = Arc::clone(&shared);
@@ -104,22 +104,23 @@ impl Own {
     /// Makes sessions with all peers that the predecessor is in touch with. Returns when they are there, or after 2 seconds.
     pub(crate) fn take_over(&self) {
         let begun = Instant::now();
-        if self.0.seat.say(&Word::Hello) {
-            let done = || self.0.awaited.get().is_some_and(|peers| peers.iter().all(|peer| peer.in_touch().is_some()));
+        if self.0.seat.send_control(&Control::Hello) {
+            let done =
+                || self.0.awaited.get().is_some_and(|peers| peers.iter().all(|peer| peer.connected_at().is_some()));
             while !done() && begun.elapsed() < TAKE_OVER_LIMIT {
                 thread::sleep(Duration::from_millis(5));
             }
         }
-        // Without any session it is due all the same.
+        // Open the device even if no session was established.
         self.0.open_beside();
     }
 
-    /// Goes back to one end of the device, once the predecessor has left. Takes some seconds.
+    /// Goes back to one queue of the device, once the predecessor has left. Takes some seconds.
     pub(crate) fn settle(&self) {
         self.0.ends.settle();
     }
 
-    /// Leaves the device and the port to a successor. What came to this process until then still goes its way.
+    /// Leaves the device and the port to a successor. Packets already received are still delivered.
     pub(crate) fn leave(&self) {
         self.0.ends.leave();
         if let Err(error) = self.0.wire.retire() {
@@ -127,8 +128,8 @@ impl Own {
         }
     }
 
-    /// An opened packet that a process before this one could not deliver any more.
-    pub(crate) fn hand_in(&self, packet: &[u8]) {
+    /// Delivers a decrypted packet that the predecessor no longer could.
+    pub(crate) fn deliver_decrypted(&self, packet: &[u8]) {
         let mut inbox = Inbox::new(1);
         if packet.len() <= PACKET_BYTES {
             inbox.room(packet.len())[..packet.len()].copy_from_slice(packet);
@@ -137,15 +138,15 @@ impl Own {
         }
     }
 
-    /// A word from the process before or after this one.
-    pub(crate) fn hear(&self, word: Word) {
-        match word {
-            Word::Hello => {
+    /// Handles a message from the predecessor or successor.
+    pub(crate) fn hear(&self, control: Control) {
+        match control {
+            Control::Hello => {
                 self.0.succeeded.store(true, Ordering::Relaxed);
-                let known = self.0.roster().peers().filter_map(|peer| Some((peer.key, peer.in_touch()?))).collect();
-                self.0.seat.say(&Word::Known(known));
+                let known = self.0.roster().peers().filter_map(|peer| Some((peer.key, peer.connected_at()?))).collect();
+                self.0.seat.send_control(&Control::Known(known));
             }
-            Word::Known(known) => {
+            Control::Known(known) => {
                 let roster = self.0.roster();
                 let known = known.iter().filter_map(|(key, at)| {
                     let peer = roster.by_key(key.as_bytes())?;
@@ -155,11 +156,11 @@ impl Own {
                 });
                 let _ = self.0.awaited.set(known.collect());
             }
-            Word::End => {}
+            Control::End => {}
         }
     }
 
-    /// A packet that came to the process before or after this one.
+    /// Handles a packet passed on by the predecessor or successor.
     pub(crate) fn take(&self, from: SocketAddr, packet: &[u8]) {
         let mut inbox = Inbox::new(1);
         self.0.take(&self.0.roster(), packet, from, true, &mut inbox);
@@ -168,12 +169,12 @@ impl Own {
 }
 
 impl Shared {
-    fn roster(&self) -> Arc<Roster> {
+    fn roster(&self) -> Arc<PeerTable> {
         Arc::clone(&self.roster.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Opens the device, unless that was done.
-    fn open_ends(self: &Arc<Self>, count: usize) -> io::Result<()> {
+    fn open_queues(self: &Arc<Self>, count: usize) -> io::Result<()> {
         self.ends.open(count, |end| {
             let shared = Arc::clone(self);
             thread::Builder::new().name("to-peers".to_owned()).spawn(move || shared.serve_device(&end)).map(|_| ())
@@ -182,12 +183,12 @@ impl Shared {
 
     /// Opens the device beside a predecessor, unless that was done.
     fn open_beside(self: &Arc<Self>) {
-        if let Err(error) = self.open_ends(2) {
+        if let Err(error) = self.open_queues(2) {
             tracing::error!("cannot open the tunnel's device: {error}");
         }
     }
 
-    /// Asks a peer for a session.
+    /// Initiates a handshake with a peer.
     fn ask(&self, peer: &Peer) {
         let mut room = [0; ANSWER_BYTES];
         if let Some(message) = peer.initiate(&mut room) {
@@ -197,12 +198,12 @@ impl Shared {
 
     /// Sends one message to wherever the peer may be.
     fn send(&self, peer: &Peer, message: &[u8]) {
-        for goal in peer.goals(message) {
+        for goal in peer.destinations(message) {
             self.wire.send(message, message.len(), goal);
         }
     }
 
-    /// What is due by time: new keys, signs of life, questions that got no answer.
+    /// Runs the timers: rekeying, keep-alives and handshake retries.
     fn tick(self: &Arc<Self>) {
         let mut room = vec![0; PACKET_BYTES];
         loop {
@@ -217,7 +218,7 @@ impl Shared {
         }
     }
 
-    /// Packets of this node, to their peers, until a successor has the device.
+    /// Sends outbound packets to their peers, until a successor has the device.
     fn serve_device(&self, device: &SyncDevice) {
         let mut frame = vec![0; FRAME_BYTES];
         let mut packets = rooms(device);
@@ -246,7 +247,7 @@ impl Shared {
                         }
                         break;
                     }
-                    // One that cannot be cut is lost. It may be that packets may be longer now.
+                    // A frame that cannot be segmented is dropped. The MTU may have grown.
                     Err(_) => packets = rooms(device),
                 }
             }
@@ -254,7 +255,7 @@ impl Shared {
         }
     }
 
-    /// Packets of peers, to this node.
+    /// Delivers inbound packets from peers.
     fn serve_peers(self: &Arc<Self>) {
         let mut room = vec![0; 65_535];
         let mut inbox = Inbox::new(IDEAL_BATCH_SIZE);
@@ -262,7 +263,7 @@ impl Shared {
             let received = match self.wire.receive(&mut room) {
                 Ok(received) => received,
                 Err(error) => {
-                    // What a network said about a packet that was sent; or worse, which must not keep a processor busy.
+                    // A network error for an earlier send, or something worse, which must not cause a busy loop.
                     tracing::debug!("the tunnel's socket: {error}");
                     thread::sleep(Duration::from_millis(1));
                     continue;
@@ -285,7 +286,7 @@ impl Shared {
             return;
         }
         if let Some(end) = self.ends.first() {
-            // What the host does not take is lost, as packets are.
+            // Packets that the host rejects are dropped.
             let _ = end.send_multiple(&mut inbox.table, packets, VIRTIO_NET_HDR_LEN);
         } else if self.ends.has_left() {
             packets.iter().for_each(|packet| {
@@ -294,8 +295,8 @@ impl Shared {
         }
     }
 
-    /// Takes one packet from the network: what it holds for this node goes into the inbox, all else that it asks for is done.
-    fn take(self: &Arc<Self>, roster: &Roster, packet: &[u8], from: SocketAddr, passed_on: bool, inbox: &mut Inbox) {
+    /// Handles one packet from the network: payload goes to the inbox, and control messages are acted on.
+    fn take(self: &Arc<Self>, roster: &PeerTable, packet: &[u8], from: SocketAddr, passed_on: bool, inbox: &mut Inbox) {
         let Ok(message) = Tunn::parse_incoming_packet(packet) else { return };
         let number = match &message {
             Packet::HandshakeInit(_) => None,
@@ -323,20 +324,27 @@ impl Shared {
         }
     }
 
-    /// Whether a request for a session is worth a look. When there are too many, whoever asks is told a word that it must repeat.
+    /// Whether to process a handshake. Under load, the initiator is sent a cookie that it must echo.
     fn admit(&self, packet: &[u8], from: SocketAddr) -> bool {
         let mut room = [0; ANSWER_BYTES];
         match self.limiter.verify_packet(Some(from.ip()), packet, &mut room) {
             Ok(_) => true,
-            Err(TunnResult::WriteToNetwork(word)) => {
-                self.wire.send(word, word.len(), from);
+            Err(TunnResult::WriteToNetwork(control)) => {
+                self.wire.send(control, control.len(), from);
                 false
             }
             Err(_) => false,
         }
     }
 
-    fn open(self: &Arc<Self>, roster: &Roster, peer: &Arc<Peer>, packet: &[u8], from: SocketAddr, inbox: &mut Inbox) {
+    fn open(
+        self: &Arc<Self>,
+        roster: &PeerTable,
+        peer: &Arc<Peer>,
+        packet: &[u8],
+        from: SocketAddr,
+        inbox: &mut Inbox,
+    ) {
         let mut tunnel = peer.tunnel();
         match tunnel.decapsulate(Some(from.ip()), packet, inbox.room(packet.len())) {
             TunnResult::WriteToNetwork(answer) => {
@@ -358,10 +366,10 @@ impl Shared {
             }
             TunnResult::Done if packet[0] == DATA => peer.heard_from(from),
             TunnResult::Err(_) if packet[0] == DATA => {
-                // It speaks to whom this process was before a restart. It would notice by itself after 15 seconds.
+                // The peer is using a session from before this process restarted, and would take 15 seconds to notice.
                 drop(tunnel);
-                if peer.may_ask() {
-                    // Where it is known to be, and not where an unproved packet says that it came from.
+                if peer.may_initiate() {
+                    // Use the known endpoint, not the source of an unauthenticated packet.
                     self.ask(peer);
                 }
             }
@@ -370,7 +378,7 @@ impl Shared {
     }
 }
 
-/// Packets for this node, until they are handed over together.
+/// A batch of inbound packets for the device.
 struct Inbox {
     table: GROTable,
     packets: Vec<Vec<u8>>,
@@ -402,7 +410,7 @@ impl Inbox {
     }
 }
 
-/// Sealed packets, until they are sent together: equally long ones to one peer, of which the last may be shorter.
+/// A batch of encrypted packets for one peer. All have the same length, except that the last may be shorter.
 struct Outbox<'a> {
     shared: &'a Shared,
     room: Vec<u8>,
@@ -419,7 +427,7 @@ impl<'a> Outbox<'a> {
     }
 
     /// Seals a packet of this node for the peer that it goes to.
-    fn add(&mut self, roster: &Roster, packet: &[u8]) {
+    fn add(&mut self, roster: &PeerTable, packet: &[u8]) {
         let Some(peer) = destination(packet).and_then(|to| roster.owner(to)) else { return };
         if !self.goal.as_ref().is_some_and(|(last, _)| Arc::ptr_eq(last, peer)) {
             self.flush();
