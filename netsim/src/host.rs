@@ -125,6 +125,12 @@ impl Host {
         }
     }
 
+    /// Whether its daemon is meant to run.
+    #[must_use]
+    pub fn is_switched_on(&self) -> bool {
+        matches!(self.standing, Standing::Member | Standing::Leaving | Standing::Removed)
+    }
+
     /// Whether its daemon runs and answers.
     #[must_use]
     pub fn answers(&self) -> bool {

@@ -14,6 +14,7 @@ pub mod faults;
 pub mod host;
 pub mod knobs;
 pub mod link;
+mod membership;
 pub mod minimise;
 pub mod oracle;
 pub mod overrides;

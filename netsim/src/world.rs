@@ -1,5 +1,6 @@
 //! The world: hosts, links and a queue of what happens next, by (time, order of arrival). What a daemon asks for is
-//! carried out in `daemon`, what it asks of the pod network in `pods`, frames travel in `network`, hosts come and go in `standing`.
+//! carried out in `daemon`, what it asks of the pod network in `pods`, frames travel in `network`, hosts come and go in `joining`,
+//! `leaving` and `membership`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,10 +30,12 @@ use crate::workload::{self, Workload};
 
 mod daemon;
 mod introductions;
+mod joining;
 mod keys;
+mod leaving;
+mod membership;
 mod network;
 mod pods;
-mod standing;
 mod watchdog;
 
 /// How often it is looked whether all that must hold does, in microseconds.

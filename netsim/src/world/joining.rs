@@ -1,0 +1,177 @@
+//! Founding the cluster and joining it with a token.
+
+use std::sync::Arc;
+
+use rand::RngExt;
+use rand::seq::IteratorRandom;
+use skein_core::node::{Input, TOKEN_KIND, founding_record};
+use skein_core::request::{AdmissionError, AdmissionRequest, Durability, RequestId, WriteOp, WriteRequest};
+use skein_crdt_state::store::tables;
+use skein_crdt_state::{Edit, Envelope, Kind, NameKey, Operation, Record, Scalar};
+
+use super::{Event, World};
+use crate::disk::Disk;
+use crate::host::{Host, Standing};
+
+/// The hash of the secret that members join with, and of the one for observers.
+const TOKEN: [u8; 32] = [9; 32];
+const OBSERVERS_TOKEN: [u8; 32] = [8; 32];
+/// Requests that are no user's writes are numbered from here.
+pub(super) const OTHER_REQUESTS: RequestId = 1 << 40;
+/// How long somebody who asks to be let in waits before asking again, in microseconds.
+pub(super) const ASK_AGAIN_US: u64 = 3_000_000;
+
+impl World {
+    /// The first host founds the cluster and mints a token, and everybody else asks to be let in with it.
+    pub(super) fn found(&mut self) {
+        self.hosts[0].standing = Standing::Member;
+        self.hosts[0].is_founder = true;
+        self.hosts[0].disk.begin(0, [founding_record(self.cluster)].into(), false);
+        // A new disk refuses nothing.
+        let _ = self.hosts[0].disk.sync(0);
+        self.boot(0);
+        self.mint(0, 0, TOKEN, "member");
+        if self.knobs.observers > 0 {
+            self.mint(0, 1, OBSERVERS_TOKEN, "observer");
+        }
+        for host in 1..self.hosts.len().saturating_sub(self.knobs.outside()) {
+            self.after(host as u64 * 10_000, Event::Join { host });
+        }
+    }
+
+    /// Whether a host comes in as an observer.
+    #[must_use]
+    pub fn observes(&self, host: usize) -> bool {
+        host > 0 && host + self.knobs.observers >= self.hosts.len()
+    }
+
+    /// The founder's token while it counts at a host; else one that this host's user makes there.
+    fn token_of(&mut self, host: usize, observes: bool) -> [u8; 32] {
+        let (founders, role) = if observes { (OBSERVERS_TOKEN, "observer") } else { (TOKEN, "member") };
+        let Some(node) = &self.hosts[host].node else { return founders };
+        let names: Vec<String> = node.tokens().iter().map(|token| token.key.name().to_owned()).collect();
+        let is_there = |token: &[u8; 32]| names.contains(&hex(token));
+        let mut own = [if observes { OBSERVERS_TOKEN[0] } else { TOKEN[0] }; 32];
+        own[..8].copy_from_slice(&(1 + host as u64).to_be_bytes());
+        match [founders, own].into_iter().find(is_there) {
+            Some(token) => token,
+            None => {
+                self.tokens_made += 1;
+                self.mint(host, 2 + self.tokens_made, own, role);
+                own
+            }
+        }
+    }
+
+    fn mint(&mut self, host: usize, number: RequestId, token: [u8; 32], role: &str) {
+        let name = NameKey::root(&Kind::new(TOKEN_KIND), &hex(&token));
+        let mut edits =
+            vec![Edit::set("spec.expiresMs", Scalar::Int(i64::MAX)), Edit::set("spec.uses", Scalar::Int(1_000_000))];
+        if role != "member" {
+            edits.push(Edit::set("spec.role", Scalar::str(role)));
+        }
+        let request = WriteRequest {
+            op: WriteOp::Create { name, edits },
+            durability: Durability::Local,
+            user: "founder".into(),
+            manager: "netsim".into(),
+            operation: Operation::Update,
+            request_id: if role == "member" { "token".into() } else { format!("token for {role}") },
+        };
+        // Requests of this kind that ask for more come after these.
+        self.input(host, Input::Write(OTHER_REQUESTS + (number << 20), Box::new(request)));
+    }
+
+    /// Asks a member to let a host in, and again after a while.
+    pub(super) fn join(&mut self, number: usize) {
+        if self.hosts[number].gone_for_good {
+            return;
+        }
+        let standing = &mut self.hosts[number].standing;
+        match standing {
+            Standing::Member | Standing::Leaving => return,
+            // Whoever was removed asks as well, with the key that must stay out.
+            Standing::Removed => {}
+            Standing::Out | Standing::Joining => *standing = Standing::Joining,
+        }
+        self.after(ASK_AGAIN_US, Event::Join { host: number });
+        let runs = |host: &&Host| host.node.is_some() && matches!(host.standing, Standing::Member | Standing::Removed);
+        let up = self.hosts.iter().filter(runs).map(|host| host.number);
+        let up: Vec<usize> = up.filter(|via| *via != number && self.links.is_whole(number, *via)).collect();
+        let Some(via) = up.into_iter().choose(&mut self.chance.faults) else { return };
+        self.ask(number, via);
+    }
+
+    /// Asks one member to let a host in.
+    pub(crate) fn ask(&mut self, number: usize, via: usize) {
+        self.trace.line(self.now_us, format_args!("h{number} asks h{via} to be let in"));
+        let id = OTHER_REQUESTS + 1 + self.asked.len() as u64;
+        self.asked.insert(id, (number, via));
+        let (node, name) = (self.hosts[number].keys.node_id(), self.hosts[number].name.clone());
+        let token = self.token_of(via, self.observes(number));
+        let input = Box::new(Input::Admit(id, AdmissionRequest { node, name, token }));
+        let (start, delay) = (self.hosts[via].start, self.latency_us(number, via));
+        self.after(delay, Event::Hear { host: via, start, input });
+    }
+
+    pub(super) fn admitted(&mut self, via: usize, id: RequestId, answer: Result<Vec<Arc<Envelope>>, AdmissionError>) {
+        let Some((host, _)) = self.asked.get(&id).copied() else { return };
+        match answer {
+            Ok(statements) if self.links.is_whole(host, via) => {
+                let delay = self.latency_us(via, host);
+                self.hosts[host].offered = Some(self.hosts[via].keyring.clone());
+                self.after(delay, Event::Admitted { host, statements });
+            }
+            Ok(_) => {}
+            Err(error) => self.trace.line(self.now_us, format_args!("h{via} does not let h{host} in: {error}")),
+        }
+    }
+
+    /// A daemon hears something that is no frame. An admission stands from now on, though whoever is let in is told later.
+    pub(super) fn hear(&mut self, number: usize, input: Input) {
+        let asked = if let Input::Admit(id, _) = &input { self.asked.get(id).copied() } else { None };
+        self.input(number, input);
+        if let Some((host, via)) = asked {
+            self.note_admission(host, via);
+        }
+    }
+
+    /// Notes when one host has admitted another; an answer that is only given again is no admission.
+    fn note_admission(&mut self, host: usize, via: usize) {
+        let (id, by) = (self.hosts[host].keys.node_id(), self.hosts[via].keys.node_id());
+        let said = self.hosts[via].node.as_ref().and_then(|node| node.store().members().envelope(&(id, 1, by)));
+        let Some(sequence) = said.map(|said| said.sequence()) else { return };
+        let known = self.admissions.get(&(host, via)).map(|(known, _)| *known);
+        // One who never heard of it asks again, perhaps one who was removed since and whom its remover had seen let it in.
+        let is_again = known.is_some() && self.hosts[host].let_in == 0 && self.hosts[via].standing == Standing::Removed;
+        if known != Some(sequence) && !is_again {
+            self.admissions.insert((host, via), (sequence, self.now_us));
+        }
+    }
+
+    /// A host was let in: it begins with nothing but the statements that say so.
+    pub(super) fn let_in(&mut self, number: usize, statements: &[Arc<Envelope>]) {
+        if self.hosts[number].standing != Standing::Joining {
+            return;
+        }
+        let record = |said: &Arc<Envelope>| Record {
+            table: tables::MEMBERS,
+            key: said.digest()[..].into(),
+            value: Some(said.encode().into()),
+        };
+        let host = &mut self.hosts[number];
+        host.standing = Standing::Member;
+        host.let_in += 1;
+        host.disk = Disk::default();
+        host.keyring = host.offered.take().unwrap_or_else(|| host.keyring.clone());
+        host.disk.begin(0, statements.iter().map(record).collect(), false);
+        // A new disk refuses nothing.
+        let _ = host.disk.sync(0);
+        self.watch.starts_empty(number);
+        self.boot(number);
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
