@@ -16,13 +16,15 @@ pub struct Clock {
     pub drift_ppm: i64,
     /// When the daemon was started, in true microseconds: where its monotonic clock has its origin.
     pub origin_us: u64,
+    /// How far suspends have advanced the monotonic clock since then, in microseconds.
+    pub suspended_us: u64,
 }
 
 impl Clock {
     /// What the clocks show at a true time.
     #[must_use]
     pub fn now(&self, true_us: u64) -> Now {
-        let mono = Instant(self.scale(true_us.saturating_sub(self.origin_us)));
+        let mono = Instant(self.scale(true_us.saturating_sub(self.origin_us)).saturating_add(self.suspended_us));
         Now { mono, wall_ms: self.wall_ms(true_us) }
     }
 
@@ -36,8 +38,14 @@ impl Clock {
     #[must_use]
     pub fn true_us(&self, at: Instant) -> u64 {
         let rate = u128::from(self.rate());
-        let elapsed = (u128::from(at.0) * u128::from(MILLION)).div_ceil(rate);
+        let elapsed = (u128::from(at.0.saturating_sub(self.suspended_us)) * u128::from(MILLION)).div_ceil(rate);
         u64::try_from(elapsed).unwrap_or(u64::MAX).saturating_add(self.origin_us)
+    }
+
+    /// Advances both clocks by `us` microseconds, in no true time.
+    pub fn suspend(&mut self, us: u64) {
+        self.suspended_us = self.suspended_us.saturating_add(us);
+        self.wall_offset_ms = self.wall_offset_ms.saturating_add_unsigned(us / 1000);
     }
 
     fn scale(&self, us: u64) -> u64 {
@@ -56,7 +64,7 @@ mod tests {
     #[test]
     fn a_deadline_has_come_when_it_is_said_to_and_not_before() {
         for drift_ppm in [-10_000, -37, 0, 1, 10_000] {
-            let clock = Clock { wall_offset_ms: 0, drift_ppm, origin_us: 77 };
+            let clock = Clock { wall_offset_ms: 0, drift_ppm, origin_us: 77, suspended_us: 0 };
             for at in [0, 1, 99, 100, 101, 1_000_003, 86_400_000_000] {
                 let when = clock.true_us(Instant(at));
                 assert!(clock.now(when).mono >= Instant(at), "{drift_ppm} {at}");
@@ -66,8 +74,16 @@ mod tests {
     }
 
     #[test]
+    fn a_suspend_advances_both_clocks_and_brings_deadlines_forward() {
+        let mut clock = Clock { wall_offset_ms: 0, drift_ppm: 0, origin_us: 0, suspended_us: 0 };
+        clock.suspend(5_000);
+        assert_eq!(clock.now(1_000), Now { mono: Instant(6_000), wall_ms: EPOCH_MS + 6 });
+        assert_eq!([4_000, 7_000].map(|at| clock.true_us(Instant(at))), [0, 2_000]);
+    }
+
+    #[test]
     fn a_jump_moves_the_wall_clock_alone() {
-        let before = Clock { wall_offset_ms: 5, drift_ppm: 100, origin_us: 0 };
+        let before = Clock { wall_offset_ms: 5, drift_ppm: 100, origin_us: 0, suspended_us: 0 };
         let after = Clock { wall_offset_ms: 5 - 60_000, ..before };
         let (before, after) = (before.now(9_000_000), after.now(9_000_000));
         assert_eq!(before.mono, after.mono);

@@ -6,6 +6,7 @@ use rand::RngExt;
 use crate::knobs::Faults;
 use crate::world::{Event, World};
 
+mod absence;
 mod machine;
 mod network;
 
@@ -57,6 +58,12 @@ pub enum Fault {
     Exit,
     /// A daemon is killed and leaves a container behind that nobody knows of.
     Orphan,
+    /// A host is cut off for a long absence.
+    Absence,
+    /// Days pass while this host is absent.
+    SkipDays(usize),
+    /// The absent host returns.
+    Return(usize),
 }
 
 const MS: u64 = 1000;
@@ -110,6 +117,9 @@ impl Fault {
             Fault::Jump => machine::jump(world),
             Fault::Exit => machine::exit(world),
             Fault::Orphan => machine::orphan(world),
+            Fault::Absence => absence::begin(world),
+            Fault::SkipDays(host) => absence::skip_days(world, *host),
+            Fault::Return(host) => absence::end(world, *host),
         }
         let every_ms = Fault::recurring(&world.knobs.faults).into_iter().find(|(fault, _)| *fault == self);
         if let Some((fault, every_ms)) = every_ms {
@@ -120,6 +130,7 @@ impl Fault {
 
 /// Puts the first fault of each kind into the queue.
 pub fn begin(world: &mut World) {
+    absence::schedule(world);
     for (fault, every_ms) in Fault::recurring(&world.knobs.faults) {
         schedule(world, fault, every_ms);
     }
@@ -128,6 +139,7 @@ pub fn begin(world: &mut World) {
 /// Mends everything: cuts heal, machines go on, and all daemons run that are meant to.
 pub fn mend(world: &mut World) {
     world.trace.line(world.now_us, format_args!("all is mended"));
+    world.absent = None;
     world.heal();
     if world.knobs.removal_every_ms == 0 {
         world.take_away_removed();

@@ -111,6 +111,8 @@ pub struct Faults {
     pub exit_every_ms: u64,
     /// Between containers that nobody knows of.
     pub orphan_every_ms: u64,
+    /// For how many days one host is away, once per run, with writes that no other host has. Needs a `busy_ms` of 13 s.
+    pub absence_days: u64,
 }
 
 /// The first seed whose users may write values that are kept beside the document.
@@ -142,11 +144,14 @@ const FIRST_WITH_NETWORKS: u64 = 40_000_000;
 /// What [`Knobs::compact_after`] is drawn from: far less than in a daemon, since a run edits each object some tens of times.
 const COMPACT_AFTER: [usize; 5] = [1, 2, 3, 5, 5];
 
+/// Longer than every timeout in the product. The longest are token lifetimes (up to 365 days) and release agreement (7 days).
+const ABSENCE_DAYS: u64 = 400;
+
 /// How many kinds of faults there are.
-pub const FAULTS: usize = 22;
+pub const FAULTS: usize = 23;
 
 /// The faults that are named only where there are any, so that the traces of earlier seeds stay what they were.
-const LATER_FAULTS: [&str; 2] = ["lose_disk_every_ms", "engine_silent_every_ms"];
+const LATER_FAULTS: [&str; 3] = ["lose_disk_every_ms", "engine_silent_every_ms", "absence_days"];
 
 impl Faults {
     /// Each by its name, for printing them and for leaving some out.
@@ -174,6 +179,7 @@ impl Faults {
             ("start_failure_permille", &mut self.start_failure_permille),
             ("exit_every_ms", &mut self.exit_every_ms),
             ("orphan_every_ms", &mut self.orphan_every_ms),
+            ("absence_days", &mut self.absence_days),
         ]
     }
 
@@ -207,6 +213,7 @@ impl Faults {
             start_failure_permille: sometimes(1, 200),
             exit_every_ms: sometimes(3_000, 15_000),
             orphan_every_ms: sometimes(5_000, 20_000),
+            absence_days: 0,
         }
     }
 }
@@ -215,6 +222,12 @@ impl Knobs {
     /// The knobs of a seed. Each seed turns on another subset of the faults.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
+        Knobs::without_absence(seed).with_absence()
+    }
+
+    /// The knobs of a seed with all workload kinds but no long absence.
+    #[must_use]
+    pub fn without_absence(seed: u64) -> Self {
         Knobs::without_kinds(seed).with_kinds()
     }
 
@@ -339,6 +352,14 @@ impl Knobs {
     /// Users run workloads of all kinds. A leader must outlast the wait for earlier leases, or it could grant none.
     fn with_kinds(self) -> Self {
         Knobs { kinds: Kinds::All, tenure_ms: self.tenure_ms.max(20_000), ..self }
+    }
+
+    /// Enables the long absence in two seeds out of five.
+    fn with_absence(mut self) -> Self {
+        if random::from_seed(self.seed ^ 0x6177_6179).random_bool(0.4) {
+            self.faults.absence_days = ABSENCE_DAYS;
+        }
+        self
     }
 
     /// How many hosts stay outside until a story lets them in.

@@ -86,6 +86,8 @@ pub struct Outcome {
     pub lines: u64,
     /// How many writes were acknowledged.
     pub acknowledged: usize,
+    /// How many hosts were away for `absence_days`.
+    pub absences: usize,
 }
 
 /// Somebody who looks on while a run goes.
@@ -145,6 +147,7 @@ impl Runner<'_> {
             settled_ms: (world.now_us - mended_us) / 1000,
             lines: world.trace.lines(),
             acknowledged: world.oracle.acknowledged().count(),
+            absences: world.absences,
         }
     }
 
@@ -255,5 +258,6 @@ fn crashed_at_once(what: String) -> Outcome {
         settled_ms: 0,
         lines: 0,
         acknowledged: 0,
+        absences: 0,
     }
 }

@@ -42,6 +42,11 @@ impl Workload {
         let delay = world.chance.users.random_range(every / 2..=every * 3 / 2);
         world.after(delay * MS, Event::User);
         let Some(peer) = any_peer(world) else { return };
+        Workload::act_at(world, peer);
+    }
+
+    /// Performs one random user action at `peer`.
+    pub(crate) fn act_at(world: &mut World, peer: usize) {
         let namespace = any(world, &NAMESPACES);
         let name = any(world, &DEPLOYMENTS);
         if let Some(op) = choose(world, peer, namespace, name) {

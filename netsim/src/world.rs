@@ -114,6 +114,8 @@ pub struct Chance {
     pub rotations: Rng,
     /// What is told of removals.
     pub removals: Rng,
+    /// Long absences.
+    pub absences: Rng,
     /// How long engines take.
     pub engines: Rng,
     /// How long disks take.
@@ -133,6 +135,7 @@ impl Chance {
             candidates: stream(17),
             rotations: stream(18),
             removals: stream(19),
+            absences: stream(21),
             engines: stream(14),
             disks: stream(15),
             nodes: stream(16),
@@ -170,6 +173,10 @@ pub struct World {
     pub is_watched: bool,
     /// Whether all is mended and those that were removed knock.
     pub knocking: bool,
+    /// The host that is cut off for a long absence.
+    pub(crate) absent: Option<usize>,
+    /// How many long absences there were.
+    pub(crate) absences: usize,
     /// A change whose way is followed.
     pub spread: Option<Spread>,
     cluster: ClusterId,
@@ -222,6 +229,8 @@ impl World {
             busy: true,
             is_watched: true,
             knocking: false,
+            absent: None,
+            absences: 0,
             spread: None,
             cluster,
             nonce,
@@ -423,6 +432,7 @@ fn host(number: usize, knobs: &Knobs, chance: &mut Chance) -> Host {
         wall_offset_ms: chance.nodes.random_range(0..=spread).cast_signed(),
         drift_ppm: chance.nodes.random_range(-drift..=drift),
         origin_us: 0,
+        suspended_us: 0,
     };
     let distance = knobs.network.access(&mut chance.nodes);
     Host::new(number, knobs.seed, clock, distance)

@@ -37,6 +37,7 @@ impl World {
         let host = &mut self.hosts[number];
         host.start += 1;
         host.clock.origin_us = now_us;
+        host.clock.suspended_us = 0;
         host.timeout_at = None;
         host.on_disk = 0;
         host.held.clear();

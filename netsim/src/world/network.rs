@@ -118,6 +118,10 @@ impl World {
 
     /// Mends a direction: what was stalled is sent again when its time comes.
     pub fn mend(&mut self, from: usize, to: usize) {
+        // The end of an overlapping partition does not end a long absence.
+        if self.absent.is_some_and(|host| host == from || host == to) {
+            return;
+        }
         self.links.mend(from, to);
         if let Some(life) = self.links.connection(from, to).filter(|_| self.links.is_stalled(from, to)) {
             let delay = self.chance.network.random_range(RESEND_US / 4..RESEND_US * 8);

@@ -2,7 +2,7 @@
 
 use skein_core::lease::Fence;
 use skein_core::node::Input;
-use skein_core::runtime::{ContainerRef, RuntimeEvent};
+use skein_core::runtime::{ContainerRef, RuntimeAction, RuntimeEvent};
 
 use super::daemon::ENGINE_AFTER_US;
 use super::{Event, World, hears};
@@ -34,6 +34,31 @@ impl World {
         self.run_watchdog(number);
         if let Some(what) = crate::checks::quorum::check(self) {
             self.violate("quorum", what);
+        }
+    }
+
+    /// Whether a container start is in flight on any host with leases.
+    pub(crate) fn is_starting_under_lease(&self) -> bool {
+        let mut pending = self.queue.values().chain(self.hosts.iter().flat_map(|host| &host.backlog));
+        pending.any(|event| match event {
+            Event::Performed { host, action, .. } => {
+                matches!(**action, RuntimeAction::Start(_)) && !self.hosts[*host].fences.is_empty()
+            }
+            _ => false,
+        })
+    }
+
+    /// Suspends all machines for `us` microseconds. On waking each watchdog acts first, and then the daemon's overdue timers fire.
+    pub(crate) fn suspend_all(&mut self, us: u64) {
+        for number in 0..self.hosts.len() {
+            let host = &mut self.hosts[number];
+            host.clock.suspend(us);
+            for (until_us, _) in &mut host.fences {
+                *until_us = until_us.saturating_sub(us);
+            }
+            let start = host.start;
+            self.run_watchdog(number);
+            self.after(0, Event::Timeout { host: number, start });
         }
     }
 

@@ -372,17 +372,17 @@ fn what_was_on_no_disk_any_more_is_not_asked_for() {
 #[test]
 fn a_daemon_that_has_left_ends_after_its_pods() {
     holds(14_017_452_086);
-    is_clean(&Knobs { upgrades: false, ..Knobs::draw(14_017_452_198) });
+    is_clean(&Knobs { upgrades: false, ..Knobs::without_absence(14_017_452_198) });
 }
 
 /// A Job that was recreated after a concurrent delete kept the end of the deleted one, and was complete without having run.
 #[test]
 fn a_recreated_job_runs() {
-    is_clean(&Knobs::draw(145));
+    is_clean(&Knobs::without_absence(145));
 }
 
 /// A leader in a partition had the slots of a Job and not the Job, and collected them with their results.
 #[test]
 fn the_results_of_a_job_outlive_a_leader_that_lacks_the_job() {
-    is_clean(&Knobs::draw(61_002_361));
+    is_clean(&Knobs::without_absence(61_002_361));
 }
