@@ -1,5 +1,4 @@
-//! The agent: runs this node's own pods. It is told what the slots that concern this node say, and what the runtime
-//! does; it asks the runtime for actions and says how its pods are.
+//! The agent runs this node's pods. Its inputs are the relevant slots and runtime events; its outputs are runtime actions and pod statuses.
 //!
 //! Which pods are wanted is judged in `judge`, one pod is driven in `pod`, one container in `container`. What is wanted
 //! of the whole cluster does not live here, and neither do the runtimes.
@@ -57,7 +56,7 @@ mod scenarios;
 #[cfg(test)]
 mod simulation;
 
-/// What the agent is told once.
+/// The agent's static configuration.
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
     /// This node.
@@ -72,7 +71,7 @@ pub struct AgentConfig {
     pub api: Option<SocketAddr>,
 }
 
-/// What the state says of one slot, or of a pod without an owner, that concerns this node.
+/// The replicated state of one slot, or ownerless pod, that concerns this node.
 ///
 /// A slot concerns this node if a current value names it, places or displaces, or if [`Agent::knows`] it.
 #[derive(Debug, Clone, PartialEq)]
@@ -85,11 +84,10 @@ pub struct SlotFacts {
     pub values: Vec<Value>,
     /// What nodes claim of it. This node's own claims are passed over: the agent knows them better.
     pub claims: Vec<(NodeId, Claim)>,
-    /// The values (or the values that claims keep) whose pod is reported ready by its node, and that node is alive. What it
-    /// says of this node's own pods is passed over.
+    /// The values, current or kept by a claim, whose pod is reported ready by a live node. Entries for this node's pods are ignored.
     pub ready: BTreeSet<WriteId>,
-    /// What its pods are made from: its ReplicaSet's template with the slot's own labels and annotations over it, or the
-    /// pod itself. A pod waits while this is an error: its ReplicaSet may be on its way, or be mended.
+    /// The pod template: the ReplicaSet's, overlaid with the slot's labels and annotations, or the pod itself. A pod waits while this is an
+    /// error, since its ReplicaSet may still arrive or be fixed.
     pub template: Result<Arc<PodTemplateSpec>, PodSpecError>,
     /// What there is of the ConfigMaps and Secrets that the template names.
     pub sources: Sources,
@@ -97,28 +95,28 @@ pub struct SlotFacts {
     pub added: Added,
     /// The uids of its pods that have readiness gates and pass them all.
     pub gates_passed: BTreeSet<String>,
-    /// How many seconds its pods were given to stop, by uid, where somebody has said so.
+    /// Grace period overrides in seconds, by pod uid.
     pub grace: BTreeMap<Arc<str>, u32>,
-    /// Whether it is a pod of its own that was told to stop and is not gone yet.
+    /// Whether it is a terminating ownerless pod.
     pub ends: bool,
     /// Whether its pods may run only with a lease. It means nothing while `template` is an error.
     pub needs_lease: bool,
 }
 
-/// What happens to the agent.
+/// An input to the agent.
 // Handled at once and never kept, so the largest one's size does not matter.
 #[allow(clippy::large_enum_variant)]
 #[derive(Debug)]
 pub enum Input {
-    /// What the state says of some slots became different.
+    /// Some slots changed.
     Slots {
-        /// All that is said now of slots that concern this node.
+        /// The full new state of each changed slot that concerns this node.
         changed: Vec<SlotFacts>,
         /// Slots that are not live any more, or do not concern this node any more.
         removed: Vec<ObjectKey>,
     },
-    /// The state on disk was loaded, and [`Input::Slots`] has said all that it says. Given once. Before it, and before the
-    /// runtime has listed its containers, the agent starts, stops, removes and claims nothing.
+    /// The state on disk has been loaded and delivered through [`Input::Slots`]. Sent once. Until then, and until the runtime has listed
+    /// its containers, the agent starts, stops, removes and claims nothing.
     Synced {
         /// The claims in this node's own last report.
         claims: BTreeSet<Claim>,
@@ -128,7 +126,7 @@ pub enum Input {
     /// What peers know is known here, or there is nobody to ask. Before it the agent starts nothing: what it would start may
     /// have been started elsewhere while this node was away.
     CaughtUp,
-    /// The runtime says something.
+    /// A runtime event.
     Runtime(RuntimeEvent),
     /// Pods have a network of their own here from now on, or have it no more, or another part of it.
     Network(NetworkMode),
@@ -138,7 +136,7 @@ pub enum Input {
     Granted(Grant),
     /// What signs tokens is another one now: all that pods have are signed again.
     SignAgain,
-    /// Somebody who ended a pod before wants it to end sooner.
+    /// The grace period of a terminating pod was shortened.
     EndSooner {
         /// The pod's uid.
         uid: String,
@@ -152,14 +150,14 @@ pub enum Input {
     Timeout,
 }
 
-/// What the agent asks for.
+/// An output of the agent.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Output {
     /// Ask the runtime for something.
     Act(RuntimeAction),
     /// Ask it for a pod's network.
     Network(Box<PodNetwork>),
-    /// Say how a pod is; `None`: it is gone with all its containers.
+    /// Report a pod's status; `None`: it is gone with all its containers.
     PodReport {
         /// The pod's uid.
         uid: Arc<str>,
@@ -178,7 +176,7 @@ pub enum Output {
     Capacity(Capacity),
 }
 
-/// What the pods that this node has admitted ask for, together.
+/// The total resource requests of the admitted pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Allocated {
     /// Thousandths of a core.
@@ -194,7 +192,7 @@ pub struct Allocated {
 enum Deadline {
     /// To ask for the list of containers again.
     List,
-    /// To count pods as not ready of which an engine that is silent says nothing.
+    /// Mark the pods of an unresponsive engine as not ready.
     Silence,
     /// To let the next pod tell its containers its new address.
     Renewal,
@@ -226,7 +224,7 @@ pub struct Agent {
     moves: BTreeMap<ObjectKey, Instant>,
     images: Images,
     addresses: Addresses,
-    /// The pod whose containers start again since they were told an address that it has no more, and until when the next one waits.
+    /// The pod whose containers are restarting because of a stale pod address, and until when the next such pod waits.
     renewed: Option<(Arc<str>, Instant)>,
     capacity: Option<Capacity>,
     engine: engine::Listing,
@@ -335,7 +333,7 @@ impl Agent {
         self.config.api = api;
     }
 
-    /// A Service became different, of which containers are told that start from now on. `None`: it is gone.
+    /// Records a changed Service for the environment of future containers. `None`: it was deleted.
     pub fn note_service(&mut self, name: &NameIn, service: Option<&ServiceSpec>) {
         self.addresses.links.note(name, service);
     }
@@ -380,13 +378,13 @@ impl Agent {
         self.strays.values().flatten()
     }
 
-    /// What its pods ask for, together, strays aside.
+    /// The total requests of its pods, excluding strays.
     #[must_use]
     pub fn allocated(&self) -> Allocated {
         admission::sum(self.tenants().iter())
     }
 
-    /// Whether containers may run here that nobody can stop now, since the engine does not answer or has not said yet what there is.
+    /// Whether containers may be running that cannot be stopped, because the engine is unresponsive or has not listed them yet.
     #[must_use]
     pub fn is_helpless(&self) -> bool {
         let answers = self.capacity.as_ref().is_some_and(|capacity| capacity.ready);
@@ -395,7 +393,7 @@ impl Agent {
         !self.engine.listed || (!answers && may_run)
     }
 
-    /// Whether the engine has said which containers it has, since the start.
+    /// Whether the engine has listed its containers since startup.
     #[must_use]
     pub fn has_listed(&self) -> bool {
         self.engine.listed

@@ -1,6 +1,5 @@
-//! What keeps a pod from being as it was asked for: Kubernetes' reason for it, and one text that events, conditions and
-//! `skein why` share. The text ends with what to do, where something can be done. Who finds out what is wrong does not live
-//! here.
+//! Why a pod is not in its desired state: Kubernetes' reason, and one message shared by events, conditions and `skein why`. The message
+//! ends with a remedy where there is one. Detection happens elsewhere.
 
 use crate::model::partition::PartitionPolicy;
 use crate::status::{ContainerPhase, ContainerStatus, Phase, PodStatus, Terminated};
@@ -9,14 +8,14 @@ use crate::status::{ContainerPhase, ContainerStatus, Phase, PodStatus, Terminate
 pub(crate) const FAILED_SCHEDULING: &str = "FailedScheduling";
 /// Kubernetes' reason for a container that waits before it starts again.
 const BACK_OFF: &str = "BackOff";
-/// Kubernetes' reason for a pod that has no network yet, and what its words for that begin with.
+/// Kubernetes' reason and message prefix for a pod without a network yet.
 pub(crate) const NO_SANDBOX: &str = "FailedCreatePodSandBox";
 const NO_NETWORK: &str = "Failed to create pod sandbox";
-/// What Kubernetes' words begin with for an image that cannot be had.
+/// Kubernetes' message prefix for a failed pull.
 const FAILED_TO_PULL: &str = "Failed to pull image";
 /// Kubernetes' reason for a container of which something is missing that it refers to, or makes no sense.
 pub(crate) const CONFIG_ERROR: &str = "CreateContainerConfigError";
-/// Kubernetes' words for nodes on which a port of the host is taken that a pod asks for.
+/// Kubernetes' message for a host port conflict.
 pub(crate) const NO_FREE_PORTS: &str = "node(s) didn't have free ports for the requested pod ports";
 /// What is wrong with a rolling update that can neither add a pod nor take one away.
 pub(crate) const PORTS_ARE_HELD: &str = "Its new pods want a port of the host that its old ones have on every node: let it take old ones away first, with strategy.rollingUpdate maxSurge 0 and maxUnavailable 1.";
@@ -24,7 +23,7 @@ pub(crate) const PORTS_ARE_HELD: &str = "Its new pods want a port of the host th
 /// Why a pod is not as it was asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cause {
-    /// The reason of an event that says so.
+    /// The event reason.
     pub(crate) reason: &'static str,
     /// What is wrong, and what to do.
     pub(crate) message: String,
@@ -46,7 +45,7 @@ impl Cause {
     }
 }
 
-/// What is wrong with a pod by the word of its node. `None`: nothing, or it is only being started.
+/// The problem that a pod's status reports. `None`: there is none, or it is just starting.
 pub(crate) fn of_status(pod: &str, status: &PodStatus) -> Option<Cause> {
     let whole = || [&status.reason, &status.message].into_iter().filter(|text| !text.is_empty()).cloned();
     match status.phase {

@@ -1,5 +1,5 @@
-//! Fields that were set concurrently to different values: one stands, and people are told of the other, by whom it was set, where
-//! and when. It follows from the object alone, so that all nodes say the same, and is over when the field is set again.
+//! Conflicts: fields set concurrently to different values. One value wins, and the others are reported with author, node and time. They
+//! derive from the object alone, so all nodes agree, and end when the field is set again.
 
 use skein_crdt_state::layout::NOTE_PREFIX;
 use skein_crdt_state::path::{self, Step};
@@ -8,11 +8,11 @@ use skein_gossip::NodeId;
 
 use crate::slot::SLOT_KIND;
 
-/// The most conflicts of one object that are told.
+/// The most conflicts reported per object.
 pub const MAX_CONFLICTS: usize = 32;
-/// The most values of one field that are told besides the one that stands.
+/// The most losing values reported per field.
 const MAX_LOST: usize = 4;
-/// The longest piece of a value that is told, in characters.
+/// The longest reported excerpt of a value, in characters.
 const MAX_VALUE_CHARS: usize = 100;
 /// Annotations that tools leave for themselves, which nobody means to set.
 const FOR_TOOLS: [&str; 3] = [
@@ -22,7 +22,7 @@ const FOR_TOOLS: [&str; 3] = [
 ];
 /// What users of the system itself are called by: what controllers write they write again.
 const SYSTEM: &str = "system:";
-/// The kind whose values are told to nobody.
+/// The kind whose values are never reported.
 const SECRET: &str = "Secret";
 
 /// A field that was set concurrently to different values.
@@ -36,10 +36,10 @@ pub struct Conflict {
     pub lost: Vec<Setting>,
 }
 
-/// A value that somebody set.
+/// One write of a value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Setting {
-    /// The value, as people are told it.
+    /// The value as displayed.
     pub value: String,
     /// Who asked for it; empty when that is not known.
     pub user: String,
@@ -79,8 +79,8 @@ impl Conflict {
     }
 }
 
-/// The conflicts in an object of a store, by path. Texts that are kept aside are compared as far as they are here: the same one
-/// set twice is no conflict, though it is mentioned by two names.
+/// An object's conflicts, by path. External values are compared by content where available: the same content under two references is no
+/// conflict.
 #[must_use]
 pub fn of(store: &Store, object: &ObjectState) -> Vec<Conflict> {
     let kind = object.key().kind().as_str();
@@ -108,7 +108,7 @@ pub fn of(store: &Store, object: &ObjectState) -> Vec<Conflict> {
         }
         lost.truncate(MAX_LOST);
         let is_by_system = |setting: &Setting| setting.user.starts_with(SYSTEM);
-        // A binding whose role was set concurrently gives nothing, whoever set it.
+        // A binding whose role was set concurrently grants nothing, regardless of the author.
         let is_of_system = is_by_system(&kept) && lost.iter().all(is_by_system) && !path.starts_with("roleRef");
         let is_untold = lost.is_empty() || is_of_system;
         (!is_untold).then(|| Conflict { path: path.clone(), kept, lost })

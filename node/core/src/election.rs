@@ -1,9 +1,8 @@
-//! Who leads this component: an elected, temporary leader, and whether it is backed by most of the voters.
+//! Elects a temporary leader per connected component, and tracks whether a majority of the voters backs it.
 //!
-//! Here are the machine's doors and what all its roles share: the vote record, what is known of the peers, what is said
-//! to the router. The roles are in `follower`, `candidate` and `leader`; the voter set in [`voters`], the frames in
-//! `wire`, the order in which nodes come to the front in `rank`. Being leader makes nothing
-//! correct; it only says who plans. What a leader plans does not live here.
+//! This file has the state machine's interface and shared state: the vote record, peer state and outputs. The roles are in `follower`,
+//! `candidate` and `leader`, the voter set in [`voters`], frames in `wire`, and the candidate order in `rank`. Leadership only selects who
+//! plans; it guarantees nothing. Planning happens elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -39,7 +38,7 @@ use wire::{Claim, Frame, State};
 /// ours. Then the oldest frames are dropped, which the protocol survives; a `Persist` never is.
 const MAX_OUTPUTS: usize = 8192;
 
-/// How fast it goes. All durations are the node's own monotonic time.
+/// Election timing, on the node's monotonic clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ElectionConfig {
     /// Between two heartbeats of a leader.
@@ -72,7 +71,7 @@ impl Default for ElectionConfig {
     }
 }
 
-/// What must outlive a restart: the latest term, the vote in it, and the voters.
+/// The persistent state: the latest term, the vote in it, and the voters.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VoteRecord {
     /// The latest term that this node took part in.
@@ -100,7 +99,7 @@ impl VoteRecord {
     }
 }
 
-/// What happens to the machine.
+/// An input to the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     /// A peer's frame.
@@ -141,7 +140,7 @@ pub enum Input {
     Retire,
 }
 
-/// What the machine asks for.
+/// An output of the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Send a frame to a peer. May be lost.
@@ -173,7 +172,7 @@ pub enum Output {
     Changed(Leadership),
 }
 
-/// Who leads, as this node knows it.
+/// This node's view of the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Leadership {
     /// The leader; `None` while there is none.
@@ -190,7 +189,7 @@ pub struct Leadership {
     pub voters: VoterSummary,
 }
 
-/// The voters in short.
+/// A summary of the voter set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct VoterSummary {
     /// Which set.
@@ -203,7 +202,7 @@ pub struct VoterSummary {
     pub me: bool,
 }
 
-/// The machine.
+/// The election state machine.
 #[derive(Debug)]
 pub struct Election {
     config: ElectionConfig,
@@ -226,7 +225,7 @@ pub struct Election {
     followed: Option<Followed>,
     /// The leader whose silence started the current election: it is not counted alive until it is heard again.
     silent: Option<NodeId>,
-    /// Peers whose disks take no votes: they are not counted until they say something that is on their disk.
+    /// Peers that cannot persist votes. They are not counted until they report persisted state.
     mute: BTreeSet<NodeId>,
     disk_refuses: bool,
     peers: BTreeMap<NodeId, Peer>,
@@ -253,7 +252,7 @@ struct Followed {
     claim: Claim,
     heard: Instant,
     tenure_ends: Option<Instant>,
-    /// Heard itself, or a peer says so.
+    /// Heard directly rather than through a peer.
     at_first_hand: bool,
 }
 
@@ -261,7 +260,7 @@ struct Followed {
 #[derive(Debug, Clone, Copy, Default)]
 struct Peer {
     contact: Option<Instant>,
-    /// Its boot, and the latest term that it has told of.
+    /// Its boot, and the latest term that it reported.
     boot: u64,
     term: u64,
 }
@@ -367,7 +366,7 @@ impl Election {
         if self.booted.is_none() { Some(Instant::ZERO) } else { self.timers.next() }
     }
 
-    /// Who leads, as last told in [`Output::Changed`].
+    /// The leadership last emitted in [`Output::Changed`].
     #[must_use]
     pub fn leadership(&self) -> &Leadership {
         &self.told
@@ -380,9 +379,9 @@ impl Election {
         self.peers.get(peer)?.contact
     }
 
-    /// The latest moment at which this leader is known to have been backed by a majority of the voters: each of them has
-    /// answered a heartbeat that was sent then or later, and none had voted in a later term. `None`: it does not lead, or
-    /// never was. Whoever grants a lease asks that this be after the request came in.
+    /// The latest instant at which a majority of the voters is known to have backed this leader: each answered a heartbeat sent then or
+    /// later, and none had voted in a later term. `None`: not leading, or never backed. A lease grant requires this to be after the request
+    /// arrived.
     #[must_use]
     pub fn confirmed_at(&self, now: Now) -> Option<Instant> {
         match &self.role {
@@ -406,7 +405,7 @@ impl Election {
         &self.record
     }
 
-    /// The term in which a frame gives its receiver the author's vote, if it does: for whoever watches what is said.
+    /// The term in which a frame grants its receiver a vote, if it does. For checks that inspect traffic.
     #[must_use]
     pub fn vote_in(bytes: &[u8]) -> Option<u64> {
         match Frame::decode(bytes)? {
@@ -485,8 +484,8 @@ impl Election {
         }
     }
 
-    /// Compares what a peer says of its record with what it said before it restarted. Its vote does not count among the
-    /// voters when it has forgotten one, and it is told.
+    /// Compares a peer's vote record with what it reported before restarting. A peer that has lost a vote is notified and no longer counts
+    /// as a voter.
     fn witness(&mut self, from: NodeId, mut state: State) -> State {
         let Some(peer) = self.peers.get_mut(&from) else { return state };
         if state.vote_counts && peer.boot != state.boot && state.restored < peer.term {

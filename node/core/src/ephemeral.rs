@@ -1,8 +1,7 @@
-//! Containers that are added to a pod while it runs, as for debugging it: where they are kept and how they are read. What
-//! starts them does not live here.
+//! Storage and parsing of ephemeral containers. The agent starts them.
 //!
-//! They belong to one pod, and a slot outlives its pods. So they are kept in the pod's or slot's document by the uid of the pod:
-//! whoever takes the slot next has none of them.
+//! A slot outlives its pods, so they are stored in the pod's or slot's document under the pod's uid: the slot's next pod does not inherit
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use crate::model::pod::EphemeralContainer;
 /// The field of the document that holds them: for each pod's uid, and there for each name, a container.
 pub const EPHEMERAL_FIELD: &str = "ephemeral";
 
-/// The containers that were added to pods, by their pods' uids.
+/// Ephemeral containers by pod uid.
 pub type Added = BTreeMap<String, Arc<[EphemeralContainer]>>;
 
 /// What a document holds once these are a pod's: a list as the pod's spec has it.

@@ -32,7 +32,7 @@ pub const LATE_START: Duration = Duration::from_secs(70);
 /// The most leases in one request. A node admits far fewer pods; a leader ignores the rest.
 pub const MAX_LEASES: usize = 1024;
 
-/// What a lease is for. It outlasts templates and a deletion: `db-0` is one name for whoever uses it.
+/// Identifies a lease across template changes and deletion: to its clients `db-0` is one identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LeaseName([u8; 16]);
 
@@ -59,7 +59,7 @@ pub struct Ticket {
     pub nonce: u64,
 }
 
-/// Until when a pod's containers may run.
+/// The deadline until which a pod's containers may run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// The pod.
@@ -70,7 +70,7 @@ pub struct Fence {
     pub until: Instant,
 }
 
-/// What a node asks of the leader, for all its pods at once.
+/// A node's lease request for all its pods.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     /// Names it in the answer.

@@ -1,7 +1,7 @@
-//! The pod network: what it is to be, decided without any IO.
+//! Computes the desired state of the pod network, without IO.
 //!
-//! Addresses are taken by each node and each peer apart, and a fixed order says whose they are where that went wrong. What is
-//! decided here for one node is a [`plan::Plan`]; whoever makes it so is the daemon's.
+//! Nodes allocate addresses independently, and a fixed order resolves collisions. The result for one node is a [`plan::Plan`], which the
+//! daemon applies.
 
 pub mod action;
 pub mod address;

@@ -1,4 +1,4 @@
-//! The projection: the API's objects, rendered as Kubernetes shows them from objects, reports and who is alive.
+//! The projection: renders Kubernetes API objects from stored objects, reports and node liveness.
 //!
 //! It is kept up to date from what changed: each object of the API is made by one *unit* (a stored object, a slot, a node,
 //! a node's events), and `facts` knows which units a change concerns. What is rendered is the same at all peers that
@@ -85,7 +85,7 @@ impl Rendered {
     }
 }
 
-/// One object that changed for clients. `None` to `Some`: it came; `Some` to `None`: it went.
+/// A change visible to clients. `None` to `Some`: added; `Some` to `None`: deleted.
 #[derive(Debug, Clone)]
 pub struct ProjectedChange {
     /// Which one.
@@ -96,7 +96,7 @@ pub struct ProjectedChange {
     pub new: Option<Arc<Rendered>>,
 }
 
-/// Where a pod is.
+/// A pod's location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Whereabouts {
     /// On which node.
@@ -109,7 +109,7 @@ pub struct Whereabouts {
     pub uid: String,
 }
 
-/// What is rendered from.
+/// The inputs of rendering.
 pub struct Sources<'a> {
     /// Objects and reports.
     pub store: &'a Store,
@@ -158,7 +158,7 @@ enum Unit {
 struct Offer {
     /// Whether it is over and only lingers; then anything else of that name is shown instead.
     over: bool,
-    /// When an event of a node's was told last, in milliseconds since the Unix epoch: of what several have told the latest is shown.
+    /// When a node last reported the event, in milliseconds since the Unix epoch. The latest of several reports is shown.
     told_ms: u64,
     unit: Unit,
     rendered: Arc<Rendered>,
@@ -174,7 +174,7 @@ struct Made {
     newest_ms: u64,
     over: bool,
     at: Option<Whereabouts>,
-    /// The value as all peers render it, where this one has more to say.
+    /// The value as all peers render it, if this peer adds local detail.
     common: Option<Value>,
 }
 
@@ -240,7 +240,7 @@ impl Projection {
         self.refresh(sources, &changes)
     }
 
-    /// Takes in what the store says has changed, and who is alive now. Returns what became different for clients.
+    /// Applies the store's changes and current liveness. Returns the changes visible to clients.
     pub fn refresh(&mut self, sources: &Sources<'_>, changes: &BTreeSet<StoreChange>) -> Vec<ProjectedChange> {
         let mut open = self.facts.take_in(sources, changes);
         while self.due.first().is_some_and(|(at, _)| *at <= sources.wall_ms) {
@@ -281,8 +281,8 @@ impl Projection {
         offers.flatten().filter(|offer| offer.unit == *unit).map(|offer| offer.rendered.value.clone()).collect()
     }
 
-    /// Until all of an object has arrived, clients see what they saw before; its arrival is a change. If nobody who is here has
-    /// the rest, they see it as it is, which an annotation says.
+    /// Clients see the previous version until all external values have arrived, which counts as a change. If no reachable peer has them,
+    /// the object is shown incomplete, with an annotation.
     fn waits_for_texts(&mut self, sources: &Sources<'_>, key: &ObjectKey) -> bool {
         if sources.store.object(key).is_none_or(|object| sources.store.is_complete(object)) {
             self.incomplete.remove(key);

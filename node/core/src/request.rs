@@ -1,4 +1,4 @@
-//! What the API asks of a node, and what it is told.
+//! The API's requests to a node, and their replies.
 
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::{Edit, EpochId, NameKey, ObjectKey, Operation, WriteId};
@@ -6,7 +6,7 @@ use skein_gossip::NodeId;
 
 pub mod grace;
 
-/// Names a request between the shell and the node; the shell draws it.
+/// Identifies a request between the shell and the node; chosen by the shell.
 pub type RequestId = u64;
 
 /// Where a write must be before it is acknowledged.
@@ -21,7 +21,7 @@ pub enum Durability {
     Majority,
 }
 
-/// A write. One that depends on what its author saw travels to the peer that decides it.
+/// A write. A conditional write is forwarded to the peer that decides it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct WriteRequest {
     /// What to do.
@@ -38,10 +38,10 @@ pub struct WriteRequest {
     pub request_id: String,
 }
 
-/// What a write does.
+/// A write's operation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum WriteOp {
-    /// Creates the next life of a name.
+    /// Creates the next incarnation of a name.
     Create {
         /// The name, within a live owner.
         name: NameKey,
@@ -50,16 +50,16 @@ pub enum WriteOp {
     },
     /// Edits a live object.
     Edit {
-        /// Which life.
+        /// The incarnation.
         key: ObjectKey,
         /// Its leaves that change.
         edits: Vec<Edit>,
         /// Only if these are its heads still.
         if_heads: Option<Vec<WriteId>>,
     },
-    /// Ends a life, and those of all that it owns.
+    /// Deletes an incarnation and everything that it owns.
     Delete {
-        /// Which life.
+        /// The incarnation.
         key: ObjectKey,
         /// Only if these are its heads still.
         if_heads: Option<Vec<WriteId>>,
@@ -92,7 +92,7 @@ impl WriteOp {
     }
 }
 
-/// A write that was done.
+/// The result of a successful write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteReply {
     /// The object; of a removal the object that stood for the node.
@@ -105,12 +105,12 @@ pub struct WriteReply {
     pub changed: bool,
 }
 
-/// What there is to say of a node that belongs to a cluster of which its disk knows nobody.
+/// The message for a member whose disk has no member list.
 pub const LOST_STATE: &str = "the state of this node is lost: its disk holds nothing of the cluster that it belongs to. It has all again \
                               once another member reaches it; until then it decides nothing. If no other member is left, or this one \
                               was removed, begin anew with another --data-dir";
 
-/// A write that was not done. The state is as it was, but for [`WriteError::Disk`] and [`WriteError::Uncertain`].
+/// A failed write. The state is unchanged, except after [`WriteError::Disk`] and [`WriteError::Uncertain`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum WriteError {
     /// The name is taken by a live object.
@@ -119,7 +119,7 @@ pub enum WriteError {
     /// There is no such live object.
     #[error("{0} does not exist")]
     NotFound(ObjectKey),
-    /// Somebody wrote in between.
+    /// The object changed since it was read.
     #[error("{0} was changed since it was read; read it again and repeat the change")]
     Conflict(ObjectKey),
     /// The owner, such as the namespace, does not exist.
@@ -153,7 +153,7 @@ pub enum WriteError {
     Lost,
 }
 
-/// Why a node did not leave. It goes on as before.
+/// Why a node did not leave. It remains a member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LeaveError {
     /// What it holds may be on its disk alone.
@@ -173,7 +173,7 @@ pub enum LeaveError {
     Lost,
 }
 
-/// Why an epoch was not begun. The one before holds.
+/// Why a key rotation failed. The previous epoch stays current.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RotateError {
     /// Its key is not here.
@@ -193,7 +193,7 @@ pub enum RotateError {
     Left,
 }
 
-/// A stranger that shows a token.
+/// A request to join with a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdmissionRequest {
     /// Who, as the connection has proved it.
@@ -204,7 +204,7 @@ pub struct AdmissionRequest {
     pub token: [u8; 32],
 }
 
-/// Why a stranger was not admitted. The message is for the person who tries to join.
+/// Why a join was refused. The message is for the joining user.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum AdmissionError {
     /// No such token here.

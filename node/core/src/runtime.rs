@@ -1,5 +1,4 @@
-//! What the agent asks of a container runtime, and what it hears back. The runtimes themselves (Docker, host processes,
-//! the simulated one) live in their shells; here are only the words between.
+//! The interface between the agent and a container runtime. The implementations (Docker, host processes, simulated) are in their shells.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ pub mod logins;
 pub mod network;
 pub mod storage;
 
-/// Names one container: the pod's uid, the container's name in the pod, and which start of it this is.
+/// Identifies a container by pod uid, container name and attempt.
 ///
 /// Shells turn it into labels and a container name; the agent finds its containers again by it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -49,7 +48,7 @@ pub struct VolumeSpec {
     pub group: Option<u32>,
 }
 
-/// What a volume is.
+/// A volume's type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VolumeKind {
     /// A directory that begins empty.
@@ -61,7 +60,7 @@ pub enum VolumeKind {
     Host {
         /// Where.
         path: String,
-        /// What must be there or is made there, in Kubernetes' words; empty: nothing is looked at.
+        /// Kubernetes' `hostPath` type; empty: no check.
         kind: String,
     },
     /// A directory of a server: the engine mounts it with each container.
@@ -95,7 +94,7 @@ impl FileSpec {
     }
 }
 
-/// A token of a pod's account. It ends with the pod and with the account.
+/// A ServiceAccount token, bound to the pod and the account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenSpec {
     /// The namespace of both.
@@ -114,7 +113,7 @@ pub struct TokenSpec {
     pub seconds: u64,
 }
 
-/// Where a container sees a volume.
+/// A container's volume mount.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
     /// The volume's name in the pod.
@@ -132,7 +131,7 @@ pub struct Mount {
     pub propagation: Propagation,
 }
 
-/// Whether what is mounted below a volume while a container runs is seen on the other side.
+/// Mount propagation between the host and a running container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Propagation {
     /// It is not.
@@ -217,7 +216,7 @@ pub struct ContainerSpec {
     pub security: Security,
 }
 
-/// What a container may do on its node. The default is what the engine gives to one that asks for nothing.
+/// A container's security context. The default is the engine's.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Security {
     /// Run as this user; `None`: the image's.
@@ -246,7 +245,7 @@ pub struct Security {
     pub host_ipc: bool,
 }
 
-/// A login at a registry. What it shows of itself holds no secret.
+/// Registry credentials. Debug output omits the secret.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Login {
     /// Where: the registry's name, with its port if it has one.
@@ -265,7 +264,7 @@ impl std::fmt::Debug for Login {
     }
 }
 
-/// When to pull.
+/// The image pull policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PullPolicy {
     /// Ask the registry each time.
@@ -276,7 +275,7 @@ pub enum PullPolicy {
     Never,
 }
 
-/// How to look whether a container is ready.
+/// How a probe checks a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProbeAction {
     /// Run a command inside; exit code 0 is success.
@@ -310,8 +309,8 @@ pub enum ProbeAction {
     },
 }
 
-/// What the agent asks of the runtime. Every action is answered by exactly one [`RuntimeEvent`] that names it, success or
-/// not; the runtime puts a time limit of its own on each.
+/// A request to the runtime. Each is answered by exactly one matching [`RuntimeEvent`], on success or failure; the runtime applies its own
+/// timeout.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum RuntimeAction {
     /// List this node's own containers (labels cluster and node). Answered by `Listed` or `ListFailed`.
@@ -378,7 +377,7 @@ pub enum RuntimeAction {
     },
 }
 
-/// What a container does now.
+/// A container's current state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContainerState {
     /// Created, not started.
@@ -394,11 +393,11 @@ pub enum ContainerState {
 pub struct Exit {
     /// The exit code, 128 + n for signal n; `None`: nobody saw it.
     pub code: Option<i32>,
-    /// Whether the kernel killed one of its processes for want of memory. What that came to says the exit code.
+    /// Whether one of its processes was OOM-killed. The exit code shows the effect.
     pub oom_killed: bool,
     /// When, milliseconds since the Unix epoch.
     pub finished_at_ms: u64,
-    /// What the engine says, if anything.
+    /// The engine's message, if any.
     pub message: String,
 }
 
@@ -432,17 +431,17 @@ pub struct ContainerInfo {
     pub before_boot: bool,
 }
 
-/// What the agent hears from the runtime.
+/// An event from the runtime.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RuntimeEvent {
     /// All of this node's own containers, running or not.
     Listed(Vec<ContainerInfo>),
     /// The engine did not answer a `List`.
     ListFailed {
-        /// Why, in words for a person.
+        /// A human-readable reason.
         message: String,
     },
-    /// The engine came up, went down, or says what it has: total resources and images with their sizes.
+    /// The engine came up, went down, or reports its total resources and its images with their sizes.
     Capacity(Capacity),
     /// An image is there.
     ImageReady {
@@ -453,7 +452,7 @@ pub enum RuntimeEvent {
     ImageFailed {
         /// The reference.
         image: String,
-        /// Why, in words for a person.
+        /// A human-readable reason.
         message: String,
         /// Whether it was `Never` or an invalid name, which a retry will not mend.
         permanent: bool,
@@ -467,7 +466,7 @@ pub enum RuntimeEvent {
     VolumesFailed {
         /// The pod.
         uid: Arc<str>,
-        /// Why, in words for a person.
+        /// A human-readable reason.
         message: String,
     },
     /// Nothing is left of a pod's volumes.
@@ -479,7 +478,7 @@ pub enum RuntimeEvent {
     VolumesNotRemoved {
         /// The pod.
         uid: Arc<str>,
-        /// Why, in words for a person.
+        /// A human-readable reason.
         message: String,
     },
     /// A pod's ephemeral storage was measured, as far as it could be.
@@ -497,7 +496,7 @@ pub enum RuntimeEvent {
         id: ContainerRef,
         /// Kubernetes' reason: `CreateContainerError`, `RunContainerError`, `InvalidImageName`.
         reason: String,
-        /// Why, in words for a person.
+        /// A human-readable reason.
         message: String,
     },
     /// It ended, by itself or because it was asked to.
@@ -535,7 +534,7 @@ pub enum RuntimeEvent {
         /// Success, or why not.
         result: Result<(), String>,
     },
-    /// A runtime has something to say to a person about a pod (the process runtime: that the image is ignored).
+    /// A notice for the user about a pod, such as that the process runtime ignores the image.
     Notice {
         /// Which container.
         id: ContainerRef,
@@ -546,7 +545,7 @@ pub enum RuntimeEvent {
     },
 }
 
-/// What a node's engine offers.
+/// The capacity of a node's engine.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Capacity {
     /// Whether the engine answers.

@@ -1,9 +1,8 @@
-//! The scheduler: which node a pod goes to, or for each node why not. Pure; a [`Room`] is made from a view and shrinks with
-//! each pod that a plan places.
+//! The scheduler picks a node for a pod, or gives each node's reason for refusing. It is pure: a [`Room`] is built from a view and shrinks
+//! with each placement.
 //!
-//! Which pods need a node is decided by the controllers; filters live in [`filter`], preferences in `score`, what a node's
-//! pods take in [`Used`]. The nodes are looked at once for each group of pods that ask for the same, see `order`. What other pods
-//! mean for a pod lives in `topology`, which of them go for it in `preemption`.
+//! Controllers decide which pods need a node. Filters are in [`filter`], scoring in `score`, node usage in [`Used`]. Nodes are evaluated
+//! once per group of identical pods, see `order`. Inter-pod constraints are in `topology`, victim selection in `preemption`.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +58,7 @@ pub struct Ask<'a> {
     pub data_nodes: Option<&'a BTreeSet<NodeId>>,
 }
 
-/// A pod that goes, or in whose place another is put: its room is free.
+/// A pod being deleted or replaced, whose resources count as free.
 #[derive(Debug, Clone)]
 pub struct Leaving<'a> {
     /// Its slot, or itself if nothing owns it.
@@ -83,7 +82,7 @@ impl<'a> Leaving<'a> {
     }
 }
 
-/// What is free on every node.
+/// The free resources of every node.
 #[derive(Debug)]
 pub struct Room<'a> {
     view: &'a View,
@@ -97,7 +96,7 @@ pub struct Room<'a> {
     spread: BTreeMap<ObjectKey, Vec<u32>>,
     /// The nodes as they stand for the group that was asked for last.
     order: Option<(Order, Wanted, Topology)>,
-    /// Groups for which no node will do, with the reasons once somebody asks.
+    /// Groups without a feasible node, with lazily computed reasons.
     refused: BTreeMap<ObjectKey, Option<Arc<str>>>,
     /// Those of them that the next pod which is placed may help, by their affinity or their spread.
     refused_for_now: Vec<ObjectKey>,
@@ -162,7 +161,7 @@ impl<'a> Room<'a> {
         room
     }
 
-    /// Places a pod: the node, whose room shrinks. `None`: no node will do; [`Room::why_not`] says why.
+    /// Places a pod and reserves its resources. `None`: no node is feasible, see [`Room::why_not`].
     pub fn place(&mut self, ask: &Ask<'_>) -> Option<NodeId> {
         if (ask.needs.inter_pod.uses_index || self.existing.uses_index) && ask.needs.inter_pod.differs_by_index() {
             // What was found for another pod of its group need not hold for this one.
@@ -229,8 +228,8 @@ impl<'a> Room<'a> {
         Some(node)
     }
 
-    /// Why no node will do for a pod that could not be placed, in Kubernetes' words, then for each node. The pods of a group
-    /// share what was true for the first of them that asks, unless each has volumes of its own.
+    /// Why a pod is unschedulable: Kubernetes' summary, then each node's reason. Pods of a group share the first one's answer, unless each
+    /// has its own volumes.
     pub fn why_not(&mut self, ask: &Ask<'_>) -> Arc<str> {
         if let Some(node) = ask.only {
             return self.explain_with_data(ask.needs, ask.index, &[node].into()).into();
@@ -282,7 +281,7 @@ impl<'a> Room<'a> {
         nodes.iter().filter(is_free).copied().collect()
     }
 
-    /// For each node whether it would do, and why not, in words.
+    /// For each node, whether it is feasible or a message why not.
     pub fn verdicts<'b>(
         &'b self,
         needs: &'b PodNeeds,

@@ -1,8 +1,8 @@
-//! Slots: the register that says where a pod runs, and the rule that says which pod stays when a merge shows several.
+//! Slots: the register that holds a pod's placement, and the rule that picks one pod when a merge yields several.
 //!
-//! A slot's `placement` leaf holds a node. Each current value of that leaf is one pod. Two leaders that fill a slot apart
-//! leave two values, hence two pods, until [`winner`] leaves one; it is a pure function of the values and the claims, so
-//! that all nodes come to the same answer without talking.
+//! A slot's `placement` leaf holds a node, and each current value of the leaf is one pod. Two leaders that fill a slot concurrently leave
+//! two values, hence two pods, until [`winner`] picks one. It is a pure function of the values and claims, so all nodes agree without
+//! coordination.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub const PLACEMENT_LEAF: &str = "placement";
 /// How long a pod that is moved waits for its successor to be ready.
 pub const MOVE_PATIENCE: Duration = Duration::from_secs(300);
 
-/// What the placement leaf holds, as canonical JSON.
+/// The value of the placement leaf, as canonical JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Placement {
     /// Where the pod runs; `None`: the slot was emptied and waits to be filled.
@@ -52,7 +52,7 @@ impl Placement {
     }
 }
 
-/// What the pods of a workload are called by, after its own name.
+/// The suffix that pod names add to the workload's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PodName {
     /// Letters that are another pod's after each replacement.
@@ -65,7 +65,7 @@ pub enum PodName {
     Node,
 }
 
-/// A pod that was given up for lost.
+/// A pod that was presumed lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Displaced {
     /// Where it ran.
@@ -85,7 +85,7 @@ pub struct Value {
     pub placement: Placement,
 }
 
-/// The one pod of a slot that is wanted.
+/// A slot's desired pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Winner {
     /// Where it runs.
@@ -147,8 +147,8 @@ pub fn pod_uid(cluster: &ClusterId, slot: &ObjectKey, write: &WriteId) -> String
     slot.child(&skein_crdt_state::Kind::new("Pod"), &name, 1).uid(cluster).to_string()
 }
 
-/// The name of the pod that `write` placed into `slot`: that of what the slot belongs to, then what its kind of workload says. An ownerless
-/// pod's name is its own.
+/// The name of the pod that `write` placed into `slot`: its owner's name plus the suffix for the workload kind. An ownerless pod keeps its
+/// name.
 #[must_use]
 pub fn pod_name(cluster: &ClusterId, slot: &ObjectKey, write: &WriteId) -> String {
     let Some(owner) = slot.owner().filter(|_| slot.kind().as_str() == SLOT_KIND) else {
@@ -197,7 +197,7 @@ fn letter(number: u64) -> char {
     char::from(LETTERS[(number % 27) as usize])
 }
 
-/// All claims of all nodes, by slot: what [`winner`] takes.
+/// All nodes' claims by slot, as input to [`winner`].
 #[derive(Debug, Clone, Default)]
 pub struct Claims {
     by_slot: BTreeMap<ObjectKey, Vec<(NodeId, Claim)>>,

@@ -1,4 +1,4 @@
-//! What a node reports of itself and of its pods: the bodies of its reports, which no other node writes.
+//! Node and pod status: the bodies of a node's reports, which only that node writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -36,7 +36,7 @@ pub struct NodeStatus {
     pub disk: String,
     /// The claims this node makes: values of slots that displaced a pod of this node's which was still ready.
     pub claims: BTreeSet<Claim>,
-    /// What it understands of what peers say; 0: it is of the first release, which does not say so.
+    /// The protocol release that it supports; 0: the first release, which lacks this field.
     #[serde(deserialize_with = "appended")]
     pub speaks: u32,
     /// What others must know of it to share a pod network. Nothing, while there may be members that do not understand it.
@@ -47,13 +47,13 @@ pub struct NodeStatus {
 /// The section of a node's reports with its ephemeral storage, in bytes.
 pub const STORAGE: &str = "storage";
 
-/// How many bytes of ephemeral storage a node has; `None`: it does not say.
+/// A node's ephemeral storage in bytes; `None`: not reported.
 #[must_use]
 pub fn storage_of(store: &Store, node: &NodeId) -> Option<u64> {
     postcard::from_bytes(&store.report(node, STORAGE)?.body).ok()
 }
 
-/// What a node says of its place in the pod network.
+/// A node's pod network status.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NetworkStatus {
     /// Who it is in the tunnel; `None`: it has no pod network.
@@ -64,19 +64,18 @@ pub struct NetworkStatus {
     pub address: Option<Ipv4Addr>,
     /// The networks that its machine uses, which nobody's pods are to be in.
     pub networks: Vec<Ipv4Net>,
-    /// Why it has no pod network, for a person; empty: it has one, or does not say.
+    /// A readable reason why it has no pod network; empty: it has one, or reports none.
     pub lacks: String,
     /// Whom its tunnel does not reach though it hears them, each in a sentence for a person.
     pub blocked: Vec<String>,
 }
 
-/// A field that a later release has added at the end: what an earlier one says ends before it. Earlier ones pass over what follows
-/// what they know.
+/// Decodes a field appended by a later release. Earlier releases omit it, and ignore trailing fields that they do not know.
 fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
     Ok(T::deserialize(from).unwrap_or_default())
 }
 
-/// "This slot is mine still": made by a displaced node whose pod was ready when it learned of the value.
+/// A claim to keep a slot, made by a displaced node whose pod was ready when it learned of the displacing value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Claim {
     /// The slot.
@@ -159,7 +158,7 @@ pub struct ContainerStatus {
     pub runtime_id: String,
 }
 
-/// What a container does now.
+/// A container's current phase.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContainerPhase {
     /// It does not run yet, or not again yet: `ContainerCreating`, `ImagePullBackOff`, `CrashLoopBackOff`.
@@ -228,7 +227,7 @@ pub struct Event {
     pub reason: String,
     /// For a person.
     pub message: String,
-    /// Who says so: `scheduler`, `deployment-controller`, `agent`.
+    /// The source: `scheduler`, `deployment-controller`, `agent`.
     pub source: String,
     /// First seen, milliseconds since the Unix epoch.
     pub first_ms: u64,
@@ -239,14 +238,14 @@ pub struct Event {
 }
 
 impl Event {
-    /// Whether it says how something stands that may be said again with other numbers, and by whoever leads then: the latest word takes
-    /// the place of those before.
+    /// Whether it describes an ongoing condition that any later leader may report with other numbers. The latest report replaces earlier
+    /// ones.
     #[must_use]
     pub fn is_renewed(&self) -> bool {
         self.reason == FAILED_SCHEDULING
     }
 
-    /// Whether it says again what an earlier one said.
+    /// Whether it repeats an earlier event.
     #[must_use]
     pub fn repeats(&self, earlier: &Event) -> bool {
         (&self.kind, &self.uid, &self.namespace, &self.name)

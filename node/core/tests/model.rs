@@ -1,5 +1,5 @@
-//! The protocol on its own: small models of voters, slots and leases, every reachable state of which is looked at, and for
-//! each rule a weaker one that the search must break. docs/model.md says what this covers and what it does not.
+//! Exhaustive checks of small models of voters, slots and leases. Each rule has a weakened variant that the search must break.
+//! docs/model.md describes the coverage.
 //!
 //! `cargo test -p skein-core --test model -- --nocapture` also tells the shortest way in which each weaker rule fails.
 

@@ -1,5 +1,4 @@
-//! Admission: whether a pod fits on this node beside those that it has admitted already. The scheduler counts the same
-//! needs, but of what it knows; this node knows what it runs.
+//! Node admission: whether a pod fits beside those already admitted. The scheduler counts the same requests, but its view may be stale.
 
 use super::Allocated;
 use crate::model::needs::PodNeeds;

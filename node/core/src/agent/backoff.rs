@@ -1,4 +1,4 @@
-//! How long to wait after failures: longer each time, up to a limit. What failed is known to those who wait.
+//! Capped, growing back-off after failures. Callers track what failed.
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ impl Backoff {
         Backoff { failures, ..Backoff::default() }
     }
 
-    /// Counts a failure and says how long to wait.
+    /// Counts a failure and returns the delay.
     pub(super) fn fail(&mut self, now: Instant, pace: Pace) -> Duration {
         self.failures = self.failures.saturating_add(1);
         self.wait = pace.wait(self.failures);

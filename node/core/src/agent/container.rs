@@ -1,4 +1,4 @@
-//! One container of a pod over all its attempts: when it may start, what its end means, what is kept of earlier ones.
+//! One container of a pod across restarts: when it may start, how an exit is handled, and what is kept of earlier attempts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(super) enum Standing {
 /// Why a running container must end although its pod goes on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum MustEnd {
-    /// A probe says so: its end counts like one of its own.
+    /// A probe failed: the kill counts as an ordinary exit.
     Unhealthy,
     /// The container whose network it shares was replaced: it starts again at once, whatever its policy.
     Rejoin,
@@ -58,17 +58,17 @@ pub(super) struct Container {
     pub(super) restarts: u32,
     pub(super) last: Option<Terminated>,
     pub(super) has_image: bool,
-    /// Since when its image is waited for, and whether that was said.
+    /// When the wait for its image began, and whether that was reported.
     pub(super) pulls_since: Option<Instant>,
     pub(super) is_pull_told: bool,
-    /// Until when to wait after the failure to get its image that was told last.
+    /// The end of the back-off for the last reported pull failure.
     pub(super) image_failed: Option<Instant>,
     pub(super) ever_started: bool,
     pub(super) must_end: Option<MustEnd>,
     pub(super) probes: Probes,
     /// The reason that is given while nothing is wrong.
     idle: &'static str,
-    /// Kubernetes' reason why it does not run, and words for a person.
+    /// Kubernetes' waiting reason and message.
     pub(super) waiting: (String, String),
     again: bool,
     /// How the current attempt ended, once it was removed.
@@ -206,7 +206,7 @@ impl Container {
         true
     }
 
-    /// The attempt that is current ended. Says how long it waits before it starts again, if it does.
+    /// Handles the exit of the current attempt. Returns the restart delay, if it restarts.
     pub(super) fn ended(&mut self, exit: Exit, policy: RestartPolicy, ctx: &Context<'_>) -> Option<Duration> {
         let instance = self.current.as_mut()?;
         if !instance.ended(exit, ctx) {
@@ -227,7 +227,7 @@ impl Container {
         Some(wait)
     }
 
-    /// Says that it waits for its back-off, of which it has been told how it came about.
+    /// Sets the waiting reason to back-off; the cause is already recorded.
     pub(super) fn say_backing_off(&mut self, pod: &str, now: Instant) {
         if self.crash.pending(now).is_some() {
             let wait = self.crash.wait().as_secs();
@@ -244,7 +244,7 @@ impl Container {
         self.ever_started = true;
     }
 
-    /// A probe was answered. Says what changed.
+    /// Handles a probe result and returns the change.
     pub(super) fn probed(&mut self, now: Instant, token: u64, result: Result<(), String>) -> Finding {
         let finding = self.probes.answer(now, token, result);
         if matches!(finding, Finding::Kill(_)) && self.must_end.is_none() {

@@ -1,4 +1,4 @@
-//! What the agent lends to a pod for one step.
+//! The agent state that a pod borrows for one step.
 
 use std::collections::VecDeque;
 
@@ -19,7 +19,7 @@ pub(super) struct Context<'a> {
     /// Which input this is.
     pub(super) seq: u64,
     pub(super) capacity: &'a Capacity,
-    /// Whether the engine has been silent for so long that nobody can say how a pod is.
+    /// Whether the engine has been unresponsive for so long that pod states are unknown.
     pub(super) engine_is_lost: bool,
     /// Whether this node knows what its peers know: before, nothing is started.
     pub(super) caught_up: bool,

@@ -1,4 +1,4 @@
-//! What the runtime says, carried to the pods that it concerns; and the list of containers that everything starts with.
+//! Routes runtime events to their pods, and handles the initial container listing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::status::{Claim, PodStatus};
 /// have a time limit of a minute.
 const LOOK_AGAIN_AFTER: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(70)];
 
-/// How long an engine may be silent before its pods count as not ready: what runs nobody can restart, nor say that it runs. Long enough
-/// for an engine that is restarted under its containers.
+/// How long an engine may be unresponsive before its pods count as not ready, since they can be neither observed nor restarted. Long enough
+/// for an engine restart that keeps the containers running.
 pub(super) const SILENCE: Duration = Duration::from_secs(10);
 
-/// How long a pod goes on whose slot the state does not know. An earlier run of the daemon may have started it before
-/// what it had just learned was on its disk; peers say it again within seconds of the restart.
+/// How long a pod with an unknown slot keeps running. An earlier run of the daemon may have started it before persisting the slot; peers
+/// resend the slot within seconds of the restart.
 const STRAY_FOR: Duration = Duration::from_secs(10);
 
 /// Where the agent stands with the list of its containers.

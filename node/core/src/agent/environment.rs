@@ -11,8 +11,8 @@ use crate::model::source::{SourceKind, SourceName, Sources};
 use crate::network::links::Links;
 use crate::runtime::Capacity;
 
-/// The most that a container's environment may take, in bytes. The kernel takes no more than about twice as much with the
-/// command line, and says nothing that a person would understand.
+/// The maximum size of a container's environment, in bytes. The kernel accepts about twice that including the command line, and its error
+/// is obscure.
 const MAX_ENV_BYTES: usize = 1024 * 1024;
 
 /// What a pod's containers can learn about it.
@@ -31,7 +31,7 @@ pub(super) struct PodFields<'a> {
     pub(super) capacity: &'a Capacity,
     /// Where its node's API is.
     pub(super) api: Option<SocketAddr>,
-    /// What there is to say of Services.
+    /// The Service environment variables.
     pub(super) links: Option<&'a Links>,
 }
 
@@ -39,9 +39,9 @@ pub(super) struct PodFields<'a> {
 /// container: its address comes with its start) are left out.
 ///
 /// # Errors
-/// When a variable refers to what does not exist, in words for a person.
+/// A readable message, if a variable refers to something that does not exist.
 pub(super) fn environment(container: &Container, pod: &PodFields<'_>) -> Result<Vec<(String, String)>, String> {
-    // What the container says of itself comes later, and so counts more.
+    // The container's own variables come later and so take precedence.
     let links = pod.links.filter(|_| pod.template.spec.enable_service_links.unwrap_or(true));
     let mut env = links.map(|links| links.of(pod.namespace)).unwrap_or_default();
     env.extend(pod.api.into_iter().flat_map(of_api));

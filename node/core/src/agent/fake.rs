@@ -1,4 +1,4 @@
-//! For tests: short names for nodes, writes and slots, and a runtime that does what it is asked when the test says so.
+//! Test fixtures: short names for nodes, writes and slots, and a fake runtime that the test steps.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -103,7 +103,7 @@ pub(super) fn with_context(at_ms: u64, actions: &mut Vec<RuntimeAction>, f: impl
     }));
 }
 
-/// How long a start may take, by the word of the runtimes.
+/// The runtimes' time limit for a start.
 const START_LIMIT_MS: u64 = 60_000;
 
 /// A runtime in memory. Asserts that no agent starts a second attempt of a container beside one that it could know of.
@@ -188,8 +188,7 @@ impl FakeRuntime {
         })
     }
 
-    /// Carries out a start of an earlier run, which nobody hears of. What this life asked for since cannot prevent it,
-    /// other than by having made the very same container.
+    /// Completes a start from an earlier run, without an event. The current run prevents it only by having created the same container.
     pub(super) fn carry_out_late(&mut self, wall_ms: u64) {
         let Some((until_ms, spec)) = self.late.pop_front() else { return };
         if wall_ms <= until_ms && !self.containers.contains_key(&spec.id) {
@@ -302,7 +301,7 @@ fn container_of(action: &RuntimeAction) -> Option<&ContainerRef> {
     }
 }
 
-/// An agent with its runtime and everything that it said.
+/// An agent with its runtime and all its outputs.
 pub(super) struct World {
     pub(super) agent: Agent,
     pub(super) runtime: FakeRuntime,
@@ -313,7 +312,7 @@ pub(super) struct World {
 }
 
 impl World {
-    /// An agent that was told what the engine offers and nothing else.
+    /// An agent that has received only the engine's capacity.
     pub(super) fn new() -> Self {
         let now = Now { mono: Instant::from_millis(1_000_000), wall_ms: 1_700_000_000_000 };
         let agent = Agent::new(config(), random::from_seed(1));
@@ -406,7 +405,7 @@ impl World {
         self.give(Input::Timeout);
     }
 
-    /// Another life of the daemon: it knows what it last reported, and asks the same runtime.
+    /// Restarts the daemon, keeping its last reports and the runtime.
     pub(super) fn restart(&mut self, known: Vec<SlotFacts>) {
         let asked = std::mem::take(&mut self.runtime.asked);
         self.runtime.touched.clear();
@@ -422,7 +421,7 @@ impl World {
         self.give(Input::CaughtUp);
     }
 
-    /// Another life of the daemon finds on its disk that its node belongs to the cluster no more.
+    /// Restarts the daemon on a node that is no longer a member.
     pub(super) fn restart_outside(&mut self, known: Vec<SlotFacts>) {
         self.agent = Agent::new(config(), random::from_seed(2));
         self.give(Input::Runtime(RuntimeEvent::Capacity(capacity())));

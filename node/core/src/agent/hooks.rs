@@ -1,5 +1,4 @@
-//! The hooks of one running container: what is run once it has started, and before it is asked to end. The runtime carries
-//! them out as it does probes, and the answers find their way back by their tokens.
+//! The `postStart` and `preStop` hooks of one container. The runtime runs them like probes, and results are matched by token.
 
 use std::time::Duration;
 
@@ -113,7 +112,7 @@ impl Hooks {
         }
     }
 
-    /// The container is to end within `grace`. Runs the hook before that; then says how much of the time is left.
+    /// Runs the `preStop` hook within `grace`, then returns the remaining time.
     pub(super) fn before_stop(
         &mut self,
         id: &ContainerRef,

@@ -1,5 +1,5 @@
-//! Images: asks the runtime for each that a container waits for, one request for each image at a time, and waits after
-//! failures on behalf of all containers that want it. During a back-off it checks whether the image has come to the node another way.
+//! Image pulls: one request per image at a time, with a back-off shared by all containers that need it. During a back-off it checks whether
+//! the image has reached the node another way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! One container as the engine has it: one attempt. Stops and removes it, and tries again when the engine fails to.
+//! One attempt of a container in the engine. Stops and removes it, retrying on failure.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -47,11 +47,11 @@ pub(super) struct Instance {
     pub(super) since: Instant,
     /// Which attempt of the pod's first container it shares the network of.
     pub(super) joined: Option<u32>,
-    /// The pod's address that it was told in its environment, if it asks for it and this daemon started it.
+    /// The pod address in its environment, if it uses one and this daemon started it.
     pub(super) told_address: Option<Ipv4Addr>,
     /// Whether it is known to have been made since the machine was last started.
     pub(super) since_boot: bool,
-    /// Which input last changed it: a list that was asked for before says nothing new.
+    /// The input that last changed it: a listing requested earlier is stale.
     pub(super) touched: u64,
     /// What is run in it beside its own process.
     pub(super) hooks: Hooks,
@@ -102,7 +102,7 @@ impl Instance {
         Instance { state: State::Running, since_boot: false, ..Instance::starting(id, None, ctx) }
     }
 
-    /// Learns what the engine says of it.
+    /// Applies the state that the engine reports.
     pub(super) fn take(&mut self, info: &ContainerInfo) {
         self.image.clone_from(&info.image);
         self.image_id.clone_from(&info.image_id);
@@ -178,7 +178,7 @@ impl Instance {
         }
     }
 
-    /// It ended. Says whether that is news.
+    /// Records its exit. Returns whether that is new.
     pub(super) fn ended(&mut self, exit: Exit, ctx: &Context<'_>) -> bool {
         if self.has_ended() {
             return false;
@@ -208,7 +208,7 @@ impl Instance {
         }
     }
 
-    /// How it ended, in Kubernetes' words.
+    /// Its Kubernetes terminated state.
     pub(super) fn terminated(&self) -> Option<Terminated> {
         let exit = self.exit()?;
         let reason = match exit {
@@ -219,7 +219,7 @@ impl Instance {
             Exit { code: None, .. } => "ContainerStatusUnknown",
         };
         Some(Terminated {
-            // As Kubernetes says of a container whose end nobody saw.
+            // Kubernetes' code for an unobserved exit.
             exit_code: exit.code.unwrap_or(137),
             reason: reason.into(),
             message: exit.message.clone(),

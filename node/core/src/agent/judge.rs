@@ -1,5 +1,5 @@
-//! The judgement on one slot: which of this node's pods start, go on or stop, and which claims this node makes. A pure
-//! function of what the state says and of how this node's pods are. It is public for the model that checks it.
+//! Decides for one slot which local pods start, continue or stop, and which claims this node makes. A pure function of the replicated state
+//! and the local pods, public for the model checker.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::SlotFacts;
 use crate::slot::{Displaced, Winner, pod_uid, winner};
 use crate::status::Claim;
 
-/// A pod of this node's that fills or filled the slot.
+/// A local pod that fills or filled the slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ours {
     /// The pod's uid.
@@ -24,7 +24,7 @@ pub struct Ours {
     pub stopping: bool,
 }
 
-/// What becomes of a slot's pods on this node.
+/// The decision for a slot's pods on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Judgement {
     /// The value whose pod is to start, if it is this node's and is not there yet.
@@ -79,8 +79,8 @@ impl Bench<'_> {
         own.any(|value| pod_uid(self.cluster, &self.facts.slot, &value.write) == *pod.uid)
     }
 
-    /// Whether this is the pod that a value gave up for lost. Its uid alone says so: all others look for the pod that a claim
-    /// keeps by the uid that follows from the value, and what else carries that value as a label would never be ready to them.
+    /// Whether this is the pod that a value displaced. Only the uid counts: other nodes find a claimed pod by the uid derived from the
+    /// value, and would never see another pod with that value's label as ready.
     fn is(&self, pod: &Ours, displaced: &Displaced) -> bool {
         displaced.node == *self.me && pod_uid(self.cluster, &self.facts.slot, &displaced.write) == *pod.uid
     }
@@ -112,8 +112,8 @@ impl Bench<'_> {
             let kept = Displaced { node: *self.me, write: claim.kept };
             self.is(pod, &kept)
         });
-        // Others were lost and replaced since this pod was: nobody names it, and still it may be the only one that serves.
-        // A value that displaces nobody means that somebody wanted this pod gone.
+        // After further replacements no value names this pod, yet it may be the only one serving. A value that displaces nothing means that
+        // the pod was deleted on purpose.
         let refill = self.facts.values.iter().any(|value| value.placement.displaces.is_some());
         claimed || (refill && pod.ready)
     }

@@ -1,4 +1,4 @@
-//! Which of this node's pods need a lease, and what they may do by it. The rules of leases are in [`crate::lease`].
+//! Tracks which local pods need a lease and what it permits. The lease rules are in [`crate::lease`].
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Logins at registries, from the Secrets that a pod names for its images. Only the pod's own node reads them, when it pulls.
+//! Registry credentials from a pod's `imagePullSecrets`. Only the pod's node reads them, at pull time.
 
 use crate::model::source::{SourceKind, SourceName, Sources};
 use crate::runtime::Login;

@@ -1,4 +1,4 @@
-//! The addresses of this node's pods: from the node's subnet, each its pod's for as long as that lives.
+//! Allocates pod addresses from the node's subnet, each for the lifetime of its pod.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -37,7 +37,7 @@ pub(super) struct Addresses {
     given: BTreeMap<Arc<str>, u8>,
     /// The place that was given last.
     last: u8,
-    /// What containers that start are told of Services.
+    /// The Service environment variables for new containers.
     pub(super) links: Links,
 }
 
@@ -57,7 +57,7 @@ impl Addresses {
         Some(Ipv4Addr::from(u32::from(subnet.network()) | u32::from(place)))
     }
 
-    /// The next place after the last that nobody has: what was free a moment ago may still be in somebody's mind.
+    /// The next free address after the last one allocated: a recently freed one may still be cached.
     fn free(&self) -> Option<u8> {
         let after = (FIRST..=LAST).filter(|place| *place > self.last);
         let mut places = after.chain(FIRST..=LAST);

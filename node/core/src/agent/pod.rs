@@ -1,4 +1,4 @@
-//! One pod of this node: drives its containers towards running, or towards being gone.
+//! One local pod: drives its containers towards running or removed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,7 +115,7 @@ pub(super) struct Pod {
     overdue: bool,
     /// Whether none of its containers has run since the machine was last started, as far as was found.
     again: bool,
-    /// How long it has to end instead of what it asks for itself, if somebody said so who stops it.
+    /// The grace period from the delete request, which overrides the pod's own.
     pub(super) given_grace: Option<Duration>,
 }
 
@@ -160,7 +160,7 @@ impl Pod {
         self.template.is_some()
     }
 
-    /// Says for people why it waits.
+    /// Sets the message that explains why it is waiting.
     pub(super) fn complain(&mut self, message: String) {
         self.complaint = message;
     }
@@ -222,7 +222,7 @@ impl Pod {
         self.stray_until = None;
     }
 
-    /// Somebody says how long it has to end. One that is being stopped can be given less time, and no more. Says whether that is news.
+    /// Overrides the grace period; a terminating pod's can only shrink. Returns whether it changed.
     pub(super) fn give_grace(&mut self, given: Duration) -> bool {
         let is_news = self.given_grace != Some(given) && (!self.is_stopping() || given < self.grace());
         if is_news {
@@ -248,7 +248,7 @@ impl Pod {
     pub(super) fn step(&mut self, ctx: &mut Context<'_>) {
         let grace = self.grace();
         match self.stray_until {
-            // Its slot may be among what this node is still being told.
+            // Its slot may still arrive during catch-up.
             Some(until) if until <= ctx.now.mono && ctx.caught_up => self.stop(ctx),
             Some(until) if until > ctx.now.mono => ctx.wake_at(until),
             _ => {}
@@ -388,7 +388,7 @@ impl Pod {
         }
     }
 
-    /// Says something about it to a person.
+    /// Emits an event about the pod.
     pub(super) fn event(&self, warning: bool, reason: &str, message: String, ctx: &mut Context<'_>) {
         ctx.event(Event {
             kind: "Pod".into(),

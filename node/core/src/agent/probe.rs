@@ -1,4 +1,4 @@
-//! Probes: when to look at a running container, and what the answers come to.
+//! Probes: schedules them and evaluates their results.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::runtime::{ContainerRef, ProbeAction, RuntimeAction};
 /// While a container is not ready yet it is looked at at least this often, so that a pod serves as soon as it can; its
 /// own period counts once it is.
 const EAGER_PERIOD: Duration = Duration::from_secs(1);
-/// How long nothing more is said of a probe that goes on failing: an event is told to the whole cluster.
+/// The interval between events for a probe that keeps failing: events are replicated to all nodes.
 const TELL_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
 /// What a probe's answer came to.
@@ -47,13 +47,13 @@ struct Prober {
     kind: Kind,
     probe: Probe,
     action: ProbeAction,
-    /// What enough answers in a row have said.
+    /// The result that last reached its threshold.
     holds: bool,
     successes: u32,
     failures: u32,
     next: Instant,
     in_flight: Option<(u64, Instant)>,
-    /// When it was last said that it fails.
+    /// When a failure was last reported.
     told: Option<Instant>,
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Probes {
     probers: Vec<Prober>,
     /// Why a probe failed, for an event.
     pub(super) complaint: Option<String>,
-    /// How long the container may take to end because of the probe that failed, if the probe says so.
+    /// The failed probe's own termination grace period, if any.
     pub(super) grace: Option<Duration>,
     /// Whether it was not ready when it was last heard of, and nothing is known of its probes.
     unready: bool,
@@ -107,7 +107,7 @@ impl Probes {
         self.holds(Kind::Startup)
     }
 
-    /// Whether it is ready to serve, as far as probes say.
+    /// Whether the probes consider it ready.
     pub(super) fn ready(&self) -> bool {
         !self.unready && self.started() && self.holds(Kind::Readiness)
     }
@@ -180,7 +180,7 @@ impl Prober {
     }
 }
 
-/// A probe in the runtime's words; ports by name are looked up in the container.
+/// Converts a probe to a runtime action, resolving named ports in the container.
 pub(super) fn action_of(probe: &Probe, container: &Container) -> ProbeAction {
     let port = |port: &PortRef| match port {
         PortRef::Number(number) => *number,

@@ -1,4 +1,4 @@
-//! What becomes of pods, told with a runtime in memory.
+//! Pod lifecycle scenarios against an in-memory runtime.
 #![allow(clippy::unwrap_used)]
 
 mod before;

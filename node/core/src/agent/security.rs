@@ -1,4 +1,4 @@
-//! What a container may do on its node: its own word over its pod's, in the runtime's terms.
+//! Merges a container's security context over its pod's and converts it for the runtime.
 
 use crate::model::pod::{Container, PodSpec};
 use crate::runtime::Security;
@@ -6,7 +6,7 @@ use crate::runtime::Security;
 /// What a container may do.
 ///
 /// # Errors
-/// When it is to run as the superuser and must not, in the words of the kubelet. Whether an image does is seen where it is.
+/// The kubelet's message, if it would run as root and must not. The runtime checks the image's user.
 pub(super) fn security(container: &Container, spec: &PodSpec, pod: &str) -> Result<Security, String> {
     let (of_pod, own) = (spec.security_context.clone(), container.security_context.clone());
     let (of_pod, own) = (of_pod.unwrap_or_default(), own.unwrap_or_default());

@@ -1,4 +1,4 @@
-//! What follows from an input: slots are judged, pods admitted and driven, and what changed is said.
+//! Reconciles after each input: decides slots, admits and drives pods, and reports changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::pod::{Admission, Pod};
 use super::{Agent, Deadline, Output};
 use crate::status::Claim;
 
-/// How long the next pod waits for one whose containers are told their pod's new address.
+/// How long the next pod waits for a pod that restarts with a new address.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 impl Agent {

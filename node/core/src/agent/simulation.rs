@@ -1,5 +1,5 @@
-//! Any order of facts, of the runtime's answers and failures, of crashes and of restarts of the daemon ends, once the facts
-//! stay as they are, with exactly the wanted containers running and nothing more asked for.
+//! Property test: after any order of slot updates, runtime results, failures, crashes and restarts, the agent converges on exactly the
+//! desired containers and issues no further actions.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -184,8 +184,8 @@ proptest! {
         values in proptest::collection::btree_set(2_u8..9, 0..3),
         answers in proptest::collection::vec((0_usize..3, 1_u64..3000), 0..20),
     ) {
-        // Value 1 runs here and is ready. Whatever merges in, it goes on while no other pod of the slot is ready, unless
-        // somebody took it back: then no value is left that displaces anything.
+        // Value 1 runs here and is ready. It survives any merge while no other pod of the slot is ready, unless it was deleted: then no
+        // displacing value is left.
         let mut run = Run { world: World::ready(), facts: BTreeMap::new() };
         run.learn(the_facts(0, &[1].into(), &BTreeSet::new(), false));
         run.world.work();

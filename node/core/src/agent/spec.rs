@@ -1,4 +1,4 @@
-//! From a pod's typed spec to what the runtime is asked to create.
+//! Converts a pod's typed spec into the runtime's container spec.
 
 use super::environment::{PodFields, environment, expand};
 use super::security::security;
@@ -23,7 +23,7 @@ pub(super) struct Wish<'a> {
 /// The spec of one attempt.
 ///
 /// # Errors
-/// When a variable of its environment refers to what does not exist, in words for a person.
+/// A readable message, if an environment variable refers to something that does not exist.
 pub(super) fn container_spec(wish: Wish<'_>, pod: &PodFields<'_>) -> Result<ContainerSpec, String> {
     let container = wish.container;
     let env = environment(container, pod)?;

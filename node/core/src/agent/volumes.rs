@@ -1,6 +1,5 @@
-//! The volumes of one pod: asks the runtime to lay them out before a container starts, to write them again when a ConfigMap
-//! or a Secret changes or a token gets old, and to remove them with the pod. What is in them is rendered in `volumes/render`,
-//! when tokens are old is said in `volumes/tokens`.
+//! One pod's volumes: has the runtime set them up before containers start, update them when a ConfigMap or Secret changes or a token ages,
+//! and remove them with the pod. Contents are in `volumes/render`, token renewal in `volumes/tokens`.
 
 use std::sync::Arc;
 
@@ -43,7 +42,7 @@ impl Volumes {
         self.exist = true;
     }
 
-    /// Does what is due. Says whether containers may start.
+    /// Issues any due action. Returns whether containers may start.
     pub(super) fn prepare(&mut self, uid: &Arc<str>, pod: &PodFields<'_>, ctx: &mut Context<'_>) -> Ready {
         if pod.template.spec.mounted_volumes().next().is_none() {
             return Ready::Yes;
@@ -95,7 +94,7 @@ impl Volumes {
         }
     }
 
-    /// They are not. Says whether that is news for people.
+    /// Records a failed setup. Returns whether to report it.
     pub(super) fn failed(&mut self, message: String, ctx: &Context<'_>) -> bool {
         (self.asked, self.seen, self.signed) = (None, None, None);
         self.retry.fail(ctx.now.mono, Pace::START);

@@ -1,4 +1,4 @@
-//! A node that wants to lead: it asks first who would vote for it, then for the votes. The majority of the alive elects.
+//! The candidate role: a pre-vote, then the vote. A majority of the live nodes elects.
 
 use std::collections::BTreeSet;
 
@@ -223,7 +223,7 @@ impl Election {
         }
     }
 
-    /// Goes on to the next stage once a majority of the alive has said yes.
+    /// Advances to the next stage once a majority of the live nodes has agreed.
     pub(super) fn count_votes(&mut self, now: Instant) {
         let electorate = self.electorate();
         let needed = if planted::is(Bug::ElectionNeedsAll) { self.members.len() } else { electorate.len() / 2 + 1 };

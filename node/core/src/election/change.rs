@@ -1,4 +1,4 @@
-//! How a leader changes the voters: when it may, to what, and what it compares with them before. What a next set is lives in `voters.rs`.
+//! Voter reconfiguration by the leader: its preconditions, target and prior state comparison. `voters.rs` computes the next set.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ impl Election {
     /// Takes the voter set one step further, if this leader may: quorate, in its own term, and the last step is held by a
     /// majority in this term, which knows the same decisions.
     ///
-    /// Without the last what a majority has decided could be known to no majority of the next set but one: of any two majorities of
-    /// neighbouring sets one voter is in both, and of those farther apart none need be.
+    /// Without the last condition a decision could be lost after two changes: majorities of consecutive sets intersect, but those of more
+    /// distant sets need not.
     pub(super) fn improve_voters(&mut self) {
         let Some(holders) = self.holders().filter(|holders| self.is_carried_by(holders)) else { return };
         let Role::Leader(leader_state) = &self.role else { return };

@@ -1,4 +1,4 @@
-//! A node that follows: it answers heartbeats, chooses between leaders that meet, and notices silence.
+//! The follower role: answers heartbeats, chooses between competing leaders, and detects leader timeouts.
 
 use skein_gossip::{Instant, NodeId};
 
@@ -52,8 +52,8 @@ impl Election {
         (stays && followed.at_first_hand).then_some(followed.claim)
     }
 
-    /// Whether a heartbeat ends what this node was about: an own campaign goes on against leaders of earlier terms that
-    /// are not quorate, if it asks for a new term on their behalf or has been told to take over.
+    /// Whether this node yields to a heartbeat. Its campaign continues against non-quorate leaders of earlier terms if it seeks a new term
+    /// on their behalf or was asked to take over.
     fn gives_way_to(&self, claim: Claim) -> bool {
         match &self.role {
             Role::Candidate(campaign) => claim.term >= campaign.term || !campaign.insists(),
@@ -133,7 +133,7 @@ impl Election {
         self.followed.filter(|f| f.at_first_hand && now.since(f.heard) < fresh).map(|f| f.claim)
     }
 
-    /// A peer says who leads: good enough to know whom to ask, and to leave that leader alone.
+    /// Follows a leader reported by a peer: enough to route requests and not to challenge it.
     pub(super) fn follow_by_hearsay(&mut self, now: Instant, claim: Claim) {
         if claim.leader == self.me {
             return;

@@ -1,4 +1,4 @@
-//! A node that leads: heartbeats, who answers them, the end of the tenure. How it changes the voters lives in `change.rs`.
+//! The leader role: heartbeats, their acknowledgements, and the end of the tenure. Reconfiguration is in `change.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -177,8 +177,8 @@ impl Election {
         }
     }
 
-    /// Asks for a later term: peers are bound to others in this one. The tenure goes on, unless a disk that takes no vote
-    /// keeps it from being confirmed again: then another is told to ask.
+    /// Seeks a later term, since peers voted for others in this one. The tenure continues, unless a failing disk prevents re-election: then
+    /// another node is asked to campaign.
     pub(super) fn renew(&mut self, now: Instant) {
         let Role::Leader(leader_state) = &self.role else { return };
         if self.renewed.is_some_and(|at| now.since(at) < RENEWAL_PAUSE) {
@@ -235,8 +235,8 @@ impl Election {
         !self.record.vote_lost && (self.record.term, self.record.voted_for) == (leader_state.term, Some(self.me))
     }
 
-    /// The tenure is over: the next in rank that answers is told to campaign, one whose vote counts before others. Alone, the tenure
-    /// starts again.
+    /// Ends the tenure by asking the next responsive node in rank to campaign, preferring one whose vote counts. A lone leader starts a new
+    /// tenure.
     pub(super) fn hand_over(&mut self, now: Instant) {
         let electorate = self.electorate();
         let Role::Leader(leader_state) = &mut self.role else { return };
@@ -300,7 +300,7 @@ mod tests {
             self.give(Input::Frame { from: id(from), bytes: frame.encode() });
         }
 
-        /// What a peer says of itself that has voted in `term` and holds the machine's set.
+        /// The state of a peer that has voted in `term` and holds the machine's set.
         fn state(&self, term: u64) -> State {
             let set = self.machine.record().voters.at;
             State { boot: 1, restored: 0, term, vote_counts: true, retiring: false, set }

@@ -1,4 +1,4 @@
-//! Observers: they follow whoever leads, neither vote nor lead, and what they say of either does not count.
+//! Observers follow the leader but neither vote nor lead; their votes and leadership claims are ignored.
 
 use std::collections::BTreeSet;
 
@@ -8,14 +8,14 @@ use super::wire::{Frame, Stand};
 use super::{Election, Role};
 
 impl Election {
-    /// An observer has no say: what it answers to heartbeats tells which voters it knows of, and nothing else counts.
+    /// Handles an observer's frame. Only the voter set version in its heartbeat replies is used.
     pub(super) fn on_observer(&mut self, now: Instant, from: NodeId, frame: &Frame) {
         if let Frame::Ack { term, beat, state, .. } = *frame {
             self.on_ack(now, from, (term, beat), state, Stand::Follows, None);
         }
     }
 
-    /// Who observes has changed. Whoever leads or asks for votes and may not any more follows.
+    /// The observers changed. A leader or candidate that is now an observer becomes a follower.
     pub(super) fn on_observers(&mut self, now: Instant, observers: BTreeSet<NodeId>) {
         if self.observers == observers {
             return;
@@ -74,7 +74,7 @@ mod tests {
         for seed in 0..30 {
             let mut world = cluster(seed, 3, 3);
             let members: BTreeSet<NodeId> = (0..3).map(id).collect();
-            // Whoever leads goes, time and again: none of the others is an observer.
+            // The leader fails repeatedly, and no successor is an observer.
             for _ in 0..4 {
                 let leader = world.quorate_leader().unwrap();
                 assert!(leader < 3, "seed {seed}: h{leader} leads");

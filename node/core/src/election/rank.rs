@@ -1,4 +1,4 @@
-//! Who flies at the front next: an order of the nodes that is another one for each term.
+//! The order in which nodes become candidates, different for each term.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! What must come true of elections, told in the simulator: one story each, and a sweep over many seeds.
+//! Simulated election scenarios, one per property, and a sweep over many seeds.
 
 #![allow(clippy::unwrap_used)]
 

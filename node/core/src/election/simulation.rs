@@ -1,6 +1,5 @@
-//! A few nodes' elections in virtual time: latency, loss, cuts in one or both directions, crashes that lose all but the
-//! disk, and a failure detector that takes its time. After each event the promises are checked that must hold always.
-//! The stories that are told with it are in `scenarios`.
+//! Simulates elections in virtual time, with latency, loss, one- and two-way cuts, crashes that keep only the disk, and a slow failure
+//! detector. Invariants are checked after each event. The tests are in `scenarios`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +60,7 @@ pub(super) struct World {
     pub(super) rng: Rng,
     /// Directions that carry nothing.
     pub(super) cut: BTreeSet<(usize, usize)>,
-    /// Who left the cluster. All learn of it from whoever is in reach of one that knows.
+    /// Nodes that left the cluster. The news spreads between reachable nodes.
     pub(super) left: BTreeSet<NodeId>,
     /// Whether disks only go forward, so that the promises about votes hold.
     pub(super) disks_are_sane: bool,
@@ -72,7 +71,7 @@ pub(super) struct World {
     knobs: Knobs,
     events: BTreeMap<(u64, u64), Event>,
     count: u64,
-    /// Each vote that was told to a peer.
+    /// Each vote sent to a peer.
     votes: BTreeMap<(usize, u64), NodeId>,
     quorate: BTreeMap<u64, NodeId>,
 }
@@ -321,7 +320,7 @@ impl World {
         }
     }
 
-    /// The failure detector: right after a while; members are learned from whoever is in reach.
+    /// An eventually accurate failure detector. Members are learned from reachable peers.
     fn detect(&mut self, host: usize) {
         if !self.is_up(host) {
             return;

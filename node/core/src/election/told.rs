@@ -1,4 +1,4 @@
-//! What the election tells the rest of the node of who leads, whenever that changes.
+//! Notifies the rest of the node of leadership changes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The voters: who decides whether a leader is quorate, and how that set may change without ever allowing two.
+//! The voter set, which decides whether a leader is quorate, and the changes to it that never allow two quorate leaders.
 //!
 //! The set is ordered by (term, version). A quorate leader first writes it again in its own term, then changes it by one
 //! unit of weight at a time, each step only when a majority holds the step before. Any two majorities of neighbouring
@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use skein_gossip::NodeId;
 use skein_gossip::planted::{self, Bug};
 
-/// The most voters; members beyond that follow without a say in who is quorate. Keeps the set in one frame.
+/// The most voters, so that the set fits one frame. Further members do not count towards a quorum.
 pub const MAX_VOTERS: usize = 99;
 /// The most that one voter weighs.
 pub const MAX_WEIGHT: u8 = 2;
 
-/// Which set: the term of the leader that wrote it, then its count of changes. The later one is greater.
+/// A voter set's version, ordered by the term of the leader that wrote it, then by its change count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct SetVersion {
     /// The term of the leader that wrote it; 0: written when the cluster was founded.
@@ -24,7 +24,7 @@ pub struct SetVersion {
     pub version: u64,
 }
 
-/// The voters and what each weighs. Empty: this node has not heard yet who votes.
+/// The voters and their weights. Empty: not known yet.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct VoterSet {
     /// Which set this is.
@@ -58,9 +58,8 @@ impl VoterSet {
         weight * 2 > self.total()
     }
 
-    /// Whether these voters speak for all: they weigh more than half, or they are all that were not removed. Of voters most of whom
-    /// were removed no half could ever be had again; and whoever has not heard of it and leads by the votes of those that were
-    /// removed alone leads nobody who counts.
+    /// Whether these voters form a quorum: they have more than half the weight, or are all that were not removed. Otherwise removing most
+    /// voters would lose the quorum for good; and a leader backed only by removed nodes leads no member.
     #[must_use]
     pub fn is_carried_by<'a>(&self, backers: impl IntoIterator<Item = &'a NodeId>, removed: &BTreeSet<NodeId>) -> bool {
         let backers: BTreeSet<&NodeId> = backers.into_iter().collect();

@@ -1,5 +1,4 @@
-//! What the nodes say to each other about who leads, and its form in bytes. Reading is total: what does not parse, or
-//! claims what no node of ours would, is dropped.
+//! Election frames and their encoding. Decoding is total: malformed or implausible frames are dropped.
 
 use serde::{Deserialize, Serialize};
 use skein_gossip::NodeId;
@@ -30,13 +29,13 @@ pub(super) enum Frame {
     Set(VoterSet),
     /// "My tenure in `term` is over: campaign now."
     Handover { term: u64 },
-    /// "Before you restarted you told me of `term`, so your disk went back in time."
+    /// The receiver reported `term` before it restarted, so its disk has rolled back.
     Amnesia { term: u64 },
     /// "My disk takes no votes: elect without me."
     Mute,
 }
 
-/// What a node says of its own record with each answer. It is on disk before the frame leaves.
+/// The sender's vote record, included in each reply and persisted before sending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
     /// Drawn at each start of the daemon.
@@ -66,7 +65,7 @@ pub(super) enum Stand {
     Declines,
 }
 
-/// Who is said to lead.
+/// A claim that a node is the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     /// The leader.

@@ -1,4 +1,4 @@
-//! The leader's side of leases. It keeps nothing on disk: a new leader waits until all that earlier ones granted has ended.
+//! The leader's side of leases. Nothing is persisted: a new leader waits for all earlier grants to expire.
 
 use std::collections::{BTreeMap, VecDeque};
 

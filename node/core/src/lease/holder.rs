@@ -1,4 +1,4 @@
-//! A node's side of leases: which of its pods want one, until when they have it, and when to ask again.
+//! A node's side of leases: which pods need one, their expiry, and renewal.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Each rule of leases by itself. Whole clusters are the simulator's.
+//! Unit tests of each lease rule. The simulator covers whole clusters.
 #![allow(clippy::unwrap_used)]
 
 use skein_crdt_state::Kind;

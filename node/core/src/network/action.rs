@@ -1,4 +1,4 @@
-//! What a node asks of the pod network of its host. Asking lives here, and so do the words for it; carrying it out is the daemon's.
+//! A node's requests to its host's pod network. The daemon executes them.
 
 use std::sync::Arc;
 

@@ -1,8 +1,7 @@
-//! Addresses of Services in the cluster, and their ports on the nodes: who takes the create gives them, from what is free as far as
-//! it knows.
+//! Allocates cluster IPs and node ports. The node that handles the create picks from those that it knows to be free.
 //!
-//! Two peers that are apart may give one address to two Services. Then the older keeps it, which all peers see alike, and whoever
-//! leads gives the other another one.
+//! Partitioned peers may give one address to two Services. The older Service keeps it, on which all peers agree, and the leader reassigns
+//! the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -27,7 +26,7 @@ const ADDRESS_MOVED: &str = "ClusterIPAlreadyAllocated";
 /// The same for a port.
 const PORT_MOVED: &str = "PortAlreadyAllocated";
 
-/// Why a Service cannot have what its user asks for, in Kubernetes' words: field, value, and what is wrong with it.
+/// A rejected allocation as a Kubernetes field error: field, value and detail.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Refusal {
     /// The field's path.
@@ -44,7 +43,7 @@ impl Refusal {
     }
 }
 
-/// Something that a Service had to give up, for an event.
+/// A reassigned address or port, for an event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Moved {
     /// The event's reason.
@@ -66,7 +65,7 @@ struct Entry {
     ports: BTreeSet<(Protocol, u16)>,
 }
 
-/// What all Services have.
+/// The allocations of all Services.
 #[derive(Debug, Default)]
 pub struct Book {
     services: BTreeMap<ObjectKey, Entry>,
@@ -101,8 +100,8 @@ impl Book {
         self.services.insert(key.clone(), entry);
     }
 
-    /// Gives a Service that is created or changed its address and its ports on the nodes, and checks those that its user asks for.
-    /// `before` is what it was. What cannot be is said, and then nothing of it may be stored.
+    /// Allocates the address and node ports of a new or changed Service and validates those requested. `before` is its previous state. If
+    /// anything is refused, the Service must not be stored.
     #[must_use]
     pub fn give(
         &self,
@@ -251,7 +250,7 @@ impl Book {
         self.services.iter().filter(needs).map(|(key, _)| key)
     }
 
-    /// Gives a Service others in the place of what it may not keep. What it had to give up is said.
+    /// Replaces the allocations that a Service may not keep, and returns them.
     pub fn mend(&self, range: &ClusterRange, key: &ObjectKey, service: &mut Value) -> Vec<Moved> {
         let (Some(entry), Some(namespace)) = (self.services.get(key), key.namespace()) else { return Vec::new() };
         let mut given_up: Vec<(&'static str, String, Option<&ObjectKey>)> = Vec::new();
@@ -269,7 +268,7 @@ impl Book {
                 given_up.push((PORT_MOVED, format!("port {} of the nodes", own.1), first(self.by_port.get(&own))));
             }
         }
-        // What it has still is its own, whoever else has it too.
+        // It keeps its remaining allocations even if another Service has them too.
         let kept = service.clone();
         let refusals = self.give(range, (namespace, key.name()), Some(&kept), service);
         let now = if refusals.is_empty() { "it has another one now" } else { "there is no other one left" };

@@ -1,8 +1,7 @@
-//! Where Services lead: to the pods that they select, as this peer sees them, or where somebody has written that they do.
+//! Service endpoints: the selected pods as this peer sees them, or manually managed endpoints.
 //!
-//! Everything is kept up to date from what changed, so that one pod among thousands costs a look at the Services of its namespace and
-//! no more. What a pod is comes from how this peer shows it, so a pod that is told to end leaves at once, and so does one whose node
-//! is lost.
+//! Updates are incremental: a pod change costs one pass over its namespace's Services. Pods come from this peer's projection, so a pod that
+//! is terminating or whose node is lost drops out at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -14,7 +13,7 @@ use super::plan::Protocol;
 use super::service::{Port, ServiceSpec, Target, list, number, protocol};
 use crate::model::needs::{is_sidecar, text_map};
 
-/// The label of a hand-written slice that says whose endpoints it has.
+/// The label that names the Service of a manually managed slice.
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// The most endpoints of one part of a Service's, roughly: each part is an object of its own.
 const PART_SIZE: usize = 100;
@@ -22,7 +21,7 @@ const PART_SIZE: usize = 100;
 /// A namespace and a name in it.
 pub type NameIn = (Arc<str>, Arc<str>);
 
-/// What the network knows of a pod that has an address and has not ended.
+/// The network's view of a pod that has an address and has not ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodFacts {
     /// Its address.
@@ -41,13 +40,13 @@ pub struct PodFacts {
     pub subdomain: String,
     /// Whether it serves and its node is there.
     pub ready: bool,
-    /// Whether it was told to end.
+    /// Whether it is terminating.
     pub terminating: bool,
     /// Whether it has its node's network.
     pub host_network: bool,
 }
 
-/// One place that a Service leads to.
+/// One endpoint of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     /// Its address.
@@ -58,7 +57,7 @@ pub struct Endpoint {
     pub ready: bool,
     /// Whether it would answer them.
     pub serving: bool,
-    /// Whether it was told to end.
+    /// Whether it is terminating.
     pub terminating: bool,
     /// The name of its node.
     pub node: Option<Arc<str>>,
@@ -75,7 +74,7 @@ struct Served {
     pods: BTreeSet<Arc<str>>,
 }
 
-/// What somebody wrote of where a Service leads: places with the same ports.
+/// Manually managed endpoints with the same ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Written {
     /// By name; one without a number stands for the port that is asked for.
@@ -83,15 +82,15 @@ struct Written {
     places: Vec<Endpoint>,
 }
 
-/// Which parts of which Services' endpoints became different.
+/// The changed parts of each Service's endpoints.
 pub type Parts = BTreeMap<NameIn, BTreeSet<u32>>;
 
-/// Where all Services lead.
+/// The endpoints of all Services.
 #[derive(Debug, Default)]
 pub struct Endpoints {
     pods: BTreeMap<NameIn, PodFacts>,
     services: BTreeMap<NameIn, Served>,
-    /// By namespace, Service and the object that says so.
+    /// By namespace, Service and source object.
     written: BTreeMap<(Arc<str>, Arc<str>, String), Vec<Written>>,
     /// The Service that an object wrote about last.
     written_about: BTreeMap<(Arc<str>, String), Arc<str>>,
@@ -189,14 +188,14 @@ impl Endpoints {
         self.services.insert(name.clone(), Served { spec, pods });
     }
 
-    /// Takes in a slice that somebody wrote.
+    /// Applies a manually managed EndpointSlice.
     pub fn slice(&mut self, name: &NameIn, slice: Option<&Value>) {
         let about = slice.and_then(|slice| slice["metadata"]["labels"][SERVICE_LABEL].as_str());
         let written = slice.map(|slice| vec![Written::of_slice(slice)]);
         self.write(&name.0, format!("slice/{}", name.1), about, written);
     }
 
-    /// Takes in Endpoints that somebody wrote: they say where the Service of their name leads, if it selects no pods.
+    /// Applies manually managed Endpoints, used by the Service of that name if it has no selector.
     pub fn endpoints(&mut self, name: &NameIn, endpoints: Option<&Value>) {
         let written = endpoints.map(|endpoints| list(&endpoints["subsets"]).map(Written::of_subset).collect());
         self.write(&name.0, format!("endpoints/{}", name.1), Some(&*name.1), written);
@@ -260,7 +259,7 @@ impl Endpoints {
         (part < count).then(|| within.filter_map(|pod| self.endpoint(service, pod)).collect())
     }
 
-    /// What somebody wrote as Endpoints of where a Service leads that selects no pods.
+    /// The manually managed Endpoints of a Service without a selector.
     #[must_use]
     pub fn mirrored(&self, service: &NameIn) -> Vec<Endpoint> {
         let spec = self.spec(service).filter(|spec| spec.selector.is_empty());
@@ -289,7 +288,7 @@ impl Endpoints {
         })
     }
 
-    /// What somebody wrote of where a Service leads.
+    /// A Service's manually managed endpoints.
     fn written_for<'a>(&'a self, service: &'a NameIn) -> impl Iterator<Item = Endpoint> + 'a {
         let first = (service.0.clone(), service.1.clone(), String::new());
         let about = self.written.range(first..);

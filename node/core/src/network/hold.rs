@@ -1,4 +1,4 @@
-//! The plan of one node's pod network, put together from what the cluster's objects, the nodes' reports and this node's agent say.
+//! Builds one node's network plan from the cluster's objects, the node reports and the local agent.
 //!
 //! What follows from a Service is kept while nothing of it changes. When to put a plan together does not live here.
 
@@ -19,10 +19,10 @@ use super::service::{ServiceSpec, ServiceType};
 use super::subnet::{ClusterRange, Subnets, address_of_node};
 use crate::status::NodeStatus;
 
-/// Ports that no Service takes from a node, whoever listens there: SSH, names, multicast names, and skein's own.
+/// Ports that no Service may take, in use or not: SSH, DNS, mDNS and skein's own.
 const KEPT_PORTS: [u16; 6] = [22, 53, 5353, 7311, 7443, 7500];
 
-/// What this machine has for a pod network.
+/// This machine's pod network capabilities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
     /// Who it is in the tunnel.
@@ -56,7 +56,7 @@ pub struct Attached {
     pub search: Vec<String>,
 }
 
-/// A port that a Service wants on the nodes and does not get on this one.
+/// A node port that a Service is denied on this node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PortRefusal {
     /// The Service.
@@ -67,11 +67,11 @@ pub struct PortRefusal {
     pub why: String,
 }
 
-/// What a plan is put together from.
+/// The inputs of a plan.
 pub struct Sources<'a> {
     /// This node.
     pub me: &'a NodeId,
-    /// What it is called where pods say on which node they are.
+    /// Its name in pods' `spec.nodeName`.
     pub node_name: &'a str,
     /// What this machine has.
     pub host: &'a Host,
@@ -79,7 +79,7 @@ pub struct Sources<'a> {
     pub range: &'a ClusterRange,
     /// Which node has which subnet.
     pub subnets: &'a Subnets,
-    /// What the members say of themselves.
+    /// The members' status reports.
     pub members: &'a BTreeMap<NodeId, NodeStatus>,
     /// The pods here.
     pub pods: Vec<Attached>,
@@ -89,7 +89,7 @@ pub struct Sources<'a> {
     pub policies: &'a Policies,
 }
 
-/// What was put together of Services so far.
+/// Builds plans, caching the part for each Service.
 #[derive(Debug, Default)]
 pub struct Hold {
     services: BTreeMap<NameIn, plan::Service>,
@@ -112,7 +112,7 @@ impl Hold {
         }
     }
 
-    /// The plan, if this node has a subnet, and the ports that Services do not get here. `order` says which Services go first.
+    /// The plan, if this node has a subnet, and the ports denied here. `order` gives the Services' precedence.
     #[must_use]
     pub fn plan(&self, from: &Sources<'_>, order: &[NameIn]) -> Option<(Plan, BTreeSet<PortRefusal>)> {
         let subnet = from.subnets.get(from.me)?;

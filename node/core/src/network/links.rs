@@ -1,4 +1,4 @@
-//! Services as containers learn of them when they start: by variables such as `WEB_SERVICE_HOST`, and in the older form of Docker's links.
+//! Service environment variables for containers, such as `WEB_SERVICE_HOST` and the older Docker link form.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub struct Links(BTreeMap<NameIn, Vec<(String, String)>>);
 impl Links {
     /// Takes in what a Service is now. `None`: it is gone.
     pub fn note(&mut self, name: &NameIn, service: Option<&ServiceSpec>) {
-        // Where the API is each container is told by another way, also who wants to hear of no other Service.
+        // Containers get the API's address separately, even with service links disabled.
         let service = service.filter(|_| (&*name.0, &*name.1) != API_SERVICE);
         match service.and_then(|service| variables(&name.1, service)) {
             Some(variables) => drop(self.0.insert(name.clone(), variables)),

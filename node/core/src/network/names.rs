@@ -28,7 +28,7 @@ const VERSION: &str = "1.1.0";
 const NAME_BYTES: usize = 253;
 const LABEL_BYTES: usize = 63;
 
-/// What a name stands for.
+/// A DNS record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Record {
@@ -50,7 +50,7 @@ pub enum Record {
     Soa(String, String),
 }
 
-/// All names, in lower case and without a dot at their end.
+/// All names, in lower case and without a trailing dot.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Zone {

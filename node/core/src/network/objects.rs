@@ -1,5 +1,5 @@
-//! What the cluster's objects say of its ranges: the cluster's own stands in an object that is written once, and each node's subnet in
-//! its Node object, where it is also while the node is off.
+//! Where address ranges are stored: the cluster's in a write-once object, and each node's subnet in its Node object, which persists while
+//! the node is down.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,7 @@ fn first_written(leaf: &Leaf) -> &Scalar {
     all.min_by_key(|(place, _)| *place).map_or(&leaf.value, |(_, value)| value)
 }
 
-/// The edits that say in a Node object which subnet its node has.
+/// The edits that record a subnet in a Node object.
 #[must_use]
 pub fn subnet_edits(subnet: &Ipv4Net) -> [Edit; 2] {
     let list = format!("[\"{subnet}\"]");

@@ -1,7 +1,7 @@
-//! What the pod network of one node shall be, as plain data: [`super`] fills it in, and the daemon makes it so.
+//! The desired state of one node's pod network, as plain data: [`super`] computes it and the daemon applies it.
 //!
-//! A plan is total: whatever it says has a meaning. Where two parts ask for the same address and port the first one in the plan
-//! has it, and what goes beyond a limit is left out, so that one mistake never takes the network away from the others.
+//! Every plan is valid. Of two entries with the same address and port the first wins, and entries beyond a limit are dropped, so one
+//! mistake never breaks the network for others.
 
 mod key;
 
@@ -33,7 +33,7 @@ pub const PEER_ENDPOINTS_LIMIT: usize = 8;
 /// The longest name of a Service or a policy, in bytes: a namespace and a name of Kubernetes, and a few more.
 pub const NAME_BYTES: usize = 140;
 
-/// All that the pod network of a node needs to know.
+/// The desired state of a node's pod network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Plan {
@@ -91,7 +91,7 @@ pub struct Endpoint {
     pub address: IpAddr,
     /// The UDP port.
     pub port: u16,
-    /// The interface *of this node* that leads there: an IPv6 link-local address says nothing without it.
+    /// The *local* interface that reaches it, required for an IPv6 link-local address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface: Option<String>,
 }
@@ -151,7 +151,7 @@ pub struct Service {
     pub name: Name,
     /// `clusterIP`. Without one only outer addresses and ports lead here.
     pub address: Option<Ipv4Addr>,
-    /// `externalIPs`: addresses that somebody else leads to this node.
+    /// `externalIPs`: addresses routed to this node externally.
     pub external_addresses: Vec<Ipv4Addr>,
     /// `ports`.
     pub ports: Vec<ServicePort>,
@@ -182,7 +182,7 @@ pub struct ServicePort {
     pub endpoints: Vec<Backend>,
 }
 
-/// Where a connection to a Service ends.
+/// A destination for a Service's connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
@@ -219,13 +219,13 @@ pub struct Policy {
     pub name: Name,
     /// The addresses of the selected pods.
     pub pods: Vec<Ipv4Addr>,
-    /// Who may connect to them. `None`: this policy says nothing of it. Empty: nobody.
+    /// Allowed sources. `None`: this policy does not restrict ingress. Empty: deny all.
     pub ingress: Option<Vec<Allowed>>,
-    /// Whom they may connect to. `None`: this policy says nothing of it. Empty: nobody.
+    /// Allowed destinations. `None`: this policy does not restrict egress. Empty: deny all.
     pub egress: Option<Vec<Allowed>>,
 }
 
-/// One rule of a policy: these, at these ports.
+/// One policy rule: peers and ports.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Allowed {
@@ -235,7 +235,7 @@ pub struct Allowed {
     pub ports: Vec<PortRange>,
 }
 
-/// The other side of a policy's rule. With neither addresses nor blocks it is nobody.
+/// The peers of a policy rule. Without addresses or blocks it matches nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Peers {
@@ -245,7 +245,7 @@ pub struct Peers {
     pub blocks: Vec<Block>,
 }
 
-/// A range of addresses, less some of them.
+/// An address range with exceptions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Block {
@@ -267,8 +267,8 @@ pub struct PortRange {
     pub last: u16,
 }
 
-/// The name of a Service, a pod or a policy: parts as Kubernetes allows them, with `/` between. It stands in the packet filter,
-/// so nothing else gets in.
+/// The name of a Service, pod or policy: valid Kubernetes names joined by `/`. Nothing else is allowed, since it goes into packet filter
+/// rules.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Name(String);

@@ -1,7 +1,6 @@
-//! Network policies: which pods each selects, and with whom these may speak.
+//! NetworkPolicies: the pods that each selects, and their allowed peers.
 //!
-//! The pods that a selector finds are kept from change to change. What a policy says of the pods of one node is put together when
-//! that node's plan is.
+//! Selector matches are maintained incrementally. A node's rules are assembled with its plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -17,7 +16,7 @@ use crate::model::selector::LabelSelector;
 /// The kind of a network policy.
 pub const POLICY_KIND: &str = "NetworkPolicy.networking.k8s.io";
 
-/// Pods that somebody selects.
+/// The pods that a selector matches.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Group {
     within: Within,
@@ -62,7 +61,7 @@ struct Spec {
     egress: Option<Vec<Rule>>,
 }
 
-/// All policies, and the pods that they speak of.
+/// All policies and the pods that they match.
 #[derive(Debug, Default)]
 pub struct Policies {
     namespaces: BTreeMap<Arc<str>, BTreeMap<String, String>>,
@@ -126,7 +125,7 @@ impl Policies {
         within.map(|(name, _)| name.clone()).collect()
     }
 
-    /// What the policies say of the pods of a node.
+    /// The policies for a node's pods.
     #[must_use]
     pub fn of_node(&self, node: &str, all: &Endpoints) -> Vec<Policy> {
         let mut policies = Vec::new();
@@ -201,7 +200,7 @@ impl Policies {
         Some(Peers { addresses: addresses.into_iter().collect(), blocks: blocks.collect() })
     }
 
-    /// The pods on the other side of a rule; all, if it says nothing of that.
+    /// A rule's peer pods; all pods if it names no peers.
     fn pods_of_sides<'a>(&'a self, sides: &'a [Side], all: &'a Endpoints) -> impl Iterator<Item = &'a PodFacts> {
         let everybody = sides.is_empty().then(|| all.pods().map(|(_, pod)| pod).filter(|pod| !pod.host_network));
         let groups = sides.iter().filter_map(|side| if let Side::Pods(group) = side { Some(group) } else { None });
@@ -217,7 +216,7 @@ impl Policies {
     pub fn between(&self, from: &NameIn, to: &NameIn, port: (Protocol, u16), all: &Endpoints) -> Vec<(NameIn, bool)> {
         let (Some(server), Some(client)) = (all.get(to), all.get(from)) else { return Vec::new() };
         let mut against = Vec::new();
-        // A pod's own node always reaches it, and what runs on the node's network cannot be told from that.
+        // A pod's node always reaches it, and host-network pods are indistinguishable from the node.
         let is_own_node = client.host_network && client.node == server.node;
         for (of, other, is_server) in [(to, (from, client), true), (from, (to, server), false)] {
             if is_server && is_own_node {
@@ -259,7 +258,7 @@ impl Policies {
 }
 
 impl Group {
-    /// Whether a pod is one of them. One that has its node's network cannot be told from its node.
+    /// Whether a pod matches. A host-network pod is indistinguishable from its node.
     fn has(&self, namespaces: &BTreeMap<Arc<str>, BTreeMap<String, String>>, name: &NameIn, pod: &PodFacts) -> bool {
         let is_within = match &self.within {
             Within::Namespace(namespace) => *namespace == name.0,
@@ -273,7 +272,7 @@ impl Spec {
     fn of(namespace: &Arc<str>, policy: &Value) -> Self {
         let spec = &policy["spec"];
         let types = list(&spec["policyTypes"]).filter_map(Value::as_str).collect::<Vec<_>>();
-        // Who does not say which, speaks of who may come, and of where to go if there is a rule for it.
+        // `policyTypes` defaults to Ingress, plus Egress if there is an egress rule.
         let speaks = |name: &str, unsaid: bool| if types.is_empty() { unsaid } else { types.contains(&name) };
         let rules = |field: &str, side: &str| list(&spec[field]).map(|rule| Rule::of(namespace, rule, side)).collect();
         Spec {
@@ -307,7 +306,7 @@ impl Side {
     fn of(namespace: &Arc<str>, side: &Value) -> Option<Self> {
         if let Some(range) = side["ipBlock"]["cidr"].as_str() {
             let except = list(&side["ipBlock"]["except"]).filter_map(|less| less.as_str()?.parse().ok());
-            // Of IPv6 there is nothing to say: pods have none.
+            // IPv6 blocks are ignored: pods have no IPv6 address.
             return Some(Side::Block(Block { range: range.parse().ok()?, except: except.collect() }));
         }
         let within = match &side["namespaceSelector"] {

@@ -1,4 +1,4 @@
-//! A Service as the network reads it. Reading is total: what makes no sense is as if it were not there.
+//! Parses a Service for the network. Parsing is total: invalid fields count as absent.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -19,10 +19,10 @@ const NAMES: &str = "skein.dev/names";
 const ALL_PORTS: &str = "skein.dev/all-ports";
 /// The most further names.
 const MAX_NAMES: usize = 32;
-/// For how long a client comes to the same endpoint, where a Service does not say so.
+/// The default session affinity timeout.
 const AFFINITY: Duration = Duration::from_secs(10_800);
 
-/// What a Service is.
+/// A Service's `spec.type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ServiceType {
     /// It has an address in the cluster.
@@ -45,7 +45,7 @@ pub struct ServiceSpec {
     pub address: Option<Ipv4Addr>,
     /// Whether it has none on purpose: its names lead to its pods.
     pub headless: bool,
-    /// The labels that its pods have. Empty: somebody else says where it leads.
+    /// The pod selector. Empty: its endpoints are managed manually.
     pub selector: BTreeMap<String, String>,
     /// `ports`.
     pub ports: Vec<Port>,
@@ -86,7 +86,7 @@ pub struct Port {
     pub node_port: Option<u16>,
 }
 
-/// Where a Service's port leads at a pod.
+/// A Service port's `targetPort`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     /// To this port.
@@ -157,7 +157,7 @@ impl Port {
     }
 }
 
-/// TCP, unless it says otherwise.
+/// Defaults to TCP.
 pub(super) fn protocol(value: &Value) -> Protocol {
     match value.as_str() {
         Some("UDP") => Protocol::Udp,
@@ -175,7 +175,7 @@ pub(crate) fn protocol_name(protocol: Protocol) -> &'static str {
     }
 }
 
-/// A port's number. 0 says that there is none.
+/// A port number; 0 means none.
 pub(super) fn number(value: &Value) -> Option<u16> {
     value.as_u64().and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0)
 }

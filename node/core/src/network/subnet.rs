@@ -1,8 +1,7 @@
-//! Ranges of addresses: the cluster's, of which each node has a subnet for its pods and Services have the end; and which node has
-//! which.
+//! Splits the cluster's address range into a pod subnet per node, with the Service range at the end, and tracks their owners.
 //!
-//! Each node takes a subnet by itself. Where two took the same one apart, all peers give it to the same of them, and the other
-//! takes another. Where what is taken is written down does not live here.
+//! Each node picks its own subnet. If two pick the same one concurrently, all peers choose the same winner and the loser picks again.
+//! Storage is elsewhere.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -100,7 +99,7 @@ impl ClusterRange {
     }
 }
 
-/// Whose each subnet is.
+/// The owner of each subnet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Subnets {
     by_node: BTreeMap<NodeId, Ipv4Net>,

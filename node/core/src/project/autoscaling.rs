@@ -1,4 +1,4 @@
-//! Autoscalers with how they do, as whoever leads says it in its reports.
+//! Renders autoscalers with the status that the leader reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +10,12 @@ use super::facts::Facts;
 use super::{Made, Sources, Unit};
 use crate::model::autoscaler::AUTOSCALING;
 
-/// What each node says that leads or led, and when.
+/// The report of each current or former leader, with its time.
 #[derive(Debug, Default)]
 pub(super) struct Autoscaling(BTreeMap<NodeId, (Hlc, BTreeMap<ObjectKey, Value>)>);
 
 impl Autoscaling {
-    /// Learns what a node says now. Returns what shows it.
+    /// Applies a node's current report. Returns the affected units.
     pub(super) fn learn(&mut self, store: &Store, node: NodeId) -> BTreeSet<Unit> {
         let before = self.0.remove(&node);
         let said = store.report(&node, AUTOSCALING).and_then(|report| {
@@ -31,7 +31,7 @@ impl Autoscaling {
         open
     }
 
-    /// The newest word on an autoscaler, and its time in milliseconds since the Unix epoch.
+    /// An autoscaler's latest status, and its time in milliseconds since the Unix epoch.
     fn of(&self, key: &ObjectKey) -> Option<(&Value, u64)> {
         let words = self.0.values().filter_map(|(stamp, statuses)| Some((*stamp, statuses.get(key)?)));
         words.max_by_key(|(stamp, _)| *stamp).map(|(stamp, status)| (status, stamp.millis()))

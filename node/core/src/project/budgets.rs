@@ -1,5 +1,4 @@
-//! PodDisruptionBudgets with how their pods do. It is followed pod by pod, so that one that changes is compared with the budgets of its
-//! namespace and with nothing else.
+//! Renders PodDisruptionBudget status incrementally: a changed pod is compared only with its namespace's budgets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -115,7 +114,7 @@ impl Budgets {
 }
 
 impl Followed {
-    /// How its pods do, those apart that were evicted a moment ago and are still there; and until when the first of these counts.
+    /// Counts its pods, excluding those just evicted that still exist; also returns when the first such exclusion expires.
     fn count(&self, store: &Store, evicted: &BTreeMap<String, u64>) -> (Counted, Option<u64>) {
         let is_gone = |pod: &&Pod| evicted.contains_key(&pod.uid);
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
@@ -123,7 +122,7 @@ impl Followed {
         let wanted = workloads.iter().map(|workload| {
             let here = count(self.pods.keys().filter(|slot| slot.is_within(workload)).count());
             let spec = WorkloadKind::of(workload).zip(store.object(workload)).map(|(kind, object)| (kind.read)(object));
-            // Some say no number: a DaemonSet has a pod on each node, and one that nothing owns is alone.
+            // Some have no replica count: a DaemonSet has a pod per node, and an ownerless pod counts alone.
             spec.map(|spec| spec.pods()).filter(|pods| *pods > 0).unwrap_or(here)
         });
         let serving = self.pods.values().filter(|pod| pod.serves && !is_gone(pod)).count();

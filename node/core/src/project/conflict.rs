@@ -1,5 +1,5 @@
-//! Events about fields that were set concurrently to different values. They are made from the object itself and not kept, so that
-//! each is shown once, the same at all peers, and for as long as the conflict lasts.
+//! Conflict events. They are derived from the object and not stored, so each appears once, identically at all peers, while the conflict
+//! lasts.
 
 use sha2::{Digest, Sha256};
 use skein_crdt_state::{Kind, ObjectKey, ObjectState};
@@ -13,7 +13,7 @@ use crate::status::Event;
 
 /// Kubernetes' reason for such an event.
 const REASON: &str = "MergeConflict";
-/// Who says so.
+/// The event source.
 const SOURCE: &str = "merge";
 
 /// The events about an object's conflicts.

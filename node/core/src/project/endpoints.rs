@@ -1,5 +1,4 @@
-//! Endpoints and slices of them: where a Service leads, as Kubernetes' controllers write it down. Here they follow from Services and
-//! pods and are stored nowhere.
+//! Renders Endpoints and EndpointSlices as Kubernetes' controllers would write them. They derive from Services and pods and are not stored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +17,7 @@ use crate::network::service::{SERVICE_KIND, ServiceSpec, ServiceType, protocol_n
 pub(super) const ENDPOINTS_KIND: &str = "Endpoints";
 /// The kind that has some.
 pub(super) const SLICE_KIND: &str = "EndpointSlice.discovery.k8s.io";
-/// The label that says whose slice it is.
+/// The label that names a slice's Service.
 pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
 /// The most addresses that the one object has, as in Kubernetes.
 const MAX_ADDRESSES: usize = 1000;
@@ -55,7 +54,7 @@ impl<'a> Service<'a> {
         (&*self.name.0, &*self.name.1) == API_SERVICE
     }
 
-    /// All of it in one object. `None`: somebody else says where it leads.
+    /// The Endpoints object. `None`: it is managed manually.
     pub(super) fn endpoints(&self) -> Option<Made> {
         if self.spec.selector.is_empty() && !self.is_api() {
             return None;
@@ -97,7 +96,7 @@ impl<'a> Service<'a> {
         let selects = !self.spec.selector.is_empty();
         let places = match part {
             0 if self.is_api() => Some(self.endpoints.of(self.name).collect()),
-            // What somebody wrote as Endpoints is shown as slices too.
+            // Manually managed Endpoints are mirrored as slices.
             0 if !selects => Some(self.endpoints.mirrored(self.name)),
             _ if selects => self.endpoints.part(self.name, part),
             _ => None,
@@ -108,7 +107,7 @@ impl<'a> Service<'a> {
             alike.entry(one.ports.clone()).or_default().push(one);
         }
         if alike.is_empty() && selects && part == 0 {
-            // A Service that leads nowhere has a slice that says so.
+            // A Service without endpoints has one empty slice.
             alike.insert(Vec::new(), Vec::new());
         }
         let groups = alike.into_iter().enumerate();
@@ -213,12 +212,12 @@ impl<'a> Service<'a> {
             },
         });
         let object = ApiRef { kind: kind.clone(), namespace: self.name.0.clone(), name: name.into() };
-        // One that somebody writes is shown in its place.
+        // A stored object of this name takes precedence.
         Made { object, value, key: None, heads: Vec::new(), newest_ms, over: true, at: None, common: None }
     }
 }
 
-/// What tells the slices of a Service apart: five letters, as Kubernetes has them.
+/// A slice's name suffix: five letters, as in Kubernetes.
 fn suffix(part: u32, ports: &[Option<u16>]) -> String {
     const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     let numbers = ports.iter().map(|port| u64::from(port.unwrap_or(0)));

@@ -1,4 +1,5 @@
-//! Kubernetes events, from the rings in the nodes' reports. Those that clients tell are objects of their own, which are called as they say.
+//! Renders Kubernetes events from the ring buffers in node reports. Events that clients create are separate objects and keep their given
+//! names.
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -11,12 +12,12 @@ use crate::status::Event;
 
 /// The kind of an event.
 pub(super) const EVENT_KIND: &str = "Event";
-/// The leaf with the name that an event is shown by which a client told: it is stored by another one.
+/// The leaf with the visible name of a client's event, which is stored under another name.
 pub const SHOWN_NAME_LEAF: &str = "$name";
 /// Where events about objects without a namespace are shown.
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
 
-/// What an event is called: its object's name, and a hash of what it says, so that counting it up makes no new one.
+/// An event's name: its object's name plus a content hash, so that a higher count creates no new event.
 pub(super) fn name(node: &NodeId, event: &Event) -> ApiRef {
     if event.is_renewed() {
         return name_of_standing(event);
@@ -25,7 +26,7 @@ pub(super) fn name(node: &NodeId, event: &Event) -> ApiRef {
     named(event, Sha256::new().chain_update(node.0), &said)
 }
 
-/// What an event is called that says how something stands: the same whoever says it, and with whatever numbers.
+/// The name of an event about an ongoing condition, independent of its reporter and of the numbers in it.
 pub(super) fn name_of_standing(event: &Event) -> ApiRef {
     named(event, Sha256::new(), &[&event.kind, &event.uid, &event.reason, &event.source])
 }

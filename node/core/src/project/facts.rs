@@ -1,6 +1,5 @@
-//! What rendering needs to know across objects, kept up to date from changes: nodes by id, claims, pods by slot as nodes
-//! report them, what cannot be placed, templates, and how the pods of each ReplicaSet do. Says which units a change
-//! concerns.
+//! Incremental cross-object indexes for rendering: nodes by id, claims, reported pods by slot, unschedulable slots, templates, and pod
+//! states per ReplicaSet. Also determines which units a change affects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,10 +46,10 @@ pub(super) struct Facts {
     /// What nodes report of a slot's pods, by node and uid.
     pub(super) reported: BTreeMap<ObjectKey, BTreeMap<(NodeId, String), Reported>>,
     slot_of: BTreeMap<(NodeId, String), ObjectKey>,
-    /// What cannot be placed and why, as each node that leads or led says.
+    /// Unschedulable slots and the reasons, per current or former leader.
     scheduling: BTreeMap<NodeId, (Hlc, BTreeMap<ObjectKey, String>)>,
     pub(super) templates: BTreeMap<ObjectKey, Arc<Template>>,
-    /// What accounts say of their pods, by namespace and name, as far as somebody wrote them.
+    /// The pod settings of stored ServiceAccounts, by namespace and name.
     accounts: BTreeMap<(String, String), Account>,
     /// What the slots of each workload belong to, where that is not the workload itself: the live ReplicaSets of a Deployment.
     pub(super) sets_of: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
@@ -151,7 +150,7 @@ impl Facts {
         open
     }
 
-    /// Why a slot cannot be filled: the newest word of a leader counts. With its time.
+    /// Why a slot is unschedulable according to the latest leader report, with its time.
     pub(super) fn unschedulable(&self, slot: &ObjectKey) -> Option<(&str, u64)> {
         let (stamp, slots) = self.scheduling.values().max_by_key(|(stamp, _)| *stamp)?;
         slots.get(slot).map(|message| (message.as_str(), stamp.millis()))
@@ -340,7 +339,7 @@ impl Facts {
         open.insert(Unit::Object(key.clone()));
     }
 
-    /// What the account of a namespace's pods says of them, as far as somebody wrote it.
+    /// The pod settings of a ServiceAccount, if stored.
     pub(super) fn account(&self, namespace: &str, name: &str) -> Option<&Account> {
         if self.accounts.is_empty() {
             return None;
@@ -348,14 +347,14 @@ impl Facts {
         self.accounts.get(&(namespace.to_owned(), name.to_owned()))
     }
 
-    /// Learns what an account says of its pods; they show it.
+    /// Applies a ServiceAccount's pod settings, which its pods show.
     fn learn_account(&mut self, sources: &Sources<'_>, key: &ObjectKey, open: &mut BTreeSet<Unit>) {
         let Some(namespace) = key.namespace() else { return };
         let live = sources.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), namespace));
         let live = live.and_then(|ns| sources.store.current_incarnation(&ns.name_of_child(key.kind(), key.name())));
         let said = live.and_then(|key| sources.store.object(&key)).map(|object| Account::of(&object.to_json()));
         let name = (namespace.to_owned(), key.name().to_owned());
-        // One that says nothing says as much as one that is not there.
+        // An account with only defaults is equivalent to none.
         let said = said.filter(|said| *said != Account::default());
         if self.accounts.get(&name) == said.as_ref() {
             return;
@@ -422,7 +421,7 @@ impl Facts {
         addresses.into_iter().filter(|address| !address.is_empty()).collect()
     }
 
-    /// Somebody ended a pod once more, and gave it less time; it shows that.
+    /// Shows the shorter grace period of a pod that was deleted again.
     fn ends_sooner(&mut self, sources: &Sources<'_>, note: &ObjectKey, open: &mut BTreeSet<Unit>) {
         let Some((uid, _)) = grace::read_sooner(note) else { return };
         let kind = Kind::new(SOONER_KIND);
@@ -488,7 +487,7 @@ impl Facts {
             let slots = entries.into_iter().filter_map(|(slot, message)| Some((slot.parse().ok()?, message)));
             Some((report.stamp, slots.collect::<BTreeMap<ObjectKey, String>>()))
         });
-        // Whose word counts may change with it, so all that were or are said to wait are looked at.
+        // Another leader's report may now be the latest, so revisit all slots that were or are pending.
         let all = |facts: &Self| -> Vec<Unit> {
             facts.scheduling.values().flat_map(|(_, slots)| slots.keys().cloned().map(Unit::Pods)).collect()
         };
@@ -581,7 +580,7 @@ fn provider(object: &ObjectState) -> Option<NodeId> {
     object.get("spec.providerID").and_then(Scalar::as_str)?.strip_prefix(PROVIDER_PREFIX)?.parse().ok()
 }
 
-/// A write from its hexadecimal form; empty, as of a pod that nothing owns and that says no more, is zero.
+/// Parses a hexadecimal write id. Empty, as for an ownerless pod without one, is zero.
 fn write_of(hex: &str) -> Option<WriteId> {
     let mut bytes = [0; 32];
     if hex.is_empty() {

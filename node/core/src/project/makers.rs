@@ -1,4 +1,4 @@
-//! Which objects workloads made and look after, such as the Jobs of a CronJob: how these do is shown of their maker too.
+//! Tracks objects that workloads create, such as a CronJob's Jobs, whose state also shows in their controller's status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,11 +1,10 @@
-//! What all rendered objects share: apiVersion and kind, metadata, times as text, and the stamp that says whether an
-//! object became different.
+//! Parts common to all rendered objects: apiVersion, kind, metadata, timestamps, and the stamp that detects changes.
 
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use skein_crdt_state::{ClusterId, Hlc, Kind, Leaf, ObjectKey, ObjectState, Scalar, Store};
 
-/// Says which values of an object no peer that is here can give.
+/// Lists an object's values that no reachable peer has.
 const MISSING_ANNOTATION: &str = "skein.dev/missing-values";
 /// The most that it names.
 const MAX_MISSING_NAMED: usize = 16;
@@ -89,7 +88,7 @@ pub(crate) fn controller(owner: &ObjectKey, cluster: &ClusterId) -> Value {
     })
 }
 
-/// A moment as Kubernetes writes it, in whole seconds; `null` for zero, which says "never".
+/// A Kubernetes timestamp in whole seconds; `null` for zero, meaning "never".
 pub(crate) fn time(ms: u64) -> Value {
     if ms == 0 { Value::Null } else { Value::String(rfc3339(ms)) }
 }

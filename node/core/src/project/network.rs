@@ -1,5 +1,5 @@
-//! What the pod network needs to know, followed from what clients are shown: pods as they are shown, Services, policies, and what
-//! somebody wrote of where Services lead. What follows from it for clients is rendered in `endpoints`.
+//! Tracks the pod network's inputs from the projection: pods, Services, policies and manually managed endpoints. `endpoints` renders the
+//! result for clients.
 //!
 //! A cluster without a pod network has none of it.
 
@@ -29,7 +29,7 @@ use crate::network::subnet::ClusterRange;
 const KINDS: [&str; 7] =
     [POD_KIND, SERVICE_KIND, endpoints::ENDPOINTS_KIND, endpoints::SLICE_KIND, POLICY_KIND, NAMESPACE_KIND, NODE_KIND];
 
-/// What the pod network needs to know of the cluster's objects.
+/// The pod network's view of the cluster's objects.
 #[derive(Debug)]
 pub struct Seen {
     range: ClusterRange,
@@ -39,7 +39,7 @@ pub struct Seen {
     pub policies: Policies,
     /// The ports at which nodes have their API, each with a slice of its own.
     api_ports: BTreeSet<u16>,
-    /// The Services that became different, or lead elsewhere, since somebody asked.
+    /// The Services whose spec or endpoints changed since the last poll.
     changed: BTreeSet<NameIn>,
     /// Whether anything became different since.
     is_changed: bool,
@@ -63,7 +63,7 @@ impl Seen {
     fn take_in(&mut self, object: &ApiRef, shown: Option<&Rendered>) {
         let name = (object.namespace.clone(), object.name.clone());
         let value = shown.map(|shown| &*shown.value);
-        // What follows from others is no word of anybody's.
+        // Derived objects do not count as manually managed.
         let written = shown.filter(|shown| shown.key.is_some()).map(|shown| &*shown.value);
         match object.kind.as_str() {
             POD_KIND => {
@@ -125,7 +125,7 @@ impl Projection {
         self.network.as_mut()
     }
 
-    /// What this node is called where pods say on which node they are.
+    /// This node's name in pods' `spec.nodeName`.
     #[must_use]
     pub fn node_name(&self, node: &NodeId) -> Arc<str> {
         self.facts.node_name(node)

@@ -1,4 +1,4 @@
-//! Nodes: what people want of a node (its object) joined with what it says of itself (its report).
+//! Renders Nodes by joining the stored object with the node's status report.
 
 use serde_json::{Map, Value, json};
 use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState};
@@ -139,7 +139,7 @@ pub(super) fn with_moments(mut node: Value, about: &About<'_>, turned_ms: u64, b
         let since = match last {
             Some(last) if last["status"] == condition["status"] => last["lastTransitionTime"].clone(),
             _ if !about.alive => time(if turned_ms > 0 { turned_ms } else { about.reported_ms }),
-            // What it says of itself has changed.
+            // Its reported status has changed.
             Some(last) if last["status"] != "Unknown" => time(about.reported_ms),
             _ => time(turned_ms.max(started_ms)),
         };
@@ -180,7 +180,7 @@ fn conditions(node: &About<'_>) -> Value {
         true => condition(kind, "False", reason, ""),
         false => condition(kind, "Unknown", "NodeStatusUnknown", "the node does not answer its peers"),
     };
-    // Who says nothing of the pod network is of an earlier release, or has not looked yet.
+    // A node without network status runs an earlier release or has not checked yet.
     let network = node.status.map(|status| &status.network);
     let network = network.filter(|network| network.key.is_some() || !network.lacks.is_empty()).map(|network| {
         let kind = "NetworkUnavailable";

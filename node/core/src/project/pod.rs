@@ -1,4 +1,4 @@
-//! Pods: for each slot the one that is wanted, others that still run, and what is reported of those that are over.
+//! Renders each slot's pods: the desired one, others still running, and ended ones that are still reported.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::status::{Phase, PodStatus};
 
 /// Kubernetes' default for `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_S: u64 = 30;
-/// The field that says how long a pod has that is being stopped, in seconds.
+/// The field with a terminating pod's grace period, in seconds.
 const GRACE_FIELD: &str = "deletionGracePeriodSeconds";
 /// The label that ties pods and ReplicaSets to one template of a Deployment.
 const TEMPLATE_HASH_LABEL: &str = "pod-template-hash";
@@ -82,8 +82,7 @@ struct Pod<'a> {
 struct Seen<'a> {
     pod: &'a Pod<'a>,
     template: Option<&'a Template>,
-    /// The pods of its slot as this peer showed them last. Nothing else says what a pod was once its document is gone, which is still
-    /// being stopped.
+    /// The slot's pods as last rendered here: the only source for a terminating pod whose document is gone.
     before: &'a [Arc<Value>],
 }
 
@@ -127,7 +126,7 @@ impl Facts {
         pod.wanted || (pod.over && is_in_reach && !serves)
     }
 
-    /// What is wrong with the pod that is wanted, as events, and what its workload is told of it.
+    /// The desired pod's problems, as events and as a summary for its workload.
     fn told_of(
         &self,
         sources: &Sources<'_>,
@@ -153,8 +152,8 @@ impl Facts {
         (events, troubles.into_iter().next())
     }
 
-    /// Whether somebody who does not wait for a pod's end, as `kubectl delete --force` does not, ended one whose node does not answer. It
-    /// is shown again when the node comes back and still has it.
+    /// Whether a pod on an unreachable node was force-deleted (`kubectl delete --force`). It reappears if the node returns and still has
+    /// it.
     fn is_given_up(&self, made: &Made) -> bool {
         let Some(at) = made.at.as_ref().filter(|_| made.over) else { return false };
         let is_lost = self.nodes.get(&at.node).is_some_and(|facts| !facts.alive);
@@ -375,7 +374,7 @@ fn is_solo(slot: &ObjectKey) -> bool {
     slot.kind().as_str() != SLOT_KIND
 }
 
-/// What a slot's own document says of its pod's labels and annotations.
+/// Overlays the pod labels and annotations from the slot's own document.
 fn overlay(store: &Store, object: &ObjectState, labels: &mut Map<String, Value>, annotations: &mut Map<String, Value>) {
     if !object.leaves().keys().any(|path| path.starts_with("metadata")) {
         return;
@@ -410,8 +409,7 @@ fn as_it_was(before: &Value) -> (Map<String, Value>, Value) {
     (before["metadata"].as_object().cloned().unwrap_or_default(), before["spec"].clone())
 }
 
-/// Says since when a pod is on its way out, if it is. `given_s`: how long it was given for that, and how long at most when it was ended
-/// once more.
+/// Sets a terminating pod's deletion time. `given_s`: its grace period, and the limit from a repeated delete.
 fn ends(metadata: &mut Map<String, Value>, pod: &Pod<'_>, (given_s, most_s): (Option<u32>, Option<u32>), spec: &Value) {
     let stopping = pod.reported.map(|reported| (reported.status.stopping_since_ms, reported.stamp.millis()));
     let since_ms = match stopping {

@@ -13,9 +13,9 @@ use crate::status::{ContainerPhase, ContainerStatus, Phase, PodStatus, Terminate
 pub(super) struct Circumstances<'a> {
     /// When the pod was placed; `None`: it waits for a node.
     pub(super) placed_ms: Option<u64>,
-    /// Why it cannot be placed, as the leader says.
+    /// The leader's reason why it is unschedulable.
     pub(super) unschedulable: Option<&'a str>,
-    /// Its node's name, for the message that says that it is lost.
+    /// Its node's name, for the node-lost message.
     pub(super) node: &'a str,
     /// Its node's address; empty: not known.
     pub(super) host_ip: &'a str,

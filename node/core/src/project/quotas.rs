@@ -1,5 +1,5 @@
-//! ResourceQuotas with what is used of them. They count what clients see, so they are rendered after all else. A namespace is added up
-//! when one of its quotas changes, and followed object by object from then on.
+//! Renders ResourceQuota usage. It counts rendered objects, so it comes last. A namespace is summed when one of its quotas changes, and
+//! updated incrementally afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

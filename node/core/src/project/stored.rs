@@ -1,5 +1,5 @@
-//! Objects that are only stored: the status that Kubernetes shows of each kind, and that nothing acts on those of some
-//! kinds yet. Nothing of it is stored. Kinds with a controller are not here.
+//! Renders kinds without a controller: their Kubernetes status, and for some a condition that nothing acts on them yet. None of that is
+//! stored.
 
 use serde_json::{Map, Value, json};
 use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState};
@@ -32,7 +32,7 @@ pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &Obj
         JOB_KIND => return select_own_pods(fields),
         _ => return,
     };
-    // A controller of somebody else's says more than that nothing acts on the object.
+    // A third-party controller's status takes precedence over the not-implemented condition.
     let said = fields.remove("status").filter(|_| !matches!(kind, "Namespace" | NODE_KIND));
     if let (Value::Object(status), Some(Value::Object(said))) = (&mut status, said) {
         status.extend(said);
@@ -47,7 +47,7 @@ pub(super) fn why_idle(kind: &str) -> Option<(&'static str, String)> {
     (kind == "ReplicationController").then(|| (NOT_IMPLEMENTED, message.to_owned()))
 }
 
-/// The condition that says that nothing acts on an object.
+/// The condition for an object that nothing acts on.
 fn not_implemented(object: &ObjectState, kind: &str) -> Value {
     json!({
         "type": "Supported",
@@ -58,7 +58,7 @@ fn not_implemented(object: &ObjectState, kind: &str) -> Value {
     })
 }
 
-/// A Job selects its pods by its uid unless it says otherwise, so no two Jobs select the same.
+/// By default a Job selects its pods by its uid, so no two Jobs overlap.
 fn select_own_pods(fields: &mut Map<String, Value>) {
     let uid = fields.get("metadata").map_or(Value::Null, |metadata| metadata["uid"].clone());
     let name = fields.get("metadata").map_or(Value::Null, |metadata| metadata["name"].clone());
@@ -87,8 +87,7 @@ fn select_own_pods(fields: &mut Map<String, Value>) {
     }
 }
 
-/// The account that every namespace has. It follows from the namespace, so it is there at all peers at once; one that
-/// somebody writes is shown in its place.
+/// A namespace's default ServiceAccount. It is derived, so all peers have it at once; a stored one takes precedence.
 pub(super) fn default_account(namespace: &ObjectState, cluster: &ClusterId) -> Made {
     given(namespace, cluster, ACCOUNT_KIND, DEFAULT_ACCOUNT)
 }
@@ -103,7 +102,7 @@ pub(super) fn root_certificate(namespace: &ObjectState, cluster: &ClusterId, ca_
     made
 }
 
-/// The uid of what a namespace is given: another one than that of what somebody writes in its place.
+/// The uid of a namespace's derived object, distinct from that of a stored replacement.
 pub(crate) fn given_uid(namespace: &ObjectKey, kind_name: &str, name: &str, cluster: &ClusterId) -> String {
     namespace.child(&Kind::new(&format!("Derived{kind_name}")), name, 1).uid(cluster).to_string()
 }
@@ -134,7 +133,7 @@ pub(super) fn given(namespace: &ObjectState, cluster: &ClusterId, kind_name: &st
     }
 }
 
-/// The objects that every cluster has, as old as its system namespace. One that somebody writes is shown in its place.
+/// The built-in objects, dated like the system namespace. A stored object takes precedence.
 pub(super) fn built_in<'a>(
     sources: &'a Sources<'_>,
     key: &'a ObjectKey,

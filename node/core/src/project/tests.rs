@@ -1,5 +1,4 @@
-//! What clients see: one story for each thing that the projection must say, and the comparison of what was kept up to date
-//! with what is rendered again.
+//! Projection scenarios, and a comparison of incremental with full rendering.
 
 #![allow(clippy::unwrap_used)]
 
@@ -270,7 +269,7 @@ fn a_pod_that_nothing_owns_keeps_its_name_and_its_own_metadata() {
     assert_eq!((at(&pod, "/status/phase"), at(&pod, "/metadata/labels/a")), (&json!("Running"), &json!("b")));
     assert_eq!(pod["metadata"]["uid"], solo.uid(&rig.stores[0].cluster()).to_string());
     assert_eq!(pod.get("placement"), None);
-    // The next life of the name is shown, though the node still speaks of the last.
+    // The next incarnation is shown, though the node still reports the previous one.
     rig.delete(0, &solo);
     assert!(at(&rig.see(&name).unwrap(), "/metadata/deletionTimestamp").is_string());
     let next = namespace().child(&Kind::new("Pod"), "solo", 2);

@@ -1,6 +1,5 @@
-//! What keeps pods and workloads from being as they were asked for, as events that follow from how things stand: nothing of
-//! them is kept, and they are over with what they tell of. Most of what is wrong with a pod its node or the leader tells as
-//! well, once, and that falls out when others need the room: both are called the same, so that one of them is shown.
+//! Derived events that explain why pods and workloads are not in their desired state. They are not stored and end with their cause. The
+//! node or the leader also emits most of them once, into a bounded ring; both have the same name, so only one is shown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +15,7 @@ use crate::controllers::{LINKS, WorkloadKind};
 use crate::slot::SLOT_KIND;
 use crate::status::{Event, Phase};
 
-/// How long a pod may run without being ready before its workload says so, in milliseconds.
+/// How long a pod may run unready before its workload reports that, in milliseconds.
 const READY_WITHIN_MS: u64 = 60_000;
 /// Who tells what an agent tells of its pods.
 const AGENT: &str = "agent";
@@ -42,9 +41,9 @@ pub(super) struct Trouble {
     teller: Option<&'static str>,
     /// Since when, as far as this peer knows: others may have lost a node earlier.
     since_ms: u64,
-    /// When it was said last; the same at all peers.
+    /// When it was last reported; the same at all peers.
     said_ms: u64,
-    /// From when on it is told of the pod's workload.
+    /// From when it is reported on the pod's workload.
     from_ms: u64,
 }
 
@@ -77,7 +76,7 @@ impl Trouble {
 }
 
 impl Facts {
-    /// Whether there is nothing to say of a pod: it serves, has ended well, or is being stopped.
+    /// Whether a pod has no problem: it is serving, has succeeded, or is terminating.
     pub(super) fn is_well(&self, node: Option<&NodeId>, reported: Option<&Reported>) -> bool {
         let Some(status) = reported.map(|reported| &*reported.status) else { return false };
         let serves = status.ready && !node.is_some_and(|node| self.is_lost(node));
@@ -88,7 +87,7 @@ impl Facts {
         self.nodes.get(node).is_some_and(|facts| !facts.alive)
     }
 
-    /// What is wrong with a pod. The first is what its workload says of it.
+    /// A pod's problems. Its workload reports the first.
     pub(super) fn troubles(&self, sources: &Sources<'_>, pod: &Wanted<'_>) -> Vec<Trouble> {
         let said_ms = pod.reported.map_or(pod.since_ms, |reported| reported.stamp.millis());
         let trouble = |cause, teller| {
@@ -97,7 +96,7 @@ impl Facts {
         };
         let lost = pod.node.filter(|node| self.is_lost(node));
         let mut found = Vec::new();
-        // Where a pod was placed a moment ago, the leader may not have taken its word back yet.
+        // The leader may still report a just-placed pod as unschedulable.
         let waits = pod.node.is_none() || lost.is_some() || pod.reported.is_some();
         if let Some((message, leader_ms)) = self.unschedulable(pod.slot).filter(|_| waits) {
             let cause = Cause::new(cause::FAILED_SCHEDULING, message.to_owned());
@@ -121,7 +120,7 @@ impl Facts {
         found
     }
 
-    /// What is wrong with a pod whose node is lost, and why it stays there if its workload says so.
+    /// The problem of a pod on a lost node, and why it stays if its workload's policy holds it there.
     fn why_lost(&self, sources: &Sources<'_>, slot: &ObjectKey, node: &NodeId) -> Cause {
         let said = cause::lost(&self.node_name(node));
         let stays = match slot.kind().as_str() {
@@ -181,7 +180,7 @@ impl Facts {
 pub(crate) struct Troubles {
     /// By slot.
     pods: Vec<(ObjectKey, Trouble)>,
-    /// When there is more to tell although nothing is said.
+    /// When to render again even without new reports.
     pub(super) due_ms: Option<u64>,
     /// Whether its new pods wait for ports of the host that its old ones have, for ever.
     pub(crate) are_ports_held: bool,
@@ -247,7 +246,7 @@ impl Troubles {
     }
 }
 
-/// The event that nothing becomes of an object, if people expect something: kubectl describe does not show the condition that says so.
+/// The event for an object that users expect to have an effect and that has none: kubectl describe omits the condition.
 pub(super) fn of_idle(sources: &Sources<'_>, object: &ObjectState) -> Option<Made> {
     let (reason, message) = why_idle(object.key().kind().as_str())?;
     Some(standing(sources, object, true, reason, message))
@@ -278,7 +277,7 @@ pub(super) fn standing(
     made(name_of_standing(&event), "", &event, born_ms)
 }
 
-/// The event, unless somebody tells it who counts how often. Its times are this peer's own, and a version must mean the same to all.
+/// The derived event, unless a node reports it with a count. Its times are local, and a version must mean the same at all peers.
 fn made(object: ApiRef, host: &str, event: &Event, said_ms: u64) -> Made {
     let common = Event { first_ms: said_ms, last_ms: said_ms, ..event.clone() };
     Made {

@@ -1,4 +1,4 @@
-//! Claims of volumes, and their volumes: those that people wrote, and those that follow from the claims and are stored nowhere.
+//! Renders PersistentVolumeClaims and their volumes, both stored ones and those derived from claims.
 
 use serde_json::{Value, json};
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
@@ -34,7 +34,7 @@ impl Facts {
         others.into_iter().chain([key.clone()]).map(Unit::Object).collect()
     }
 
-    /// A volume that somebody wrote, with its phase and its claim.
+    /// A stored volume, with its phase and claim.
     pub(super) fn persistent_volume(&self, sources: &Sources<'_>, object: &ObjectState) -> Made {
         let mut made = self.render_plain(sources, object);
         let volume = PersistentVolume::of(sources.store, object);
@@ -122,7 +122,7 @@ fn reference(store: &Store, claim: &ObjectKey) -> Value {
     })
 }
 
-/// A claim that has no folder of its own: with the PersistentVolume that it is bound to, or with an event that says why it has none.
+/// A claim without its own folder, with its bound PersistentVolume or an event that explains why it is unbound.
 fn without_folder(sources: &Sources<'_>, object: &ObjectState, mut made: Made) -> Vec<Made> {
     let claim = VolumeClaim::of(object);
     let named = PersistentVolume::named_by(sources.store, &claim);

@@ -1,4 +1,4 @@
-//! Workloads: what is wanted as it is stored, and a status counted from their pods, which the file of each kind makes.
+//! Renders workloads: the stored spec, and a status that each kind's module builds from pod counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::model::workload::PodSetSpec;
 use crate::model::{REPLICA_SET_KIND, REVISION_KIND};
 use crate::slot::past::Past;
 
-/// How a workload does, for whoever says so of its kind.
+/// The input from which a workload kind builds its status.
 pub(crate) struct Standing<'a> {
     /// As it is stored.
     pub(crate) object: &'a ObjectState,

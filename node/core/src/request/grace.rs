@@ -1,6 +1,5 @@
-//! How long a pod has that is told to stop by somebody who says how long: `kubectl delete --grace-period`, `--now`, `--force`, and
-//! evictions. It stands in the document from which the pod's end follows, so that the node that runs the pod reads it with its end.
-//! What stops the pod does not live here.
+//! Grace period overrides from `kubectl delete --grace-period`, `--now`, `--force` and evictions. They are stored in the document that ends
+//! the pod, so its node learns both together. The agent stops the pod.
 //!
 //! | pod | where it stands |
 //! |---|---|
@@ -16,7 +15,7 @@ use super::WriteOp;
 use crate::project::rfc3339;
 use crate::slot::SLOT_KIND;
 
-/// The kind of a note that a pod of which no document is left is to end sooner than it was told to. No client sees it.
+/// The internal kind that shortens the grace period of a pod whose document is gone.
 pub(crate) const SOONER_KIND: &str = "SoonerEnd.skein.dev";
 
 /// The field of a slot's document that holds it, in seconds, by the uid of the pod.

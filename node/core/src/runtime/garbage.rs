@@ -1,5 +1,5 @@
-//! Which images a node gives up when its disk is full: those that it has pulled itself and not used for the longest time. From when
-//! on and for how long is a kubelet's rule. What somebody else has brought is never given up: it may be nowhere else.
+//! Image garbage collection with the kubelet's thresholds, least recently used first. Only images that the node pulled are removed: others
+//! may exist nowhere else.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,11 +49,11 @@ pub struct Image {
     pub id: String,
     /// What it is called; a newer one may have taken its name.
     pub names: Vec<String>,
-    /// Whether there is a container of it, running or not, whoever's.
+    /// Whether any container uses it, including stopped and foreign ones.
     pub is_in_use: bool,
 }
 
-/// What a node has pulled, the least recently used first. Kept over restarts; when each was used is known of this life alone.
+/// The images that a node pulled, least recently used first. The list survives restarts; the times of use do not.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Pulled(Vec<Known>);
@@ -79,7 +79,7 @@ impl Pulled {
         }
     }
 
-    /// An image is used, or is about to be. Says whether it is one of those that were pulled.
+    /// Records a current or imminent use. Returns whether this node pulled the image.
     pub fn used(&mut self, now: Instant, id: &str) -> bool {
         let Some(at) = self.0.iter().position(|known| known.id == id) else { return false };
         let known = self.0.remove(at);
@@ -95,7 +95,7 @@ impl Pulled {
         }
     }
 
-    /// Those that may go, in the order in which they should. One that somebody gave a name of his own stays.
+    /// The removable images, in removal order. Images that a user has tagged stay.
     pub fn idle<'a>(&'a self, now: Instant, images: &'a [Image]) -> impl Iterator<Item = &'a Image> {
         let is_idle = move |known: &&Known| known.used.is_none_or(|used| now.since(used) >= IDLE_AFTER);
         self.0.iter().filter(is_idle).filter_map(move |known| {

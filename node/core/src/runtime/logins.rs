@@ -1,4 +1,4 @@
-//! Logins at registries, as Docker keeps them in its configuration and Kubernetes in Secrets: which of them fit an image.
+//! Matches registry credentials, from Docker's configuration or Kubernetes Secrets, to an image.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

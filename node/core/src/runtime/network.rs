@@ -1,5 +1,4 @@
-//! What a runtime needs to know to give a pod a network of its own: a container that does nothing but hold it, which the others
-//! join. So the pod keeps its address whichever of them are started again.
+//! The runtime's spec for a pod's own network. A pause container holds it and the others join, so the address survives their restarts.
 //!
 //! That container is listed, stopped and removed like any other.
 
@@ -11,8 +10,8 @@ use super::ContainerRef;
 /// alone.
 pub const HOLDER: &str = "POD";
 
-/// A pod's network. Answered by `Started` with the address as [`super::ContainerInfo::ip`], or by `StartFailed`. Asked for one that is
-/// there, the runtime gives it this address in the place of the one that it had, and nothing in the pod is started again.
+/// A pod's network. Answered by `Started` with the address as [`super::ContainerInfo::ip`], or by `StartFailed`. If it already exists, the
+/// runtime changes its address without restarting anything.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodNetwork {
     /// The container that holds it.
@@ -35,7 +34,7 @@ pub struct PodNetwork {
     pub dns: Dns,
 }
 
-/// Whom a pod asks for names.
+/// A pod's DNS configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Dns {
     /// The servers. None: those of the machine, with its searches.

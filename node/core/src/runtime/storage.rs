@@ -1,4 +1,4 @@
-//! What the agent and a runtime tell each other of storage. Limits and evictions are the agent's.
+//! Storage types shared by the agent and runtimes. The agent handles limits and evictions.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ContainerRef;
 
-/// What is to be measured of a pod.
+/// A request to measure a pod's storage.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct StorageQuery {
     /// The containers whose writable layers count.
@@ -15,7 +15,7 @@ pub struct StorageQuery {
     pub volumes: Vec<String>,
 }
 
-/// What a pod takes, in bytes. What could not be measured is left out.
+/// A pod's storage usage in bytes, omitting what could not be measured.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct StorageUse {
     /// Writable layers, by the names of their containers.

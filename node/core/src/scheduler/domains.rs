@@ -1,5 +1,4 @@
-//! Topology domains: the nodes that have the same value of a label, and a number for each such set. What is counted lives in
-//! `topology` and `spread`.
+//! Numbers topology domains: sets of nodes with the same value of a label. The counting is in `topology` and `spread`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

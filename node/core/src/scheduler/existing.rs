@@ -1,5 +1,5 @@
-//! The pods that are on nodes while a plan is made: those of the view, without those that leave, and with those that the plan has
-//! placed. They are found by template, so that the pods of a template that nobody asks for cost nothing.
+//! The pods on nodes during planning: the view's, minus those leaving, plus those just placed. They are indexed by template, so unqueried
+//! templates cost nothing.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -44,9 +44,9 @@ pub(super) struct Existing<'a> {
     with_terms: Vec<Group<'a>>,
     placed_with_terms: Vec<Placed>,
     placed_without: Vec<Placed>,
-    /// The keys of the pods that leave, once somebody asks.
+    /// The keys of the leaving pods, computed lazily.
     leaving: OnceCell<BTreeSet<&'a ObjectKey>>,
-    /// Whether the terms of any of them tell the pods of one template apart.
+    /// Whether any of their terms distinguishes pods of one template.
     pub(super) uses_index: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Whether a node will do for a pod at all, and if not, the first reason. Reasons that lie in other pods' labels are found in `topology`.
+//! Filters: whether a node is feasible for a pod, or the first reason why not. Inter-pod constraints are in `topology`.
 
 use crate::model::needs::PodNeeds;
 use crate::model::taint::{Effect, Taint};
@@ -6,12 +6,12 @@ use crate::view::NodeView;
 
 use super::NodeRoom;
 
-/// Why a node will not do.
+/// Why a node is infeasible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal<'a> {
     /// It is lost.
     Unreachable,
-    /// It has not said yet what it is, or its engine does not answer.
+    /// It has not reported its status yet, or its engine is unresponsive.
     NotReady,
     /// It is an observer: it runs nothing.
     Observes,
@@ -47,9 +47,9 @@ pub enum Refusal<'a> {
     Skew(&'a str),
     /// Its domain of this topology key has no pod that this one must be beside.
     PodAffinity(&'a str),
-    /// Its domain of this topology key has a pod that this one must be apart from.
+    /// Its domain of this topology key has a pod that matches this pod's anti-affinity.
     PodAntiAffinity(&'a str),
-    /// Its domain of this topology key has a pod that must be apart from this one.
+    /// Its domain of this topology key has a pod whose anti-affinity matches this pod.
     ExistingAntiAffinity(&'a str),
 }
 

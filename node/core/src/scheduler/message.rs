@@ -1,4 +1,4 @@
-//! What people read when a pod cannot be placed.
+//! Messages for unschedulable pods.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::{NodeRoom, Refusal};
 /// The most nodes that a message goes into; a summary covers all.
 const MAX_DETAILS: usize = 8;
 
-/// `0/5 nodes are available: 2 Insufficient cpu, ...`, as Kubernetes says it, then each node in turn.
+/// `0/5 nodes are available: 2 Insufficient cpu, ...` as in Kubernetes, then each node in turn.
 pub(super) fn explain<'a>(
     verdicts: impl Iterator<Item = (&'a NodeRoom<'a>, Option<Refusal<'a>>)>,
     needs: &PodNeeds,
@@ -91,7 +91,7 @@ pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeed
     }
 }
 
-/// Kubernetes' words for it, which tools look for.
+/// Kubernetes' wording, which tools match on.
 fn reason(refusal: &Refusal<'_>) -> String {
     match refusal {
         Refusal::Unreachable => format!("node(s) had untolerated taint {{{UNREACHABLE}: }}"),

@@ -1,7 +1,7 @@
-//! The nodes that will do for the pods of one group, the best first. Filters and preferences look at all nodes once for a
-//! group; placing a pod changes one node, so each further pod looks at the nodes that are best alike and at no others.
+//! The feasible nodes for a group of pods, best first. All nodes are filtered and scored once per group; a placement changes one node, so
+//! each further pod considers only the nodes tied for best.
 //!
-//! What makes a node better than another lives in `score`.
+//! The ranking is in `score`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

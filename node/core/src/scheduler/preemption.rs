@@ -1,5 +1,5 @@
-//! Preemption: which pods of lower priority go, from which node, so that a pod fits for which no node will do. Victims and node
-//! are chosen by Kubernetes' rules. What is written of it lives in the controllers.
+//! Preemption: picks a node and lower-priority victims, by Kubernetes' rules, so that an unschedulable pod fits. The controllers write the
+//! result.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -179,7 +179,7 @@ impl<'a> Preemptible<'a> {
                 {
                     counted.all += 1;
                     counted.serving += u32::from(pod.is_some_and(|pod| view.is_ready(pod)) && !room.is_leaving(key));
-                    // A workload that says no number wants the pods that it has.
+                    // A workload without a replica count wants the pods that it has.
                     if last.replace(workload) != Some(workload) || wanted == 0 {
                         counted.wanted = counted.wanted.saturating_add(wanted.max(1));
                     }

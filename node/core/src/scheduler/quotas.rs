@@ -1,5 +1,5 @@
-//! What the quotas of namespaces leave for the pods of workloads. A namespace is added up when a pod of it first asks, so one without
-//! quotas costs nothing. Pods that nothing owns count, and were admitted when they were written.
+//! The remaining ResourceQuota for workload pods. A namespace is summed on first use, so one without quotas costs nothing. Ownerless pods
+//! count, but were admitted at creation.
 
 use std::collections::BTreeMap;
 

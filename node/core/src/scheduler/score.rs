@@ -1,4 +1,4 @@
-//! Which of the nodes that will do is taken.
+//! Scores feasible nodes.
 
 use std::cmp::Reverse;
 
@@ -13,8 +13,7 @@ use crate::view::images::Wanted;
 /// Images of this size or more, present on a node, count fully.
 const LARGE_IMAGES_BYTES: u64 = 1 << 30;
 
-/// How a node stands for the pods of a group: the first difference decides, the least is best. Nodes that stand alike are
-/// told apart by [`tie_break`].
+/// A node's score for a group of pods, compared field by field; lowest wins. See [`tie_break`] for ties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Standing {
     blocking_taints: usize,
@@ -61,8 +60,7 @@ pub(super) fn standing(
     }
 }
 
-/// Tells nodes that stand alike apart, from what a pod fills and the node: the greatest is taken, so that equal nodes are
-/// used evenly and every leader chooses alike.
+/// Breaks ties by a hash of slot and node. The greatest wins, so equal nodes are used evenly and every leader chooses the same.
 pub(super) fn tie_break(pod_seed: u64, node_seed: u64) -> u64 {
     mix(pod_seed ^ node_seed)
 }

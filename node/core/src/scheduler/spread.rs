@@ -23,7 +23,7 @@ pub(super) struct Spread {
     selects_itself: bool,
     /// `None`: it is a preference.
     max_skew: Option<i64>,
-    /// What a pod counts in a preference. With many domains each has few pods, and one of them says more.
+    /// A pod's weight in the score. With many domains each has few pods, so one pod weighs more.
     weight: i64,
 }
 

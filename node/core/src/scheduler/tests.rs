@@ -1,4 +1,4 @@
-//! What the scheduler promises, on views made by hand.
+//! Scheduler tests on hand-built views.
 
 #![allow(clippy::unwrap_used, clippy::needless_pass_by_value)]
 

@@ -1,5 +1,5 @@
-//! What other pods mean for one pod's placement: affinity and anti-affinity in both directions, and topology spread. Pods are
-//! counted by domain once; after that a node is judged by a few lookups, and a pod that comes or goes changes a few counts.
+//! Inter-pod affinity and anti-affinity in both directions, and topology spread. Pods are counted by domain once; then a node takes a few
+//! lookups, and adding or removing a pod updates a few counts.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -85,7 +85,7 @@ impl Topology {
                 by_key.entry(key.clone()).or_insert_with(|| Counts::new(room, key)).add(node, weight * change);
             }
         };
-        // A pod of a lost node that is not being replaced may still run, so what must be apart from it stays so.
+        // An unreplaced pod on a lost node may still run, so anti-affinity to it still applies.
         if host.alive || !host.given_up {
             let terms = own.of.anti_affinity.iter().zip(&mut self.anti_affinity);
             terms.filter(|(term, _)| selects_other(term)).for_each(|(_, counts)| counts.add(node, change));

@@ -1,4 +1,4 @@
-//! What became of a slot's earlier pods, where that matters: it is written to the slot, so that it outlives their nodes.
+//! The outcomes of a slot's earlier pods, where needed. They are stored in the slot to outlive their nodes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,10 +6,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::{Edit, ObjectState, Scalar};
 
-/// The leaf that says it.
+/// The leaf that stores them.
 const LEAF: &str = "ended";
 
-/// The end of the last of a slot's pods that has ended.
+/// The outcome of a slot's most recently ended pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ended {
     /// The pod's uid.
@@ -22,7 +22,7 @@ pub struct Ended {
     pub at_ms: u64,
 }
 
-/// What follows from the end of a pod.
+/// The consequence of a pod's end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Meaning {
     /// What the slot is for is done.
@@ -35,7 +35,7 @@ pub enum Meaning {
     Fatal(Arc<str>),
 }
 
-/// What became of a slot's earlier pods.
+/// The outcomes of a slot's earlier pods.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Past {
     /// How the last one ended.

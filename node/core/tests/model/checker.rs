@@ -1,5 +1,4 @@
-//! A search through all states of a model, breadth first, so that the first violation found has the shortest trace. What is
-//! modelled does not live here.
+//! A generic breadth-first model checker, so the first violation found has the shortest trace.
 
 use std::fmt::{Display, Write as _};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -13,7 +12,7 @@ const NONE: u32 = u32::MAX;
 pub(super) trait Model {
     /// All that matters at one instant. Equal states are visited once.
     type State: Clone + Eq + Hash;
-    /// One thing that may happen, in words.
+    /// A printable transition.
     type Step: Display;
 
     /// Where it may begin.
@@ -57,7 +56,7 @@ pub(super) struct Findings {
 pub(super) struct Violation {
     /// What is broken.
     pub(super) what: String,
-    /// A shortest way there, in words.
+    /// A shortest trace to it.
     pub(super) trace: Vec<String>,
 }
 

@@ -1,5 +1,5 @@
-//! The leases: at most one container of a slot under the policy `quorum`, by clocks that drift. `skein_core::lease`
-//! follows these rules.
+//! The lease model: at most one container per slot under the policy `quorum`, with drifting clocks. `skein_core::lease` follows these
+//! rules.
 //!
 //! Time goes by in ticks of true time. Of four ticks a slow clock misses one and a fast clock counts one twice. The voters
 //! are three nodes that stay; how their set changes is the model of the voters. Two of the nodes want to run the slot.
@@ -104,7 +104,7 @@ struct Request {
 pub(super) enum Grant {
     /// Nobody else can hold a lease.
     Full,
-    /// Whoever receives this holds a lease, or must not use it.
+    /// Valid only if the receiver still holds the lease.
     Renewal,
 }
 

@@ -1,11 +1,10 @@
-//! What docs/model.md says of the searches, held against what they find: a table row for each, so that the page cannot come
-//! to tell of another model than the one that is checked.
+//! Compares each search result with its table row in docs/model.md, so the page cannot drift from the models.
 
 use super::checker::Findings;
 
 const PAGE: &str = include_str!("../../../../docs/model.md");
 
-/// Asserts that nothing broke, and that the page says how many states that was seen in.
+/// Asserts that there is no violation and that the page has the right state count.
 ///
 /// # Panics
 /// With the trace if something broke, or with the row that belongs into the page.
@@ -16,8 +15,7 @@ pub(super) fn assert_sound(scope: &str, findings: &Findings) {
     assert_told(&format!("| {scope} | {} | {} |", grouped(findings.states), findings.depth));
 }
 
-/// Asserts that the search found how a weaker rule fails, tells it on standard error, and asserts that the page says in how
-/// many steps.
+/// Asserts that a weakened rule fails and that the page has the right step count. Prints the trace to standard error.
 ///
 /// # Panics
 /// If nothing broke, since then the model does not see what the rule is for, or with the row that belongs into the page.

@@ -1,6 +1,6 @@
-//! The slots: which pod of a slot stays after partitions, and that one serves at every moment meanwhile. The judgement is
-//! the product's own (`skein_core::agent::judge`, and with it `skein_core::slot::winner`); around it are modelled the writes
-//! of leaders, what each node knows of them and of the others' reports, and the pods.
+//! The slot model: which pod survives partitions, and that one serves throughout. It uses the product's decision logic
+//! (`skein_core::agent::judge` and `skein_core::slot::winner`), and models leaders' writes, each node's knowledge of writes and reports,
+//! and the pods.
 //!
 //! A node judges as soon as it learns something, as the agent does. What it learns, from whom and in which order, is open.
 
@@ -36,7 +36,7 @@ pub(super) enum Weaker {
     GreatestStamp,
     /// Each node wants the pod that is ready as far as it knows, its own first.
     MostReady,
-    /// What a node heard of another's pods before the two were cut apart counts again as soon as they are not.
+    /// Pod reports from before a partition count again as soon as it heals.
     BelievesOldReports,
     /// A slot is emptied before the node that fills it fills it again.
     Empties,
@@ -277,7 +277,7 @@ impl Slots {
         into.push((Step::Heal, State { sides: [0; NODES], healed, ..*state }));
     }
 
-    /// Whether a pod is ready counts only if its node has said so since it was last out of reach.
+    /// Readiness counts only if reported since the node was last unreachable.
     fn forget_old_reports(&self, state: &mut State) {
         let sides = state.sides;
         for (n, node) in state.nodes.iter_mut().enumerate().filter(|_| self.weaker != Some(Weaker::BelievesOldReports))
@@ -509,8 +509,8 @@ impl Slots {
     }
 }
 
-/// A pod fails or is stopped. Whoever is in reach hears of it at once: a pod that ends while its last report is on the way is
-/// not to be told from one that ends a moment later.
+/// A pod fails or is stopped. Reachable nodes learn of it at once: ending while a report is in flight is indistinguishable from ending a
+/// moment later.
 fn serves_no_more(state: &mut State, node: usize, write: usize) {
     for other in (0..NODES).filter(|other| state.sides[*other] == state.sides[node]) {
         state.nodes[other].heard[node].ready &= !(1 << write);

@@ -1,7 +1,6 @@
-//! The voters: elections, and changes of the set that says who is quorate; what of a Lease was decided meanwhile lives in
-//! `decision.rs`. Nodes, terms, sets of voters and the rules by
-//! which they change; no time, no heartbeats as such. How the set travels is that any node may come to hear of any set that
-//! was ever on a disk, at any later time or never, which covers frames that are lost, late, doubled or out of order.
+//! The voter model: elections and reconfiguration, with Lease decisions in `decision.rs`. It has nodes, terms and voter sets, but no time
+//! or heartbeats. Any node may learn any set that was ever persisted, at any later time or never, which covers lost, late, duplicated and
+//! reordered frames.
 //!
 //! A reply is counted when it is given; that its receiver acts on it later, or never, covers its delay and its loss.
 
@@ -49,9 +48,9 @@ pub(super) enum Weaker {
     ComparesNoDecisions,
     /// A leader compares decisions with its voters before the first change, and not before later ones.
     ComparesOnce,
-    /// A voter that has told the leader all that it knows need not know what the leader knows.
+    /// A voter sends its decisions to the leader but need not learn the leader's.
     OnlyTells,
-    /// A voter that knows all that the leader knows need not have told what it knows itself.
+    /// A voter learns the leader's decisions but need not send its own.
     OnlyHears,
 }
 
@@ -62,7 +61,7 @@ pub(super) struct Voters {
     pub(super) first: [u8; NODES],
     /// The most elections.
     pub(super) elections: usize,
-    /// The most changes of the set, those aside by which a leader writes it again.
+    /// The most changes of the set, not counting a leader's rewrite of it.
     pub(super) changes: usize,
     /// Whether nodes are restarted. A restart only takes away what a leader may do, as long as the disk forgets nothing.
     pub(super) restarts: bool,
@@ -120,11 +119,11 @@ struct LeaderState {
     term: u8,
     /// Who gave it their vote.
     votes: u8,
-    /// Who said, while their vote was this leader's, that they hold its set.
+    /// Nodes that acknowledged this leader's set while voting for it.
     hold: u8,
-    /// Who said, in this term, what they know of decisions, and that was nothing.
+    /// Nodes that reported in this term that they know no decision.
     told: u8,
-    /// Who said, in this term and since it wrote its set, that they know the decisions that it knew since then, and no others.
+    /// Nodes that reported, in this term and since it wrote its set, exactly the decisions that it has known since.
     noted: u8,
     /// Whether it knew the decision when it wrote its set.
     knew: bool,
@@ -335,7 +334,7 @@ impl Voters {
             if is_free && knows {
                 let (candidate, term) = (usize::from(asked.candidate), asked.term);
                 let mut then = *state;
-                // Whoever votes for another follows.
+                // A node that votes for another becomes a follower.
                 then.nodes[node] = Node { term, voted: asked.candidate, leader_state: None, ..*me };
                 if let Some(leader_state) =
                     then.nodes[candidate].leader_state.as_mut().filter(|leader_state| leader_state.term == term)
@@ -354,7 +353,7 @@ impl Voters {
             let raised = set.term > me.term && self.weaker != Some(Weaker::RaisesNoTerm);
             let (term, voted) = if raised { (set.term, NOBODY) } else { (me.term, me.voted) };
             let mut leader_state = me.leader_state;
-            // What was told of the set that it had written itself is not told of this one.
+            // Acknowledgements of its own earlier set do not apply to this one.
             leader_state.iter_mut().for_each(|leader_state| (leader_state.hold, leader_state.noted) = (0, 0));
             then.nodes[node] = Node { term, voted, set: *set, before: self.before(me), leader_state, ..*me };
             into.push((Step::Hears { node, set: *set }, then));
@@ -365,7 +364,7 @@ impl Voters {
         (self.weaker == Some(Weaker::ForgetsItsSet)).then_some(node.set)
     }
 
-    /// Voters that back a leader say which set they hold.
+    /// Voters that back a leader report which set they hold.
     fn note_who_holds(&self, state: &mut State) {
         for leader in 0..NODES {
             let Node { leader_state: Some(leader_state), set, .. } = state.nodes[leader] else { continue };

@@ -1,4 +1,4 @@
-//! A pod that may be active for some time only.
+//! Enforces `activeDeadlineSeconds`.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::agent::Context;
 
 /// Kubernetes' reason for a pod that was active for too long.
 pub(super) const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
-/// The kubelet's words for it.
+/// The kubelet's message.
 pub(super) const DEADLINE_MESSAGE: &str = "Pod was active on the node longer than the specified deadline";
 
 impl Pod {

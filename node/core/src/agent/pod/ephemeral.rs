@@ -1,5 +1,4 @@
-//! Containers that were added to a pod while it runs. They start beside the others, in the pod's network, are never started
-//! again, and say nothing about whether the pod is ready or over.
+//! Ephemeral containers. They start in a running pod's network, are never restarted, and affect neither its readiness nor its phase.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A pod whose containers the engine listed: after a restart of the daemon, or after the engine came back.
+//! Adopts a pod from the engine's container listing, after the daemon or the engine restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -191,7 +191,7 @@ impl Pod {
 
     /// What started before the first container's current attempt cannot have joined its network.
     fn note_networks(&mut self) {
-        // Which one is the first only the template says.
+        // Only the template gives their order.
         let Some(template) = &self.template else { return };
         let from = self.sidecars().next().unwrap_or(self.init.len());
         let mut sharing = self.init[from..].iter_mut().chain(&mut self.containers);

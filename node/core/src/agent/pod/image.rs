@@ -1,4 +1,4 @@
-//! The images of a pod's containers: asks for them, says why one cannot be had, and makes a container again whose image is changed.
+//! A pod's images: requests them, reports pull failures, and recreates a container whose image changed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::model::pod::PodTemplateSpec;
 use crate::runtime::PullPolicy;
 use crate::slot::SLOT_KIND;
 
-/// How long an image may take before it is said that it is being pulled. Most are there already, and an event is told to the whole cluster.
+/// How long a pull may take before an event reports it. Most images are already present, and events are replicated to all nodes.
 const PULLS_SILENTLY: Duration = Duration::from_secs(5);
 
 impl Pod {
@@ -55,8 +55,8 @@ impl Pod {
         false
     }
 
-    /// Checks during a back-off whether the image was loaded or built on the node: at once for a new container, then periodically.
-    /// Says whether the container awaits its first answer, before which the failure of others is not its own.
+    /// Checks during a back-off whether the image was loaded or built on the node: at once for a new container, then periodically. Returns
+    /// whether the container awaits its first answer, before which it does not inherit others' failure.
     fn check_image(&mut self, at: At, image: &str, ctx: &mut Context<'_>) -> bool {
         // An engine without images need not be asked. All pods are stepped when it lists one.
         if ctx.capacity.images.is_empty() {
@@ -76,7 +76,7 @@ impl Pod {
         is_first
     }
 
-    /// Says that an image is being pulled, once that takes long.
+    /// Reports a pull once it is slow.
     fn say_pulling(&mut self, at: At, image: &str, ctx: &mut Context<'_>) {
         let container = self.at_mut(at);
         let due = *container.pulls_since.get_or_insert(ctx.now.mono) + PULLS_SILENTLY;
@@ -87,7 +87,7 @@ impl Pod {
         }
     }
 
-    /// An image is there: says so if it was said that it is being pulled.
+    /// Reports the end of a pull whose start was reported.
     fn say_pulled(&mut self, at: At, image: &str, ctx: &mut Context<'_>) {
         let container = self.at_mut(at);
         let since = container.pulls_since.take().filter(|_| std::mem::take(&mut container.is_pull_told));
@@ -97,7 +97,7 @@ impl Pod {
         }
     }
 
-    /// An image came that its containers may wait for. Says whether one did.
+    /// An image has arrived. Returns whether a container was waiting for it.
     pub(in crate::agent) fn image_ready(&mut self, now: Instant, image: &str, fetched: PullPolicy) -> bool {
         let Some(template) = &self.template else { return false };
         let mut any = false;
@@ -115,8 +115,7 @@ impl Pod {
         any
     }
 
-    /// Takes over what may be changed of a pod that nothing owns: its images, and how long it may be active. Says whether there was
-    /// anything.
+    /// Applies the mutable fields of an ownerless pod: images and active deadline. Returns whether any changed.
     pub(super) fn change_images(&mut self, before: &PodTemplateSpec, template: &PodTemplateSpec) -> bool {
         if !self.is_its_own() {
             return false;

@@ -1,4 +1,4 @@
-//! What comes before a pod's containers: its volumes, and its init containers one after the other.
+//! Pod initialisation: volumes, then init containers in order.
 
 use std::sync::Arc;
 
@@ -76,8 +76,8 @@ impl Pod {
         }
     }
 
-    /// What it is made from says something else of the same containers, as when its account comes late. That counts while
-    /// nothing of it was started; afterwards only what may be changed of a pod. Says whether it does.
+    /// Handles a changed template with the same containers, as when the ServiceAccount arrives late. It applies in full until something has
+    /// started, and then only its mutable fields do. Returns whether it applies.
     pub(in crate::agent) fn learn_again(&mut self, template: &Arc<PodTemplateSpec>) -> bool {
         let Some(before) = self.template.clone().filter(|before| !Arc::ptr_eq(before, template)) else { return false };
         if self.is_stopping() || before == *template {
@@ -94,7 +94,7 @@ impl Pod {
         true
     }
 
-    /// Has the volumes laid out, or written again. Says whether containers may start.
+    /// Requests that the volumes be set up or updated. Returns whether containers may start.
     pub(super) fn prepare_volumes(&mut self, ctx: &mut Context<'_>) -> bool {
         let Some(template) = self.template.clone() else { return true };
         if self.has_ended() && self.volumes.are_laid_out() {

@@ -1,5 +1,4 @@
-//! The network that a pod has to itself: a container that does nothing holds it, and all others join that one. It starts before them
-//! and ends after them.
+//! A pod's own network: a pause container holds it and the others join. It starts first and stops last.
 //!
 //! A pod that began without one keeps the container engine's network until it is replaced.
 
@@ -22,7 +21,7 @@ use crate::network::plan::{HostPort, Protocol};
 use crate::runtime::network::{HOLDER, PodNetwork};
 use crate::runtime::{ContainerInfo, ContainerRef};
 
-/// How long a pod that is told to end goes on as before: by then no node leads new connections there any more.
+/// How long a terminating pod keeps serving, so that all nodes stop routing new connections to it.
 const FAREWELL: Duration = Duration::from_millis(500);
 
 /// A pod's own network.
@@ -39,7 +38,7 @@ pub(super) struct Own {
     pub(super) api: Option<SocketAddr>,
     /// The address that was asked for and not given yet.
     asked: Option<Ipv4Addr>,
-    /// Until when it goes on though it was told to end.
+    /// Until when it keeps serving while terminating.
     farewell: Option<Instant>,
     retry: Backoff,
 }
@@ -77,7 +76,7 @@ pub(super) fn is_holder(id: &ContainerRef) -> bool {
 }
 
 impl Pod {
-    /// Has the pod's network made, or given another address. Says whether containers may start.
+    /// Requests the pod's network, or a new address for it. Returns whether containers may start.
     pub(super) fn prepare_network(&mut self, ctx: &mut Context<'_>) -> bool {
         let is_on_host = self.template.as_ref().is_none_or(|template| template.spec.host_network);
         let has_begun = self.all().any(|container| container.ever_started || container.instances().next().is_some());
@@ -131,7 +130,7 @@ impl Pod {
         let uid = self.identity.uid.clone();
         let id = ContainerRef { uid, container: HOLDER.into(), attempt: self.network.attempt };
         let (hostname, names) = spec.own_names(&self.identity.namespace, &self.identity.name);
-        // On one line, whose first name is the whole one that `hostname -f` says.
+        // One line, starting with the full name that `hostname -f` prints.
         let own = std::iter::once((names.join(" "), address.to_string()));
         let aliases =
             spec.host_aliases.iter().flat_map(|alias| alias.hostnames.iter().map(move |name| (name, &alias.ip)));
@@ -252,7 +251,7 @@ impl Pod {
         first.filter(|first| matches!(at, At::Main(1..)) && first.is_running()).map(|first| first.id.attempt)
     }
 
-    /// Whether a pod that was told to end goes on for a moment, so that nobody is led there when it stops listening.
+    /// Whether a terminating pod is still draining, so that no traffic is routed to it once it stops listening.
     pub(super) fn says_farewell(&mut self, ctx: &mut Context<'_>) -> bool {
         if self.network.holder().is_none() || self.grace().is_zero() {
             return false;
@@ -266,7 +265,7 @@ impl Pod {
         until > now
     }
 
-    /// The containers that were told an address in their environment which the pod has no more.
+    /// Whether any container has a stale pod address in its environment.
     pub(in crate::agent) fn is_misled(&self) -> bool {
         !self.is_stopping() && self.long_running().any(|at| self.is_container_misled(at))
     }
@@ -277,7 +276,7 @@ impl Pod {
         told.is_some() && self.network.address.is_some() && told != self.network.address
     }
 
-    /// Starts those again that were told an address which the pod has no more.
+    /// Restarts the containers that have a stale pod address.
     pub(in crate::agent) fn tell_address_again(&mut self, ctx: &mut Context<'_>) {
         let long_running: Vec<At> = self.long_running().collect();
         for at in long_running {
@@ -291,7 +290,7 @@ impl Pod {
         }
     }
 
-    /// The address that a container is told when it starts, if it asks for it.
+    /// The pod address for a container's environment, if it uses one.
     pub(super) fn told_address(&self, at: At) -> Option<Ipv4Addr> {
         let asks = |container: &ContainerTemplate| {
             let sources = container.env.iter().filter_map(|variable| variable.value_from.as_ref()?.field_ref.as_ref());

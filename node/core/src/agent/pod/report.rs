@@ -1,4 +1,4 @@
-//! What a pod's node says of it.
+//! Builds a pod's status report.
 
 use super::deadline::{DEADLINE_EXCEEDED, DEADLINE_MESSAGE};
 use super::storage::{EVICTED, Storage};
@@ -9,7 +9,7 @@ use crate::model::source::SourceName;
 use crate::status::{Phase, PodStatus};
 
 impl Pod {
-    /// Whether it may use something that pods name, such as the claim of a volume: of one whose template is not known nobody can say.
+    /// Whether it may use a named source, such as a volume claim. That cannot be ruled out while its template is unknown.
     pub(in crate::agent) fn may_use(&self, source: &SourceName) -> bool {
         self.template.as_ref().is_none_or(|template| template.sources.contains(source))
     }
@@ -84,7 +84,7 @@ impl Pod {
             Admission::Open => return Phase::Pending,
             Admission::Admitted | Admission::Over(_) => {}
         }
-        // Whoever hears that a pod has ended takes its ports and resources for free.
+        // Peers treat the ports and resources of an ended pod as free.
         if self.has_active_sidecar() && !self.overdue {
             return if self.containers.iter().any(Container::never_ran) { Phase::Pending } else { Phase::Running };
         }

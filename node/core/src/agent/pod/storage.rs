@@ -1,5 +1,4 @@
-//! A pod that may take only so much of its node's disk: it is measured now and then, and evicted when it takes more. Pods without a
-//! limit are never measured.
+//! Ephemeral storage limits: usage is measured periodically, and a pod over its limit is evicted. Pods without a limit are never measured.
 
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ pub(super) enum Storage {
     Unmeasured,
     Due(Instant),
     Asked,
-    /// It took too much; of what, in the kubelet's words.
+    /// A limit was exceeded, with the kubelet's message.
     Exceeded(String),
 }
 
@@ -83,7 +82,7 @@ fn empty_dirs(template: &PodTemplateSpec) -> impl Iterator<Item = (&String, &Emp
     template.spec.volumes.iter().filter_map(|volume| Some((&volume.name, volume.empty_dir.as_ref()?)))
 }
 
-/// The first limit that is exceeded, in the kubelet's order and words.
+/// The first exceeded limit, with the kubelet's order and message.
 fn excess(template: &PodTemplateSpec, used: &StorageUse) -> Option<String> {
     let exceeded = |limit: Option<u64>, bytes: u64| {
         limit.filter(|limit| *limit > 0 && bytes > *limit).map(|limit| format_bytes(limit.into()))

@@ -1,4 +1,4 @@
-//! What comes before a pod's containers: values from ConfigMaps and Secrets, volumes, and init containers.
+//! Pod initialisation: values from ConfigMaps and Secrets, volumes, and init containers.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Containers that are added to a pod while it runs.
+//! Scenarios with ephemeral containers.
 
 use std::sync::Arc;
 

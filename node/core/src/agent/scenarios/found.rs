@@ -1,4 +1,4 @@
-//! What becomes of pods whose containers were found before anybody knew what the pods are made from.
+//! Pods whose containers are adopted before their template is known.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! A pod whose images take long, or are changed while it is there.
+//! Slow pulls and image changes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tokens of accounts that pods mount: whose they are, when they are signed again, and what does without them.
+//! Mounted ServiceAccount tokens: their subject, their renewal, and pods without them.
 
 use std::sync::Arc;
 

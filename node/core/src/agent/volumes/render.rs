@@ -1,4 +1,4 @@
-//! What a pod's volumes hold, file by file, and where its containers see them.
+//! Renders the files of a pod's volumes and its containers' mounts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ type Files = BTreeMap<String, FileSpec>;
 /// All volumes that containers mount.
 ///
 /// # Errors
-/// When a source is missing or too large, in the words of the kubelet.
+/// The kubelet's message, if a source is missing or too large.
 pub(in crate::agent) fn volumes(pod: &PodFields<'_>) -> Result<Arc<[VolumeSpec]>, String> {
     let group = pod.template.spec.security_context.as_ref().and_then(|context| context.fs_group);
     let volumes = pod.template.spec.mounted_volumes().map(|volume| {

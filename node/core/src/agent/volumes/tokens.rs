@@ -1,5 +1,5 @@
-//! When the tokens among a pod's files are signed again: well before they end, at once when it is asked for, and again when the
-//! clock on the wall has gone elsewhere than time has. What is in them is rendered beside; the runtime has them signed.
+//! Schedules the renewal of mounted tokens: well before expiry, on request, and after a wall-clock jump. `render` builds their contents;
+//! the runtime has them signed.
 
 use std::time::Duration;
 
@@ -11,12 +11,11 @@ use crate::runtime::{VolumeKind, VolumeSpec};
 
 /// A token is signed again once it is this old, however long it is valid, as by the kubelet.
 const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
-/// ..or once this much of its life has passed, in hundredths.
+/// ..or after this percentage of its lifetime.
 const MAX_SPENT: u32 = 80;
 /// By how much earlier at most, drawn for each pod, so that those that began together do not all ask together.
 const SPREAD_MS: u64 = 10_000;
-/// How often it is looked whether the clock says something else than the time that has passed: a machine that slept finds its
-/// tokens old although they have been held for a moment only.
+/// How often the wall clock is compared with elapsed time: after a suspend, recently issued tokens may already be old.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
 
 /// When the tokens of a pod were asked for.

@@ -1,4 +1,4 @@
-//! What Services are given, what they may ask for, and what becomes of two that were given the same.
+//! Tests of Service allocation, explicit requests and collisions.
 #![allow(clippy::unwrap_used)]
 
 use skein_crdt_state::Kind;
@@ -17,7 +17,7 @@ fn service(spec: &Value) -> Value {
     json!({"metadata": {"name": "s", "namespace": "shop"}, "spec": spec})
 }
 
-/// What a Service is stored as that somebody creates, or why it is not.
+/// The stored form of a new Service, or why it is refused.
 fn given(book: &Book, name: &str, spec: &Value) -> Result<Value, Vec<String>> {
     let mut service = service(spec);
     let refusals = book.give(&range(), ("shop", name), None, &mut service);

@@ -1,4 +1,4 @@
-//! Where Services lead, and what of it is looked at again.
+//! Tests of Service endpoints and their incremental updates.
 #![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;

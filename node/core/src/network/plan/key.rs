@@ -1,4 +1,4 @@
-//! The public keys of the tunnel, written as WireGuard's own tools write them. Their secret halves never come here.
+//! Tunnel public keys in WireGuard's text format. Private keys never reach this module.
 
 use std::fmt;
 
@@ -6,12 +6,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-/// Why a text is no key.
+/// The error for a malformed key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a key of the tunnel is 32 bytes in base64, as `wg pubkey` prints it")]
 pub struct NotAKey;
 
-/// Who a peer is in the tunnel.
+/// A peer's identity in the tunnel.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PublicKey([u8; 32]);

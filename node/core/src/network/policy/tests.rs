@@ -1,4 +1,4 @@
-//! Whom policies let speak with whom.
+//! Tests of which connections policies allow.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::json;

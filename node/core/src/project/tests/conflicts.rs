@@ -1,4 +1,4 @@
-//! What clients are told when a field was set concurrently to different values.
+//! Tests of how conflicts are reported to clients.
 
 use serde_json::{Value, json};
 use skein_crdt_state::{Edit, Kind, ObjectKey, Scalar};

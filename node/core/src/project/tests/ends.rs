@@ -1,4 +1,4 @@
-//! Pods that are being stopped, and nodes that are lost and found again: what is shown of them, and since when.
+//! Tests of the status and timestamps of terminating pods and of nodes that are lost and return.
 
 use super::*;
 use crate::request::{WriteOp, grace};
@@ -167,7 +167,7 @@ fn conditions_say_since_when_a_node_is_lost_and_since_when_it_is_back() {
         let word = |other: &str| if alive { "True".to_owned() } else { other.to_owned() };
         assert_eq!(since(&mut rig, &node), (word("Unknown"), turned.clone()));
         assert_eq!(since(&mut rig, &pod), (word("False"), turned.clone()));
-        // It stays so, whatever else is said.
+        // Later reports do not change it.
         rig.wall_ms += 60_000;
         status.version.push('1');
         rig.report(1, "node", &postcard::to_stdvec(&status).unwrap());
@@ -176,7 +176,7 @@ fn conditions_say_since_when_a_node_is_lost_and_since_when_it_is_back() {
     // The moment is this peer's own, and a version must mean the same to all.
     let again = rig.rebuilt(0);
     assert_eq!(stamps(&rig).map(|stamp| stamp >> 6), [&node, &pod].map(|object| again.get(object).unwrap().stamp >> 6));
-    // What the node itself says is as old as its word.
+    // A condition that the node reports has the time of its report.
     status.capacity.ready = false;
     rig.report(1, "node", &postcard::to_stdvec(&status).unwrap());
     let said = rfc3339(rig.wall_ms);

@@ -1,4 +1,4 @@
-//! Events: what nodes and clients tell, and what follows from how things stand.
+//! Tests of events from nodes and clients, and of derived events.
 
 use super::*;
 use crate::cause::NO_FREE_PORTS;
@@ -14,7 +14,7 @@ fn about(rig: &mut Rig, kind: &str, name: &str) -> Vec<Value> {
     all.filter(is_about).collect()
 }
 
-/// What is said of a pod.
+/// An event about a pod.
 fn told(pod: &ApiRef, uid: &Value, (reason, message, source): (&str, &str, &str), last_ms: u64) -> Event {
     Event {
         kind: "Pod".into(),
@@ -59,7 +59,7 @@ fn what_keeps_a_pod_from_running_is_one_event_whether_its_node_has_it_still_or_n
     let of_workload = about(&mut rig, "Deployment", "web");
     assert_eq!((of_workload.len(), &of_workload[0]["reason"]), (1, &json!("Failed")));
     assert_eq!(of_workload[0]["message"], format!("{}: {said}", pod.name));
-    // Its node has told it, too, and counts.
+    // Its node has reported it too, with a count.
     let event = told(&pod, &derived[0]["involvedObject"]["uid"], ("Failed", &said, "agent"), rig.wall_ms);
     rig.report(0, "events", &ring(event));
     let both = about(&mut rig, "Pod", &pod.name);

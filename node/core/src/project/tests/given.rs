@@ -1,4 +1,4 @@
-//! What is shown though nobody wrote it: what every namespace has, and what every cluster has.
+//! Tests of the built-in objects of namespaces and clusters.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What clients see of Jobs, CronJobs, StatefulSets, DaemonSets and claims of volumes.
+//! Tests of rendered Jobs, CronJobs, StatefulSets, DaemonSets and PersistentVolumeClaims.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What is shown of where Services lead, once the cluster has a pod network.
+//! Tests of rendered Service endpoints in a cluster with a pod network.
 
 use super::*;
 use crate::network::objects::{range_edit, range_name};

@@ -1,4 +1,4 @@
-//! Stores of a few nodes, filled by hand, and a projection over each: what the tests of the projection play with.
+//! Test fixture: a few nodes' stores, each with a projection.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,15 +20,15 @@ const NONCE: [u8; 32] = [7; 32];
 /// What clients trust the API by.
 pub(super) const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
 
-/// A few nodes that tell each other everything at once, unless they are told not to.
+/// A few nodes that replicate instantly unless partitioned.
 pub(super) struct Rig {
     pub(super) stores: Vec<Store>,
     pub(super) projections: Vec<Projection>,
     pub(super) alive: BTreeSet<NodeId>,
     pub(super) wall_ms: u64,
-    /// Everything that was said.
+    /// All messages so far.
     pub(super) said: Vec<Arc<Envelope>>,
-    /// Whether what one says reaches the others.
+    /// Whether replication is suspended.
     pub(super) apart: bool,
 }
 
@@ -96,7 +96,7 @@ impl Rig {
         self.said.push(envelope);
     }
 
-    /// All that was said reaches all, in an order that `turn` picks.
+    /// Delivers all messages to all nodes, in an order that `turn` picks.
     pub(super) fn meet(&mut self, turn: usize) {
         self.apart = false;
         let (now, mut said) = (self.now(), self.said.clone());
@@ -112,7 +112,7 @@ impl Rig {
         self.edit_as(by, key, edits, "test");
     }
 
-    /// Edits as somebody, with some tool.
+    /// Edits as a given user and field manager.
     pub(super) fn edit_as(&mut self, by: usize, key: &ObjectKey, edits: &[Edit], message: &str) {
         self.wall_ms += 1;
         let now = self.now();
@@ -184,7 +184,7 @@ impl Rig {
         self.stores[by].object(slot).unwrap().leaf(PLACEMENT_LEAF).unwrap().write
     }
 
-    /// Node `n` says of a pod that it runs and whether it is ready.
+    /// Node `n` reports a pod as running, with its readiness.
     pub(super) fn report_pod(&mut self, n: usize, slot: &ObjectKey, write: &WriteId, ready: bool) {
         let state = ContainerPhase::Running { started_at_ms: self.wall_ms };
         let container = ContainerStatus {

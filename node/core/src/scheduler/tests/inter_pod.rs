@@ -1,5 +1,4 @@
-//! The scheduler keeps counts by domain from pod to pod. Here it is held against the rules as they are worded, pod against pod, and
-//! against a scheduler that remembers nothing.
+//! Compares the scheduler's incremental domain counts with a literal pod-by-pod reading of the rules, and with a stateless scheduler.
 
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -1,4 +1,4 @@
-//! The scheduler looks at few nodes for each pod; a plain rule looks at all. Both choose alike.
+//! Checks that the scheduler chooses like a naive one that evaluates all nodes for each pod.
 
 use std::cmp::Reverse;
 

@@ -1,5 +1,4 @@
-//! States of the voters that are the same but for the names of nodes: of those the search visits one. Which states there are
-//! does not live here.
+//! Symmetry reduction: of states that differ only in node names, the search visits one.
 
 use super::decision::Decision;
 use super::{LeaderState, MAX_SETS, NOBODY, NODES, Node, Set, State, has, mask};

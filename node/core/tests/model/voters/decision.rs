@@ -1,6 +1,6 @@
-//! A decision on a Lease, made under one set of voters and asked for under another. It is acknowledged once a majority of its leader's
-//! voters has it on disk, each of them while it took part in that leader's term. A later leader asks a majority of its own voters,
-//! and decides without it if they know nothing. Elections and changes of the set do not live here.
+//! Models a Lease decision made under one voter set and read under another. It is acknowledged once a majority of its leader's voters has
+//! persisted it within that leader's term. A later leader reads from a majority of its own voters, and decides without it if none has it.
+//! Elections and reconfiguration are in the parent module.
 
 use super::{LeaderState, NODES, State, Step, Voters, Weaker, has, mask, name};
 
@@ -11,7 +11,7 @@ pub(super) enum Decision {
     None,
     /// A leader has made it, and these have accepted it.
     Made { term: u8, by: u8, accepted: u8 },
-    /// A user was told of it.
+    /// It was acknowledged to a user.
     Acknowledged { term: u8 },
 }
 
@@ -21,7 +21,7 @@ impl State {
         self.nodes[node].leader_state.filter(|leader_state| leader_state.term == self.nodes[node].term)
     }
 
-    /// Whether its leader leads no more before anybody was told: then nobody ever is.
+    /// Whether its leader was deposed before acknowledging it, so that it never will be.
     fn is_lost(&self) -> bool {
         let Decision::Made { term, by, .. } = self.decision else { return false };
         self.leader_state(usize::from(by)).is_none_or(|leader_state| leader_state.term != term)
@@ -89,7 +89,7 @@ impl Voters {
         }
     }
 
-    /// What is said of the decision without changing anything but who knows what was said: the sooner it is heard, the more may follow.
+    /// Eagerly delivers messages that only spread knowledge of the decision: earlier delivery allows more behaviours.
     pub(super) fn note_decisions(&self, state: &mut State) {
         if !self.decides {
             return;

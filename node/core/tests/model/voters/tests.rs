@@ -1,5 +1,4 @@
-//! What is checked of the voters, in which scopes, and which rules are seen to be needed. The model
-//! itself does not live here.
+//! The voter model's properties and scopes, and the weakened rules that must fail.
 
 use super::super::checker::search;
 use super::super::page::{assert_sound, assert_weaker};
