@@ -1,5 +1,4 @@
-//! How much of something may come in a second: a bucket that fills with time, and one for each of many sources. What is
-//! counted, and what happens when a bucket is empty, does not live here.
+//! Token buckets for rate limiting, single and per source. Callers decide what is counted and what happens at the limit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use crate::Instant;
 /// What one thing counts in a bucket: a millionth of it flows in each microsecond at a rate of one a second.
 const ONE: i64 = 1_000_000;
 
-/// How much may come.
+/// A rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
     /// So many in a second.
@@ -18,7 +17,7 @@ pub struct Rate {
     pub burst: u32,
 }
 
-/// A bucket that is full at first, and fills with time.
+/// A token bucket, initially full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bucket {
     rate: Rate,
@@ -73,7 +72,7 @@ impl Bucket {
     }
 }
 
-/// A bucket for each source. Full ones are forgotten when there are too many, and then the one that was used longest ago.
+/// A bucket per source. At the size limit full buckets are evicted first, then the least recently used.
 #[derive(Debug, Clone)]
 pub struct Buckets<S> {
     rate: Rate,
@@ -106,8 +105,7 @@ impl<S: Ord + Clone> Buckets<S> {
     }
 }
 
-/// How much one peer says on one lane: frames and bytes. Above either it has to wait; who goes on all the same is told apart
-/// from who had much to say once.
+/// Limits one peer's frames and bytes on one lane. It throttles above either, and distinguishes a sustained flood from a burst.
 #[derive(Debug, Clone, Copy)]
 pub struct Flow {
     frames: Bucket,

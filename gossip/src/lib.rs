@@ -1,8 +1,7 @@
-//! Who is here, who is gone, and what to tell whom: the vocabulary and the membership protocol, without any IO.
+//! Shared basic types and the membership protocol, without IO.
 //!
-//! This crate is at the bottom of the workspace, so the words that all the others share live here: [`NodeId`],
-//! [`Now`], the timer table, the random source and the signatures. How bytes reach a peer does not: that is
-//! `skein-net`.
+//! As the workspace's lowest crate it holds the common types: [`NodeId`], [`Now`], timers, the random source and signatures. The transport
+//! is `skein-net`.
 
 pub mod bucket;
 pub mod membership;

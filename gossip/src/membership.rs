@@ -1,9 +1,8 @@
-//! Who is here and who is gone: SWIM with suspicion, as a machine without IO.
+//! Failure detection: SWIM with suspicion, as a state machine without IO.
 //!
-//! The protocol is `foca`'s. On top of it are here: checking that a sender speaks for itself and is a member, local
-//! health (a node that misses its own deadlines doubts itself first), probing when a link is lost, coming back after a
-//! verdict, the exchange of whole rosters (rumours alone do not reach everybody), and the schedule on which members
-//! are dialled. Who is a member is decided elsewhere and told with [`Input::Members`].
+//! `foca` implements the protocol. This module adds sender and membership checks, local health (a node that misses its own deadlines is
+//! slower to suspect others), probing on link loss, rejoining after being declared down, full roster exchange (gossip alone may miss
+//! nodes), and the dial schedule. The member list comes from [`Input::Members`].
 
 mod comebacks;
 mod health;
@@ -22,7 +21,7 @@ pub use self::swim::Tempo;
 pub use self::wire::MAX_FRAME;
 use crate::NodeId;
 
-/// The waits of a small and of a large cluster.
+/// Timeouts for small and large clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MembershipConfig {
     /// Up to `large_above` members.
@@ -56,7 +55,7 @@ impl Default for MembershipConfig {
     }
 }
 
-/// What happens to the machine.
+/// An input to the state machine.
 #[derive(Debug, Clone)]
 pub enum Input {
     /// A membership frame arrived on the authenticated link of `from`.
@@ -75,11 +74,11 @@ pub enum Input {
     /// All nodes that were admitted and neither left nor were removed. Frames from and about others are ignored, and a
     /// node that is in the set no longer is down at once.
     Members(BTreeSet<NodeId>),
-    /// The node stops: say goodbye. Nothing is done afterwards.
+    /// Announce a shutdown. Later inputs are ignored.
     Leave,
 }
 
-/// What the machine wants done, or has found out.
+/// An action or notification from the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Send this frame to a member that has a link. Losing it is allowed.
@@ -99,18 +98,18 @@ pub enum Output {
     Dial(NodeId),
 }
 
-/// What is believed of a member.
+/// A member's presumed state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerState {
     /// It answers.
     Alive,
     /// It did not answer, and has not yet been declared down.
     Suspect,
-    /// It was declared down, or said goodbye.
+    /// It was declared down or announced its shutdown.
     Down,
 }
 
-/// What was ignored, for metrics.
+/// Counts of ignored input, for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Frames from nodes that are no members.

@@ -1,4 +1,4 @@
-//! The name of a node: its Ed25519 public key, written as libp2p writes a PeerId.
+//! A node's id: its Ed25519 public key, formatted as a libp2p PeerId.
 //!
 //! The conversion to libp2p's own type lives in `skein-net`; here is only the text form, so that the pure crates and
 //! the command line agree with what libp2p prints.
@@ -24,7 +24,7 @@ impl NodeId {
         &self.0
     }
 
-    /// The last eight characters of the text form: enough for a person to tell the nodes of one cluster apart.
+    /// The last eight characters of the text form: enough to distinguish one cluster's nodes.
     #[must_use]
     pub fn short(&self) -> String {
         let text = self.to_string();
@@ -47,7 +47,7 @@ impl fmt::Debug for NodeId {
     }
 }
 
-/// A text that is not the peer id of an Ed25519 key.
+/// The error for a string that is not an Ed25519 peer id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{0}\" is not a peer id (expected the base58 form of an Ed25519 key, 12D3KooW...)")]
 pub struct ParseNodeIdError(pub String);

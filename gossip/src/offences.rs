@@ -1,5 +1,4 @@
-//! Who broke a rule how often, and for how long it is not heard therefore. Finding out that a rule was broken, and cutting
-//! connections, does not live here.
+//! Counts peers' protocol violations and computes their bans. Detection and disconnection happen elsewhere.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,7 +20,7 @@ pub const FORGIVEN_AFTER: Duration = Duration::from_secs(3600);
 /// How many offenders are remembered; the one that is quiet for the longest time gives way.
 pub const OFFENDERS: usize = 1024;
 
-/// What no honest member does.
+/// A protocol violation that no correct member commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Offence {
     /// A frame that cannot be read.
@@ -30,13 +29,13 @@ pub enum Offence {
     TooLong,
     /// A frame that was cut off.
     CutOff,
-    /// Words that their author has not signed, or a frame in another's name.
+    /// A message without its author's signature, or a frame in another node's name.
     ForgedAuthor,
     /// A report that the node which it is of has not signed.
     ForgedReport,
     /// A vote that nobody asked for.
     ForgedVote,
-    /// Words that break a rule of the state.
+    /// A message that fails validation.
     Invalid,
     /// More frames than a member may send, for long.
     Flood,

@@ -1,18 +1,17 @@
-//! What is said once for each source and reason within a while, however often it happens: a log that an attacker cannot
-//! fill. Where it is said does not live here.
+//! Throttles log messages to one per source and reason per interval, so that an attacker cannot fill the log. Callers do the logging.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::Instant;
 
-/// How often the same is said.
+/// The interval between identical messages.
 pub const SAID_EVERY: Duration = Duration::from_secs(60);
-/// How many sources and reasons are remembered. Beyond it nothing is said of further ones until a minute has passed for
-/// some: who has many addresses would fill the log otherwise. All are counted in any case.
+/// How many sources and reasons are tracked. Further ones are suppressed until entries expire after a minute, or an attacker with many
+/// addresses could fill the log. All are still counted.
 pub const SAID_AT_MOST: usize = 256;
 
-/// What was said, and when.
+/// When each message was last logged.
 #[derive(Debug, Clone)]
 pub struct Once<K> {
     said: BTreeMap<K, (Instant, u64)>,
@@ -25,7 +24,7 @@ impl<K> Default for Once<K> {
 }
 
 impl<K: Ord> Once<K> {
-    /// Something happened. Whether it is to be said now, and how often it happened unsaid since it was said last.
+    /// Records an occurrence. If it should be logged now, returns how many were suppressed since the last time.
     pub fn say(&mut self, now: Instant, key: K) -> Option<u64> {
         if let Some((at, unsaid)) = self.said.get_mut(&key) {
             if now.since(*at) < SAID_EVERY {

@@ -1,10 +1,9 @@
-//! Places that somebody unknown may take: so many for each source and so many in all. A newcomer always gets one; who has
-//! had its place for the longest time goes, first of the newcomer's own source, and else of the source that has most. So who
-//! holds all that it can get keeps out nobody but itself. What a place is does not live here.
+//! A pool for unauthenticated clients, limited per source and in total. A newcomer always gets in, evicting the oldest entry of its own
+//! source or else of the largest source, so a greedy source only displaces itself. Callers define the pooled resource.
 
 use std::collections::BTreeMap;
 
-/// Why somebody has to go.
+/// The limit that caused an eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Full {
     /// Its source has as many places as one may have.
@@ -13,7 +12,7 @@ pub enum Full {
     All,
 }
 
-/// Who has a place, by the order in which they came.
+/// The pool's entries, in arrival order.
 #[derive(Debug, Clone)]
 pub struct Places<S, I> {
     per_source: usize,
@@ -32,7 +31,7 @@ impl<S: Ord + Clone, I: Ord + Clone> Places<S, I> {
         Self { per_source, overall, next: 0, held, number_of, count_of }
     }
 
-    /// Somebody takes a place; who has to go for it, if anybody.
+    /// Adds an entry. Returns the evicted one, if any.
     pub fn take(&mut self, id: I, source: S) -> Option<(I, Full)> {
         self.free(&id);
         let gone = if self.count(&source) >= self.per_source {
@@ -57,7 +56,7 @@ impl<S: Ord + Clone, I: Ord + Clone> Places<S, I> {
         gone
     }
 
-    /// Somebody's place is free again; nothing happens if it had none.
+    /// Removes an entry, if present.
     pub fn free(&mut self, id: &I) {
         let Some((source, _)) = self.number_of.remove(id).and_then(|number| self.held.remove(&number)) else { return };
         if let Some(count) = self.count_of.get_mut(&source) {
@@ -86,7 +85,7 @@ impl<S: Ord + Clone, I: Ord + Clone> Places<S, I> {
         self.held.is_empty()
     }
 
-    /// Whether somebody has a place.
+    /// Whether an entry is present.
     #[must_use]
     pub fn holds(&self, id: &I) -> bool {
         self.number_of.contains_key(id)

@@ -1,12 +1,12 @@
-//! Deliberate mistakes, one at a time, so that the simulator and the judge of real clusters can show that they find them. Each
-//! hook is a line or two where the rule lives that it breaks. Without the feature `planted-bugs` all of it is a constant `false`;
-//! `skein` is never built with it, only `skein-planted` is.
+//! Injected bugs, one at a time, which show that the simulator and the checker of real clusters find them. Each hook is a line or two
+//! beside the rule that it breaks. Without the feature `planted-bugs` all are a constant `false`; only `skein-planted` is built with it,
+//! never `skein`.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A rule that is broken.
+/// An injectable bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Bug {
@@ -16,7 +16,7 @@ pub enum Bug {
     DeletionForgotten,
     /// A peer promises what is not on its disk yet.
     PromiseBeforeDisk,
-    /// A restarted node numbers its words as the start before it did.
+    /// A restarted node reuses the sequence numbers of its previous run.
     TwoWriters,
     /// A new slot takes any number rather than the lowest that is free.
     SlotsByChance,
@@ -32,7 +32,7 @@ pub enum Bug {
     UnseenAdmissionCounts,
     /// Who does not belong to the cluster any more keeps its vote.
     RemovedKeepsVote,
-    /// Pods of lost nodes are replaced whatever their partition policy says.
+    /// Pods of lost nodes are replaced regardless of their partition policy.
     PolicyIgnored,
     /// Each plan makes a slot more than was asked for.
     FightingController,
@@ -40,10 +40,9 @@ pub enum Bug {
     UnboundedQueue,
     /// A leader needs the votes of all members.
     ElectionNeedsAll,
-    /// A write is acknowledged as soon as it is in memory. It gets to the disk some seconds later, and what peers say of their
-    /// disks is not waited for.
+    /// A write is acknowledged from memory, seconds before it is persisted and without waiting for peers' disks.
     AckBeforeDisk,
-    /// What a user deletes is told nobody, neither at once nor when peers compare what they have.
+    /// Deletions are replicated neither by push nor by anti-entropy.
     DeletionNotSpread,
     /// A Deployment has a pod more than was asked for, and stays so.
     OneTooMany,
@@ -53,7 +52,7 @@ pub enum Bug {
     LeaseWithoutRecall,
     /// Nobody seals again what is under an epoch that is over.
     SealsStay,
-    /// What is made again of a deleted life counts as written now.
+    /// Values recreated after a concurrent delete get a fresh timestamp.
     MadeAgainIsNew,
     /// A founder whose disk was lost founds its cluster again, and its vote alone is most of them.
     FoundsAgain,
@@ -126,7 +125,7 @@ std::thread_local! {
 /// Whether this build can break rules at all.
 pub const IS_COMPILED: bool = cfg!(feature = "planted-bugs");
 
-/// From now on this thread's node breaks this rule, or none. A node says so whenever it is given something to do.
+/// Sets or clears this thread's injected bug. A node calls it on each input.
 #[cfg(feature = "planted-bugs")]
 pub fn plant(bug: Option<Bug>) {
     PLANTED.set(bug);

@@ -1,4 +1,4 @@
-//! The one random source: a seeded generator that is handed in, so that a run can be repeated.
+//! The only random source: an injected, seeded generator, so that runs are reproducible.
 
 use rand::SeedableRng;
 use rand::rngs::ChaCha8Rng;

@@ -1,4 +1,4 @@
-//! Signatures: who said it. Ed25519 (RFC 8032), the key that is also the node's name.
+//! Ed25519 signatures (RFC 8032). The public key is also the node's id.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Time as the pure crates see it: two numbers that somebody else read from a clock.
+//! Time for the pure crates: two clock readings that the caller supplies.
 
 use std::ops::{Add, AddAssign, Sub};
 use std::time::Duration;
@@ -50,7 +50,7 @@ impl Sub<Duration> for Instant {
     }
 }
 
-/// What the clocks say when an input is handled.
+/// The clock readings when an input is handled.
 ///
 /// `mono` drives every timer; `wall_ms` feeds the hybrid clock and what people read, and nothing else, since it may jump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

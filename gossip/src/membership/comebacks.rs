@@ -1,5 +1,5 @@
-//! Members that come back from suspicions again and again: their machines stand still now and then, and each time they turn
-//! out to live. They are given more time; who was never suspected, or once by bad luck, is not.
+//! Extends the suspicion timeout for members that repeatedly refute suspicions, as machines that stall do. A single suspicion earns no
+//! extension.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! The machine: what follows from each input. Who is asked and suspected besides what the protocol does is in the file
-//! below; the words it takes and gives are in the module above, the frames and the protocol in the modules beside.
+//! The membership state machine. Extra probes and suspicions are in `suspicion`, inputs and outputs in the parent module, frames in `wire`
+//! and the protocol in `swim`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub const DIALS_PER_TICK: usize = 20;
 pub const GREETINGS_AT_ONCE: usize = 64;
 /// How many members hear a goodbye directly.
 const GOODBYES: usize = 32;
-/// How many outputs may wait to be polled. Beyond it frames are dropped and counted; words about members never are.
+/// The most queued outputs. Beyond it frames are dropped and counted; membership notifications never are.
 pub const MAX_OUTPUTS: usize = 8192;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,8 +86,8 @@ pub struct Membership {
 impl Membership {
     /// The membership of node `me`.
     ///
-    /// `bump` says which life of the node this is and should grow with each start, leaving room for rejoins between two
-    /// starts (for example boot count << 20). When it did not grow, the node finds out from its peers and rises above.
+    /// `bump` identifies this run of the node and should grow with each start, leaving room for rejoins in between (for example boot count
+    /// << 20). If it did not grow, the node learns that from its peers and raises it.
     #[must_use]
     pub fn new(config: MembershipConfig, me: NodeId, bump: u64, mut rng: Rng) -> Self {
         let swim_rng = Rng::from_rng(&mut rng);
@@ -310,7 +310,7 @@ impl Membership {
         self.swim.effects.touched.extend(news);
     }
 
-    /// Leaves out what is said of nodes that are no members, and listens to what is said of us.
+    /// Drops updates about non-members and handles those about this node.
     fn check_news(&mut self, from: NodeId, news: &[Member<Identity>]) -> Vec<Member<Identity>> {
         let me = self.swim.me();
         for member in news.iter().filter(|member| member.id().node == me.node) {
@@ -370,7 +370,7 @@ impl Membership {
         }
     }
 
-    /// Tells whoever suspects us that we are well. An announcement is answered with the roster; see [`Self::greet`].
+    /// Refutes a suspicion to its source. An announcement is answered with the roster; see [`Self::greet`].
     fn answer(&mut self, accuser: NodeId) {
         if !self.large {
             return self.swim.announce_to(accuser);
@@ -383,7 +383,7 @@ impl Membership {
     fn link_up(&mut self, now: Instant, peer: NodeId) {
         self.links.insert(peer);
         self.unlinked.remove(&peer);
-        // A link takes a handshake, which takes a peer that lives.
+        // A completed handshake proves that the peer is alive.
         self.hear(now, peer);
         if self.members.contains(&peer) {
             self.greet(peer);
@@ -473,7 +473,7 @@ impl Membership {
             linked.shuffle(&mut self.rng);
             linked.into_iter().take(GREETINGS_AT_ONCE).for_each(|peer| self.greet(peer));
         }
-        // Whoever suspects us hears first that we are well: all that we send now carries the refutation.
+        // Answer the accuser first: everything sent now carries the refutation.
         if let Some(accuser) = self.answer_to.take() {
             self.answer(accuser);
         }
@@ -506,7 +506,7 @@ impl Membership {
         }
     }
 
-    /// Compares what foca believes of these members with what was last said. Returns the worst news.
+    /// Compares foca's state of these members with the last one reported. Returns the worst change.
     fn find_changes(&mut self, now: Instant, touched: &BTreeSet<NodeId>) -> Option<State> {
         let mut worst = None;
         // Mostly it is a single one, and members are many.
@@ -531,7 +531,7 @@ impl Membership {
             } else if worst != Some(State::Down) {
                 worst = Some(member.state());
             }
-            // Straight into the queue: `swim` is borrowed, and words about members are never dropped.
+            // Straight into the queue: `swim` is borrowed, and membership notifications are never dropped.
             match member.state() {
                 State::Alive => {
                     self.alive.insert(node);

@@ -1,4 +1,4 @@
-//! The SWIM protocol itself, as `foca` implements it, behind a narrow door.
+//! A narrow wrapper around `foca`'s SWIM implementation.
 //!
 //! foca is named in this directory alone. What it wants done (send, wait) is collected in [`Effects`] and carried out by
 //! the machine above, which also decides how long waits are: foca refuses to change its pace while it runs.
@@ -21,7 +21,7 @@ const TRANSMISSIONS_IN_LARGE: u8 = 10;
 /// lost and yet hardly one probe in two thousand fails.
 const INDIRECT_PROBES: usize = 3;
 
-/// A node in one of its lives. A node that was declared down comes back with a higher bump.
+/// A node's SWIM identity. A node that was declared down rejoins with a higher bump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Identity {
     pub node: NodeId,
@@ -44,7 +44,7 @@ impl foca::Identity for Identity {
     }
 }
 
-/// How long the protocol waits for what.
+/// The protocol's timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tempo {
     /// One member is probed in each period.
@@ -66,8 +66,8 @@ pub(super) struct Effects {
     pub rejoined: bool,
     /// The probe of the period that just ended went unanswered.
     pub probe_failed: bool,
-    /// Under which identity and incarnation this node last spoke, or is about to. It outlives what is done about the rest;
-    /// foca keeps the incarnation to itself, but says it in whatever it sends.
+    /// The identity and incarnation of this node's latest packet, kept when the other effects are drained. foca exposes the incarnation
+    /// only in the packets that it sends.
     pub incarnation: Option<(Identity, u16)>,
 }
 
@@ -115,14 +115,13 @@ impl Swim {
         *self.foca.identity()
     }
 
-    /// What this node says of itself: that it is alive, in the incarnation that it took at the last suspicion.
+    /// This node's own entry: alive, in the incarnation taken at the last suspicion.
     pub(super) fn own(&self) -> Member<Identity> {
         let said = self.effects.incarnation.filter(|(identity, _)| *identity == self.me());
         Member::new(self.me(), said.map_or(0, |(_, incarnation)| incarnation), State::Alive)
     }
 
-    /// This node is suspected in this incarnation, and takes the next one. foca says so to members that it knows to be
-    /// alive, and there may be none.
+    /// Advances past a suspected incarnation. foca announces that only to live members, and there may be none.
     pub(super) fn was_suspected(&mut self, incarnation: u16) {
         let next = incarnation.saturating_add(1).max(self.own().incarnation());
         self.effects.incarnation = Some((self.me(), next));
@@ -147,8 +146,8 @@ impl Swim {
     }
 
     pub(super) fn timer(&mut self, timer: Timer<Identity>) {
-        // To a suspect that spoke up in time foca would say all the same that it is down, and that one would take up a new
-        // identity, to which nothing that is on its way is addressed.
+        // foca would send a down notice even to a suspect that refuted in time. The suspect would then change identity and miss all packets
+        // in flight.
         if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer {
             let suspect = Member::new(*member_id, *incarnation, State::Suspect);
             if !self.foca.iter_membership_state().any(|member| *member == suspect) {
@@ -160,7 +159,7 @@ impl Swim {
         let _ = self.foca.handle_timer(timer, &mut self.effects);
     }
 
-    /// Takes in what somebody else knows.
+    /// Merges a peer's member states.
     pub(super) fn learn(&mut self, members: impl IntoIterator<Item = Member<Identity>>) {
         let members: Vec<_> = members.into_iter().collect();
         self.effects.touched.extend(members.iter().map(|member| member.id().node));
@@ -180,7 +179,7 @@ impl Swim {
         let _ = self.foca.gossip(&mut self.effects);
     }
 
-    /// Takes up an identity above `bump`, under which somebody knows us already.
+    /// Takes an identity above `bump`, which a peer already knows for this node.
     pub(super) fn rise_above(&mut self, bump: u64) {
         let me = self.me();
         if bump >= me.bump && bump < MAX_BUMP {
@@ -196,7 +195,7 @@ impl Swim {
         self.timer(Timer::RemoveDown(member));
     }
 
-    /// Says goodbye to some of the others.
+    /// Announces the shutdown to some peers.
     pub(super) fn leave(&mut self) {
         let _ = self.foca.leave_cluster(&mut self.effects);
     }

@@ -31,7 +31,7 @@ struct Lan {
     rng: Rng,
     queue: BTreeMap<(Instant, u64), Event>,
     sequence: u64,
-    /// What each node said of others: when, who, what.
+    /// Each notification: time, node and output.
     said: Vec<(Instant, usize, Output)>,
     traffic: u64,
     bytes: usize,
@@ -168,7 +168,7 @@ impl Lan {
         }
     }
 
-    /// The cable is pulled: nothing arrives any more, and nobody is told.
+    /// Disconnects a node without notifying its peers.
     fn die_silently(&mut self, index: usize) {
         self.running[index] = false;
         self.side[index] = 100;

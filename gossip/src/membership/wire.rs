@@ -1,6 +1,6 @@
-//! What members say to each other about membership: the frames, read and written.
+//! Encodes and decodes membership frames.
 //!
-//! Here is only the form. Who may say what, and what follows from it, is decided in the machine above.
+//! The state machine authorises and handles them.
 
 use foca::{Header, Member};
 use serde::de::DeserializeOwned;
@@ -11,8 +11,8 @@ use crate::NodeId;
 /// The longest frame that a member sends or accepts, in bytes: 16 KB less the room that the envelope around it takes.
 pub const MAX_FRAME: usize = 16 * 1024 - 256;
 
-/// The highest bump that is believed. Counting there by rejoins takes longer than any cluster lives, so a higher one is
-/// an error or an attempt to lock the node out.
+/// The highest accepted bump. Rejoins cannot reach it in a cluster's lifetime, so a higher one is an error or an attempt to lock the node
+/// out.
 pub(super) const MAX_BUMP: u64 = 1 << 62;
 
 const KIND_SWIM: u8 = 1;
@@ -24,7 +24,7 @@ const KIND_VOUCH: u8 = 5;
 /// A frame as it came in.
 #[derive(Debug)]
 pub(super) enum Frame<'a> {
-    /// A packet of the SWIM protocol, taken apart so that it can be checked before the protocol sees it.
+    /// A SWIM packet, parsed so that it can be validated before the protocol sees it.
     Swim(SwimPacket<'a>),
     /// What the sender knows of members. With `wants_reply` it would like to hear what we know better.
     Roster { members: Vec<Member<Identity>>, wants_reply: bool },
@@ -34,7 +34,7 @@ pub(super) enum Frame<'a> {
     Vouch { target: NodeId, origin: NodeId },
 }
 
-/// A SWIM packet: the bytes, and what they say.
+/// A SWIM packet, raw and parsed.
 #[derive(Debug)]
 pub(super) struct SwimPacket<'a> {
     pub header: Header<Identity>,
@@ -167,7 +167,7 @@ fn take<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
 }
 
 fn push(bytes: &mut Vec<u8>, member: &Member<Identity>) {
-    // Writing plain data to memory cannot fail; were it to, an absent member is only one that is told of later.
+    // Encoding to memory cannot fail; if it did, the member would just be sent later.
     if let Ok(encoded) = postcard::to_stdvec(member) {
         bytes.extend_from_slice(&encoded);
     }

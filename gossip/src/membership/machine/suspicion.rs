@@ -1,5 +1,4 @@
-//! Whom a node asks whether they are here, whom it suspects, and how long a suspect has to speak up. The random probes are
-//! the protocol's; here is what stands beside them.
+//! Targeted probes, suspicions and suspicion timeouts, in addition to SWIM's random probes.
 
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use crate::{Instant, NodeId};
 const ASKED_TO_REACH: usize = 3;
 /// Up to how many members each one watches all others for silence, besides the random probes. Beyond it each watches one.
 const WATCHED_MEMBERS: usize = 20;
-/// After how many periods without a word a member, or everybody, counts as silent.
+/// After how many periods without a frame one member, or all, count as silent.
 const SILENT_PERIODS: u32 = 2;
 
 impl Membership {
@@ -54,8 +53,8 @@ impl Membership {
         self.members.len() <= WATCHED_MEMBERS
     }
 
-    /// A suspect is told so directly, again in each period: rumours alone may miss it, and then nobody would hear it
-    /// speak up. In a large cluster only who suspected it does, since the suspect has to answer them all.
+    /// Notifies suspects directly in each period, since gossip may miss them and they could not refute. In a large cluster only the accuser
+    /// does, since the suspect must answer each.
     pub(super) fn tell_suspects(&mut self) {
         let is_suspect = |member: &Member<Identity>| member.state() == State::Suspect;
         self.accused.retain(|peer| self.known.get(peer).is_some_and(is_suspect));
@@ -88,7 +87,7 @@ impl Membership {
     }
 
     pub(super) fn ask_about(&mut self, now: Instant, peer: NodeId) {
-        // One that is only silent has as much time as one that is probed; a lost link says more.
+        // A silent member gets as long as a probed one; a lost link is stronger evidence.
         let tempo = self.tempo();
         let probed_too = !self.watches_all() && self.links.contains(&peer);
         let wait = if probed_too { tempo.period.saturating_sub(tempo.round_trip) } else { tempo.round_trip };
