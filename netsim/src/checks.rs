@@ -1,5 +1,4 @@
-//! The promises, one file each, with the property in a sentence. Some are watched at every step, the others are asked for
-//! once the faults have stopped.
+//! The invariant checks, one per file, each opening with its property. Some run at every step, the others once faults have stopped.
 
 use std::collections::BTreeSet;
 
@@ -45,10 +44,10 @@ pub mod traffic;
 mod votes;
 mod words;
 
-/// What is amiss, if anything is.
+/// Returns a violation, if any.
 type Check = fn(&World) -> Option<String>;
 
-/// What is watched while a run goes on.
+/// The state of the continuous checks.
 #[derive(Debug, Default)]
 pub struct Watch {
     /// What went over the network.
@@ -100,7 +99,7 @@ impl Watch {
         self.leaders.forget(host);
     }
 
-    /// What a host says of who leads; what is broken by it.
+    /// Checks a host's view of the leader.
     pub fn leadership(&mut self, host: usize, leadership: &Leadership) -> Option<String> {
         self.leaders.seen(host, leadership)
     }
@@ -122,7 +121,7 @@ pub fn acknowledged(world: &World, host: usize, op: &WriteOp, reply: &WriteReply
     violation(world, "durable", durable::check(world, host, op, reply))
 }
 
-/// A node that has just started, what its disk holds and has changed, and what the node says of that; what is broken.
+/// Checks a node that has just started against its disk's rows, their corruption, and the damage that it reported.
 pub fn started(
     world: &mut World,
     host: usize,
@@ -137,13 +136,13 @@ pub fn started(
     violation(world, "synced", synced::check(node, rows, corrupted, damaged))
 }
 
-/// All was mended a while ago and those that were removed have knocked since; what is broken.
+/// Checks that removed nodes are still out after trying to rejoin the healed cluster.
 #[must_use]
 pub fn knocked(world: &World) -> Option<Violation> {
     violation(world, "removed", removed::lingers(world))
 }
 
-/// Everything is mended: it is noted whether all agree by now.
+/// Records whether all nodes agree, once faults have stopped.
 pub fn mended(world: &mut World) {
     world.note_removals();
     let agree = agreement::check(world).is_none();

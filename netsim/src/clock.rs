@@ -1,4 +1,4 @@
-//! A host's clocks: they start apart, one runs a little faster than another, and the wall clock jumps.
+//! A host's clocks, with offset, drift, suspends and wall-clock jumps.
 
 use skein_gossip::{Instant, Now};
 

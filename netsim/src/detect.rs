@@ -1,5 +1,5 @@
-//! The failure detector alone, measured in virtual time: how soon a silent death is seen, how often a node that lives is
-//! called down, and what that costs. The nodes are membership machines and nothing else; links never break here.
+//! Benchmarks the failure detector in virtual time: detection latency, false positives and cost. Nodes are bare membership state machines,
+//! and links never break.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +17,12 @@ const START_EACH_US: u64 = 5_000;
 const PATIENCE_US: u64 = 120_000_000;
 /// How often it is asked whether that is so, in microseconds.
 const ASK_US: u64 = 100_000;
-/// How long is waited before something is measured, in microseconds: long enough that the news of before have been told.
+/// The wait before measuring, in microseconds, so that earlier gossip has spread.
 const SETTLE_US: u64 = 10_000_000;
 /// By how much that is drawn out before each death, in microseconds, so that deaths meet probes at any time.
 const GAP_US: u64 = 5_000_000;
 
-/// What is measured.
+/// The benchmark's parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plan {
     /// How many nodes; two at least.
@@ -49,20 +49,20 @@ impl Plan {
     }
 }
 
-/// What was found.
+/// The benchmark's results.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Figures {
     /// How the deaths were seen.
     pub deaths: Vec<Death>,
     /// How long false alarms were counted, in virtual microseconds.
     pub watched_us: u64,
-    /// How often a node that lives was called down while nobody else called it so.
+    /// How often a live node was declared down while no other node considered it so.
     pub alarms: u64,
     /// How many of these were about nodes that are not slow.
     pub alarms_of_well: u64,
-    /// How often any node called one that lives down: an alarm that spreads to all is as many words as there are nodes.
+    /// How often any node declared a live one down: an alarm that spreads counts once per node.
     pub words: u64,
-    /// How often any node suspected one that lives.
+    /// How often any node suspected a live one.
     pub suspicions: u64,
     /// How many frames all nodes sent meanwhile.
     pub frames: u64,
@@ -70,7 +70,7 @@ pub struct Figures {
     pub bytes: u64,
 }
 
-/// How one death was seen, in virtual microseconds after it.
+/// The detection times of one failure, in virtual microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Death {
     /// When the first survivor called the node down.
@@ -145,7 +145,7 @@ fn death_of(mesh: &mut Mesh, victim: usize) -> Result<Death, String> {
     Ok(Death { first_us: after_us[0], median_us: after_us[(survivors - 1) / 2], last_us: after_us[survivors - 1] })
 }
 
-/// Nothing happens; what is said all the same is counted.
+/// Runs without failures and counts false positives.
 fn watch(mesh: &mut Mesh, us: u64, figures: &mut Figures) {
     let (began_us, frames, bytes) = (mesh.now_us, mesh.frames, mesh.bytes);
     // Who is called down by whom.

@@ -1,5 +1,4 @@
-//! Where two traces part. The line with the knobs is left out, since two runs that are compared differ in it from the
-//! start.
+//! Finds where two traces diverge, ignoring the line with the knobs, which always differs.
 
 /// How many lines before and after are shown.
 const CONTEXT: usize = 5;

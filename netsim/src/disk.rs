@@ -1,4 +1,4 @@
-//! A disk that keeps what was synced and loses the rest with the power, refuses for a while, and changes what it holds.
+//! A disk that loses unsynced data on power loss, fails writes for a while, and corrupts rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! A container runtime in virtual time: pulls are slow, starts fail, containers end, and survive the daemon but not the
-//! power.
+//! A simulated container runtime: pulls are slow, starts fail and containers exit. Containers survive a daemon crash but not a power loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +35,7 @@ const MEMORY_BYTES: u64 = 8 << 30;
 const MAX_PODS: u32 = 110;
 
 impl Engine {
-    /// What it says of itself.
+    /// Its reported capacity.
     #[must_use]
     pub fn capacity(&self) -> Capacity {
         Capacity {
@@ -200,7 +199,7 @@ impl Engine {
         self.orphans.contains(id)
     }
 
-    /// What runs beyond what is offered, if anything does, these pods aside.
+    /// Describes any overcommitment, ignoring the given pods.
     #[must_use]
     pub fn overload(&self, aside: &BTreeSet<&str>) -> Option<String> {
         let is_counted = |info: &ContainerInfo| info.state == ContainerState::Running && !aside.contains(&*info.id.uid);

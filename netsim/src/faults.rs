@@ -1,5 +1,4 @@
-//! What breaks, when, and how it is mended. Everything is drawn from the seed. What befalls the network is in `network`,
-//! what befalls a machine in `machine`.
+//! Schedules and heals faults, all drawn from the seed. They are implemented in `network`, `machine` and `absence`.
 
 use rand::RngExt;
 
@@ -15,10 +14,10 @@ pub(crate) use machine::outlast_lease;
 pub(crate) use machine::MIN_MEMBERS;
 pub(crate) use network::Cuts;
 
-/// Something that breaks, or is mended.
+/// A fault or its recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// The network falls apart, in one of many shapes.
+    /// A network partition of a random shape.
     Partition,
     /// One direction between two hosts is cut.
     OneWay,
@@ -38,7 +37,7 @@ pub enum Fault {
     Pause,
     /// A node leaves the cluster, and joins it again later.
     Leave,
-    /// Somebody removes a node from the cluster.
+    /// A user removes a node from the cluster.
     Remove,
     /// A disk takes nothing for a while.
     DiskRefuses,

@@ -1,4 +1,4 @@
-//! A host: a machine with a disk, an engine and clocks, on which a daemon runs or does not.
+//! A host: a machine with a disk, an engine, clocks and possibly a running daemon.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub struct HeldFrame {
     pub bytes: Arc<[u8]>,
 }
 
-/// Whether a host belongs to the cluster, as those who run it see it.
+/// A host's membership as its operators see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Standing {
     /// It never did, or it has left: its daemon does not run.
@@ -37,7 +37,7 @@ pub enum Standing {
     Member,
     /// Its user has asked it to leave.
     Leaving,
-    /// Somebody has removed it. Its daemon may not know, and goes on.
+    /// It was removed. Its daemon may not know and keeps running.
     Removed,
 }
 

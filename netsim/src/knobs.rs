@@ -10,8 +10,7 @@ use skein_gossip::{Rng, random};
 use crate::link::profile::Network;
 use crate::workload::kinds::Kinds;
 
-/// What a run is like. Its fields, those of the faults among them, can be set from the command line by their names, see
-/// [`overrides`](crate::overrides).
+/// A run's parameters. All fields, including the faults', can be set by name on the command line, see [`overrides`](crate::overrides).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Knobs {
     /// The seed that all of it is drawn from.
@@ -30,7 +29,7 @@ pub struct Knobs {
     pub user_every_ms: u64,
     /// How long one leader stays at the front, in milliseconds.
     pub tenure_ms: u64,
-    /// How long the cluster may take to settle once everything is mended, in virtual milliseconds.
+    /// How long the cluster may take to settle after faults stop, in virtual milliseconds.
     pub settle_ms: u64,
     /// The most events that may wait at once; more break the promise that queues are bounded.
     pub queue_max: usize,
@@ -44,8 +43,8 @@ pub struct Knobs {
     pub rotate_every_ms: u64,
     /// How many nodes, the last ones, come in as observers.
     pub observers: usize,
-    /// The mean time between stories of removals, see [`removals`](crate::removals), in milliseconds; 0: there are none. With
-    /// them some hosts stay outside until a story lets them in.
+    /// The mean time between [`removals`](crate::removals) scenarios, in milliseconds; 0: none. With them some hosts join only when a
+    /// scenario admits them.
     pub removal_every_ms: u64,
     /// How many of a thousand writes to a ConfigMap delete it.
     pub config_deletes_permille: u64,
@@ -64,7 +63,7 @@ pub struct Knobs {
     pub faults: Faults,
 }
 
-/// How often what breaks; 0: never. Mean times between two of a kind are in milliseconds.
+/// Fault rates; 0 disables a fault. Mean intervals are in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Faults {
     /// How many of a thousand frames are lost, and sent again a while later; what follows waits.
@@ -87,7 +86,7 @@ pub struct Faults {
     pub pause_every_ms: u64,
     /// Between departures of a node; it joins again later.
     pub leave_every_ms: u64,
-    /// Between nodes that somebody removes; a removed node runs on as long as nobody tells it.
+    /// Between node removals; a removed node keeps running until it is notified.
     pub remove_every_ms: u64,
     /// Between disks that refuse for a while, full or failing.
     pub disk_refuses_every_ms: u64,
@@ -97,7 +96,7 @@ pub struct Faults {
     pub lose_disk_every_ms: u64,
     /// Between container engines that do not answer for a while.
     pub engine_silent_every_ms: u64,
-    /// How far apart the wall clocks start, at most, in milliseconds.
+    /// The largest initial offset between wall clocks, in milliseconds.
     pub clock_spread_ms: u64,
     /// By how many parts in a million clocks run too fast or too slow, at most.
     pub drift_ppm: u64,
@@ -125,9 +124,9 @@ const FIRST_WITH_CANDIDATES: u64 = 200_000;
 const FIRST_WITH_ROTATIONS: u64 = 400_000;
 /// The first seed in which some nodes may be observers.
 const FIRST_WITH_OBSERVERS: u64 = 500_000;
-/// The first seed that may tell stories of removals.
+/// The first seed that may have removal scenarios.
 const FIRST_WITH_REMOVALS: u64 = 600_000;
-/// The fewest nodes of such a seed: five that found the cluster, and one that a story lets in.
+/// The fewest nodes of such a seed: five initial members, and one for a scenario to admit.
 const FEWEST_WITH_REMOVALS: usize = 6;
 /// The first seed whose users may delete ConfigMaps.
 const FIRST_WITH_CONFIG_DELETES: u64 = 10_000_000;
@@ -243,7 +242,7 @@ impl Knobs {
             .with_networks()
     }
 
-    /// The knobs that a seed had before there were stories of removals.
+    /// The knobs of a seed without removal scenarios and later features.
     #[must_use]
     pub fn without_removals(seed: u64) -> Self {
         let mut rng = random::from_seed(seed ^ 0x6b6e_6f62);
@@ -261,7 +260,7 @@ impl Knobs {
             settle_ms: 180_000,
             queue_max: 2_000_000,
             panic_at_ms: 0,
-            // It was added later, so it is drawn apart, and the seeds that were swept before stay what they were.
+            // Uses its own random stream, so that earlier seeds keep their runs.
             aside_permille: {
                 let mut later = random::from_seed(seed ^ 0x6173_6964);
                 later.random_range(100..900) * u64::from(later.random_bool(0.5) && seed >= FIRST_WITH_EXTERNAL_VALUES)
@@ -287,7 +286,7 @@ impl Knobs {
         .with_observers()
     }
 
-    /// It was added later, so it is drawn apart. At least three nodes stay members: fewer could not carry what users ask for.
+    /// Each `with_` method has its own random stream, so seeds keep their other knobs. The workload needs three full members.
     fn with_observers(self) -> Self {
         let mut later = random::from_seed(self.seed ^ 0x6f62_7365);
         let some = later.random_range(1..=(self.nodes / 2).clamp(1, 4)).min(self.nodes.saturating_sub(3));
@@ -295,13 +294,13 @@ impl Knobs {
         Knobs { observers: if drawn { some } else { 0 }, ..self }
     }
 
-    /// Drawn apart as well, since it was added later. Where removals are told there is time for some of them.
+    /// Enables removal scenarios in some seeds, and extends those runs to fit a few.
     fn with_removals(mut self) -> Self {
         let mut later = random::from_seed(self.seed ^ 0x6f75_7473);
         let (every_ms, is_on) = (later.random_range(12_000..30_000), later.random_bool(0.75));
         if is_on && self.seed >= FIRST_WITH_REMOVALS {
             self.removal_every_ms = every_ms;
-            // Stories pick who removes and who lets in, and an observer may do neither.
+            // Scenarios pick nodes to remove and admit others, which observers cannot do.
             self.observers = 0;
             self.nodes = self.nodes.max(FEWEST_WITH_REMOVALS);
             self.busy_ms += 20_000;
@@ -309,7 +308,7 @@ impl Knobs {
         self
     }
 
-    /// Drawn apart as well, since it was added later.
+    /// Enables ConfigMap deletions in some seeds.
     fn with_config_deletes(self) -> Self {
         let mut later = random::from_seed(self.seed ^ 0x636f_6e66);
         let (permille, is_on) = (later.random_range(50..400), later.random_bool(0.5));
@@ -317,7 +316,7 @@ impl Knobs {
         Knobs { config_deletes_permille: if is_on { permille } else { 0 }, ..self }
     }
 
-    /// Drawn apart as well, since it was added later.
+    /// Enables disk loss in some seeds.
     fn with_lost_disks(mut self) -> Self {
         let mut later = random::from_seed(self.seed ^ 0x6469_736b);
         let (every_ms, is_on) = (later.random_range(6_000..30_000), later.random_bool(0.5));
@@ -327,13 +326,13 @@ impl Knobs {
         self
     }
 
-    /// Drawn apart as well, since it was added later.
+    /// Enables rolling upgrades in some seeds.
     fn with_upgrades(self) -> Self {
         let is_on = random::from_seed(self.seed ^ 0x7570_6772).random_bool(0.5);
         Knobs { upgrades: is_on && self.seed >= FIRST_WITH_UPGRADES, ..self }
     }
 
-    /// Drawn apart as well, since it was added later.
+    /// Enables unresponsive engines in some seeds.
     fn with_silent_engines(mut self) -> Self {
         let mut later = random::from_seed(self.seed ^ 0x656e_6769);
         let (every_ms, is_on) = (later.random_range(8_000..40_000), later.random_bool(0.5));
@@ -343,7 +342,7 @@ impl Knobs {
         self
     }
 
-    /// Drawn apart as well, since it was added later.
+    /// Enables the pod network in some seeds.
     fn with_networks(self) -> Self {
         let is_on = random::from_seed(self.seed ^ 0x6e65_7477).random_bool(0.5);
         Knobs { networks: is_on && self.seed >= FIRST_WITH_NETWORKS, ..self }
@@ -362,7 +361,7 @@ impl Knobs {
         self
     }
 
-    /// How many hosts stay outside until a story lets them in.
+    /// How many hosts join only when a scenario admits them.
     #[must_use]
     pub fn outside(&self) -> usize {
         if self.removal_every_ms > 0 { (self.nodes / 4).min(2) } else { 0 }

@@ -1,5 +1,5 @@
-//! A whole cluster in one thread and in virtual time: the very code of the daemon's pure parts, with links, disks, clocks
-//! and a container runtime that fail as the seed says.
+//! Simulates a cluster in one thread and in virtual time: the daemon's own pure code, with links, disks, clocks and a container runtime
+//! whose faults the seed determines.
 //!
 //! A seed is a bug report: the same seed gives the same run, byte for byte. What the nodes decide does not live here; what
 //! they promise is checked in [`checks`], one file for each promise.

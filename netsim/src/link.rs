@@ -1,6 +1,5 @@
-//! Links: who hears whom, which connections stand, and what is on its way on them. A connection is a reliable stream for
-//! each direction: nothing overtakes within a lane, what is lost holds up what comes after it, and only the end of the
-//! connection loses frames that were taken.
+//! Reachability, connections and frames in flight. A connection is a reliable stream per direction: each lane is ordered, a loss delays
+//! later frames, and accepted frames are lost only when the connection ends.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -79,7 +78,7 @@ impl Links {
         self.cut.remove(&(from, to));
     }
 
-    /// The life of the connection between two hosts, if one stands.
+    /// The incarnation of the connection between two hosts, if any.
     #[must_use]
     pub fn connection(&self, a: usize, b: usize) -> Option<u64> {
         Some(self.connections.get(&pair(a, b))?.life)

@@ -1,5 +1,4 @@
-//! `netsim`: the shell around the simulator. It reads arguments, prints, keeps files and uses the machine's cores; what
-//! happens in a run is none of its business.
+//! `netsim`: the simulator's shell, with arguments, output, files and threads. The simulation is in the library.
 
 use std::process::ExitCode;
 

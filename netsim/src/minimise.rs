@@ -1,5 +1,5 @@
-//! Finding a smaller run that still fails: fewer kinds of faults, fewer hosts, a shorter time, fewer users. What
-//! "still fails" means is asked of the caller, so nothing is run here.
+//! Shrinks a failing run: fewer fault kinds, hosts and writes, and less time. The caller runs each candidate and decides whether it still
+//! fails.
 
 use crate::knobs::Knobs;
 use crate::overrides;
@@ -12,13 +12,13 @@ const MIN_BUSY_MS: u64 = 250;
 /// One attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
-    /// What was made smaller, in words.
+    /// A description of the reduction.
     pub what: String,
     /// Whether it still fails: then the next attempts go on from it.
     pub fails: bool,
 }
 
-/// Makes a failing run smaller until nothing that is tried fails any more, or enough was tried. Each attempt is told.
+/// Shrinks a failing run until no candidate fails or the attempt limit is reached. Reports each attempt.
 pub fn minimise(knobs: &Knobs, fails: &mut dyn FnMut(&Knobs) -> bool, told: &mut dyn FnMut(&Attempt)) -> Knobs {
     let mut search = Search { best: knobs.clone(), tried: Vec::new(), fails, told };
     loop {

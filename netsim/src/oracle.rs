@@ -1,4 +1,4 @@
-//! The oracle: what users asked for, and what they were told.
+//! The oracle: a record of users' requests and their replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use skein_gossip::NodeId;
 
 mod history;
 
-/// What a user was told.
+/// The reply to a user.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer {
     /// Nothing: the peer may have died first.
@@ -22,22 +22,22 @@ pub enum Answer {
     Refused(WriteError),
 }
 
-/// One write of a user's.
+/// A user's write.
 #[derive(Debug, Clone)]
 pub struct Asked {
     /// At which peer.
     pub peer: usize,
     /// What.
     pub op: WriteOp,
-    /// What the user was told.
+    /// The reply.
     pub answer: Answer,
-    /// When the user asked and was told, in virtual microseconds; told 0: not yet.
+    /// The times of request and reply, in virtual microseconds; 0: no reply yet.
     pub asked_us: u64,
     /// See `asked_us`.
     pub told_us: u64,
-    /// The hosts that held the write when the user was told, each with how often it had been let in: of what is a lock only.
+    /// For locks only: the hosts that held the write at the reply, each with its admission count.
     pub held_by: Vec<(usize, u32)>,
-    /// How the peer had stamped the write when the user was told, if it still had it.
+    /// The write's timestamp at the reply, if the peer still had the write.
     pub stamp: Option<Hlc>,
     /// The host that wrote it: the peer, or the one that decided it.
     pub author: usize,
@@ -98,7 +98,7 @@ impl Oracle {
         self.asked.entry(id).and_modify(|asked| asked.author = host);
     }
 
-    /// A user is told.
+    /// Records a reply.
     pub fn answered(&mut self, id: RequestId, result: Result<WriteReply, WriteError>, now_us: u64) {
         let Some(asked) = self.asked.get_mut(&id) else { return };
         asked.told_us = now_us;
@@ -120,7 +120,7 @@ impl Oracle {
         self.damaged.get(&key.to_string()).is_some_and(|hosts| hosts.contains(&host))
     }
 
-    /// A host was removed, or whoever alone had admitted it was: what it and its like have written concurrently is not taken.
+    /// Records that a host, or its only admitter, was removed: its concurrent writes may be rejected.
     pub fn is_out(&mut self, host: usize) {
         self.out.insert(host);
     }
@@ -140,14 +140,14 @@ impl Oracle {
         self.hand_off_targets.entry(host).or_default().insert(hand_off_target);
     }
 
-    /// These hosts hold what a user is about to be told of.
+    /// Records which hosts hold a write at its reply.
     pub fn held_by(&mut self, id: RequestId, hosts: Vec<(usize, u32)>) {
         if let Some(asked) = self.asked.get_mut(&id) {
             asked.held_by = hosts;
         }
     }
 
-    /// The write that a user is about to be told of was stamped so.
+    /// Records a write's timestamp at its reply.
     pub fn stamped(&mut self, id: RequestId, stamp: Option<Hlc>) {
         if let Some(asked) = self.asked.get_mut(&id) {
             asked.stamp = stamp;
@@ -160,8 +160,8 @@ impl Oracle {
         self.out.contains(&host)
     }
 
-    /// Whether a write may be gone: the peer that took or decided it was removed, or left all to one that was; or it was on one disk alone, as the user was told or
-    /// since the other's host has left or was removed, and that disk was damaged; or no disk has it any more since disks were lost.
+    /// Whether a write may be lost: the peer that took or decided it was removed, or handed off to a removed node; or its only disk was
+    /// damaged (the user was warned, or the other copy's host left or was removed); or all its copies were on lost disks.
     #[must_use]
     pub fn may_be_lost(&self, asked: &Asked) -> bool {
         let (reply, was_on_one) = match &asked.answer {
@@ -213,7 +213,7 @@ impl Oracle {
         })
     }
 
-    /// The lives that users were told are over.
+    /// The incarnations whose deletion was acknowledged.
     pub fn deleted(&self) -> impl Iterator<Item = &ObjectKey> {
         self.acknowledged().filter(|(asked, _)| !self.may_be_lost(asked)).filter_map(|(asked, _)| match &asked.op {
             WriteOp::Delete { key, .. } => Some(key),
@@ -221,12 +221,12 @@ impl Oracle {
         })
     }
 
-    /// The nodes that users were told are removed.
+    /// The nodes whose removal was acknowledged.
     pub fn removed(&self) -> impl Iterator<Item = &NodeId> {
         self.removals().map(|(node, _)| node)
     }
 
-    /// The same, with when each user was told, in virtual microseconds.
+    /// The same, with the time of each acknowledgement in virtual microseconds.
     pub fn removals(&self) -> impl Iterator<Item = (&NodeId, u64)> {
         self.acknowledged().filter(|(asked, _)| !self.may_be_lost(asked)).filter_map(|(asked, _)| match &asked.op {
             WriteOp::Remove { node } => Some((node, asked.told_us)),
@@ -247,7 +247,7 @@ impl Oracle {
         self.asked.values().any(|asked| matches!(asked.op, WriteOp::Remove { .. }))
     }
 
-    /// The lives that users asked to end, whatever they were told.
+    /// The incarnations that users tried to delete, regardless of the reply.
     pub fn asked_to_delete(&self) -> impl Iterator<Item = &ObjectKey> {
         self.asked.values().filter_map(|asked| match &asked.op {
             WriteOp::Delete { key, .. } => Some(key),

@@ -1,5 +1,5 @@
-//! Knobs by their names: setting one from a text, telling in which two runs differ, and which of them are faults. It
-//! follows from the fields of [`Knobs`]; a new knob needs nothing here.
+//! Access to knobs by name: setting them, comparing two runs, and listing faults. It derives from the fields of [`Knobs`], so a new knob
+//! needs nothing here.
 
 use std::collections::BTreeSet;
 
@@ -72,7 +72,7 @@ pub fn drawn(seed: u64, pairs: &[String]) -> Result<Knobs, KnobError> {
     Ok(knobs)
 }
 
-/// What must be set in `from` to get `to`, the seed aside: `NAME=VALUE`, by name.
+/// The `NAME=VALUE` overrides that turn `from` into `to`, sorted by name, without the seed.
 #[must_use]
 pub fn differences(from: &Knobs, to: &Knobs) -> Vec<String> {
     let values = fields(to);

@@ -1,9 +1,8 @@
-//! The scheduler and the controllers alone, at any size: one store with many members, Deployments for them, and plan after
-//! plan until none writes anything; then nodes are lost, a template changes, and pods come with affinity, spread and priority.
-//! No network, no election, no disk.
+//! Benchmarks the scheduler and controllers at any size, without network, election or disk. One store with many members and Deployments is
+//! planned to a fixed point; then nodes are lost, a template changes, and pods with affinity, spread and priority arrive.
 //!
-//! Time is virtual here but for a stopwatch that whoever calls hands in: what it shows is reported and decides nothing. What
-//! the nodes and Deployments are like lives in `fleet`, how a plan is carried out in `cluster`, what must hold in `checks`.
+//! Time is virtual, except for the caller's stopwatch, which is only reported. Nodes and Deployments are defined in `fleet`, plans applied
+//! in `cluster`, and invariants checked in `checks`.
 
 use std::time::Duration;
 
@@ -21,10 +20,10 @@ use constrained::Constraint;
 const PATIENCE: (usize, usize) = (50, 200);
 /// How many plans in a row are looked at while nothing changes.
 const IDLE_PLANS: usize = 20;
-/// The fewest nodes on which pods that must be apart find places: with fewer, the phases that have such pods are left out.
+/// The fewest nodes that fit the pods with anti-affinity. With fewer, their phases are skipped.
 const MIN_NODES_FOR_CONSTRAINTS: usize = 50;
 
-/// What is tried.
+/// The benchmark's size.
 #[derive(Debug, Clone, Copy)]
 pub struct Size {
     /// How many nodes.
@@ -51,7 +50,7 @@ impl Spent {
     }
 }
 
-/// What a phase was like.
+/// The measurements of one phase.
 #[derive(Debug, Clone, Default)]
 pub struct Lap {
     /// Which phase.
@@ -66,7 +65,7 @@ pub struct Lap {
     pub planning: Spent,
     /// Carrying out: the documents' writes.
     pub writing: Spent,
-    /// Taking in what the agents say of their pods: that is not the leader's work alone, every node does it.
+    /// Ingesting pod reports, which every node does, not only the leader.
     pub hearing: Spent,
 }
 
@@ -78,7 +77,7 @@ impl Lap {
     }
 }
 
-/// Goes through all phases; `lap` is told of each as it ends, `clock` is the stopwatch.
+/// Runs all phases, calling `lap` after each. `clock` is the stopwatch.
 ///
 /// # Errors
 /// What did not come to its end or did not hold, in a sentence.

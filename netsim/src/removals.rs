@@ -1,6 +1,6 @@
-//! Stories of removals: a network that is cut in two, and in the middle of it somebody removes the leader, one node twice, each
-//! other, a remover, or one that lets somebody in meanwhile; then it heals. Once all is mended the removed come back as they
-//! were, some with an old backup, and knock. What must hold then lives in the check `removed`.
+//! Removal scenarios. During a partition the leader is removed, or one node twice, or two by each other, or a remover, or a node that is
+//! admitting another. After faults stop, removed nodes restart, some from an old backup, and try to rejoin. The check `removed` has the
+//! invariants.
 //!
 //! All is drawn from a stream of its own, and only by seeds whose knob asks for it: the others stay what they were.
 
@@ -14,13 +14,13 @@ use crate::workload;
 use crate::world::{Event, World};
 
 const MS: u64 = 1000;
-/// How long the removed knock once all is mended, in virtual microseconds.
+/// How long removed nodes try to rejoin after faults stop, in virtual microseconds.
 pub(crate) const KNOCKING_US: u64 = 25_000_000;
 
-/// Something that happens in a story. Hosts go by their numbers.
+/// A step of a scenario. Hosts are given by number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Act {
-    /// The next story begins.
+    /// The next scenario begins.
     Story,
     /// A user at one member removes another.
     Remove {
@@ -38,26 +38,26 @@ pub enum Act {
     },
 }
 
-/// What the stories are about.
+/// The kinds of scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Plot {
     /// The leader is removed, by its own side or the other.
     Leader,
-    /// Two that are apart remove one.
+    /// Two nodes concurrently remove the same one.
     Twice,
-    /// Two that are apart remove each other.
+    /// Two nodes concurrently remove each other.
     EachOther,
-    /// One is removed while it is away and lets somebody in.
+    /// A node is removed while it admits another across the partition.
     AdmitsAway,
-    /// One is removed that has just let somebody in, or is about to.
+    /// A node is removed just before or after it admits another.
     AdmitsNow,
-    /// Who has removed one is removed by somebody apart who has not heard of it.
+    /// A node that removes another is concurrently removed itself.
     Remover,
 }
 
 const PLOTS: [Plot; 6] = [Plot::Leader, Plot::Twice, Plot::EachOther, Plot::AdmitsAway, Plot::AdmitsNow, Plot::Remover];
 
-/// Puts the first story into the queue.
+/// Schedules the first scenario.
 pub(crate) fn begin(world: &mut World) {
     let every_ms = world.knobs.removal_every_ms;
     if every_ms > 0 {
@@ -91,7 +91,7 @@ impl Act {
     }
 }
 
-/// A removal that is still to be had: its story may have been overtaken by others.
+/// Removes a host, unless other scenarios have made that impossible.
 fn remove(world: &mut World, by: usize, host: usize) {
     let members = world.hosts.iter().filter(|host| host.standing == Standing::Member).count();
     let may_go = members > MIN_MEMBERS && world.hosts[host].standing == Standing::Member;
@@ -158,7 +158,7 @@ fn story(world: &mut World) {
     }
 }
 
-/// Cuts all ways between the two sides for a while that outlasts the story.
+/// Partitions the two sides for longer than the scenario lasts.
 fn cut(world: &mut World, sides: &[bool]) {
     let pairs = (0..sides.len()).flat_map(|a| (0..sides.len()).map(move |b| (a, b)));
     let cuts: Cuts = pairs.filter(|(a, b)| sides[*a] != sides[*b]).collect();
@@ -171,7 +171,7 @@ fn cut(world: &mut World, sides: &[bool]) {
     world.after(delay * MS, Event::Fault(Fault::Heal(cuts)));
 }
 
-/// All is mended, and those that were removed start again: as they were, or from a disk as it was before.
+/// Restarts removed nodes after faults stop, from their current disk or a backup.
 pub(crate) fn knock(world: &mut World) {
     world.knocking = true;
     for number in 0..world.hosts.len() {
@@ -186,10 +186,10 @@ pub(crate) fn knock(world: &mut World) {
     }
 }
 
-/// Those that were removed have knocked for long enough.
+/// Ends the removed nodes' attempts to rejoin.
 pub(crate) fn stop_knocking(world: &mut World) {
     world.knocking = false;
-    // Who was removed by somebody that nobody had heard, and that does not know it any more, stays.
+    // A host stays if its removal never spread and the remover has lost it.
     world.note_removals();
     world.take_away_removed();
 }

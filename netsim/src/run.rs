@@ -1,5 +1,4 @@
-//! One run: faults and users are at work for a while, then everything is mended and must settle. Somebody may look
-//! on; it makes no difference to the run.
+//! One run: faults and users are active for a while, then everything heals and must converge. Observing a run does not change it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -18,7 +17,7 @@ const QUIET_US: u64 = 3_000_000;
 /// How often it is asked whether it has settled.
 const ASK_US: u64 = 500_000;
 
-/// A promise that was broken.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// Which check found it.
@@ -36,7 +35,7 @@ pub enum End {
     Clean,
     /// A promise was broken.
     Broken(Violation),
-    /// It did not settle in time; what was still amiss.
+    /// It did not settle in time; holds the check that still failed.
     Late(Violation),
     /// The simulated code, or a check, panicked; the check is "panic".
     Crashed(Violation),
@@ -52,7 +51,7 @@ impl End {
         }
     }
 
-    /// How it ended, in a word or two.
+    /// A short label for the result.
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
@@ -71,7 +70,7 @@ impl End {
     }
 }
 
-/// What came of a run.
+/// The result and statistics of a run.
 #[derive(Debug, Clone)]
 pub struct Outcome {
     /// How it ended.
@@ -80,7 +79,7 @@ pub struct Outcome {
     pub hash: String,
     /// The last lines of its trace.
     pub last: Vec<String>,
-    /// How long it took to settle after everything was mended, in virtual milliseconds.
+    /// How long it took to settle after faults stopped, in virtual milliseconds.
     pub settled_ms: u64,
     /// How many lines the trace has.
     pub lines: u64,
@@ -90,7 +89,7 @@ pub struct Outcome {
     pub absences: usize,
 }
 
-/// Somebody who looks on while a run goes.
+/// Callbacks that observe a run.
 pub trait Observer {
     /// A line of the trace.
     fn line(&mut self, line: &Line) {
@@ -110,7 +109,7 @@ pub fn run(knobs: &Knobs) -> Outcome {
     runner.run(knobs)
 }
 
-/// Runs a cluster under somebody's eyes.
+/// Runs a cluster with an observer.
 pub fn run_watched(knobs: &Knobs, observer: &mut dyn Observer) -> Outcome {
     let mut runner = Runner { observer: Some(observer), mended_us: 0 };
     runner.run(knobs)
@@ -118,7 +117,7 @@ pub fn run_watched(knobs: &Knobs, observer: &mut dyn Observer) -> Outcome {
 
 struct Runner<'a> {
     observer: Option<&'a mut dyn Observer>,
-    /// When everything was mended; 0: not yet.
+    /// When faults stopped; 0: not yet.
     mended_us: u64,
 }
 
@@ -241,8 +240,7 @@ impl Runner<'_> {
     }
 }
 
-/// What a panic said, where there was one. What was being worked on may be in no good state afterwards: only the trace
-/// of a world is looked at then.
+/// Catches a panic and returns its message. The world may be inconsistent afterwards, so only its trace is read.
 fn caught<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());

@@ -1,5 +1,5 @@
-//! Large clusters, and what they cost: one forms, runs pods, is edited, loses a third of its nodes at once, and heals. Time is
-//! virtual here; whoever calls measures how long it really takes.
+//! Benchmarks a large cluster: it forms, runs pods, is edited, loses a third of its nodes at once, and heals. Time is virtual; the caller
+//! measures real time.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ const ASK_US: u64 = 250_000;
 /// How long a cluster is left alone to see what it costs then, in virtual microseconds.
 const IDLE_US: u64 = 10_000_000;
 
-/// What is tried.
+/// The benchmark's parameters.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// How many nodes.
@@ -47,7 +47,7 @@ pub struct Plan {
     pub seed: u64,
 }
 
-/// What a phase was like.
+/// The measurements of one phase.
 #[derive(Debug, Clone, Default)]
 pub struct Lap {
     /// Which phase.
@@ -62,10 +62,10 @@ pub struct Lap {
     pub spreads: Vec<Spread>,
 }
 
-/// Goes through all phases; `lap` is told of each as it ends.
+/// Runs all phases, calling `lap` after each.
 ///
 /// # Errors
-/// The phase that did not come to its end, and what was still amiss.
+/// The phase that did not finish, and why.
 pub fn run(plan: &Plan, lap: &mut dyn FnMut(Lap)) -> Result<(), String> {
     let mut scale = Scale::new(plan);
     lap(scale.phase("form", all_know_all)?);
@@ -102,7 +102,7 @@ impl Scale {
         Scale { world, frames: 0, bytes: 0, deployments: Vec::new() }
     }
 
-    /// Lets time pass until nothing is amiss any more.
+    /// Runs until the phase's check passes.
     fn phase(&mut self, name: &'static str, amiss: impl Fn(&World) -> Option<String>) -> Result<Lap, String> {
         let began_us = self.world.now_us;
         loop {

@@ -1,5 +1,5 @@
-//! Scripted scenarios over a [`World`]: a story that is told step by step rather than drawn from a seed. Whatever must hold at
-//! all times is watched as in every run, and a step that finds it broken panics with what was found.
+//! Scenarios over a [`World`] that are scripted rather than drawn from a seed. Safety checks run as usual, and a step panics on a
+//! violation.
 
 use skein_core::node::Node;
 use skein_core::request::{RequestId, WriteOp};
@@ -146,7 +146,7 @@ impl Script {
         store.object(&store.current_incarnation(&name)?)?.get(&format!("data.{key}"))?.as_int()
     }
 
-    /// What the user was told of a write.
+    /// The reply to a write.
     #[must_use]
     pub fn answer(&self, id: RequestId) -> Option<&Answer> {
         self.world.oracle.all().find(|(asked, _)| **asked == id).map(|(_, asked)| &asked.answer)

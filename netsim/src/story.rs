@@ -1,5 +1,4 @@
-//! A run as a person would want to see it: who led when, what was cut, what ran where, what users were told. Here is
-//! what a story is made of; `recorder` watches a run, `page` makes it a page.
+//! The data of a run's timeline: leaders, cuts, pods and replies to users. `recorder` collects it and `page` renders it.
 
 mod chart;
 mod markup;
@@ -10,7 +9,7 @@ mod scale;
 pub use page::{Run, page};
 pub use recorder::Recorder;
 
-/// A stretch of time, in virtual microseconds, and what held in it.
+/// An interval in virtual microseconds, with a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Span<T> {
     /// Since when.
@@ -24,13 +23,13 @@ pub struct Span<T> {
 /// Why a node does nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Idle {
-    /// Its daemon does not run; what was said of it last before it ended.
+    /// Its daemon is down; holds its last trace line.
     Down(String),
     /// The machine stands still.
     Paused,
 }
 
-/// Whom a node takes for the leader.
+/// A node's view of the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Follows {
     /// The leader's lane; its own if it leads.
@@ -54,7 +53,7 @@ pub struct Pod {
     pub image: String,
 }
 
-/// What was seen of one node.
+/// One node's timeline.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lane {
     /// The node's name.
@@ -67,7 +66,7 @@ pub struct Lane {
     pub pods: Vec<Span<Pod>>,
 }
 
-/// What a user was told.
+/// The kind of reply to a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Told {
     /// It is done.
@@ -91,13 +90,13 @@ pub struct Write {
     pub answered_us: u64,
     /// What was asked for.
     pub what: String,
-    /// What the user was told.
+    /// The kind of reply.
     pub told: Told,
     /// The answer's text.
     pub answer: String,
 }
 
-/// Something else that happened.
+/// Any other event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Moment {
     /// When, in virtual microseconds.
@@ -108,12 +107,12 @@ pub struct Moment {
     pub what: String,
 }
 
-/// What was seen of a run.
+/// A run's timeline.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Story {
     /// The nodes.
     pub lanes: Vec<Lane>,
-    /// When the network had fallen apart: the side that each lane was on. No frame passed between two sides.
+    /// Complete partitions, each with the side of every lane.
     pub partitions: Vec<Span<Vec<usize>>>,
     /// Directions in which nothing passed between two lanes of one side, from the first to the second.
     pub cuts: Vec<Span<(usize, usize)>>,
@@ -121,7 +120,7 @@ pub struct Story {
     pub writes: Vec<Write>,
     /// What else happened.
     pub moments: Vec<Moment>,
-    /// When everything was mended; `None`: the run was over before.
+    /// When faults stopped; `None`: the run ended earlier.
     pub mended_us: Option<u64>,
     /// The end of the run.
     pub end_us: u64,

@@ -1,5 +1,4 @@
-//! The trace: what happened, line by line, and a hash of it by which two runs are compared. What becomes of the lines
-//! is the business of whoever follows it: nothing is printed here.
+//! A run's event log, and its hash for comparing runs. Observers consume the lines; nothing is printed here.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -35,7 +34,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// A trace. Where somebody follows, the lines are kept until they are taken.
+    /// If `followed`, lines are buffered until taken.
     #[must_use]
     pub fn new(followed: bool) -> Self {
         Trace { fresh: followed.then(Vec::new), ..Trace::default() }

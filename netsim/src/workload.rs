@@ -1,5 +1,4 @@
-//! The users: at random peers they apply, scale, edit single fields, roll out, delete and create again. What they write is
-//! made in `manifests`.
+//! Simulated users, who apply, scale, edit, roll out, delete and recreate objects at random peers. `manifests` builds the objects.
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -26,7 +25,7 @@ const MAX_REPLICAS: i64 = 6;
 /// A field that users edit at several peers at once.
 const CONTESTED_LEAF: &str = "metadata.labels.team";
 
-/// What users did so far.
+/// The simulated users' state.
 #[derive(Debug, Default)]
 pub struct Workload {
     next: RequestId,
@@ -118,7 +117,7 @@ fn choose(world: &mut World, peer: usize, namespace: &str, name: &str) -> Option
     }
 }
 
-/// The life of a name that a peer shows.
+/// A name's current incarnation at a peer.
 #[must_use]
 pub fn current(world: &World, peer: usize, name: &NameKey) -> Option<ObjectKey> {
     world.hosts[peer].node.as_ref()?.store().current_incarnation(name)
@@ -141,7 +140,7 @@ fn contest(world: &mut World, peer: usize, key: ObjectKey) -> Option<WriteOp> {
 fn edit_config(world: &mut World, peer: usize, name: NameKey) -> WriteOp {
     let path = format!("data.k{}", world.chance.users.random_range(0..4));
     let value = world.workload.next + 1;
-    // Drawn from the number itself: a seed that keeps nothing aside keeps all it draws. So it is with deletions below.
+    // Derived from the value, so external values and the deletions below do not shift the random stream.
     let drawn = value.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let is_external = drawn % 1000 < world.knobs.aside_permille;
     let value = match is_external {

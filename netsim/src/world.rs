@@ -1,6 +1,5 @@
-//! The world: hosts, links and a queue of what happens next, by (time, order of arrival). What a daemon asks for is
-//! carried out in `daemon`, what it asks of the pod network in `pods`, frames travel in `network`, hosts come and go in `joining`,
-//! `leaving` and `membership`.
+//! The world: hosts, links and an event queue ordered by (time, insertion). `daemon` executes a daemon's effects, `pods` its pod network
+//! actions, and `network` carries frames. Hosts come and go in `joining`, `leaving` and `membership`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,7 +40,7 @@ mod watchdog;
 /// How often it is looked whether all that must hold does, in microseconds.
 const LOOK_US: u64 = 250_000;
 
-/// Something that happens. Hosts go by their numbers; a `start` or a `life` that is over by then means that it does not.
+/// A queued event. Hosts are given by number. Events for an earlier daemon start or connection are dropped.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "the fields are the hosts, starts and lives that the variants speak of")]
 pub enum Event {
@@ -77,9 +76,9 @@ pub enum Event {
     Leave { host: usize },
     /// A host that has left is switched off.
     Gone { host: usize, start: u64 },
-    /// Something breaks or is mended.
+    /// A fault or its recovery.
     Fault(Fault),
-    /// Something happens in a story of removals.
+    /// A step of a removal scenario.
     Removal(Act),
     /// A user does something.
     User,
@@ -87,9 +86,9 @@ pub enum Event {
     Worker,
     /// What a container was started for is done.
     Done { host: usize, power: u64, id: ContainerRef },
-    /// Somebody wants a lock.
+    /// A client competes for the lock.
     Candidate,
-    /// Somebody has the cluster's secrets rotated.
+    /// A user rotates the cluster's secrets.
     Rotate,
     /// Members take the keys that they lack from those to whom they have a link.
     TakeKeys,
@@ -97,7 +96,7 @@ pub enum Event {
     Look,
 }
 
-/// All chance, a stream for each of those who draw, so that one drawing more does not shift the others.
+/// One random stream per purpose, so that extra draws from one do not shift the others.
 #[derive(Debug)]
 pub struct Chance {
     /// Latencies and losses.
@@ -112,7 +111,7 @@ pub struct Chance {
     pub candidates: Rng,
     /// Where secrets are rotated, and when.
     pub rotations: Rng,
-    /// What is told of removals.
+    /// Removal scenarios.
     pub removals: Rng,
     /// Long absences.
     pub absences: Rng,
@@ -143,7 +142,7 @@ impl Chance {
     }
 }
 
-/// Everything.
+/// The whole simulation state.
 pub struct World {
     /// What the run is like.
     pub knobs: Knobs,
@@ -157,7 +156,7 @@ pub struct World {
     pub trace: Trace,
     /// What users did.
     pub workload: Workload,
-    /// What users were told.
+    /// Users' requests and their replies.
     pub oracle: Oracle,
     /// What is checked while it runs.
     pub watch: Watch,
@@ -169,9 +168,9 @@ pub struct World {
     pub lose_news: BTreeMap<(usize, usize), usize>,
     /// Whether faults and users are at work.
     pub busy: bool,
-    /// Whether what nodes say is watched. It need not be where nothing breaks and only the cost is asked for.
+    /// Whether frames are checked. Fault-free benchmarks turn this off.
     pub is_watched: bool,
-    /// Whether all is mended and those that were removed knock.
+    /// Whether faults have stopped and removed nodes are trying to rejoin.
     pub knocking: bool,
     /// The host that is cut off for a long absence.
     pub(crate) absent: Option<usize>,
@@ -188,7 +187,7 @@ pub struct World {
     /// How many tokens hosts made once the founder's counted no more.
     tokens_made: u64,
     introductions: Vec<introductions::Introduction>,
-    /// When each host (the first) was let in by which other, and under which number of that one's words.
+    /// The sequence and time of each admission, by (host, admitter).
     pub admissions: BTreeMap<(usize, usize), (Sequence, u64)>,
     /// How many epochs of the cluster's secrets were made, besides the founding one.
     pub epochs: u8,
@@ -206,8 +205,8 @@ pub fn layout() -> Layout {
 }
 
 impl World {
-    /// A world in which the first host has founded a cluster and all others ask to be let in. Whoever follows its trace takes
-    /// the lines out as they come, see [`Trace::take`].
+    /// A world whose first host has founded a cluster that the others ask to join. If `followed`, the caller drains the trace with
+    /// [`Trace::take`].
     #[must_use]
     pub fn new(knobs: Knobs, followed: bool) -> Self {
         let mut chance = Chance::new(knobs.seed);
@@ -311,7 +310,7 @@ impl World {
         up.map(|host| host.number).collect()
     }
 
-    /// Whether a host was removed and knocks, perhaps with an old backup of its disk: what it says rests on nothing any more.
+    /// Whether a removed host is trying to rejoin, perhaps from an old backup, so that its messages are unreliable.
     #[must_use]
     pub fn is_knocking(&self, host: usize) -> bool {
         self.knocking && self.hosts[host].standing == Standing::Removed

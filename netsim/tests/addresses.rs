@@ -1,4 +1,4 @@
-//! What becomes of subnets and addresses that two sides of a cut gave apart, and of the pods that have them.
+//! Subnets and addresses allocated on both sides of a partition, and the pods that use them.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ fn subnet(world: &World, host: usize) -> Option<String> {
     subnets(node.store(), &range).get(&node.me()).map(|subnet| subnet.to_string())
 }
 
-/// A user at a peer wants a pod on each host of its side. Containers of those that are told their address have it in their environment.
+/// Deploys a pod per host on a peer's side, optionally with the pod address in the environment.
 fn deploy(script: &mut Script, peer: usize, name: &str, pods: usize) {
     let owner = NameKey::root(&Kind::new("Namespace"), "default").life(1);
     let mut wanted = manifest(i64::try_from(pods).unwrap(), 0, "alive");

@@ -1,5 +1,5 @@
-//! The failure detector alone: deaths are seen in time, nodes that live are not called down, and local health is worth
-//! something. The figures that it is known by are in `docs/performance.md`; here are bounds that hold for any seed.
+//! The failure detector in isolation: timely detection, no false positives, and the benefit of local health. These bounds hold for any
+//! seed; measurements are in `docs/performance.md`.
 #![allow(clippy::unwrap_used)]
 
 use skein_netsim::detect::{Figures, Plan, run};

@@ -1,5 +1,4 @@
-//! What becomes of pods when their machine, or only its container engine, is away; and of a cluster whose machines are upgraded one
-//! by one.
+//! Pods whose machine or container engine is unavailable, and rolling upgrades.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -118,7 +117,7 @@ fn a_database_in_a_folder_of_its_machine_runs_there_and_nowhere_else_until_the_m
     world.boot(home);
     pass(&mut world, 40);
     assert_eq!((images(&world, home), count(&world)), (vec!["db:3".to_owned()], 1));
-    // Whoever removes the machine gives its data up.
+    // Removing the machine abandons its data.
     world.power_off(home);
     pass(&mut world, 5);
     let node = world.hosts[home].keys.node_id();

@@ -1,4 +1,4 @@
-//! What becomes of creations, and of the pods of a host that was away, when hosts that were apart meet again.
+//! Concurrent creations, and an absent host's pods, after a partition heals.
 #![allow(clippy::unwrap_used)]
 
 use skein_core::request::WriteOp;
@@ -70,8 +70,8 @@ fn what_was_created_apart_from_its_deleter_goes_on_as_the_next_life() {
     }
 }
 
-/// A deletion gets to a third peer before what its deleter had not seen does, and somebody there writes the next life before
-/// the older creation is made again as that life. What was written last stands, not what was made again last.
+/// A third peer gets a deletion before a concurrent creation, and writes the next incarnation before that creation is recreated. The last
+/// write wins, not the last recreation.
 #[test]
 fn what_is_made_again_does_not_replace_what_was_written_after_it() {
     let mut world = formed(3);
@@ -91,7 +91,7 @@ fn what_is_made_again_does_not_replace_what_was_written_after_it() {
     pass(&mut world, 1);
     set(&mut world, 2, 3);
     pass(&mut world, 1);
-    // The two that were first apart meet, and the third hears neither.
+    // The first two reconnect while the third stays cut off.
     world.heal();
     [0, 1].into_iter().for_each(|one| [(one, 2), (2, one)].into_iter().for_each(|(from, to)| world.cut(from, to)));
     pass(&mut world, 10);
@@ -127,7 +127,7 @@ fn a_binding_whose_role_was_set_apart_is_not_made_again() {
     create(&mut world, 0, "view");
     create(&mut world, 1, "admin");
     pass(&mut world, 2);
-    // Whoever deletes it has seen one of the two, and those that made them have met.
+    // The deleter has seen one of the two creations, and their authors have synced.
     world.heal();
     apart(&mut world, 3);
     pass(&mut world, 10);

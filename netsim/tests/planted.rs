@@ -1,4 +1,4 @@
-//! The checks can fail: for each deliberate bug this shows which check finds it, and within how many seeds.
+//! Shows for each injected bug which check finds it, and within how many seeds.
 #![cfg(feature = "planted-bugs")]
 #![allow(clippy::unwrap_used)]
 
@@ -17,11 +17,11 @@ struct Planted {
 /// Nothing is waited for that will not come.
 const SHORT: [&str; 3] = ["busy_ms=15000", "settle_ms=30000", "nodes=4"];
 
-/// Stories of removals, and nothing else that cuts the network.
+/// Removal scenarios without other partitions.
 const REMOVALS: [&str; 5] =
     ["removal_every_ms=4000", "busy_ms=50000", "nodes=8", "partition_every_ms=0", "one_way_every_ms=0"];
 
-/// The same, so far apart that one is over when the next begins: who is let in is cut off from nobody by an earlier one.
+/// The same without overlap, so that an earlier scenario never cuts off a newly admitted node.
 const REMOVALS_APART: [&str; 5] =
     ["removal_every_ms=14000", "busy_ms=50000", "nodes=8", "partition_every_ms=0", "one_way_every_ms=0"];
 

@@ -1,4 +1,4 @@
-//! `netsim story` from outside. What a browser makes of the page is tested where browsers are.
+//! Black-box tests of `netsim story`. The browser tests cover rendering.
 #![allow(clippy::unwrap_used)]
 #![expect(clippy::disallowed_methods, reason = "these tests run the tool itself and read what it wrote")]
 

@@ -1,4 +1,4 @@
-//! `netsim sweep` from outside: results in the order of the seeds, a summary, and a record by which it goes on.
+//! Black-box tests of `netsim sweep`: result order, summary and resuming.
 #![allow(clippy::unwrap_used)]
 #![expect(clippy::disallowed_methods, reason = "this test runs the tool itself and reads its files")]
 

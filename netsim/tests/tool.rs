@@ -1,5 +1,4 @@
-//! `netsim run` from outside: the same seed gives the same run in two processes, how a run ended is in the exit code, a
-//! failure names the command that replays it, and wrong arguments say what is wrong.
+//! Black-box tests of `netsim run`: determinism across processes, exit codes, replay commands and argument errors.
 #![allow(clippy::unwrap_used)]
 #![expect(clippy::disallowed_methods, reason = "this test runs the tool itself")]
 

@@ -1,5 +1,4 @@
-//! What becomes of workloads of other kinds than Deployments while nodes do not hear each other, and of pods that are placed by
-//! other pods.
+//! Workloads other than Deployments during partitions, and pods with inter-pod constraints.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;

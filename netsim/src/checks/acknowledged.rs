@@ -1,5 +1,5 @@
-//! Every acknowledged write is there, was overwritten by somebody who saw it, is listed beside the value that won, or is gone
-//! with an object that somebody deleted (ARCHITECTURE.md, invariants 5 and 11).
+//! Every acknowledged write is in effect, was causally overwritten, is listed as a conflict, or was deleted with its object
+//! (ARCHITECTURE.md, invariants 5 and 11).
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ pub(super) fn check(world: &World) -> Option<String> {
             WriteOp::Create { edits, .. } | WriteOp::Edit { edits, .. } => edits,
             WriteOp::Delete { .. } | WriteOp::Remove { .. } => continue,
         };
-        // Somebody who wrote what was there already has written nothing.
+        // A no-op write leaves nothing to check.
         if !reply.changed || world.oracle.may_be_lost(asked) {
             continue;
         }
@@ -71,7 +71,7 @@ fn lost_text(
     })
 }
 
-/// Whether what is shown of a field, or listed beside it, is this write or was written by somebody who had seen it.
+/// Whether a field's winning or conflicting values include this write or a causal successor.
 fn is_kept(world: &World, object: &ObjectState, path: &str, write: &WriteId) -> bool {
     if !object.changes().keys().any(|known| known == write || world.oracle.descends(*known, write)) {
         return false;

@@ -1,5 +1,5 @@
-//! In the end no two nodes have one subnet, no two Services one address or one port of the nodes, and no two pods one address; each pod
-//! with an address of its own has it from its node, and nothing of a pod's network outlives the pod.
+//! Eventually subnets, Service addresses, node ports and pod addresses are unique, each pod's own address is in its node's subnet, and no
+//! pod's network outlives the pod.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use skein_crdt_state::{Kind, ObjectState, Scalar, Store};
 use crate::host::Host;
 use crate::world::World;
 
-/// What two have, or somebody lacks.
+/// Finds a duplicate or missing allocation.
 pub(super) fn check(world: &World) -> Option<String> {
     let node = world.hosts.iter().find_map(|host| host.node.as_ref())?;
     // While some daemons are of an earlier release there is no pod network.
@@ -30,7 +30,7 @@ pub(super) fn check(world: &World) -> Option<String> {
     of_nodes.or_else(|| services(node.store())).or_else(|| pods(world, node.store()))
 }
 
-/// What a node's object says that its subnet is.
+/// The subnet in a node's object.
 fn subnet<'a>(store: &'a Store, host: &Host) -> Option<&'a str> {
     let provider = format!("{PROVIDER_ID_PREFIX}{}", host.keys.node_id());
     let kind = Kind::new(NODE_KIND);

@@ -1,5 +1,4 @@
-//! A compacted object is at every node what Automerge makes of its whole history. Peers compare heads alone, so they would not
-//! notice if it were not.
+//! At every node a compacted object equals Automerge's merge of its full history. Peers compare only heads and would miss a difference.
 
 use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::{MergeCache, ObjectState};

@@ -1,4 +1,4 @@
-//! In the end a CronJob has one Job for each time for which it made any, and none was made again after it was gone.
+//! Eventually a CronJob has at most one Job per scheduled time, and none was recreated after deletion.
 
 use std::collections::BTreeMap;
 

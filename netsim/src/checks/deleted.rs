@@ -1,4 +1,4 @@
-//! Nothing that a user was told is deleted ever returns (ARCHITECTURE.md, invariant 4).
+//! An object whose deletion was acknowledged never returns (ARCHITECTURE.md, invariant 4).
 
 use crate::world::World;
 

@@ -19,10 +19,10 @@ pub(crate) fn check(world: &World, host: usize, op: &WriteOp, reply: &WriteReply
     let rows: Vec<(&'static str, Vec<u8>)> = match op {
         WriteOp::Delete { .. } => vec![(tables::DELETIONS, reply.key.name_key().to_string().into_bytes())],
         WriteOp::Remove { node } => {
-            // Its statement's key is its name: the node, that it is a removal, and who says so.
+            // The message's key: the node, the kind (removal) and the author.
             vec![(tables::MEMBERS, [&node.0[..], &[3], &world.hosts[host].keys.node_id().0].concat())]
         }
-        // What somebody has deleted since is on no disk any more.
+        // An object deleted since is no longer on any disk.
         _ if !node.store().is_live(&reply.key) => return None,
         _ => reply.heads.iter().map(|head| (tables::CHANGES, [key.as_bytes(), &[0], &head.0].concat())).collect(),
     };
@@ -55,7 +55,7 @@ fn has_later_decision(world: &World, host: &Host, key: &str, reply: &WriteReply)
     host.disk.has(is_later) || host.lost.iter().any(|(table, row)| is_later(table, row))
 }
 
-/// A peer that knows that the object or an owner is over needs nothing more of it. One that went down since it said so knows by its disk.
+/// A peer that knows the object or an owner to be deleted needs no copy. If it has gone down since, its disk decides.
 fn is_over(host: &Host, reply: &WriteReply) -> bool {
     let is_over = |link: ObjectKey| {
         let store = host.node.as_ref().map(Node::store);
@@ -65,7 +65,7 @@ fn is_over(host: &Host, reply: &WriteReply) -> bool {
     reply.key.lineage().any(is_over)
 }
 
-/// The highest life of a name that is over by what the host's disk holds.
+/// The highest deleted incarnation of a name on the host's disk.
 fn ended_on_disk(host: &Host, name: &NameKey) -> Option<u32> {
     let row = host.disk.row(tables::DELETIONS, name.to_string().as_bytes())?;
     match Envelope::decode(row).and_then(|said| said.open_verified()) {

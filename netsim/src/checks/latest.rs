@@ -1,5 +1,5 @@
-//! Of the values that users wrote to a field apart from each other, the one that stands is the one that was written last, by the
-//! stamps that the nodes gave the writes when they were asked for. What a node makes again of a deleted life is no newer for that.
+//! Of concurrent writes to a field the last one wins, by the timestamps of the original requests. Recreation after a concurrent delete does
+//! not make a value newer.
 
 use skein_core::request::WriteOp;
 use skein_crdt_state::{Edit, Hlc, Kind, LeafPath, NameKey, ObjectState, Scalar, Store};
@@ -24,7 +24,7 @@ fn beaten(world: &World, store: &Store, object: &ObjectState, path: &LeafPath) -
     Some(format!("{key} {path}: {:?} of {shown:?} stands, not {:?} of {later:?}", leaf.value, other.value))
 }
 
-/// The stamp of the write that set a field to a value, in whichever life of the name, if whoever asked for it was answered.
+/// The timestamp of the answered write that set a field to a value, in any incarnation.
 fn asked_at(world: &World, name: &NameKey, path: &LeafPath, value: &Scalar) -> Option<Hlc> {
     let is_it = |edit: &Edit| edit.path == *path && edit.value.as_ref() == Some(value);
     let wrote = |op: &WriteOp| match op {

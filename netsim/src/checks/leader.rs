@@ -19,7 +19,7 @@ impl Leaders {
         self.quorate.retain(|_, leader| *leader != host);
     }
 
-    /// What a host says of who leads; what is broken by it.
+    /// Checks a host's view of the leader.
     pub(crate) fn seen(&mut self, host: usize, leadership: &Leadership) -> Option<String> {
         if !leadership.mine || !leadership.quorate {
             return None;

@@ -1,6 +1,6 @@
-//! What depends on what its author saw is taken once. Of a Lease this holds everywhere and always: what was acknowledged is one
-//! chain, each write made with knowledge of all that were acknowledged before it was asked for, and the last one stands. Of other
-//! objects it holds where nothing ever broke (ARCHITECTURE.md, invariant 10). What only such nodes held as were removed since went with them.
+//! Of conditional writes on one version at most one succeeds. For a Lease this always holds: acknowledged writes form one chain, each
+//! follows all those acknowledged before its request, and the last one wins. For other objects it holds in fault-free runs
+//! (ARCHITECTURE.md, invariant 10). Writes held only by nodes that were later removed are exempt.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +67,7 @@ fn forgotten(world: &World) -> Option<String> {
     None
 }
 
-/// What was acknowledged and must be known to whoever decides since.
+/// The acknowledged writes that every later decision must know.
 fn acknowledged(world: &World) -> impl Iterator<Item = (&Asked, &WriteReply)> {
     world
         .oracle
@@ -75,9 +75,8 @@ fn acknowledged(world: &World) -> impl Iterator<Item = (&Asked, &WriteReply)> {
         .filter(|(asked, reply)| reply.changed && !went_with_the_removed(world, asked, &reply.key))
 }
 
-/// Whether nobody that held a write when it was acknowledged has it any more, and some of them were removed, or one alone was more than
-/// half of the voters, as its user was told. More than half of the voters held it, so this takes that most of these were removed, or left to
-/// one that was, or that their disks were damaged.
+/// Whether all hosts that held a write at its acknowledgement have lost it, and either some were removed or the user was warned that one
+/// alone was a majority. A majority of voters held it, so this takes their removal, hand-off to a removed node, or disk damage.
 fn went_with_the_removed(world: &World, asked: &Asked, key: &ObjectKey) -> bool {
     let has_it = |(number, let_in): &(usize, u32)| {
         let host = &world.hosts[*number];

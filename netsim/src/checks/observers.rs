@@ -1,11 +1,11 @@
-//! An observer neither votes nor leads, no set of voters has one, and it is taken for a member by nobody. That it starts no
-//! container is looked at whenever one starts.
+//! An observer never votes or leads, is in no voter set, and is never listed as a full member. Each container start checks that it is not
+//! on an observer.
 
 use skein_core::node::read_vote;
 
 use crate::world::World;
 
-/// An observer with a say.
+/// Finds an observer that acts or is treated as a full member.
 pub(super) fn check(world: &World) -> Option<String> {
     if world.knobs.observers == 0 {
         return None;

@@ -1,4 +1,4 @@
-//! Pods whose workload says that nothing moves are not replaced because their node was lost (the policy `hold`).
+//! Under the policy `hold`, pods are not replaced because their node was lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,11 @@
-//! Once all is settled nobody writes any more, so no two controllers fight; and the traffic is what it costs to stay
-//! together (ARCHITECTURE.md, invariant 2).
+//! A settled cluster makes no writes, so no controllers fight, and sends only maintenance traffic (ARCHITECTURE.md, invariant 2).
 
 use crate::world::World;
 
 /// The most frames a second and node that may be sent once all is settled, besides one for each peer.
 const FRAMES_PER_NODE: u64 = 24;
 
-/// What was there when the quiet began.
+/// The state at the start of the quiet period.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Calm {
     since_us: u64,

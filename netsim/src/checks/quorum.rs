@@ -1,5 +1,5 @@
-//! Under the policy `quorum` at most one pod of a workload with a number runs at any instant, on all engines together, whether or not
-//! their daemons live. It is checked whenever a container starts and whenever a machine wakes.
+//! Under the policy `quorum` at most one pod per workload and ordinal runs at any instant across all engines, even where daemons are down.
+//! Checked at each container start and machine wake-up.
 
 use std::collections::BTreeMap;
 

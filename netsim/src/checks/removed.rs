@@ -1,6 +1,5 @@
-//! A node that was removed never belongs to the cluster again, nor does whoever it alone admitted since (ARCHITECTURE.md,
-//! invariant 14). Whoever knows of it sends it nothing more, and once all is mended it has no vote, leads nobody and counts for no
-//! slot, however it knocks.
+//! A removed node never becomes a member again, nor does a node that only it admitted afterwards (ARCHITECTURE.md, invariant 14). Nodes
+//! that know of the removal send it nothing more. After healing it has no vote, followers or slots, however it tries to rejoin.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +13,9 @@ use super::replicas::claims_on;
 use crate::host::{Host, Standing};
 use crate::world::World;
 
-/// How long a removed node may still be sent something: it is told why it is out.
+/// How long a removed node may still get frames, to notify it of its removal.
 const FAREWELL_US: u64 = 2_000_000;
-/// The kinds of statements that name an admission, as a member or as an observer, and a removal.
+/// The message kinds for admission, as member or observer, and for removal.
 const ADMISSIONS: [u8; 2] = [1, 4];
 const REMOVAL: u8 = 3;
 
@@ -30,7 +29,7 @@ pub(crate) struct Removed {
 }
 
 impl Removed {
-    /// A removed node that somebody who knew takes for a member again.
+    /// Finds a node that accepts a peer whose removal it knew.
     pub(crate) fn look(&mut self, world: &World) -> Option<String> {
         if !world.oracle.asked_to_remove() {
             return None;
@@ -80,7 +79,7 @@ impl Removed {
     }
 }
 
-/// What of a removed node is left once all is mended and it has knocked for a while.
+/// Finds a role that a removed node still has after trying to rejoin the healed cluster.
 pub(super) fn lingers(world: &World) -> Option<String> {
     let members = || world.hosts.iter().filter(|host| host.standing == Standing::Member);
     let nodes: Vec<(&Host, &Node)> = members().filter_map(|host| Some((host, host.node.as_ref()?))).collect();
@@ -111,8 +110,8 @@ pub(super) fn lingers(world: &World) -> Option<String> {
     None
 }
 
-/// Whether somebody who votes and was not removed has left, or has no vote for now since its disk was emptied or damaged: then those
-/// who are left may be no majority for good, and no leader may change the voters.
+/// Whether an unremoved voter has left, or lost its vote to an emptied or damaged disk. The rest may then never be a majority, and no
+/// leader can change the voters.
 fn may_lack_votes(world: &World, node: &Node, removed: &BTreeSet<NodeId>) -> bool {
     let lacks = |host: usize| {
         let host = &world.hosts[host];
@@ -140,7 +139,7 @@ fn counted(world: &World, node: &Node, removed: &BTreeSet<NodeId>) -> Option<Str
     None
 }
 
-/// In the end: a removed node that somebody takes for a member, or one whose only admission is by a node that had been removed.
+/// Final check: finds a removed node listed as a member, or a member admitted only by already removed nodes.
 pub(super) fn check(world: &World) -> Option<String> {
     if let Some(what) = lingers(world) {
         return Some(what);
@@ -160,7 +159,7 @@ pub(super) fn check(world: &World) -> Option<String> {
     None
 }
 
-/// Whether users were told that a node is removed before it admitted a host.
+/// Whether a node's removal was acknowledged before it admitted a host.
 fn was_removed_before(world: &World, by: &NodeId, host: usize, count: &mut usize) -> bool {
     *count += 1;
     let admitted_us = world.host_of(by).and_then(|via| world.admissions.get(&(host, via)));

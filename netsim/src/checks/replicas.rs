@@ -1,5 +1,4 @@
-//! In the end exactly the asked-for replicas run, one container for each wanted slot and none besides, and rollouts are
-//! complete (ARCHITECTURE.md, invariant 2).
+//! Eventually exactly the desired replicas run, one container per slot, and rollouts are complete (ARCHITECTURE.md, invariant 2).
 
 use std::collections::BTreeMap;
 
@@ -56,7 +55,7 @@ pub(super) fn is_of_job(slot: &ObjectKey) -> bool {
     slot.outermost(2).is_some_and(|workload| workload.kind().as_str() == JOB_KIND)
 }
 
-/// Where a slot's pods are placed and what their nodes say of them, for the report.
+/// A slot's placements and pod statuses, for the failure report.
 fn why(store: &Store, slot: &ObjectState) -> String {
     let values = skein_core::slot::values(slot);
     let said = values.iter().filter_map(|value| {

@@ -1,5 +1,5 @@
-//! Numbers only rise, as each node sees them: terms, deletion numbers, the sequences of reports. And nothing that a user was
-//! told is deleted returns at a node that knew (ARCHITECTURE.md, invariant 4).
+//! Terms, deletion numbers and report sequences are monotonic at each node, and an acknowledged deletion is never undone at a node that
+//! knew it (ARCHITECTURE.md, invariant 4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,7 @@ pub(crate) struct Rising {
 }
 
 impl Rising {
-    /// Looks at a node; what has fallen. `deleted` are the lives that users were told are over.
+    /// Finds a number that decreased at a node. `deleted`: the incarnations whose deletion was acknowledged.
     pub(crate) fn look<'a>(
         &mut self,
         host: usize,

@@ -1,5 +1,5 @@
-//! In the end every member holds every key that one of them holds, all take the same epoch for the current one, and every value
-//! is sealed under it. That no text was lost on the way is found by `acknowledged`.
+//! Eventually all members hold the same keys and agree on the current epoch, and every value is sealed under it. `acknowledged` checks that
+//! no external value was lost.
 
 use std::collections::BTreeSet;
 

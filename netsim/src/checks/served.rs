@@ -1,6 +1,6 @@
-//! A slot that a container serves once everything is mended, and all have heard of it, is served from then on, until nobody
-//! wants it any more (ARCHITECTURE.md, invariant 9). Before they have, a node may let go of a pod for another's that was lost meanwhile; and a pod
-//! that was displaced before it served is no pod that serves, though its container runs until it is stopped.
+//! A slot that is served once the healed cluster has converged stays served until it is deleted (ARCHITECTURE.md, invariant 9). Before
+//! convergence a node may stop a pod in favour of one that was lost meanwhile. A pod displaced before it served does not count, though its
+//! container runs until stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ pub(crate) struct Served {
 }
 
 impl Served {
-    /// Everything is mended, and all agree since some time, or not yet.
+    /// Records whether the healed cluster agrees, and since when.
     pub(crate) fn agree(&mut self, now_us: u64, agree: bool) {
         self.agreed_us = self.agreed_us.filter(|_| agree).or(agree.then_some(now_us));
     }

@@ -1,5 +1,4 @@
-//! The pods of a StatefulSet come in the order of their numbers: none starts before the one with the number below has been started.
-//! In the end it has a slot for each number, all of one template.
+//! A StatefulSet's pods start in ordinal order. Eventually it has a slot per ordinal, all with one template.
 
 use std::collections::BTreeSet;
 

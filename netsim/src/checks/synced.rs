@@ -1,5 +1,5 @@
-//! What was synced is there after a crash: a node that starts holds everything that its disk holds, or knows that it is over.
-//! What the disk has changed is named by it, and nothing else is.
+//! Synced data survives a crash: a starting node holds everything on its disk or knows it to be obsolete. It reports exactly the corrupted
+//! rows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
-//! Frames are counted, so that it can be asked whether the traffic goes quiet.
+//! Counts frames, to check that traffic dies down.
 
-/// What went over the network.
+/// Network traffic totals.
 #[derive(Debug, Default)]
 pub struct Traffic {
     /// How many frames were sent.

@@ -11,7 +11,7 @@ pub(crate) struct Votes {
     given: BTreeMap<(usize, u64), NodeId>,
     terms: BTreeMap<usize, u64>,
     sent: BTreeMap<(usize, u64), usize>,
-    /// Votes that were taken back by one for nobody: whoever does so has its seat again only with another set of voters.
+    /// Withdrawn votes. Such a node counts again only in a new voter set.
     taken_back: BTreeSet<(usize, u64)>,
     /// Hosts whose disk was emptied or changed: they may have forgotten a vote.
     excused: BTreeSet<usize>,
@@ -45,7 +45,7 @@ impl Votes {
         if record.vote_lost && !self.excused.contains(&host) {
             return Some(format!("h{host} has forgotten what it said of its votes, as its peers tell it"));
         }
-        // Whoever has forgotten a vote takes it back by one for itself, and neither counts until it has a seat again.
+        // A node that lost a vote withdraws it by voting for itself; neither counts until it is a voter again.
         if record.vote_lost {
             self.taken_back.insert((host, record.term));
         }

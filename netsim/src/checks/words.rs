@@ -1,5 +1,4 @@
-//! A report has one writer, and no author says two things under one number: what it says is ordered by its boot and its
-//! sequence, which nobody uses twice (ARCHITECTURE.md, invariant 13).
+//! A report has one writer, and no author signs two messages with the same boot and sequence number (ARCHITECTURE.md, invariant 13).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,10 +7,10 @@ use skein_crdt_state::store::tables;
 use skein_crdt_state::{Envelope, Record, Sequence};
 use skein_gossip::NodeId;
 
-/// The most words that are remembered; then the older boots' are forgotten.
+/// The most messages remembered; at the limit all are forgotten.
 const MAX_WORDS: usize = 1_000_000;
 
-/// Everything that was said, by author and number.
+/// The digest of every signed message, by author and sequence.
 #[derive(Debug, Default)]
 pub(crate) struct Words {
     said: BTreeMap<(NodeId, Sequence), [u8; 32]>,
@@ -20,7 +19,7 @@ pub(crate) struct Words {
 }
 
 impl Words {
-    /// Records that have come to a disk; what is broken by them. What is on none and was not sent was never said.
+    /// Checks records that were synced. A message that was neither synced nor sent does not count.
     pub(crate) fn seen(&mut self, records: &[Record]) -> Option<String> {
         let said = records
             .iter()

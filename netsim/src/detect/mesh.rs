@@ -1,5 +1,5 @@
-//! Membership machines alone, every one linked to every other: their clock, the frames on their way, and machines that get
-//! no processor. What they say of each other is kept for whoever measures; nothing is judged here.
+//! A full mesh of membership state machines, with a clock, frames in flight and CPU starvation. It records their verdicts for the caller to
+//! evaluate.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, VecDeque};
@@ -17,15 +17,15 @@ pub const RUNS_US: std::ops::Range<u64> = 1_000_000..5_000_000;
 /// How long after its overdue timers a node that gets the processor again reads what has piled up, in microseconds: the
 /// timers are at hand, the frames still lie in its sockets. The other order would be kinder to it.
 const READS_AFTER_US: u64 = 1_000;
-/// By how much a bump grows from one life of a node to the next.
+/// How much a node's bump grows per restart.
 const BUMP_OF_A_LIFE: u64 = 1 << 20;
 
-/// A word of one node about another.
+/// One node's verdict on another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Word {
-    /// When it was said, in microseconds.
+    /// Its time, in microseconds.
     pub at_us: u64,
-    /// Who said it.
+    /// The reporting node.
     pub by: usize,
     /// About whom.
     pub of: usize,
@@ -33,7 +33,7 @@ pub struct Word {
     pub verdict: Verdict,
 }
 
-/// What is said of a node.
+/// A node's reported state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// It is here.
@@ -44,11 +44,11 @@ pub enum Verdict {
     Down,
 }
 
-/// All nodes, and what is on its way between them.
+/// All nodes and the frames in flight.
 pub struct Mesh {
     /// The time, in microseconds.
     pub now_us: u64,
-    /// What nodes said of others since somebody took it away.
+    /// The verdicts since the caller last drained them.
     pub words: Vec<Word>,
     /// How many frames were sent so far, lost ones included.
     pub frames: u64,
@@ -196,7 +196,7 @@ impl Mesh {
         }
     }
 
-    /// A node is gone without a word; its links stay up, and nothing comes over them.
+    /// Fails a node silently: its links stay up but carry nothing.
     pub fn die(&mut self, number: usize) {
         self.seats[number].runs = false;
         self.seats[number].piled.clear();
@@ -293,7 +293,7 @@ impl Mesh {
                 Output::Alive(of) => self.note(number, &of, Verdict::Alive),
                 Output::Suspect(of) => self.note(number, &of, Verdict::Suspect),
                 Output::Down(of) => self.note(number, &of, Verdict::Down),
-                // Links are made and ended by whoever measures.
+                // The caller manages links.
                 Output::Dial(_) => {}
             }
         }

@@ -1,4 +1,4 @@
-//! What befalls a machine, its clocks and its containers.
+//! Faults of machines, clocks and containers.
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;

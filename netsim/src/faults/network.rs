@@ -1,4 +1,4 @@
-//! What befalls the network.
+//! Network faults.
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -9,7 +9,7 @@ use crate::world::{Event, World};
 /// Directions between hosts, by their numbers.
 pub(crate) type Cuts = Vec<(usize, usize)>;
 
-/// The network falls apart: in two or more groups, around one host, into a ring, or at random.
+/// Partitions the network: into groups, around one host, into a ring, or at random.
 pub(super) fn partition(world: &mut World) {
     let count = world.hosts.len();
     let rng = &mut world.chance.faults;
@@ -82,7 +82,7 @@ fn apart(world: &mut World, cuts: Cuts) {
     world.after(delay * MS, Event::Fault(Fault::Heal(cuts)));
 }
 
-/// Cuts in words: `0>1 1>0`.
+/// Formats cuts as `0>1 1>0`.
 fn said(cuts: &[(usize, usize)]) -> String {
     let all: Vec<String> = cuts.iter().map(|(from, to)| format!("{from}>{to}")).collect();
     all.join(" ")

@@ -1,4 +1,4 @@
-//! How far away hosts are: what each kind of access adds to the way of a frame.
+//! Latency profiles for each kind of network access.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use rand::RngExt;
 use serde::{Deserialize, Serialize};
 use skein_gossip::Rng;
 
-/// How a host is connected. A frame takes what the accesses of both ends add.
+/// How a host is connected. A frame's latency is the sum for both ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Access {
     /// Wired, in one building: 25 to 150 µs, now and then 1 ms.
@@ -18,7 +18,7 @@ pub enum Access {
     Wan,
 }
 
-/// Which accesses the hosts of a run have.
+/// The mix of access types in a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Network {
@@ -67,7 +67,7 @@ impl fmt::Display for Network {
     }
 }
 
-/// How far one host is from the middle of the network.
+/// One host's latency to the network core.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Distance {
     access: Access,

@@ -1,4 +1,4 @@
-//! The whole history of every object that merges, which no node keeps: what checks hold compacted objects against.
+//! The full history of every mergeable object, which no node keeps, as a reference for compacted objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl Oracle {
     }
 
     fn note_change(&mut self, key: ObjectKey, id: WriteId, deps: &[WriteId], said: &Arc<Envelope>) {
-        // What a snapshot was built on, `note_lock` is told.
+        // `note_lock` records the predecessors of snapshots.
         if key.kind().as_str() != snapshot::KIND {
             self.built_on.entry(id).or_insert_with(|| deps.to_vec());
             self.histories.entry((key, id)).or_insert_with(|| said.clone());

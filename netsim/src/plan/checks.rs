@@ -1,4 +1,4 @@
-//! What must hold when plans have come to rest, counted from the store alone and not from what the leader sees of it.
+//! Invariants after planning has converged, computed from the store rather than the leader's view.
 
 use std::collections::{BTreeMap, BTreeSet};
 

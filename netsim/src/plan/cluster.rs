@@ -1,5 +1,5 @@
-//! One store that knows a whole cluster, and stand-ins for all who would talk to it: users, agents, the failure detector.
-//! Plans are carried out as a leader does it. Which plans are made does not live here.
+//! One store for a whole cluster, with stand-ins for users, agents and the failure detector. It applies plans as a leader does; the parent
+//! module chooses the phases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,15 +48,15 @@ pub(super) struct Cluster {
     peers: Vec<Peer>,
     cache: ViewCache,
     notes: Notes,
-    /// Where each slot's pod runs, and the section that says so.
+    /// The node and report section of each slot's pod.
     pods: BTreeMap<ObjectKey, (NodeId, String)>,
-    /// Pods that were placed or ended since their agents last said something.
+    /// Pods placed or deleted since the agents last reported.
     placed: Vec<(ObjectKey, NodeId, WriteId)>,
     ended: Vec<(NodeId, String)>,
 }
 
 impl Cluster {
-    /// So many nodes, all here; each says what it has.
+    /// A cluster of live nodes that have reported their capacity.
     pub(super) fn new(nodes: usize) -> Self {
         let keys: Vec<Keypair> = (0..nodes.max(1)).map(key).collect();
         let cluster = members::cluster_id(&keys[0].node_id(), &NONCE);
@@ -157,7 +157,7 @@ impl Cluster {
         self.settle_store();
     }
 
-    /// Somebody changes a Deployment's image.
+    /// Changes a Deployment's image.
     pub(super) fn change_image(&mut self) {
         self.write(&deployment_name(0), &fleet::deployment(0, 2));
         self.settle_store();
@@ -178,7 +178,7 @@ impl Cluster {
         self.last_contact.extend(self.here.keys().map(|id| (*id, now)));
     }
 
-    /// What the leader has seen and said is forgotten, as by one who has just begun to lead.
+    /// Resets the leader's memory, as after an election.
     pub(super) fn forget(&mut self) {
         self.cache = ViewCache::default();
         self.notes = Notes::default();
@@ -234,8 +234,7 @@ impl Cluster {
         self.placed.len() - before
     }
 
-    /// The agents that are here say that what was placed is ready, and that what ended is gone; whether there was anything
-    /// to say.
+    /// Live agents report placed pods as ready and deleted ones as gone. Returns whether there were any.
     pub(super) fn run_pods(&mut self) -> bool {
         let (placed, mut ended) = (std::mem::take(&mut self.placed), std::mem::take(&mut self.ended));
         let cluster = self.store.cluster();

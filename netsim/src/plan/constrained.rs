@@ -1,5 +1,4 @@
-//! The Deployments of the last phases, whose pods go where other pods are, or are not, or in their place; and what must hold of
-//! them, counted from the store alone.
+//! The Deployments with affinity, anti-affinity, spread and preemption for the last phases, and their invariants, computed from the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +12,7 @@ use super::fleet::{self, HOSTNAME, ZONE, ZONES};
 /// What the pods of such a Deployment ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Constraint {
-    /// A node beside a pod of the plain Deployment with this number, and apart from each other.
+    /// Affinity to the plain Deployment with this number, and anti-affinity to each other.
     Affinity(usize),
     /// As many in one zone as in another, and if it can be as many on one node as on another.
     Spread,

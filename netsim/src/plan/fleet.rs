@@ -1,5 +1,4 @@
-//! What the nodes are and what the Deployments ask for, by their numbers: plain ones mostly, and some for each of the
-//! scheduler's filters. What becomes of them does not live here.
+//! Generates nodes and Deployments by number: mostly plain ones, and some for each scheduler filter.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +11,7 @@ use skein_core::status::NodeStatus;
 pub(super) const REPLICAS: usize = 50;
 /// The label of nodes with a fast disk.
 pub(super) const DISK: &str = "disk";
-/// The label that tells nodes apart.
+/// The label that is unique per node.
 pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The label with a node's zone.
 pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
@@ -25,7 +24,7 @@ const FIRST_PORT: usize = 20_000;
 /// How many different host ports are asked for.
 const PORTS: usize = 16;
 
-/// What a node says of itself: every seventh is small, all have the images that half of the Deployments run.
+/// A node's status: every seventh is small, and all have the images of half the Deployments.
 pub(super) fn node(number: usize) -> NodeStatus {
     let (cpu_millis, memory_bytes) = if number % 7 == 3 { (4_000, 8 << 30) } else { (16_000, 64 << 30) };
     let images: BTreeMap<String, u64> = (0..5).map(|image| (format!("image-{image}:1"), 300 << 20)).collect();

@@ -1,4 +1,4 @@
-//! How one change reaches everybody: when each host had it, and how many frames carried it.
+//! Measures the propagation of one change: when each host got it, and in how many frames.
 
 use skein_core::node::{Inspected, Node};
 use skein_crdt_state::{Body, Envelope, ObjectKey, Sequence};
@@ -6,7 +6,7 @@ use skein_gossip::NodeId;
 
 use crate::world::World;
 
-/// The next change of an object that a host makes, on its way to the others.
+/// Tracks the propagation of a host's next change to an object.
 #[derive(Debug, Clone)]
 pub struct Spread {
     key: ObjectKey,

@@ -1,5 +1,5 @@
-//! The picture: a lane for each node over virtual time. Places along the time are percentages, so that a page can be
-//! stretched without its texts growing; heights are pixels.
+//! The chart: a lane per node over virtual time. Horizontal positions are percentages, so the page stretches without scaling text; heights
+//! are pixels.
 
 use std::fmt::Write as _;
 
@@ -209,7 +209,7 @@ impl<'a> Chart<'a> {
         self.rect(out, &format!("pod w{group} v{version}"), span, (y, height), &data, &title);
     }
 
-    /// What users asked for and were told, and what else happened here.
+    /// Draws a lane's writes, replies and other events.
     fn marks(&self, out: &mut String, number: usize, y: usize) {
         let shown = |what: &str| !what.contains(" stands still for ") && !what.ends_with(" boots, start 1");
         let moments = self.story.moments.iter().filter(|moment| moment.lane == Some(number) && shown(&moment.what));

@@ -1,4 +1,4 @@
-//! Texts for HTML and SVG.
+//! Text helpers for HTML and SVG.
 
 /// A text that cannot end the element or the attribute that it is in.
 pub(super) fn escaped(text: &str) -> String {

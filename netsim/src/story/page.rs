@@ -1,5 +1,4 @@
-//! The page: how the run ended, the picture, what its signs mean, the knobs, and what else happened. Everything is in
-//! one file and nothing is fetched.
+//! The self-contained HTML page: result, chart, legend, knobs and other events.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -14,7 +13,7 @@ use crate::run::{End, Outcome, Violation};
 /// How many of the other moments are listed.
 const LISTED: usize = 2_000;
 
-/// A run that is over: all that a page shows.
+/// A finished run, as input to the page.
 #[derive(Debug)]
 pub struct Run<'a> {
     /// What it was like.

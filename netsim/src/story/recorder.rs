@@ -1,5 +1,4 @@
-//! Watches a run and writes down its story. It looks at the world between events and takes the trace's lines as they
-//! come; the world knows nothing of it, and a run that nobody watches costs nothing.
+//! Records a run's timeline from the world between events and from the trace. The world is unaware of it, so unobserved runs pay nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +25,7 @@ pub struct Recorder {
     looked_us: Option<u64>,
     /// Whether faults and users were at work at the last look.
     was_busy: bool,
-    /// What the trace said last of each lane.
+    /// Each lane's latest trace line.
     said: BTreeMap<usize, String>,
     idle: BTreeMap<usize, Open<Idle>>,
     follows: BTreeMap<usize, Open<Follows>>,
@@ -88,7 +87,7 @@ impl Observer for Recorder {
 }
 
 impl Recorder {
-    /// The story, once the run is over: what held last held until then.
+    /// Closes open intervals at the end of the run and returns the timeline.
     #[must_use]
     pub fn finish(mut self) -> Story {
         let end_us = self.story.end_us;
@@ -128,7 +127,7 @@ impl Recorder {
         } else {
             host.paused.then_some(Idle::Paused)
         };
-        // Why a node is down is what was said when it went down.
+        // Keep the reason from when the node went down.
         let same = |known: &Idle, idle: &Idle| std::mem::discriminant(known) == std::mem::discriminant(idle);
         turn(&mut self.idle, lane, now_us, idle, same, |span| self.story.lanes[lane].idle.push(span));
         let leadership = host.node.as_ref().map(skein_core::node::Node::leadership);

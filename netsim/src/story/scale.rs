@@ -1,10 +1,10 @@
-//! Where a time is on the page. A long wait at the end is drawn denser, so that what led to it can still be seen.
+//! Maps time to horizontal position. A long final wait is compressed to keep earlier events visible.
 
 /// Where the end of a run is, in percent of the width: what is marked there needs room.
 const END: f64 = 99.3;
-/// How much of the width the time after everything was mended gets at most, in percent.
+/// The largest share of the width for the time after faults stop, in percent.
 const MAX_SETTLING: f64 = 30.0;
-/// How far apart ticks are at least, in percent of the width.
+/// The smallest tick spacing, in percent of the width.
 const MIN_TICK: f64 = 4.5;
 /// How many seconds may be between two ticks.
 const STEPS_S: [u64; 9] = [1, 2, 5, 10, 20, 30, 60, 120, 300];
@@ -13,11 +13,11 @@ const S: u64 = 1_000_000;
 /// A scale from virtual microseconds to percent of the width.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Scale {
-    /// When everything was mended, or the end.
+    /// When faults stopped, or the end.
     pub(super) mended_us: u64,
     /// The end of the run.
     pub(super) end_us: u64,
-    /// Where it is mended, in percent.
+    /// The position of that time, in percent.
     pub(super) mended_at: f64,
 }
 

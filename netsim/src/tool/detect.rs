@@ -1,5 +1,4 @@
-//! `netsim detect`: how good the failure detector is, measured: one case by its arguments, or the table of all that is
-//! summarised in `docs/performance.md`.
+//! `netsim detect`: benchmarks the failure detector, for one case or for the table summarised in `docs/performance.md`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

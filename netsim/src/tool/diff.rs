@@ -1,4 +1,4 @@
-//! `netsim diff`: where two runs, or two printed traces, part.
+//! `netsim diff`: finds where two runs or printed traces diverge.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
-//! `netsim growth`: what a node costs as its cluster grows, as a table and as a picture. Each size is a run of `netsim scale` in a
-//! process of its own, so that none counts another's memory.
+//! `netsim growth`: per-node cost by cluster size, as a table and a plot. Each size runs `netsim scale` in its own process, to measure
+//! memory separately.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

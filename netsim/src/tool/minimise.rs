@@ -6,8 +6,7 @@ use skein_netsim::run;
 use super::report;
 use super::{Failure, HELD, Which, say};
 
-/// Looks for a smaller run that fails by the same check, says what was tried, and how to replay what was found. The
-/// exit code is that of the failure.
+/// Shrinks a run to one that fails the same check, printing the attempts and a replay command. Returns the failure's exit code.
 pub(super) fn minimise_one(which: &Which) -> Result<u8, Failure> {
     let knobs = which.knobs()?;
     let outcome = run(&knobs);

@@ -1,4 +1,4 @@
-//! `netsim plan`: what the scheduler and the controllers cost by themselves, measured.
+//! `netsim plan`: benchmarks the scheduler and controllers in isolation.
 
 use std::time::Duration;
 

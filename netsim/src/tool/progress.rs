@@ -1,4 +1,4 @@
-//! A bar on standard error that says how far a sweep is, where somebody sits in front of it.
+//! A sweep's progress bar, shown if standard error is a terminal.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What is printed of a run that failed, and its exit code.
+//! The failure report and exit code of a run.
 
 use std::cell::RefCell;
 
@@ -29,7 +29,7 @@ pub(super) fn panicked_at(outcome: &Outcome) -> Option<String> {
     matches!(outcome.end, End::Crashed(_)).then(|| PANICKED_AT.take()).flatten()
 }
 
-/// The exit code that says how a run ended.
+/// The exit code for a run's result.
 pub(super) fn code(end: &End) -> u8 {
     match end {
         End::Clean => HELD,

@@ -1,4 +1,4 @@
-//! `netsim scale`: what a large cluster costs, measured.
+//! `netsim scale`: benchmarks a large cluster.
 
 use std::time::{Duration, Instant};
 

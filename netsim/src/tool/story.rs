@@ -1,4 +1,4 @@
-//! `netsim story`: a run as one page for people.
+//! `netsim story`: renders a run's timeline as an HTML page.
 
 use std::path::Path;
 

@@ -31,7 +31,7 @@ pub(super) struct Plan {
     pub(super) resume: Option<PathBuf>,
 }
 
-/// What a thread says of one seed.
+/// A worker thread's result for one seed.
 struct Finished {
     seed: u64,
     knobs: Knobs,

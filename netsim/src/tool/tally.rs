@@ -1,5 +1,4 @@
-//! What has been run, in a small text file: a sweep that is interrupted goes on where it was. It is only ever
-//! appended to.
+//! An append-only text file of results, from which an interrupted sweep resumes.
 //!
 //! A section begins with a line that names the program, by its version and the hash of its bytes, and what was set by
 //! hand; results of other sections do not count, since other code or other knobs may end otherwise. Then comes a line
@@ -74,7 +73,7 @@ impl Tally {
     }
 }
 
-/// What a file says under a title, and whether its last section is of that title; `None`: it is no record of sweeps.
+/// The results under a title, and whether the last section has that title; `None`: not a sweep record.
 fn read(text: &str, title: &str) -> Option<(BTreeMap<u64, Verdict>, bool)> {
     let (mut known, mut counts) = (BTreeMap::new(), None);
     for line in text.lines() {

@@ -1,5 +1,5 @@
-//! Candidates: clients that use a Lease as a lock, as Kubernetes' leader election does. Each reads it at some peer, renews what it
-//! holds, and takes it over from others now and then, only if nobody wrote since it read.
+//! Clients that use a Lease as a lock, like Kubernetes' leader election. Each reads it at some peer and renews or sometimes takes it with a
+//! conditional write.
 
 use rand::RngExt;
 use skein_core::request::WriteOp;

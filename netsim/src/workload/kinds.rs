@@ -1,5 +1,4 @@
-//! The users of all kinds of workloads but Deployments: at random peers they make, change and delete Jobs, CronJobs, DaemonSets and
-//! StatefulSets; and one Deployment whose policy is always `quorum`.
+//! Simulated users who create, edit and delete Jobs, CronJobs, DaemonSets, StatefulSets and one `quorum` Deployment at random peers.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,7 +15,7 @@ use crate::world::{Event, World};
 
 /// The mean time between what they do, in milliseconds.
 const EVERY_MS: u64 = 800;
-/// How often they look, once all is mended, for what would begin again by itself, in milliseconds.
+/// How often they look for CronJobs to suspend after faults stop, in milliseconds.
 const STOP_EVERY_MS: u64 = 5_000;
 /// Beside one of so many things that they do, a host with a lease has a long outage.
 const OUTAGE_EVERY: u32 = 8;
@@ -59,7 +58,7 @@ impl fmt::Display for Kinds {
     }
 }
 
-/// One of them does something at a random peer, and the next will later. Once all is mended they stop what would begin again by itself.
+/// Performs one action at a random peer and schedules the next. After faults stop it suspends CronJobs instead.
 pub fn work(world: &mut World) {
     if !world.busy {
         world.after(STOP_EVERY_MS * MS, Event::Worker);

@@ -1,4 +1,4 @@
-//! What users write: whole Deployments and pods, as manifests.
+//! The Deployment and pod manifests of simulated users.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +65,7 @@ fn pod_spec(version: u32) -> Value {
     })
 }
 
-/// What must be edited of an object, or of one that does not exist yet, so that it is as a manifest says.
+/// The edits that make an existing or new object match a manifest.
 pub(super) fn edits(object: Option<&ObjectState>, name: &NameKey, manifest: &Value) -> Vec<Edit> {
     let empty = BTreeMap::new();
     let before = object.map_or(&empty, |object| object.leaves());

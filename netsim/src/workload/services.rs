@@ -1,5 +1,4 @@
-//! Services: users make and delete them at random peers. Some ask for an address or for a port of the nodes that others ask for as
-//! well, perhaps on the other side of a cut.
+//! Simulated users who create and delete Services at random peers. Some request the same address or node port, possibly across a partition.
 
 use rand::RngExt;
 use serde_json::{Value, json};

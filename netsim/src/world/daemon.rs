@@ -1,4 +1,4 @@
-//! A daemon in the simulator: it gives the core its inputs and carries out its effects, as the real one does.
+//! The simulated daemon shell: feeds inputs to the core and executes its effects, like the real one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::host::{HeldFrame, Host, Standing};
 use crate::workload::LOCK_KIND;
 use crate::workload::kinds::Kinds;
 
-/// How long after a daemon's start its engine says what it offers, in microseconds.
+/// The delay from a daemon's start to its engine's capacity report, in microseconds.
 pub(super) const ENGINE_AFTER_US: u64 = 1_000;
 
 impl World {
@@ -28,7 +28,7 @@ impl World {
         if self.hosts[number].node.is_some() || !self.hosts[number].is_switched_on() {
             return;
         }
-        // Whoever still believes in a connection to what was there before learns better.
+        // Reset peers' connections to the previous run.
         for peer in self.links.of(number) {
             self.end_connection(number, peer);
         }
@@ -70,7 +70,7 @@ impl World {
         self.after(ENGINE_AFTER_US, hears(number, start, capacity));
         self.drain(number);
         if self.hosts[number].standing == Standing::Leaving {
-            // Whoever asked it to leave had no answer, and asks again.
+            // The request to leave went unanswered, so the user repeats it.
             self.after(1_000_000, Event::Leave { host: number });
         }
     }
@@ -121,7 +121,7 @@ impl World {
         self.after(ENGINE_AFTER_US, event);
     }
 
-    /// Ends a daemon without a word. Its connections end, which peers see at once: the machine closes them.
+    /// Kills a daemon. The kernel closes its connections, so peers notice at once.
     pub fn kill(&mut self, number: usize) {
         if !self.switch_off(number) {
             return;
@@ -156,7 +156,7 @@ impl World {
         self.note_forgotten_removals();
     }
 
-    /// A host has a row no more that can be used. If no other has it, and disks are lost, whoever wrote it may miss it.
+    /// Records that a host lost a row. If it was the last copy in a run with disk loss, the write may be lost.
     fn note_copy_less(&mut self, number: usize, row: &RowKey) {
         let has_it = |host: &Host| {
             let sound = || host.disk.names().filter(|name| !host.disk.corrupted().contains(*name));
@@ -259,8 +259,7 @@ impl World {
         if self.hosts[number].start == start {
             self.input(number, Input::Runtime(event));
         }
-        // Of what runs for no slot that the state knows nobody says any more what it asked for. A daemon that has just started knows which
-        // these are once it has heard what runs.
+        // Strays have no known slot and so no known requests. A restarted daemon identifies them once the engine has listed its containers.
         let overload = self.hosts[number].node.as_ref().and_then(|node| {
             let strays = node.strays().map(|uid| &**uid).collect();
             self.hosts[number].engine.overload(&strays)
@@ -367,7 +366,7 @@ impl World {
                     self.now_us,
                     format_args!("h{number} leader {leader} term {term} mine {mine} quorate {quorate}"),
                 );
-                // Whoever was removed and does not know leads nobody who counts.
+                // A removed node that is unaware of its removal leads no members.
                 let counts = self.hosts[number].standing != Standing::Removed;
                 if let Some(what) = counts.then(|| self.watch.leadership(number, &leadership)).flatten() {
                     self.violate("leader", what);

@@ -1,4 +1,4 @@
-//! How a host that a peer does not take for a member introduces itself, by the way that is open to strangers.
+//! A host introduces itself, over the unauthenticated protocol, to a peer that does not list it as a member.
 
 use std::sync::Arc;
 

@@ -18,7 +18,7 @@ const TOKEN: [u8; 32] = [9; 32];
 const OBSERVERS_TOKEN: [u8; 32] = [8; 32];
 /// Requests that are no user's writes are numbered from here.
 pub(super) const OTHER_REQUESTS: RequestId = 1 << 40;
-/// How long somebody who asks to be let in waits before asking again, in microseconds.
+/// The retry interval of join requests, in microseconds.
 pub(super) const ASK_AGAIN_US: u64 = 3_000_000;
 
 impl World {
@@ -90,7 +90,7 @@ impl World {
         let standing = &mut self.hosts[number].standing;
         match standing {
             Standing::Member | Standing::Leaving => return,
-            // Whoever was removed asks as well, with the key that must stay out.
+            // Removed hosts ask too, with their banned key.
             Standing::Removed => {}
             Standing::Out | Standing::Joining => *standing = Standing::Joining,
         }
@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    /// A daemon hears something that is no frame. An admission stands from now on, though whoever is let in is told later.
+    /// Delivers an input other than a frame. An admission takes effect now, before the joining host gets the reply.
     pub(super) fn hear(&mut self, number: usize, input: Input) {
         let asked = if let Input::Admit(id, _) = &input { self.asked.get(id).copied() } else { None };
         self.input(number, input);
@@ -149,7 +149,7 @@ impl World {
         }
     }
 
-    /// A host was let in: it begins with nothing but the statements that say so.
+    /// Starts an admitted host with only its admission messages on disk.
     pub(super) fn let_in(&mut self, number: usize, statements: &[Arc<Envelope>]) {
         if self.hosts[number].standing != Standing::Joining {
             return;

@@ -1,5 +1,4 @@
-//! The cluster's secrets: who has them rotated, and how members take the keys that they lack from each other. The nodes know
-//! nothing of that way: in a daemon it is the shell's.
+//! Key rotation, and fetching missing keys from other members. In a real daemon the shell does the fetching, not the core.
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -15,7 +14,7 @@ const TAKE_KEYS_US: u64 = 500_000;
 const ROTATIONS: RequestId = 1 << 41;
 
 impl World {
-    /// Somebody has the secrets rotated at a random peer, and again later.
+    /// Rotates the secrets at a random peer and schedules the next rotation.
     pub(super) fn rotate_somewhere(&mut self) {
         if !self.busy {
             return;
@@ -29,7 +28,7 @@ impl World {
         }
     }
 
-    /// A user has the secrets rotated at a peer: it makes new ones, and says so.
+    /// Has a peer generate and announce new secrets.
     pub fn rotate(&mut self, peer: usize) {
         if usize::from(self.epochs) + 1 >= MAX_EPOCHS {
             return;

@@ -27,8 +27,8 @@ impl World {
         self.backups.insert(number, self.hosts[number].disk.clone());
     }
 
-    /// Gives a host that does not run the disk that was kept last; whether one was. While somebody has not heard that it was removed, its
-    /// record of votes is damaged: a voter whose disk has silently gone back may vote twice, and no promise covers that.
+    /// Restores a stopped host's latest backup; returns whether it had one. While any node is unaware of its removal, the vote record is
+    /// corrupted too: after an undetected rollback a voter may vote twice, which no guarantee covers.
     pub(crate) fn restore_backup(&mut self, number: usize) -> bool {
         let Some(disk) = self.backups.remove(&number) else { return false };
         let id = self.hosts[number].keys.node_id();
@@ -63,10 +63,10 @@ impl World {
         self.input(number, Input::Leave(OTHER_REQUESTS));
     }
 
-    /// A daemon says that it cannot leave now, and its user leaves it at that.
+    /// The daemon refuses to leave, and its user does not retry.
     pub(super) fn does_not_leave(&mut self, number: usize, error: &LeaveError) {
         self.trace.line(self.now_us, format_args!("h{number} does not leave: {error}"));
-        // Who is asked twice is told so, and leaves as it was asked to first.
+        // A repeated request is refused while the first one proceeds.
         if self.hosts[number].standing == Standing::Leaving && *error != LeaveError::Underway {
             self.hosts[number].standing = Standing::Member;
         }
@@ -85,7 +85,7 @@ impl World {
     pub(super) fn has_left(&mut self, number: usize) {
         self.note_hand_off_target(number);
         let start = self.hosts[number].start;
-        // Who leaves all to somebody of whose removal it has not heard leaves it to nobody.
+        // Data handed off to a removed node is lost.
         let hand_off_target = self.hosts[number].node.as_ref().and_then(Node::hand_off_target);
         if hand_off_target.is_some_and(|hand_off_target| self.oracle.may_be_removed(&hand_off_target)) {
             self.oracle.is_out(number);
@@ -103,7 +103,7 @@ impl World {
             let start = host.start;
             return self.after(GONE_AFTER_US, Event::Gone { host: number, start });
         }
-        // Its user removes containers only when told to.
+        // The user removes containers only if the daemon asks for that.
         if host.node.as_ref().and_then(Node::left_running).is_some() {
             host.engine.remove_all();
         }

@@ -1,4 +1,4 @@
-//! How frames travel and connections come and go.
+//! Frame delivery, and opening and closing connections.
 
 use std::sync::Arc;
 
@@ -164,7 +164,7 @@ impl World {
         let knows = |host: &crate::host::Host, peer: &NodeId| {
             host.node.as_ref().is_some_and(|node| node.store().members().is_active(peer))
         };
-        // Whoever was not admitted, as far as the other knows, is not let in.
+        // A node refuses peers whose admission it does not know.
         let (is_known, is_welcome) = (knows(dialling, &b), knows(dialled, &a));
         if is_known && !is_welcome {
             self.input(from, Input::Unwelcome(b));
@@ -186,7 +186,7 @@ impl World {
         }
     }
 
-    /// Cuts off whoever is no member any more, as the daemon does at once.
+    /// Disconnects former members at once, as the daemon does.
     pub(super) fn keep_to_members(&mut self, number: usize, members: &std::collections::BTreeSet<NodeId>) {
         for peer in self.links.of(number) {
             if !members.contains(&self.hosts[peer].keys.node_id()) {

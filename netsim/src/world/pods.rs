@@ -1,4 +1,4 @@
-//! The pod network of the machines: what a daemon hears of its own, and what it asks of it. Packets do not travel here.
+//! The simulated pod network's inputs and actions. Packets are not simulated.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::engine::Engine;
 const RANGE: &str = "10.160.0.0/19";
 
 impl World {
-    /// A daemon that has just started hears what its machine has, before its engine says anything.
+    /// Gives a new daemon its machine's network capabilities, before any engine event.
     pub(super) fn bring_network(&mut self, number: usize) {
         if !self.knobs.networks {
             return;

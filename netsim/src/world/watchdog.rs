@@ -20,7 +20,7 @@ impl World {
         ends.into_iter().for_each(|until_us| self.at(until_us + KILL_US, Event::Watchdog { host: number }));
     }
 
-    /// A daemon that has just started reads what its watchdog was told.
+    /// Gives a new daemon its watchdog's fences.
     pub(super) fn restore_fences(&mut self, number: usize) {
         let host = &self.hosts[number];
         let restored = |(until_us, fence): &(u64, Fence)| Fence { until: host.now(*until_us).mono, ..fence.clone() };

@@ -1,4 +1,4 @@
-//! Hosts that do not hear each other, or hear each other one way, or now and then.
+//! Full, one-way and flapping partitions.
 
 use skein_netsim::Script;
 use skein_netsim::oracle::Answer;
@@ -30,8 +30,8 @@ fn both_halves_of_an_even_split_go_on_and_nothing_of_either_is_lost() {
     }
 }
 
-/// A minority of one: it keeps its pods, takes writes with a warning, starts no more than one of what it lacks, and has its
-/// say afterwards.
+/// A minority of one keeps its pods, accepts writes with a warning, starts at most one of each missing pod, and its writes count after
+/// healing.
 #[test]
 fn a_minority_of_one_goes_on_alone_and_has_its_say_afterwards() {
     let mut script = Script::new(5);

@@ -132,7 +132,7 @@ fn two_that_leave_at_once_do_not_leave_all_to_each_other() {
     assert_eq!(script.configured(0, "only-here", "x"), Some(9));
 }
 
-/// A node that leaves while nobody hears it must not be forgotten: told again, all let it go.
+/// A departure during a partition is not lost: once resent, all nodes apply it.
 #[test]
 fn who_leaves_unheard_is_let_go_when_it_is_heard() {
     let mut script = Script::new(4);

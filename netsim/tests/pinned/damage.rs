@@ -1,4 +1,4 @@
-//! Disks that refuse or change what they hold, and objects that make no sense.
+//! Failing and corrupting disks, and invalid objects.
 
 use skein_core::request::{WriteError, WriteOp};
 use skein_crdt_state::{Edit, Kind, NameKey, Scalar};

@@ -1,10 +1,10 @@
-//! Disks that are lost while their node belongs to the cluster: its state is gone, its key and the file that names its cluster are not.
+//! A member loses its disk: its state is gone, but its key and cluster file remain.
 
 use skein_core::request::WriteError;
 use skein_netsim::Script;
 use skein_netsim::oracle::Answer;
 
-/// Neither a founder nor anybody else begins a state of its own: what it said and voted for before is gone, not undone.
+/// No node, not even the founder, starts a fresh state: its earlier messages and votes still hold.
 #[test]
 fn a_member_that_lost_its_disk_decides_nothing_alone_and_hears_all_again() {
     for lost in 0..3 {

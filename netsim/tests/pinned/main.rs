@@ -1,4 +1,4 @@
-//! Pinned stories: what others have paid for, told step by step, and what this simulator has found.
+//! Regression tests: scripted failures known from other systems, and those that this simulator found.
 #![allow(clippy::unwrap_used)]
 
 mod apart;

@@ -1,4 +1,4 @@
-//! Nodes that are removed: they stay out, whoever heals with whom, and so does whoever only they let in.
+//! Removed nodes, and nodes that only they admitted, stay out in any order of healing.
 
 use skein_core::request::WriteOp;
 use skein_netsim::Script;
@@ -19,7 +19,7 @@ fn is_out_everywhere(world: &World, at: &[usize], host: usize) -> bool {
     at.iter().all(|at| !is_in(world, *at, host))
 }
 
-/// Whoever is removed hears of it while it is connected, and stops what it runs; its pods run elsewhere.
+/// A connected node learns of its removal and stops its pods, which move elsewhere.
 #[test]
 fn who_is_removed_stops_its_pods_and_others_run_them() {
     let mut script = Script::new(4);
@@ -51,13 +51,12 @@ fn who_was_removed_during_a_partition_is_out_after_the_heal() {
         script.pass(1_000);
         assert!(is_out_everywhere(&script.world, &[0, 1, 2, 3], 4));
     }
-    // What it wrote with somebody who is still in is part of what all have.
+    // Writes that it replicated to a remaining member survive.
     assert_eq!(script.configured(0, "theirs", "x"), Some(4));
     script.settles();
 }
 
-/// A removed node that does not know goes on admitting. Whom it alone lets in since is out after the heal, and in again once
-/// somebody else has let it in.
+/// A node admitted only by an unaware removed node is out after healing, until another member admits it.
 #[test]
 fn whom_a_removed_node_alone_has_let_in_since_is_out_after_the_heal() {
     let mut script = Script::new(5);
@@ -104,7 +103,7 @@ fn a_leader_that_is_removed_leads_nobody() {
     assert_eq!(script.places(&web).iter().filter(|host| **host != leader).count(), 5);
 }
 
-/// Two that remove each other apart are both out, as both asked for; the rest goes on.
+/// Two nodes that remove each other concurrently are both out; the rest continue.
 #[test]
 fn two_that_remove_each_other_apart_are_both_out() {
     let mut script = Script::new(6);
@@ -121,7 +120,7 @@ fn two_that_remove_each_other_apart_are_both_out() {
     script.settles();
 }
 
-/// Whoever was removed has no vote, so that those who are left are a majority, however few they are.
+/// Removed nodes have no vote, so the remaining ones are a majority, however few.
 #[test]
 fn the_last_voter_leads_with_a_majority_though_it_has_removed_all_others_apart() {
     let mut script = Script::new(5);
@@ -140,7 +139,7 @@ fn the_last_voter_leads_with_a_majority_though_it_has_removed_all_others_apart()
     assert!(leads(&script.world) && (1..5).all(|host| is_out_everywhere(&script.world, &[0], host)));
 }
 
-/// A removal stands though who made it is removed by somebody who has not heard of it, as long as somebody who stays has.
+/// A removal holds even if its author is concurrently removed, provided a remaining member knows it.
 #[test]
 fn what_a_remover_said_stands_though_it_is_removed_itself_apart() {
     let mut script = Script::new(6);
@@ -194,7 +193,7 @@ fn an_old_backup_brings_nobody_back() {
     script.settles();
 }
 
-/// Whoever hears of a removal by another tells the removed one before it lets go of it.
+/// A node that learns of a removal notifies the removed node before disconnecting.
 #[test]
 fn who_is_removed_hears_of_it_from_others_too() {
     let mut script = Script::new(3);

@@ -69,8 +69,7 @@ fn a_node_that_returns_after_a_month_brings_nothing_back() {
     assert_eq!((script.places(&again).len(), script.places(&kept).len()), (1, 2));
 }
 
-/// A small node that was away for long has much to learn. It starts nothing by what its disk says before it knows what
-/// became of its own pods.
+/// A small node with much to catch up on starts nothing from its disk until it knows the state of its own pods.
 #[test]
 fn a_node_that_reconnects_asks_for_its_own_pods_first() {
     let mut script = Script::new(3);

@@ -1,4 +1,4 @@
-//! The cluster's secrets are rotated while a part of it is apart, and while a node is off.
+//! Key rotation during a partition and while a node is down.
 
 use std::collections::BTreeMap;
 

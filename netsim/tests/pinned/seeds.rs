@@ -1,4 +1,4 @@
-//! Seeds that once showed a mistake, each with what it was.
+//! Seeds that found a bug, each with its description.
 
 use skein_netsim::knobs::Faults;
 use skein_netsim::run::End;
@@ -18,8 +18,8 @@ fn holds_without_deleted_configs(seed: u64) {
     is_clean(&Knobs { config_deletes_permille: 0, ..Knobs::without_kinds(seed) });
 }
 
-/// A restarted node said nothing of its pods again, though its new boot ended what it had said: a displaced pod that had
-/// claimed its slot back never looked ready to the node of its replacement, and both ran for ever.
+/// A restarted node did not report its pods again, though the new boot voided its reports. A displaced pod that had reclaimed its slot
+/// never looked ready to its replacement's node, and both ran forever.
 #[test]
 fn a_restarted_node_says_again_how_its_pods_are() {
     for seed in [2, 3, 4] {
@@ -36,8 +36,8 @@ fn settling_a_dispute_with_one_of_its_values_is_a_write() {
     }
 }
 
-/// A node that left and came back with an empty disk while its clock was behind took the boot after that of its departure, which
-/// it had said two starts before it was gone: what it said again had the numbers of what it had said in between.
+/// A node rejoined with an empty disk and a clock that was behind. It took the boot after that of its departure message, signed two starts
+/// before it left, and so reused sequence numbers.
 #[test]
 fn who_comes_back_with_an_empty_disk_and_a_clock_that_is_behind_says_nothing_twice() {
     holds(7092);
@@ -134,7 +134,7 @@ fn removed_voters_stay_where_too_few_have_a_vote_to_change_them() {
     holds(7_000_116);
 }
 
-/// Two starts with an empty disk that knew as little of what had been said before took the same boot, and with it the same numbers.
+/// Two starts with an empty disk and the same knowledge chose the same boot, and so the same sequence numbers.
 #[test]
 fn who_begins_again_twice_knowing_as_little_says_nothing_twice() {
     for seed in [7_100_776, 7_100_829] {
@@ -176,14 +176,14 @@ fn who_leaves_does_not_leave_all_to_somebody_who_was_removed() {
     holds(7_100_043);
 }
 
-/// A removed node told others of its removal by somebody of whom they had not heard either, and who left.
+/// A removed node relayed its removal, whose author was unknown to the others and then left.
 #[test]
 fn whoever_hears_of_a_removal_hears_what_makes_its_author_a_member() {
     holds(7_100_329);
 }
 
-/// A removed host with an old backup of its disk numbered its words again, and let in one that had to begin again: nothing promises
-/// against that. Two that removed each other, of whom nobody else had heard, were out for the simulator and in again by turns.
+/// A removed host restored from backup reused sequence numbers and admitted a rejoining node, which no guarantee excludes. Two nodes whose
+/// mutual removal had not spread flapped in and out in the simulator.
 #[test]
 fn what_the_removed_do_among_themselves_counts_for_nobody() {
     holds(7_100_989);
@@ -202,15 +202,15 @@ fn what_only_the_removed_had_decided_goes_with_them() {
     }
 }
 
-/// Somebody apart removed one, was removed itself, and came back with a backup of before: nobody knew of its removal any more, and
-/// the simulator took away whom it had removed.
+/// A partitioned node removed another, was removed itself, and returned from an older backup. The first removal was lost, yet the simulator
+/// decommissioned its target.
 #[test]
 fn whom_a_forgotten_removal_meant_stays() {
     holds_without_deleted_configs(4_674_531_145);
 }
 
-/// A node left all that it held to one that had been removed concurrently, by somebody who counted as removed himself just then: the simulator
-/// asked for what went with both, which nothing promises.
+/// A node handed off to one that was concurrently removed, by a node that itself counted as removed then. The simulator expected the data
+/// to survive, which is not guaranteed.
 #[test]
 fn what_is_left_to_the_removed_goes_with_them() {
     holds(11_000_051);
@@ -229,9 +229,9 @@ fn what_runs_for_no_slot_that_is_known_counts_for_no_load() {
     holds(13_001_921);
 }
 
-/// One of two voters weighed two and decided alone, as its user was told; then its disk damaged that. And a node asked one again to let it
-/// in that had been removed since, with its first admission seen by the remover. And a node left all to one that was removed concurrently, and was
-/// restarted before it was gone. None of them breaks a promise.
+/// Three cases that break no guarantee. A voter of weight two decided alone, with a warning, and its disk corrupted the decision. A node
+/// repeated its join at a since removed node, whose remover had seen the first admission. A node handed off to a concurrently removed one
+/// and restarted before it was gone.
 #[test]
 fn what_one_disk_had_may_be_gone_and_what_a_remover_had_seen_counts() {
     for seed in [15_001_760, 17_000_001, 17_000_806] {
@@ -239,8 +239,8 @@ fn what_one_disk_had_may_be_gone_and_what_a_remover_had_seen_counts() {
     }
 }
 
-/// A removal by somebody whom nobody had heard was taken for the one that counted, and a leader for none whose removal nobody had heard
-/// of: mistakes of the checks. So was to ask a start for what the disk had refused to keep of the one before.
+/// Bugs in the checks: they counted a removal that had not spread, ignored a leader whose removal had not spread, and expected a restart to
+/// know what the disk had failed to write.
 #[test]
 fn only_what_somebody_has_heard_is_asked_of_the_others() {
     for seed in [8_100_530, 8_101_427, 8_100_916, 8_101_367, 9_200_332] {
@@ -264,7 +264,7 @@ fn a_leader_without_a_vote_lets_another_lead_that_can_change_the_voters() {
     holds(11_001_122);
 }
 
-/// One of three voters that were left had damaged what nobody else ever had of a Lease, and could not say that it knew the same.
+/// One of three remaining voters had corrupted the only copy of a Lease write, and could not confirm that it was in sync.
 #[test]
 fn a_voter_that_has_lost_what_nobody_knows_does_not_keep_the_removed_among_the_voters() {
     for seed in [13_001_327, 13_002_779, 13_002_807, 15_001_471, 17_001_867] {
@@ -272,7 +272,7 @@ fn a_voter_that_has_lost_what_nobody_knows_does_not_keep_the_removed_among_the_v
     }
 }
 
-/// A request of long ago let a node in after it had left, and its departure, told again, was older than that.
+/// A delayed request readmitted a node after it had left, and its resent departure was older than that admission.
 #[test]
 fn who_leaves_again_is_let_go_though_somebody_let_it_in_since() {
     holds(13_002_393);
@@ -287,14 +287,13 @@ fn who_is_known_to_have_left_by_nobody_who_counts_says_it_again_and_who_takes_it
     }
 }
 
-/// One of two copies of a statement was damaged, and was set aside after it had been written again; then the other was damaged.
+/// One of a message's two copies was corrupted, and quarantined after being rewritten; then the other was corrupted.
 #[test]
 fn both_copies_of_a_statement_are_there_again_after_one_was_damaged() {
     holds(9_000_362);
 }
 
-/// A start whose disk took nothing told peers how its pods were before its number was on disk, and was cut short: the next start had the
-/// same number.
+/// A run with a failing disk reported its pods before persisting its boot number, and crashed: the next run reused the number.
 #[test]
 fn a_start_says_nothing_of_itself_before_its_number_is_on_disk() {
     holds(15_000_857);
@@ -306,8 +305,7 @@ fn who_begins_again_twice_and_hears_as_little_of_itself_says_nothing_twice() {
     holds(9_000_817);
 }
 
-/// Stories of removals in each other's midst. Of those that one side had let in the other side did not know, and nobody was left who
-/// knew both: they were two clusters for good.
+/// Overlapping removal scenarios left no node that knew the members admitted on both sides, which split the cluster for good.
 #[test]
 fn sides_of_which_nobody_knows_both_find_each_other() {
     for seed in [10, 39, 77, 99, 129, 247, 261, 335] {
@@ -318,8 +316,8 @@ fn sides_of_which_nobody_knows_both_find_each_other() {
     }
 }
 
-/// A peer said that it needed nothing of a write, since it knew of the object's deletion, and lost its power before who had written
-/// was answered: the check `durable` asked what was on for what it knew, and not its disk.
+/// A peer acknowledged a write to an object that it knew to be deleted, and lost power before the reply. The check `durable` consulted only
+/// running nodes, not its disk.
 #[test]
 fn what_is_over_by_a_disk_is_over_though_its_machine_is_off() {
     holds(1_082_792_038);
@@ -336,7 +334,7 @@ fn a_node_that_lost_its_state_writes_nothing_and_does_not_leave() {
     }
 }
 
-/// A peer said that its disk has a write, and lost it before who had written was answered: the check `durable` looked for it there.
+/// A peer acknowledged a write and lost its disk before the reply: the check `durable` looked for the write there.
 #[test]
 fn a_disk_that_is_lost_since_it_had_a_write_had_it() {
     for seed in [20_002_075, 20_002_309] {

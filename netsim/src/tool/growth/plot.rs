@@ -1,5 +1,4 @@
-//! The picture of how costs grow: four charts beside each other, both axes logarithmic, so that what grows with the cluster is a
-//! slope and what does not is flat.
+//! Plots cost by cluster size in four log-log charts: growing costs slope, constant ones are flat.
 
 use std::fmt::Write as _;
 
