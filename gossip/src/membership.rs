@@ -4,9 +4,9 @@
 //! slower to suspect others), probing on link loss, rejoining after being declared down, full roster exchange (gossip alone may miss
 //! nodes), and the dial schedule. The member list comes from [`Input::Members`].
 
-mod comebacks;
 mod health;
 mod machine;
+mod refutations;
 mod swim;
 mod wire;
 
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use self::machine::{DIALS_PER_TICK, GREETINGS_AT_ONCE, MAX_OUTPUTS, Membership};
-pub use self::swim::Tempo;
+pub use self::swim::Timeouts;
 pub use self::wire::MAX_FRAME;
 use crate::NodeId;
 
@@ -25,9 +25,9 @@ use crate::NodeId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MembershipConfig {
     /// Up to `large_above` members.
-    pub small: Tempo,
+    pub small: Timeouts,
     /// Above it.
-    pub large: Tempo,
+    pub large: Timeouts,
     /// The number of members above which the cluster is large; it is small again at four fifths of it.
     pub large_above: usize,
     /// How often a whole roster goes to one random member of a small cluster; half as often in a large one.
@@ -40,14 +40,14 @@ pub struct MembershipConfig {
 
 impl Default for MembershipConfig {
     fn default() -> Self {
-        let tempo = |period, round_trip, suspicion| Tempo {
+        let timeouts = |period, round_trip, suspicion| Timeouts {
             period: Duration::from_millis(period),
             round_trip: Duration::from_millis(round_trip),
             suspicion: Duration::from_millis(suspicion),
         };
         Self {
-            small: tempo(500, 150, 1500),
-            large: tempo(1000, 300, 4000),
+            small: timeouts(500, 150, 1500),
+            large: timeouts(1000, 300, 4000),
             large_above: 50,
             roster_every: Duration::from_secs(5),
             local_health: true,

@@ -6,41 +6,41 @@ use std::time::Duration;
 use crate::Instant;
 
 /// The interval between identical messages.
-pub const SAID_EVERY: Duration = Duration::from_secs(60);
+pub const LOG_EVERY: Duration = Duration::from_secs(60);
 /// How many sources and reasons are tracked. Further ones are suppressed until entries expire after a minute, or an attacker with many
 /// addresses could fill the log. All are still counted.
-pub const SAID_AT_MOST: usize = 256;
+pub const MAX_TRACKED: usize = 256;
 
 /// When each message was last logged.
 #[derive(Debug, Clone)]
 pub struct Once<K> {
-    said: BTreeMap<K, (Instant, u64)>,
+    logged: BTreeMap<K, (Instant, u64)>,
 }
 
 impl<K> Default for Once<K> {
     fn default() -> Self {
-        Self { said: BTreeMap::new() }
+        Self { logged: BTreeMap::new() }
     }
 }
 
 impl<K: Ord> Once<K> {
     /// Records an occurrence. If it should be logged now, returns how many were suppressed since the last time.
     pub fn say(&mut self, now: Instant, key: K) -> Option<u64> {
-        if let Some((at, unsaid)) = self.said.get_mut(&key) {
-            if now.since(*at) < SAID_EVERY {
-                *unsaid += 1;
+        if let Some((at, suppressed)) = self.logged.get_mut(&key) {
+            if now.since(*at) < LOG_EVERY {
+                *suppressed += 1;
                 return None;
             }
             *at = now;
-            return Some(std::mem::take(unsaid));
+            return Some(std::mem::take(suppressed));
         }
-        if self.said.len() >= SAID_AT_MOST {
-            self.said.retain(|_, (at, _)| now.since(*at) < SAID_EVERY);
+        if self.logged.len() >= MAX_TRACKED {
+            self.logged.retain(|_, (at, _)| now.since(*at) < LOG_EVERY);
         }
-        if self.said.len() >= SAID_AT_MOST {
+        if self.logged.len() >= MAX_TRACKED {
             return None;
         }
-        self.said.insert(key, (now, 0));
+        self.logged.insert(key, (now, 0));
         Some(0)
     }
 }
@@ -66,8 +66,8 @@ mod tests {
     #[test]
     fn many_sources_are_not_all_said() {
         let mut once = Once::default();
-        let said = (0..10_000).filter(|source| once.say(at(0), *source).is_some()).count();
-        assert_eq!((said, once.said.len()), (SAID_AT_MOST, SAID_AT_MOST));
+        let logged = (0..10_000).filter(|source| once.say(at(0), *source).is_some()).count();
+        assert_eq!((logged, once.logged.len()), (MAX_TRACKED, MAX_TRACKED));
         assert_eq!(once.say(at(60), 0), Some(0));
         assert_eq!(once.say(at(60), 20_000), Some(0), "a minute later there is room again");
     }

@@ -37,12 +37,12 @@ mod removed;
 mod replicas;
 mod rising;
 mod sealed;
+mod sequences;
 mod served;
 mod stateful_sets;
 mod synced;
 pub mod traffic;
 mod votes;
-mod words;
 
 /// Returns a violation, if any.
 type Check = fn(&World) -> Option<String>;
@@ -54,7 +54,7 @@ pub struct Watch {
     pub traffic: traffic::Traffic,
     votes: votes::Votes,
     leaders: leader::Leaders,
-    words: words::Words,
+    sequences: sequences::Sequences,
     rising: rising::Rising,
     served: served::Served,
     policies: policy::Policies,
@@ -70,10 +70,10 @@ impl Watch {
     }
 
     /// What a host sends to another; what is broken by it.
-    pub fn sends(&mut self, from: usize, to: usize, said: &Inspected) -> Option<(&'static str, String)> {
-        match said {
+    pub fn sends(&mut self, from: usize, to: usize, inspected: &Inspected) -> Option<(&'static str, String)> {
+        match inspected {
             Inspected::Vote(term) => Some(("vote", self.votes.sent(from, to, *term)?)),
-            Inspected::News(envelopes) => Some(("words", self.words.sent(envelopes)?)),
+            Inspected::News(envelopes) => Some(("words", self.sequences.sent(envelopes)?)),
             Inspected::Given(_) | Inspected::Other => None,
         }
     }
@@ -91,7 +91,7 @@ impl Watch {
     /// A removed host comes with a disk as it was before.
     pub fn goes_back(&mut self, host: usize, node: NodeId) {
         self.starts_empty(host);
-        self.words.goes_back(node);
+        self.sequences.goes_back(node);
     }
 
     /// A host was removed: what it led counts for nobody.
@@ -111,7 +111,7 @@ impl Watch {
 
     /// What has come to a disk; what is broken by it.
     pub fn synced(&mut self, records: &[Record]) -> Option<String> {
-        self.words.seen(records)
+        self.sequences.seen(records)
     }
 }
 
@@ -138,7 +138,7 @@ pub fn started(
 
 /// Checks that removed nodes are still out after trying to rejoin the healed cluster.
 #[must_use]
-pub fn knocked(world: &World) -> Option<Violation> {
+pub fn after_rejoin_attempts(world: &World) -> Option<Violation> {
     violation(world, "removed", removed::lingers(world))
 }
 
@@ -154,7 +154,7 @@ pub fn look(world: &mut World) -> Option<Violation> {
     let mut watch = std::mem::take(&mut world.watch);
     let mut rising = |host: &Host| {
         // What an old backup holds has gone back.
-        let node = host.node.as_ref().filter(|_| !world.is_knocking(host.number))?;
+        let node = host.node.as_ref().filter(|_| !world.is_removed_rejoining(host.number))?;
         watch.rising.look(host.number, host.start, node, world.oracle.deleted())
     };
     let fallen = world.hosts.iter().find_map(&mut rising);

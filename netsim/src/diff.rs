@@ -5,7 +5,7 @@ const CONTEXT: usize = 5;
 
 /// The first difference of two traces.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Parting {
+pub struct Divergence {
     /// How many lines are the same.
     pub same: usize,
     /// The last lines before.
@@ -18,7 +18,7 @@ pub struct Parting {
 
 /// The first difference; `None`: there is none.
 #[must_use]
-pub fn parting(first: &[String], second: &[String]) -> Option<Parting> {
+pub fn parting(first: &[String], second: &[String]) -> Option<Divergence> {
     let pairs = first.iter().zip(second);
     let same = pairs.take_while(|(one, other)| one == other).count();
     if same == first.len() && same == second.len() {
@@ -26,7 +26,7 @@ pub fn parting(first: &[String], second: &[String]) -> Option<Parting> {
     }
     let after = |lines: &[String]| lines[same..].iter().take(CONTEXT).cloned().collect();
     let before = first[same.saturating_sub(CONTEXT)..same].to_vec();
-    Some(Parting { same, before, first: after(first), second: after(second) })
+    Some(Divergence { same, before, first: after(first), second: after(second) })
 }
 
 /// The lines of a printed trace, without the knobs at its head and what a run prints once it is over.

@@ -201,8 +201,9 @@ impl Engine {
 
     /// Describes any overcommitment, ignoring the given pods.
     #[must_use]
-    pub fn overload(&self, aside: &BTreeSet<&str>) -> Option<String> {
-        let is_counted = |info: &ContainerInfo| info.state == ContainerState::Running && !aside.contains(&*info.id.uid);
+    pub fn overload(&self, ignored: &BTreeSet<&str>) -> Option<String> {
+        let is_counted =
+            |info: &ContainerInfo| info.state == ContainerState::Running && !ignored.contains(&*info.id.uid);
         let running = self.containers.values().filter(|container| is_counted(&container.info));
         let (mut cpu_millis, mut pods) = (0, BTreeSet::new());
         for container in running {

@@ -141,7 +141,7 @@ pub fn mend(world: &mut World) {
     world.absent = None;
     world.heal();
     if world.knobs.removal_every_ms == 0 {
-        world.take_away_removed();
+        world.decommission_removed();
     }
     for number in 0..world.hosts.len() {
         if world.hosts[number].paused {

@@ -19,8 +19,8 @@ pub struct Attempt {
 }
 
 /// Shrinks a failing run until no candidate fails or the attempt limit is reached. Reports each attempt.
-pub fn minimise(knobs: &Knobs, fails: &mut dyn FnMut(&Knobs) -> bool, told: &mut dyn FnMut(&Attempt)) -> Knobs {
-    let mut search = Search { best: knobs.clone(), tried: Vec::new(), fails, told };
+pub fn minimise(knobs: &Knobs, fails: &mut dyn FnMut(&Knobs) -> bool, reported: &mut dyn FnMut(&Attempt)) -> Knobs {
+    let mut search = Search { best: knobs.clone(), tried: Vec::new(), fails, reported };
     loop {
         let before = search.best.clone();
         for fault in overrides::faults_on(&before, &overrides::fault_kinds()) {
@@ -41,7 +41,7 @@ struct Search<'a> {
     /// What was run: nothing is run twice.
     tried: Vec<Knobs>,
     fails: &'a mut dyn FnMut(&Knobs) -> bool,
-    told: &'a mut dyn FnMut(&Attempt),
+    reported: &'a mut dyn FnMut(&Attempt),
 }
 
 impl Search<'_> {
@@ -55,7 +55,7 @@ impl Search<'_> {
         if fails {
             self.best = candidate;
         }
-        (self.told)(&Attempt { what, fails });
+        (self.reported)(&Attempt { what, fails });
         fails
     }
 
@@ -128,12 +128,12 @@ mod tests {
 
     #[test]
     fn a_failure_that_comes_and_goes_ends_the_search_in_bounds() {
-        let (mut tries, mut told) = (0, 0);
+        let (mut tries, mut reported) = (0, 0);
         let mut fails = |_: &Knobs| {
             tries += 1;
             tries % 2 == 0
         };
-        minimise(&all_faults(), &mut fails, &mut |_| told += 1);
-        assert!(tries <= MAX_TRIES && told == tries, "{tries} runs, {told} told");
+        minimise(&all_faults(), &mut fails, &mut |_| reported += 1);
+        assert!(tries <= MAX_TRIES && reported == tries, "{tries} runs, {reported} told");
     }
 }

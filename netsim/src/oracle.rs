@@ -24,7 +24,7 @@ pub enum Answer {
 
 /// A user's write.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub struct UserWrite {
     /// At which peer.
     pub peer: usize,
     /// What.
@@ -34,7 +34,7 @@ pub struct Asked {
     /// The times of request and reply, in virtual microseconds; 0: no reply yet.
     pub asked_us: u64,
     /// See `asked_us`.
-    pub told_us: u64,
+    pub answered_us: u64,
     /// For locks only: the hosts that held the write at the reply, each with its admission count.
     pub held_by: Vec<(usize, u32)>,
     /// The write's timestamp at the reply, if the peer still had the write.
@@ -46,7 +46,7 @@ pub struct Asked {
 /// All writes of all users.
 #[derive(Debug, Default)]
 pub struct Oracle {
-    asked: BTreeMap<RequestId, Asked>,
+    asked: BTreeMap<RequestId, UserWrite>,
     damaged: BTreeMap<String, BTreeSet<usize>>,
     out: BTreeSet<usize>,
     /// Whether a host has left for good, and its disk with it.
@@ -89,8 +89,10 @@ impl Oracle {
     /// A user asks.
     pub fn asked(&mut self, id: RequestId, peer: usize, op: WriteOp, now_us: u64) {
         let (answer, held_by) = (Answer::Unknown, Vec::new());
-        self.asked
-            .insert(id, Asked { peer, op, answer, asked_us: now_us, told_us: 0, held_by, stamp: None, author: peer });
+        self.asked.insert(
+            id,
+            UserWrite { peer, op, answer, asked_us: now_us, answered_us: 0, held_by, stamp: None, author: peer },
+        );
     }
 
     /// A write was made by this host.
@@ -101,7 +103,7 @@ impl Oracle {
     /// Records a reply.
     pub fn answered(&mut self, id: RequestId, result: Result<WriteReply, WriteError>, now_us: u64) {
         let Some(asked) = self.asked.get_mut(&id) else { return };
-        asked.told_us = now_us;
+        asked.answered_us = now_us;
         asked.answer = match result {
             Ok(reply) if reply.warnings.is_empty() => Answer::Done(reply),
             Ok(reply) => Answer::DoneWithWarning(reply),
@@ -163,7 +165,7 @@ impl Oracle {
     /// Whether a write may be lost: the peer that took or decided it was removed, or handed off to a removed node; or its only disk was
     /// damaged (the user was warned, or the other copy's host left or was removed); or all its copies were on lost disks.
     #[must_use]
-    pub fn may_be_lost(&self, asked: &Asked) -> bool {
+    pub fn may_be_lost(&self, asked: &UserWrite) -> bool {
         let (reply, was_on_one) = match &asked.answer {
             _ if self.out.contains(&asked.peer) || self.out.contains(&asked.author) => return true,
             _ if self
@@ -179,7 +181,7 @@ impl Oracle {
         };
         let mut links = reply.key.lineage().flat_map(|link| [link.to_string(), link.name_key().to_string()]);
         // What was acknowledged since is on other disks.
-        let is_gone = |name: &str| self.gone.get(name).is_some_and(|at_us| asked.told_us <= *at_us);
+        let is_gone = |name: &str| self.gone.get(name).is_some_and(|at_us| asked.answered_us <= *at_us);
         links.any(|name| is_gone(&name) || (was_on_one && self.damaged.contains_key(&name)))
     }
 
@@ -201,12 +203,12 @@ impl Oracle {
     }
 
     /// All writes.
-    pub fn all(&self) -> impl Iterator<Item = (&RequestId, &Asked)> {
+    pub fn all(&self) -> impl Iterator<Item = (&RequestId, &UserWrite)> {
         self.asked.iter()
     }
 
     /// The writes that were acknowledged, with what was written.
-    pub fn acknowledged(&self) -> impl Iterator<Item = (&Asked, &WriteReply)> {
+    pub fn acknowledged(&self) -> impl Iterator<Item = (&UserWrite, &WriteReply)> {
         self.asked.values().filter_map(|asked| match &asked.answer {
             Answer::Done(reply) | Answer::DoneWithWarning(reply) => Some((asked, reply)),
             _ => None,
@@ -229,7 +231,7 @@ impl Oracle {
     /// The same, with the time of each acknowledgement in virtual microseconds.
     pub fn removals(&self) -> impl Iterator<Item = (&NodeId, u64)> {
         self.acknowledged().filter(|(asked, _)| !self.may_be_lost(asked)).filter_map(|(asked, _)| match &asked.op {
-            WriteOp::Remove { node } => Some((node, asked.told_us)),
+            WriteOp::Remove { node } => Some((node, asked.answered_us)),
             _ => None,
         })
     }

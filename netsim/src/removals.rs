@@ -15,13 +15,13 @@ use crate::world::{Event, World};
 
 const MS: u64 = 1000;
 /// How long removed nodes try to rejoin after faults stop, in virtual microseconds.
-pub(crate) const KNOCKING_US: u64 = 25_000_000;
+pub(crate) const REJOIN_ATTEMPTS_US: u64 = 25_000_000;
 
 /// A step of a scenario. Hosts are given by number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Act {
     /// The next scenario begins.
-    Story,
+    NextScenario,
     /// A user at one member removes another.
     Remove {
         /// At whom.
@@ -40,7 +40,7 @@ pub enum Act {
 
 /// The kinds of scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Plot {
+enum Scenario {
     /// The leader is removed, by its own side or the other.
     Leader,
     /// Two nodes concurrently remove the same one.
@@ -55,14 +55,21 @@ enum Plot {
     Remover,
 }
 
-const PLOTS: [Plot; 6] = [Plot::Leader, Plot::Twice, Plot::EachOther, Plot::AdmitsAway, Plot::AdmitsNow, Plot::Remover];
+const SCENARIOS: [Scenario; 6] = [
+    Scenario::Leader,
+    Scenario::Twice,
+    Scenario::EachOther,
+    Scenario::AdmitsAway,
+    Scenario::AdmitsNow,
+    Scenario::Remover,
+];
 
 /// Schedules the first scenario.
 pub(crate) fn begin(world: &mut World) {
     let every_ms = world.knobs.removal_every_ms;
     if every_ms > 0 {
         let delay = world.chance.removals.random_range(every_ms / 4..every_ms);
-        world.after(delay * MS, Event::Removal(Act::Story));
+        world.after(delay * MS, Event::Removal(Act::NextScenario));
     }
 }
 
@@ -73,11 +80,11 @@ impl Act {
             return;
         }
         match self {
-            Act::Story => {
+            Act::NextScenario => {
                 let every_ms = world.knobs.removal_every_ms;
                 let delay = world.chance.removals.random_range(every_ms / 2..every_ms * 3 / 2);
-                world.after(delay * MS, Event::Removal(Act::Story));
-                story(world);
+                world.after(delay * MS, Event::Removal(Act::NextScenario));
+                begin_scenario(world);
             }
             Act::Remove { by, host } => remove(world, by, host),
             Act::Admit { host, via } => {
@@ -102,21 +109,21 @@ fn remove(world: &mut World, by: usize, host: usize) {
     }
 }
 
-fn story(world: &mut World) {
+fn begin_scenario(world: &mut World) {
     let mut members: Vec<usize> = world.up().into_iter().filter(|host| world.hosts[*host].answers()).collect();
     members.shuffle(&mut world.chance.removals);
-    let plot = PLOTS[world.chance.removals.random_range(0..PLOTS.len())];
+    let scenario = SCENARIOS[world.chance.removals.random_range(0..SCENARIOS.len())];
     let outside = world.hosts.iter().find(|host| host.standing == Standing::Out && !host.gone_for_good);
     let outside = outside.map(|host| host.number);
     let leads = |host: &usize| world.hosts[*host].node.as_ref().is_some_and(|node| node.leadership().mine);
-    if let Some(leader) = members.iter().position(leads).filter(|_| plot == Plot::Leader) {
+    if let Some(leader) = members.iter().position(leads).filter(|_| scenario == Scenario::Leader) {
         members.swap(0, leader);
     }
     let (Some(&first), Some(&second), Some(&third)) = (members.first(), members.get(1), members.get(2)) else { return };
     if members.len() <= MIN_MEMBERS {
         return;
     }
-    world.trace.line(world.now_us, format_args!("a story of removals: {plot:?}"));
+    world.trace.line(world.now_us, format_args!("a story of removals: {scenario:?}"));
     for host in [first, second, third] {
         world.back_up(host);
     }
@@ -125,30 +132,30 @@ fn story(world: &mut World) {
     let rng = &mut world.chance.removals;
     let (sooner, later) = (rng.random_range(1_500..4_000), rng.random_range(1_500..4_000));
     let alone = rng.random_bool(0.5);
-    let is_cut = plot != Plot::AdmitsNow || alone;
+    let is_cut = scenario != Scenario::AdmitsNow || alone;
     (sides[first], sides[second]) = (true, false);
     let remove = |by, host, at| (at, Act::Remove { by, host });
-    let acts = match (plot, outside) {
-        (Plot::Leader, _) => {
+    let acts = match (scenario, outside) {
+        (Scenario::Leader, _) => {
             sides[second] = alone;
             vec![remove(second, first, sooner)]
         }
-        (Plot::Twice, _) => {
+        (Scenario::Twice, _) => {
             sides[third] = true;
             vec![remove(second, first, sooner), remove(third, first, later)]
         }
-        (Plot::EachOther, _) => vec![remove(first, second, sooner), remove(second, first, later)],
-        (Plot::Remover, _) => vec![remove(first, third, sooner), remove(second, first, later)],
-        (Plot::AdmitsAway | Plot::AdmitsNow, Some(host)) => {
+        (Scenario::EachOther, _) => vec![remove(first, second, sooner), remove(second, first, later)],
+        (Scenario::Remover, _) => vec![remove(first, third, sooner), remove(second, first, later)],
+        (Scenario::AdmitsAway | Scenario::AdmitsNow, Some(host)) => {
             if alone {
                 sides.fill(false);
                 sides[first] = true;
             }
             sides[host] = true;
-            let later = if plot == Plot::AdmitsNow { sooner + later / 20 } else { later };
+            let later = if scenario == Scenario::AdmitsNow { sooner + later / 20 } else { later };
             vec![(sooner, Act::Admit { host, via: first }), remove(second, first, later)]
         }
-        (Plot::AdmitsAway | Plot::AdmitsNow, None) => vec![remove(second, first, sooner)],
+        (Scenario::AdmitsAway | Scenario::AdmitsNow, None) => vec![remove(second, first, sooner)],
     };
     if is_cut {
         cut(world, &sides);
@@ -172,8 +179,8 @@ fn cut(world: &mut World, sides: &[bool]) {
 }
 
 /// Restarts removed nodes after faults stop, from their current disk or a backup.
-pub(crate) fn knock(world: &mut World) {
-    world.knocking = true;
+pub(crate) fn restart_removed(world: &mut World) {
+    world.removed_rejoining = true;
     for number in 0..world.hosts.len() {
         if world.hosts[number].standing != Standing::Removed {
             continue;
@@ -187,9 +194,9 @@ pub(crate) fn knock(world: &mut World) {
 }
 
 /// Ends the removed nodes' attempts to rejoin.
-pub(crate) fn stop_knocking(world: &mut World) {
-    world.knocking = false;
+pub(crate) fn stop_removed(world: &mut World) {
+    world.removed_rejoining = false;
     // A host stays if its removal never spread and the remover has lost it.
     world.note_removals();
-    world.take_away_removed();
+    world.decommission_removed();
 }

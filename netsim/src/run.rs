@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::checks::{self, quiet::Calm};
+use crate::checks::{self, quiet::QuietPeriod};
 use crate::faults;
 use crate::knobs::Knobs;
 use crate::removals;
@@ -176,25 +176,25 @@ impl Runner<'_> {
         }
         self.mended_us = world.now_us;
         if world.knobs.removal_every_ms > 0 {
-            self.hear_knocking(world);
+            self.run_rejoin_attempts(world);
         }
         self.settle(world)
     }
 
     /// Those that were removed try to come back, and must be out in everybody's eyes by the end of it.
-    fn hear_knocking(&mut self, world: &mut World) {
-        removals::knock(world);
-        self.advance(world, world.now_us + removals::KNOCKING_US);
-        let found = checks::knocked(world);
+    fn run_rejoin_attempts(&mut self, world: &mut World) {
+        removals::restart_removed(world);
+        self.advance(world, world.now_us + removals::REJOIN_ATTEMPTS_US);
+        let found = checks::after_rejoin_attempts(world);
         world.note(found);
         if world.violation.is_none() {
-            removals::stop_knocking(world);
+            removals::stop_removed(world);
         }
     }
 
     fn settle(&mut self, world: &mut World) -> End {
         let deadline = world.now_us + world.knobs.settle_ms * 1000;
-        let mut calm: Option<Calm> = None;
+        let mut calm: Option<QuietPeriod> = None;
         loop {
             self.advance(world, world.now_us + ASK_US);
             if let Some(violation) = world.violation.clone() {
@@ -207,7 +207,7 @@ impl Runner<'_> {
             });
             match amiss {
                 None => {
-                    let since_us = calm.get_or_insert_with(|| Calm::now(world)).since_us();
+                    let since_us = calm.get_or_insert_with(|| QuietPeriod::now(world)).since_us();
                     if world.now_us - since_us >= QUIET_US {
                         break;
                     }

@@ -5,7 +5,7 @@ use skein_core::node::Node;
 use skein_core::request::{RequestId, WriteOp};
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
 
-use crate::checks::{self, quiet::Calm};
+use crate::checks::{self, quiet::QuietPeriod};
 use crate::faults;
 use crate::host::Standing;
 use crate::knobs::Knobs;
@@ -72,7 +72,7 @@ impl Script {
         self.world.busy = false;
         faults::mend(&mut self.world);
         let began_us = self.world.now_us;
-        let mut calm: Option<Calm> = None;
+        let mut calm: Option<QuietPeriod> = None;
         while calm.as_ref().is_none_or(|calm| self.world.now_us < calm.since_us() + 3_000_000) {
             self.pass(500);
             checks::mended(&mut self.world);
@@ -80,7 +80,7 @@ impl Script {
             let amiss = checks::unsettled(&self.world).map(|amiss| amiss.what).or(unquiet);
             let late = self.world.now_us > began_us + SETTLE_MS * 1000;
             assert!(!late || amiss.is_none(), "not settled: {amiss:?}");
-            calm = if amiss.is_some() { None } else { calm.or_else(|| Some(Calm::now(&self.world))) };
+            calm = if amiss.is_some() { None } else { calm.or_else(|| Some(QuietPeriod::now(&self.world))) };
         }
         assert_eq!(checks::broken(&self.world), None);
         self.world.busy = true;

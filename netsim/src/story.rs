@@ -68,7 +68,7 @@ pub struct Lane {
 
 /// The kind of reply to a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Told {
+pub enum ReplyKind {
     /// It is done.
     Done,
     /// It is done, with a warning.
@@ -91,7 +91,7 @@ pub struct Write {
     /// What was asked for.
     pub what: String,
     /// The kind of reply.
-    pub told: Told,
+    pub told: ReplyKind,
     /// The answer's text.
     pub answer: String,
 }

@@ -189,7 +189,7 @@ fn parse_range(text: &str) -> Result<std::ops::Range<u64>, String> {
 }
 
 /// Prints a line. Whoever reads may have heard enough (`| head`): then there is nothing left to do.
-fn say(line: &str) {
+fn print_line(line: &str) {
     if writeln!(std::io::stdout().lock(), "{line}").is_err() {
         std::process::exit(AMISS.into());
     }

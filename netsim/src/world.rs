@@ -71,7 +71,7 @@ pub enum Event {
     /// A host asks to be let in, once more if nobody answered.
     Join { host: usize },
     /// A host was let in.
-    Admitted { host: usize, statements: Vec<Arc<Envelope>> },
+    Admitted { host: usize, messages: Vec<Arc<Envelope>> },
     /// A host is asked to leave.
     Leave { host: usize },
     /// A host that has left is switched off.
@@ -98,7 +98,7 @@ pub enum Event {
 
 /// One random stream per purpose, so that extra draws from one do not shift the others.
 #[derive(Debug)]
-pub struct Chance {
+pub struct RandomStreams {
     /// Latencies and losses.
     pub network: Rng,
     /// What breaks.
@@ -123,10 +123,10 @@ pub struct Chance {
     pub nodes: Rng,
 }
 
-impl Chance {
+impl RandomStreams {
     fn new(seed: u64) -> Self {
         let stream = |part: u64| random::from_seed(seed ^ part.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        Chance {
+        RandomStreams {
             network: stream(11),
             faults: stream(12),
             users: stream(13),
@@ -161,7 +161,7 @@ pub struct World {
     /// What is checked while it runs.
     pub watch: Watch,
     /// All chance.
-    pub chance: Chance,
+    pub chance: RandomStreams,
     /// What is broken already.
     pub violation: Option<Violation>,
     /// The next frames with news that a host sends to another and that are lost, by (from, to).
@@ -171,7 +171,7 @@ pub struct World {
     /// Whether frames are checked. Fault-free benchmarks turn this off.
     pub is_watched: bool,
     /// Whether faults have stopped and removed nodes are trying to rejoin.
-    pub knocking: bool,
+    pub removed_rejoining: bool,
     /// The host that is cut off for a long absence.
     pub(crate) absent: Option<usize>,
     /// How many long absences there were.
@@ -209,7 +209,7 @@ impl World {
     /// [`Trace::take`].
     #[must_use]
     pub fn new(knobs: Knobs, followed: bool) -> Self {
-        let mut chance = Chance::new(knobs.seed);
+        let mut chance = RandomStreams::new(knobs.seed);
         let nonce = [7; 32];
         let hosts: Vec<Host> = (0..knobs.nodes).map(|number| host(number, &knobs, &mut chance)).collect();
         let cluster = members::cluster_id(&hosts[0].keys.node_id(), &nonce);
@@ -227,7 +227,7 @@ impl World {
             lose_news: BTreeMap::new(),
             busy: true,
             is_watched: true,
-            knocking: false,
+            removed_rejoining: false,
             absent: None,
             absences: 0,
             spread: None,
@@ -312,8 +312,8 @@ impl World {
 
     /// Whether a removed host is trying to rejoin, perhaps from an old backup, so that its messages are unreliable.
     #[must_use]
-    pub fn is_knocking(&self, host: usize) -> bool {
-        self.knocking && self.hosts[host].standing == Standing::Removed
+    pub fn is_removed_rejoining(&self, host: usize) -> bool {
+        self.removed_rejoining && self.hosts[host].standing == Standing::Removed
     }
 
     /// How many events wait.
@@ -356,7 +356,7 @@ impl World {
             Event::Watchdog { host } => self.run_watchdog(host),
             Event::Resume { host } => self.resume(host),
             Event::Join { host } => self.join(host),
-            Event::Admitted { host, statements } => self.let_in(host, &statements),
+            Event::Admitted { host, messages } => self.let_in(host, &messages),
             Event::Leave { host } => self.leave(host),
             Event::Gone { host, start } if self.hosts[host].start == start => self.gone(host),
             Event::Timeout { .. }
@@ -425,7 +425,7 @@ impl Event {
     }
 }
 
-fn host(number: usize, knobs: &Knobs, chance: &mut Chance) -> Host {
+fn host(number: usize, knobs: &Knobs, chance: &mut RandomStreams) -> Host {
     let (spread, drift) = (knobs.faults.clock_spread_ms, knobs.faults.drift_ppm.cast_signed());
     let clock = Clock {
         wall_offset_ms: chance.nodes.random_range(0..=spread).cast_signed(),

@@ -22,7 +22,7 @@ const REMOVALS: [&str; 5] =
     ["removal_every_ms=4000", "busy_ms=50000", "nodes=8", "partition_every_ms=0", "one_way_every_ms=0"];
 
 /// The same without overlap, so that an earlier scenario never cuts off a newly admitted node.
-const REMOVALS_APART: [&str; 5] =
+const SPACED_REMOVALS: [&str; 5] =
     ["removal_every_ms=14000", "busy_ms=50000", "nodes=8", "partition_every_ms=0", "one_way_every_ms=0"];
 
 const PLANTED: [Planted; 31] = [
@@ -45,7 +45,7 @@ const PLANTED: [Planted; 31] = [
     },
     Planted { bug: Bug::LeftStaysIn, knobs: &["leave_every_ms=4000"], checks: &["agreement", "policy"], within: 5 },
     Planted { bug: Bug::RemovedComesBack, knobs: &["remove_every_ms=3000"], checks: &["removed"], within: 5 },
-    Planted { bug: Bug::UnseenAdmissionCounts, knobs: &REMOVALS_APART, checks: &["removed"], within: 60 },
+    Planted { bug: Bug::UnseenAdmissionCounts, knobs: &SPACED_REMOVALS, checks: &["removed"], within: 60 },
     Planted { bug: Bug::RemovedKeepsVote, knobs: &REMOVALS, checks: &["removed"], within: 5 },
     Planted { bug: Bug::PolicyIgnored, knobs: &["power_every_ms=4000"], checks: &["policy"], within: 5 },
     Planted {

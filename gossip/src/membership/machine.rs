@@ -8,11 +8,11 @@ use foca::{Member, State, Timer};
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 
-use super::comebacks::Comebacks;
 use super::health::Health;
+use super::refutations::Refutations;
 use super::swim::{Identity, Swim, is_newer};
 use super::wire::{self, Frame, SwimPacket};
-use super::{Counters, Input, MembershipConfig, Output, PeerState, Tempo};
+use super::{Counters, Input, MembershipConfig, Output, PeerState, Timeouts};
 use crate::{Instant, NodeId, Now, Rng, Timers};
 
 mod suspicion;
@@ -74,7 +74,7 @@ pub struct Membership {
     /// Members that this node itself suspected.
     accused: BTreeSet<NodeId>,
     /// How often members came back from a suspicion lately.
-    comebacks: Comebacks,
+    refutations: Refutations,
     /// Who suspects us, and is to hear from us.
     answer_to: Option<NodeId>,
     dial_after: NodeId,
@@ -114,7 +114,7 @@ impl Membership {
             alive: BTreeSet::new(),
             suspects: BTreeMap::new(),
             accused: BTreeSet::new(),
-            comebacks: Comebacks::default(),
+            refutations: Refutations::default(),
             answer_to: None,
             dial_after: me,
             greet_after: me,
@@ -205,7 +205,7 @@ impl Membership {
         self.timers.set(Wait::Roster, now + roster);
     }
 
-    fn tempo(&self) -> Tempo {
+    fn timeouts(&self) -> Timeouts {
         if self.large { self.config.large } else { self.config.small }
     }
 
@@ -213,7 +213,7 @@ impl Membership {
     /// for one round trip before any of its timers fires, and trusts itself less for a while.
     fn notice_lateness(&mut self, now: Instant) {
         let Some(due) = self.timers.next() else { return };
-        let (late, round_trip) = (now.since(due), self.tempo().round_trip);
+        let (late, round_trip) = (now.since(due), self.timeouts().round_trip);
         if self.grace.is_none() && late > round_trip {
             self.counters.late += 1;
             if self.health.doubts_itself() {
@@ -255,7 +255,7 @@ impl Membership {
         } else if self.alive.len() > 1 && self.hears_nobody(now) {
             self.health.heard_nobody();
         }
-        self.tell_suspects();
+        self.notify_suspects();
         self.ask_the_silent(now);
     }
 
@@ -364,8 +364,8 @@ impl Membership {
         if !self.large {
             return self.swim.announce_to(peer);
         }
-        let said: Vec<_> = [self.swim.own()].into_iter().chain(self.known.get(&peer).cloned()).collect();
-        for frame in wire::write_roster(&said, true) {
+        let announced: Vec<_> = [self.swim.own()].into_iter().chain(self.known.get(&peer).cloned()).collect();
+        for frame in wire::write_roster(&announced, true) {
             self.send(peer, frame);
         }
     }
@@ -397,7 +397,7 @@ impl Membership {
         self.unlinked.insert(peer);
         self.push(Output::Dial(peer));
         if self.alive.contains(&peer) {
-            self.timers.set(Wait::Unheard(peer), now + self.health.stretch(self.tempo().round_trip));
+            self.timers.set(Wait::Unheard(peer), now + self.health.stretch(self.timeouts().round_trip));
         }
     }
 
@@ -408,7 +408,7 @@ impl Membership {
         self.members = members;
         self.unlinked = self.members.difference(&self.links).copied().collect();
         self.heard_at.retain(|peer, _| self.members.contains(peer));
-        self.comebacks.retain(|peer| self.members.contains(peer));
+        self.refutations.retain(|peer| self.members.contains(peer));
         for member in gone {
             self.swim.forget(member);
             self.known.remove(&member.node);
@@ -487,10 +487,10 @@ impl Membership {
             }
         }
         for (timer, asked) in std::mem::take(&mut self.swim.effects.waits) {
-            let tempo = self.tempo();
+            let timeouts = self.timeouts();
             let wait = match &timer {
-                Timer::ProbeRandomMember(_) => self.health.stretch(tempo.period),
-                Timer::SendIndirectProbe { .. } => self.health.stretch(tempo.round_trip),
+                Timer::ProbeRandomMember(_) => self.health.stretch(timeouts.period),
+                Timer::SendIndirectProbe { .. } => self.health.stretch(timeouts.round_trip),
                 Timer::ChangeSuspectToDown { member_id, .. } => {
                     self.accused.insert(member_id.node);
                     self.suspicion_of(now, member_id.node)
@@ -526,7 +526,7 @@ impl Membership {
             if member.state() == State::Alive {
                 self.absent.remove(&node);
                 if before == Some(State::Suspect) {
-                    self.comebacks.note(now, node);
+                    self.refutations.note(now, node);
                 }
             } else if worst != Some(State::Down) {
                 worst = Some(member.state());

@@ -46,7 +46,7 @@ impl foca::Identity for Identity {
 
 /// The protocol's timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Tempo {
+pub struct Timeouts {
     /// One member is probed in each period.
     pub period: Duration,
     /// How long a direct answer may take before others are asked to probe; less than half a period.
@@ -101,14 +101,14 @@ impl foca::Runtime<Identity> for &mut Effects {
 /// foca and what it asked for. Its errors are all "this packet is nonsense", which the caller counts.
 pub(super) struct Swim {
     foca: Foca<Identity, PostcardCodec, Rng, NoCustomBroadcast>,
-    tempo: Tempo,
+    timeouts: Timeouts,
     pub effects: Effects,
 }
 
 impl Swim {
-    pub(super) fn new(me: Identity, tempo: Tempo, rng: Rng) -> Self {
-        let foca = Foca::new(me, config(tempo, TRANSMISSIONS), rng, PostcardCodec);
-        Self { foca, tempo, effects: Effects::default() }
+    pub(super) fn new(me: Identity, timeouts: Timeouts, rng: Rng) -> Self {
+        let foca = Foca::new(me, config(timeouts, TRANSMISSIONS), rng, PostcardCodec);
+        Self { foca, timeouts, effects: Effects::default() }
     }
 
     pub(super) fn me(&self) -> Identity {
@@ -117,8 +117,8 @@ impl Swim {
 
     /// This node's own entry: alive, in the incarnation taken at the last suspicion.
     pub(super) fn own(&self) -> Member<Identity> {
-        let said = self.effects.incarnation.filter(|(identity, _)| *identity == self.me());
-        Member::new(self.me(), said.map_or(0, |(_, incarnation)| incarnation), State::Alive)
+        let announced = self.effects.incarnation.filter(|(identity, _)| *identity == self.me());
+        Member::new(self.me(), announced.map_or(0, |(_, incarnation)| incarnation), State::Alive)
     }
 
     /// Advances past a suspected incarnation. foca announces that only to live members, and there may be none.
@@ -131,7 +131,7 @@ impl Swim {
     pub(super) fn set_large(&mut self, large: bool) {
         let transmissions = if large { TRANSMISSIONS_IN_LARGE } else { TRANSMISSIONS };
         // It refuses changes of its pace alone, and that one stays.
-        let _ = self.foca.set_config(config(self.tempo, transmissions));
+        let _ = self.foca.set_config(config(self.timeouts, transmissions));
     }
 
     /// All that is known of others, whatever their state.
@@ -212,13 +212,13 @@ pub(super) fn is_newer(a: &Member<Identity>, b: &Member<Identity>) -> bool {
     order(a) > order(b)
 }
 
-fn config(tempo: Tempo, transmissions: u8) -> Config {
+fn config(timeouts: Timeouts, transmissions: u8) -> Config {
     Config {
-        probe_period: tempo.period,
-        probe_rtt: tempo.round_trip,
+        probe_period: timeouts.period,
+        probe_rtt: timeouts.round_trip,
         num_indirect_probes: NonZeroUsize::MIN.saturating_add(INDIRECT_PROBES - 1),
         max_transmissions: NonZeroU8::MIN.saturating_add(transmissions - 1),
-        suspect_to_down_after: tempo.suspicion,
+        suspect_to_down_after: timeouts.suspicion,
         remove_down_after: None,
         // One byte goes to our own kind tag in front.
         max_packet_size: NonZeroUsize::MIN.saturating_add(MAX_FRAME - 2),

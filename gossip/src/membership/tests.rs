@@ -32,7 +32,7 @@ struct Lan {
     queue: BTreeMap<(Instant, u64), Event>,
     sequence: u64,
     /// Each notification: time, node and output.
-    said: Vec<(Instant, usize, Output)>,
+    announced: Vec<(Instant, usize, Output)>,
     traffic: u64,
     bytes: usize,
 }
@@ -59,7 +59,7 @@ impl Lan {
             rng,
             queue: BTreeMap::new(),
             sequence: 0,
-            said: Vec::new(),
+            announced: Vec::new(),
             traffic: 0,
             bytes: 0,
         };
@@ -112,7 +112,7 @@ impl Lan {
                         self.push(delay, Event::Link { at: peer, peer: index, up: true });
                     }
                 }
-                other => self.said.push((self.now, index, other)),
+                other => self.announced.push((self.now, index, other)),
             }
         }
     }
@@ -198,7 +198,7 @@ impl Lan {
             Output::Down(peer) => Some((*at, *who, *peer)),
             _ => None,
         };
-        self.said.iter().filter_map(down).collect()
+        self.announced.iter().filter_map(down).collect()
     }
 }
 
@@ -250,7 +250,7 @@ fn a_lost_link_between_two_healthy_nodes_is_no_verdict() {
     for seed in 0..10 {
         let mut lan = Lan::new(5, seed, 0);
         lan.run_ms(10_000);
-        lan.said.clear();
+        lan.announced.clear();
         lan.input(0, Input::LinkDown(id(1)));
         lan.input(1, Input::LinkDown(id(0)));
         // Both redial at once; take that away by cutting the pair alone.
@@ -277,7 +277,7 @@ fn after_a_heal_all_see_all_again_within_five_seconds() {
         lan.side = vec![0; 5];
         lan.run_ms(5000);
         assert!(lan.all_see_all(), "seed {seed}");
-        lan.said.clear();
+        lan.announced.clear();
         lan.run_ms(30_000);
         assert!(lan.downs().is_empty(), "seed {seed}: it does not stay so: {:?}", lan.downs());
     }
@@ -316,12 +316,12 @@ fn a_restarted_node_is_back_at_once_even_if_its_bump_went_back() {
 fn a_node_that_says_goodbye_is_down_without_a_suspicion() {
     let mut lan = Lan::new(5, 4, 0);
     lan.run_ms(5000);
-    lan.said.clear();
+    lan.announced.clear();
     lan.input(3, Input::Leave);
     lan.running[3] = false;
     lan.run_ms(100);
     assert_eq!(lan.downs().len(), 4);
-    assert!(!lan.said.iter().any(|(_, _, output)| matches!(output, Output::Suspect(_))));
+    assert!(!lan.announced.iter().any(|(_, _, output)| matches!(output, Output::Suspect(_))));
     assert_eq!(lan.nodes[3].poll_timeout(), None);
 }
 
@@ -330,11 +330,11 @@ fn a_paused_node_doubts_itself_and_accuses_nobody() {
     for seed in 0..10 {
         let mut lan = Lan::new(5, seed, 0);
         lan.run_ms(10_000);
-        lan.said.clear();
+        lan.announced.clear();
         // Shorter than the others need for a verdict, longer than a probe and two.
         lan.paused = Some((0, lan.now + Duration::from_millis(1200)));
         lan.run_ms(8000);
-        let accused: Vec<_> = lan.said.iter().filter(|(_, who, _)| *who == 0).cloned().collect();
+        let accused: Vec<_> = lan.announced.iter().filter(|(_, who, _)| *who == 0).cloned().collect();
         assert!(accused.iter().all(|(_, _, output)| !matches!(output, Output::Down(_))), "seed {seed}: {accused:?}");
         assert!(lan.nodes[0].counters().late >= 1);
         assert!(lan.all_see_all(), "seed {seed}");
@@ -346,11 +346,11 @@ fn a_suspect_that_spoke_up_in_time_is_not_told_that_it_is_down() {
     for seed in 0..10 {
         let mut lan = Lan::new(5, seed, 0);
         lan.run_ms(10_000);
-        lan.said.clear();
+        lan.announced.clear();
         lan.paused = Some((0, lan.now + Duration::from_millis(1400)));
         lan.run_ms(8000);
         let is_suspicion = |(_, _, output): &(Instant, usize, Output)| *output == Output::Suspect(id(0));
-        assert!(lan.said.iter().any(is_suspicion), "seed {seed}: nobody suspected it");
+        assert!(lan.announced.iter().any(is_suspicion), "seed {seed}: nobody suspected it");
         assert_eq!(lan.nodes[0].counters().rejoins, 0, "seed {seed}: it took up a new identity");
     }
 }
@@ -399,7 +399,7 @@ fn equal_seeds_make_identical_traffic() {
         lan.run_ms(10_000);
         lan.crash(0);
         lan.run_ms(10_000);
-        (lan.traffic, lan.said)
+        (lan.traffic, lan.announced)
     };
     assert_eq!(run(11), run(11));
     assert_ne!(run(11).0, run(12).0);

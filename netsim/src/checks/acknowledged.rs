@@ -42,7 +42,7 @@ pub(super) fn check(world: &World) -> Option<String> {
                     reply.key, edit.path, edit.value, reply.heads
                 ));
             }
-            if let Some(lost) = lost_text(store, object, &edit.path, edit.value.as_ref(), &reply.heads) {
+            if let Some(lost) = lost_external_value(store, object, &edit.path, edit.value.as_ref(), &reply.heads) {
                 return Some(lost);
             }
         }
@@ -51,7 +51,7 @@ pub(super) fn check(world: &World) -> Option<String> {
 }
 
 /// A text that is kept beside the document, is still mentioned by the field that was written, and cannot be had.
-fn lost_text(
+fn lost_external_value(
     store: &Store,
     object: &ObjectState,
     path: &str,

@@ -68,7 +68,7 @@ fn is_over(host: &Host, reply: &WriteReply) -> bool {
 /// The highest deleted incarnation of a name on the host's disk.
 fn ended_on_disk(host: &Host, name: &NameKey) -> Option<u32> {
     let row = host.disk.row(tables::DELETIONS, name.to_string().as_bytes())?;
-    match Envelope::decode(row).and_then(|said| said.open_verified()) {
+    match Envelope::decode(row).and_then(|signed| signed.open_verified()) {
         Ok(Body::Deletion { incarnation, .. }) => Some(incarnation),
         _ => None,
     }

@@ -9,7 +9,7 @@ use skein_crdt_state::{ObjectKey, WriteId};
 
 use crate::host::Standing;
 use crate::knobs::Faults;
-use crate::oracle::Asked;
+use crate::oracle::UserWrite;
 use crate::workload::LOCK_KIND;
 use crate::world::World;
 
@@ -41,7 +41,7 @@ fn both_taken(world: &World) -> Option<String> {
 /// An acknowledged write of a Lease that a later one was made without, or that does not stand though it was the last.
 fn forgotten(world: &World) -> Option<String> {
     let store = world.hosts.iter().find_map(|host| host.node.as_ref())?.store();
-    let mut locks: BTreeMap<&ObjectKey, Vec<(&Asked, &WriteId)>> = BTreeMap::new();
+    let mut locks: BTreeMap<&ObjectKey, Vec<(&UserWrite, &WriteId)>> = BTreeMap::new();
     for (asked, reply) in acknowledged(world) {
         if let ([head], LOCK_KIND) = (&reply.heads[..], reply.key.kind().as_str()) {
             locks.entry(&reply.key).or_default().push((asked, head));
@@ -50,7 +50,7 @@ fn forgotten(world: &World) -> Option<String> {
     for (key, writes) in locks {
         let Some(object) = store.object(key).filter(|_| store.is_live(key)) else { continue };
         for (earlier, first) in &writes {
-            let mut later = writes.iter().filter(|(asked, _)| asked.asked_us >= earlier.told_us);
+            let mut later = writes.iter().filter(|(asked, _)| asked.asked_us >= earlier.answered_us);
             if let Some((_, second)) = later.find(|(_, second)| !world.oracle.descends(**second, first)) {
                 return Some(format!("{key}: {second:?} was made without {first:?}, which had been acknowledged"));
             }
@@ -68,7 +68,7 @@ fn forgotten(world: &World) -> Option<String> {
 }
 
 /// The acknowledged writes that every later decision must know.
-fn acknowledged(world: &World) -> impl Iterator<Item = (&Asked, &WriteReply)> {
+fn acknowledged(world: &World) -> impl Iterator<Item = (&UserWrite, &WriteReply)> {
     world
         .oracle
         .acknowledged()
@@ -77,7 +77,7 @@ fn acknowledged(world: &World) -> impl Iterator<Item = (&Asked, &WriteReply)> {
 
 /// Whether all hosts that held a write at its acknowledgement have lost it, and either some were removed or the user was warned that one
 /// alone was a majority. A majority of voters held it, so this takes their removal, hand-off to a removed node, or disk damage.
-fn went_with_the_removed(world: &World, asked: &Asked, key: &ObjectKey) -> bool {
+fn went_with_the_removed(world: &World, asked: &UserWrite, key: &ObjectKey) -> bool {
     let has_it = |(number, let_in): &(usize, u32)| {
         let host = &world.hosts[*number];
         let is_in = host.standing == Standing::Member && host.let_in == *let_in;

@@ -7,19 +7,19 @@ const FRAMES_PER_NODE: u64 = 24;
 
 /// The state at the start of the quiet period.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Calm {
+pub struct QuietPeriod {
     since_us: u64,
     frames: u64,
     wanted: Vec<[u8; 32]>,
     reported: Vec<[u8; 32]>,
 }
 
-impl Calm {
+impl QuietPeriod {
     /// What is there now.
     #[must_use]
     pub fn now(world: &World) -> Self {
         let stores = || world.hosts.iter().filter_map(|host| host.node.as_ref()).map(|node| node.store());
-        Calm {
+        QuietPeriod {
             since_us: world.now_us,
             frames: world.watch.traffic.frames,
             wanted: stores().map(|store| store.state_hash()).collect(),
@@ -36,7 +36,7 @@ impl Calm {
     /// What was not quiet since.
     #[must_use]
     pub fn broken(&self, world: &World) -> Option<String> {
-        let now = Calm::now(world);
+        let now = QuietPeriod::now(world);
         if now.wanted != self.wanted {
             return Some("somebody wrote though all was settled".into());
         }

@@ -83,9 +83,9 @@ impl Removed {
 pub(super) fn lingers(world: &World) -> Option<String> {
     let members = || world.hosts.iter().filter(|host| host.standing == Standing::Member);
     let nodes: Vec<(&Host, &Node)> = members().filter_map(|host| Some((host, host.node.as_ref()?))).collect();
-    let statements = nodes.iter().flat_map(|(_, node)| node.store().members().envelopes());
-    let said = statements.filter(|((_, kind, _), _)| *kind == REMOVAL).map(|((of, _, _), _)| *of);
-    let removed: BTreeSet<NodeId> = said.chain(world.oracle.removed().copied()).collect();
+    let messages = nodes.iter().flat_map(|(_, node)| node.store().members().envelopes());
+    let reported = messages.filter(|((_, kind, _), _)| *kind == REMOVAL).map(|((of, _, _), _)| *of);
+    let removed: BTreeSet<NodeId> = reported.chain(world.oracle.removed().copied()).collect();
     for (host, node) in &nodes {
         for id in &removed {
             let what = if node.store().members().is_active(id) {
@@ -148,9 +148,9 @@ pub(super) fn check(world: &World) -> Option<String> {
     for host in world.hosts.iter().filter(members) {
         let node = host.node.as_ref()?;
         let me = node.me();
-        let statements = node.store().members().envelopes();
+        let messages = node.store().members().envelopes();
         let mut admitters =
-            statements.filter(|((of, kind, _), _)| *of == me && ADMISSIONS.contains(kind)).map(|((_, _, by), _)| by);
+            messages.filter(|((of, kind, _), _)| *of == me && ADMISSIONS.contains(kind)).map(|((_, _, by), _)| by);
         let mut count = 0;
         if admitters.all(|by| was_removed_before(world, by, host.number, &mut count)) && count > 0 {
             return Some(format!("{} is in, whom only removed nodes have admitted", host.name));
@@ -163,6 +163,6 @@ pub(super) fn check(world: &World) -> Option<String> {
 fn was_removed_before(world: &World, by: &NodeId, host: usize, count: &mut usize) -> bool {
     *count += 1;
     let admitted_us = world.host_of(by).and_then(|via| world.admissions.get(&(host, via)));
-    let told_us = world.oracle.removals().filter(|(node, _)| *node == by).map(|(_, told_us)| told_us).min();
-    told_us.zip(admitted_us).is_some_and(|(told_us, (_, admitted_us))| told_us < *admitted_us)
+    let answered_us = world.oracle.removals().filter(|(node, _)| *node == by).map(|(_, answered_us)| answered_us).min();
+    answered_us.zip(admitted_us).is_some_and(|(answered_us, (_, admitted_us))| answered_us < *admitted_us)
 }

@@ -58,20 +58,20 @@ pub(super) fn is_of_job(slot: &ObjectKey) -> bool {
 /// A slot's placements and pod statuses, for the failure report.
 fn why(store: &Store, slot: &ObjectState) -> String {
     let values = skein_core::slot::values(slot);
-    let said = values.iter().filter_map(|value| {
+    let reported = values.iter().filter_map(|value| {
         let uid = skein_core::slot::pod_uid(&store.cluster(), slot.key(), &value.write);
         let report = store.report(&value.placement.node?, &format!("pod/{uid}"))?;
         postcard::from_bytes::<PodStatus>(&report.body).ok()
     });
-    let said: Vec<String> =
-        said.map(|status| format!("{:?} {} {}", status.phase, status.reason, status.message)).collect();
-    format!("values {values:?}, reports {said:?}, claims {:?}", claims_on(store, slot.key()))
+    let reported: Vec<String> =
+        reported.map(|status| format!("{:?} {} {}", status.phase, status.reason, status.message)).collect();
+    format!("values {values:?}, reports {reported:?}, claims {:?}", claims_on(store, slot.key()))
 }
 
 /// What nodes claim of a slot, for the report.
 pub(super) fn claims_on(store: &Store, slot: &ObjectKey) -> Vec<(NodeId, Claim)> {
-    let said = store.reports().filter(|(_, section, _)| *section == "node");
-    let claims = said
+    let reported = store.reports().filter(|(_, section, _)| *section == "node");
+    let claims = reported
         .filter_map(|(node, _, report)| Some((*node, postcard::from_bytes::<NodeStatus>(&report.body).ok()?.claims)));
     claims
         .flat_map(|(node, claims)| claims.into_iter().map(move |claim| (node, claim)))

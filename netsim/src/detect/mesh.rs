@@ -22,7 +22,7 @@ const BUMP_OF_A_LIFE: u64 = 1 << 20;
 
 /// One node's verdict on another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Word {
+pub struct Observation {
     /// Its time, in microseconds.
     pub at_us: u64,
     /// The reporting node.
@@ -49,7 +49,7 @@ pub struct Mesh {
     /// The time, in microseconds.
     pub now_us: u64,
     /// The verdicts since the caller last drained them.
-    pub words: Vec<Word>,
+    pub words: Vec<Observation>,
     /// How many frames were sent so far, lost ones included.
     pub frames: u64,
     /// How many bytes they had, without what the transport adds.
@@ -57,7 +57,7 @@ pub struct Mesh {
     /// How many of a thousand frames are lost.
     pub loss_permille: u64,
     config: MembershipConfig,
-    seats: Vec<Seat>,
+    seats: Vec<MeshNode>,
     members: BTreeSet<NodeId>,
     rng: Rng,
     queue: BinaryHeap<Reverse<Due>>,
@@ -67,7 +67,7 @@ pub struct Mesh {
 }
 
 /// A node's place in the network, which stays when the node does not.
-struct Seat {
+struct MeshNode {
     machine: Membership,
     distance: Distance,
     runs: bool,
@@ -128,7 +128,7 @@ impl Mesh {
     pub fn new(config: MembershipConfig, count: usize, seed: u64) -> Self {
         let mut rng = skein_gossip::random::from_seed(seed);
         let members: BTreeSet<NodeId> = (0..count).map(id).collect();
-        let seat = |number| Seat {
+        let seat = |number| MeshNode {
             machine: Membership::new(config, id(number), BUMP_OF_A_LIFE, Rng::from_rng(&mut rng)),
             distance: Network::Lan.access(&mut rng),
             runs: false,
@@ -301,7 +301,7 @@ impl Mesh {
     }
 
     fn note(&mut self, by: usize, of: &NodeId, verdict: Verdict) {
-        self.words.push(Word { at_us: self.now_us, by, of: number(of), verdict });
+        self.words.push(Observation { at_us: self.now_us, by, of: number(of), verdict });
     }
 
     fn send(&mut self, from: usize, to: usize, bytes: Vec<u8>) {

@@ -28,15 +28,15 @@ pub(super) fn partition(world: &mut World) {
     };
     let pairs = (0..count).flat_map(|a| (0..count).map(move |b| (a, b)));
     let cuts: Cuts = pairs.filter(|(a, b)| a != b && is_cut(*a, *b)).collect();
-    world.trace.line(world.now_us, format_args!("partition ({shape}) cuts {}", said(&cuts)));
-    apart(world, cuts);
+    world.trace.line(world.now_us, format_args!("partition ({shape}) cuts {}", format_cuts(&cuts)));
+    cut_for_a_while(world, cuts);
 }
 
 /// One host is cut off for so many milliseconds.
 pub(super) fn isolate(world: &mut World, host: usize, ms: u64) {
     let others = (0..world.hosts.len()).filter(|other| *other != host);
     let cuts: Cuts = others.flat_map(|other| [(host, other), (other, host)]).collect();
-    world.trace.line(world.now_us, format_args!("partition (one alone) cuts {}", said(&cuts)));
+    world.trace.line(world.now_us, format_args!("partition (one alone) cuts {}", format_cuts(&cuts)));
     cuts.iter().for_each(|(from, to)| world.cut(*from, *to));
     world.after(ms * MS, Event::Fault(Fault::Heal(cuts)));
 }
@@ -44,13 +44,13 @@ pub(super) fn isolate(world: &mut World, host: usize, ms: u64) {
 pub(super) fn one_way(world: &mut World) {
     let (from, to) = (any_host(world), any_host(world));
     if from != to {
-        world.trace.line(world.now_us, format_args!("partition (one way) cuts {}", said(&[(from, to)])));
-        apart(world, vec![(from, to)]);
+        world.trace.line(world.now_us, format_args!("partition (one way) cuts {}", format_cuts(&[(from, to)])));
+        cut_for_a_while(world, vec![(from, to)]);
     }
 }
 
 pub(super) fn heal(world: &mut World, cuts: &Cuts) {
-    world.trace.line(world.now_us, format_args!("heals {}", said(cuts)));
+    world.trace.line(world.now_us, format_args!("heals {}", format_cuts(cuts)));
     for (from, to) in cuts {
         world.mend(*from, *to);
     }
@@ -74,7 +74,7 @@ pub(super) fn clog(world: &mut World) {
     }
 }
 
-fn apart(world: &mut World, cuts: Cuts) {
+fn cut_for_a_while(world: &mut World, cuts: Cuts) {
     for (from, to) in &cuts {
         world.cut(*from, *to);
     }
@@ -83,7 +83,7 @@ fn apart(world: &mut World, cuts: Cuts) {
 }
 
 /// Formats cuts as `0>1 1>0`.
-fn said(cuts: &[(usize, usize)]) -> String {
+fn format_cuts(cuts: &[(usize, usize)]) -> String {
     let all: Vec<String> = cuts.iter().map(|(from, to)| format!("{from}>{to}")).collect();
     all.join(" ")
 }

@@ -19,12 +19,12 @@ impl Oracle {
     pub fn note_records(&mut self, records: &[Record]) {
         for record in records.iter().filter(|record| record.table == tables::CHANGES) {
             if change_of(&record.key).is_some_and(|(_, id)| id != checkpoint::ROW)
-                && let Some(Ok(said)) = record.value.as_deref().map(Envelope::decode)
+                && let Some(Ok(signed)) = record.value.as_deref().map(Envelope::decode)
                 && self.noted_rows.insert(record.key.clone())
-                && let Ok(Body::Change { key, chunk, .. }) = said.open_verified()
+                && let Ok(Body::Change { key, chunk, .. }) = signed.open_verified()
                 && let Some((id, deps)) = validation::lineage(&chunk)
             {
-                self.note_change(key, id, &deps, &Arc::new(said));
+                self.note_change(key, id, &deps, &Arc::new(signed));
             }
         }
     }
@@ -36,11 +36,11 @@ impl Oracle {
         }
     }
 
-    fn note_change(&mut self, key: ObjectKey, id: WriteId, deps: &[WriteId], said: &Arc<Envelope>) {
+    fn note_change(&mut self, key: ObjectKey, id: WriteId, deps: &[WriteId], signed: &Arc<Envelope>) {
         // `note_lock` records the predecessors of snapshots.
         if key.kind().as_str() != snapshot::KIND {
             self.built_on.entry(id).or_insert_with(|| deps.to_vec());
-            self.histories.entry((key, id)).or_insert_with(|| said.clone());
+            self.histories.entry((key, id)).or_insert_with(|| signed.clone());
         }
     }
 
@@ -58,9 +58,9 @@ impl Oracle {
                 open.push(id);
                 open.extend(self.built_on.get(&id).into_iter().flatten());
             } else if !whole.knows(&id) {
-                let said = self.histories.get(&(key.clone(), id)).ok_or_else(|| format!("nobody has made {id:?}"))?;
-                let Ok(Body::Change { chunk, .. }) = said.open_verified() else { continue };
-                validation::admit_own(merge_cache, &mut whole, said, &chunk)
+                let signed = self.histories.get(&(key.clone(), id)).ok_or_else(|| format!("nobody has made {id:?}"))?;
+                let Ok(Body::Change { chunk, .. }) = signed.open_verified() else { continue };
+                validation::admit_own(merge_cache, &mut whole, signed, &chunk)
                     .map_err(|error| format!("{id:?}: {error}"))?;
             }
         }

@@ -29,7 +29,7 @@ const NONCE: [u8; 32] = [7; 32];
 /// A node as its stand-in knows it.
 struct Peer {
     keys: Keypair,
-    said: u64,
+    published: u64,
 }
 
 /// The cluster.
@@ -71,7 +71,7 @@ impl Cluster {
             deployments: Vec::new(),
             constrained: BTreeMap::new(),
             last_contact: BTreeMap::new(),
-            peers: keys.into_iter().map(|keys| Peer { keys, said: 0 }).collect(),
+            peers: keys.into_iter().map(|keys| Peer { keys, published: 0 }).collect(),
             cache: ViewCache::default(),
             notes: Notes::default(),
             pods: BTreeMap::new(),
@@ -85,7 +85,7 @@ impl Cluster {
         }
         for number in 0..all.peers.len() {
             let status = fleet::node(number);
-            all.say(number, "node", &postcard::to_stdvec(&status).unwrap_or_default());
+            all.publish(number, "node", &postcard::to_stdvec(&status).unwrap_or_default());
         }
         all.write(&NameKey::root(&Kind::new(NAMESPACE_KIND), "default"), &json!({"spec": {}}));
         all.settle_store();
@@ -250,27 +250,27 @@ impl Cluster {
             };
             let section = format!("pod/{}", slot::pod_uid(&cluster, &key, &write));
             if let Some(number) = self.here.get(&node).copied() {
-                self.say(number, &section, &postcard::to_stdvec(&status).unwrap_or_default());
+                self.publish(number, &section, &postcard::to_stdvec(&status).unwrap_or_default());
             }
             ended.extend(self.pods.insert(key, (node, section)));
         }
         for (node, section) in ended {
             if let Some(number) = self.here.get(&node).copied() {
-                self.say(number, &section, &[]);
+                self.publish(number, &section, &[]);
             }
         }
         self.settle_store();
         news
     }
 
-    fn say(&mut self, number: usize, section: &str, body: &[u8]) {
+    fn publish(&mut self, number: usize, section: &str, body: &[u8]) {
         let peer = &mut self.peers[number];
         if peer.keys.node_id() == self.store.me() {
             let _ = self.store.set_report(self.now, section, body);
             return;
         }
-        peer.said += 1;
-        let sequence = Sequence { boot: 1, number: peer.said };
+        peer.published += 1;
+        let sequence = Sequence { boot: 1, number: peer.published };
         let body =
             Body::Report { section: section.into(), stamp: Hlc::from_millis(self.now.wall_ms), body: body.into() };
         let envelope = Arc::new(Envelope::seal(&peer.keys, &self.store.cluster(), sequence, &body));

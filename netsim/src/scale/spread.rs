@@ -25,16 +25,16 @@ impl Spread {
     pub fn follow(world: &World, host: usize, key: ObjectKey) -> Option<Self> {
         let node = world.hosts[host].node.as_ref()?;
         let changes = node.store().object(&key)?.changes().values();
-        let own = changes.map(|change| &change.envelope).filter(|said| said.author() == node.me());
-        let after = own.map(|said| said.sequence()).max().unwrap_or_default();
+        let own = changes.map(|change| &change.envelope).filter(|signed| signed.author() == node.me());
+        let after = own.map(|signed| signed.sequence()).max().unwrap_or_default();
         let reached_us = vec![None; world.hosts.len()];
         Some(Spread { key, author: node.me(), after, began_us: world.now_us, reached_us, sends: 0 })
     }
 
     /// A frame is sent.
-    pub fn sent(&mut self, said: &Inspected) {
-        if let Inspected::News(envelopes) | Inspected::Given(envelopes) = said {
-            self.sends += u64::from(envelopes.iter().any(|said| self.is_it(said) && self.is_of_key(said)));
+    pub fn sent(&mut self, signed: &Inspected) {
+        if let Inspected::News(envelopes) | Inspected::Given(envelopes) = signed {
+            self.sends += u64::from(envelopes.iter().any(|signed| self.is_it(signed) && self.is_of_key(signed)));
         }
     }
 
@@ -64,11 +64,11 @@ impl Spread {
         self.sends
     }
 
-    fn is_it(&self, said: &Envelope) -> bool {
-        said.author() == self.author && said.sequence() > self.after
+    fn is_it(&self, signed: &Envelope) -> bool {
+        signed.author() == self.author && signed.sequence() > self.after
     }
 
-    fn is_of_key(&self, said: &Envelope) -> bool {
-        matches!(said.open_verified(), Ok(Body::Change { key, .. }) if key == self.key)
+    fn is_of_key(&self, signed: &Envelope) -> bool {
+        matches!(signed.open_verified(), Ok(Body::Change { key, .. }) if key == self.key)
     }
 }

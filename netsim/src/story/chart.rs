@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use super::markup::{escaped, percent, seconds};
 use super::scale::Scale;
-use super::{Idle, Lane, Pod, Span, Story, Told, Write};
+use super::{Idle, Lane, Pod, ReplyKind, Span, Story, Write};
 use crate::run::Violation;
 
 /// The height of the axis with the phases above the lanes, in pixels.
@@ -226,14 +226,14 @@ impl<'a> Chart<'a> {
 
     fn write(&self, out: &mut String, write: &Write, y: usize) {
         let (class, said) = match write.told {
-            Told::Done => ("done", write.answer.as_str()),
-            Told::Warned => ("warned", write.answer.as_str()),
-            Told::Refused => ("refused", write.answer.as_str()),
-            Told::Nothing => ("nothing", "no answer"),
+            ReplyKind::Done => ("done", write.answer.as_str()),
+            ReplyKind::Warned => ("warned", write.answer.as_str()),
+            ReplyKind::Refused => ("refused", write.answer.as_str()),
+            ReplyKind::Nothing => ("nothing", "no answer"),
         };
         let x = percent(self.scale.at(write.asked_us));
         let _ = write!(out, r#"<g class="write {class}">"#);
-        if write.told != Told::Nothing && self.scale.width(write.asked_us, write.answered_us) > 0.3 {
+        if write.told != ReplyKind::Nothing && self.scale.width(write.asked_us, write.answered_us) > 0.3 {
             let to = percent(self.scale.at(write.answered_us));
             let _ = write!(out, r#"<line class="wait" x1="{x}" x2="{to}" y1="{y}" y2="{y}"/>"#);
         }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use super::chart::{Chart, hue};
 use super::markup::{escaped, seconds};
-use super::{Lane, Story, Told};
+use super::{Lane, ReplyKind, Story};
 use crate::knobs::Knobs;
 use crate::overrides;
 use crate::run::{End, Outcome, Violation};
@@ -94,10 +94,10 @@ fn facts(out: &mut String, story: &Story) {
     let idle = story.lanes.iter().map(|lane| lane.idle.len()).sum();
     let facts = [
         (story.writes.len(), "write", "writes"),
-        (told(Told::Done), "done", "done"),
-        (told(Told::Warned), "done with a warning", "done with a warning"),
-        (told(Told::Refused), "refused", "refused"),
-        (told(Told::Nothing), "without an answer", "without an answer"),
+        (told(ReplyKind::Done), "done", "done"),
+        (told(ReplyKind::Warned), "done with a warning", "done with a warning"),
+        (told(ReplyKind::Refused), "refused", "refused"),
+        (told(ReplyKind::Nothing), "without an answer", "without an answer"),
         (story.partitions.len(), "partition", "partitions"),
         (story.cuts.len(), "one-way cut", "one-way cuts"),
         (idle, "crash or pause", "crashes and pauses"),

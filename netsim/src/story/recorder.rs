@@ -6,7 +6,7 @@ use skein_core::request::{RequestId, WriteOp};
 use skein_core::runtime::{ContainerInfo, ContainerRef};
 use skein_crdt_state::ObjectKey;
 
-use super::{Follows, Idle, Lane, Moment, Pod, Span, Story, Told, Write};
+use super::{Follows, Idle, Lane, Moment, Pod, ReplyKind, Span, Story, Write};
 use crate::host::Host;
 use crate::oracle::Answer;
 use crate::run::Observer;
@@ -188,7 +188,7 @@ impl Recorder {
                     asked_us: world.now_us,
                     answered_us: world.now_us,
                     what: sentence(&asked.op),
-                    told: Told::Nothing,
+                    told: ReplyKind::Nothing,
                     answer: String::new(),
                 });
                 self.story.writes.len() - 1
@@ -284,12 +284,14 @@ fn sentence(op: &WriteOp) -> String {
     }
 }
 
-fn told(answer: &Answer) -> (Told, String) {
+fn told(answer: &Answer) -> (ReplyKind, String) {
     match answer {
-        Answer::Unknown => (Told::Nothing, String::new()),
-        Answer::Done(reply) => (Told::Done, format!("done: {}", reply.key)),
-        Answer::DoneWithWarning(reply) => (Told::Warned, format!("done: {}; {}", reply.key, reply.warnings.join("; "))),
-        Answer::Refused(error) => (Told::Refused, format!("refused: {error}")),
+        Answer::Unknown => (ReplyKind::Nothing, String::new()),
+        Answer::Done(reply) => (ReplyKind::Done, format!("done: {}", reply.key)),
+        Answer::DoneWithWarning(reply) => {
+            (ReplyKind::Warned, format!("done: {}; {}", reply.key, reply.warnings.join("; ")))
+        }
+        Answer::Refused(error) => (ReplyKind::Refused, format!("refused: {error}")),
     }
 }
 
@@ -345,7 +347,7 @@ mod tests {
         let calm = Knobs::calm(4, 4);
         let quiet = story(&Knobs { busy_ms: 3_000, ..calm.clone() });
         assert!(quiet.lanes.iter().all(|lane| lane.idle.is_empty()) && quiet.cuts.is_empty());
-        assert!(quiet.writes.iter().any(|write| write.told == Told::Done && write.answered_us > write.asked_us));
+        assert!(quiet.writes.iter().any(|write| write.told == ReplyKind::Done && write.answered_us > write.asked_us));
         let mut knobs = Knobs { busy_ms: 6_000, ..calm };
         for pair in ["crash_every_ms=1000", "one_way_every_ms=500"] {
             overrides::set(&mut knobs, pair).unwrap();

@@ -8,7 +8,7 @@ use std::thread;
 use skein_netsim::detect::mesh::{RUNS_US, STALL_US};
 use skein_netsim::detect::{self, Death, Figures, Plan};
 
-use super::{AMISS, Failure, HELD, LATE, complain, say};
+use super::{AMISS, Failure, HELD, LATE, complain, print_line};
 
 /// The table's clusters: nodes, deaths, minutes of watching. The largest is watched for less than an hour, since it takes
 /// a second of a processor for some seconds of its own; it has as many hours of nodes as five have in a day and more.
@@ -77,7 +77,7 @@ pub(super) fn detect(case: &Case) -> Result<u8, Failure> {
     preface(&plans);
     let mut code = HELD;
     measure(&plans, |plan, figures| match figures {
-        Ok(figures) => say(&row(plan, &figures)),
+        Ok(figures) => print_line(&row(plan, &figures)),
         Err(what) => {
             complain(&format!("{}: {what}", name(plan)));
             code = LATE;
@@ -122,22 +122,26 @@ fn measure(plans: &[Plan], mut done: impl FnMut(&Plan, Result<Figures, String>))
 fn preface(plans: &[Plan]) {
     let seconds =
         |range: &std::ops::Range<u64>| format!("{} to {} s", range.start as f64 / 1e6, range.end as f64 / 1e6);
-    say(
+    print_line(
         "Deaths: seconds until the first, half and all of the survivors call a silently dead node down, median / worst.",
     );
-    say(
+    print_line(
         "False alarms an hour, in the whole cluster: times that a node that lives is called down; of these about nodes",
     );
-    say(
+    print_line(
         "that are not slow; and how often any node says it. Scaled to an hour from the minutes watched. Frames and bytes",
     );
-    say("are those of one node in a second. Network lan; a lost frame never arrives.");
+    print_line("are those of one node in a second. Network lan; a lost frame never arrives.");
     if plans.iter().any(|plan| plan.slow() > 0) {
-        say(&format!("A slow node gets no processor for {} after every {}.", seconds(&STALL_US), seconds(&RUNS_US)));
+        print_line(&format!(
+            "A slow node gets no processor for {} after every {}.",
+            seconds(&STALL_US),
+            seconds(&RUNS_US)
+        ));
     }
-    say("");
-    say("                                        seconds until a death is seen by         false alarms an hour");
-    say(
+    print_line("");
+    print_line("                                        seconds until a death is seen by         false alarms an hour");
+    print_line(
         "nodes loss    slow health deaths     the first         half          all  minutes  alarms  of well    words suspicions  frames/s   bytes/s",
     );
 }

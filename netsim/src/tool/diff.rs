@@ -6,7 +6,7 @@ use skein_netsim::diff::{is_heading, lines, parting};
 use skein_netsim::trace::Line;
 use skein_netsim::{Knobs, Observer, overrides, run_watched};
 
-use super::{AMISS, Failure, HELD, USAGE, say};
+use super::{AMISS, Failure, HELD, USAGE, print_line};
 
 /// What is compared: two files, or two runs.
 #[derive(clap::Args)]
@@ -36,14 +36,14 @@ pub(super) fn diff(sides: &Sides) -> Result<u8, Failure> {
         _ => return Err(Failure { code: USAGE, what: "name two files, or a seed".to_owned() }),
     };
     let Some(parting) = parting(&first.1, &second.1) else {
-        say(&format!("the {} lines are the same", first.1.len()));
+        print_line(&format!("the {} lines are the same", first.1.len()));
         return Ok(HELD);
     };
-    say(&format!("the first {} lines are the same, the knobs aside", parting.same));
-    parting.before.iter().for_each(|line| say(&format!("  {line}")));
+    print_line(&format!("the first {} lines are the same, the knobs aside", parting.same));
+    parting.before.iter().for_each(|line| print_line(&format!("  {line}")));
     for (mark, name, after) in [('-', first.0, parting.first), ('+', second.0, parting.second)] {
-        say(&format!("{mark} {name}{}", if after.is_empty() { " is over" } else { "" }));
-        after.iter().for_each(|line| say(&format!("{mark} {line}")));
+        print_line(&format!("{mark} {name}{}", if after.is_empty() { " is over" } else { "" }));
+        after.iter().for_each(|line| print_line(&format!("{mark} {line}")));
     }
     Ok(AMISS)
 }

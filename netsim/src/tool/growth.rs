@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{AMISS, Failure, HELD, say};
+use super::{AMISS, Failure, HELD, print_line};
 
 mod plot;
 
@@ -40,19 +40,23 @@ struct Cost {
 
 /// Runs all sizes, prints the table, and writes the picture.
 pub(super) fn growth(growth: &Growth) -> Result<u8, Failure> {
-    say("| nodes | pods | frames/s | bytes/s | core | bytes/s, an edit a second | core, an edit a second | memory |");
-    say("|---|---|---|---|---|---|---|---|");
+    print_line(
+        "| nodes | pods | frames/s | bytes/s | core | bytes/s, an edit a second | core, an edit a second | memory |",
+    );
+    print_line("|---|---|---|---|---|---|---|---|");
     let mut costs = Vec::new();
     for nodes in &growth.sizes {
         let cost = measure(*nodes, nodes * growth.pods_per_node)?;
-        say(&row(&cost));
+        print_line(&row(&cost));
         costs.push(cost);
     }
-    say("");
-    say("All figures are for one node. Its share of a core includes that of the simulated network, disk and engine.");
+    print_line("");
+    print_line(
+        "All figures are for one node. Its share of a core includes that of the simulated network, disk and engine.",
+    );
     if let Some(path) = &growth.output {
         write(path, &plot::svg(&costs))?;
-        say(&format!("{} is written", path.display()));
+        print_line(&format!("{} is written", path.display()));
     }
     Ok(HELD)
 }

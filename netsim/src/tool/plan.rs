@@ -6,7 +6,7 @@ use nix::time::{ClockId, clock_gettime};
 use skein_netsim::plan::{self, Lap};
 
 use super::scale::memory_mb;
-use super::{BROKEN, Failure, HELD, complain, say};
+use super::{BROKEN, Failure, HELD, complain, print_line};
 
 /// How large the cluster is.
 #[derive(clap::Args)]
@@ -22,23 +22,25 @@ pub(super) struct Size {
 /// Runs it with Deployments alone and with all kinds, and prints a line for each phase as it ends, then the ratio of both.
 pub(super) fn plan(size: &Size) -> Result<u8, Failure> {
     let (nodes, pods) = (size.nodes.max(1), size.pods);
-    say(&format!("{nodes} nodes, {pods} pods; seconds in all, and in brackets milliseconds in the longest round"));
+    print_line(&format!(
+        "{nodes} nodes, {pods} pods; seconds in all, and in brackets milliseconds in the longest round"
+    ));
     let mut totals = [Duration::ZERO; 2];
     for (is_mixed, total) in [false, true].into_iter().zip(&mut totals) {
-        say(if is_mixed { "\nall kinds" } else { "\nDeployments alone" });
-        say(
+        print_line(if is_mixed { "\nall kinds" } else { "\nDeployments alone" });
+        print_line(
             "phase            rounds   placed   leader       looking       planning        writing    (reports)  pods/s  memory MB",
         );
         let done = plan::run(plan::Size { nodes, pods, is_mixed }, &processor_time, &mut |lap| {
             *total += lap.leader();
-            say(&row(&lap));
+            print_line(&row(&lap));
         });
         if let Err(what) = done {
             complain(&what);
             return Ok(BROKEN);
         }
     }
-    say(&format!(
+    print_line(&format!(
         "\nthe leader's time with all kinds is {:.2} of that with Deployments alone",
         totals[1].div_duration_f64(totals[0])
     ));

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use skein_netsim::run::End;
 use skein_netsim::{Knobs, Outcome, overrides};
 
-use super::{BROKEN, CRASHED, HELD, LATE, say};
+use super::{BROKEN, CRASHED, HELD, LATE, print_line};
 
 /// How many of the last lines of the trace are shown.
 const SHOWN_LINES: usize = 30;
@@ -60,16 +60,16 @@ pub(super) fn last_lines(outcome: &Outcome) -> &[String] {
 pub(super) fn failure(knobs: &Knobs, outcome: &Outcome, panicked_at: Option<&str>, traced: bool) {
     let Some(violation) = outcome.end.violation() else { return };
     if !traced {
-        say("what happened last:");
-        last_lines(outcome).iter().for_each(|line| say(line));
+        print_line("what happened last:");
+        last_lines(outcome).iter().for_each(|line| print_line(line));
     }
     let at = panicked_at.map(|at| format!(", at {at}")).unwrap_or_default();
     let seconds = violation.at_us as f64 / 1e6;
     let (seed, word) = (knobs.seed, outcome.end.word());
-    say(&format!("seed {seed}: {word}: {}: {} (at {seconds:.6} s{at})", violation.check, violation.what));
+    print_line(&format!("seed {seed}: {word}: {}: {} (at {seconds:.6} s{at})", violation.check, violation.what));
     let values: Vec<String> = overrides::values(knobs).iter().map(|(name, value)| format!("{name}={value}")).collect();
-    say(&format!("knobs: {}", values.join(" ")));
-    say(&format!("replay: {}", replay(knobs)));
+    print_line(&format!("knobs: {}", values.join(" ")));
+    print_line(&format!("replay: {}", replay(knobs)));
 }
 
 /// The command that runs these knobs again.

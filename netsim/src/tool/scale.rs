@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use skein_netsim::link::profile::Network;
 use skein_netsim::scale::{self, Lap, Plan, Spread};
 
-use super::{Failure, HELD, LATE, complain, say};
+use super::{Failure, HELD, LATE, complain, print_line};
 
 /// How large the cluster is, and what it goes through.
 #[derive(clap::Args)]
@@ -59,17 +59,17 @@ pub(super) fn scale(size: &Size) -> Result<u8, Failure> {
         seed: size.seed,
     };
     if !size.csv {
-        say(&format!("{} nodes, {} pods, network {}, seed {}", plan.nodes, plan.pods, plan.network, plan.seed));
-        say("phase          virtual s   real s   times real   frames/s/node    bytes/s/node   memory MB");
+        print_line(&format!("{} nodes, {} pods, network {}, seed {}", plan.nodes, plan.pods, plan.network, plan.seed));
+        print_line("phase          virtual s   real s   times real   frames/s/node    bytes/s/node   memory MB");
     }
     let mut began = Instant::now();
     let done = scale::run(&plan, &mut |lap| {
         let figures = Figures::of(&lap, plan.nodes, began.elapsed());
         if size.csv {
-            say(&figures.csv(lap.name));
+            print_line(&figures.csv(lap.name));
         } else {
-            say(&figures.row(lap.name));
-            spread_rows(&lap.spreads).iter().for_each(|row| say(row));
+            print_line(&figures.row(lap.name));
+            spread_rows(&lap.spreads).iter().for_each(|row| print_line(row));
         }
         began = Instant::now();
     });

@@ -6,7 +6,7 @@ use skein_netsim::trace::Line;
 use skein_netsim::{Observer, run, run_watched};
 
 use super::report;
-use super::{AMISS, Failure, Which, say};
+use super::{AMISS, Failure, Which, print_line};
 
 /// Runs one seed and prints how it went. The last line is the hash of its trace.
 pub(super) fn run_one(which: &Which, trace: bool) -> Result<u8, Failure> {
@@ -20,7 +20,7 @@ pub(super) fn run_one(which: &Which, trace: bool) -> Result<u8, Failure> {
         run(&knobs)
     };
     report::failure(&knobs, &outcome, report::panicked_at(&outcome).as_deref(), trace);
-    say(&outcome.hash);
+    print_line(&outcome.hash);
     Ok(report::code(&outcome.end))
 }
 

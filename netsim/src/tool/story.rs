@@ -6,7 +6,7 @@ use skein_netsim::run_watched;
 use skein_netsim::story::{Recorder, Run, page};
 
 use super::report;
-use super::{Failure, Which, say};
+use super::{Failure, Which, print_line};
 
 /// Runs one seed and writes the page. The exit code is that of the run.
 pub(super) fn story(which: &Which, file: &Path) -> Result<u8, Failure> {
@@ -20,6 +20,6 @@ pub(super) fn story(which: &Which, file: &Path) -> Result<u8, Failure> {
     #[expect(clippy::disallowed_methods, reason = "the shell of the simulator may write files")]
     std::fs::write(file, text).map_err(|error| Failure::file("write", file, &error))?;
     report::failure(&knobs, &outcome, panicked_at.as_deref(), false);
-    say(&format!("{} is written", file.display()));
+    print_line(&format!("{} is written", file.display()));
     Ok(report::code(&outcome.end))
 }

@@ -12,7 +12,7 @@ use skein_netsim::{Knobs, Outcome, overrides, run};
 
 use super::progress::Progress;
 use super::tally::{self, Tally, Verdict};
-use super::{BROKEN, CRASHED, Failure, HELD, LATE, complain, report, say};
+use super::{BROKEN, CRASHED, Failure, HELD, LATE, complain, print_line, report};
 
 /// The stack of a thread that runs a world, as big as a main thread's.
 const STACK_BYTES: usize = 8 << 20;
@@ -51,11 +51,11 @@ pub(super) fn sweep(plan: &Plan) -> Result<u8, Failure> {
         verdicts.retain(|seed, _| plan.seeds.contains(seed));
         complain(&format!("{} of these seeds are in {} already", verdicts.len(), path.display()));
     }
-    tell_known(plan, &verdicts)?;
+    print_known(plan, &verdicts)?;
     let open: Vec<u64> = plan.seeds.clone().filter(|seed| !verdicts.contains_key(seed)).collect();
     let progress = Progress::new(verdicts.len() as u64, plan.seeds.end - plan.seeds.start);
     let mut waiting = BTreeMap::new();
-    let mut told = 0;
+    let mut printed = 0;
     in_parallel(plan, &open, |finished| {
         let verdict = verdict(&finished.outcome);
         if let Some(tally) = &mut tally {
@@ -63,8 +63,8 @@ pub(super) fn sweep(plan: &Plan) -> Result<u8, Failure> {
         }
         verdicts.insert(finished.seed, verdict);
         waiting.insert(finished.seed, finished);
-        while let Some(finished) = open.get(told).and_then(|seed| waiting.remove(seed)) {
-            told += 1;
+        while let Some(finished) = open.get(printed).and_then(|seed| waiting.remove(seed)) {
+            printed += 1;
             if finished.outcome.end.violation().is_some() {
                 progress.hide();
                 report::failure(&finished.knobs, &finished.outcome, finished.panicked_at.as_deref(), false);
@@ -131,11 +131,11 @@ fn verdict(outcome: &Outcome) -> Verdict {
 }
 
 /// Prints what failed according to the record.
-fn tell_known(plan: &Plan, known: &BTreeMap<u64, Verdict>) -> Result<(), Failure> {
+fn print_known(plan: &Plan, known: &BTreeMap<u64, Verdict>) -> Result<(), Failure> {
     for (seed, verdict) in known.iter().filter(|(_, verdict)| verdict.code != HELD) {
         let check = verdict.check.as_deref().unwrap_or("-");
-        say(&format!("seed {seed}: {}: {check} (run before)", word(verdict.code)));
-        say(&format!("replay: {}", report::replay(&overrides::drawn(*seed, &plan.sets)?)));
+        print_line(&format!("seed {seed}: {}: {check} (run before)", word(verdict.code)));
+        print_line(&format!("replay: {}", report::replay(&overrides::drawn(*seed, &plan.sets)?)));
     }
     Ok(())
 }
@@ -167,20 +167,20 @@ fn summarise(plan: &Plan, verdicts: &BTreeMap<u64, Verdict>) -> Result<(), Failu
             *failed += u64::from(verdict.code != HELD);
         }
     }
-    say(&format!("{:<32} {:>8} {:>8}", "by fault", "seeds", "failed"));
+    print_line(&format!("{:<32} {:>8} {:>8}", "by fault", "seeds", "failed"));
     for (fault, (on, failed)) in by_fault {
-        say(&format!("  {fault:<30} {on:>8} {failed:>8}"));
+        print_line(&format!("  {fault:<30} {on:>8} {failed:>8}"));
     }
     if !by_check.is_empty() {
-        say(&format!("{:<32} {:>8}  seeds", "by check", "failed"));
+        print_line(&format!("{:<32} {:>8}  seeds", "by check", "failed"));
     }
     for ((code, check), seeds) in by_check {
-        say(&format!("  {:<30} {:>8}  {}", format!("{check}, {}", word(code)), seeds.len(), some(&seeds)));
+        print_line(&format!("  {:<30} {:>8}  {}", format!("{check}, {}", word(code)), seeds.len(), some(&seeds)));
     }
     let clean = verdicts.values().filter(|verdict| verdict.code == HELD);
     let slowest = clean.clone().map(|verdict| verdict.settled_ms).max().unwrap_or(0);
     let (clean, all) = (clean.count(), verdicts.len());
-    say(&format!(
+    print_line(&format!(
         "{all} seeds: {clean} clean, {} failed; the slowest clean one settled after {slowest} virtual ms",
         all - clean
     ));

@@ -58,7 +58,7 @@ impl World {
                     self.trace.line(now_us, line);
                     self.oracle.damaged(number, &record.key);
                     if let Some(table) = tables::ALL.iter().find(|table| **table == record.table) {
-                        self.note_copy_less(number, &(*table, record.record.0.into()));
+                        self.note_lost_copy(number, &(*table, record.record.0.into()));
                     }
                 }
             }
@@ -149,7 +149,7 @@ impl World {
         for row in lost.into_rows() {
             let object = object_of(&row.1);
             self.oracle.damaged(number, &object);
-            self.note_copy_less(number, &row);
+            self.note_lost_copy(number, &row);
             self.hosts[number].lost.insert(row);
         }
         self.watch.starts_empty(number);
@@ -157,7 +157,7 @@ impl World {
     }
 
     /// Records that a host lost a row. If it was the last copy in a run with disk loss, the write may be lost.
-    fn note_copy_less(&mut self, number: usize, row: &RowKey) {
+    fn note_lost_copy(&mut self, number: usize, row: &RowKey) {
         let has_it = |host: &Host| {
             let sound = || host.disk.names().filter(|name| !host.disk.corrupted().contains(*name));
             host.number != number && (sound().any(|name| name == row) || stand_for(&self.oracle, sound(), row))
@@ -227,8 +227,10 @@ impl World {
             Ok(synced) => synced,
             Err((first, reason)) => return self.input(number, Input::PersistFailed(first, reason)),
         };
-        let is_knocking = self.is_knocking(number);
-        if let Some(what) = synced.iter().filter(|_| !is_knocking).find_map(|records| self.watch.synced(records)) {
+        let is_removed_rejoining = self.is_removed_rejoining(number);
+        if let Some(what) =
+            synced.iter().filter(|_| !is_removed_rejoining).find_map(|records| self.watch.synced(records))
+        {
             self.violate("words", what);
         }
         self.hosts[number].on_disk = self.hosts[number].on_disk.max(batch);
@@ -242,7 +244,7 @@ impl World {
     }
 
     fn watch_votes(&mut self, number: usize) {
-        let row = self.hosts[number].disk.row("meta", b"vote").cloned().filter(|_| !self.is_knocking(number));
+        let row = self.hosts[number].disk.row("meta", b"vote").cloned().filter(|_| !self.is_removed_rejoining(number));
         if let Some(what) = row.and_then(|row| self.watch.vote(number, self.hosts[number].keys.node_id(), &row)) {
             self.violate("vote", what);
         }
@@ -264,7 +266,7 @@ impl World {
             let strays = node.strays().map(|uid| &**uid).collect();
             self.hosts[number].engine.overload(&strays)
         });
-        if let Some(what) = overload.filter(|_| !self.is_knocking(number)) {
+        if let Some(what) = overload.filter(|_| !self.is_removed_rejoining(number)) {
             self.violate("capacity", format!("h{number} {what}"));
         }
     }

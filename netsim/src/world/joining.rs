@@ -117,10 +117,10 @@ impl World {
     pub(super) fn admitted(&mut self, via: usize, id: RequestId, answer: Result<Vec<Arc<Envelope>>, AdmissionError>) {
         let Some((host, _)) = self.asked.get(&id).copied() else { return };
         match answer {
-            Ok(statements) if self.links.is_whole(host, via) => {
+            Ok(messages) if self.links.is_whole(host, via) => {
                 let delay = self.latency_us(via, host);
                 self.hosts[host].offered = Some(self.hosts[via].keyring.clone());
-                self.after(delay, Event::Admitted { host, statements });
+                self.after(delay, Event::Admitted { host, messages });
             }
             Ok(_) => {}
             Err(error) => self.trace.line(self.now_us, format_args!("h{via} does not let h{host} in: {error}")),
@@ -139,8 +139,8 @@ impl World {
     /// Notes when one host has admitted another; an answer that is only given again is no admission.
     fn note_admission(&mut self, host: usize, via: usize) {
         let (id, by) = (self.hosts[host].keys.node_id(), self.hosts[via].keys.node_id());
-        let said = self.hosts[via].node.as_ref().and_then(|node| node.store().members().envelope(&(id, 1, by)));
-        let Some(sequence) = said.map(|said| said.sequence()) else { return };
+        let signed = self.hosts[via].node.as_ref().and_then(|node| node.store().members().envelope(&(id, 1, by)));
+        let Some(sequence) = signed.map(|signed| signed.sequence()) else { return };
         let known = self.admissions.get(&(host, via)).map(|(known, _)| *known);
         // One who never heard of it asks again, perhaps one who was removed since and whom its remover had seen let it in.
         let is_again = known.is_some() && self.hosts[host].let_in == 0 && self.hosts[via].standing == Standing::Removed;
@@ -150,21 +150,21 @@ impl World {
     }
 
     /// Starts an admitted host with only its admission messages on disk.
-    pub(super) fn let_in(&mut self, number: usize, statements: &[Arc<Envelope>]) {
+    pub(super) fn let_in(&mut self, number: usize, messages: &[Arc<Envelope>]) {
         if self.hosts[number].standing != Standing::Joining {
             return;
         }
-        let record = |said: &Arc<Envelope>| Record {
+        let record = |signed: &Arc<Envelope>| Record {
             table: tables::MEMBERS,
-            key: said.digest()[..].into(),
-            value: Some(said.encode().into()),
+            key: signed.digest()[..].into(),
+            value: Some(signed.encode().into()),
         };
         let host = &mut self.hosts[number];
         host.standing = Standing::Member;
         host.let_in += 1;
         host.disk = Disk::default();
         host.keyring = host.offered.take().unwrap_or_else(|| host.keyring.clone());
-        host.disk.begin(0, statements.iter().map(record).collect(), false);
+        host.disk.begin(0, messages.iter().map(record).collect(), false);
         // A new disk refuses nothing.
         let _ = host.disk.sync(0);
         self.watch.starts_empty(number);

@@ -14,10 +14,10 @@ const GONE_AFTER_US: u64 = 1_000_000;
 
 impl World {
     /// Those that were removed are taken away, with all that runs there.
-    pub fn take_away_removed(&mut self) {
+    pub fn decommission_removed(&mut self) {
         for number in 0..self.hosts.len() {
             if self.hosts[number].standing == Standing::Removed {
-                self.take_away(number);
+                self.decommission(number);
             }
         }
     }
@@ -45,7 +45,7 @@ impl World {
         true
     }
 
-    pub(super) fn take_away(&mut self, number: usize) {
+    pub(super) fn decommission(&mut self, number: usize) {
         self.power_off(number);
         self.hosts[number].paused = false;
         self.hosts[number].backlog.clear();

@@ -17,7 +17,7 @@ impl World {
         }
         let model = self.membership();
         let is_down = |host: &Host| host.standing == Standing::Member && host.node.is_none();
-        let may_be_partitioned = self.knobs.removal_every_ms > 0 && (self.busy || self.knocking);
+        let may_be_partitioned = self.knobs.removal_every_ms > 0 && (self.busy || self.removed_rejoining);
         let has_all_views = !may_be_partitioned && !self.hosts.iter().any(is_down);
         for mismatch in Mismatch::ALL {
             for number in 0..self.hosts.len() {
@@ -79,10 +79,10 @@ impl World {
         self.watch.is_removed(number);
         self.hosts[number].standing = Standing::Removed;
         self.hosts[number].is_founder = false;
-        if self.busy || self.knocking {
+        if self.busy || self.removed_rejoining {
             self.after(ASK_AGAIN_US, Event::Join { host: number });
         } else {
-            self.take_away(number);
+            self.decommission(number);
         }
     }
 

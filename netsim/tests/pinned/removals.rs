@@ -180,7 +180,7 @@ fn an_old_backup_brings_nobody_back() {
     script.pass(1_000);
     script.world.kill(4);
     script.world.hosts[4].disk = backup;
-    script.world.knocking = true;
+    script.world.removed_rejoining = true;
     script.world.boot(4);
     assert!(is_in(&script.world, 4, 4), "by its own disk it belongs");
     for _ in 0..20 {
@@ -189,7 +189,7 @@ fn an_old_backup_brings_nobody_back() {
         assert!(is_out_everywhere(&script.world, &[0, 1, 2, 3], 4));
         assert!((0..4).all(|at| script.world.links.connection(at, 4).is_none()));
     }
-    script.world.knocking = false;
+    script.world.removed_rejoining = false;
     script.settles();
 }
 

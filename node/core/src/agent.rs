@@ -218,7 +218,7 @@ pub struct Agent {
     /// The pods of slots that the state does not know, by the slots' keys as text.
     strays: BTreeMap<String, BTreeSet<Arc<str>>>,
     claims: BTreeMap<ObjectKey, BTreeSet<Claim>>,
-    said_claims: BTreeSet<Claim>,
+    reported_claims: BTreeSet<Claim>,
     leases: Holder,
     /// The slots whose pods are being moved away, and until when each waits for its successor.
     moves: BTreeMap<ObjectKey, Instant>,
@@ -255,7 +255,7 @@ impl Agent {
             pods_of: BTreeMap::new(),
             strays: BTreeMap::new(),
             claims: BTreeMap::new(),
-            said_claims: BTreeSet::new(),
+            reported_claims: BTreeSet::new(),
             leases: Holder::default(),
             moves: BTreeMap::new(),
             images: Images::default(),
@@ -284,7 +284,7 @@ impl Agent {
                 self.caught_up = true;
                 self.step_next.extend(self.pods.keys().cloned());
             }
-            Input::Runtime(event) => self.runtime_said(now, event),
+            Input::Runtime(event) => self.on_runtime_event(now, event),
             Input::Network(mode) => {
                 self.addresses.mode = mode;
                 self.step_next.extend(self.pods.keys().cloned());

@@ -35,7 +35,7 @@ impl Cause {
     }
 
     /// Whether the pod's node tells it again each time that it tries.
-    pub(crate) fn is_told_again(&self) -> bool {
+    pub(crate) fn is_repeated(&self) -> bool {
         self.reason == BACK_OFF || self.message.starts_with(FAILED_TO_PULL)
     }
 
@@ -51,8 +51,8 @@ pub(crate) fn of_status(pod: &str, status: &PodStatus) -> Option<Cause> {
     match status.phase {
         Phase::Succeeded => None,
         Phase::Failed => {
-            let said: Vec<String> = ["it failed".to_owned()].into_iter().chain(whole()).collect();
-            Some(Cause::new("Failed", said.join(": ")))
+            let description: Vec<String> = ["it failed".to_owned()].into_iter().chain(whole()).collect();
+            Some(Cause::new("Failed", description.join(": ")))
         }
         Phase::Pending if !status.reason.is_empty() => {
             Some(Cause::new("Failed", whole().collect::<Vec<_>>().join(": ")))
@@ -104,7 +104,7 @@ pub(crate) fn backs_off(pod: &str, container: &str, last: Option<&Terminated>) -
 
 /// A container could not be started, for one of Kubernetes' reasons.
 pub(crate) fn not_started(reason: &str, message: &str) -> String {
-    let lacks = ["not found", "couldn't find key"].iter().any(|words| message.contains(words));
+    let lacks = ["not found", "couldn't find key"].iter().any(|phrase| message.contains(phrase));
     let next = if lacks && reason == CONFIG_ERROR { "; it starts once that is there" } else { "" };
     format!("Error: {message}{next}")
 }
@@ -158,7 +158,7 @@ mod tests {
     fn each_cause_has_kubernetes_reason_and_says_what_to_do() {
         let cause = |reason, message| of_container("web-1", &waiting(reason, message));
         assert_eq!(cause("ContainerCreating", ""), None, "it is being started");
-        for (reason, message, expected, words) in [
+        for (reason, message, expected, phrase) in [
             ("ContainerCreating", "secret \"s\" not found", "FailedMount", "secret \"s\" not found"),
             ("ContainerCreating", no_network("no veth").as_str(), "FailedCreatePodSandBox", "no veth"),
             (
@@ -173,7 +173,7 @@ mod tests {
         ] {
             let cause = cause(reason, message).unwrap_or_else(|| panic!("{reason} is a cause"));
             assert_eq!(cause.reason, expected);
-            assert!(cause.message.contains(words), "{}", cause.message);
+            assert!(cause.message.contains(phrase), "{}", cause.message);
         }
     }
 
@@ -183,8 +183,8 @@ mod tests {
         let crashed = ContainerStatus { last: Some(last), ..waiting("CrashLoopBackOff", "") };
         let running = ContainerStatus { state: ContainerPhase::Running { started_at_ms: 1 }, ..waiting("", "") };
         let pod = |containers| PodStatus { phase: Phase::Running, containers, ..PodStatus::default() };
-        let said = of_status("web-1", &pod(vec![running.clone(), crashed])).map(|cause| cause.message);
-        assert!(said.is_some_and(|said| said.contains("it ended with code 3 (Error)")));
+        let description = of_status("web-1", &pod(vec![running.clone(), crashed])).map(|cause| cause.message);
+        assert!(description.is_some_and(|description| description.contains("it ended with code 3 (Error)")));
         assert_eq!(of_status("web-1", &pod(vec![running])), None);
     }
 }

@@ -92,17 +92,17 @@ pub fn of(store: &Store, object: &ObjectState) -> Vec<Conflict> {
         let setting = |value: &Scalar, stamp, node, write| {
             let message = object.changes().get(&write).map_or("", |change| change.message.as_str());
             let Message { manager, user, .. } = Message::parse(message);
-            let value = if kind == SECRET { "a value that is not shown".to_owned() } else { told(value) };
+            let value = if kind == SECRET { "a value that is not shown".to_owned() } else { display_value(value) };
             Setting { value, user: user.to_owned(), manager: manager.to_owned(), node, stamp, write }
         };
         let kept = setting(&leaf.value, leaf.stamp, leaf.author, leaf.write);
         let in_place = |value: &Scalar| store.in_place(object.key(), value);
-        let mut said = vec![in_place(&leaf.value)];
+        let mut distinct = vec![in_place(&leaf.value)];
         let mut lost = Vec::new();
         for other in &leaf.others {
             let value = in_place(&other.value);
-            if !said.contains(&value) {
-                said.push(value);
+            if !distinct.contains(&value) {
+                distinct.push(value);
                 lost.push(setting(&other.value, other.stamp, other.author, other.write));
             }
         }
@@ -110,8 +110,8 @@ pub fn of(store: &Store, object: &ObjectState) -> Vec<Conflict> {
         let is_by_system = |setting: &Setting| setting.user.starts_with(SYSTEM);
         // A binding whose role was set concurrently grants nothing, regardless of the author.
         let is_of_system = is_by_system(&kept) && lost.iter().all(is_by_system) && !path.starts_with("roleRef");
-        let is_untold = lost.is_empty() || is_of_system;
-        (!is_untold).then(|| Conflict { path: path.clone(), kept, lost })
+        let is_hidden = lost.is_empty() || is_of_system;
+        (!is_hidden).then(|| Conflict { path: path.clone(), kept, lost })
     });
     found.take(MAX_CONFLICTS).collect()
 }
@@ -134,7 +134,7 @@ fn is_meant(leaf: &str) -> bool {
     }
 }
 
-fn told(value: &Scalar) -> String {
+fn display_value(value: &Scalar) -> String {
     let text = format!("{value:?}");
     if text.chars().count() <= MAX_VALUE_CHARS {
         return text;

@@ -16,9 +16,9 @@ mod candidate;
 mod change;
 mod follower;
 mod leader;
+mod notified;
 mod observer;
 mod rank;
-mod told;
 pub mod voters;
 mod wire;
 
@@ -234,7 +234,7 @@ pub struct Election {
     retiring: bool,
     timers: Timers<Timer>,
     outputs: VecDeque<Output>,
-    told: Leadership,
+    notified: Leadership,
 }
 
 #[derive(Debug)]
@@ -253,7 +253,7 @@ struct Followed {
     heard: Instant,
     tenure_ends: Option<Instant>,
     /// Heard directly rather than through a peer.
-    at_first_hand: bool,
+    is_direct: bool,
 }
 
 /// What is known of a peer.
@@ -306,7 +306,7 @@ impl Election {
             retiring: false,
             timers: Timers::default(),
             outputs: VecDeque::new(),
-            told: Leadership::default(),
+            notified: Leadership::default(),
             config,
             me,
         }
@@ -352,7 +352,7 @@ impl Election {
                 Timer::Tenure => self.hand_over(now),
             }
         }
-        self.tell(now);
+        self.notify(now);
     }
 
     /// The next thing to do, in order.
@@ -369,7 +369,7 @@ impl Election {
     /// The leadership last emitted in [`Output::Changed`].
     #[must_use]
     pub fn leadership(&self) -> &Leadership {
-        &self.told
+        &self.notified
     }
 
     /// When this node last heard anything from a peer's election. A new leader counts those that it sees alive as heard

@@ -47,7 +47,7 @@ pub(crate) use stored::given_uid;
 pub(crate) use workload::{Count, Standing, Status, earlier};
 
 /// How long an object is not shown again while texts that it mentions are missing: peers give them within an exchange or two.
-const PATIENCE_WITH_TEXTS_MS: u64 = 5000;
+const EXTERNAL_VALUES_WAIT_MS: u64 = 5000;
 
 /// Names an object as a client does: the API knows no incarnations.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -98,7 +98,7 @@ pub struct ProjectedChange {
 
 /// A pod's location.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Whereabouts {
+pub struct PodLocation {
     /// On which node.
     pub node: NodeId,
     /// Its slot, or its own key when nothing owns it.
@@ -159,10 +159,10 @@ struct Offer {
     /// Whether it is over and only lingers; then anything else of that name is shown instead.
     over: bool,
     /// When a node last reported the event, in milliseconds since the Unix epoch. The latest of several reports is shown.
-    told_ms: u64,
+    emitted_ms: u64,
     unit: Unit,
     rendered: Arc<Rendered>,
-    at: Option<Whereabouts>,
+    at: Option<PodLocation>,
 }
 
 /// What rendering a unit gives, for each object.
@@ -173,7 +173,7 @@ struct Made {
     heads: Vec<WriteId>,
     newest_ms: u64,
     over: bool,
-    at: Option<Whereabouts>,
+    at: Option<PodLocation>,
     /// The value as all peers render it, if this peer adds local detail.
     common: Option<Value>,
 }
@@ -209,7 +209,7 @@ impl Projection {
 
     /// Where a pod is; `None`: there is no such pod, or it waits for a node.
     #[must_use]
-    pub fn where_is(&self, pod: &ApiRef) -> Option<&Whereabouts> {
+    pub fn where_is(&self, pod: &ApiRef) -> Option<&PodLocation> {
         self.shown.get(pod)?.first()?.at.as_ref()
     }
 
@@ -257,7 +257,7 @@ impl Projection {
                 }
                 // These follow from others, see below.
                 Unit::Endpoints(_) | Unit::Slice(..) => continue,
-                Unit::Object(key) if self.waits_for_texts(sources, key) => continue,
+                Unit::Object(key) if self.waits_for_external_values(sources, key) => continue,
                 Unit::Object(key) => {
                     let (made, due_ms) = self.facts.render_object(sources, key);
                     self.set_due(&unit, due_ms);
@@ -283,13 +283,13 @@ impl Projection {
 
     /// Clients see the previous version until all external values have arrived, which counts as a change. If no reachable peer has them,
     /// the object is shown incomplete, with an annotation.
-    fn waits_for_texts(&mut self, sources: &Sources<'_>, key: &ObjectKey) -> bool {
+    fn waits_for_external_values(&mut self, sources: &Sources<'_>, key: &ObjectKey) -> bool {
         if sources.store.object(key).is_none_or(|object| sources.store.is_complete(object)) {
             self.incomplete.remove(key);
             return false;
         }
         // A clock that goes back makes nobody wait longer.
-        let latest = sources.wall_ms + PATIENCE_WITH_TEXTS_MS;
+        let latest = sources.wall_ms + EXTERNAL_VALUES_WAIT_MS;
         let until = self.incomplete.entry(key.clone()).or_insert(latest);
         *until = latest.min(*until);
         let until = *until;
@@ -329,12 +329,12 @@ impl Projection {
             before.entry(object.clone()).or_insert(shown);
             let stamp = metadata::stamp(newest_ms, common.as_ref().unwrap_or(&value));
             let filled = at.as_ref().filter(|_| over).map(|at| at.slot.clone());
-            let told_ms = if matches!(unit, Unit::Events(_)) { newest_ms } else { 0 };
+            let emitted_ms = if matches!(unit, Unit::Events(_)) { newest_ms } else { 0 };
             let rendered = Arc::new(Rendered { value: Arc::new(value), key, heads, stamp, filled });
             let offers = self.shown.entry(object).or_default();
             offers.retain(|offer| offer.unit != unit);
-            offers.push(Offer { over, told_ms, unit: unit.clone(), rendered, at });
-            offers.sort_by(|a, b| (a.over, b.told_ms, &a.unit).cmp(&(b.over, a.told_ms, &b.unit)));
+            offers.push(Offer { over, emitted_ms, unit: unit.clone(), rendered, at });
+            offers.sort_by(|a, b| (a.over, b.emitted_ms, &a.unit).cmp(&(b.over, a.emitted_ms, &b.unit)));
         }
         if !now.is_empty() {
             self.made.insert(unit, now);

@@ -33,7 +33,7 @@ pub use filter::Refusal;
 use order::Order;
 use preemption::Preemption;
 pub use preemption::Victim;
-use score::Standing;
+use score::NodeScore;
 use topology::Topology;
 
 /// A pod that needs a node.
@@ -321,7 +321,7 @@ impl<'a> Room<'a> {
     }
 
     /// How a node stands now.
-    fn standing(&self, wanted: &Wanted, i: usize, ask: &Ask<'_>) -> Standing {
+    fn standing(&self, wanted: &Wanted, i: usize, ask: &Ask<'_>) -> NodeScore {
         let count = |owner: &ObjectKey| self.spread.get(owner).map_or(0, |counts| counts[i]);
         score::standing(&self.nodes[i], ask.needs, wanted, count(ask.group), count(ask.workload))
     }

@@ -20,14 +20,14 @@ const SILENT_PERIODS: u32 = 2;
 impl Membership {
     /// In a single period nobody is heard now and then, since probes are random and the own one may have met a dead node.
     pub(super) fn hears_nobody(&self, now: Instant) -> bool {
-        self.heard_any.is_none_or(|at| now.since(at) > self.tempo().period * SILENT_PERIODS)
+        self.heard_any.is_none_or(|at| now.since(at) > self.timeouts().period * SILENT_PERIODS)
     }
 
     /// Random probes leave a long tail: in bad luck nobody probes a dead node for seconds. With few members each can be
     /// asked when it has been silent for two periods. With many each asks the one that comes after it, in each period in
     /// which it has not heard it just now: so every member is watched by one other.
     pub(super) fn ask_the_silent(&mut self, now: Instant) {
-        let period = self.tempo().period;
+        let period = self.timeouts().period;
         let patience = self.health.stretch(if self.watches_all() { period * SILENT_PERIODS } else { period / 2 });
         let silent = |peer: &NodeId| self.heard_at.get(peer).is_none_or(|at| now.since(*at) > patience);
         let pending = |peer: NodeId| {
@@ -45,7 +45,7 @@ impl Membership {
         };
         for peer in watched {
             self.send(peer, wire::write_ask(&peer, &self.swim.me().node));
-            self.timers.set(Wait::Unheard(peer), now + self.health.stretch(self.tempo().round_trip));
+            self.timers.set(Wait::Unheard(peer), now + self.health.stretch(self.timeouts().round_trip));
         }
     }
 
@@ -55,7 +55,7 @@ impl Membership {
 
     /// Notifies suspects directly in each period, since gossip may miss them and they could not refute. In a large cluster only the accuser
     /// does, since the suspect must answer each.
-    pub(super) fn tell_suspects(&mut self) {
+    pub(super) fn notify_suspects(&mut self) {
         let is_suspect = |member: &Member<Identity>| member.state() == State::Suspect;
         self.accused.retain(|peer| self.known.get(peer).is_some_and(is_suspect));
         let suspects: Vec<_> = if self.large {
@@ -88,9 +88,9 @@ impl Membership {
 
     pub(super) fn ask_about(&mut self, now: Instant, peer: NodeId) {
         // A silent member gets as long as a probed one; a lost link is stronger evidence.
-        let tempo = self.tempo();
+        let timeouts = self.timeouts();
         let probed_too = !self.watches_all() && self.links.contains(&peer);
-        let wait = if probed_too { tempo.period.saturating_sub(tempo.round_trip) } else { tempo.round_trip };
+        let wait = if probed_too { timeouts.period.saturating_sub(timeouts.round_trip) } else { timeouts.round_trip };
         self.timers.set(Wait::Asked(peer), now + self.health.stretch(wait));
         let others: Vec<_> = self.links.intersection(&self.alive).filter(|other| **other != peer).copied().collect();
         let asked: Vec<_> = others.sample(&mut self.rng, ASKED_TO_REACH).copied().collect();
@@ -111,8 +111,8 @@ impl Membership {
 
     /// How long a suspect has to speak up.
     pub(super) fn suspicion_of(&self, now: Instant, peer: NodeId) -> Duration {
-        let wait = self.health.stretch(self.tempo().suspicion);
-        if self.health.doubts_itself() { wait + self.comebacks.more_for(now, peer, wait) } else { wait }
+        let wait = self.health.stretch(self.timeouts().suspicion);
+        if self.health.doubts_itself() { wait + self.refutations.more_for(now, peer, wait) } else { wait }
     }
 
     pub(super) fn give_verdict(&mut self, peer: NodeId) {

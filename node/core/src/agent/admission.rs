@@ -5,7 +5,7 @@ use crate::model::needs::PodNeeds;
 use crate::runtime::Capacity;
 
 /// A pod that takes of this node.
-pub(super) struct Tenant<'a> {
+pub(super) struct AdmittedPod<'a> {
     pub(super) needs: &'a PodNeeds,
     /// Whether it will be gone soon.
     pub(super) stopping: bool,
@@ -28,7 +28,7 @@ pub(super) enum Answer {
 }
 
 /// Whether a pod fits.
-pub(super) fn admit(capacity: &Capacity, tenants: &[Tenant<'_>], needs: &PodNeeds) -> Answer {
+pub(super) fn admit(capacity: &Capacity, tenants: &[AdmittedPod<'_>], needs: &PodNeeds) -> Answer {
     let staying = tenants.iter().filter(|tenant| !tenant.stopping);
     if let Err((reason, message)) = fits(capacity, staying, needs) {
         return Answer::Refused { reason, message };
@@ -37,7 +37,7 @@ pub(super) fn admit(capacity: &Capacity, tenants: &[Tenant<'_>], needs: &PodNeed
 }
 
 /// What all of them take together.
-pub(super) fn sum<'a>(tenants: impl Iterator<Item = &'a Tenant<'a>>) -> Allocated {
+pub(super) fn sum<'a>(tenants: impl Iterator<Item = &'a AdmittedPod<'a>>) -> Allocated {
     tenants.fold(Allocated::default(), |sum, tenant| Allocated {
         cpu_millis: sum.cpu_millis.saturating_add(tenant.needs.cpu_millis),
         memory_bytes: sum.memory_bytes.saturating_add(tenant.needs.memory_bytes),
@@ -47,7 +47,7 @@ pub(super) fn sum<'a>(tenants: impl Iterator<Item = &'a Tenant<'a>>) -> Allocate
 
 fn fits<'a>(
     capacity: &Capacity,
-    tenants: impl Iterator<Item = &'a Tenant<'a>> + Clone,
+    tenants: impl Iterator<Item = &'a AdmittedPod<'a>> + Clone,
     needs: &PodNeeds,
 ) -> Result<(), (&'static str, String)> {
     let used = sum(tenants.clone());
@@ -100,19 +100,19 @@ mod tests {
         let memory = needs(&json!([{"name": "a", "resources": {"limits": {"memory": "2Mi"}}}]));
         let port = needs(&json!([{"name": "a", "ports": [{"containerPort": 80, "hostPort": 80}]}]));
         let none = needs(&json!([{"name": "a"}]));
-        let one = |needs| [Tenant { needs, stopping: false }];
+        let one = |needs| [AdmittedPod { needs, stopping: false }];
         assert_eq!(reason(&admit(&capacity(), &[], &cpu)), "admitted");
         assert_eq!(reason(&admit(&capacity(), &one(&cpu), &cpu)), "OutOfcpu");
         assert_eq!(reason(&admit(&capacity(), &[], &memory)), "OutOfmemory");
         assert_eq!(reason(&admit(&capacity(), &one(&port), &port)), "NodePorts");
-        let full = [Tenant { needs: &none, stopping: false }, Tenant { needs: &none, stopping: false }];
+        let full = [AdmittedPod { needs: &none, stopping: false }, AdmittedPod { needs: &none, stopping: false }];
         assert_eq!(reason(&admit(&capacity(), &full, &none)), "OutOfpods");
     }
 
     #[test]
     fn a_pod_waits_for_what_a_stopping_pod_gives_back() {
         let port = needs(&json!([{"name": "a", "ports": [{"containerPort": 80, "hostPort": 80}]}]));
-        let stopping = [Tenant { needs: &port, stopping: true }];
+        let stopping = [AdmittedPod { needs: &port, stopping: true }];
         assert_eq!(reason(&admit(&capacity(), &stopping, &port)), "later");
     }
 }

@@ -60,7 +60,7 @@ pub(super) struct Container {
     pub(super) has_image: bool,
     /// When the wait for its image began, and whether that was reported.
     pub(super) pulls_since: Option<Instant>,
-    pub(super) is_pull_told: bool,
+    pub(super) is_pull_reported: bool,
     /// The end of the back-off for the last reported pull failure.
     pub(super) image_failed: Option<Instant>,
     pub(super) ever_started: bool,
@@ -91,7 +91,7 @@ impl Container {
             last: None,
             has_image: false,
             pulls_since: None,
-            is_pull_told: false,
+            is_pull_reported: false,
             image_failed: None,
             ever_started: false,
             must_end: None,
@@ -228,7 +228,7 @@ impl Container {
     }
 
     /// Sets the waiting reason to back-off; the cause is already recorded.
-    pub(super) fn say_backing_off(&mut self, pod: &str, now: Instant) {
+    pub(super) fn set_backing_off(&mut self, pod: &str, now: Instant) {
         if self.crash.pending(now).is_some() {
             let wait = self.crash.wait().as_secs();
             let message = format!("back-off {wait}s restarting failed container={} pod={pod}", self.name);

@@ -46,7 +46,7 @@ impl Agent {
         if std::mem::replace(&mut self.engine.synced, true) {
             return;
         }
-        self.said_claims.clone_from(&claims);
+        self.reported_claims.clone_from(&claims);
         for claim in claims {
             self.claims.entry(claim.slot.clone()).or_default().insert(claim);
         }
@@ -68,7 +68,7 @@ impl Agent {
         self.list();
     }
 
-    pub(super) fn runtime_said(&mut self, now: Now, event: RuntimeEvent) {
+    pub(super) fn on_runtime_event(&mut self, now: Now, event: RuntimeEvent) {
         match event {
             RuntimeEvent::Listed(found) => self.listed(now, found),
             RuntimeEvent::ListFailed { .. } => {
@@ -188,10 +188,10 @@ impl Agent {
         let template = facts.and_then(|facts| facts.template.clone().ok());
         let added = facts.and_then(|facts| facts.added.get(&*uid)).cloned();
         let is_owned = slot.as_ref().is_some_and(|slot| slot.kind().as_str() == SLOT_KIND);
-        let said = before.as_ref().filter(|_| !is_owned).map(|before| before.write.as_str());
+        let reported_write = before.as_ref().filter(|_| !is_owned).map(|before| before.write.as_str());
         let identity = Identity {
             uid,
-            write: parse_write(said.unwrap_or(&first.write)),
+            write: parse_write(reported_write.unwrap_or(&first.write)),
             slot_text: first.slot.clone(),
             write_label: first.write.clone(),
             namespace: first.namespace.clone(),

@@ -126,7 +126,7 @@ fn reason(policy: PullPolicy, failing: &Failing) -> &'static str {
 }
 
 /// The events of a failure, as a kubelet has them: whether each is a warning, its reason, and its text.
-pub(super) fn told(image: &str, reason: &str, message: &str) -> Vec<(bool, &'static str, String)> {
+pub(super) fn failure_events(image: &str, reason: &str, message: &str) -> Vec<(bool, &'static str, String)> {
     let error = |reason: &str| (true, "Failed", format!("Error: {reason}"));
     match reason {
         "ErrImageNeverPull" => vec![(true, "ErrImageNeverPull", message.to_owned()), error(reason)],

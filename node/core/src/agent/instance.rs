@@ -48,7 +48,7 @@ pub(super) struct Instance {
     /// Which attempt of the pod's first container it shares the network of.
     pub(super) joined: Option<u32>,
     /// The pod address in its environment, if it uses one and this daemon started it.
-    pub(super) told_address: Option<Ipv4Addr>,
+    pub(super) env_address: Option<Ipv4Addr>,
     /// Whether it is known to have been made since the machine was last started.
     pub(super) since_boot: bool,
     /// The input that last changed it: a listing requested earlier is stale.
@@ -73,7 +73,7 @@ impl Instance {
             started_at_ms: 0,
             since: ctx.now.mono,
             joined,
-            told_address: None,
+            env_address: None,
             since_boot: true,
             touched: ctx.seq,
             hooks: Hooks::default(),

@@ -13,7 +13,7 @@ use crate::status::Claim;
 
 /// A local pod that fills or filled the slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ours {
+pub struct LocalPod {
     /// The pod's uid.
     pub uid: Arc<str>,
     /// Whether it has containers.
@@ -41,13 +41,13 @@ pub fn judge(
     me: &NodeId,
     cluster: &ClusterId,
     facts: Option<&SlotFacts>,
-    ours: &[Ours],
+    ours: &[LocalPod],
     claims: &BTreeSet<Claim>,
 ) -> Judgement {
     let Some(facts) = facts.filter(|facts| facts.live) else {
         return Judgement { stop: ours.iter().map(|pod| pod.uid.clone()).collect(), ..Judgement::default() };
     };
-    let bench = Bench { me, cluster, facts };
+    let bench = SlotContext { me, cluster, facts };
     let claims: BTreeSet<Claim> = ours.iter().flat_map(|pod| bench.claims_of(pod, claims)).collect();
     let others = facts.claims.iter().filter(|(node, _)| node != me).cloned();
     let all: Vec<(NodeId, Claim)> = others.chain(claims.iter().map(|claim| (*me, claim.clone()))).collect();
@@ -57,8 +57,8 @@ pub fn judge(
         Some(uid) => ours.iter().any(|pod| *pod.uid == **uid && pod.ready && !pod.stopping),
         None => facts.ready.contains(&won.write),
     });
-    let is_winner = |pod: &Ours| won_uid.as_deref() == Some(&*pod.uid);
-    let goes_on = |pod: &Ours| is_winner(pod) || (!won_ready && won.is_some() && bench.lingers(pod, &claims));
+    let is_winner = |pod: &LocalPod| won_uid.as_deref() == Some(&*pod.uid);
+    let goes_on = |pod: &LocalPod| is_winner(pod) || (!won_ready && won.is_some() && bench.lingers(pod, &claims));
     Judgement {
         start: won.filter(|won| bench.starts(won, won_uid.as_deref(), ours)).map(|won| won.write),
         stop: ours.iter().filter(|pod| !goes_on(pod)).map(|pod| pod.uid.clone()).collect(),
@@ -66,28 +66,28 @@ pub fn judge(
     }
 }
 
-struct Bench<'a> {
+struct SlotContext<'a> {
     me: &'a NodeId,
     cluster: &'a ClusterId,
     facts: &'a SlotFacts,
 }
 
-impl Bench<'_> {
+impl SlotContext<'_> {
     /// Whether a current value is this pod.
-    fn is_current(&self, pod: &Ours) -> bool {
+    fn is_current(&self, pod: &LocalPod) -> bool {
         let mut own = self.facts.values.iter().filter(|value| value.placement.node == Some(*self.me));
         own.any(|value| pod_uid(self.cluster, &self.facts.slot, &value.write) == *pod.uid)
     }
 
     /// Whether this is the pod that a value displaced. Only the uid counts: other nodes find a claimed pod by the uid derived from the
     /// value, and would never see another pod with that value's label as ready.
-    fn is(&self, pod: &Ours, displaced: &Displaced) -> bool {
+    fn is(&self, pod: &LocalPod, displaced: &Displaced) -> bool {
         displaced.node == *self.me && pod_uid(self.cluster, &self.facts.slot, &displaced.write) == *pod.uid
     }
 
     /// The claims that this pod makes: it was given up for lost and was ready when that was learned, or it has claimed
     /// already. A claim lasts while the value that it contests is current and its containers are there.
-    fn claims_of(&self, pod: &Ours, before: &BTreeSet<Claim>) -> BTreeSet<Claim> {
+    fn claims_of(&self, pod: &LocalPod, before: &BTreeSet<Claim>) -> BTreeSet<Claim> {
         if pod.stopping || !pod.started || self.is_current(pod) {
             return BTreeSet::new();
         }
@@ -100,7 +100,7 @@ impl Bench<'_> {
     }
 
     /// Whether a pod that is not wanted goes on until the one that is wanted is ready.
-    fn lingers(&self, pod: &Ours, claims: &BTreeSet<Claim>) -> bool {
+    fn lingers(&self, pod: &LocalPod, claims: &BTreeSet<Claim>) -> bool {
         // It would keep the lease from the one that it waits for.
         if pod.stopping || !pod.started || self.facts.needs_lease {
             return false;
@@ -119,7 +119,7 @@ impl Bench<'_> {
     }
 
     /// Whether the winner is to start here. A pod that claims is there already, or its claim would not be.
-    fn starts(&self, won: &Winner, uid: Option<&str>, ours: &[Ours]) -> bool {
+    fn starts(&self, won: &Winner, uid: Option<&str>, ours: &[LocalPod]) -> bool {
         !won.claimed && uid.is_some_and(|uid| ours.iter().all(|pod| *pod.uid != *uid))
     }
 }
@@ -132,12 +132,12 @@ mod tests {
 
     const CLUSTER: ClusterId = ClusterId([9; 16]);
 
-    fn ours(n: u8, started: bool, ready: bool) -> Ours {
+    fn ours(n: u8, started: bool, ready: bool) -> LocalPod {
         let uid = pod_uid(&CLUSTER, &slot(0), &write(n)).as_str().into();
-        Ours { uid, started, ready, stopping: false }
+        LocalPod { uid, started, ready, stopping: false }
     }
 
-    fn judged(facts: &SlotFacts, ours: &[Ours]) -> Judgement {
+    fn judged(facts: &SlotFacts, ours: &[LocalPod]) -> Judgement {
         judge(&node(1), &CLUSTER, Some(facts), ours, &BTreeSet::new())
     }
 
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn only_the_pod_that_follows_from_the_displaced_value_claims() {
         let mut refilled = facts(0, vec![value(5, Some(2), Some((1, 4)))]);
-        let stray = Ours { uid: "one that no value names".into(), ..ours(4, true, true) };
+        let stray = LocalPod { uid: "one that no value names".into(), ..ours(4, true, true) };
         let judgement = judged(&refilled, std::slice::from_ref(&stray));
         assert_eq!((judgement.claims.len(), judgement.stop.len()), (0, 0), "it serves until another does");
         refilled.ready.insert(write(5));
@@ -229,9 +229,9 @@ mod tests {
     #[test]
     fn a_pod_that_is_being_stopped_neither_claims_nor_starts_again_before_it_is_gone() {
         let refilled = facts(0, vec![value(5, Some(2), Some((1, 4)))]);
-        let stopping = Ours { stopping: true, ..ours(4, true, true) };
+        let stopping = LocalPod { stopping: true, ..ours(4, true, true) };
         assert!(judged(&refilled, &[stopping]).claims.is_empty());
-        let stopping = Ours { stopping: true, ..ours(4, true, true) };
+        let stopping = LocalPod { stopping: true, ..ours(4, true, true) };
         assert_eq!(judged(&facts(0, vec![value(4, Some(1), None)]), &[stopping]).start, None);
     }
 }

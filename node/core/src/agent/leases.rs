@@ -24,7 +24,7 @@ impl Agent {
             _ => {}
         }
         // The watchdog hears of a pod before the engine does.
-        self.tell_watchdog(now);
+        self.update_watchdog(now);
         self.leases.until(uid)
     }
 
@@ -34,11 +34,11 @@ impl Agent {
             let gone: Vec<Arc<str>> = self.leases.pods().filter(|uid| !self.pods.contains_key(*uid)).cloned().collect();
             gone.iter().for_each(|uid| self.leases.release(now.mono, uid));
         }
-        self.tell_watchdog(now);
+        self.update_watchdog(now);
         self.outputs.extend(self.leases.poll_request(now.mono, &mut self.rng).map(Output::LeaseRequest));
     }
 
-    fn tell_watchdog(&mut self, now: Now) {
+    fn update_watchdog(&mut self, now: Now) {
         let fences = self.leases.poll_fences(now.mono).filter(|_| !planted::is(Bug::NoWatchdog));
         self.outputs.extend(fences.map(Output::Fences));
     }

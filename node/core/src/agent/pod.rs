@@ -11,7 +11,7 @@ use super::environment::PodFields;
 use super::hooks::Which;
 use super::instance::Instance;
 use super::probe::Finding;
-use super::spec::{Wish, container_spec};
+use super::spec::{SpecInput, container_spec};
 use super::volumes::Volumes;
 use super::{AgentConfig, Context};
 use crate::cause;
@@ -255,7 +255,7 @@ impl Pod {
         }
         self.leftovers.iter_mut().for_each(|instance| instance.dispose(grace, ctx));
         if self.is_stopping() {
-            if self.says_farewell(ctx) {
+            if self.is_draining(ctx) {
                 return;
             }
             self.stop_sidecars(ctx);
@@ -411,7 +411,7 @@ impl Pod {
             Standing::Running => self.look_after(at, ctx),
             Standing::Wants { pending: Some(until) } => {
                 let (pod, now) = (self.identity.name.clone(), ctx.now.mono);
-                self.at_mut(at).say_backing_off(&pod, now);
+                self.at_mut(at).set_backing_off(&pod, now);
                 ctx.wake_at(until);
             }
             Standing::Wants { pending: None } if may_start => self.start(at, ctx),
@@ -462,7 +462,7 @@ impl Pod {
         };
         let id = ContainerRef { uid: self.identity.uid.clone(), container: name, attempt };
         let joined = network_of.as_ref().map(|first| first.attempt);
-        let wish = Wish {
+        let wish = SpecInput {
             id: id.clone(),
             slot: &self.identity.slot_text,
             write: &self.identity.write_label,
@@ -474,7 +474,7 @@ impl Pod {
         match container_spec(wish, &self.fields(&template, ctx)) {
             Ok(spec) => {
                 let mut starting = Instance::starting(id, joined, ctx);
-                starting.told_address = self.told_address(at);
+                starting.env_address = self.env_address(at);
                 let replaced = self.at_mut(at).begin(starting);
                 self.leftovers.extend(replaced);
                 ctx.act(RuntimeAction::Start(Box::new(spec)));

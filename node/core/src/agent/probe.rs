@@ -12,7 +12,7 @@ use crate::runtime::{ContainerRef, ProbeAction, RuntimeAction};
 /// own period counts once it is.
 const EAGER_PERIOD: Duration = Duration::from_secs(1);
 /// The interval between events for a probe that keeps failing: events are replicated to all nodes.
-const TELL_AGAIN_AFTER: Duration = Duration::from_secs(60);
+const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
 /// What a probe's answer came to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +54,7 @@ struct Prober {
     next: Instant,
     in_flight: Option<(u64, Instant)>,
     /// When a failure was last reported.
-    told: Option<Instant>,
+    reported_at: Option<Instant>,
 }
 
 /// The probes of one running container.
@@ -90,7 +90,7 @@ impl Probes {
                 failures: 0,
                 next: since + delay + if known_ready { later } else { Duration::ZERO },
                 in_flight: None,
-                told: None,
+                reported_at: None,
                 probe,
             })
         };
@@ -157,8 +157,10 @@ impl Probes {
                     }
                     prober.holds = false;
                 }
-                if prober.holds != before || prober.told.is_none_or(|told| now.since(told) >= TELL_AGAIN_AFTER) {
-                    prober.told = Some(now);
+                if prober.holds != before
+                    || prober.reported_at.is_none_or(|reported_at| now.since(reported_at) >= REPORT_AGAIN_AFTER)
+                {
+                    prober.reported_at = Some(now);
                     self.complaint = Some(why);
                 }
             }

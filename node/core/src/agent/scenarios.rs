@@ -204,13 +204,13 @@ fn an_image_that_cannot_be_had_is_tried_again() {
     assert_eq!((waiting(&world), world.report().phase), ("ErrImagePull", Phase::Pending));
     world.pass(1);
     assert_eq!(waiting(&world), "ImagePullBackOff");
-    let told: Vec<(&str, &str)> = world.events.iter().map(|event| (&*event.reason, &*event.message)).collect();
+    let emitted: Vec<(&str, &str)> = world.events.iter().map(|event| (&*event.reason, &*event.message)).collect();
     let failure = [
         ("Failed", "Failed to pull image \"web:1\": the engine is out of order"),
         ("Failed", "Error: ErrImagePull"),
         ("BackOff", "Back-off pulling image \"web:1\""),
     ];
-    assert_eq!(told, [failure, failure].concat(), "each failure is told once");
+    assert_eq!(emitted, [failure, failure].concat(), "each failure is told once");
     world.runtime.missing.clear();
     world.pass(10_000);
     assert_eq!(world.running().len(), 1);
@@ -225,8 +225,8 @@ fn an_image_that_no_retry_brings_is_told_with_its_own_reason() {
         world.runtime.asked.clear();
         let (image, message) = ("web:1".to_owned(), "no".to_owned());
         world.give(Input::Runtime(RuntimeEvent::ImageFailed { image, message, permanent: true }));
-        let told: Vec<&str> = world.events.iter().map(|event| &*event.reason).collect();
-        assert_eq!(told, reasons);
+        let emitted: Vec<&str> = world.events.iter().map(|event| &*event.reason).collect();
+        assert_eq!(emitted, reasons);
     }
 }
 
@@ -464,16 +464,16 @@ fn why_a_pod_does_not_become_ready_is_told_from_the_first_failure_on_and_not_all
         let mut world = World::ready();
         world.runtime.healthy = false;
         world.learn(facts_of(0, vec![value(1, Some(1), None)], &probed));
-        let told = |world: &World| {
+        let emitted = |world: &World| {
             let about = world.events.iter().filter(|event| event.reason == "Unhealthy");
             about.map(|event| (event.warning, event.message.clone())).collect::<Vec<_>>()
         };
         world.pass(100);
-        assert_eq!(told(&world), [(true, format!("{name} probe failed: refused"))]);
+        assert_eq!(emitted(&world), [(true, format!("{name} probe failed: refused"))]);
         world.pass(50_000);
-        assert_eq!(told(&world).len(), 1);
+        assert_eq!(emitted(&world).len(), 1);
         world.pass(540_000);
-        assert_eq!(told(&world).len(), 10, "once in a minute");
+        assert_eq!(emitted(&world).len(), 10, "once in a minute");
     }
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use skein_crdt_state::{ObjectKey, WriteId};
 use skein_gossip::Now;
 
-use super::admission::{self, Answer, Tenant};
-use super::judge::{Ours, judge};
+use super::admission::{self, AdmittedPod, Answer};
+use super::judge::{LocalPod, judge};
 use super::pod::{Admission, Pod};
 use super::{Agent, Deadline, Output};
 use crate::status::Claim;
@@ -28,38 +28,38 @@ impl Agent {
                 self.judge_slot(now, &slot);
             } else if let Some(uid) = self.step_next.pop_first() {
                 self.step_pod(now, &uid);
-            } else if !self.tell_address_again(now) {
+            } else if !self.restart_with_new_address(now) {
                 break;
             }
         }
         self.retract_old_reports();
-        self.say_claims();
+        self.report_claims();
     }
 
     /// The node has taken another subnet, and containers know the old address of their pod from their environment. Their pods start
     /// them again one after the other, the next once the one before is ready or had long enough. Whether one begins now.
-    fn tell_address_again(&mut self, now: Now) -> bool {
+    fn restart_with_new_address(&mut self, now: Now) -> bool {
         if let Some((uid, until)) = &self.renewed {
-            let is_done = |pod: &Pod| pod.is_stopping() || (pod.is_ready() && !pod.is_misled());
+            let is_done = |pod: &Pod| pod.is_stopping() || (pod.is_ready() && !pod.has_stale_address());
             if *until > now.mono && !self.pods.get(uid).is_none_or(is_done) {
                 return false;
             }
             self.renewed = None;
             self.timers.clear(&Deadline::Renewal);
         }
-        let misled = self.pods.values().find(|pod| pod.is_misled());
+        let misled = self.pods.values().find(|pod| pod.has_stale_address());
         let Some(uid) = misled.map(|pod| pod.identity.uid.clone()) else { return false };
         let until = now.mono + READY_WITHIN;
         self.renewed = Some((uid.clone(), until));
         self.timers.set(Deadline::Renewal, until);
-        self.with_pod(now, &uid, |pod, ctx| pod.tell_address_again(ctx));
+        self.with_pod(now, &uid, |pod, ctx| pod.restart_with_new_address(ctx));
         true
     }
 
     /// The pods that take of this node.
-    pub(super) fn tenants(&self) -> Vec<Tenant<'_>> {
+    pub(super) fn tenants(&self) -> Vec<AdmittedPod<'_>> {
         let taking = self.pods.values().filter(|pod| pod.admission == Admission::Admitted && !pod.has_ended());
-        taking.map(|pod| Tenant { needs: &pod.needs, stopping: pod.is_stopping() }).collect()
+        taking.map(|pod| AdmittedPod { needs: &pod.needs, stopping: pod.is_stopping() }).collect()
     }
 
     fn judge_slot(&mut self, now: Now, slot: &ObjectKey) {
@@ -86,7 +86,8 @@ impl Agent {
                 self.step_next.insert(uid);
             }
         }
-        let ours: Vec<Ours> = uids.iter().filter_map(|uid| self.pods.get(uid)).map(|pod| self.ours(now, pod)).collect();
+        let ours: Vec<LocalPod> =
+            uids.iter().filter_map(|uid| self.pods.get(uid)).map(|pod| self.ours(now, pod)).collect();
         self.time_move(now, slot);
         let before = self.claims.remove(slot).unwrap_or_default();
         if self.facts.get(slot).is_some_and(|facts| facts.ends) {
@@ -231,18 +232,18 @@ impl Agent {
         }
     }
 
-    fn say_claims(&mut self) {
+    fn report_claims(&mut self) {
         let claims: BTreeSet<Claim> = self.claims.values().flatten().cloned().collect();
-        if claims != self.said_claims {
-            self.said_claims.clone_from(&claims);
+        if claims != self.reported_claims {
+            self.reported_claims.clone_from(&claims);
             self.outputs.push_back(Output::Claims(claims));
         }
     }
 
-    fn ours(&self, now: Now, pod: &Pod) -> Ours {
+    fn ours(&self, now: Now, pod: &Pod) -> LocalPod {
         // One whose lease has ended was interrupted, and has no more right to its slot than one that never ran.
         let may_run = self.leases.until(&pod.identity.uid).is_none_or(|until| until > now.mono);
-        Ours {
+        LocalPod {
             uid: pod.identity.uid.clone(),
             started: pod.has_containers() && may_run,
             ready: pod.is_ready(),

@@ -171,12 +171,12 @@ proptest! {
         let volumes: BTreeSet<String> = run.world.runtime.volumes.keys().map(ToString::to_string).collect();
         prop_assert!(volumes.is_subset(&run.wanted()));
         prop_assert_eq!(run.world.agent.poll_timeout(), None);
-        let said = run.world.events.len();
+        let event_count = run.world.events.len();
         for facts in run.facts.clone().into_values() {
             run.world.learn(facts);
         }
         prop_assert!(run.world.runtime.asked.is_empty());
-        prop_assert_eq!(run.world.events.len(), said);
+        prop_assert_eq!(run.world.events.len(), event_count);
     }
 
     #[test]

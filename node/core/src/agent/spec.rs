@@ -7,7 +7,7 @@ use crate::model::pod::{Container, ContainerPort, PodSpec};
 use crate::runtime::{ContainerRef, ContainerSpec, Port};
 
 /// Which container to create.
-pub(super) struct Wish<'a> {
+pub(super) struct SpecInput<'a> {
     pub(super) id: ContainerRef,
     pub(super) slot: &'a str,
     /// The placement's write; empty for a pod without an owner.
@@ -24,7 +24,7 @@ pub(super) struct Wish<'a> {
 ///
 /// # Errors
 /// A readable message, if an environment variable refers to something that does not exist.
-pub(super) fn container_spec(wish: Wish<'_>, pod: &PodFields<'_>) -> Result<ContainerSpec, String> {
+pub(super) fn container_spec(wish: SpecInput<'_>, pod: &PodFields<'_>) -> Result<ContainerSpec, String> {
     let container = wish.container;
     let env = environment(container, pod)?;
     let expanded = |texts: &[String]| texts.iter().map(|text| expand(text, &env)).collect();

@@ -95,8 +95,8 @@ impl Election {
 
     /// The term after all that this node has heard of from those alive.
     pub(super) fn next_term(&self) -> u64 {
-        let told = self.alive.iter().filter_map(|peer| self.peers.get(peer)).map(|peer| peer.term);
-        told.fold(self.record.term, u64::max) + 1
+        let peer_terms = self.alive.iter().filter_map(|peer| self.peers.get(peer)).map(|peer| peer.term);
+        peer_terms.fold(self.record.term, u64::max) + 1
     }
 
     fn ask_all(&mut self, frame: &Frame) {
@@ -200,7 +200,7 @@ impl Election {
     fn refused(&mut self, now: Instant, state: State, leader: Option<Claim>) {
         let insists = matches!(&self.role, Role::Candidate(campaign) if campaign.insists());
         if let Some(claim) = leader.filter(|claim| claim.leader != self.me && !insists) {
-            return self.follow_by_hearsay(now, claim);
+            return self.follow_indirectly(now, claim);
         }
         if state.term > self.record.term {
             (self.record.term, self.record.voted_for) = (state.term, None);

@@ -25,7 +25,7 @@ impl Election {
             if !matches!(self.role, Role::Follower) && !self.gives_way_to(claim) {
                 return;
             }
-            self.follow(now, Some(Followed { claim, heard: now, tenure_ends: Some(tenure_ends), at_first_hand: true }));
+            self.follow(now, Some(Followed { claim, heard: now, tenure_ends: Some(tenure_ends), is_direct: true }));
         }
         let stand = if better.is_some() { Stand::Declines } else { self.back(claim, set) };
         let frame = Frame::Ack { term: claim.term, beat, state: self.state(), stand, better };
@@ -49,7 +49,7 @@ impl Election {
         }
         // A leader that cannot hear this node, as far as the failure detector knows, is not one to change to.
         let stays = followed.claim.strength() > claim.strength() || !self.alive.contains(&claim.leader);
-        (stays && followed.at_first_hand).then_some(followed.claim)
+        (stays && followed.is_direct).then_some(followed.claim)
     }
 
     /// Whether this node yields to a heartbeat. Its campaign continues against non-quorate leaders of earlier terms if it seeks a new term
@@ -108,7 +108,7 @@ impl Election {
             return self.timers.set(Timer::Silence, patience);
         }
         // A leader that only others hear is kept until asking around shows that they do not either.
-        if let Some(lost) = self.followed.take_if(|f| f.at_first_hand) {
+        if let Some(lost) = self.followed.take_if(|f| f.is_direct) {
             self.silent = Some(lost.claim.leader);
         }
         let place = place(self.next_term(), &self.me, &self.electorate()).min(LAST_PLACE);
@@ -130,17 +130,17 @@ impl Election {
         }
         // One heartbeat less than the silence: peers whose leader fell silent hear its last one at slightly other times.
         let fresh = self.config.silence.saturating_sub(self.config.heartbeat);
-        self.followed.filter(|f| f.at_first_hand && now.since(f.heard) < fresh).map(|f| f.claim)
+        self.followed.filter(|f| f.is_direct && now.since(f.heard) < fresh).map(|f| f.claim)
     }
 
     /// Follows a leader reported by a peer: enough to route requests and not to challenge it.
-    pub(super) fn follow_by_hearsay(&mut self, now: Instant, claim: Claim) {
+    pub(super) fn follow_indirectly(&mut self, now: Instant, claim: Claim) {
         if claim.leader == self.me {
             return;
         }
         let kept = self.followed.filter(|f| f.claim.leader == claim.leader && f.claim.term == claim.term);
         let tenure_ends = kept.and_then(|f| f.tenure_ends);
-        self.follow(now, Some(Followed { claim, heard: now, tenure_ends, at_first_hand: false }));
+        self.follow(now, Some(Followed { claim, heard: now, tenure_ends, is_direct: false }));
     }
 
     /// The leader this node follows asks for its vote, so it does not lead any more.

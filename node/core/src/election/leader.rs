@@ -173,7 +173,7 @@ impl Election {
         let Role::Leader(leader_state) = &self.role else { return };
         let own = Claim { leader: self.me, term: leader_state.term, quorate: self.is_quorate(leader_state, now) };
         if claim.leader != self.me && claim.strength() > own.strength() {
-            self.follow_by_hearsay(now, claim);
+            self.follow_indirectly(now, claim);
         }
     }
 

@@ -272,7 +272,7 @@ impl Book {
         let kept = service.clone();
         let refusals = self.give(range, (namespace, key.name()), Some(&kept), service);
         let now = if refusals.is_empty() { "it has another one now" } else { "there is no other one left" };
-        let told = given_up.into_iter().map(|(reason, what, holder)| {
+        let described = given_up.into_iter().map(|(reason, what, holder)| {
             let holder = holder.filter(|holder| *holder != key).map_or_else(
                 || "it is outside of what the cluster gives to Services".to_owned(),
                 |holder| {
@@ -285,7 +285,7 @@ impl Book {
             );
             Moved { reason, message: format!("{what} was given to it apart from others: {holder}; {now}") }
         });
-        told.collect()
+        described.collect()
     }
 
     fn keeps_address(&self, services: &Ipv4Net, key: &ObjectKey, address: Ipv4Addr) -> bool {

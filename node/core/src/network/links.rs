@@ -129,9 +129,9 @@ mod tests {
             .collect();
         let many: Vec<(&str, &str, Value)> =
             many.iter().map(|(name, spec)| ("shop", name.as_str(), spec.clone())).collect();
-        let told = links(&many).of("shop");
-        let bytes: usize = told.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
+        let described = links(&many).of("shop");
+        let bytes: usize = described.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
         assert!(bytes <= MAX_BYTES && bytes > MAX_BYTES / 2, "{bytes}");
-        assert!(told.iter().any(|(name, _)| name == "WEB_0000_SERVICE_HOST"));
+        assert!(described.iter().any(|(name, _)| name == "WEB_0000_SERVICE_HOST"));
     }
 }

@@ -273,15 +273,15 @@ impl Spec {
         let spec = &policy["spec"];
         let types = list(&spec["policyTypes"]).filter_map(Value::as_str).collect::<Vec<_>>();
         // `policyTypes` defaults to Ingress, plus Egress if there is an egress rule.
-        let speaks = |name: &str, unsaid: bool| if types.is_empty() { unsaid } else { types.contains(&name) };
+        let has_type = |name: &str, by_default: bool| if types.is_empty() { by_default } else { types.contains(&name) };
         let rules = |field: &str, side: &str| list(&spec[field]).map(|rule| Rule::of(namespace, rule, side)).collect();
         Spec {
             selected: Group {
                 within: Within::Namespace(namespace.clone()),
                 pods: LabelSelector::of(&spec["podSelector"]),
             },
-            ingress: speaks("Ingress", true).then(|| rules("ingress", "from")),
-            egress: speaks("Egress", list(&spec["egress"]).next().is_some()).then(|| rules("egress", "to")),
+            ingress: has_type("Ingress", true).then(|| rules("ingress", "from")),
+            egress: has_type("Egress", list(&spec["egress"]).next().is_some()).then(|| rules("egress", "to")),
         }
     }
 

@@ -171,14 +171,14 @@ impl<'a> Service<'a> {
     fn ports(&self, numbers: &[Option<u16>], in_slice: bool) -> Value {
         let ports = self.spec.ports.iter().zip(numbers).filter_map(|(port, number)| Some((port, (*number)?)));
         let ports = ports.map(|(port, number)| {
-            let mut said = json!({"port": number, "protocol": protocol_name(port.protocol)});
+            let mut port_json = json!({"port": number, "protocol": protocol_name(port.protocol)});
             if in_slice || !port.name.is_empty() {
-                said["name"] = port.name.as_str().into();
+                port_json["name"] = port.name.as_str().into();
             }
             if let Some(protocol) = &port.app_protocol {
-                said["appProtocol"] = protocol.as_str().into();
+                port_json["appProtocol"] = protocol.as_str().into();
             }
-            said
+            port_json
         });
         ports.collect()
     }

@@ -22,8 +22,8 @@ pub(super) fn name(node: &NodeId, event: &Event) -> ApiRef {
     if event.is_renewed() {
         return name_of_standing(event);
     }
-    let said = [&event.kind, &event.namespace, &event.name, &event.uid, &event.reason, &event.message, &event.source];
-    named(event, Sha256::new().chain_update(node.0), &said)
+    let parts = [&event.kind, &event.namespace, &event.name, &event.uid, &event.reason, &event.message, &event.source];
+    named(event, Sha256::new().chain_update(node.0), &parts)
 }
 
 /// The name of an event about an ongoing condition, independent of its reporter and of the numbers in it.
@@ -31,8 +31,8 @@ pub(super) fn name_of_standing(event: &Event) -> ApiRef {
     named(event, Sha256::new(), &[&event.kind, &event.uid, &event.reason, &event.source])
 }
 
-fn named(event: &Event, mut hash: Sha256, said: &[&String]) -> ApiRef {
-    for text in said {
+fn named(event: &Event, mut hash: Sha256, parts: &[&String]) -> ApiRef {
+    for text in parts {
         hash.update(text.len().to_le_bytes());
         hash.update(text.as_bytes());
     }

@@ -352,15 +352,15 @@ impl Facts {
         let Some(namespace) = key.namespace() else { return };
         let live = sources.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), namespace));
         let live = live.and_then(|ns| sources.store.current_incarnation(&ns.name_of_child(key.kind(), key.name())));
-        let said = live.and_then(|key| sources.store.object(&key)).map(|object| Account::of(&object.to_json()));
+        let parsed = live.and_then(|key| sources.store.object(&key)).map(|object| Account::of(&object.to_json()));
         let name = (namespace.to_owned(), key.name().to_owned());
         // An account with only defaults is equivalent to none.
-        let said = said.filter(|said| *said != Account::default());
-        if self.accounts.get(&name) == said.as_ref() {
+        let parsed = parsed.filter(|parsed| *parsed != Account::default());
+        if self.accounts.get(&name) == parsed.as_ref() {
             return;
         }
-        match said {
-            Some(said) => drop(self.accounts.insert(name, said)),
+        match parsed {
+            Some(parsed) => drop(self.accounts.insert(name, parsed)),
             None => drop(self.accounts.remove(&name)),
         }
         let kinds = [SLOT_KIND, POD_KIND].map(Kind::new);
@@ -482,7 +482,7 @@ impl Facts {
     }
 
     fn scheduled(&mut self, sources: &Sources<'_>, node: NodeId, open: &mut BTreeSet<Unit>) {
-        let said = sources.store.report(&node, "scheduling").and_then(|report| {
+        let parsed = sources.store.report(&node, "scheduling").and_then(|report| {
             let entries = postcard::from_bytes::<Vec<(String, String)>>(&report.body).ok()?;
             let slots = entries.into_iter().filter_map(|(slot, message)| Some((slot.parse().ok()?, message)));
             Some((report.stamp, slots.collect::<BTreeMap<ObjectKey, String>>()))
@@ -492,8 +492,8 @@ impl Facts {
             facts.scheduling.values().flat_map(|(_, slots)| slots.keys().cloned().map(Unit::Pods)).collect()
         };
         open.extend(all(self));
-        match said {
-            Some(said) => drop(self.scheduling.insert(node, said)),
+        match parsed {
+            Some(parsed) => drop(self.scheduling.insert(node, parsed)),
             None => drop(self.scheduling.remove(&node)),
         }
         open.extend(all(self));
@@ -541,7 +541,7 @@ impl Facts {
     pub(super) fn render_plain(&self, sources: &Sources<'_>, object: &ObjectState) -> Made {
         let key = object.key();
         let mut value = sources.store.json_of(object);
-        metadata::say_what_is_missing(sources.store, object, &mut value);
+        metadata::annotate_missing(sources.store, object, &mut value);
         let fields = value.as_object_mut();
         let stored = fields.and_then(|fields| fields.remove("metadata"));
         let mut metadata = metadata::of_object(object, stored, &sources.store.cluster());

@@ -25,7 +25,7 @@ pub(super) fn api_names(kind: &Kind) -> (String, &str) {
 }
 
 /// Names in an annotation what of an object is kept beside its document and cannot be had now.
-pub(super) fn say_what_is_missing(store: &Store, object: &ObjectState, value: &mut Value) {
+pub(super) fn annotate_missing(store: &Store, object: &ObjectState, value: &mut Value) {
     if store.is_complete(object) {
         return;
     }

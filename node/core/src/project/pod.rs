@@ -9,10 +9,10 @@ use skein_gossip::NodeId;
 
 use super::facts::{Facts, POD_KIND, Reported};
 use super::metadata::{self, controller, later, time};
-use super::pod_status::{self, Circumstances};
+use super::pod_status::{self, StatusContext};
 use super::trouble::{Trouble, Wanted};
 use super::workload::{Outcome, Summary};
-use super::{ApiRef, Made, Sources, Unit, Whereabouts};
+use super::{ApiRef, Made, PodLocation, Sources, Unit};
 use crate::controllers::{WorkloadKind, complete_template};
 use crate::ephemeral;
 use crate::model::account;
@@ -107,7 +107,7 @@ impl Facts {
         let hidden: Vec<bool> =
             pods.iter().zip(&made).map(|(pod, made)| is_namesake(made) && !self.keeps_name(pod, wanted)).collect();
         let summary = live.as_ref().map(|object| self.summary(object, wanted));
-        let (told, trouble) = self.told_of(sources, slot, live.as_deref(), wanted);
+        let (told, trouble) = self.problem_events(sources, slot, live.as_deref(), wanted);
         self.set_nodes_of(slot, nodes);
         self.set_summary(slot, summary, open);
         self.set_trouble(slot, trouble, open);
@@ -127,7 +127,7 @@ impl Facts {
     }
 
     /// The desired pod's problems, as events and as a summary for its workload.
-    fn told_of(
+    fn problem_events(
         &self,
         sources: &Sources<'_>,
         slot: &ObjectKey,
@@ -248,7 +248,7 @@ impl Facts {
         if let (Some(name), Some(fields)) = (&node_name, spec.as_object_mut()) {
             fields.insert("nodeName".into(), (**name).into());
         }
-        let about = Circumstances {
+        let about = StatusContext {
             placed_ms: pod.placed_ms,
             unschedulable: unschedulable.map(|(message, _)| message),
             node: node_name.as_deref().unwrap_or_default(),
@@ -262,7 +262,7 @@ impl Facts {
         let of_all = pod_status::render_gated(status, &about, written);
         let turned_ms = node.as_ref().map_or(0, |facts| facts.turned_ms);
         let own =
-            (turned_ms > 0).then(|| pod_status::render_gated(status, &Circumstances { turned_ms, ..about }, written));
+            (turned_ms > 0).then(|| pod_status::render_gated(status, &StatusContext { turned_ms, ..about }, written));
         let given = live.and_then(|document| grace::given(document, &uid));
         ends(&mut metadata, pod, (given, self.sooner.get(&uid).copied()), &spec);
         let mut newest_ms = pod.placed_ms.unwrap_or(0).max(unschedulable.map_or(0, |(_, ms)| ms));
@@ -284,7 +284,7 @@ impl Facts {
             heads: live.filter(|_| !pod.over).map(|object| object.heads().to_vec()).unwrap_or_default(),
             newest_ms,
             over: pod.over,
-            at: pod.node.map(|node| Whereabouts { node, slot: slot.clone(), write: pod.write, uid }),
+            at: pod.node.map(|node| PodLocation { node, slot: slot.clone(), write: pod.write, uid }),
             common,
         }
     }

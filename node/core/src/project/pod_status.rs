@@ -10,7 +10,7 @@ use crate::model::needs::is_sidecar;
 use crate::status::{ContainerPhase, ContainerStatus, Phase, PodStatus, Terminated};
 
 /// What the status is made from besides the node's report.
-pub(super) struct Circumstances<'a> {
+pub(super) struct StatusContext<'a> {
     /// When the pod was placed; `None`: it waits for a node.
     pub(super) placed_ms: Option<u64>,
     /// The leader's reason why it is unschedulable.
@@ -30,7 +30,7 @@ pub(super) struct Circumstances<'a> {
 }
 
 /// The status.
-pub(super) fn render(report: Option<&PodStatus>, about: &Circumstances<'_>) -> Value {
+pub(super) fn render(report: Option<&PodStatus>, about: &StatusContext<'_>) -> Value {
     let mut status = Map::new();
     let phase = report.map_or(Phase::Pending, |report| report.phase);
     status.insert("phase".into(), phase_name(phase).into());
@@ -53,7 +53,7 @@ pub(super) fn render(report: Option<&PodStatus>, about: &Circumstances<'_>) -> V
 /// The status with the conditions of the pod's readiness gates, which `written` finds by their types.
 pub(super) fn render_gated(
     report: Option<&PodStatus>,
-    about: &Circumstances<'_>,
+    about: &StatusContext<'_>,
     written: impl Fn(&str) -> Option<Value>,
 ) -> Value {
     let mut status = render(report, about);
@@ -91,7 +91,7 @@ pub(super) fn render_gated(
     status
 }
 
-fn are_containers_ready(report: &PodStatus, about: &Circumstances<'_>) -> bool {
+fn are_containers_ready(report: &PodStatus, about: &StatusContext<'_>) -> bool {
     let runs = report.phase == Phase::Running && report.stopping_since_ms == 0 && !about.node_lost;
     runs && long_running(report, about.spec).all(|c| c.ready)
 }
@@ -144,7 +144,7 @@ fn phase_name(phase: Phase) -> &'static str {
     }
 }
 
-fn conditions(report: Option<&PodStatus>, about: &Circumstances<'_>) -> Value {
+fn conditions(report: Option<&PodStatus>, about: &StatusContext<'_>) -> Value {
     let mut conditions = Vec::new();
     if let Some(report) = report {
         conditions.push(initialized(report, about));
@@ -169,7 +169,7 @@ fn conditions(report: Option<&PodStatus>, about: &Circumstances<'_>) -> Value {
 }
 
 /// Whether all init containers ended well and all sidecars have started; a pod without any is initialized from the start.
-fn initialized(report: &PodStatus, about: &Circumstances<'_>) -> Value {
+fn initialized(report: &PodStatus, about: &StatusContext<'_>) -> Value {
     let well = |state: &ContainerPhase| matches!(state, ContainerPhase::Terminated(end) if end.exit_code == 0);
     let init = report.containers.iter().filter(|c| is_named(about.spec, "initContainers", &c.name));
     let mut init = init.peekable();
@@ -191,7 +191,7 @@ fn main<'a>(report: &'a PodStatus, spec: &'a Value) -> impl Iterator<Item = &'a 
 }
 
 /// Reason and message of the condition `Ready`, when it is not true.
-fn why_not_ready(report: &PodStatus, about: &Circumstances<'_>) -> Option<(&'static str, String)> {
+fn why_not_ready(report: &PodStatus, about: &StatusContext<'_>) -> Option<(&'static str, String)> {
     if report.phase == Phase::Succeeded {
         return Some(("PodCompleted", String::new()));
     }
@@ -303,7 +303,7 @@ mod tests {
             let init = ContainerStatus { name: "i".into(), ready: true, state, ..ContainerStatus::default() };
             let main = ContainerStatus { name: "a".into(), ..ContainerStatus::default() };
             let report = PodStatus { containers: vec![init, main], ..PodStatus::default() };
-            let about = Circumstances {
+            let about = StatusContext {
                 placed_ms: Some(1),
                 unschedulable: None,
                 node: "n",
@@ -330,7 +330,7 @@ mod tests {
         let spec = json!({"containers": [{"name": "a"}]});
         let main = ContainerStatus { name: "a".into(), ..ContainerStatus::default() };
         let report = PodStatus { containers: vec![main], started_at_ms: 1, ..PodStatus::default() };
-        let about = Circumstances {
+        let about = StatusContext {
             placed_ms: Some(1),
             unschedulable: None,
             node: "n",
@@ -347,7 +347,7 @@ mod tests {
     #[test]
     fn a_sidecar_counts_as_initialized_once_it_has_started_and_is_named_while_it_is_unready() {
         let spec = json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}], "containers": [{"name": "a"}]});
-        let about = Circumstances {
+        let about = StatusContext {
             placed_ms: Some(1),
             unschedulable: None,
             node: "n",
@@ -369,7 +369,7 @@ mod tests {
     #[test]
     fn a_pod_with_a_gate_is_ready_when_its_condition_and_its_node_agree() {
         let spec = json!({"readinessGates": [{"conditionType": "g"}], "containers": [{"name": "a"}]});
-        let about = Circumstances {
+        let about = StatusContext {
             placed_ms: Some(1),
             unschedulable: None,
             node: "n",

@@ -33,9 +33,9 @@ pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &Obj
         _ => return,
     };
     // A third-party controller's status takes precedence over the not-implemented condition.
-    let said = fields.remove("status").filter(|_| !matches!(kind, "Namespace" | NODE_KIND));
-    if let (Value::Object(status), Some(Value::Object(said))) = (&mut status, said) {
-        status.extend(said);
+    let own_status = fields.remove("status").filter(|_| !matches!(kind, "Namespace" | NODE_KIND));
+    if let (Value::Object(status), Some(Value::Object(own_status))) = (&mut status, own_status) {
+        status.extend(own_status);
     }
     fields.insert("status".into(), status);
 }

@@ -201,7 +201,7 @@ fn two_pods_of_one_slot_are_both_shown_while_both_run_and_one_counts() {
     (0..2).for_each(|n| rig.report_node(n));
     let set = rig.deployment("i", 1);
     let slot = slot(&set, 0);
-    rig.apart = true;
+    rig.partitioned = true;
     let writes = [rig.place(0, &slot, Some(0)), rig.place(1, &slot, Some(1))];
     rig.meet(0);
     rig.refresh(0);
@@ -442,7 +442,7 @@ enum Step {
     Alive(usize),
     Solo(usize),
     Say(usize, u32),
-    Apart(bool),
+    Partition(bool),
     Wait,
 }
 
@@ -458,7 +458,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => n.clone().prop_map(Step::Alive),
         1 => n.clone().prop_map(Step::Solo),
         1 => (n, s).prop_map(|(n, s)| Step::Say(n, s)),
-        1 => any::<bool>().prop_map(Step::Apart),
+        1 => any::<bool>().prop_map(Step::Partition),
         1 => Just(Step::Wait),
     ];
     proptest::collection::vec(step, 1..30)
@@ -525,9 +525,9 @@ fn play(rig: &mut Rig, web: &ObjectKey, set: &ObjectKey, step: &Step) {
             let said = vec![(current(rig, node, n).to_string(), format!("no room, says {node}"))];
             rig.report(node, "scheduling", &postcard::to_stdvec(&said).unwrap());
         }
-        Step::Apart(apart) => {
-            rig.apart = apart;
-            if !apart {
+        Step::Partition(partitioned) => {
+            rig.partitioned = partitioned;
+            if !partitioned {
                 rig.meet(1);
             }
         }

@@ -38,11 +38,11 @@ pub(super) struct Trouble {
     pod: String,
     cause: Cause,
     /// Who tells it of the pod; `None`: its node does, again and again.
-    teller: Option<&'static str>,
+    reporter: Option<&'static str>,
     /// Since when, as far as this peer knows: others may have lost a node earlier.
     since_ms: u64,
     /// When it was last reported; the same at all peers.
-    said_ms: u64,
+    reported_ms: u64,
     /// From when it is reported on the pod's workload.
     from_ms: u64,
 }
@@ -54,7 +54,7 @@ impl Trouble {
 
     /// The event about the pod.
     pub(super) fn event(&self, facts: &Facts, pod: &Wanted<'_>) -> Option<Made> {
-        let source = self.teller?;
+        let source = self.reporter?;
         let event = Event {
             kind: POD_KIND.to_owned(),
             namespace: pod.slot.namespace().unwrap_or_default().to_owned(),
@@ -65,13 +65,13 @@ impl Trouble {
             message: self.cause.message.clone(),
             source: source.to_owned(),
             first_ms: self.since_ms,
-            last_ms: self.since_ms.max(self.said_ms),
+            last_ms: self.since_ms.max(self.reported_ms),
             count: 1,
         };
         let node = pod.node.filter(|_| source == AGENT);
         let object = node.map_or_else(|| name_of_standing(&event), |node| name(&node, &event));
         let host = node.map_or_else(String::new, |node| facts.node_name(&node).to_string());
-        Some(made(object, &host, &event, self.said_ms))
+        Some(made(object, &host, &event, self.reported_ms))
     }
 }
 
@@ -89,10 +89,10 @@ impl Facts {
 
     /// A pod's problems. Its workload reports the first.
     pub(super) fn troubles(&self, sources: &Sources<'_>, pod: &Wanted<'_>) -> Vec<Trouble> {
-        let said_ms = pod.reported.map_or(pod.since_ms, |reported| reported.stamp.millis());
-        let trouble = |cause, teller| {
+        let reported_ms = pod.reported.map_or(pod.since_ms, |reported| reported.stamp.millis());
+        let trouble = |cause, reporter| {
             let pod_name = pod.name.clone();
-            Trouble { pod: pod_name, cause, teller, since_ms: pod.since_ms, said_ms, from_ms: 0 }
+            Trouble { pod: pod_name, cause, reporter, since_ms: pod.since_ms, reported_ms, from_ms: 0 }
         };
         let lost = pod.node.filter(|node| self.is_lost(node));
         let mut found = Vec::new();
@@ -100,19 +100,19 @@ impl Facts {
         let waits = pod.node.is_none() || lost.is_some() || pod.reported.is_some();
         if let Some((message, leader_ms)) = self.unschedulable(pod.slot).filter(|_| waits) {
             let cause = Cause::new(cause::FAILED_SCHEDULING, message.to_owned());
-            found.push(Trouble { said_ms: leader_ms, ..trouble(cause, Some("scheduler")) });
+            found.push(Trouble { reported_ms: leader_ms, ..trouble(cause, Some("scheduler")) });
         }
         if let Some(node) = lost {
             let turned_ms = self.nodes.get(&node).map_or(0, |facts| facts.turned_ms);
-            let since_ms = if turned_ms > 0 { turned_ms } else { said_ms };
+            let since_ms = if turned_ms > 0 { turned_ms } else { reported_ms };
             let cause = self.why_lost(sources, pod.slot, &node);
             found.push(Trouble { since_ms, ..trouble(cause, Some("node-controller")) });
             return found;
         }
         let Some(status) = pod.reported.map(|reported| &*reported.status) else { return found };
         if let Some(cause) = cause::of_status(&pod.name, status) {
-            let is_told_again = cause.is_told_again() || status.phase == Phase::Failed;
-            found.push(trouble(cause, (!is_told_again).then_some(AGENT)));
+            let is_repeated = cause.is_repeated() || status.phase == Phase::Failed;
+            found.push(trouble(cause, (!is_repeated).then_some(AGENT)));
         } else if status.phase == Phase::Running {
             let from_ms = pod.since_ms.saturating_add(READY_WITHIN_MS);
             found.push(Trouble { from_ms, ..trouble(cause::not_ready(&pod.name), None) });
@@ -227,8 +227,8 @@ impl Troubles {
             0 => String::new(),
             count => format!(" (and {count} more of its pods)"),
         };
-        let said_ms = troubles.iter().map(|trouble| trouble.said_ms).max().unwrap_or(0);
-        let since_ms = troubles.iter().map(|trouble| trouble.since_ms).min().unwrap_or(said_ms);
+        let reported_ms = troubles.iter().map(|trouble| trouble.reported_ms).max().unwrap_or(0);
+        let since_ms = troubles.iter().map(|trouble| trouble.since_ms).min().unwrap_or(reported_ms);
         let event = Event {
             kind: workload.kind().to_string(),
             namespace: workload.namespace().unwrap_or_default().to_owned(),
@@ -239,10 +239,10 @@ impl Troubles {
             message: format!("{held}{}{more}", first.told()),
             source: kind.controller.to_owned(),
             first_ms: since_ms,
-            last_ms: since_ms.max(said_ms),
+            last_ms: since_ms.max(reported_ms),
             count: 1,
         };
-        Some(made(name_of_standing(&event), "", &event, said_ms))
+        Some(made(name_of_standing(&event), "", &event, reported_ms))
     }
 }
 
@@ -278,15 +278,15 @@ pub(super) fn standing(
 }
 
 /// The derived event, unless a node reports it with a count. Its times are local, and a version must mean the same at all peers.
-fn made(object: ApiRef, host: &str, event: &Event, said_ms: u64) -> Made {
-    let common = Event { first_ms: said_ms, last_ms: said_ms, ..event.clone() };
+fn made(object: ApiRef, host: &str, event: &Event, reported_ms: u64) -> Made {
+    let common = Event { first_ms: reported_ms, last_ms: reported_ms, ..event.clone() };
     Made {
         value: render(&object, host, event),
         common: Some(render(&object, host, &common)),
         object,
         key: None,
         heads: Vec::new(),
-        newest_ms: said_ms,
+        newest_ms: reported_ms,
         over: true,
         at: None,
     }

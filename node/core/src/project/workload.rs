@@ -261,16 +261,16 @@ impl Facts {
     fn workload(&self, sources: &Sources<'_>, object: &ObjectState, kind: &WorkloadKind) -> (Vec<Made>, Option<u64>) {
         let key = object.key();
         let mut standing = self.standing(sources, object, self.troubles_of_workload(key, sources.wall_ms));
-        let said = (kind.status)(&mut standing);
+        let own_status = (kind.status)(&mut standing);
         let troubles = standing.troubles;
         let mut made = self.render_plain(sources, object);
-        made.newest_ms = made.newest_ms.max(said.newest_ms);
-        for (name, text) in &said.annotations {
+        made.newest_ms = made.newest_ms.max(own_status.newest_ms);
+        for (name, text) in &own_status.annotations {
             annotate(&mut made.value, name, text);
         }
-        set_status(&mut made.value, said.fields);
+        set_status(&mut made.value, own_status.fields);
         let all = std::iter::once(made).chain(troubles.events(sources, key, kind)).collect();
-        (all, earlier(said.due_ms, troubles.due_ms))
+        (all, earlier(own_status.due_ms, troubles.due_ms))
     }
 
     /// A template that a workload has or had, as Kubernetes keeps it: what clients would lay onto the workload to have it back.
@@ -290,15 +290,15 @@ impl Facts {
     /// How many replicas it has follows from its Deployment, which also tells what is wrong.
     fn replica_set_of_deployment(&self, sources: &Sources<'_>, object: &ObjectState) -> (Vec<Made>, Option<u64>) {
         let mut standing = self.standing(sources, object, Troubles::default());
-        let said = replica_set_status(&mut standing);
+        let own_status = replica_set_status(&mut standing);
         let mut made = self.render_plain(sources, object);
-        made.newest_ms = made.newest_ms.max(said.newest_ms);
-        let replicas = said.fields.get("replicas").cloned().unwrap_or_default();
+        made.newest_ms = made.newest_ms.max(own_status.newest_ms);
+        let replicas = own_status.fields.get("replicas").cloned().unwrap_or_default();
         if let Some(fields) = made.value.get_mut("spec").and_then(Value::as_object_mut) {
             fields.insert("replicas".into(), replicas);
         }
-        set_status(&mut made.value, said.fields);
-        (vec![made], said.due_ms)
+        set_status(&mut made.value, own_status.fields);
+        (vec![made], own_status.due_ms)
     }
 }
 

@@ -68,8 +68,8 @@ fn login(server: &str, entry: &Value) -> Option<Login> {
         (username, password) = (user.to_owned(), word.to_owned());
     }
     let identity_token = text("identitytoken");
-    let says = !username.is_empty() || !identity_token.is_empty();
-    says.then(|| Login { server: server.to_owned(), username, password, identity_token })
+    let has_credentials = !username.is_empty() || !identity_token.is_empty();
+    has_credentials.then(|| Login { server: server.to_owned(), username, password, identity_token })
 }
 
 #[cfg(test)]

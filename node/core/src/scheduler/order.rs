@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 
 use skein_crdt_state::ObjectKey;
 
-use super::score::Standing;
+use super::score::NodeScore;
 use super::topology::Topology;
 
 /// The nodes that will do for one group, by number.
 #[derive(Debug)]
 pub(super) struct Order {
     pub(super) group: ObjectKey,
-    tiers: BTreeMap<Standing, Vec<usize>>,
+    tiers: BTreeMap<NodeScore, Vec<usize>>,
 }
 
 impl Order {
@@ -25,7 +25,7 @@ impl Order {
     }
 
     /// Puts a node in.
-    pub(super) fn insert(&mut self, node: usize, standing: Standing) {
+    pub(super) fn insert(&mut self, node: usize, standing: NodeScore) {
         self.tiers.entry(standing).or_default().push(node);
     }
 
@@ -59,7 +59,7 @@ impl Order {
         self.take(*standing, at)
     }
 
-    fn take(&mut self, standing: Standing, at: usize) -> Option<usize> {
+    fn take(&mut self, standing: NodeScore, at: usize) -> Option<usize> {
         let tier = self.tiers.get_mut(&standing)?;
         let node = tier.swap_remove(at);
         if tier.is_empty() {

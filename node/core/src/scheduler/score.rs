@@ -15,7 +15,7 @@ const LARGE_IMAGES_BYTES: u64 = 1 << 30;
 
 /// A node's score for a group of pods, compared field by field; lowest wins. See [`tie_break`] for ties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Standing {
+pub(super) struct NodeScore {
     blocking_taints: usize,
     of_group: u32,
     /// How much the pods would rather be there.
@@ -26,7 +26,7 @@ pub(super) struct Standing {
     room_and_images: Reverse<u64>,
 }
 
-impl Standing {
+impl NodeScore {
     /// With what other pods mean; the least is best. What a pod asks for goes before the spreading that all pods get. What other
     /// pods would like comes after it, or one of them would draw all replicas of a workload to its node.
     pub(super) fn with(self, by_pods: Preference) -> impl Ord {
@@ -43,7 +43,7 @@ pub(super) fn standing(
     wanted: &Wanted,
     of_group: u32,
     of_workload: u32,
-) -> Standing {
+) -> NodeScore {
     let repelling = |taint: &&Taint| {
         taint.effect == Effect::PreferNoSchedule
             && !needs.tolerations.iter().any(|toleration| toleration.covers(&taint.key, &taint.value, taint.effect))
@@ -51,7 +51,7 @@ pub(super) fn standing(
     let left = room.used.left_with(needs, room.cpu_millis, room.memory_bytes);
     let images = wanted.bytes_on(&room.images).min(LARGE_IMAGES_BYTES);
     let taints = || room.node.taints.iter().map(|(taint, _)| taint);
-    Standing {
+    NodeScore {
         blocking_taints: if room.is_open { 0 } else { taints().filter(repelling).count() },
         of_group,
         preference: Reverse(needs.node_affinity.preference(&room.node.name, &room.node.labels)),

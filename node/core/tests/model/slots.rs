@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use skein_core::agent::SlotFacts;
-use skein_core::agent::judge::{Ours, judge};
+use skein_core::agent::judge::{LocalPod, judge};
 use skein_core::model::pod::PodSpecError;
 use skein_core::slot::{Displaced, Placement, SLOT_KIND, Value, pod_uid, winner};
 use skein_core::status::Claim;
@@ -422,7 +422,7 @@ impl Slots {
     fn judge(&self, case: &Case) -> Verdict {
         let facts = self.facts(case);
         let is_there = |write: &usize| case.node.pods[*write] != Pod::None;
-        let ours: Vec<Ours> = (0..MAX_WRITES).filter(is_there).map(|write| self.ours(case, write)).collect();
+        let ours: Vec<LocalPod> = (0..MAX_WRITES).filter(is_there).map(|write| self.ours(case, write)).collect();
         let before = self.claims(case, case.node.claims);
         let judgement = judge(&node_id(case.me), &CLUSTER, Some(&facts), &ours, &before);
         let mut stop = mask((0..MAX_WRITES).filter(|write| judgement.stop.contains(&self.uids[*write])));
@@ -498,9 +498,9 @@ impl Slots {
         all.filter_map(claim).collect()
     }
 
-    fn ours(&self, case: &Case, write: usize) -> Ours {
+    fn ours(&self, case: &Case, write: usize) -> LocalPod {
         let pod = case.node.pods[write];
-        Ours {
+        LocalPod {
             uid: self.uids[write].clone(),
             started: pod != Pod::Waiting,
             ready: pod == Pod::Ready,

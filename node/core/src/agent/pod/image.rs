@@ -21,7 +21,7 @@ impl Pod {
     pub(super) fn has_image(&mut self, at: At, ctx: &mut Context<'_>) -> bool {
         let Some(spec) = self.spec_of(at) else { return false };
         if self.at(at).has_image {
-            self.say_pulled(at, &spec.image, ctx);
+            self.report_pulled(at, &spec.image, ctx);
             return true;
         }
         let policy = images::policy_of(&spec.image_pull_policy, &spec.image);
@@ -34,17 +34,17 @@ impl Pod {
             self.event(true, "FailedToRetrieveImagePullSecret", message, ctx);
         }
         match wait {
-            Wait::Asked => self.say_pulling(at, &spec.image, ctx),
+            Wait::Asked => self.report_pulling(at, &spec.image, ctx),
             Wait::Failed { until, reason, message } => {
                 let may_be_local = policy != PullPolicy::Always && reason != "InvalidImageName";
                 if may_be_local && self.check_image(at, &spec.image, ctx) {
                     return false;
                 }
                 let container = self.at_mut(at);
-                (container.pulls_since, container.is_pull_told) = (None, false);
+                (container.pulls_since, container.is_pull_reported) = (None, false);
                 // Each failure has an end of its own.
                 if self.at_mut(at).image_failed.replace(until) != Some(until) {
-                    for (is_warning, reason, text) in images::told(&spec.image, reason, &message) {
+                    for (is_warning, reason, text) in images::failure_events(&spec.image, reason, &message) {
                         self.event(is_warning, reason, text, ctx);
                     }
                 }
@@ -77,20 +77,20 @@ impl Pod {
     }
 
     /// Reports a pull once it is slow.
-    fn say_pulling(&mut self, at: At, image: &str, ctx: &mut Context<'_>) {
+    fn report_pulling(&mut self, at: At, image: &str, ctx: &mut Context<'_>) {
         let container = self.at_mut(at);
         let due = *container.pulls_since.get_or_insert(ctx.now.mono) + PULLS_SILENTLY;
         if ctx.now.mono < due {
             ctx.wake_at(due);
-        } else if !std::mem::replace(&mut container.is_pull_told, true) {
+        } else if !std::mem::replace(&mut container.is_pull_reported, true) {
             self.event(false, "Pulling", format!("Pulling image \"{image}\""), ctx);
         }
     }
 
     /// Reports the end of a pull whose start was reported.
-    fn say_pulled(&mut self, at: At, image: &str, ctx: &mut Context<'_>) {
+    fn report_pulled(&mut self, at: At, image: &str, ctx: &mut Context<'_>) {
         let container = self.at_mut(at);
-        let since = container.pulls_since.take().filter(|_| std::mem::take(&mut container.is_pull_told));
+        let since = container.pulls_since.take().filter(|_| std::mem::take(&mut container.is_pull_reported));
         if let Some(since) = since {
             let seconds = ctx.now.mono.since(since).as_secs();
             self.event(false, "Pulled", format!("Successfully pulled image \"{image}\" in {seconds}s"), ctx);

@@ -22,7 +22,7 @@ use crate::runtime::network::{HOLDER, PodNetwork};
 use crate::runtime::{ContainerInfo, ContainerRef};
 
 /// How long a terminating pod keeps serving, so that all nodes stop routing new connections to it.
-const FAREWELL: Duration = Duration::from_millis(500);
+const DRAIN_FOR: Duration = Duration::from_millis(500);
 
 /// A pod's own network.
 #[derive(Debug, Clone, Default)]
@@ -39,7 +39,7 @@ pub(super) struct Own {
     /// The address that was asked for and not given yet.
     asked: Option<Ipv4Addr>,
     /// Until when it keeps serving while terminating.
-    farewell: Option<Instant>,
+    drain_until: Option<Instant>,
     retry: Backoff,
 }
 
@@ -252,13 +252,13 @@ impl Pod {
     }
 
     /// Whether a terminating pod is still draining, so that no traffic is routed to it once it stops listening.
-    pub(super) fn says_farewell(&mut self, ctx: &mut Context<'_>) -> bool {
+    pub(super) fn is_draining(&mut self, ctx: &mut Context<'_>) -> bool {
         if self.network.holder().is_none() || self.grace().is_zero() {
             return false;
         }
         let is_ready = self.containers.iter().any(Container::is_ready);
         let now = ctx.now.mono;
-        let until = *self.network.farewell.get_or_insert(if is_ready { now + FAREWELL } else { now });
+        let until = *self.network.drain_until.get_or_insert(if is_ready { now + DRAIN_FOR } else { now });
         if until > now {
             ctx.wake_at(until);
         }
@@ -266,18 +266,18 @@ impl Pod {
     }
 
     /// Whether any container has a stale pod address in its environment.
-    pub(in crate::agent) fn is_misled(&self) -> bool {
+    pub(in crate::agent) fn has_stale_address(&self) -> bool {
         !self.is_stopping() && self.long_running().any(|at| self.is_container_misled(at))
     }
 
     fn is_container_misled(&self, at: At) -> bool {
-        let told = self.at(at).current.as_ref().filter(|one| one.state == State::Running);
-        let told = told.and_then(|one| one.told_address);
-        told.is_some() && self.network.address.is_some() && told != self.network.address
+        let in_env = self.at(at).current.as_ref().filter(|one| one.state == State::Running);
+        let in_env = in_env.and_then(|one| one.env_address);
+        in_env.is_some() && self.network.address.is_some() && in_env != self.network.address
     }
 
     /// Restarts the containers that have a stale pod address.
-    pub(in crate::agent) fn tell_address_again(&mut self, ctx: &mut Context<'_>) {
+    pub(in crate::agent) fn restart_with_new_address(&mut self, ctx: &mut Context<'_>) {
         let long_running: Vec<At> = self.long_running().collect();
         for at in long_running {
             if self.is_container_misled(at) {
@@ -291,7 +291,7 @@ impl Pod {
     }
 
     /// The pod address for a container's environment, if it uses one.
-    pub(super) fn told_address(&self, at: At) -> Option<Ipv4Addr> {
+    pub(super) fn env_address(&self, at: At) -> Option<Ipv4Addr> {
         let asks = |container: &ContainerTemplate| {
             let sources = container.env.iter().filter_map(|variable| variable.value_from.as_ref()?.field_ref.as_ref());
             sources.into_iter().any(|field| field.field_path.starts_with("status.podIP"))

@@ -57,8 +57,8 @@ fn a_container_waits_for_the_config_map_of_its_environment_and_starts_when_it_co
     world.learn(facts_of(&spec, &[config("x", "1")]));
     world.pass(1000);
     assert_eq!(waits(&world, 0), ("CreateContainerConfigError", "couldn't find key k in ConfigMap shop/c"));
-    let told = world.events.iter().filter(|event| event.reason == "Failed").count();
-    assert_eq!(told, 2, "each reason is told once");
+    let emitted = world.events.iter().filter(|event| event.reason == "Failed").count();
+    assert_eq!(emitted, 2, "each reason is told once");
     world.learn(facts_of(&spec, &[config("k", "1")]));
     let started = world.runtime.asked.iter().find_map(|action| match action {
         RuntimeAction::Start(spec) => Some(spec.env.clone()),
@@ -392,13 +392,13 @@ fn images_are_pulled_with_the_logins_that_the_pod_names_and_without_one_that_is_
     let mut world = World::ready();
     world.learn(facts_of(&spec, &[]));
     assert_eq!(asked(&world), [] as [&str; 0]);
-    let told = |world: &World| world.events.iter().filter(|event| event.reason.contains("PullSecret")).count();
-    assert_eq!(told(&world), 1);
+    let emitted = |world: &World| world.events.iter().filter(|event| event.reason.contains("PullSecret")).count();
+    assert_eq!(emitted(&world), 1);
     let config = json!({"auths": {"registry.example": {"username": "me", "password": "p"}}}).to_string();
     let data = json!({"data": {".dockerconfigjson": BASE64.encode(config)}});
     let mut world = World::ready();
     world.learn(facts_of(&spec, &[(SourceKind::Secret, "c", data)]));
-    assert_eq!((asked(&world), told(&world)), (vec!["me".to_owned()], 0));
+    assert_eq!((asked(&world), emitted(&world)), (vec!["me".to_owned()], 0));
     world.work();
     assert!(world.report().ready);
 }

@@ -40,8 +40,8 @@ fn the_container_is_made_again_and_the_others_go_on() {
     world.work();
     assert_eq!(running(&world), expected(1, "web:2"));
     assert_eq!(world.report().containers[1].restart_count, 1);
-    let told = world.events.iter().filter(|event| event.reason == "Killing").map(|event| event.message.as_str());
-    assert_eq!(told.collect::<Vec<_>>(), ["Container web definition changed, will be restarted"]);
+    let emitted = world.events.iter().filter(|event| event.reason == "Killing").map(|event| event.message.as_str());
+    assert_eq!(emitted.collect::<Vec<_>>(), ["Container web definition changed, will be restarted"]);
     world.learn(solo("web:2"));
     assert!(world.runtime.asked.is_empty());
 }
@@ -89,8 +89,8 @@ fn an_image_that_takes_long_is_said_to_be_pulled_and_one_that_is_there_soon_is_n
             world.tick(world.now.mono + Duration::from_secs(1));
         }
         world.work();
-        let told = world.events.iter().map(|event| &*event.reason).filter(|reason| reason.starts_with("Pull"));
-        assert_eq!(told.collect::<Vec<&str>>(), reasons, "after {seconds} s");
+        let emitted = world.events.iter().map(|event| &*event.reason).filter(|reason| reason.starts_with("Pull"));
+        assert_eq!(emitted.collect::<Vec<&str>>(), reasons, "after {seconds} s");
     }
 }
 

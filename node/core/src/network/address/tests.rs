@@ -21,8 +21,8 @@ fn service(spec: &Value) -> Value {
 fn given(book: &Book, name: &str, spec: &Value) -> Result<Value, Vec<String>> {
     let mut service = service(spec);
     let refusals = book.give(&range(), ("shop", name), None, &mut service);
-    let told = refusals.iter().map(|refusal| format!("{}: {}: {}", refusal.field, refusal.value, refusal.why));
-    if refusals.is_empty() { Ok(service) } else { Err(told.collect()) }
+    let described = refusals.iter().map(|refusal| format!("{}: {}: {}", refusal.field, refusal.value, refusal.why));
+    if refusals.is_empty() { Ok(service) } else { Err(described.collect()) }
 }
 
 fn address(service: &Value) -> Ipv4Addr {
@@ -57,8 +57,8 @@ fn an_address_that_is_asked_for_must_be_free_and_one_of_those_that_services_have
         ("10.160.0.9", "provided IP is not in the valid range. The range of valid IPs is 10.191.0.0/16"),
         ("fd00::1", "provided IP is not in the valid range. The range of valid IPs is 10.191.0.0/16"),
     ] {
-        let told = format!("spec.clusterIPs: [\"{address}\"]: failed to allocate IP {address}: {why}");
-        assert_eq!(given(&book, "b", &asks(address)), Err(vec![told]));
+        let described = format!("spec.clusterIPs: [\"{address}\"]: failed to allocate IP {address}: {why}");
+        assert_eq!(given(&book, "b", &asks(address)), Err(vec![described]));
     }
     assert_eq!(given(&book, "b", &asks("None")).unwrap()["spec"]["clusterIPs"], json!(["None"]));
     assert_eq!(address(&given(&book, "web", &asks("10.191.0.9")).unwrap()), Ipv4Addr::new(10, 191, 0, 9), "its own");

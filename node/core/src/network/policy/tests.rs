@@ -106,9 +106,9 @@ fn a_port_with_a_name_is_the_one_that_each_pod_calls_so() {
     world.pod("shop", "client", 3, 8081);
     world.policy(&json!({"podSelector": {}, "ingress": [{"ports": [{"port": "http"}]}]}));
     let plan = world.plan();
-    let told: Vec<_> =
+    let described: Vec<_> =
         plan.iter().map(|one| (one.name.as_str(), one.pods[0], one.ingress.as_ref().unwrap()[0].ports[0])).collect();
-    assert_eq!(told, [("shop/p", last(2), at(8080)), ("shop/p/1", last(3), at(8081))]);
+    assert_eq!(described, [("shop/p", last(2), at(8080)), ("shop/p/1", last(3), at(8081))]);
     let to = json!([{"podSelector": {"matchLabels": {"app": "web"}}}]);
     world.policy(
         &json!({"podSelector": {}, "egress": [{"to": to, "ports": [{"port": "http"}]}], "policyTypes": ["Egress"]}),

@@ -14,11 +14,11 @@ fn replicas(count: i64) -> Edit {
 }
 
 /// A Deployment that two nodes know, which do not hear each other.
-fn apart() -> (Rig, ObjectKey) {
+fn partitioned() -> (Rig, ObjectKey) {
     let mut rig = Rig::new(2);
     rig.deployment("a:1", 3);
     rig.refresh(0);
-    rig.apart = true;
+    rig.partitioned = true;
     (rig, namespace().child(&Kind::new(WEB), "web", 1))
 }
 
@@ -36,7 +36,7 @@ fn shown(rig: &mut Rig) -> Vec<Vec<Value>> {
 
 #[test]
 fn a_field_set_apart_is_told_with_the_other_value_its_author_peer_and_time() {
-    let (mut rig, web) = apart();
+    let (mut rig, web) = partitioned();
     rig.edit_as(0, &web, &[replicas(5)], "kubectl-scale\talice");
     rig.edit_as(1, &web, &[replicas(8), Edit::set("spec.paused", Scalar::Bool(true))], "kubectl-edit\tbob");
     assert_eq!(shown(&mut rig), [Vec::<Value>::new(), Vec::new()]);
@@ -69,7 +69,7 @@ fn a_field_set_apart_is_told_with_the_other_value_its_author_peer_and_time() {
 
 #[test]
 fn a_conflict_is_over_when_the_field_is_set_again() {
-    let (mut rig, web) = apart();
+    let (mut rig, web) = partitioned();
     rig.edit(0, &web, &[replicas(5)]);
     rig.edit(1, &web, &[replicas(8)]);
     rig.meet(1);
@@ -83,7 +83,7 @@ fn a_conflict_is_over_when_the_field_is_set_again() {
 
 #[test]
 fn what_nobody_meant_to_set_is_no_conflict() {
-    let (mut rig, web) = apart();
+    let (mut rig, web) = partitioned();
     let note = |by: &str| Edit::set("$applied.kubectl", Scalar::Json(format!("{{\"by\":\"{by}\"}}").into()));
     for (n, text) in ["a", "b"].into_iter().enumerate() {
         rig.edit(n, &web, &[Edit::set(LAST_APPLIED, Scalar::str(text)), replicas(7), note(text)]);
@@ -99,7 +99,7 @@ fn what_nobody_meant_to_set_is_no_conflict() {
 
 #[test]
 fn a_long_value_is_cut_and_a_secret_is_not_told() {
-    let (mut rig, _) = apart();
+    let (mut rig, _) = partitioned();
     let map = namespace().child(&Kind::new("ConfigMap"), "c", 1);
     let secret = namespace().child(&Kind::new("Secret"), "s", 1);
     for (n, letter) in ["x", "y"].into_iter().enumerate() {
@@ -118,7 +118,7 @@ fn a_long_value_is_cut_and_a_secret_is_not_told() {
 
 #[test]
 fn the_same_secret_set_apart_is_no_conflict_and_another_one_is() {
-    let (mut rig, _) = apart();
+    let (mut rig, _) = partitioned();
     let secret = namespace().child(&Kind::new("Secret"), "s", 1);
     for (n, text) in ["one", "other"].into_iter().enumerate() {
         let kept = |field: &str, text: &str| Edit::set(field, Scalar::External(text.into()));
@@ -135,7 +135,7 @@ fn the_same_secret_set_apart_is_no_conflict_and_another_one_is() {
 
 #[test]
 fn a_role_that_was_set_apart_is_contested_until_it_is_set_again_and_the_same_one_never_is() {
-    let (mut rig, _) = apart();
+    let (mut rig, _) = partitioned();
     let binding = |name: &str| namespace().child(&Kind::new("RoleBinding.rbac.authorization.k8s.io"), name, 1);
     let (same, other) = (binding("same"), binding("other"));
     let role = |name: &str| Edit::set("roleRef.name", Scalar::str(name));

@@ -29,7 +29,7 @@ pub(super) struct Rig {
     /// All messages so far.
     pub(super) said: Vec<Arc<Envelope>>,
     /// Whether replication is suspended.
-    pub(super) apart: bool,
+    pub(super) partitioned: bool,
 }
 
 pub(super) fn keys(node: usize) -> Keypair {
@@ -68,7 +68,7 @@ impl Rig {
             alive: (0..nodes).map(id).collect(),
             wall_ms: 1_750_000_000_000,
             said: Vec::new(),
-            apart: false,
+            partitioned: false,
         };
         let now = rig.now();
         let founding = rig.stores[0].found(now, NONCE, "n0");
@@ -87,7 +87,7 @@ impl Rig {
 
     fn tell(&mut self, by: usize, envelope: Arc<Envelope>) {
         let now = self.now();
-        if !self.apart {
+        if !self.partitioned {
             for (n, store) in self.stores.iter_mut().enumerate().filter(|(n, _)| *n != by) {
                 let received = store.receive(now, &envelope);
                 assert!(!format!("{received:?}").contains("Refused"), "{n}: {received:?}");
@@ -98,7 +98,7 @@ impl Rig {
 
     /// Delivers all messages to all nodes, in an order that `turn` picks.
     pub(super) fn meet(&mut self, turn: usize) {
-        self.apart = false;
+        self.partitioned = false;
         let (now, mut said) = (self.now(), self.said.clone());
         let by = turn % said.len().max(1);
         said.rotate_left(by);

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use crate::{Instant, NodeId};
 
-/// How many comebacks in a row make a member one that is given more time.
+/// How many refutations in a row make a member one that is given more time.
 const ENOUGH: u32 = 2;
-/// After how long without a suspicion the comebacks of a member are forgotten.
+/// After how long without a suspicion the refutations of a member are forgotten.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
 
 /// How often each member came back lately.
 #[derive(Debug, Default)]
-pub(super) struct Comebacks {
+pub(super) struct Refutations {
     by_member: BTreeMap<NodeId, (u32, Instant)>,
 }
 
-impl Comebacks {
+impl Refutations {
     /// A member that was suspected has spoken up.
     pub(super) fn note(&mut self, now: Instant, member: NodeId) {
         let count = self.lately(now, member);
@@ -47,14 +47,14 @@ mod tests {
     #[test]
     fn who_comes_back_again_and_again_is_given_half_as_much_time_more_and_loses_it_by_being_well() {
         let (member, other, wait) = (NodeId([1; 32]), NodeId([2; 32]), Duration::from_secs(4));
-        let mut comebacks = Comebacks::default();
-        comebacks.note(Instant::from_millis(0), member);
-        assert_eq!(comebacks.more_for(Instant::from_millis(1), member, wait), Duration::ZERO);
-        comebacks.note(Instant::from_millis(60_000), member);
-        assert_eq!(comebacks.more_for(Instant::from_millis(60_001), member, wait), Duration::from_secs(2));
-        assert_eq!(comebacks.more_for(Instant::from_millis(60_001), other, wait), Duration::ZERO);
-        assert_eq!(comebacks.more_for(Instant::from_millis(180_000), member, wait), Duration::ZERO);
-        comebacks.note(Instant::from_millis(180_000), member);
-        assert_eq!(comebacks.more_for(Instant::from_millis(180_001), member, wait), Duration::ZERO);
+        let mut refutations = Refutations::default();
+        refutations.note(Instant::from_millis(0), member);
+        assert_eq!(refutations.more_for(Instant::from_millis(1), member, wait), Duration::ZERO);
+        refutations.note(Instant::from_millis(60_000), member);
+        assert_eq!(refutations.more_for(Instant::from_millis(60_001), member, wait), Duration::from_secs(2));
+        assert_eq!(refutations.more_for(Instant::from_millis(60_001), other, wait), Duration::ZERO);
+        assert_eq!(refutations.more_for(Instant::from_millis(180_000), member, wait), Duration::ZERO);
+        refutations.note(Instant::from_millis(180_000), member);
+        assert_eq!(refutations.more_for(Instant::from_millis(180_001), member, wait), Duration::ZERO);
     }
 }

@@ -8,24 +8,24 @@ use skein_crdt_state::{Envelope, Record, Sequence};
 use skein_gossip::NodeId;
 
 /// The most messages remembered; at the limit all are forgotten.
-const MAX_WORDS: usize = 1_000_000;
+const MAX_MESSAGES: usize = 1_000_000;
 
 /// The digest of every signed message, by author and sequence.
 #[derive(Debug, Default)]
-pub(crate) struct Words {
-    said: BTreeMap<(NodeId, Sequence), [u8; 32]>,
+pub(crate) struct Sequences {
+    signed: BTreeMap<(NodeId, Sequence), [u8; 32]>,
     /// Removed nodes whose disk has gone back: they number again as they did, and nobody who has heard of it listens.
     gone_back: BTreeSet<NodeId>,
 }
 
-impl Words {
+impl Sequences {
     /// Checks records that were synced. A message that was neither synced nor sent does not count.
     pub(crate) fn seen(&mut self, records: &[Record]) -> Option<String> {
-        let said = records
+        let signed = records
             .iter()
             .filter(|record| tables::ALL.contains(&record.table))
             .filter_map(|record| record.value.as_ref());
-        said.filter_map(|value| Envelope::decode(value).ok()).find_map(|envelope| self.heard(&envelope))
+        signed.filter_map(|value| Envelope::decode(value).ok()).find_map(|envelope| self.heard(&envelope))
     }
 
     /// News that a node sends; what is broken by them.
@@ -39,11 +39,11 @@ impl Words {
     }
 
     fn heard(&mut self, envelope: &Envelope) -> Option<String> {
-        if self.said.len() >= MAX_WORDS {
-            self.said.clear();
+        if self.signed.len() >= MAX_MESSAGES {
+            self.signed.clear();
         }
         let (author, number) = (envelope.author(), envelope.sequence());
-        let before = self.said.insert((author, number), envelope.digest())?;
+        let before = self.signed.insert((author, number), envelope.digest())?;
         let is_excused = self.gone_back.contains(&author);
         (before != envelope.digest() && !is_excused).then(|| format!("{author} has said two things under {number:?}"))
     }

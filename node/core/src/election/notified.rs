@@ -8,7 +8,7 @@ use super::{Election, Followed, Leadership, Output, Role, VoterSummary};
 
 impl Election {
     /// Tells the router who leads, if that has changed.
-    pub(super) fn tell(&mut self, now: Instant) {
+    pub(super) fn notify(&mut self, now: Instant) {
         let voters = VoterSummary {
             at: self.record.voters.at,
             count: self.record.voters.weights.len(),
@@ -31,18 +31,18 @@ impl Election {
                 mine: false,
                 // Each heartbeat moves this by the network's delay; only a new tenure is news.
                 tenure_ends: self
-                    .told
+                    .notified
                     .tenure_ends
                     .filter(|old| {
-                        self.told.leader == Some(claim.leader) && tenure_ends.is_some_and(|new| close(*old, new))
+                        self.notified.leader == Some(claim.leader) && tenure_ends.is_some_and(|new| close(*old, new))
                     })
                     .or(tenure_ends),
                 voters,
             },
             (_, None) => Leadership { term: self.record.term, voters, ..Leadership::default() },
         };
-        if next != self.told {
-            self.told = next.clone();
+        if next != self.notified {
+            self.notified = next.clone();
             self.push(Output::Changed(next));
         }
     }
