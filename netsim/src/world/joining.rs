@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use rand::RngExt;
 use rand::seq::IteratorRandom;
 use skein_core::node::{Input, TOKEN_KIND, founding_record};
 use skein_core::request::{AdmissionError, AdmissionRequest, Durability, RequestId, WriteOp, WriteRequest};
