@@ -54,8 +54,8 @@ impl Pod {
         self.resume_network(holders, ctx);
         match &self.template {
             None => {
-                let emitted = before.iter().flat_map(|before| &before.containers).filter(|status| has_run(status));
-                let names: BTreeSet<&Arc<str>> = attempts.keys().chain(emitted.map(|status| &status.name)).collect();
+                let have_run = before.iter().flat_map(|before| &before.containers).filter(|status| has_run(status));
+                let names: BTreeSet<&Arc<str>> = attempts.keys().chain(have_run.map(|status| &status.name)).collect();
                 let names: Vec<&Arc<str>> = names.into_iter().filter(|name| !self.is_ephemeral(name)).collect();
                 self.containers = names.into_iter().map(|name| Container::new(name, false)).collect();
                 self.volumes.may_exist();
