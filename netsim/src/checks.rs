@@ -1,5 +1,4 @@
-//! The promises, one file each, with the property in a sentence. Some are watched at every step, the others are asked for
-//! once the faults have stopped.
+//! The invariant checks, one per file, each opening with its property. Some run at every step, the others once faults have stopped.
 
 use std::collections::BTreeSet;
 
@@ -38,24 +37,24 @@ mod removed;
 mod replicas;
 mod rising;
 mod sealed;
+mod sequences;
 mod served;
 mod stateful_sets;
 mod synced;
 pub mod traffic;
 mod votes;
-mod words;
 
-/// What is amiss, if anything is.
+/// Returns a violation, if any.
 type Check = fn(&World) -> Option<String>;
 
-/// What is watched while a run goes on.
+/// The state of the continuous checks.
 #[derive(Debug, Default)]
 pub struct Watch {
     /// What went over the network.
     pub traffic: traffic::Traffic,
     votes: votes::Votes,
     leaders: leader::Leaders,
-    words: words::Words,
+    sequences: sequences::Sequences,
     rising: rising::Rising,
     served: served::Served,
     policies: policy::Policies,
@@ -71,10 +70,10 @@ impl Watch {
     }
 
     /// What a host sends to another; what is broken by it.
-    pub fn sends(&mut self, from: usize, to: usize, said: &Inspected) -> Option<(&'static str, String)> {
-        match said {
+    pub fn sends(&mut self, from: usize, to: usize, inspected: &Inspected) -> Option<(&'static str, String)> {
+        match inspected {
             Inspected::Vote(term) => Some(("vote", self.votes.sent(from, to, *term)?)),
-            Inspected::News(envelopes) => Some(("words", self.words.sent(envelopes)?)),
+            Inspected::News(envelopes) => Some(("words", self.sequences.sent(envelopes)?)),
             Inspected::Given(_) | Inspected::Other => None,
         }
     }
@@ -92,7 +91,7 @@ impl Watch {
     /// A removed host comes with a disk as it was before.
     pub fn goes_back(&mut self, host: usize, node: NodeId) {
         self.starts_empty(host);
-        self.words.goes_back(node);
+        self.sequences.goes_back(node);
     }
 
     /// A host was removed: what it led counts for nobody.
@@ -100,7 +99,7 @@ impl Watch {
         self.leaders.forget(host);
     }
 
-    /// What a host says of who leads; what is broken by it.
+    /// Checks a host's view of the leader.
     pub fn leadership(&mut self, host: usize, leadership: &Leadership) -> Option<String> {
         self.leaders.seen(host, leadership)
     }
@@ -112,7 +111,7 @@ impl Watch {
 
     /// What has come to a disk; what is broken by it.
     pub fn synced(&mut self, records: &[Record]) -> Option<String> {
-        self.words.seen(records)
+        self.sequences.seen(records)
     }
 }
 
@@ -122,7 +121,7 @@ pub fn acknowledged(world: &World, host: usize, op: &WriteOp, reply: &WriteReply
     violation(world, "durable", durable::check(world, host, op, reply))
 }
 
-/// A node that has just started, what its disk holds and has changed, and what the node says of that; what is broken.
+/// Checks a node that has just started against its disk's rows, their corruption, and the damage that it reported.
 pub fn started(
     world: &mut World,
     host: usize,
@@ -137,13 +136,13 @@ pub fn started(
     violation(world, "synced", synced::check(node, rows, corrupted, damaged))
 }
 
-/// All was mended a while ago and those that were removed have knocked since; what is broken.
+/// Checks that removed nodes are still out after trying to rejoin the healed cluster.
 #[must_use]
-pub fn knocked(world: &World) -> Option<Violation> {
+pub fn after_rejoin_attempts(world: &World) -> Option<Violation> {
     violation(world, "removed", removed::lingers(world))
 }
 
-/// Everything is mended: it is noted whether all agree by now.
+/// Records whether all nodes agree, once faults have stopped.
 pub fn mended(world: &mut World) {
     world.note_removals();
     let agree = agreement::check(world).is_none();
@@ -155,7 +154,7 @@ pub fn look(world: &mut World) -> Option<Violation> {
     let mut watch = std::mem::take(&mut world.watch);
     let mut rising = |host: &Host| {
         // What an old backup holds has gone back.
-        let node = host.node.as_ref().filter(|_| !world.is_knocking(host.number))?;
+        let node = host.node.as_ref().filter(|_| !world.is_removed_rejoining(host.number))?;
         watch.rising.look(host.number, host.start, node, world.oracle.deleted())
     };
     let fallen = world.hosts.iter().find_map(&mut rising);

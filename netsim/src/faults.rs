@@ -1,11 +1,11 @@
-//! What breaks, when, and how it is mended. Everything is drawn from the seed. What befalls the network is in `network`,
-//! what befalls a machine in `machine`.
+//! Schedules and heals faults, all drawn from the seed. They are implemented in `network`, `machine` and `absence`.
 
 use rand::RngExt;
 
 use crate::knobs::Faults;
 use crate::world::{Event, World};
 
+mod absence;
 mod machine;
 mod network;
 
@@ -14,10 +14,10 @@ pub(crate) use machine::outlast_lease;
 pub(crate) use machine::MIN_MEMBERS;
 pub(crate) use network::Cuts;
 
-/// Something that breaks, or is mended.
+/// A fault or its recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// The network falls apart, in one of many shapes.
+    /// A network partition of a random shape.
     Partition,
     /// One direction between two hosts is cut.
     OneWay,
@@ -37,7 +37,7 @@ pub enum Fault {
     Pause,
     /// A node leaves the cluster, and joins it again later.
     Leave,
-    /// Somebody removes a node from the cluster.
+    /// A user removes a node from the cluster.
     Remove,
     /// A disk takes nothing for a while.
     DiskRefuses,
@@ -57,6 +57,12 @@ pub enum Fault {
     Exit,
     /// A daemon is killed and leaves a container behind that nobody knows of.
     Orphan,
+    /// A host is cut off for a long absence.
+    Absence,
+    /// Days pass while this host is absent.
+    SkipDays(usize),
+    /// The absent host returns.
+    Return(usize),
 }
 
 const MS: u64 = 1000;
@@ -110,6 +116,9 @@ impl Fault {
             Fault::Jump => machine::jump(world),
             Fault::Exit => machine::exit(world),
             Fault::Orphan => machine::orphan(world),
+            Fault::Absence => absence::begin(world),
+            Fault::SkipDays(host) => absence::skip_days(world, *host),
+            Fault::Return(host) => absence::end(world, *host),
         }
         let every_ms = Fault::recurring(&world.knobs.faults).into_iter().find(|(fault, _)| *fault == self);
         if let Some((fault, every_ms)) = every_ms {
@@ -120,6 +129,7 @@ impl Fault {
 
 /// Puts the first fault of each kind into the queue.
 pub fn begin(world: &mut World) {
+    absence::schedule(world);
     for (fault, every_ms) in Fault::recurring(&world.knobs.faults) {
         schedule(world, fault, every_ms);
     }
@@ -128,9 +138,10 @@ pub fn begin(world: &mut World) {
 /// Mends everything: cuts heal, machines go on, and all daemons run that are meant to.
 pub fn mend(world: &mut World) {
     world.trace.line(world.now_us, format_args!("all is mended"));
+    world.absent = None;
     world.heal();
     if world.knobs.removal_every_ms == 0 {
-        world.take_away_removed();
+        world.decommission_removed();
     }
     for number in 0..world.hosts.len() {
         if world.hosts[number].paused {

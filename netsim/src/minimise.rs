@@ -1,5 +1,5 @@
-//! Finding a smaller run that still fails: fewer kinds of faults, fewer hosts, a shorter time, fewer users. What
-//! "still fails" means is asked of the caller, so nothing is run here.
+//! Shrinks a failing run: fewer fault kinds, hosts and writes, and less time. The caller runs each candidate and decides whether it still
+//! fails.
 
 use crate::knobs::Knobs;
 use crate::overrides;
@@ -12,15 +12,15 @@ const MIN_BUSY_MS: u64 = 250;
 /// One attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
-    /// What was made smaller, in words.
+    /// A description of the reduction.
     pub what: String,
     /// Whether it still fails: then the next attempts go on from it.
     pub fails: bool,
 }
 
-/// Makes a failing run smaller until nothing that is tried fails any more, or enough was tried. Each attempt is told.
-pub fn minimise(knobs: &Knobs, fails: &mut dyn FnMut(&Knobs) -> bool, told: &mut dyn FnMut(&Attempt)) -> Knobs {
-    let mut search = Search { best: knobs.clone(), tried: Vec::new(), fails, told };
+/// Shrinks a failing run until no candidate fails or the attempt limit is reached. Reports each attempt.
+pub fn minimise(knobs: &Knobs, fails: &mut dyn FnMut(&Knobs) -> bool, reported: &mut dyn FnMut(&Attempt)) -> Knobs {
+    let mut search = Search { best: knobs.clone(), tried: Vec::new(), fails, reported };
     loop {
         let before = search.best.clone();
         for fault in overrides::faults_on(&before, &overrides::fault_kinds()) {
@@ -41,7 +41,7 @@ struct Search<'a> {
     /// What was run: nothing is run twice.
     tried: Vec<Knobs>,
     fails: &'a mut dyn FnMut(&Knobs) -> bool,
-    told: &'a mut dyn FnMut(&Attempt),
+    reported: &'a mut dyn FnMut(&Attempt),
 }
 
 impl Search<'_> {
@@ -55,7 +55,7 @@ impl Search<'_> {
         if fails {
             self.best = candidate;
         }
-        (self.told)(&Attempt { what, fails });
+        (self.reported)(&Attempt { what, fails });
         fails
     }
 
@@ -128,12 +128,12 @@ mod tests {
 
     #[test]
     fn a_failure_that_comes_and_goes_ends_the_search_in_bounds() {
-        let (mut tries, mut told) = (0, 0);
+        let (mut tries, mut reported) = (0, 0);
         let mut fails = |_: &Knobs| {
             tries += 1;
             tries % 2 == 0
         };
-        minimise(&all_faults(), &mut fails, &mut |_| told += 1);
-        assert!(tries <= MAX_TRIES && told == tries, "{tries} runs, {told} told");
+        minimise(&all_faults(), &mut fails, &mut |_| reported += 1);
+        assert!(tries <= MAX_TRIES && reported == tries, "{tries} runs, {reported} told");
     }
 }

@@ -1,4 +1,4 @@
-//! The oracle: what users asked for, and what they were told.
+//! The oracle: a record of users' requests and their replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use skein_gossip::NodeId;
 
 mod history;
 
-/// What a user was told.
+/// The reply to a user.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer {
     /// Nothing: the peer may have died first.
@@ -22,22 +22,22 @@ pub enum Answer {
     Refused(WriteError),
 }
 
-/// One write of a user's.
+/// A user's write.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub struct UserWrite {
     /// At which peer.
     pub peer: usize,
     /// What.
     pub op: WriteOp,
-    /// What the user was told.
+    /// The reply.
     pub answer: Answer,
-    /// When the user asked and was told, in virtual microseconds; told 0: not yet.
+    /// The times of request and reply, in virtual microseconds; 0: no reply yet.
     pub asked_us: u64,
     /// See `asked_us`.
-    pub told_us: u64,
-    /// The hosts that held the write when the user was told, each with how often it had been let in: of what is a lock only.
+    pub answered_us: u64,
+    /// For locks only: the hosts that held the write at the reply, each with its admission count.
     pub held_by: Vec<(usize, u32)>,
-    /// How the peer had stamped the write when the user was told, if it still had it.
+    /// The write's timestamp at the reply, if the peer still had the write.
     pub stamp: Option<Hlc>,
     /// The host that wrote it: the peer, or the one that decided it.
     pub author: usize,
@@ -46,7 +46,7 @@ pub struct Asked {
 /// All writes of all users.
 #[derive(Debug, Default)]
 pub struct Oracle {
-    asked: BTreeMap<RequestId, Asked>,
+    asked: BTreeMap<RequestId, UserWrite>,
     damaged: BTreeMap<String, BTreeSet<usize>>,
     out: BTreeSet<usize>,
     /// Whether a host has left for good, and its disk with it.
@@ -89,8 +89,10 @@ impl Oracle {
     /// A user asks.
     pub fn asked(&mut self, id: RequestId, peer: usize, op: WriteOp, now_us: u64) {
         let (answer, held_by) = (Answer::Unknown, Vec::new());
-        self.asked
-            .insert(id, Asked { peer, op, answer, asked_us: now_us, told_us: 0, held_by, stamp: None, author: peer });
+        self.asked.insert(
+            id,
+            UserWrite { peer, op, answer, asked_us: now_us, answered_us: 0, held_by, stamp: None, author: peer },
+        );
     }
 
     /// A write was made by this host.
@@ -98,10 +100,10 @@ impl Oracle {
         self.asked.entry(id).and_modify(|asked| asked.author = host);
     }
 
-    /// A user is told.
+    /// Records a reply.
     pub fn answered(&mut self, id: RequestId, result: Result<WriteReply, WriteError>, now_us: u64) {
         let Some(asked) = self.asked.get_mut(&id) else { return };
-        asked.told_us = now_us;
+        asked.answered_us = now_us;
         asked.answer = match result {
             Ok(reply) if reply.warnings.is_empty() => Answer::Done(reply),
             Ok(reply) => Answer::DoneWithWarning(reply),
@@ -120,7 +122,7 @@ impl Oracle {
         self.damaged.get(&key.to_string()).is_some_and(|hosts| hosts.contains(&host))
     }
 
-    /// A host was removed, or whoever alone had admitted it was: what it and its like have written concurrently is not taken.
+    /// Records that a host, or its only admitter, was removed: its concurrent writes may be rejected.
     pub fn is_out(&mut self, host: usize) {
         self.out.insert(host);
     }
@@ -140,14 +142,14 @@ impl Oracle {
         self.hand_off_targets.entry(host).or_default().insert(hand_off_target);
     }
 
-    /// These hosts hold what a user is about to be told of.
+    /// Records which hosts hold a write at its reply.
     pub fn held_by(&mut self, id: RequestId, hosts: Vec<(usize, u32)>) {
         if let Some(asked) = self.asked.get_mut(&id) {
             asked.held_by = hosts;
         }
     }
 
-    /// The write that a user is about to be told of was stamped so.
+    /// Records a write's timestamp at its reply.
     pub fn stamped(&mut self, id: RequestId, stamp: Option<Hlc>) {
         if let Some(asked) = self.asked.get_mut(&id) {
             asked.stamp = stamp;
@@ -160,10 +162,10 @@ impl Oracle {
         self.out.contains(&host)
     }
 
-    /// Whether a write may be gone: the peer that took or decided it was removed, or left all to one that was; or it was on one disk alone, as the user was told or
-    /// since the other's host has left or was removed, and that disk was damaged; or no disk has it any more since disks were lost.
+    /// Whether a write may be lost: the peer that took or decided it was removed, or handed off to a removed node; or its only disk was
+    /// damaged (the user was warned, or the other copy's host left or was removed); or all its copies were on lost disks.
     #[must_use]
-    pub fn may_be_lost(&self, asked: &Asked) -> bool {
+    pub fn may_be_lost(&self, asked: &UserWrite) -> bool {
         let (reply, was_on_one) = match &asked.answer {
             _ if self.out.contains(&asked.peer) || self.out.contains(&asked.author) => return true,
             _ if self
@@ -179,7 +181,7 @@ impl Oracle {
         };
         let mut links = reply.key.lineage().flat_map(|link| [link.to_string(), link.name_key().to_string()]);
         // What was acknowledged since is on other disks.
-        let is_gone = |name: &str| self.gone.get(name).is_some_and(|at_us| asked.told_us <= *at_us);
+        let is_gone = |name: &str| self.gone.get(name).is_some_and(|at_us| asked.answered_us <= *at_us);
         links.any(|name| is_gone(&name) || (was_on_one && self.damaged.contains_key(&name)))
     }
 
@@ -201,19 +203,19 @@ impl Oracle {
     }
 
     /// All writes.
-    pub fn all(&self) -> impl Iterator<Item = (&RequestId, &Asked)> {
+    pub fn all(&self) -> impl Iterator<Item = (&RequestId, &UserWrite)> {
         self.asked.iter()
     }
 
     /// The writes that were acknowledged, with what was written.
-    pub fn acknowledged(&self) -> impl Iterator<Item = (&Asked, &WriteReply)> {
+    pub fn acknowledged(&self) -> impl Iterator<Item = (&UserWrite, &WriteReply)> {
         self.asked.values().filter_map(|asked| match &asked.answer {
             Answer::Done(reply) | Answer::DoneWithWarning(reply) => Some((asked, reply)),
             _ => None,
         })
     }
 
-    /// The lives that users were told are over.
+    /// The incarnations whose deletion was acknowledged.
     pub fn deleted(&self) -> impl Iterator<Item = &ObjectKey> {
         self.acknowledged().filter(|(asked, _)| !self.may_be_lost(asked)).filter_map(|(asked, _)| match &asked.op {
             WriteOp::Delete { key, .. } => Some(key),
@@ -221,15 +223,15 @@ impl Oracle {
         })
     }
 
-    /// The nodes that users were told are removed.
+    /// The nodes whose removal was acknowledged.
     pub fn removed(&self) -> impl Iterator<Item = &NodeId> {
         self.removals().map(|(node, _)| node)
     }
 
-    /// The same, with when each user was told, in virtual microseconds.
+    /// The same, with the time of each acknowledgement in virtual microseconds.
     pub fn removals(&self) -> impl Iterator<Item = (&NodeId, u64)> {
         self.acknowledged().filter(|(asked, _)| !self.may_be_lost(asked)).filter_map(|(asked, _)| match &asked.op {
-            WriteOp::Remove { node } => Some((node, asked.told_us)),
+            WriteOp::Remove { node } => Some((node, asked.answered_us)),
             _ => None,
         })
     }
@@ -247,7 +249,7 @@ impl Oracle {
         self.asked.values().any(|asked| matches!(asked.op, WriteOp::Remove { .. }))
     }
 
-    /// The lives that users asked to end, whatever they were told.
+    /// The incarnations that users tried to delete, regardless of the reply.
     pub fn asked_to_delete(&self) -> impl Iterator<Item = &ObjectKey> {
         self.asked.values().filter_map(|asked| match &asked.op {
             WriteOp::Delete { key, .. } => Some(key),

@@ -1,6 +1,6 @@
-//! Stories of removals: a network that is cut in two, and in the middle of it somebody removes the leader, one node twice, each
-//! other, a remover, or one that lets somebody in meanwhile; then it heals. Once all is mended the removed come back as they
-//! were, some with an old backup, and knock. What must hold then lives in the check `removed`.
+//! Removal scenarios. During a partition the leader is removed, or one node twice, or two by each other, or a remover, or a node that is
+//! admitting another. After faults stop, removed nodes restart, some from an old backup, and try to rejoin. The check `removed` has the
+//! invariants.
 //!
 //! All is drawn from a stream of its own, and only by seeds whose knob asks for it: the others stay what they were.
 
@@ -14,14 +14,14 @@ use crate::workload;
 use crate::world::{Event, World};
 
 const MS: u64 = 1000;
-/// How long the removed knock once all is mended, in virtual microseconds.
-pub(crate) const KNOCKING_US: u64 = 25_000_000;
+/// How long removed nodes try to rejoin after faults stop, in virtual microseconds.
+pub(crate) const REJOIN_ATTEMPTS_US: u64 = 25_000_000;
 
-/// Something that happens in a story. Hosts go by their numbers.
+/// A step of a scenario. Hosts are given by number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Act {
-    /// The next story begins.
-    Story,
+    /// The next scenario begins.
+    NextScenario,
     /// A user at one member removes another.
     Remove {
         /// At whom.
@@ -38,31 +38,38 @@ pub enum Act {
     },
 }
 
-/// What the stories are about.
+/// The kinds of scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Plot {
+enum Scenario {
     /// The leader is removed, by its own side or the other.
     Leader,
-    /// Two that are apart remove one.
+    /// Two nodes concurrently remove the same one.
     Twice,
-    /// Two that are apart remove each other.
+    /// Two nodes concurrently remove each other.
     EachOther,
-    /// One is removed while it is away and lets somebody in.
+    /// A node is removed while it admits another across the partition.
     AdmitsAway,
-    /// One is removed that has just let somebody in, or is about to.
+    /// A node is removed just before or after it admits another.
     AdmitsNow,
-    /// Who has removed one is removed by somebody apart who has not heard of it.
+    /// A node that removes another is concurrently removed itself.
     Remover,
 }
 
-const PLOTS: [Plot; 6] = [Plot::Leader, Plot::Twice, Plot::EachOther, Plot::AdmitsAway, Plot::AdmitsNow, Plot::Remover];
+const SCENARIOS: [Scenario; 6] = [
+    Scenario::Leader,
+    Scenario::Twice,
+    Scenario::EachOther,
+    Scenario::AdmitsAway,
+    Scenario::AdmitsNow,
+    Scenario::Remover,
+];
 
-/// Puts the first story into the queue.
+/// Schedules the first scenario.
 pub(crate) fn begin(world: &mut World) {
     let every_ms = world.knobs.removal_every_ms;
     if every_ms > 0 {
         let delay = world.chance.removals.random_range(every_ms / 4..every_ms);
-        world.after(delay * MS, Event::Removal(Act::Story));
+        world.after(delay * MS, Event::Removal(Act::NextScenario));
     }
 }
 
@@ -73,11 +80,11 @@ impl Act {
             return;
         }
         match self {
-            Act::Story => {
+            Act::NextScenario => {
                 let every_ms = world.knobs.removal_every_ms;
                 let delay = world.chance.removals.random_range(every_ms / 2..every_ms * 3 / 2);
-                world.after(delay * MS, Event::Removal(Act::Story));
-                story(world);
+                world.after(delay * MS, Event::Removal(Act::NextScenario));
+                begin_scenario(world);
             }
             Act::Remove { by, host } => remove(world, by, host),
             Act::Admit { host, via } => {
@@ -91,7 +98,7 @@ impl Act {
     }
 }
 
-/// A removal that is still to be had: its story may have been overtaken by others.
+/// Removes a host, unless other scenarios have made that impossible.
 fn remove(world: &mut World, by: usize, host: usize) {
     let members = world.hosts.iter().filter(|host| host.standing == Standing::Member).count();
     let may_go = members > MIN_MEMBERS && world.hosts[host].standing == Standing::Member;
@@ -102,21 +109,21 @@ fn remove(world: &mut World, by: usize, host: usize) {
     }
 }
 
-fn story(world: &mut World) {
+fn begin_scenario(world: &mut World) {
     let mut members: Vec<usize> = world.up().into_iter().filter(|host| world.hosts[*host].answers()).collect();
     members.shuffle(&mut world.chance.removals);
-    let plot = PLOTS[world.chance.removals.random_range(0..PLOTS.len())];
+    let scenario = SCENARIOS[world.chance.removals.random_range(0..SCENARIOS.len())];
     let outside = world.hosts.iter().find(|host| host.standing == Standing::Out && !host.gone_for_good);
     let outside = outside.map(|host| host.number);
     let leads = |host: &usize| world.hosts[*host].node.as_ref().is_some_and(|node| node.leadership().mine);
-    if let Some(leader) = members.iter().position(leads).filter(|_| plot == Plot::Leader) {
+    if let Some(leader) = members.iter().position(leads).filter(|_| scenario == Scenario::Leader) {
         members.swap(0, leader);
     }
     let (Some(&first), Some(&second), Some(&third)) = (members.first(), members.get(1), members.get(2)) else { return };
     if members.len() <= MIN_MEMBERS {
         return;
     }
-    world.trace.line(world.now_us, format_args!("a story of removals: {plot:?}"));
+    world.trace.line(world.now_us, format_args!("a story of removals: {scenario:?}"));
     for host in [first, second, third] {
         world.back_up(host);
     }
@@ -125,30 +132,30 @@ fn story(world: &mut World) {
     let rng = &mut world.chance.removals;
     let (sooner, later) = (rng.random_range(1_500..4_000), rng.random_range(1_500..4_000));
     let alone = rng.random_bool(0.5);
-    let is_cut = plot != Plot::AdmitsNow || alone;
+    let is_cut = scenario != Scenario::AdmitsNow || alone;
     (sides[first], sides[second]) = (true, false);
     let remove = |by, host, at| (at, Act::Remove { by, host });
-    let acts = match (plot, outside) {
-        (Plot::Leader, _) => {
+    let acts = match (scenario, outside) {
+        (Scenario::Leader, _) => {
             sides[second] = alone;
             vec![remove(second, first, sooner)]
         }
-        (Plot::Twice, _) => {
+        (Scenario::Twice, _) => {
             sides[third] = true;
             vec![remove(second, first, sooner), remove(third, first, later)]
         }
-        (Plot::EachOther, _) => vec![remove(first, second, sooner), remove(second, first, later)],
-        (Plot::Remover, _) => vec![remove(first, third, sooner), remove(second, first, later)],
-        (Plot::AdmitsAway | Plot::AdmitsNow, Some(host)) => {
+        (Scenario::EachOther, _) => vec![remove(first, second, sooner), remove(second, first, later)],
+        (Scenario::Remover, _) => vec![remove(first, third, sooner), remove(second, first, later)],
+        (Scenario::AdmitsAway | Scenario::AdmitsNow, Some(host)) => {
             if alone {
                 sides.fill(false);
                 sides[first] = true;
             }
             sides[host] = true;
-            let later = if plot == Plot::AdmitsNow { sooner + later / 20 } else { later };
+            let later = if scenario == Scenario::AdmitsNow { sooner + later / 20 } else { later };
             vec![(sooner, Act::Admit { host, via: first }), remove(second, first, later)]
         }
-        (Plot::AdmitsAway | Plot::AdmitsNow, None) => vec![remove(second, first, sooner)],
+        (Scenario::AdmitsAway | Scenario::AdmitsNow, None) => vec![remove(second, first, sooner)],
     };
     if is_cut {
         cut(world, &sides);
@@ -158,7 +165,7 @@ fn story(world: &mut World) {
     }
 }
 
-/// Cuts all ways between the two sides for a while that outlasts the story.
+/// Partitions the two sides for longer than the scenario lasts.
 fn cut(world: &mut World, sides: &[bool]) {
     let pairs = (0..sides.len()).flat_map(|a| (0..sides.len()).map(move |b| (a, b)));
     let cuts: Cuts = pairs.filter(|(a, b)| sides[*a] != sides[*b]).collect();
@@ -171,9 +178,9 @@ fn cut(world: &mut World, sides: &[bool]) {
     world.after(delay * MS, Event::Fault(Fault::Heal(cuts)));
 }
 
-/// All is mended, and those that were removed start again: as they were, or from a disk as it was before.
-pub(crate) fn knock(world: &mut World) {
-    world.knocking = true;
+/// Restarts removed nodes after faults stop, from their current disk or a backup.
+pub(crate) fn restart_removed(world: &mut World) {
+    world.removed_rejoining = true;
     for number in 0..world.hosts.len() {
         if world.hosts[number].standing != Standing::Removed {
             continue;
@@ -186,10 +193,10 @@ pub(crate) fn knock(world: &mut World) {
     }
 }
 
-/// Those that were removed have knocked for long enough.
-pub(crate) fn stop_knocking(world: &mut World) {
-    world.knocking = false;
-    // Who was removed by somebody that nobody had heard, and that does not know it any more, stays.
+/// Ends the removed nodes' attempts to rejoin.
+pub(crate) fn stop_removed(world: &mut World) {
+    world.removed_rejoining = false;
+    // A host stays if its removal never spread and the remover has lost it.
     world.note_removals();
-    world.take_away_removed();
+    world.decommission_removed();
 }

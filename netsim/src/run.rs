@@ -1,9 +1,8 @@
-//! One run: faults and users are at work for a while, then everything is mended and must settle. Somebody may look
-//! on; it makes no difference to the run.
+//! One run: faults and users are active for a while, then everything heals and must converge. Observing a run does not change it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::checks::{self, quiet::Calm};
+use crate::checks::{self, quiet::QuietPeriod};
 use crate::faults;
 use crate::knobs::Knobs;
 use crate::removals;
@@ -18,7 +17,7 @@ const QUIET_US: u64 = 3_000_000;
 /// How often it is asked whether it has settled.
 const ASK_US: u64 = 500_000;
 
-/// A promise that was broken.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// Which check found it.
@@ -36,7 +35,7 @@ pub enum End {
     Clean,
     /// A promise was broken.
     Broken(Violation),
-    /// It did not settle in time; what was still amiss.
+    /// It did not settle in time; holds the check that still failed.
     Late(Violation),
     /// The simulated code, or a check, panicked; the check is "panic".
     Crashed(Violation),
@@ -52,7 +51,7 @@ impl End {
         }
     }
 
-    /// How it ended, in a word or two.
+    /// A short label for the result.
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
@@ -71,7 +70,7 @@ impl End {
     }
 }
 
-/// What came of a run.
+/// The result and statistics of a run.
 #[derive(Debug, Clone)]
 pub struct Outcome {
     /// How it ended.
@@ -80,15 +79,17 @@ pub struct Outcome {
     pub hash: String,
     /// The last lines of its trace.
     pub last: Vec<String>,
-    /// How long it took to settle after everything was mended, in virtual milliseconds.
+    /// How long it took to settle after faults stopped, in virtual milliseconds.
     pub settled_ms: u64,
     /// How many lines the trace has.
     pub lines: u64,
     /// How many writes were acknowledged.
     pub acknowledged: usize,
+    /// How many hosts were away for `absence_days`.
+    pub absences: usize,
 }
 
-/// Somebody who looks on while a run goes.
+/// Callbacks that observe a run.
 pub trait Observer {
     /// A line of the trace.
     fn line(&mut self, line: &Line) {
@@ -108,7 +109,7 @@ pub fn run(knobs: &Knobs) -> Outcome {
     runner.run(knobs)
 }
 
-/// Runs a cluster under somebody's eyes.
+/// Runs a cluster with an observer.
 pub fn run_watched(knobs: &Knobs, observer: &mut dyn Observer) -> Outcome {
     let mut runner = Runner { observer: Some(observer), mended_us: 0 };
     runner.run(knobs)
@@ -116,7 +117,7 @@ pub fn run_watched(knobs: &Knobs, observer: &mut dyn Observer) -> Outcome {
 
 struct Runner<'a> {
     observer: Option<&'a mut dyn Observer>,
-    /// When everything was mended; 0: not yet.
+    /// When faults stopped; 0: not yet.
     mended_us: u64,
 }
 
@@ -145,6 +146,7 @@ impl Runner<'_> {
             settled_ms: (world.now_us - mended_us) / 1000,
             lines: world.trace.lines(),
             acknowledged: world.oracle.acknowledged().count(),
+            absences: world.absences,
         }
     }
 
@@ -174,25 +176,25 @@ impl Runner<'_> {
         }
         self.mended_us = world.now_us;
         if world.knobs.removal_every_ms > 0 {
-            self.hear_knocking(world);
+            self.run_rejoin_attempts(world);
         }
         self.settle(world)
     }
 
     /// Those that were removed try to come back, and must be out in everybody's eyes by the end of it.
-    fn hear_knocking(&mut self, world: &mut World) {
-        removals::knock(world);
-        self.advance(world, world.now_us + removals::KNOCKING_US);
-        let found = checks::knocked(world);
+    fn run_rejoin_attempts(&mut self, world: &mut World) {
+        removals::restart_removed(world);
+        self.advance(world, world.now_us + removals::REJOIN_ATTEMPTS_US);
+        let found = checks::after_rejoin_attempts(world);
         world.note(found);
         if world.violation.is_none() {
-            removals::stop_knocking(world);
+            removals::stop_removed(world);
         }
     }
 
     fn settle(&mut self, world: &mut World) -> End {
         let deadline = world.now_us + world.knobs.settle_ms * 1000;
-        let mut calm: Option<Calm> = None;
+        let mut calm: Option<QuietPeriod> = None;
         loop {
             self.advance(world, world.now_us + ASK_US);
             if let Some(violation) = world.violation.clone() {
@@ -205,7 +207,7 @@ impl Runner<'_> {
             });
             match amiss {
                 None => {
-                    let since_us = calm.get_or_insert_with(|| Calm::now(world)).since_us();
+                    let since_us = calm.get_or_insert_with(|| QuietPeriod::now(world)).since_us();
                     if world.now_us - since_us >= QUIET_US {
                         break;
                     }
@@ -238,8 +240,7 @@ impl Runner<'_> {
     }
 }
 
-/// What a panic said, where there was one. What was being worked on may be in no good state afterwards: only the trace
-/// of a world is looked at then.
+/// Catches a panic and returns its message. The world may be inconsistent afterwards, so only its trace is read.
 fn caught<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
@@ -255,5 +256,6 @@ fn crashed_at_once(what: String) -> Outcome {
         settled_ms: 0,
         lines: 0,
         acknowledged: 0,
+        absences: 0,
     }
 }

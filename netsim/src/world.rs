@@ -1,5 +1,5 @@
-//! The world: hosts, links and a queue of what happens next, by (time, order of arrival). What a daemon asks for is
-//! carried out in `daemon`, what it asks of the pod network in `pods`, frames travel in `network`, hosts come and go in `standing`.
+//! The world: hosts, links and an event queue ordered by (time, insertion). `daemon` executes a daemon's effects, `pods` its pod network
+//! actions, and `network` carries frames. Hosts come and go in `joining`, `leaving` and `membership`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,16 +29,18 @@ use crate::workload::{self, Workload};
 
 mod daemon;
 mod introductions;
+mod joining;
 mod keys;
+mod leaving;
+mod membership;
 mod network;
 mod pods;
-mod standing;
 mod watchdog;
 
 /// How often it is looked whether all that must hold does, in microseconds.
 const LOOK_US: u64 = 250_000;
 
-/// Something that happens. Hosts go by their numbers; a `start` or a `life` that is over by then means that it does not.
+/// A queued event. Hosts are given by number. Events for an earlier daemon start or connection are dropped.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "the fields are the hosts, starts and lives that the variants speak of")]
 pub enum Event {
@@ -69,14 +71,14 @@ pub enum Event {
     /// A host asks to be let in, once more if nobody answered.
     Join { host: usize },
     /// A host was let in.
-    Admitted { host: usize, statements: Vec<Arc<Envelope>> },
+    Admitted { host: usize, messages: Vec<Arc<Envelope>> },
     /// A host is asked to leave.
     Leave { host: usize },
     /// A host that has left is switched off.
     Gone { host: usize, start: u64 },
-    /// Something breaks or is mended.
+    /// A fault or its recovery.
     Fault(Fault),
-    /// Something happens in a story of removals.
+    /// A step of a removal scenario.
     Removal(Act),
     /// A user does something.
     User,
@@ -84,9 +86,9 @@ pub enum Event {
     Worker,
     /// What a container was started for is done.
     Done { host: usize, power: u64, id: ContainerRef },
-    /// Somebody wants a lock.
+    /// A client competes for the lock.
     Candidate,
-    /// Somebody has the cluster's secrets rotated.
+    /// A user rotates the cluster's secrets.
     Rotate,
     /// Members take the keys that they lack from those to whom they have a link.
     TakeKeys,
@@ -94,9 +96,9 @@ pub enum Event {
     Look,
 }
 
-/// All chance, a stream for each of those who draw, so that one drawing more does not shift the others.
+/// One random stream per purpose, so that extra draws from one do not shift the others.
 #[derive(Debug)]
-pub struct Chance {
+pub struct RandomStreams {
     /// Latencies and losses.
     pub network: Rng,
     /// What breaks.
@@ -109,8 +111,10 @@ pub struct Chance {
     pub candidates: Rng,
     /// Where secrets are rotated, and when.
     pub rotations: Rng,
-    /// What is told of removals.
+    /// Removal scenarios.
     pub removals: Rng,
+    /// Long absences.
+    pub absences: Rng,
     /// How long engines take.
     pub engines: Rng,
     /// How long disks take.
@@ -119,10 +123,10 @@ pub struct Chance {
     pub nodes: Rng,
 }
 
-impl Chance {
+impl RandomStreams {
     fn new(seed: u64) -> Self {
         let stream = |part: u64| random::from_seed(seed ^ part.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        Chance {
+        RandomStreams {
             network: stream(11),
             faults: stream(12),
             users: stream(13),
@@ -130,6 +134,7 @@ impl Chance {
             candidates: stream(17),
             rotations: stream(18),
             removals: stream(19),
+            absences: stream(21),
             engines: stream(14),
             disks: stream(15),
             nodes: stream(16),
@@ -137,7 +142,7 @@ impl Chance {
     }
 }
 
-/// Everything.
+/// The whole simulation state.
 pub struct World {
     /// What the run is like.
     pub knobs: Knobs,
@@ -151,22 +156,26 @@ pub struct World {
     pub trace: Trace,
     /// What users did.
     pub workload: Workload,
-    /// What users were told.
+    /// Users' requests and their replies.
     pub oracle: Oracle,
     /// What is checked while it runs.
     pub watch: Watch,
     /// All chance.
-    pub chance: Chance,
+    pub chance: RandomStreams,
     /// What is broken already.
     pub violation: Option<Violation>,
     /// The next frames with news that a host sends to another and that are lost, by (from, to).
     pub lose_news: BTreeMap<(usize, usize), usize>,
     /// Whether faults and users are at work.
     pub busy: bool,
-    /// Whether what nodes say is watched. It need not be where nothing breaks and only the cost is asked for.
+    /// Whether frames are checked. Fault-free benchmarks turn this off.
     pub is_watched: bool,
-    /// Whether all is mended and those that were removed knock.
-    pub knocking: bool,
+    /// Whether faults have stopped and removed nodes are trying to rejoin.
+    pub removed_rejoining: bool,
+    /// The host that is cut off for a long absence.
+    pub(crate) absent: Option<usize>,
+    /// How many long absences there were.
+    pub(crate) absences: usize,
     /// A change whose way is followed.
     pub spread: Option<Spread>,
     cluster: ClusterId,
@@ -178,7 +187,7 @@ pub struct World {
     /// How many tokens hosts made once the founder's counted no more.
     tokens_made: u64,
     introductions: Vec<introductions::Introduction>,
-    /// When each host (the first) was let in by which other, and under which number of that one's words.
+    /// The sequence and time of each admission, by (host, admitter).
     pub admissions: BTreeMap<(usize, usize), (Sequence, u64)>,
     /// How many epochs of the cluster's secrets were made, besides the founding one.
     pub epochs: u8,
@@ -196,11 +205,11 @@ pub fn layout() -> Layout {
 }
 
 impl World {
-    /// A world in which the first host has founded a cluster and all others ask to be let in. Whoever follows its trace takes
-    /// the lines out as they come, see [`Trace::take`].
+    /// A world whose first host has founded a cluster that the others ask to join. If `followed`, the caller drains the trace with
+    /// [`Trace::take`].
     #[must_use]
     pub fn new(knobs: Knobs, followed: bool) -> Self {
-        let mut chance = Chance::new(knobs.seed);
+        let mut chance = RandomStreams::new(knobs.seed);
         let nonce = [7; 32];
         let hosts: Vec<Host> = (0..knobs.nodes).map(|number| host(number, &knobs, &mut chance)).collect();
         let cluster = members::cluster_id(&hosts[0].keys.node_id(), &nonce);
@@ -218,7 +227,9 @@ impl World {
             lose_news: BTreeMap::new(),
             busy: true,
             is_watched: true,
-            knocking: false,
+            removed_rejoining: false,
+            absent: None,
+            absences: 0,
             spread: None,
             cluster,
             nonce,
@@ -299,10 +310,10 @@ impl World {
         up.map(|host| host.number).collect()
     }
 
-    /// Whether a host was removed and knocks, perhaps with an old backup of its disk: what it says rests on nothing any more.
+    /// Whether a removed host is trying to rejoin, perhaps from an old backup, so that its messages are unreliable.
     #[must_use]
-    pub fn is_knocking(&self, host: usize) -> bool {
-        self.knocking && self.hosts[host].standing == Standing::Removed
+    pub fn is_removed_rejoining(&self, host: usize) -> bool {
+        self.removed_rejoining && self.hosts[host].standing == Standing::Removed
     }
 
     /// How many events wait.
@@ -345,7 +356,7 @@ impl World {
             Event::Watchdog { host } => self.run_watchdog(host),
             Event::Resume { host } => self.resume(host),
             Event::Join { host } => self.join(host),
-            Event::Admitted { host, statements } => self.let_in(host, &statements),
+            Event::Admitted { host, messages } => self.let_in(host, &messages),
             Event::Leave { host } => self.leave(host),
             Event::Gone { host, start } if self.hosts[host].start == start => self.gone(host),
             Event::Timeout { .. }
@@ -414,12 +425,13 @@ impl Event {
     }
 }
 
-fn host(number: usize, knobs: &Knobs, chance: &mut Chance) -> Host {
+fn host(number: usize, knobs: &Knobs, chance: &mut RandomStreams) -> Host {
     let (spread, drift) = (knobs.faults.clock_spread_ms, knobs.faults.drift_ppm.cast_signed());
     let clock = Clock {
         wall_offset_ms: chance.nodes.random_range(0..=spread).cast_signed(),
         drift_ppm: chance.nodes.random_range(-drift..=drift),
         origin_us: 0,
+        suspended_us: 0,
     };
     let distance = knobs.network.access(&mut chance.nodes);
     Host::new(number, knobs.seed, clock, distance)

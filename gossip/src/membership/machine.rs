@@ -1,5 +1,5 @@
-//! The machine: what follows from each input. Who is asked and suspected besides what the protocol does is in the file
-//! below; the words it takes and gives are in the module above, the frames and the protocol in the modules beside.
+//! The membership state machine. Extra probes and suspicions are in `suspicion`, inputs and outputs in the parent module, frames in `wire`
+//! and the protocol in `swim`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -8,11 +8,11 @@ use foca::{Member, State, Timer};
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 
-use super::comebacks::Comebacks;
 use super::health::Health;
+use super::refutations::Refutations;
 use super::swim::{Identity, Swim, is_newer};
 use super::wire::{self, Frame, SwimPacket};
-use super::{Counters, Input, MembershipConfig, Output, PeerState, Tempo};
+use super::{Counters, Input, MembershipConfig, Output, PeerState, Timeouts};
 use crate::{Instant, NodeId, Now, Rng, Timers};
 
 mod suspicion;
@@ -26,7 +26,7 @@ pub const DIALS_PER_TICK: usize = 20;
 pub const GREETINGS_AT_ONCE: usize = 64;
 /// How many members hear a goodbye directly.
 const GOODBYES: usize = 32;
-/// How many outputs may wait to be polled. Beyond it frames are dropped and counted; words about members never are.
+/// The most queued outputs. Beyond it frames are dropped and counted; membership notifications never are.
 pub const MAX_OUTPUTS: usize = 8192;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,7 +74,7 @@ pub struct Membership {
     /// Members that this node itself suspected.
     accused: BTreeSet<NodeId>,
     /// How often members came back from a suspicion lately.
-    comebacks: Comebacks,
+    refutations: Refutations,
     /// Who suspects us, and is to hear from us.
     answer_to: Option<NodeId>,
     dial_after: NodeId,
@@ -86,8 +86,8 @@ pub struct Membership {
 impl Membership {
     /// The membership of node `me`.
     ///
-    /// `bump` says which life of the node this is and should grow with each start, leaving room for rejoins between two
-    /// starts (for example boot count << 20). When it did not grow, the node finds out from its peers and rises above.
+    /// `bump` identifies this run of the node and should grow with each start, leaving room for rejoins in between (for example boot count
+    /// << 20). If it did not grow, the node learns that from its peers and raises it.
     #[must_use]
     pub fn new(config: MembershipConfig, me: NodeId, bump: u64, mut rng: Rng) -> Self {
         let swim_rng = Rng::from_rng(&mut rng);
@@ -114,7 +114,7 @@ impl Membership {
             alive: BTreeSet::new(),
             suspects: BTreeMap::new(),
             accused: BTreeSet::new(),
-            comebacks: Comebacks::default(),
+            refutations: Refutations::default(),
             answer_to: None,
             dial_after: me,
             greet_after: me,
@@ -205,7 +205,7 @@ impl Membership {
         self.timers.set(Wait::Roster, now + roster);
     }
 
-    fn tempo(&self) -> Tempo {
+    fn timeouts(&self) -> Timeouts {
         if self.large { self.config.large } else { self.config.small }
     }
 
@@ -213,7 +213,7 @@ impl Membership {
     /// for one round trip before any of its timers fires, and trusts itself less for a while.
     fn notice_lateness(&mut self, now: Instant) {
         let Some(due) = self.timers.next() else { return };
-        let (late, round_trip) = (now.since(due), self.tempo().round_trip);
+        let (late, round_trip) = (now.since(due), self.timeouts().round_trip);
         if self.grace.is_none() && late > round_trip {
             self.counters.late += 1;
             if self.health.doubts_itself() {
@@ -255,7 +255,7 @@ impl Membership {
         } else if self.alive.len() > 1 && self.hears_nobody(now) {
             self.health.heard_nobody();
         }
-        self.tell_suspects();
+        self.notify_suspects();
         self.ask_the_silent(now);
     }
 
@@ -310,7 +310,7 @@ impl Membership {
         self.swim.effects.touched.extend(news);
     }
 
-    /// Leaves out what is said of nodes that are no members, and listens to what is said of us.
+    /// Drops updates about non-members and handles those about this node.
     fn check_news(&mut self, from: NodeId, news: &[Member<Identity>]) -> Vec<Member<Identity>> {
         let me = self.swim.me();
         for member in news.iter().filter(|member| member.id().node == me.node) {
@@ -364,13 +364,13 @@ impl Membership {
         if !self.large {
             return self.swim.announce_to(peer);
         }
-        let said: Vec<_> = [self.swim.own()].into_iter().chain(self.known.get(&peer).cloned()).collect();
-        for frame in wire::write_roster(&said, true) {
+        let announced: Vec<_> = [self.swim.own()].into_iter().chain(self.known.get(&peer).cloned()).collect();
+        for frame in wire::write_roster(&announced, true) {
             self.send(peer, frame);
         }
     }
 
-    /// Tells whoever suspects us that we are well. An announcement is answered with the roster; see [`Self::greet`].
+    /// Refutes a suspicion to its source. An announcement is answered with the roster; see [`Self::greet`].
     fn answer(&mut self, accuser: NodeId) {
         if !self.large {
             return self.swim.announce_to(accuser);
@@ -383,7 +383,7 @@ impl Membership {
     fn link_up(&mut self, now: Instant, peer: NodeId) {
         self.links.insert(peer);
         self.unlinked.remove(&peer);
-        // A link takes a handshake, which takes a peer that lives.
+        // A completed handshake proves that the peer is alive.
         self.hear(now, peer);
         if self.members.contains(&peer) {
             self.greet(peer);
@@ -397,7 +397,7 @@ impl Membership {
         self.unlinked.insert(peer);
         self.push(Output::Dial(peer));
         if self.alive.contains(&peer) {
-            self.timers.set(Wait::Unheard(peer), now + self.health.stretch(self.tempo().round_trip));
+            self.timers.set(Wait::Unheard(peer), now + self.health.stretch(self.timeouts().round_trip));
         }
     }
 
@@ -408,7 +408,7 @@ impl Membership {
         self.members = members;
         self.unlinked = self.members.difference(&self.links).copied().collect();
         self.heard_at.retain(|peer, _| self.members.contains(peer));
-        self.comebacks.retain(|peer| self.members.contains(peer));
+        self.refutations.retain(|peer| self.members.contains(peer));
         for member in gone {
             self.swim.forget(member);
             self.known.remove(&member.node);
@@ -473,7 +473,7 @@ impl Membership {
             linked.shuffle(&mut self.rng);
             linked.into_iter().take(GREETINGS_AT_ONCE).for_each(|peer| self.greet(peer));
         }
-        // Whoever suspects us hears first that we are well: all that we send now carries the refutation.
+        // Answer the accuser first: everything sent now carries the refutation.
         if let Some(accuser) = self.answer_to.take() {
             self.answer(accuser);
         }
@@ -487,10 +487,10 @@ impl Membership {
             }
         }
         for (timer, asked) in std::mem::take(&mut self.swim.effects.waits) {
-            let tempo = self.tempo();
+            let timeouts = self.timeouts();
             let wait = match &timer {
-                Timer::ProbeRandomMember(_) => self.health.stretch(tempo.period),
-                Timer::SendIndirectProbe { .. } => self.health.stretch(tempo.round_trip),
+                Timer::ProbeRandomMember(_) => self.health.stretch(timeouts.period),
+                Timer::SendIndirectProbe { .. } => self.health.stretch(timeouts.round_trip),
                 Timer::ChangeSuspectToDown { member_id, .. } => {
                     self.accused.insert(member_id.node);
                     self.suspicion_of(now, member_id.node)
@@ -506,7 +506,7 @@ impl Membership {
         }
     }
 
-    /// Compares what foca believes of these members with what was last said. Returns the worst news.
+    /// Compares foca's state of these members with the last one reported. Returns the worst change.
     fn find_changes(&mut self, now: Instant, touched: &BTreeSet<NodeId>) -> Option<State> {
         let mut worst = None;
         // Mostly it is a single one, and members are many.
@@ -526,12 +526,12 @@ impl Membership {
             if member.state() == State::Alive {
                 self.absent.remove(&node);
                 if before == Some(State::Suspect) {
-                    self.comebacks.note(now, node);
+                    self.refutations.note(now, node);
                 }
             } else if worst != Some(State::Down) {
                 worst = Some(member.state());
             }
-            // Straight into the queue: `swim` is borrowed, and words about members are never dropped.
+            // Straight into the queue: `swim` is borrowed, and membership notifications are never dropped.
             match member.state() {
                 State::Alive => {
                     self.alive.insert(node);

@@ -1,6 +1,6 @@
-//! What depends on what its author saw is taken once. Of a Lease this holds everywhere and always: what was acknowledged is one
-//! chain, each write made with knowledge of all that were acknowledged before it was asked for, and the last one stands. Of other
-//! objects it holds where nothing ever broke (ARCHITECTURE.md, invariant 10). What only such nodes held as were removed since went with them.
+//! Of conditional writes on one version at most one succeeds. For a Lease this always holds: acknowledged writes form one chain, each
+//! follows all those acknowledged before its request, and the last one wins. For other objects it holds in fault-free runs
+//! (ARCHITECTURE.md, invariant 10). Writes held only by nodes that were later removed are exempt.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use skein_crdt_state::{ObjectKey, WriteId};
 
 use crate::host::Standing;
 use crate::knobs::Faults;
-use crate::oracle::Asked;
+use crate::oracle::UserWrite;
 use crate::workload::LOCK_KIND;
 use crate::world::World;
 
@@ -41,7 +41,7 @@ fn both_taken(world: &World) -> Option<String> {
 /// An acknowledged write of a Lease that a later one was made without, or that does not stand though it was the last.
 fn forgotten(world: &World) -> Option<String> {
     let store = world.hosts.iter().find_map(|host| host.node.as_ref())?.store();
-    let mut locks: BTreeMap<&ObjectKey, Vec<(&Asked, &WriteId)>> = BTreeMap::new();
+    let mut locks: BTreeMap<&ObjectKey, Vec<(&UserWrite, &WriteId)>> = BTreeMap::new();
     for (asked, reply) in acknowledged(world) {
         if let ([head], LOCK_KIND) = (&reply.heads[..], reply.key.kind().as_str()) {
             locks.entry(&reply.key).or_default().push((asked, head));
@@ -50,7 +50,7 @@ fn forgotten(world: &World) -> Option<String> {
     for (key, writes) in locks {
         let Some(object) = store.object(key).filter(|_| store.is_live(key)) else { continue };
         for (earlier, first) in &writes {
-            let mut later = writes.iter().filter(|(asked, _)| asked.asked_us >= earlier.told_us);
+            let mut later = writes.iter().filter(|(asked, _)| asked.asked_us >= earlier.answered_us);
             if let Some((_, second)) = later.find(|(_, second)| !world.oracle.descends(**second, first)) {
                 return Some(format!("{key}: {second:?} was made without {first:?}, which had been acknowledged"));
             }
@@ -67,18 +67,17 @@ fn forgotten(world: &World) -> Option<String> {
     None
 }
 
-/// What was acknowledged and must be known to whoever decides since.
-fn acknowledged(world: &World) -> impl Iterator<Item = (&Asked, &WriteReply)> {
+/// The acknowledged writes that every later decision must know.
+fn acknowledged(world: &World) -> impl Iterator<Item = (&UserWrite, &WriteReply)> {
     world
         .oracle
         .acknowledged()
         .filter(|(asked, reply)| reply.changed && !went_with_the_removed(world, asked, &reply.key))
 }
 
-/// Whether nobody that held a write when it was acknowledged has it any more, and some of them were removed, or one alone was more than
-/// half of the voters, as its user was told. More than half of the voters held it, so this takes that most of these were removed, or left to
-/// one that was, or that their disks were damaged.
-fn went_with_the_removed(world: &World, asked: &Asked, key: &ObjectKey) -> bool {
+/// Whether all hosts that held a write at its acknowledgement have lost it, and either some were removed or the user was warned that one
+/// alone was a majority. A majority of voters held it, so this takes their removal, hand-off to a removed node, or disk damage.
+fn went_with_the_removed(world: &World, asked: &UserWrite, key: &ObjectKey) -> bool {
     let has_it = |(number, let_in): &(usize, u32)| {
         let host = &world.hosts[*number];
         let is_in = host.standing == Standing::Member && host.let_in == *let_in;

@@ -1,5 +1,4 @@
-//! In the end exactly the asked-for replicas run, one container for each wanted slot and none besides, and rollouts are
-//! complete (ARCHITECTURE.md, invariant 2).
+//! Eventually exactly the desired replicas run, one container per slot, and rollouts are complete (ARCHITECTURE.md, invariant 2).
 
 use std::collections::BTreeMap;
 
@@ -56,23 +55,23 @@ pub(super) fn is_of_job(slot: &ObjectKey) -> bool {
     slot.outermost(2).is_some_and(|workload| workload.kind().as_str() == JOB_KIND)
 }
 
-/// Where a slot's pods are placed and what their nodes say of them, for the report.
+/// A slot's placements and pod statuses, for the failure report.
 fn why(store: &Store, slot: &ObjectState) -> String {
     let values = skein_core::slot::values(slot);
-    let said = values.iter().filter_map(|value| {
+    let reported = values.iter().filter_map(|value| {
         let uid = skein_core::slot::pod_uid(&store.cluster(), slot.key(), &value.write);
         let report = store.report(&value.placement.node?, &format!("pod/{uid}"))?;
         postcard::from_bytes::<PodStatus>(&report.body).ok()
     });
-    let said: Vec<String> =
-        said.map(|status| format!("{:?} {} {}", status.phase, status.reason, status.message)).collect();
-    format!("values {values:?}, reports {said:?}, claims {:?}", claims_on(store, slot.key()))
+    let reported: Vec<String> =
+        reported.map(|status| format!("{:?} {} {}", status.phase, status.reason, status.message)).collect();
+    format!("values {values:?}, reports {reported:?}, claims {:?}", claims_on(store, slot.key()))
 }
 
 /// What nodes claim of a slot, for the report.
 pub(super) fn claims_on(store: &Store, slot: &ObjectKey) -> Vec<(NodeId, Claim)> {
-    let said = store.reports().filter(|(_, section, _)| *section == "node");
-    let claims = said
+    let reported = store.reports().filter(|(_, section, _)| *section == "node");
+    let claims = reported
         .filter_map(|(node, _, report)| Some((*node, postcard::from_bytes::<NodeStatus>(&report.body).ok()?.claims)));
     claims
         .flat_map(|(node, claims)| claims.into_iter().map(move |claim| (node, claim)))

@@ -1,5 +1,5 @@
-//! One store that knows a whole cluster, and stand-ins for all who would talk to it: users, agents, the failure detector.
-//! Plans are carried out as a leader does it. Which plans are made does not live here.
+//! One store for a whole cluster, with stand-ins for users, agents and the failure detector. It applies plans as a leader does; the parent
+//! module chooses the phases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const NONCE: [u8; 32] = [7; 32];
 /// A node as its stand-in knows it.
 struct Peer {
     keys: Keypair,
-    said: u64,
+    published: u64,
 }
 
 /// The cluster.
@@ -48,15 +48,15 @@ pub(super) struct Cluster {
     peers: Vec<Peer>,
     cache: ViewCache,
     notes: Notes,
-    /// Where each slot's pod runs, and the section that says so.
+    /// The node and report section of each slot's pod.
     pods: BTreeMap<ObjectKey, (NodeId, String)>,
-    /// Pods that were placed or ended since their agents last said something.
+    /// Pods placed or deleted since the agents last reported.
     placed: Vec<(ObjectKey, NodeId, WriteId)>,
     ended: Vec<(NodeId, String)>,
 }
 
 impl Cluster {
-    /// So many nodes, all here; each says what it has.
+    /// A cluster of live nodes that have reported their capacity.
     pub(super) fn new(nodes: usize) -> Self {
         let keys: Vec<Keypair> = (0..nodes.max(1)).map(key).collect();
         let cluster = members::cluster_id(&keys[0].node_id(), &NONCE);
@@ -71,7 +71,7 @@ impl Cluster {
             deployments: Vec::new(),
             constrained: BTreeMap::new(),
             last_contact: BTreeMap::new(),
-            peers: keys.into_iter().map(|keys| Peer { keys, said: 0 }).collect(),
+            peers: keys.into_iter().map(|keys| Peer { keys, published: 0 }).collect(),
             cache: ViewCache::default(),
             notes: Notes::default(),
             pods: BTreeMap::new(),
@@ -85,7 +85,7 @@ impl Cluster {
         }
         for number in 0..all.peers.len() {
             let status = fleet::node(number);
-            all.say(number, "node", &postcard::to_stdvec(&status).unwrap_or_default());
+            all.publish(number, "node", &postcard::to_stdvec(&status).unwrap_or_default());
         }
         all.write(&NameKey::root(&Kind::new(NAMESPACE_KIND), "default"), &json!({"spec": {}}));
         all.settle_store();
@@ -157,7 +157,7 @@ impl Cluster {
         self.settle_store();
     }
 
-    /// Somebody changes a Deployment's image.
+    /// Changes a Deployment's image.
     pub(super) fn change_image(&mut self) {
         self.write(&deployment_name(0), &fleet::deployment(0, 2));
         self.settle_store();
@@ -178,7 +178,7 @@ impl Cluster {
         self.last_contact.extend(self.here.keys().map(|id| (*id, now)));
     }
 
-    /// What the leader has seen and said is forgotten, as by one who has just begun to lead.
+    /// Resets the leader's memory, as after an election.
     pub(super) fn forget(&mut self) {
         self.cache = ViewCache::default();
         self.notes = Notes::default();
@@ -234,8 +234,7 @@ impl Cluster {
         self.placed.len() - before
     }
 
-    /// The agents that are here say that what was placed is ready, and that what ended is gone; whether there was anything
-    /// to say.
+    /// Live agents report placed pods as ready and deleted ones as gone. Returns whether there were any.
     pub(super) fn run_pods(&mut self) -> bool {
         let (placed, mut ended) = (std::mem::take(&mut self.placed), std::mem::take(&mut self.ended));
         let cluster = self.store.cluster();
@@ -251,27 +250,27 @@ impl Cluster {
             };
             let section = format!("pod/{}", slot::pod_uid(&cluster, &key, &write));
             if let Some(number) = self.here.get(&node).copied() {
-                self.say(number, &section, &postcard::to_stdvec(&status).unwrap_or_default());
+                self.publish(number, &section, &postcard::to_stdvec(&status).unwrap_or_default());
             }
             ended.extend(self.pods.insert(key, (node, section)));
         }
         for (node, section) in ended {
             if let Some(number) = self.here.get(&node).copied() {
-                self.say(number, &section, &[]);
+                self.publish(number, &section, &[]);
             }
         }
         self.settle_store();
         news
     }
 
-    fn say(&mut self, number: usize, section: &str, body: &[u8]) {
+    fn publish(&mut self, number: usize, section: &str, body: &[u8]) {
         let peer = &mut self.peers[number];
         if peer.keys.node_id() == self.store.me() {
             let _ = self.store.set_report(self.now, section, body);
             return;
         }
-        peer.said += 1;
-        let sequence = Sequence { boot: 1, number: peer.said };
+        peer.published += 1;
+        let sequence = Sequence { boot: 1, number: peer.published };
         let body =
             Body::Report { section: section.into(), stamp: Hlc::from_millis(self.now.wall_ms), body: body.into() };
         let envelope = Arc::new(Envelope::seal(&peer.keys, &self.store.cluster(), sequence, &body));

@@ -1,11 +1,11 @@
-//! The picture: a lane for each node over virtual time. Places along the time are percentages, so that a page can be
-//! stretched without its texts growing; heights are pixels.
+//! The chart: a lane per node over virtual time. Horizontal positions are percentages, so the page stretches without scaling text; heights
+//! are pixels.
 
 use std::fmt::Write as _;
 
 use super::markup::{escaped, percent, seconds};
 use super::scale::Scale;
-use super::{Idle, Lane, Pod, Span, Story, Told, Write};
+use super::{Idle, Lane, Pod, ReplyKind, Span, Story, Write};
 use crate::run::Violation;
 
 /// The height of the axis with the phases above the lanes, in pixels.
@@ -209,7 +209,7 @@ impl<'a> Chart<'a> {
         self.rect(out, &format!("pod w{group} v{version}"), span, (y, height), &data, &title);
     }
 
-    /// What users asked for and were told, and what else happened here.
+    /// Draws a lane's writes, replies and other events.
     fn marks(&self, out: &mut String, number: usize, y: usize) {
         let shown = |what: &str| !what.contains(" stands still for ") && !what.ends_with(" boots, start 1");
         let moments = self.story.moments.iter().filter(|moment| moment.lane == Some(number) && shown(&moment.what));
@@ -226,14 +226,14 @@ impl<'a> Chart<'a> {
 
     fn write(&self, out: &mut String, write: &Write, y: usize) {
         let (class, said) = match write.told {
-            Told::Done => ("done", write.answer.as_str()),
-            Told::Warned => ("warned", write.answer.as_str()),
-            Told::Refused => ("refused", write.answer.as_str()),
-            Told::Nothing => ("nothing", "no answer"),
+            ReplyKind::Done => ("done", write.answer.as_str()),
+            ReplyKind::Warned => ("warned", write.answer.as_str()),
+            ReplyKind::Refused => ("refused", write.answer.as_str()),
+            ReplyKind::Nothing => ("nothing", "no answer"),
         };
         let x = percent(self.scale.at(write.asked_us));
         let _ = write!(out, r#"<g class="write {class}">"#);
-        if write.told != Told::Nothing && self.scale.width(write.asked_us, write.answered_us) > 0.3 {
+        if write.told != ReplyKind::Nothing && self.scale.width(write.asked_us, write.answered_us) > 0.3 {
             let to = percent(self.scale.at(write.answered_us));
             let _ = write!(out, r#"<line class="wait" x1="{x}" x2="{to}" y1="{y}" y2="{y}"/>"#);
         }

@@ -1,12 +1,11 @@
-//! The page: how the run ended, the picture, what its signs mean, the knobs, and what else happened. Everything is in
-//! one file and nothing is fetched.
+//! The self-contained HTML page: result, chart, legend, knobs and other events.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use super::chart::{Chart, hue};
 use super::markup::{escaped, seconds};
-use super::{Lane, Story, Told};
+use super::{Lane, ReplyKind, Story};
 use crate::knobs::Knobs;
 use crate::overrides;
 use crate::run::{End, Outcome, Violation};
@@ -14,7 +13,7 @@ use crate::run::{End, Outcome, Violation};
 /// How many of the other moments are listed.
 const LISTED: usize = 2_000;
 
-/// A run that is over: all that a page shows.
+/// A finished run, as input to the page.
 #[derive(Debug)]
 pub struct Run<'a> {
     /// What it was like.
@@ -95,10 +94,10 @@ fn facts(out: &mut String, story: &Story) {
     let idle = story.lanes.iter().map(|lane| lane.idle.len()).sum();
     let facts = [
         (story.writes.len(), "write", "writes"),
-        (told(Told::Done), "done", "done"),
-        (told(Told::Warned), "done with a warning", "done with a warning"),
-        (told(Told::Refused), "refused", "refused"),
-        (told(Told::Nothing), "without an answer", "without an answer"),
+        (told(ReplyKind::Done), "done", "done"),
+        (told(ReplyKind::Warned), "done with a warning", "done with a warning"),
+        (told(ReplyKind::Refused), "refused", "refused"),
+        (told(ReplyKind::Nothing), "without an answer", "without an answer"),
         (story.partitions.len(), "partition", "partitions"),
         (story.cuts.len(), "one-way cut", "one-way cuts"),
         (idle, "crash or pause", "crashes and pauses"),

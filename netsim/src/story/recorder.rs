@@ -1,5 +1,4 @@
-//! Watches a run and writes down its story. It looks at the world between events and takes the trace's lines as they
-//! come; the world knows nothing of it, and a run that nobody watches costs nothing.
+//! Records a run's timeline from the world between events and from the trace. The world is unaware of it, so unobserved runs pay nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +6,7 @@ use skein_core::request::{RequestId, WriteOp};
 use skein_core::runtime::{ContainerInfo, ContainerRef};
 use skein_crdt_state::ObjectKey;
 
-use super::{Follows, Idle, Lane, Moment, Pod, Span, Story, Told, Write};
+use super::{Follows, Idle, Lane, Moment, Pod, ReplyKind, Span, Story, Write};
 use crate::host::Host;
 use crate::oracle::Answer;
 use crate::run::Observer;
@@ -26,7 +25,7 @@ pub struct Recorder {
     looked_us: Option<u64>,
     /// Whether faults and users were at work at the last look.
     was_busy: bool,
-    /// What the trace said last of each lane.
+    /// Each lane's latest trace line.
     said: BTreeMap<usize, String>,
     idle: BTreeMap<usize, Open<Idle>>,
     follows: BTreeMap<usize, Open<Follows>>,
@@ -88,7 +87,7 @@ impl Observer for Recorder {
 }
 
 impl Recorder {
-    /// The story, once the run is over: what held last held until then.
+    /// Closes open intervals at the end of the run and returns the timeline.
     #[must_use]
     pub fn finish(mut self) -> Story {
         let end_us = self.story.end_us;
@@ -128,7 +127,7 @@ impl Recorder {
         } else {
             host.paused.then_some(Idle::Paused)
         };
-        // Why a node is down is what was said when it went down.
+        // Keep the reason from when the node went down.
         let same = |known: &Idle, idle: &Idle| std::mem::discriminant(known) == std::mem::discriminant(idle);
         turn(&mut self.idle, lane, now_us, idle, same, |span| self.story.lanes[lane].idle.push(span));
         let leadership = host.node.as_ref().map(skein_core::node::Node::leadership);
@@ -189,7 +188,7 @@ impl Recorder {
                     asked_us: world.now_us,
                     answered_us: world.now_us,
                     what: sentence(&asked.op),
-                    told: Told::Nothing,
+                    told: ReplyKind::Nothing,
                     answer: String::new(),
                 });
                 self.story.writes.len() - 1
@@ -285,12 +284,14 @@ fn sentence(op: &WriteOp) -> String {
     }
 }
 
-fn told(answer: &Answer) -> (Told, String) {
+fn told(answer: &Answer) -> (ReplyKind, String) {
     match answer {
-        Answer::Unknown => (Told::Nothing, String::new()),
-        Answer::Done(reply) => (Told::Done, format!("done: {}", reply.key)),
-        Answer::DoneWithWarning(reply) => (Told::Warned, format!("done: {}; {}", reply.key, reply.warnings.join("; "))),
-        Answer::Refused(error) => (Told::Refused, format!("refused: {error}")),
+        Answer::Unknown => (ReplyKind::Nothing, String::new()),
+        Answer::Done(reply) => (ReplyKind::Done, format!("done: {}", reply.key)),
+        Answer::DoneWithWarning(reply) => {
+            (ReplyKind::Warned, format!("done: {}; {}", reply.key, reply.warnings.join("; ")))
+        }
+        Answer::Refused(error) => (ReplyKind::Refused, format!("refused: {error}")),
     }
 }
 
@@ -346,7 +347,7 @@ mod tests {
         let calm = Knobs::calm(4, 4);
         let quiet = story(&Knobs { busy_ms: 3_000, ..calm.clone() });
         assert!(quiet.lanes.iter().all(|lane| lane.idle.is_empty()) && quiet.cuts.is_empty());
-        assert!(quiet.writes.iter().any(|write| write.told == Told::Done && write.answered_us > write.asked_us));
+        assert!(quiet.writes.iter().any(|write| write.told == ReplyKind::Done && write.answered_us > write.asked_us));
         let mut knobs = Knobs { busy_ms: 6_000, ..calm };
         for pair in ["crash_every_ms=1000", "one_way_every_ms=500"] {
             overrides::set(&mut knobs, pair).unwrap();

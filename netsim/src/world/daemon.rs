@@ -1,4 +1,4 @@
-//! A daemon in the simulator: it gives the core its inputs and carries out its effects, as the real one does.
+//! The simulated daemon shell: feeds inputs to the core and executes its effects, like the real one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::host::{HeldFrame, Host, Standing};
 use crate::workload::LOCK_KIND;
 use crate::workload::kinds::Kinds;
 
-/// How long after a daemon's start its engine says what it offers, in microseconds.
+/// The delay from a daemon's start to its engine's capacity report, in microseconds.
 pub(super) const ENGINE_AFTER_US: u64 = 1_000;
 
 impl World {
@@ -28,7 +28,7 @@ impl World {
         if self.hosts[number].node.is_some() || !self.hosts[number].is_switched_on() {
             return;
         }
-        // Whoever still believes in a connection to what was there before learns better.
+        // Reset peers' connections to the previous run.
         for peer in self.links.of(number) {
             self.end_connection(number, peer);
         }
@@ -37,6 +37,7 @@ impl World {
         let host = &mut self.hosts[number];
         host.start += 1;
         host.clock.origin_us = now_us;
+        host.clock.suspended_us = 0;
         host.timeout_at = None;
         host.on_disk = 0;
         host.held.clear();
@@ -57,7 +58,7 @@ impl World {
                     self.trace.line(now_us, line);
                     self.oracle.damaged(number, &record.key);
                     if let Some(table) = tables::ALL.iter().find(|table| **table == record.table) {
-                        self.note_copy_less(number, &(*table, record.record.0.into()));
+                        self.note_lost_copy(number, &(*table, record.record.0.into()));
                     }
                 }
             }
@@ -69,7 +70,7 @@ impl World {
         self.after(ENGINE_AFTER_US, hears(number, start, capacity));
         self.drain(number);
         if self.hosts[number].standing == Standing::Leaving {
-            // Whoever asked it to leave had no answer, and asks again.
+            // The request to leave went unanswered, so the user repeats it.
             self.after(1_000_000, Event::Leave { host: number });
         }
     }
@@ -120,7 +121,7 @@ impl World {
         self.after(ENGINE_AFTER_US, event);
     }
 
-    /// Ends a daemon without a word. Its connections end, which peers see at once: the machine closes them.
+    /// Kills a daemon. The kernel closes its connections, so peers notice at once.
     pub fn kill(&mut self, number: usize) {
         if !self.switch_off(number) {
             return;
@@ -148,15 +149,15 @@ impl World {
         for row in lost.into_rows() {
             let object = object_of(&row.1);
             self.oracle.damaged(number, &object);
-            self.note_copy_less(number, &row);
+            self.note_lost_copy(number, &row);
             self.hosts[number].lost.insert(row);
         }
         self.watch.starts_empty(number);
         self.note_forgotten_removals();
     }
 
-    /// A host has a row no more that can be used. If no other has it, and disks are lost, whoever wrote it may miss it.
-    fn note_copy_less(&mut self, number: usize, row: &RowKey) {
+    /// Records that a host lost a row. If it was the last copy in a run with disk loss, the write may be lost.
+    fn note_lost_copy(&mut self, number: usize, row: &RowKey) {
         let has_it = |host: &Host| {
             let sound = || host.disk.names().filter(|name| !host.disk.corrupted().contains(*name));
             host.number != number && (sound().any(|name| name == row) || stand_for(&self.oracle, sound(), row))
@@ -226,8 +227,10 @@ impl World {
             Ok(synced) => synced,
             Err((first, reason)) => return self.input(number, Input::PersistFailed(first, reason)),
         };
-        let is_knocking = self.is_knocking(number);
-        if let Some(what) = synced.iter().filter(|_| !is_knocking).find_map(|records| self.watch.synced(records)) {
+        let is_removed_rejoining = self.is_removed_rejoining(number);
+        if let Some(what) =
+            synced.iter().filter(|_| !is_removed_rejoining).find_map(|records| self.watch.synced(records))
+        {
             self.violate("words", what);
         }
         self.hosts[number].on_disk = self.hosts[number].on_disk.max(batch);
@@ -241,7 +244,7 @@ impl World {
     }
 
     fn watch_votes(&mut self, number: usize) {
-        let row = self.hosts[number].disk.row("meta", b"vote").cloned().filter(|_| !self.is_knocking(number));
+        let row = self.hosts[number].disk.row("meta", b"vote").cloned().filter(|_| !self.is_removed_rejoining(number));
         if let Some(what) = row.and_then(|row| self.watch.vote(number, self.hosts[number].keys.node_id(), &row)) {
             self.violate("vote", what);
         }
@@ -258,13 +261,12 @@ impl World {
         if self.hosts[number].start == start {
             self.input(number, Input::Runtime(event));
         }
-        // Of what runs for no slot that the state knows nobody says any more what it asked for. A daemon that has just started knows which
-        // these are once it has heard what runs.
+        // Strays have no known slot and so no known requests. A restarted daemon identifies them once the engine has listed its containers.
         let overload = self.hosts[number].node.as_ref().and_then(|node| {
             let strays = node.strays().map(|uid| &**uid).collect();
             self.hosts[number].engine.overload(&strays)
         });
-        if let Some(what) = overload.filter(|_| !self.is_knocking(number)) {
+        if let Some(what) = overload.filter(|_| !self.is_removed_rejoining(number)) {
             self.violate("capacity", format!("h{number} {what}"));
         }
     }
@@ -366,7 +368,7 @@ impl World {
                     self.now_us,
                     format_args!("h{number} leader {leader} term {term} mine {mine} quorate {quorate}"),
                 );
-                // Whoever was removed and does not know leads nobody who counts.
+                // A removed node that is unaware of its removal leads no members.
                 let counts = self.hosts[number].standing != Standing::Removed;
                 if let Some(what) = counts.then(|| self.watch.leadership(number, &leadership)).flatten() {
                     self.violate("leader", what);

@@ -1,4 +1,4 @@
-//! How frames travel and connections come and go.
+//! Frame delivery, and opening and closing connections.
 
 use std::sync::Arc;
 
@@ -21,19 +21,19 @@ impl World {
         let Some(to) = self.host_of(&to) else { return };
         let Some(life) = self.links.connection(from, to) else { return };
         self.watch.traffic.sent(bytes.len());
-        let said = if self.is_watched || self.spread.is_some() { inspect(&bytes) } else { Inspected::Other };
+        let inspected = if self.is_watched || self.spread.is_some() { inspect(&bytes) } else { Inspected::Other };
         if let Some(spread) = &mut self.spread {
-            spread.sent(&said);
+            spread.sent(&inspected);
         }
-        let is_watched = self.is_watched && !self.is_knocking(from);
-        if let Some((check, what)) = self.watch.sends(from, to, &said).filter(|_| is_watched) {
+        let is_watched = self.is_watched && !self.is_removed_rejoining(from);
+        if let Some((check, what)) = self.watch.sends(from, to, &inspected).filter(|_| is_watched) {
             self.violate(check, what);
         }
         let peer = self.hosts[to].keys.node_id();
         if let Some(what) = self.watch.sends_to_removed(self, from, &peer).filter(|_| is_watched) {
             self.violate("removed", what);
         }
-        let is_news = matches!(said, Inspected::News(_));
+        let is_news = matches!(inspected, Inspected::News(_));
         if let Some(count) = self.lose_news.get_mut(&(from, to)).filter(|count| **count > 0 && is_news) {
             *count -= 1;
             return self.trace.line(self.now_us, format_args!("news from h{from} to h{to} are lost"));
@@ -118,6 +118,10 @@ impl World {
 
     /// Mends a direction: what was stalled is sent again when its time comes.
     pub fn mend(&mut self, from: usize, to: usize) {
+        // The end of an overlapping partition does not end a long absence.
+        if self.absent.is_some_and(|host| host == from || host == to) {
+            return;
+        }
         self.links.mend(from, to);
         if let Some(life) = self.links.connection(from, to).filter(|_| self.links.is_stalled(from, to)) {
             let delay = self.chance.network.random_range(RESEND_US / 4..RESEND_US * 8);
@@ -160,7 +164,7 @@ impl World {
         let knows = |host: &crate::host::Host, peer: &NodeId| {
             host.node.as_ref().is_some_and(|node| node.store().members().is_active(peer))
         };
-        // Whoever was not admitted, as far as the other knows, is not let in.
+        // A node refuses peers whose admission it does not know.
         let (is_known, is_welcome) = (knows(dialling, &b), knows(dialled, &a));
         if is_known && !is_welcome {
             self.input(from, Input::Unwelcome(b));
@@ -182,7 +186,7 @@ impl World {
         }
     }
 
-    /// Cuts off whoever is no member any more, as the daemon does at once.
+    /// Disconnects former members at once, as the daemon does.
     pub(super) fn keep_to_members(&mut self, number: usize, members: &std::collections::BTreeSet<NodeId>) {
         for peer in self.links.of(number) {
             if !members.contains(&self.hosts[peer].keys.node_id()) {

@@ -1,6 +1,5 @@
-//! What keeps a pod from being as it was asked for: Kubernetes' reason for it, and one text that events, conditions and
-//! `skein why` share. The text ends with what to do, where something can be done. Who finds out what is wrong does not live
-//! here.
+//! Why a pod is not in its desired state: Kubernetes' reason, and one message shared by events, conditions and `skein why`. The message
+//! ends with a remedy where there is one. Detection happens elsewhere.
 
 use crate::model::partition::PartitionPolicy;
 use crate::status::{ContainerPhase, ContainerStatus, Phase, PodStatus, Terminated};
@@ -9,14 +8,14 @@ use crate::status::{ContainerPhase, ContainerStatus, Phase, PodStatus, Terminate
 pub(crate) const FAILED_SCHEDULING: &str = "FailedScheduling";
 /// Kubernetes' reason for a container that waits before it starts again.
 const BACK_OFF: &str = "BackOff";
-/// Kubernetes' reason for a pod that has no network yet, and what its words for that begin with.
+/// Kubernetes' reason and message prefix for a pod without a network yet.
 pub(crate) const NO_SANDBOX: &str = "FailedCreatePodSandBox";
 const NO_NETWORK: &str = "Failed to create pod sandbox";
-/// What Kubernetes' words begin with for an image that cannot be had.
+/// Kubernetes' message prefix for a failed pull.
 const FAILED_TO_PULL: &str = "Failed to pull image";
 /// Kubernetes' reason for a container of which something is missing that it refers to, or makes no sense.
 pub(crate) const CONFIG_ERROR: &str = "CreateContainerConfigError";
-/// Kubernetes' words for nodes on which a port of the host is taken that a pod asks for.
+/// Kubernetes' message for a host port conflict.
 pub(crate) const NO_FREE_PORTS: &str = "node(s) didn't have free ports for the requested pod ports";
 /// What is wrong with a rolling update that can neither add a pod nor take one away.
 pub(crate) const PORTS_ARE_HELD: &str = "Its new pods want a port of the host that its old ones have on every node: let it take old ones away first, with strategy.rollingUpdate maxSurge 0 and maxUnavailable 1.";
@@ -24,7 +23,7 @@ pub(crate) const PORTS_ARE_HELD: &str = "Its new pods want a port of the host th
 /// Why a pod is not as it was asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cause {
-    /// The reason of an event that says so.
+    /// The event reason.
     pub(crate) reason: &'static str,
     /// What is wrong, and what to do.
     pub(crate) message: String,
@@ -36,7 +35,7 @@ impl Cause {
     }
 
     /// Whether the pod's node tells it again each time that it tries.
-    pub(crate) fn is_told_again(&self) -> bool {
+    pub(crate) fn is_repeated(&self) -> bool {
         self.reason == BACK_OFF || self.message.starts_with(FAILED_TO_PULL)
     }
 
@@ -46,14 +45,14 @@ impl Cause {
     }
 }
 
-/// What is wrong with a pod by the word of its node. `None`: nothing, or it is only being started.
+/// The problem that a pod's status reports. `None`: there is none, or it is just starting.
 pub(crate) fn of_status(pod: &str, status: &PodStatus) -> Option<Cause> {
     let whole = || [&status.reason, &status.message].into_iter().filter(|text| !text.is_empty()).cloned();
     match status.phase {
         Phase::Succeeded => None,
         Phase::Failed => {
-            let said: Vec<String> = ["it failed".to_owned()].into_iter().chain(whole()).collect();
-            Some(Cause::new("Failed", said.join(": ")))
+            let description: Vec<String> = ["it failed".to_owned()].into_iter().chain(whole()).collect();
+            Some(Cause::new("Failed", description.join(": ")))
         }
         Phase::Pending if !status.reason.is_empty() => {
             Some(Cause::new("Failed", whole().collect::<Vec<_>>().join(": ")))
@@ -105,7 +104,7 @@ pub(crate) fn backs_off(pod: &str, container: &str, last: Option<&Terminated>) -
 
 /// A container could not be started, for one of Kubernetes' reasons.
 pub(crate) fn not_started(reason: &str, message: &str) -> String {
-    let lacks = ["not found", "couldn't find key"].iter().any(|words| message.contains(words));
+    let lacks = ["not found", "couldn't find key"].iter().any(|phrase| message.contains(phrase));
     let next = if lacks && reason == CONFIG_ERROR { "; it starts once that is there" } else { "" };
     format!("Error: {message}{next}")
 }
@@ -159,7 +158,7 @@ mod tests {
     fn each_cause_has_kubernetes_reason_and_says_what_to_do() {
         let cause = |reason, message| of_container("web-1", &waiting(reason, message));
         assert_eq!(cause("ContainerCreating", ""), None, "it is being started");
-        for (reason, message, expected, words) in [
+        for (reason, message, expected, phrase) in [
             ("ContainerCreating", "secret \"s\" not found", "FailedMount", "secret \"s\" not found"),
             ("ContainerCreating", no_network("no veth").as_str(), "FailedCreatePodSandBox", "no veth"),
             (
@@ -174,7 +173,7 @@ mod tests {
         ] {
             let cause = cause(reason, message).unwrap_or_else(|| panic!("{reason} is a cause"));
             assert_eq!(cause.reason, expected);
-            assert!(cause.message.contains(words), "{}", cause.message);
+            assert!(cause.message.contains(phrase), "{}", cause.message);
         }
     }
 
@@ -184,8 +183,8 @@ mod tests {
         let crashed = ContainerStatus { last: Some(last), ..waiting("CrashLoopBackOff", "") };
         let running = ContainerStatus { state: ContainerPhase::Running { started_at_ms: 1 }, ..waiting("", "") };
         let pod = |containers| PodStatus { phase: Phase::Running, containers, ..PodStatus::default() };
-        let said = of_status("web-1", &pod(vec![running.clone(), crashed])).map(|cause| cause.message);
-        assert!(said.is_some_and(|said| said.contains("it ended with code 3 (Error)")));
+        let description = of_status("web-1", &pod(vec![running.clone(), crashed])).map(|cause| cause.message);
+        assert!(description.is_some_and(|description| description.contains("it ended with code 3 (Error)")));
         assert_eq!(of_status("web-1", &pod(vec![running])), None);
     }
 }

@@ -1,4 +1,4 @@
-//! What the runtime says, carried to the pods that it concerns; and the list of containers that everything starts with.
+//! Routes runtime events to their pods, and handles the initial container listing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::status::{Claim, PodStatus};
 /// have a time limit of a minute.
 const LOOK_AGAIN_AFTER: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(70)];
 
-/// How long an engine may be silent before its pods count as not ready: what runs nobody can restart, nor say that it runs. Long enough
-/// for an engine that is restarted under its containers.
+/// How long an engine may be unresponsive before its pods count as not ready, since they can be neither observed nor restarted. Long enough
+/// for an engine restart that keeps the containers running.
 pub(super) const SILENCE: Duration = Duration::from_secs(10);
 
-/// How long a pod goes on whose slot the state does not know. An earlier run of the daemon may have started it before
-/// what it had just learned was on its disk; peers say it again within seconds of the restart.
+/// How long a pod with an unknown slot keeps running. An earlier run of the daemon may have started it before persisting the slot; peers
+/// resend the slot within seconds of the restart.
 const STRAY_FOR: Duration = Duration::from_secs(10);
 
 /// Where the agent stands with the list of its containers.
@@ -46,7 +46,7 @@ impl Agent {
         if std::mem::replace(&mut self.engine.synced, true) {
             return;
         }
-        self.said_claims.clone_from(&claims);
+        self.reported_claims.clone_from(&claims);
         for claim in claims {
             self.claims.entry(claim.slot.clone()).or_default().insert(claim);
         }
@@ -68,7 +68,7 @@ impl Agent {
         self.list();
     }
 
-    pub(super) fn runtime_said(&mut self, now: Now, event: RuntimeEvent) {
+    pub(super) fn on_runtime_event(&mut self, now: Now, event: RuntimeEvent) {
         match event {
             RuntimeEvent::Listed(found) => self.listed(now, found),
             RuntimeEvent::ListFailed { .. } => {
@@ -188,10 +188,10 @@ impl Agent {
         let template = facts.and_then(|facts| facts.template.clone().ok());
         let added = facts.and_then(|facts| facts.added.get(&*uid)).cloned();
         let is_owned = slot.as_ref().is_some_and(|slot| slot.kind().as_str() == SLOT_KIND);
-        let said = before.as_ref().filter(|_| !is_owned).map(|before| before.write.as_str());
+        let reported_write = before.as_ref().filter(|_| !is_owned).map(|before| before.write.as_str());
         let identity = Identity {
             uid,
-            write: parse_write(said.unwrap_or(&first.write)),
+            write: parse_write(reported_write.unwrap_or(&first.write)),
             slot_text: first.slot.clone(),
             write_label: first.write.clone(),
             namespace: first.namespace.clone(),

@@ -1,4 +1,4 @@
-//! One pod of this node: drives its containers towards running, or towards being gone.
+//! One local pod: drives its containers towards running or removed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::environment::PodFields;
 use super::hooks::Which;
 use super::instance::Instance;
 use super::probe::Finding;
-use super::spec::{Wish, container_spec};
+use super::spec::{SpecInput, container_spec};
 use super::volumes::Volumes;
 use super::{AgentConfig, Context};
 use crate::cause;
@@ -115,7 +115,7 @@ pub(super) struct Pod {
     overdue: bool,
     /// Whether none of its containers has run since the machine was last started, as far as was found.
     again: bool,
-    /// How long it has to end instead of what it asks for itself, if somebody said so who stops it.
+    /// The grace period from the delete request, which overrides the pod's own.
     pub(super) given_grace: Option<Duration>,
 }
 
@@ -160,7 +160,7 @@ impl Pod {
         self.template.is_some()
     }
 
-    /// Says for people why it waits.
+    /// Sets the message that explains why it is waiting.
     pub(super) fn complain(&mut self, message: String) {
         self.complaint = message;
     }
@@ -222,7 +222,7 @@ impl Pod {
         self.stray_until = None;
     }
 
-    /// Somebody says how long it has to end. One that is being stopped can be given less time, and no more. Says whether that is news.
+    /// Overrides the grace period; a terminating pod's can only shrink. Returns whether it changed.
     pub(super) fn give_grace(&mut self, given: Duration) -> bool {
         let is_news = self.given_grace != Some(given) && (!self.is_stopping() || given < self.grace());
         if is_news {
@@ -248,14 +248,14 @@ impl Pod {
     pub(super) fn step(&mut self, ctx: &mut Context<'_>) {
         let grace = self.grace();
         match self.stray_until {
-            // Its slot may be among what this node is still being told.
+            // Its slot may still arrive during catch-up.
             Some(until) if until <= ctx.now.mono && ctx.caught_up => self.stop(ctx),
             Some(until) if until > ctx.now.mono => ctx.wake_at(until),
             _ => {}
         }
         self.leftovers.iter_mut().for_each(|instance| instance.dispose(grace, ctx));
         if self.is_stopping() {
-            if self.says_farewell(ctx) {
+            if self.is_draining(ctx) {
                 return;
             }
             self.stop_sidecars(ctx);
@@ -388,7 +388,7 @@ impl Pod {
         }
     }
 
-    /// Says something about it to a person.
+    /// Emits an event about the pod.
     pub(super) fn event(&self, warning: bool, reason: &str, message: String, ctx: &mut Context<'_>) {
         ctx.event(Event {
             kind: "Pod".into(),
@@ -411,7 +411,7 @@ impl Pod {
             Standing::Running => self.look_after(at, ctx),
             Standing::Wants { pending: Some(until) } => {
                 let (pod, now) = (self.identity.name.clone(), ctx.now.mono);
-                self.at_mut(at).say_backing_off(&pod, now);
+                self.at_mut(at).set_backing_off(&pod, now);
                 ctx.wake_at(until);
             }
             Standing::Wants { pending: None } if may_start => self.start(at, ctx),
@@ -462,7 +462,7 @@ impl Pod {
         };
         let id = ContainerRef { uid: self.identity.uid.clone(), container: name, attempt };
         let joined = network_of.as_ref().map(|first| first.attempt);
-        let wish = Wish {
+        let wish = SpecInput {
             id: id.clone(),
             slot: &self.identity.slot_text,
             write: &self.identity.write_label,
@@ -474,7 +474,7 @@ impl Pod {
         match container_spec(wish, &self.fields(&template, ctx)) {
             Ok(spec) => {
                 let mut starting = Instance::starting(id, joined, ctx);
-                starting.told_address = self.told_address(at);
+                starting.env_address = self.env_address(at);
                 let replaced = self.at_mut(at).begin(starting);
                 self.leftovers.extend(replaced);
                 ctx.act(RuntimeAction::Start(Box::new(spec)));

@@ -1,4 +1,4 @@
-//! From a pod's typed spec to what the runtime is asked to create.
+//! Converts a pod's typed spec into the runtime's container spec.
 
 use super::environment::{PodFields, environment, expand};
 use super::security::security;
@@ -7,7 +7,7 @@ use crate::model::pod::{Container, ContainerPort, PodSpec};
 use crate::runtime::{ContainerRef, ContainerSpec, Port};
 
 /// Which container to create.
-pub(super) struct Wish<'a> {
+pub(super) struct SpecInput<'a> {
     pub(super) id: ContainerRef,
     pub(super) slot: &'a str,
     /// The placement's write; empty for a pod without an owner.
@@ -23,8 +23,8 @@ pub(super) struct Wish<'a> {
 /// The spec of one attempt.
 ///
 /// # Errors
-/// When a variable of its environment refers to what does not exist, in words for a person.
-pub(super) fn container_spec(wish: Wish<'_>, pod: &PodFields<'_>) -> Result<ContainerSpec, String> {
+/// A readable message, if an environment variable refers to something that does not exist.
+pub(super) fn container_spec(wish: SpecInput<'_>, pod: &PodFields<'_>) -> Result<ContainerSpec, String> {
     let container = wish.container;
     let env = environment(container, pod)?;
     let expanded = |texts: &[String]| texts.iter().map(|text| expand(text, &env)).collect();

@@ -1,4 +1,4 @@
-//! A node that wants to lead: it asks first who would vote for it, then for the votes. The majority of the alive elects.
+//! The candidate role: a pre-vote, then the vote. A majority of the live nodes elects.
 
 use std::collections::BTreeSet;
 
@@ -95,8 +95,8 @@ impl Election {
 
     /// The term after all that this node has heard of from those alive.
     pub(super) fn next_term(&self) -> u64 {
-        let told = self.alive.iter().filter_map(|peer| self.peers.get(peer)).map(|peer| peer.term);
-        told.fold(self.record.term, u64::max) + 1
+        let peer_terms = self.alive.iter().filter_map(|peer| self.peers.get(peer)).map(|peer| peer.term);
+        peer_terms.fold(self.record.term, u64::max) + 1
     }
 
     fn ask_all(&mut self, frame: &Frame) {
@@ -200,7 +200,7 @@ impl Election {
     fn refused(&mut self, now: Instant, state: State, leader: Option<Claim>) {
         let insists = matches!(&self.role, Role::Candidate(campaign) if campaign.insists());
         if let Some(claim) = leader.filter(|claim| claim.leader != self.me && !insists) {
-            return self.follow_by_hearsay(now, claim);
+            return self.follow_indirectly(now, claim);
         }
         if state.term > self.record.term {
             (self.record.term, self.record.voted_for) = (state.term, None);
@@ -223,7 +223,7 @@ impl Election {
         }
     }
 
-    /// Goes on to the next stage once a majority of the alive has said yes.
+    /// Advances to the next stage once a majority of the live nodes has agreed.
     pub(super) fn count_votes(&mut self, now: Instant) {
         let electorate = self.electorate();
         let needed = if planted::is(Bug::ElectionNeedsAll) { self.members.len() } else { electorate.len() / 2 + 1 };

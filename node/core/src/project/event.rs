@@ -1,4 +1,5 @@
-//! Kubernetes events, from the rings in the nodes' reports. Those that clients tell are objects of their own, which are called as they say.
+//! Renders Kubernetes events from the ring buffers in node reports. Events that clients create are separate objects and keep their given
+//! names.
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -10,27 +11,27 @@ use super::ApiRef;
 use super::metadata::{api_names, time};
 use crate::status::Event;
 
-/// The leaf with the name that an event is shown by which a client told: it is stored by another one.
+/// The leaf with the visible name of a client's event, which is stored under another name.
 pub const SHOWN_NAME_LEAF: &str = "$name";
 /// Where events about objects without a namespace are shown.
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
 
-/// What an event is called: its object's name, and a hash of what it says, so that counting it up makes no new one.
+/// An event's name: its object's name plus a content hash, so that a higher count creates no new event.
 pub(super) fn name(node: &NodeId, event: &Event) -> ApiRef {
     if event.is_renewed() {
         return name_of_standing(event);
     }
-    let said = [&event.kind, &event.namespace, &event.name, &event.uid, &event.reason, &event.message, &event.source];
-    named(event, Sha256::new().chain_update(node.0), &said)
+    let parts = [&event.kind, &event.namespace, &event.name, &event.uid, &event.reason, &event.message, &event.source];
+    named(event, Sha256::new().chain_update(node.0), &parts)
 }
 
-/// What an event is called that says how something stands: the same whoever says it, and with whatever numbers.
+/// The name of an event about an ongoing condition, independent of its reporter and of the numbers in it.
 pub(super) fn name_of_standing(event: &Event) -> ApiRef {
     named(event, Sha256::new(), &[&event.kind, &event.uid, &event.reason, &event.source])
 }
 
-fn named(event: &Event, mut hash: Sha256, said: &[&String]) -> ApiRef {
-    for text in said {
+fn named(event: &Event, mut hash: Sha256, parts: &[&String]) -> ApiRef {
+    for text in parts {
         hash.update(text.len().to_le_bytes());
         hash.update(text.as_bytes());
     }

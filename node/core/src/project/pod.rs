@@ -1,4 +1,4 @@
-//! Pods: for each slot the one that is wanted, others that still run, and what is reported of those that are over.
+//! Renders each slot's pods: the desired one, others still running, and ended ones that are still reported.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use skein_gossip::NodeId;
 
 use super::facts::{Facts, POD_KIND, Reported};
 use super::metadata::{self, controller, later, time};
-use super::pod_status::{self, Circumstances};
+use super::pod_status::{self, StatusContext};
 use super::trouble::{Trouble, Wanted};
 use super::workload::{Outcome, Summary};
-use super::{ApiRef, Made, Sources, Unit, Whereabouts};
+use super::{ApiRef, Made, PodLocation, Sources, Unit};
 use crate::controllers::{WorkloadKind, complete_template};
 use crate::ephemeral;
 use crate::model::account;
@@ -24,7 +24,7 @@ use crate::status::{Phase, PodStatus};
 
 /// Kubernetes' default for `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_S: u64 = 30;
-/// The field that says how long a pod has that is being stopped, in seconds.
+/// The field with a terminating pod's grace period, in seconds.
 const GRACE_FIELD: &str = "deletionGracePeriodSeconds";
 /// The label that ties pods and ReplicaSets to one template of a Deployment.
 const TEMPLATE_HASH_LABEL: &str = "pod-template-hash";
@@ -82,8 +82,7 @@ struct Pod<'a> {
 struct Seen<'a> {
     pod: &'a Pod<'a>,
     template: Option<&'a Template>,
-    /// The pods of its slot as this peer showed them last. Nothing else says what a pod was once its document is gone, which is still
-    /// being stopped.
+    /// The slot's pods as last rendered here: the only source for a terminating pod whose document is gone.
     before: &'a [Arc<Value>],
 }
 
@@ -108,7 +107,7 @@ impl Facts {
         let hidden: Vec<bool> =
             pods.iter().zip(&made).map(|(pod, made)| is_namesake(made) && !self.keeps_name(pod, wanted)).collect();
         let summary = live.as_ref().map(|object| self.summary(object, wanted));
-        let (told, trouble) = self.told_of(sources, slot, live.as_deref(), wanted);
+        let (told, trouble) = self.problem_events(sources, slot, live.as_deref(), wanted);
         self.set_nodes_of(slot, nodes);
         self.set_summary(slot, summary, open);
         self.set_trouble(slot, trouble, open);
@@ -127,8 +126,8 @@ impl Facts {
         pod.wanted || (pod.over && is_in_reach && !serves)
     }
 
-    /// What is wrong with the pod that is wanted, as events, and what its workload is told of it.
-    fn told_of(
+    /// The desired pod's problems, as events and as a summary for its workload.
+    fn problem_events(
         &self,
         sources: &Sources<'_>,
         slot: &ObjectKey,
@@ -153,8 +152,8 @@ impl Facts {
         (events, troubles.into_iter().next())
     }
 
-    /// Whether somebody who does not wait for a pod's end, as `kubectl delete --force` does not, ended one whose node does not answer. It
-    /// is shown again when the node comes back and still has it.
+    /// Whether a pod on an unreachable node was force-deleted (`kubectl delete --force`). It reappears if the node returns and still has
+    /// it.
     fn is_given_up(&self, made: &Made) -> bool {
         let Some(at) = made.at.as_ref().filter(|_| made.over) else { return false };
         let is_lost = self.nodes.get(&at.node).is_some_and(|facts| !facts.alive);
@@ -249,7 +248,7 @@ impl Facts {
         if let (Some(name), Some(fields)) = (&node_name, spec.as_object_mut()) {
             fields.insert("nodeName".into(), (**name).into());
         }
-        let about = Circumstances {
+        let about = StatusContext {
             placed_ms: pod.placed_ms,
             unschedulable: unschedulable.map(|(message, _)| message),
             node: node_name.as_deref().unwrap_or_default(),
@@ -263,7 +262,7 @@ impl Facts {
         let of_all = pod_status::render_gated(status, &about, written);
         let turned_ms = node.as_ref().map_or(0, |facts| facts.turned_ms);
         let own =
-            (turned_ms > 0).then(|| pod_status::render_gated(status, &Circumstances { turned_ms, ..about }, written));
+            (turned_ms > 0).then(|| pod_status::render_gated(status, &StatusContext { turned_ms, ..about }, written));
         let given = live.and_then(|document| grace::given(document, &uid));
         ends(&mut metadata, pod, (given, self.sooner.get(&uid).copied()), &spec);
         let mut newest_ms = pod.placed_ms.unwrap_or(0).max(unschedulable.map_or(0, |(_, ms)| ms));
@@ -285,7 +284,7 @@ impl Facts {
             heads: live.filter(|_| !pod.over).map(|object| object.heads().to_vec()).unwrap_or_default(),
             newest_ms,
             over: pod.over,
-            at: pod.node.map(|node| Whereabouts { node, slot: slot.clone(), write: pod.write, uid }),
+            at: pod.node.map(|node| PodLocation { node, slot: slot.clone(), write: pod.write, uid }),
             common,
         }
     }
@@ -375,7 +374,7 @@ fn is_solo(slot: &ObjectKey) -> bool {
     slot.kind().as_str() != SLOT_KIND
 }
 
-/// What a slot's own document says of its pod's labels and annotations.
+/// Overlays the pod labels and annotations from the slot's own document.
 fn overlay(store: &Store, object: &ObjectState, labels: &mut Map<String, Value>, annotations: &mut Map<String, Value>) {
     if !object.leaves().keys().any(|path| path.starts_with("metadata")) {
         return;
@@ -410,8 +409,7 @@ fn as_it_was(before: &Value) -> (Map<String, Value>, Value) {
     (before["metadata"].as_object().cloned().unwrap_or_default(), before["spec"].clone())
 }
 
-/// Says since when a pod is on its way out, if it is. `given_s`: how long it was given for that, and how long at most when it was ended
-/// once more.
+/// Sets a terminating pod's deletion time. `given_s`: its grace period, and the limit from a repeated delete.
 fn ends(metadata: &mut Map<String, Value>, pod: &Pod<'_>, (given_s, most_s): (Option<u32>, Option<u32>), spec: &Value) {
     let stopping = pod.reported.map(|reported| (reported.status.stopping_since_ms, reported.stamp.millis()));
     let since_ms = match stopping {

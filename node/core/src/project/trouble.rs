@@ -1,6 +1,5 @@
-//! What keeps pods and workloads from being as they were asked for, as events that follow from how things stand: nothing of
-//! them is kept, and they are over with what they tell of. Most of what is wrong with a pod its node or the leader tells as
-//! well, once, and that falls out when others need the room: both are called the same, so that one of them is shown.
+//! Derived events that explain why pods and workloads are not in their desired state. They are not stored and end with their cause. The
+//! node or the leader also emits most of them once, into a bounded ring; both have the same name, so only one is shown.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +15,7 @@ use crate::controllers::{LINKS, WorkloadKind};
 use crate::slot::SLOT_KIND;
 use crate::status::{Event, Phase};
 
-/// How long a pod may run without being ready before its workload says so, in milliseconds.
+/// How long a pod may run unready before its workload reports that, in milliseconds.
 const READY_WITHIN_MS: u64 = 60_000;
 /// Who tells what an agent tells of its pods.
 const AGENT: &str = "agent";
@@ -39,12 +38,12 @@ pub(super) struct Trouble {
     pod: String,
     cause: Cause,
     /// Who tells it of the pod; `None`: its node does, again and again.
-    teller: Option<&'static str>,
+    reporter: Option<&'static str>,
     /// Since when, as far as this peer knows: others may have lost a node earlier.
     since_ms: u64,
-    /// When it was said last; the same at all peers.
-    said_ms: u64,
-    /// From when on it is told of the pod's workload.
+    /// When it was last reported; the same at all peers.
+    reported_ms: u64,
+    /// From when it is reported on the pod's workload.
     from_ms: u64,
 }
 
@@ -55,7 +54,7 @@ impl Trouble {
 
     /// The event about the pod.
     pub(super) fn event(&self, facts: &Facts, pod: &Wanted<'_>) -> Option<Made> {
-        let source = self.teller?;
+        let source = self.reporter?;
         let event = Event {
             kind: POD_KIND.to_owned(),
             namespace: pod.slot.namespace().unwrap_or_default().to_owned(),
@@ -66,18 +65,18 @@ impl Trouble {
             message: self.cause.message.clone(),
             source: source.to_owned(),
             first_ms: self.since_ms,
-            last_ms: self.since_ms.max(self.said_ms),
+            last_ms: self.since_ms.max(self.reported_ms),
             count: 1,
         };
         let node = pod.node.filter(|_| source == AGENT);
         let object = node.map_or_else(|| name_of_standing(&event), |node| name(&node, &event));
         let host = node.map_or_else(String::new, |node| facts.node_name(&node).to_string());
-        Some(made(object, &host, &event, self.said_ms))
+        Some(made(object, &host, &event, self.reported_ms))
     }
 }
 
 impl Facts {
-    /// Whether there is nothing to say of a pod: it serves, has ended well, or is being stopped.
+    /// Whether a pod has no problem: it is serving, has succeeded, or is terminating.
     pub(super) fn is_well(&self, node: Option<&NodeId>, reported: Option<&Reported>) -> bool {
         let Some(status) = reported.map(|reported| &*reported.status) else { return false };
         let serves = status.ready && !node.is_some_and(|node| self.is_lost(node));
@@ -88,32 +87,32 @@ impl Facts {
         self.nodes.get(node).is_some_and(|facts| !facts.alive)
     }
 
-    /// What is wrong with a pod. The first is what its workload says of it.
+    /// A pod's problems. Its workload reports the first.
     pub(super) fn troubles(&self, sources: &Sources<'_>, pod: &Wanted<'_>) -> Vec<Trouble> {
-        let said_ms = pod.reported.map_or(pod.since_ms, |reported| reported.stamp.millis());
-        let trouble = |cause, teller| {
+        let reported_ms = pod.reported.map_or(pod.since_ms, |reported| reported.stamp.millis());
+        let trouble = |cause, reporter| {
             let pod_name = pod.name.clone();
-            Trouble { pod: pod_name, cause, teller, since_ms: pod.since_ms, said_ms, from_ms: 0 }
+            Trouble { pod: pod_name, cause, reporter, since_ms: pod.since_ms, reported_ms, from_ms: 0 }
         };
         let lost = pod.node.filter(|node| self.is_lost(node));
         let mut found = Vec::new();
-        // Where a pod was placed a moment ago, the leader may not have taken its word back yet.
+        // The leader may still report a just-placed pod as unschedulable.
         let waits = pod.node.is_none() || lost.is_some() || pod.reported.is_some();
         if let Some((message, leader_ms)) = self.unschedulable(pod.slot).filter(|_| waits) {
             let cause = Cause::new(cause::FAILED_SCHEDULING, message.to_owned());
-            found.push(Trouble { said_ms: leader_ms, ..trouble(cause, Some("scheduler")) });
+            found.push(Trouble { reported_ms: leader_ms, ..trouble(cause, Some("scheduler")) });
         }
         if let Some(node) = lost {
             let turned_ms = self.nodes.get(&node).map_or(0, |facts| facts.turned_ms);
-            let since_ms = if turned_ms > 0 { turned_ms } else { said_ms };
+            let since_ms = if turned_ms > 0 { turned_ms } else { reported_ms };
             let cause = self.why_lost(sources, pod.slot, &node);
             found.push(Trouble { since_ms, ..trouble(cause, Some("node-controller")) });
             return found;
         }
         let Some(status) = pod.reported.map(|reported| &*reported.status) else { return found };
         if let Some(cause) = cause::of_status(&pod.name, status) {
-            let is_told_again = cause.is_told_again() || status.phase == Phase::Failed;
-            found.push(trouble(cause, (!is_told_again).then_some(AGENT)));
+            let is_repeated = cause.is_repeated() || status.phase == Phase::Failed;
+            found.push(trouble(cause, (!is_repeated).then_some(AGENT)));
         } else if status.phase == Phase::Running {
             let from_ms = pod.since_ms.saturating_add(READY_WITHIN_MS);
             found.push(Trouble { from_ms, ..trouble(cause::not_ready(&pod.name), None) });
@@ -121,7 +120,7 @@ impl Facts {
         found
     }
 
-    /// What is wrong with a pod whose node is lost, and why it stays there if its workload says so.
+    /// The problem of a pod on a lost node, and why it stays if its workload's policy holds it there.
     fn why_lost(&self, sources: &Sources<'_>, slot: &ObjectKey, node: &NodeId) -> Cause {
         let said = cause::lost(&self.node_name(node));
         let stays = match slot.kind().as_str() {
@@ -181,7 +180,7 @@ impl Facts {
 pub(crate) struct Troubles {
     /// By slot.
     pods: Vec<(ObjectKey, Trouble)>,
-    /// When there is more to tell although nothing is said.
+    /// When to render again even without new reports.
     pub(super) due_ms: Option<u64>,
     /// Whether its new pods wait for ports of the host that its old ones have, for ever.
     pub(crate) are_ports_held: bool,
@@ -228,8 +227,8 @@ impl Troubles {
             0 => String::new(),
             count => format!(" (and {count} more of its pods)"),
         };
-        let said_ms = troubles.iter().map(|trouble| trouble.said_ms).max().unwrap_or(0);
-        let since_ms = troubles.iter().map(|trouble| trouble.since_ms).min().unwrap_or(said_ms);
+        let reported_ms = troubles.iter().map(|trouble| trouble.reported_ms).max().unwrap_or(0);
+        let since_ms = troubles.iter().map(|trouble| trouble.since_ms).min().unwrap_or(reported_ms);
         let event = Event {
             kind: workload.kind().to_string(),
             namespace: workload.namespace().unwrap_or_default().to_owned(),
@@ -240,14 +239,14 @@ impl Troubles {
             message: format!("{held}{}{more}", first.told()),
             source: kind.controller.to_owned(),
             first_ms: since_ms,
-            last_ms: since_ms.max(said_ms),
+            last_ms: since_ms.max(reported_ms),
             count: 1,
         };
-        Some(made(name_of_standing(&event), "", &event, said_ms))
+        Some(made(name_of_standing(&event), "", &event, reported_ms))
     }
 }
 
-/// The event that nothing becomes of an object, if people expect something: kubectl describe does not show the condition that says so.
+/// The event for an object that users expect to have an effect and that has none: kubectl describe omits the condition.
 pub(super) fn of_idle(sources: &Sources<'_>, object: &ObjectState) -> Option<Made> {
     let (reason, message) = why_idle(object.key().kind().as_str())?;
     Some(standing(sources, object, true, reason, message))
@@ -278,16 +277,16 @@ pub(super) fn standing(
     made(name_of_standing(&event), "", &event, born_ms)
 }
 
-/// The event, unless somebody tells it who counts how often. Its times are this peer's own, and a version must mean the same to all.
-fn made(object: ApiRef, host: &str, event: &Event, said_ms: u64) -> Made {
-    let common = Event { first_ms: said_ms, last_ms: said_ms, ..event.clone() };
+/// The derived event, unless a node reports it with a count. Its times are local, and a version must mean the same at all peers.
+fn made(object: ApiRef, host: &str, event: &Event, reported_ms: u64) -> Made {
+    let common = Event { first_ms: reported_ms, last_ms: reported_ms, ..event.clone() };
     Made {
         value: render(&object, host, event),
         common: Some(render(&object, host, &common)),
         object,
         key: None,
         heads: Vec::new(),
-        newest_ms: said_ms,
+        newest_ms: reported_ms,
         over: true,
         at: None,
     }

@@ -1,4 +1,4 @@
-//! Which of the nodes that will do is taken.
+//! Scores feasible nodes.
 
 use std::cmp::Reverse;
 
@@ -13,10 +13,9 @@ use crate::view::images::Wanted;
 /// Images of this size or more, present on a node, count fully.
 const LARGE_IMAGES_BYTES: u64 = 1 << 30;
 
-/// How a node stands for the pods of a group: the first difference decides, the least is best. Nodes that stand alike are
-/// told apart by [`tie_break`].
+/// A node's score for a group of pods, compared field by field; lowest wins. See [`tie_break`] for ties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Standing {
+pub(super) struct NodeScore {
     blocking_taints: usize,
     of_group: u32,
     /// How much the pods would rather be there.
@@ -27,7 +26,7 @@ pub(super) struct Standing {
     room_and_images: Reverse<u64>,
 }
 
-impl Standing {
+impl NodeScore {
     /// With what other pods mean; the least is best. What a pod asks for goes before the spreading that all pods get. What other
     /// pods would like comes after it, or one of them would draw all replicas of a workload to its node.
     pub(super) fn with(self, by_pods: Preference) -> impl Ord {
@@ -44,7 +43,7 @@ pub(super) fn standing(
     wanted: &Wanted,
     of_group: u32,
     of_workload: u32,
-) -> Standing {
+) -> NodeScore {
     let repelling = |taint: &&Taint| {
         taint.effect == Effect::PreferNoSchedule
             && !needs.tolerations.iter().any(|toleration| toleration.covers(&taint.key, &taint.value, taint.effect))
@@ -52,7 +51,7 @@ pub(super) fn standing(
     let left = room.used.left_with(needs, room.cpu_millis, room.memory_bytes);
     let images = wanted.bytes_on(&room.images).min(LARGE_IMAGES_BYTES);
     let taints = || room.node.taints.iter().map(|(taint, _)| taint);
-    Standing {
+    NodeScore {
         blocking_taints: if room.is_open { 0 } else { taints().filter(repelling).count() },
         of_group,
         preference: Reverse(needs.node_affinity.preference(&room.node.name, &room.node.labels)),
@@ -61,8 +60,7 @@ pub(super) fn standing(
     }
 }
 
-/// Tells nodes that stand alike apart, from what a pod fills and the node: the greatest is taken, so that equal nodes are
-/// used evenly and every leader chooses alike.
+/// Breaks ties by a hash of slot and node. The greatest wins, so equal nodes are used evenly and every leader chooses the same.
 pub(super) fn tie_break(pod_seed: u64, node_seed: u64) -> u64 {
     mix(pod_seed ^ node_seed)
 }

@@ -1,4 +1,4 @@
-//! The images of a pod's containers: asks for them, says why one cannot be had, and makes a container again whose image is changed.
+//! A pod's images: requests them, reports pull failures, and recreates a container whose image changed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::model::pod::PodTemplateSpec;
 use crate::runtime::PullPolicy;
 use crate::slot::SLOT_KIND;
 
-/// How long an image may take before it is said that it is being pulled. Most are there already, and an event is told to the whole cluster.
+/// How long a pull may take before an event reports it. Most images are already present, and events are replicated to all nodes.
 const PULLS_SILENTLY: Duration = Duration::from_secs(5);
 
 impl Pod {
@@ -21,7 +21,7 @@ impl Pod {
     pub(super) fn has_image(&mut self, at: At, ctx: &mut Context<'_>) -> bool {
         let Some(spec) = self.spec_of(at) else { return false };
         if self.at(at).has_image {
-            self.say_pulled(at, &spec.image, ctx);
+            self.report_pulled(at, &spec.image, ctx);
             return true;
         }
         let policy = images::policy_of(&spec.image_pull_policy, &spec.image);
@@ -34,17 +34,17 @@ impl Pod {
             self.event(true, "FailedToRetrieveImagePullSecret", message, ctx);
         }
         match wait {
-            Wait::Asked => self.say_pulling(at, &spec.image, ctx),
+            Wait::Asked => self.report_pulling(at, &spec.image, ctx),
             Wait::Failed { until, reason, message } => {
                 let may_be_local = policy != PullPolicy::Always && reason != "InvalidImageName";
                 if may_be_local && self.check_image(at, &spec.image, ctx) {
                     return false;
                 }
                 let container = self.at_mut(at);
-                (container.pulls_since, container.is_pull_told) = (None, false);
+                (container.pulls_since, container.is_pull_reported) = (None, false);
                 // Each failure has an end of its own.
                 if self.at_mut(at).image_failed.replace(until) != Some(until) {
-                    for (is_warning, reason, text) in images::told(&spec.image, reason, &message) {
+                    for (is_warning, reason, text) in images::failure_events(&spec.image, reason, &message) {
                         self.event(is_warning, reason, text, ctx);
                     }
                 }
@@ -55,8 +55,8 @@ impl Pod {
         false
     }
 
-    /// Checks during a back-off whether the image was loaded or built on the node: at once for a new container, then periodically.
-    /// Says whether the container awaits its first answer, before which the failure of others is not its own.
+    /// Checks during a back-off whether the image was loaded or built on the node: at once for a new container, then periodically. Returns
+    /// whether the container awaits its first answer, before which it does not inherit others' failure.
     fn check_image(&mut self, at: At, image: &str, ctx: &mut Context<'_>) -> bool {
         // An engine without images need not be asked. All pods are stepped when it lists one.
         if ctx.capacity.images.is_empty() {
@@ -76,28 +76,28 @@ impl Pod {
         is_first
     }
 
-    /// Says that an image is being pulled, once that takes long.
-    fn say_pulling(&mut self, at: At, image: &str, ctx: &mut Context<'_>) {
+    /// Reports a pull once it is slow.
+    fn report_pulling(&mut self, at: At, image: &str, ctx: &mut Context<'_>) {
         let container = self.at_mut(at);
         let due = *container.pulls_since.get_or_insert(ctx.now.mono) + PULLS_SILENTLY;
         if ctx.now.mono < due {
             ctx.wake_at(due);
-        } else if !std::mem::replace(&mut container.is_pull_told, true) {
+        } else if !std::mem::replace(&mut container.is_pull_reported, true) {
             self.event(false, "Pulling", format!("Pulling image \"{image}\""), ctx);
         }
     }
 
-    /// An image is there: says so if it was said that it is being pulled.
-    fn say_pulled(&mut self, at: At, image: &str, ctx: &mut Context<'_>) {
+    /// Reports the end of a pull whose start was reported.
+    fn report_pulled(&mut self, at: At, image: &str, ctx: &mut Context<'_>) {
         let container = self.at_mut(at);
-        let since = container.pulls_since.take().filter(|_| std::mem::take(&mut container.is_pull_told));
+        let since = container.pulls_since.take().filter(|_| std::mem::take(&mut container.is_pull_reported));
         if let Some(since) = since {
             let seconds = ctx.now.mono.since(since).as_secs();
             self.event(false, "Pulled", format!("Successfully pulled image \"{image}\" in {seconds}s"), ctx);
         }
     }
 
-    /// An image came that its containers may wait for. Says whether one did.
+    /// An image has arrived. Returns whether a container was waiting for it.
     pub(in crate::agent) fn image_ready(&mut self, now: Instant, image: &str, fetched: PullPolicy) -> bool {
         let Some(template) = &self.template else { return false };
         let mut any = false;
@@ -115,8 +115,7 @@ impl Pod {
         any
     }
 
-    /// Takes over what may be changed of a pod that nothing owns: its images, and how long it may be active. Says whether there was
-    /// anything.
+    /// Applies the mutable fields of an ownerless pod: images and active deadline. Returns whether any changed.
     pub(super) fn change_images(&mut self, before: &PodTemplateSpec, template: &PodTemplateSpec) -> bool {
         if !self.is_its_own() {
             return false;

@@ -1,4 +1,4 @@
-//! What Services are given, what they may ask for, and what becomes of two that were given the same.
+//! Tests of Service allocation, explicit requests and collisions.
 #![allow(clippy::unwrap_used)]
 
 use skein_crdt_state::Kind;
@@ -17,12 +17,12 @@ fn service(spec: &Value) -> Value {
     json!({"metadata": {"name": "s", "namespace": "shop"}, "spec": spec})
 }
 
-/// What a Service is stored as that somebody creates, or why it is not.
+/// The stored form of a new Service, or why it is refused.
 fn given(book: &Book, name: &str, spec: &Value) -> Result<Value, Vec<String>> {
     let mut service = service(spec);
     let refusals = book.give(&range(), ("shop", name), None, &mut service);
-    let told = refusals.iter().map(|refusal| format!("{}: {}: {}", refusal.field, refusal.value, refusal.why));
-    if refusals.is_empty() { Ok(service) } else { Err(told.collect()) }
+    let described = refusals.iter().map(|refusal| format!("{}: {}: {}", refusal.field, refusal.value, refusal.why));
+    if refusals.is_empty() { Ok(service) } else { Err(described.collect()) }
 }
 
 fn address(service: &Value) -> Ipv4Addr {
@@ -57,8 +57,8 @@ fn an_address_that_is_asked_for_must_be_free_and_one_of_those_that_services_have
         ("10.160.0.9", "provided IP is not in the valid range. The range of valid IPs is 10.191.0.0/16"),
         ("fd00::1", "provided IP is not in the valid range. The range of valid IPs is 10.191.0.0/16"),
     ] {
-        let told = format!("spec.clusterIPs: [\"{address}\"]: failed to allocate IP {address}: {why}");
-        assert_eq!(given(&book, "b", &asks(address)), Err(vec![told]));
+        let described = format!("spec.clusterIPs: [\"{address}\"]: failed to allocate IP {address}: {why}");
+        assert_eq!(given(&book, "b", &asks(address)), Err(vec![described]));
     }
     assert_eq!(given(&book, "b", &asks("None")).unwrap()["spec"]["clusterIPs"], json!(["None"]));
     assert_eq!(address(&given(&book, "web", &asks("10.191.0.9")).unwrap()), Ipv4Addr::new(10, 191, 0, 9), "its own");
