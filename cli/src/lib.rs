@@ -1,5 +1,5 @@
 //! `skein`: the one binary, daemon and client. Which verb was asked for is decided here; what it does lives in `verbs`. It is a
-//! library so that `skein-planted`, whose daemons break a rule on purpose, is the same program and never takes its place.
+//! library so that `skein-injected`, whose daemons break a rule on purpose, is the same program and never takes its place.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -11,10 +11,10 @@ mod args;
 mod client;
 mod demo;
 mod failure;
+#[cfg(feature = "injected-bugs")]
+mod injected;
 mod kinds;
 mod logging;
-#[cfg(feature = "planted-bugs")]
-mod planted;
 mod screen;
 mod settings;
 mod table;

@@ -79,7 +79,7 @@ pub(crate) fn resolve(flags: DaemonFlags, data_dir: PathBuf) -> Result<Settings,
         discard: false,
         opener,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        planted: None,
+        injected: None,
     };
     Ok(Settings { daemon, log: flags.log.or(file.log).unwrap_or_else(|| "info".to_owned()) })
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now, Offence};
 
 use crate::digest::{BUCKETS, DigestTable, Item};
@@ -232,7 +232,7 @@ impl Store {
         match item {
             Item::Object(key) => self.changes_since(key, &[]),
             Item::Blob(key, id) => self.blob_envelope(key, id).into_iter().collect(),
-            Item::Deletion(_) if planted::is(Bug::DeletionNotSpread) => Vec::new(),
+            Item::Deletion(_) if injected::is(Bug::DeletionNotSpread) => Vec::new(),
             Item::Deletion(name) => self.deletion(name).into_iter().collect(),
             Item::Member(node, kind, author) => {
                 self.members().envelope(&(*node, *kind, *author)).cloned().into_iter().collect()

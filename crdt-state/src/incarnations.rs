@@ -96,7 +96,7 @@ impl IncarnationTable {
     /// go of them alike. Returns those that had a number.
     pub fn forget_within(&mut self, ended: &NameKey) -> Vec<NameKey> {
         let over = self.names.get(ended).map_or(0, Incarnations::over);
-        let first = ended.life(1);
+        let first = ended.with_incarnation(1);
         let depth = first.segments().len() - 1;
         let within = |name: &NameKey| {
             let (owner, ended) = (name.parts().0, &first.segments()[depth]);
@@ -115,7 +115,7 @@ impl IncarnationTable {
 
     /// Drops what a family's floors have made redundant. Returns the names that lost their tombstone.
     pub(crate) fn forget_folded(&mut self, family: &Family) -> Vec<NameKey> {
-        let below = self.names.range(family.0.life(0).name_of_child(&Kind::new(""), "")..);
+        let below = self.names.range(family.0.with_incarnation(0).name_of_child(&Kind::new(""), "")..);
         let below = below.map_while(|(name, _)| Some((name, name.owner().filter(|owner| family.spans_key(owner))?)));
         let mut folded: Vec<_> =
             below.filter(|(_, owner)| !self.is_live(owner)).map(|(name, _)| name.clone()).collect();
@@ -182,31 +182,41 @@ mod tests {
     #[test]
     fn a_dead_owner_takes_its_children_along() {
         let mut incarnations = IncarnationTable::default();
-        let pod = namespace().life(1).child(&Kind::new("Pod"), "a", 1);
+        let pod = namespace().with_incarnation(1).child(&Kind::new("Pod"), "a", 1);
         incarnations.learn(&pod);
         assert!(incarnations.is_live(&pod));
         assert!(incarnations.delete(&namespace(), 1, Hlc(1), &statement()));
         assert!(!incarnations.is_live(&pod));
         assert_eq!(incarnations.next(&namespace(), || false), 2);
-        assert!(incarnations.is_live(&namespace().life(2).child(&Kind::new("Pod"), "a", 1)));
+        assert!(incarnations.is_live(&namespace().with_incarnation(2).child(&Kind::new("Pod"), "a", 1)));
     }
 
     #[test]
     fn a_later_life_of_an_owner_ends_the_earlier_ones_though_their_deletion_got_lost() {
         let mut incarnations = IncarnationTable::default();
-        let old = namespace().life(1).child(&Kind::new("Pod"), "a", 1);
+        let old = namespace().with_incarnation(1).child(&Kind::new("Pod"), "a", 1);
         incarnations.learn(&old);
-        assert_eq!(incarnations.learn(&namespace().life(2).child(&Kind::new("Pod"), "b", 1)), [namespace()]);
+        assert_eq!(
+            incarnations.learn(&namespace().with_incarnation(2).child(&Kind::new("Pod"), "b", 1)),
+            [namespace()]
+        );
         assert!(!incarnations.is_live(&old));
-        assert!(!incarnations.is_live(&namespace().life(1)));
+        assert!(!incarnations.is_live(&namespace().with_incarnation(1)));
     }
 
     #[test]
     fn the_names_within_lives_that_are_over_are_forgotten_and_no_others() {
         let (mut incarnations, pod) = (IncarnationTable::default(), Kind::new("Pod"));
         let other = |name| ObjectKey::root(&Kind::new("Namespace"), name, 1);
-        let deep = namespace().life(1).child(&pod, "b", 1);
-        let owners = [other("a"), namespace().life(1), deep, namespace().life(2), namespace().life(3), other("z")];
+        let deep = namespace().with_incarnation(1).child(&pod, "b", 1);
+        let owners = [
+            other("a"),
+            namespace().with_incarnation(1),
+            deep,
+            namespace().with_incarnation(2),
+            namespace().with_incarnation(3),
+            other("z"),
+        ];
         let names = owners.map(|owner| owner.name_of_child(&pod, "a"));
         assert!(names.iter().all(|name| incarnations.delete(name, 1, Hlc(1), &statement())));
         incarnations.delete(&namespace(), 2, Hlc(1), &statement());
@@ -218,7 +228,7 @@ mod tests {
         let mut incarnations = IncarnationTable::default();
         assert!(incarnations.delete(&namespace(), 3, Hlc(1), &statement()));
         assert!(!incarnations.delete(&namespace(), 2, Hlc(1), &statement()));
-        assert!(!incarnations.is_live(&namespace().life(3)));
+        assert!(!incarnations.is_live(&namespace().with_incarnation(3)));
         assert_eq!(incarnations.next(&namespace(), || false), 4);
     }
 }

@@ -104,7 +104,7 @@ impl ObjectKey {
     /// The key of something that this object owns.
     #[must_use]
     pub fn child(&self, kind: &Kind, name: &str, incarnation: u32) -> Self {
-        self.name_of_child(kind, name).life(incarnation)
+        self.name_of_child(kind, name).with_incarnation(incarnation)
     }
 
     /// The name of something that this object owns, in whichever incarnation.
@@ -262,7 +262,7 @@ impl NameKey {
 
     /// One incarnation of this name.
     #[must_use]
-    pub fn life(&self, incarnation: u32) -> ObjectKey {
+    pub fn with_incarnation(&self, incarnation: u32) -> ObjectKey {
         let own = Segment { kind: self.kind.clone(), name: self.name.clone(), incarnation };
         ObjectKey(self.owner.iter().cloned().chain([own]).collect())
     }
@@ -369,7 +369,7 @@ mod tests {
         assert_eq!(web().to_string(), "Namespace:shop@1/Deployment.apps:web@3");
         assert_eq!(web().namespace(), Some("shop"));
         assert_eq!(web().owner().map(|o| o.to_string()).as_deref(), Some("Namespace:shop@1"));
-        assert_eq!(web().name_key().life(3), web());
+        assert_eq!(web().name_key().with_incarnation(3), web());
         assert_eq!(web().lineage().count(), 2);
         assert_eq!([0, 1, 2, 3].map(|links| web().outermost(links)), [None, web().owner(), Some(web()), None]);
     }
@@ -389,7 +389,7 @@ mod tests {
         let (a, b) = (ClusterId([1; 16]), ClusterId([2; 16]));
         assert_eq!(web().uid(&a), web().uid(&a));
         assert_ne!(web().uid(&a), web().uid(&b));
-        assert_ne!(web().uid(&a), web().name_key().life(4).uid(&a));
+        assert_ne!(web().uid(&a), web().name_key().with_incarnation(4).uid(&a));
     }
 
     #[test]
@@ -404,7 +404,7 @@ mod tests {
     fn a_key_that_no_node_would_make_is_refused() {
         assert!(web().check());
         assert!(!ObjectKey([].into()).check());
-        assert!(!web().name_key().life(0).check());
+        assert!(!web().name_key().with_incarnation(0).check());
         assert!(!ObjectKey::root(&Kind::new("Pod"), "a/b", 1).check());
         assert!(!ObjectKey::root(&Kind::new("Po:d"), "a", 1).check());
         assert!(ObjectKey::root(&Kind::new("Pod"), "a:b@1", 1).check());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use skein_gossip::NodeId;
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 use crate::envelope::{Body, Envelope};
 use crate::{ClusterId, Hlc};
@@ -315,7 +315,7 @@ impl Members {
             let again = self.about(node).any(|(name, body)| {
                 matches!(body, Body::Admission { stamp, .. } if stamp > left) && self.counts(name, removals)
             });
-            if let Some(member) = self.members.get_mut(node).filter(|_| !again && !planted::is(Bug::LeftStaysIn)) {
+            if let Some(member) = self.members.get_mut(node).filter(|_| !again && !injected::is(Bug::LeftStaysIn)) {
                 member.ended = Some(Ended::Left(*left));
             }
         }

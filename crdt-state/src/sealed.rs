@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(open(&Keyring::new(OLD, DataKey::new([8; 32])), 7, &key), Err(SealError::Broken));
         assert_eq!(open(&keyring(), 8, &key), Err(SealError::Broken));
         assert_eq!(open(&keyring(), 7, &secret("other")), Err(SealError::Broken));
-        assert_eq!(open(&keyring(), 7, &key.name_key().life(2)), Err(SealError::Broken));
+        assert_eq!(open(&keyring(), 7, &key.name_key().with_incarnation(2)), Err(SealError::Broken));
         assert_eq!(open(&Keyring::new(NEW, DataKey::new([2; 32])), 7, &key), Err(SealError::NoKey(OLD)));
         // Not even if both epochs had the same key.
         let renamed = Sealed { epoch: NEW, ..sealed.clone() };

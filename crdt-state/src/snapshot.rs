@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use automerge::{Change, ExpandedChange};
 use serde::{Deserialize, Serialize};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 use crate::leaf::{Edit, LeafPath, Scalar};
 use crate::object::{Authorship, Leaf, ObjectState, StoredChange};
@@ -52,7 +52,7 @@ fn rank(change: &StoredChange) -> Rank {
 
 /// The term counts before the clock: an earlier leader, with a clock that is ahead, may have decided what nobody accepted.
 fn term(decided: Option<u64>) -> u64 {
-    if planted::is(Bug::OlderDecisionWins) { 0 } else { decided.unwrap_or_default() }
+    if injected::is(Bug::OlderDecisionWins) { 0 } else { decided.unwrap_or_default() }
 }
 
 /// Authors a snapshot of an object as it is after these edits: the chunk, or `None` when they change nothing. The actor must be one

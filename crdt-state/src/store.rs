@@ -273,7 +273,7 @@ impl Store {
     /// The key that a creation of this name takes now.
     #[must_use]
     pub fn next_incarnation(&self, name: &NameKey) -> ObjectKey {
-        name.life(self.incarnations.next(name, || self.objects.contains_key(&name.life(1))))
+        name.with_incarnation(self.incarnations.next(name, || self.objects.contains_key(&name.with_incarnation(1))))
     }
 
     /// The live object of this name, if there is one.

@@ -296,7 +296,7 @@ proptest! {
             } else {
                 // Only what somebody deleted, or an owner of it, is gone.
                 let over = key.lineage().any(|link| (1..=u32::MAX).take(64).any(|k| {
-                    k >= link.incarnation() && world.deleted.contains(&link.name_key().life(k))
+                    k >= link.incarnation() && world.deleted.contains(&link.name_key().with_incarnation(k))
                 }));
                 prop_assert!(over, "{} is gone though nobody deleted it", key);
             }

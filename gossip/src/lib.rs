@@ -4,12 +4,12 @@
 //! is `skein-net`.
 
 pub mod bucket;
+pub mod injected;
 pub mod membership;
 pub mod node_id;
 pub mod offences;
 pub mod once;
 pub mod places;
-pub mod planted;
 pub mod random;
 pub mod signing;
 pub mod time;

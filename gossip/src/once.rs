@@ -13,17 +13,17 @@ pub const MAX_TRACKED: usize = 256;
 
 /// When each message was last logged.
 #[derive(Debug, Clone)]
-pub struct Once<K> {
+pub struct LogThrottle<K> {
     logged: BTreeMap<K, (Instant, u64)>,
 }
 
-impl<K> Default for Once<K> {
+impl<K> Default for LogThrottle<K> {
     fn default() -> Self {
         Self { logged: BTreeMap::new() }
     }
 }
 
-impl<K: Ord> Once<K> {
+impl<K: Ord> LogThrottle<K> {
     /// Records an occurrence. If it should be logged now, returns how many were suppressed since the last time.
     pub fn say(&mut self, now: Instant, key: K) -> Option<u64> {
         if let Some((at, suppressed)) = self.logged.get_mut(&key) {
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn the_same_is_said_once_in_a_minute_and_then_with_how_often_it_was() {
-        let mut once = Once::default();
+        let mut once = LogThrottle::default();
         assert_eq!(once.say(at(0), ("10.0.0.1", "token")), Some(0));
         assert!((1..50).all(|second| once.say(at(second), ("10.0.0.1", "token")).is_none()));
         assert_eq!(once.say(at(50), ("10.0.0.1", "stream")), Some(0), "another reason");
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn many_sources_are_not_all_said() {
-        let mut once = Once::default();
+        let mut once = LogThrottle::default();
         let logged = (0..10_000).filter(|source| once.say(at(0), *source).is_some()).count();
         assert_eq!((logged, once.logged.len()), (MAX_TRACKED, MAX_TRACKED));
         assert_eq!(once.say(at(60), 0), Some(0));

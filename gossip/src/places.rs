@@ -14,7 +14,7 @@ pub enum Full {
 
 /// The pool's entries, in arrival order.
 #[derive(Debug, Clone)]
-pub struct Places<S, I> {
+pub struct FairPool<S, I> {
     per_source: usize,
     overall: usize,
     next: u64,
@@ -23,7 +23,7 @@ pub struct Places<S, I> {
     count_of: BTreeMap<S, usize>,
 }
 
-impl<S: Ord + Clone, I: Ord + Clone> Places<S, I> {
+impl<S: Ord + Clone, I: Ord + Clone> FairPool<S, I> {
     /// So many for each source, and so many in all.
     #[must_use]
     pub fn new(per_source: usize, overall: usize) -> Self {
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_source_that_is_full_makes_room_with_its_own_oldest() {
-        let mut places = Places::new(2, 10);
+        let mut places = FairPool::new(2, 10);
         assert_eq!(places.take(1, "a"), None);
         assert_eq!(places.take(2, "b"), None);
         assert_eq!(places.take(3, "a"), None);
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn when_all_are_taken_the_source_that_has_most_gives_one() {
-        let mut places = Places::new(3, 5);
+        let mut places = FairPool::new(3, 5);
         for (id, source) in [(1, "b"), (2, "a"), (3, "a"), (4, "a"), (5, "c")] {
             assert_eq!(places.take(id, source), None);
         }
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn where_each_source_has_one_the_first_goes() {
-        let mut places = Places::new(2, 3);
+        let mut places = FairPool::new(2, 3);
         assert!([(1, 30), (2, 20), (3, 10)].into_iter().all(|(id, source)| places.take(id, source).is_none()));
         assert_eq!(places.take(4, 40), Some((1, Full::All)));
     }
@@ -133,7 +133,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_newcomer_has_a_place_and_no_limit_is_passed(steps in prop::collection::vec((0u8..6, 0u8..40, any::<bool>()), 0..300)) {
-            let mut places = Places::new(4, 10);
+            let mut places = FairPool::new(4, 10);
             for (source, id, takes) in steps {
                 if takes {
                     places.take(id, source);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
-use skein_gossip::planted::Bug;
+use skein_gossip::injected::Bug;
 use skein_gossip::{Rng, random};
 
 use crate::link::profile::Network;
@@ -56,8 +56,9 @@ pub struct Knobs {
     pub kinds: Kinds,
     /// After how many changes nodes compact an object.
     pub compact_after: usize,
-    /// Which rule the nodes break, in builds with the feature `planted-bugs`; null: none.
-    pub planted: Option<Bug>,
+    /// Which rule the nodes break, in builds with the feature `injected-bugs`; null: none.
+    #[serde(rename = "planted")]
+    pub injected: Option<Bug>,
     /// What breaks.
     #[serde(flatten)]
     pub faults: Faults,
@@ -280,7 +281,7 @@ impl Knobs {
             networks: false,
             kinds: Kinds::Nothing,
             compact_after: COMPACT_AFTER[random::from_seed(seed ^ 0x636f_6d70).random_range(0..COMPACT_AFTER.len())],
-            planted: None,
+            injected: None,
             faults,
         }
         .with_observers()
@@ -405,7 +406,7 @@ impl fmt::Display for Knobs {
             write!(f, " kinds {};", self.kinds)?;
         }
         write!(f, " compact_after {};", self.compact_after)?;
-        if let Some(bug) = self.planted {
+        if let Some(bug) = self.injected {
             write!(f, " planted {bug};")?;
         }
         let mut faults = self.faults;

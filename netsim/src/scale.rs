@@ -134,14 +134,14 @@ impl Scale {
 
     /// Creates Deployments at several peers; how many pods they ask for.
     fn deploy(&mut self, pods: usize) -> usize {
-        let owner = NameKey::root(&Kind::new("Namespace"), "default").life(1);
+        let owner = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
         let count = pods.div_ceil(REPLICAS);
         for number in 0..count {
             let name = owner.name_of_child(&Kind::new("Deployment.apps"), &format!("web-{number}"));
             let peer = number * 7 % self.world.hosts.len();
             let op = workload::deployment(&self.world, peer, name.clone(), &manifest(REPLICAS as i64, 0, "alive"));
             workload::write(&mut self.world, peer, op);
-            self.deployments.push(name.life(1));
+            self.deployments.push(name.with_incarnation(1));
             if number % AT_ONCE == AT_ONCE - 1 {
                 let until = self.world.now_us + ASK_US;
                 self.world.run_to(until);

@@ -117,7 +117,7 @@ impl Script {
 
     /// A user creates or changes a Deployment in the namespace "default"; its key.
     pub fn deploy(&mut self, peer: usize, name: &str, replicas: i64, version: u32, policy: &str) -> ObjectKey {
-        let owner = NameKey::root(&Kind::new("Namespace"), "default").life(1);
+        let owner = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
         let name = owner.name_of_child(&Kind::new("Deployment.apps"), name);
         let op = workload::deployment(&self.world, peer, name.clone(), &manifest(replicas, version, policy));
         self.write(peer, op);
@@ -127,7 +127,7 @@ impl Script {
 
     /// A user sets one value of a ConfigMap in the namespace "default".
     pub fn configure(&mut self, peer: usize, name: &str, key: &str, value: i64) -> RequestId {
-        let owner = NameKey::root(&Kind::new("Namespace"), "default").life(1);
+        let owner = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
         let name = owner.name_of_child(&Kind::new("ConfigMap"), name);
         let edits = vec![Edit::set(&format!("data.{key}"), Scalar::Int(value))];
         let op = match workload::current(&self.world, peer, &name) {
@@ -140,7 +140,7 @@ impl Script {
     /// What a peer shows of a ConfigMap's value.
     #[must_use]
     pub fn configured(&self, peer: usize, name: &str, key: &str) -> Option<i64> {
-        let owner = NameKey::root(&Kind::new("Namespace"), "default").life(1);
+        let owner = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
         let name = owner.name_of_child(&Kind::new("ConfigMap"), name);
         let store = self.node(peer).store();
         store.object(&store.current_incarnation(&name)?)?.get(&format!("data.{key}"))?.as_int()

@@ -37,7 +37,7 @@ fn subnet(world: &World, host: usize) -> Option<String> {
 
 /// Deploys a pod per host on a peer's side, optionally with the pod address in the environment.
 fn deploy(script: &mut Script, peer: usize, name: &str, pods: usize) {
-    let owner = NameKey::root(&Kind::new("Namespace"), "default").life(1);
+    let owner = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
     let mut wanted = manifest(i64::try_from(pods).unwrap(), 0, "alive");
     if name.starts_with("told") {
         let field = json!({"fieldRef": {"fieldPath": "status.podIP"}});
@@ -55,7 +55,7 @@ fn serve(script: &mut Script, peer: usize, name: &str) -> NameKey {
     let spec = json!({"clusterIP": "10.160.31.20", "selector": {"app": "a"}, "ports": [{"port": 80}]});
     let op = service(&script.world, peer, name, &spec).unwrap();
     script.write(peer, op);
-    let owner = NameKey::root(&Kind::new("Namespace"), "default").life(1);
+    let owner = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
     owner.name_of_child(&Kind::new("Service"), name)
 }
 

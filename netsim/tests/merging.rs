@@ -61,9 +61,9 @@ fn what_was_created_apart_from_its_deleter_goes_on_as_the_next_life() {
     pass(&mut world, 1);
     world.heal();
     pass(&mut world, 25);
-    assert_eq!(lives(&world, &name), vec![Some(name.life(2)); 4]);
+    assert_eq!(lives(&world, &name), vec![Some(name.with_incarnation(2)); 4]);
     for host in &world.hosts {
-        let object = host.node.as_ref().unwrap().store().object(&name.life(2)).unwrap();
+        let object = host.node.as_ref().unwrap().store().object(&name.with_incarnation(2)).unwrap();
         let paths: Vec<&str> = object.leaves().keys().map(|path| &**path).collect();
         assert_eq!(paths, ["data.there"], "{}", host.name);
         assert_eq!(object.births().count(), 1, "one peer made it again, not each");

@@ -17,7 +17,7 @@ fn create(script: &mut Script, kind: &str, name: &str) -> ObjectKey {
 }
 
 fn apply(script: &mut Script, kind: &str, name: &str, manifest: &Value) -> ObjectKey {
-    let namespace = NameKey::root(&Kind::new("Namespace"), "default").life(1);
+    let namespace = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
     let name = namespace.name_of_child(&Kind::new(kind), name);
     let op = deployment(&script.world, 0, name.clone(), manifest);
     script.write(0, op);
@@ -73,7 +73,7 @@ fn both_sides_of_a_cut_make_the_same_job_for_a_time_and_each_of_its_indexes_coun
 fn in_zones(zones: &[&str], replicas: i64, field: &str, value: Value) -> (Script, ObjectKey) {
     let mut script = Script::new(zones.len());
     for (host, zone) in zones.iter().enumerate() {
-        let key = NameKey::root(&Kind::new("Node"), &script.world.hosts[host].name).life(1);
+        let key = NameKey::root(&Kind::new("Node"), &script.world.hosts[host].name).with_incarnation(1);
         let edits = vec![Edit::set("metadata.labels.zone", Scalar::str(zone))];
         script.write(0, WriteOp::Edit { key, edits, if_heads: None });
     }

@@ -111,7 +111,7 @@ impl CoreHandle {
     ///
     /// # Errors
     /// When the daemon is stopping; inside, when it never was one.
-    pub async fn acquaint(
+    pub async fn check_introduction(
         &self,
         stranger: NodeId,
         said: Vec<Arc<Envelope>>,

@@ -7,7 +7,7 @@ use std::sync::PoisonError;
 pub use skein_core::network::subnet::ClusterRange as PodRange;
 use skein_core::node::{StartError, check_name};
 use skein_crdt_state::ClusterId;
-use skein_gossip::{Keypair, planted};
+use skein_gossip::{Keypair, injected};
 use skein_net::{NetConfig, NetError, NetEvent, NetHandle};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -85,8 +85,8 @@ pub struct DaemonConfig {
     pub opener: Option<Opener>,
     /// The daemon's version.
     pub version: String,
-    /// Which rule it breaks, in builds with the feature `planted-bugs`; all others break none.
-    pub planted: Option<planted::Bug>,
+    /// Which rule it breaks, in builds with the feature `injected-bugs`; all others break none.
+    pub injected: Option<injected::Bug>,
 }
 
 /// Why the daemon did not start, or stopped. The text is for whoever started it.

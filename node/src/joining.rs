@@ -3,14 +3,14 @@
 
 pub mod code;
 pub(crate) mod exchange;
-pub mod guest;
 pub(crate) mod host;
 pub mod invitations;
+pub mod joiner;
 pub(crate) mod wire;
 mod words;
 
 pub use code::{Code, ParseCodeError};
-pub use invitations::{EndReason, Standing};
+pub use invitations::{EndReason, InvitationStatus};
 
 /// Only for the fuzzer: a member's parsing and handling of join requests.
 #[doc(hidden)]

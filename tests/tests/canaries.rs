@@ -42,7 +42,7 @@ const SOON: Duration = Duration::from_secs(10);
 const CONTROL_PORT: u16 = 9999;
 
 #[test]
-fn neither_the_wire_nor_a_copied_directory_tells_what_was_planted() -> Outcome<()> {
+fn neither_the_wire_nor_a_copied_directory_tells_what_was_injected() -> Outcome<()> {
     let _turn = turn::of(module_path!());
     let mut steps = Steps::of("canaries");
     let lab = Lab::build(0, 3)?;
@@ -52,7 +52,7 @@ fn neither_the_wire_nor_a_copied_directory_tells_what_was_planted() -> Outcome<(
     let evidence = || shared.borrow_mut().evidence();
     steps.run("Secrets are written in every way", || write_secrets(&shared.borrow()), evidence);
     steps.run("pods run, say things, and are given Secrets", || run_pods(&shared.borrow()), evidence);
-    steps.run("what was planted is read and watched at every host", || read_back(&shared.borrow()), evidence);
+    steps.run("what was injected is read and watched at every host", || read_back(&shared.borrow()), evidence);
     steps.run("the keys are rotated", || rotate(&mut shared.borrow_mut()), evidence);
     steps.run("a control goes over the wire in clear", || send_control(&shared.borrow()), evidence);
     let heard = capture.end()?;
@@ -184,10 +184,10 @@ fn wire_is_silent(heard: &Heard) -> Outcome<String> {
     ensure(!control.is_empty(), || "the control was not heard, so that the search says nothing".to_owned())?;
     // The names of what is in every cluster, such as the accounts' and the nodes' own.
     let state = ["kube-system", "kube-root-ca.crt", "resourceVersion", "apiVersion", "BEGIN CERTIFICATE"];
-    for planted in VALUES.iter().chain(&NAMES).chain(&state) {
-        for (form, text) in forms(planted) {
+    for injected in VALUES.iter().chain(&NAMES).chain(&state) {
+        for (form, text) in forms(injected) {
             let places = heard.places_of(&text);
-            ensure(places.is_empty(), || format!("{planted} was heard ({form}): {places:?}"))?;
+            ensure(places.is_empty(), || format!("{injected} was heard ({form}): {places:?}"))?;
         }
     }
     Ok(format!(
@@ -205,9 +205,9 @@ fn disk_is_silent(cluster: &mut Cluster) -> Outcome<String> {
         copy_all(&directory, &copy)?;
         let files = files_below(&copy);
         ensure(!files.is_empty(), || format!("{} is empty", copy.display()))?;
-        for planted in VALUES {
-            let found = found_in(&files, planted)?;
-            ensure(found.is_empty(), || format!("h{number}: {planted}: {found:?}"))?;
+        for injected in VALUES {
+            let found = found_in(&files, injected)?;
+            ensure(found.is_empty(), || format!("h{number}: {injected}: {found:?}"))?;
         }
         std::fs::write(copy.join("control"), CONTROL)?;
         std::fs::write(copy.join("control.base64"), BASE64_STANDARD.encode(format!("{{{CONTROL}}}")))?;
@@ -222,12 +222,12 @@ fn disk_is_silent(cluster: &mut Cluster) -> Outcome<String> {
 }
 
 /// The files that hold a text, in any form.
-fn found_in(files: &[PathBuf], planted: &str) -> Outcome<Vec<String>> {
+fn found_in(files: &[PathBuf], injected: &str) -> Outcome<Vec<String>> {
     let mut found = Vec::new();
     for file in files {
         let bytes = std::fs::read(file)?;
         let holds = |text: &[u8]| bytes.windows(text.len()).any(|window| window == text);
-        if let Some((form, _)) = forms(planted).into_iter().find(|(_, text)| holds(text)) {
+        if let Some((form, _)) = forms(injected).into_iter().find(|(_, text)| holds(text)) {
             found.push(format!("{} ({form})", file.display()));
         }
     }

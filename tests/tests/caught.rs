@@ -11,7 +11,7 @@ use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::turn;
 
 /// The environment variable that selects the injected bug.
-const VARIABLE: &str = "SKEIN_PLANTED";
+const VARIABLE: &str = "SKEIN_INJECTED";
 /// How long the peers may take to agree in the end: some of what is broken here never ends.
 const SETTLE_SECONDS: &str = "12";
 
@@ -19,7 +19,7 @@ const SETTLE_SECONDS: &str = "12";
 const ATTEMPTS: usize = 3;
 
 /// A rule that is broken, and where the judge sees it.
-struct Planted {
+struct Injected {
     bug: &'static str,
     /// Seeds whose faults give it room.
     seeds: &'static str,
@@ -35,7 +35,7 @@ struct Planted {
 #[test]
 fn a_write_that_is_acknowledged_before_it_is_on_a_disk_is_missed() -> Outcome<()> {
     let _turn = turn::of(module_path!());
-    caught(&Planted {
+    caught(&Injected {
         bug: "ack-before-disk",
         seeds: "18..20",
         seconds: "10",
@@ -48,7 +48,7 @@ fn a_write_that_is_acknowledged_before_it_is_on_a_disk_is_missed() -> Outcome<()
 #[test]
 fn a_deletion_that_is_not_spread_is_seen() -> Outcome<()> {
     let _turn = turn::of(module_path!());
-    caught(&Planted {
+    caught(&Injected {
         bug: "deletion-not-spread",
         seeds: "0..1",
         seconds: "8",
@@ -61,7 +61,7 @@ fn a_deletion_that_is_not_spread_is_seen() -> Outcome<()> {
 #[test]
 fn a_replica_too_many_is_counted() -> Outcome<()> {
     let _turn = turn::of(module_path!());
-    caught(&Planted {
+    caught(&Injected {
         bug: "one-too-many",
         seeds: "0..1",
         seconds: "8",
@@ -74,8 +74,8 @@ fn a_replica_too_many_is_counted() -> Outcome<()> {
 #[test]
 fn a_daemon_breaks_no_rule_that_it_does_not_know_and_none_at_all_unless_it_was_built_for_it() -> Outcome<()> {
     let _turn = turn::of(module_path!());
-    let directory = std::env::temp_dir().join(format!("skein-planted-{}", std::process::id()));
-    let mut command = Command::new(skein_planted()?);
+    let directory = std::env::temp_dir().join(format!("skein-injected-{}", std::process::id()));
+    let mut command = Command::new(skein_injected()?);
     let data = directory.join("data");
     command.env(VARIABLE, "no-such-rule").arg("up").arg("--data-dir").arg(&data).stdin(Stdio::null());
     let output = command.output()?;
@@ -87,7 +87,7 @@ fn a_daemon_breaks_no_rule_that_it_does_not_know_and_none_at_all_unless_it_was_b
         let bytes = std::fs::read(program)?;
         Ok(bytes.windows(VARIABLE.len()).any(|window| window == VARIABLE.as_bytes()))
     };
-    ensure(names(skein_planted()?)?, || format!("{VARIABLE} is not found where it is read"))?;
+    ensure(names(skein_injected()?)?, || format!("{VARIABLE} is not found where it is read"))?;
     ensure(!names(binary()?)?, || {
         format!("{} knows {VARIABLE}", binary().map_or(String::new(), |path| path.display().to_string()))
     })
@@ -95,10 +95,10 @@ fn a_daemon_breaks_no_rule_that_it_does_not_know_and_none_at_all_unless_it_was_b
 
 /// Has the judge run the seeds on daemons that break the rule, and fails unless it reports that the promise was broken, and of
 /// the others that they held. A seed draws faults and not what the machine does meanwhile, so it is tried a few times.
-fn caught(planted: &Planted) -> Outcome<()> {
+fn caught(injected: &Injected) -> Outcome<()> {
     let mut missed = None;
     for _ in 0..ATTEMPTS {
-        match caught_at_once(planted) {
+        match caught_at_once(injected) {
             Ok(()) => return Ok(()),
             Err(failure) => missed = Some(failure),
         }
@@ -106,34 +106,34 @@ fn caught(planted: &Planted) -> Outcome<()> {
     missed.map_or(Ok(()), Err)
 }
 
-fn caught_at_once(planted: &Planted) -> Outcome<()> {
-    let into = std::env::temp_dir().join(format!("skein-{}-{}", planted.bug, std::process::id()));
+fn caught_at_once(injected: &Injected) -> Outcome<()> {
+    let into = std::env::temp_dir().join(format!("skein-{}-{}", injected.bug, std::process::id()));
     let mut command = Command::new(env!("CARGO_BIN_EXE_judge"));
-    command.args(["run", planted.seeds, "--seconds", planted.seconds, "--settle", SETTLE_SECONDS]);
-    command.arg("--skein").arg(skein_planted()?).arg("--into").arg(&into).env(VARIABLE, planted.bug);
+    command.args(["run", injected.seeds, "--seconds", injected.seconds, "--settle", SETTLE_SECONDS]);
+    command.arg("--skein").arg(skein_injected()?).arg("--into").arg(&into).env(VARIABLE, injected.bug);
     let output = command.stdin(Stdio::null()).output()?;
     let told = told(&output);
-    look(planted, &output).map_err(|failure| {
-        Failure::new(format!("{}: {failure}\n{told}\nhistories and logs are in {}", planted.bug, into.display()))
+    look(injected, &output).map_err(|failure| {
+        Failure::new(format!("{}: {failure}\n{told}\nhistories and logs are in {}", injected.bug, into.display()))
     })?;
     std::fs::remove_dir_all(&into)?;
     Ok(())
 }
 
-fn look(planted: &Planted, output: &Output) -> Outcome<()> {
+fn look(injected: &Injected, output: &Output) -> Outcome<()> {
     ensure(output.status.code() == Some(1), || format!("the judge ended with {}, not with 1", output.status))?;
     let printed = String::from_utf8_lossy(&output.stdout);
     let broken = |line: &str| Some(line.split_once(": BROKEN (")?.0.to_owned());
     let broken: Vec<String> = printed.lines().filter_map(broken).collect();
-    ensure(broken.iter().any(|name| name.starts_with(planted.promise)), || {
-        format!("the judge does not say that {} was broken", planted.promise)
+    ensure(broken.iter().any(|name| name.starts_with(injected.promise)), || {
+        format!("the judge does not say that {} was broken", injected.promise)
     })?;
     let known = |name: &String| {
-        let mut expected = planted.along.iter().chain([&planted.promise]);
+        let mut expected = injected.along.iter().chain([&injected.promise]);
         expected.any(|promise| name.starts_with(promise))
     };
     ensure(broken.iter().all(known), || format!("the judge says that these were broken: {}", broken.join(", ")))?;
-    ensure(planted.prints.iter().any(|words| printed.contains(words)), || {
+    ensure(injected.prints.iter().any(|words| printed.contains(words)), || {
         "the judge does not say what is wrong".to_owned()
     })
 }
@@ -142,10 +142,10 @@ fn told(output: &Output) -> String {
     format!("{}\n{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 
-/// The `skein` that breaks rules: what `SKEIN_PLANTED_BIN` names, or else one that is built beside the `skein` under test.
-fn skein_planted() -> Outcome<&'static Path> {
+/// The `skein` that breaks rules: what `SKEIN_INJECTED_BIN` names, or else one that is built beside the `skein` under test.
+fn skein_injected() -> Outcome<&'static Path> {
     static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    let build = || built::program_with("SKEIN_PLANTED_BIN", "skein-cli", "skein-planted", Some("planted-bugs"));
+    let build = || built::program_with("SKEIN_INJECTED_BIN", "skein-cli", "skein-injected", Some("injected-bugs"));
     let built = BUILT.get_or_init(|| build().map_err(|failure| failure.to_string()));
     built.as_deref().map_err(|text| Failure::new(text.clone()))
 }

@@ -36,12 +36,12 @@ fn skein_is_never_built_with_deliberate_bugs_unless_they_are_asked_for() -> Outc
     let _turn = turn::of(module_path!());
     // Each crate with the features that it is built with.
     let with_features = ["--edges", "normal", "--format", "{p} {f}", "--package"];
-    let planted = |text: &str| text.lines().filter(|line| line.contains("planted-bugs")).count();
-    let found = planted(&cargo_tree(&[&with_features[..], &["skein-cli"]].concat())?);
-    ensure(found == 0, || format!("the tree of skein-cli names planted-bugs {found} times"))?;
+    let injected = |text: &str| text.lines().filter(|line| line.contains("injected-bugs")).count();
+    let found = injected(&cargo_tree(&[&with_features[..], &["skein-cli"]].concat())?);
+    ensure(found == 0, || format!("the tree of skein-cli names injected-bugs {found} times"))?;
     // Were the feature misspelt, the line above would hold for nothing.
-    let asked = cargo_tree(&[&with_features[..], &["skein-netsim", "--features", "planted-bugs"]].concat())?;
-    ensure(planted(&asked) > 0, || "the simulator has no feature planted-bugs".to_owned())
+    let asked = cargo_tree(&[&with_features[..], &["skein-netsim", "--features", "injected-bugs"]].concat())?;
+    ensure(injected(&asked) > 0, || "the simulator has no feature injected-bugs".to_owned())
 }
 
 fn no_io_in(package: &str) -> Outcome<()> {

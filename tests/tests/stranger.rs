@@ -91,7 +91,7 @@ fn a_stranger_never_receives_the_canary() -> Outcome<()> {
     let _turn = turn::of(module_path!());
     let mut steps = Steps::of("the stranger");
     let mut cluster = Cluster::form(Lab::build(0, 3)?, 2)?;
-    plant(&cluster)?;
+    inject(&cluster)?;
     let shared = std::cell::RefCell::new(&mut cluster);
     let evidence = || shared.borrow_mut().evidence();
     steps.run("the canary is there for those who may see it", || seen_by_members(&shared.borrow()), evidence);
@@ -108,7 +108,7 @@ fn a_stranger_never_receives_the_canary() -> Outcome<()> {
     steps.end()
 }
 
-fn plant(cluster: &Cluster) -> Outcome<()> {
+fn inject(cluster: &Cluster) -> Outcome<()> {
     let api = cluster.api(1);
     let mut map = config_map(CANARY, CANARY, CANARY);
     map["metadata"]["labels"] = serde_json::json!({CANARY: CANARY});

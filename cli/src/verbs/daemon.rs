@@ -16,9 +16,9 @@ use crate::verbs::join::Joining;
 pub(crate) async fn run(settings: Settings, join: Option<Joining>) -> Result<(), Failure> {
     logging::start(&settings.log)?;
     let mut config = settings.daemon;
-    #[cfg(feature = "planted-bugs")]
+    #[cfg(feature = "injected-bugs")]
     {
-        config.planted = crate::planted::asked_for()?;
+        config.injected = crate::injected::asked_for()?;
     }
     if let Some(joining) = join {
         let opener = config.opener.clone().map_or_else(|| Opener::beside(&config.data_dir), Ok);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein_node::joining::{EndReason, Standing};
+use skein_node::joining::{EndReason, InvitationStatus};
 
 use crate::args::{InviteFlags, Role};
 use crate::client::{Client, ClientError};
@@ -53,7 +53,7 @@ async fn wait(client: &Client, number: &str, uses: u32, screen: &mut Screen) -> 
     let (mut came, mut tries_left) = (0, None);
     loop {
         let mut answer = client.get(&format!("/skein/v1/invitations?number={number}")).await?;
-        let standing: Option<Standing> = read(answer["invitation"].take())?;
+        let standing: Option<InvitationStatus> = read(answer["invitation"].take())?;
         let forgotten = "the daemon was restarted, and the code with it forgotten";
         let standing = standing.ok_or_else(|| Failure::new(forgotten).next("skein invite makes a new one"))?;
         for joiner in standing.came.iter().skip(came) {

@@ -9,7 +9,7 @@ use skein_gossip::Keypair;
 use skein_node::api::backend::TokenRole;
 use skein_node::daemon::token::JoinToken;
 use skein_node::daemon::{belongs_to_a_cluster, identity, is_running};
-use skein_node::joining::{Code, guest};
+use skein_node::joining::{Code, joiner};
 use skein_node::pki::seal::Opener;
 
 use crate::args::JoinFlags;
@@ -84,13 +84,13 @@ impl Joining {
         };
         let token = match &self.ticket {
             Ticket::Token(token) => token.clone(),
-            Ticket::Code(code) => guest::redeem(code, &keys, &self.peers).await.map_err(|error| wrong(&error))?,
+            Ticket::Code(code) => joiner::redeem(code, &keys, &self.peers).await.map_err(|error| wrong(&error))?,
         };
         if token.role == TokenRole::Client {
             let user = self.user.clone().or_else(login).ok_or_else(|| {
                 Failure::new("it is not known who runs this").next("name the user of the kubeconfig with --user")
             })?;
-            let kubeconfig = guest::become_client(&token, &keys, &user).await.map_err(|error| wrong(&error))?;
+            let kubeconfig = joiner::become_client(&token, &keys, &user).await.map_err(|error| wrong(&error))?;
             return print(&kubeconfig).map(|()| None);
         }
         if self.user.is_some() {

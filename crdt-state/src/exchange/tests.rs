@@ -29,7 +29,7 @@ fn map() -> NameKey {
 }
 
 fn edit(store: &mut Store, value: &str) -> Vec<Arc<Envelope>> {
-    store.edit(NOW, &map().life(1), &[Edit::set("data.a", Scalar::str(value))], "user\ttest").unwrap()
+    store.edit(NOW, &map().with_incarnation(1), &[Edit::set("data.a", Scalar::str(value))], "user\ttest").unwrap()
 }
 
 #[test]
@@ -67,12 +67,12 @@ fn what_breaks_a_rule_is_the_fault_of_who_sends_it_and_is_passed_on_by_nobody_wh
     for store in &mut stores[1..] {
         assert_eq!(give(store, &made).applied.len(), 1);
     }
-    let broken = Body::Change { key: map().life(1), layout: 1, chunk: b"no change".to_vec() };
+    let broken = Body::Change { key: map().with_incarnation(1), layout: 1, chunk: b"no change".to_vec() };
     let broken = [Arc::new(Envelope::seal(&keys(3), &stores[0].cluster(), Sequence { boot: 1, number: 99 }, &broken))];
     let refused = give(&mut stores[0], &broken).refused;
     assert!(matches!(&refused[..], [Refusal { by: None, .. }]), "{refused:?}");
     // Where the object is over nobody looks, so nobody vouches for it.
-    stores[1].delete(NOW, &map().life(1));
+    stores[1].delete(NOW, &map().with_incarnation(1));
     let outcome = give(&mut stores[1], &broken);
     assert!(outcome.refused.is_empty() && outcome.applied.is_empty() && outcome.known.is_empty());
 }

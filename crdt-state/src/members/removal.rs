@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use skein_gossip::NodeId;
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 use super::{ADMISSION, Ended, MAX_STATEMENTS, Members, OBSERVATION, REMOVAL, StatementName};
 use crate::Hlc;
@@ -97,7 +97,7 @@ impl Members {
         for ((node, _, author), body) in &self.statements {
             let Body::Removal { stamp, seen, .. } = body else { continue };
             let again = |body: &Body| matches!(body, Body::Admission { stamp: at, .. } if at > stamp);
-            let is_void = planted::is(Bug::RemovedComesBack) && self.about(node).any(|(_, body)| again(body));
+            let is_void = injected::is(Bug::RemovedComesBack) && self.about(node).any(|(_, body)| again(body));
             if is_void || !self.is_full(author) {
                 continue;
             }
@@ -123,7 +123,7 @@ impl Members {
         let is_of_time = |removals: &Removals| {
             removals.seen.get(&tag_of_admission(name)).is_some_and(|seen| sequence.is_some_and(|said| said <= *seen))
         };
-        let is_unseen = planted::is(Bug::UnseenAdmissionCounts);
+        let is_unseen = injected::is(Bug::UnseenAdmissionCounts);
         self.is_full(&name.2) && (is_unseen || removals.get(&name.2).is_none_or(is_of_time))
     }
 
@@ -131,7 +131,7 @@ impl Members {
     /// away: a key that was stolen and removed must not throw out those whom it let in honestly.
     fn was_seen(name: &StatementName, removals: &BTreeMap<NodeId, Removals>) -> bool {
         let seen = |removals: &Removals| removals.seen.contains_key(&tag_of_admission(name));
-        planted::is(Bug::UnseenAdmissionCounts) || removals.get(&name.2).is_none_or(seen)
+        injected::is(Bug::UnseenAdmissionCounts) || removals.get(&name.2).is_none_or(seen)
     }
 
     pub(super) fn apply_removals(&mut self, removals: &BTreeMap<NodeId, Removals>) {
@@ -143,7 +143,7 @@ impl Members {
         for member in self.members.values_mut() {
             if let Some(Removals { by, stamp, .. }) = removals.get(&member.id) {
                 let for_ever = Ended::Removed { by: *by, stamp: *stamp };
-                member.ended = Some(if planted::is(Bug::RemovedComesBack) { Ended::Left(*stamp) } else { for_ever });
+                member.ended = Some(if injected::is(Bug::RemovedComesBack) { Ended::Left(*stamp) } else { for_ever });
             } else if let Some(role) = vouched.get(&member.id) {
                 member.role = *role;
             } else {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use automerge::ExpandedChange;
 use automerge::legacy::{Key, Op, OpId, OpType};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 use super::{Contender, Last, Leaf, ObjectState, StoredChange, from_scalar, leaf_of};
 use crate::checkpoint::{Checkpoint, Kept, Role};
@@ -75,7 +75,7 @@ impl ObjectState {
         let mut values: BTreeMap<LeafPath, Vec<Contender>> = BTreeMap::new();
         for (path, leaf) in &self.leaves {
             let stays = |value: &Contender| {
-                if planted::is(Bug::UnseenIsRemoved) && theirs.kept().all(|(_, _, kept)| kept.id != value.write) {
+                if injected::is(Bug::UnseenIsRemoved) && theirs.kept().all(|(_, _, kept)| kept.id != value.write) {
                     return false;
                 }
                 self.stays(&value.write, theirs, |kept| kept.live.binary_search(&value.counter).is_ok())

@@ -9,7 +9,7 @@ fn at(wall_ms: u64) -> Now {
 }
 
 fn key() -> ObjectKey {
-    NameKey::root(&Kind::new(KIND), "lock").life(1)
+    NameKey::root(&Kind::new(KIND), "lock").with_incarnation(1)
 }
 
 fn message(manager: &str, term: u64, snapshot: bool) -> String {
@@ -113,7 +113,7 @@ fn who_wrote_a_field_is_known_though_others_repeat_it() {
 #[test]
 fn no_other_kind_can_be_replaced_as_a_whole() {
     let (mut a, _) = fixture::pair(at(1));
-    let key = NameKey::root(&Kind::new("ConfigMap"), "c").life(1);
+    let key = NameKey::root(&Kind::new("ConfigMap"), "c").with_incarnation(1);
     let edits = [Edit::set("data.a", Scalar::str("x"))];
     assert!(a.edit(at(1), &key, &edits, &message("m", 1, true)).is_err());
     assert!(a.object(&key).is_none());

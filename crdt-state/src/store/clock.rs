@@ -1,6 +1,6 @@
 //! The node's own hybrid logical clock: what its writes are stamped with, and whose stamps it follows.
 
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now};
 
 use super::Store;
@@ -11,7 +11,7 @@ pub const MAX_CLOCK_AHEAD_MS: u64 = 60_000;
 
 impl Store {
     pub(super) fn tick(&mut self, now: Now) -> Hlc {
-        let before = if planted::is(Bug::WallClockOrder) { Hlc::default() } else { self.clock };
+        let before = if injected::is(Bug::WallClockOrder) { Hlc::default() } else { self.clock };
         self.clock = before.next(now.wall_ms);
         self.clock
     }

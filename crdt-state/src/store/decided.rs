@@ -66,7 +66,7 @@ impl Store {
             object.heads().iter().for_each(|head| hasher.update(head.0));
         }
         for (name, over) in self.deletions().filter(|(name, _)| name.kind() == kind) {
-            let life = name.life(over).to_string();
+            let life = name.with_incarnation(over).to_string();
             hasher.update((life.len() as u64).to_be_bytes());
             hasher.update(life);
         }
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn of_two_decisions_that_were_made_apart_the_later_term_holds_though_its_clock_is_behind() {
         let (mut a, mut b) = fixture::pair(at(1));
-        let key = lease().life(1);
+        let key = lease().with_incarnation(1);
         let born = a.edit(at(1_000), &key, &holder("nobody"), &decided(1)).unwrap();
         born.iter().for_each(|said| drop(b.receive(at(1_000), said)));
         let early = a.edit(at(900_000), &key, &holder("a"), &decided(4)).unwrap();
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn a_decision_is_apart_from_one_that_was_made_without_it_and_not_from_one_that_was_built_on_it() {
         let (mut a, mut b) = fixture::pair(at(1));
-        let key = lease().life(1);
+        let key = lease().with_incarnation(1);
         let born = a.edit(at(1), &key, &holder("nobody"), &decided(0)).unwrap();
         born.iter().for_each(|said| drop(b.receive(at(1), said)));
         let heads = a.object(&key).unwrap().heads().to_vec();
@@ -152,9 +152,10 @@ mod tests {
     #[test]
     fn the_hash_of_a_kind_is_that_of_its_live_objects_their_changes_and_what_was_deleted() {
         let (mut a, mut b) = fixture::pair(at(1));
-        let (kind, key) = (Kind::new("Lease.coordination.k8s.io"), lease().life(1));
+        let (kind, key) = (Kind::new("Lease.coordination.k8s.io"), lease().with_incarnation(1));
         let nothing = a.hash_of(&kind);
-        a.edit(at(1), &NameKey::root(&Kind::new("ConfigMap"), "lock").life(1), &holder("a"), "m\tu").unwrap();
+        a.edit(at(1), &NameKey::root(&Kind::new("ConfigMap"), "lock").with_incarnation(1), &holder("a"), "m\tu")
+            .unwrap();
         assert_eq!(a.hash_of(&kind), nothing, "another kind");
         let mut known = vec![nothing];
         for who in ["a", "b"] {
@@ -173,7 +174,7 @@ mod tests {
     #[test]
     fn what_this_disk_has_damaged_of_a_kind_is_lost_until_its_life_is_over() {
         let (mut a, mut b) = fixture::pair(at(1));
-        let (kind, key) = (Kind::new("Lease.coordination.k8s.io"), lease().life(1));
+        let (kind, key) = (Kind::new("Lease.coordination.k8s.io"), lease().with_incarnation(1));
         let said = a.edit(at(1), &key, &holder("a"), &decided(1)).unwrap();
         let mut rows: Vec<_> = a.drain_records().into_iter().collect();
         let record = rows.iter_mut().rfind(|record| record.table == crate::store::tables::CHANGES).unwrap();
@@ -192,19 +193,19 @@ mod tests {
     #[test]
     fn what_is_told_of_a_name_includes_that_its_earlier_life_is_over() {
         let (mut a, mut b) = fixture::pair(at(1));
-        let first = lease().life(1);
+        let first = lease().with_incarnation(1);
         let born = a.edit(at(1), &first, &holder("a"), &decided(1)).unwrap();
         born.iter().for_each(|said| drop(b.receive(at(1), said)));
         a.delete(at(2), &first).unwrap();
         a.all_since(&lease(), &[]).iter().for_each(|said| drop(b.receive(at(2), said)));
         assert_eq!(b.current_incarnation(&lease()), None);
-        assert_eq!(b.next_incarnation(&lease()), lease().life(2));
+        assert_eq!(b.next_incarnation(&lease()), lease().with_incarnation(2));
     }
 
     #[test]
     fn a_node_knows_which_changes_its_disk_has_damaged_until_they_have_come_again() {
         let (mut a, mut b) = fixture::pair(at(1));
-        let key = lease().life(1);
+        let key = lease().with_incarnation(1);
         let said: Vec<_> =
             (1..4).flat_map(|n| a.edit(at(n), &key, &holder(&n.to_string()), &decided(1)).unwrap()).collect();
         said.iter().for_each(|said| drop(b.receive(at(4), said)));
@@ -215,7 +216,7 @@ mod tests {
         rows[last].2[40] ^= 1;
         let mut again = fixture::store(2, 2);
         assert_eq!(again.restore(at(5), rows).len(), 1);
-        assert!(again.has_lost_changes(&key) && !again.has_lost_changes(&lease().life(2)));
+        assert!(again.has_lost_changes(&key) && !again.has_lost_changes(&lease().with_incarnation(2)));
         said.iter().for_each(|said| drop(again.receive(at(6), said)));
         assert!(!again.has_lost_changes(&key));
     }

@@ -30,7 +30,7 @@ impl Store {
         said: &Opened,
     ) -> Received {
         let envelope = said.envelope();
-        let key = name.life(incarnation);
+        let key = name.with_incarnation(incarnation);
         if !key.check() || incarnation == u32::MAX {
             return Received::Refused("a key that no node makes".into());
         }
@@ -57,7 +57,7 @@ impl Store {
     /// Lets go of everything within the lives of `name` that are over. The deleter, if it is known, with the incarnation that it
     /// deleted and what it had seen of that.
     pub(super) fn sweep(&mut self, name: &NameKey, deleter: Option<(u32, NodeId, &[WriteId])>) {
-        let first = name.life(1);
+        let first = name.with_incarnation(1);
         let within = |key: &ObjectKey| {
             let link = key.segments().get(first.segments().len() - 1);
             let same_owner = key.segments().starts_with(&first.segments()[..first.segments().len() - 1]);

@@ -63,7 +63,7 @@ impl Store {
 
     /// The stored children of a family, and all that they own.
     fn keys_within<'a>(&'a self, family: &'a Family) -> impl Iterator<Item = &'a ObjectKey> {
-        self.objects.range(family.0.life(0)..).map(|(key, _)| key).take_while(|key| family.spans_key(key))
+        self.objects.range(family.0.with_incarnation(0)..).map(|(key, _)| key).take_while(|key| family.spans_key(key))
     }
 
     pub(super) fn receive_floor(&mut self, now: Now, floor: &Floor, opened: &Opened) -> Received {
@@ -107,7 +107,7 @@ impl Store {
 
     /// Drops the floors of deleted owners, from the name `first` on for as long as `within` holds.
     pub(super) fn remove_floors_within(&mut self, first: &NameKey, within: impl Fn(&ObjectKey) -> bool) {
-        let first = first.life(0);
+        let first = first.with_incarnation(0);
         let families = self.incarnations.floors.families_from(&first);
         let owned = families.map_while(|family| Some((family, family.owner().filter(&within)?)));
         let ended = owned.filter(|(_, owner)| !self.could_live(owner));

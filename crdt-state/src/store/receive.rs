@@ -7,7 +7,7 @@ use super::{
 };
 use crate::keyring::EpochId;
 use skein_gossip::Offence;
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 /// The most retracted sections that are kept of one node; beyond that it starts a new boot, which forgets them.
 const MAX_SECTIONS: usize = 4096;
@@ -110,7 +110,9 @@ impl Store {
             }
             Body::Blob { key, sealed } => !self.incarnations.is_live(key) || self.includes_blob(key, sealed),
             Body::Rotation { .. } => self.rotations.envelope(&rotations::name_of(envelope)).is_some(),
-            Body::Deletion { name, incarnation, .. } => !self.incarnations.is_live(&name.life(*incarnation)),
+            Body::Deletion { name, incarnation, .. } => {
+                !self.incarnations.is_live(&name.with_incarnation(*incarnation))
+            }
             Body::Report { section, .. } => {
                 let known = self.reports.get(&(author, section.clone()));
                 known.is_some_and(|report| report.sequence >= envelope.sequence())
@@ -199,14 +201,14 @@ impl Store {
         if section.len() > super::MAX_SECTION_BYTES || body.len() > super::MAX_REPORT_BYTES {
             return Received::Refused("a report that is too long".into());
         }
-        if node == self.me() && !planted::is(Bug::TwoWriters) && self.is_from_another_past(sequence) {
+        if node == self.me() && !injected::is(Bug::TwoWriters) && self.is_from_another_past(sequence) {
             let of_itself = if &**section == "node" { body.clone() } else { Arc::from([]) };
             self.foreign = Some((stamp, of_itself));
             self.be_reborn(now, sequence);
             return Received::Known;
         }
         let name = (node, section.clone());
-        let by_clock = planted::is(Bug::WallClockOrder);
+        let by_clock = injected::is(Bug::WallClockOrder);
         let is_newer =
             |report: &Arc<Report>| if by_clock { report.stamp >= stamp } else { report.sequence >= sequence };
         let known = self.reports.get(&name).is_some_and(is_newer);

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::checkpoint::Checkpoint;
 use crate::validation::ValidationError;
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 /// A record that could not be used: the disk lost or changed some of it. It is set aside; peers give it again.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,7 +77,7 @@ impl Store {
         // Members first, since whoever is not known says nothing; deletions before objects, so that the dead stay dead.
         for table in [tables::MEMBERS, tables::MEMBERS_COPY, tables::DELETIONS, tables::REPORTS] {
             let mut said = by_table.remove(table).unwrap_or_default();
-            said.retain(|_| table != tables::DELETIONS || !planted::is(Bug::DeletionForgotten));
+            said.retain(|_| table != tables::DELETIONS || !injected::is(Bug::DeletionForgotten));
             said.sort_by_key(|(_, said)| said.envelope().sequence());
             for (record, said) in said {
                 if let Received::Refused(reason) | Received::Contradicts(reason) = self.take_in(now, &said) {
@@ -104,7 +104,7 @@ impl Store {
             if self.identity.boot <= last {
                 self.identity.boot = leap(last, self.identity.nonce);
             }
-            self.identity.boot = if planted::is(Bug::TwoWriters) { last } else { self.identity.boot };
+            self.identity.boot = if injected::is(Bug::TwoWriters) { last } else { self.identity.boot };
         }
     }
 

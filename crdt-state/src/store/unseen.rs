@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now};
 
 use super::{EditError, Store, StoreChange};
@@ -155,7 +155,7 @@ impl Store {
         unseen: &Unseen,
         message: &str,
     ) -> Result<Vec<Arc<Envelope>>, EditError> {
-        if planted::is(Bug::MadeAgainIsNew) {
+        if injected::is(Bug::MadeAgainIsNew) {
             return self.edit(now, key, &unseen.edits(), message);
         }
         let by_stamp = unseen.by_stamp();
@@ -211,7 +211,7 @@ impl Store {
 
     /// The deletion of an incarnation has come: of what ended before it came, now more is known.
     pub(super) fn deletion_came(&mut self, name: &NameKey, incarnation: u32, by: NodeId, seen: &[WriteId]) {
-        let (first, last) = (name.life(0), name.life(incarnation));
+        let (first, last) = (name.with_incarnation(0), name.with_incarnation(incarnation));
         let between = self.ended.range(first..=last).map(|(key, _)| key);
         let over: Vec<ObjectKey> = between.filter(|key| key.name_key() == *name).cloned().collect();
         for key in over {
@@ -239,7 +239,11 @@ mod tests {
     }
 
     fn write(store: &mut Store, life: u32, value: i64) -> Arc<Envelope> {
-        store.edit(NOW, &name().life(life), &[Edit::set("data.x", Scalar::Int(value))], "").unwrap().pop().unwrap()
+        store
+            .edit(NOW, &name().with_incarnation(life), &[Edit::set("data.x", Scalar::Int(value))], "")
+            .unwrap()
+            .pop()
+            .unwrap()
     }
 
     fn edits_lost(store: &mut Store) -> usize {
@@ -251,7 +255,7 @@ mod tests {
         let (mut a, mut b) = pair(NOW);
         write(&mut a, 1, 1);
         write(&mut b, 1, 2);
-        let deletion = a.delete(NOW, &name().life(1)).unwrap();
+        let deletion = a.delete(NOW, &name().with_incarnation(1)).unwrap();
         assert!(a.drain_unseen().is_empty(), "the deleter had seen its own");
         b.receive(NOW, &deletion);
         let unseen = b.drain_unseen();
@@ -268,7 +272,7 @@ mod tests {
         b.receive(NOW, &created);
         write(&mut b, 1, 2);
         b.drain_changes();
-        let deletion = a.delete(NOW, &name().life(1)).unwrap();
+        let deletion = a.delete(NOW, &name().with_incarnation(1)).unwrap();
         b.receive(NOW, &deletion);
         assert!(b.drain_unseen().is_empty());
         assert_eq!(edits_lost(&mut b), 1);
@@ -280,8 +284,8 @@ mod tests {
         let (mut a, mut b) = pair(NOW);
         write(&mut a, 1, 1);
         write(&mut b, 1, 2);
-        b.edit(later(2000), &name().life(1), &[Edit::set("data.y", Scalar::Int(3))], "").unwrap();
-        let deletion = a.delete(NOW, &name().life(1)).unwrap();
+        b.edit(later(2000), &name().with_incarnation(1), &[Edit::set("data.y", Scalar::Int(3))], "").unwrap();
+        let deletion = a.delete(NOW, &name().with_incarnation(1)).unwrap();
         b.receive(later(2100), &deletion);
         let unseen = b.drain_unseen().pop().unwrap();
         (a, b, unseen)
@@ -294,7 +298,7 @@ mod tests {
     #[test]
     fn what_is_made_again_does_not_win_over_what_was_written_after_it_was_written_first() {
         let (mut a, mut b, unseen) = unseen_of_two_writes();
-        let key = name().life(2);
+        let key = name().with_incarnation(2);
         let made = b.make_again(later(5000), &key, &unseen, "").unwrap();
         let apart = [Edit::set("data.x", Scalar::Int(4)), Edit::set("data.y", Scalar::Int(5))];
         for said in a.edit(later(1000), &key, &apart, "").unwrap() {
@@ -313,7 +317,7 @@ mod tests {
     #[test]
     fn whoever_has_a_part_of_what_was_made_again_has_all_its_fields() {
         let (mut a, mut b, unseen) = unseen_of_two_writes();
-        let key = name().life(2);
+        let key = name().with_incarnation(2);
         let made = b.make_again(later(5000), &key, &unseen, "").unwrap();
         assert_eq!(made.len(), 2);
         a.receive(later(6000), &made[0]);
@@ -326,10 +330,10 @@ mod tests {
         let (mut a, mut b) = pair(NOW);
         write(&mut a, 1, 1);
         write(&mut b, 1, 2);
-        let deletion = a.delete(NOW, &name().life(1)).unwrap();
+        let deletion = a.delete(NOW, &name().with_incarnation(1)).unwrap();
         let next = write(&mut a, 2, 3);
         b.receive(NOW, &next);
-        assert!(b.object(&name().life(1)).is_none());
+        assert!(b.object(&name().with_incarnation(1)).is_none());
         assert!(b.drain_unseen().is_empty(), "nobody knows yet what the deleter had seen");
         b.receive(NOW, &deletion);
         assert_eq!(b.drain_unseen().len(), 1);

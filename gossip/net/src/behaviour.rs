@@ -19,7 +19,7 @@ use libp2p::swarm::{
 };
 use libp2p::{PeerId, Stream, StreamProtocol, connection_limits, identify};
 use skein_gossip::NodeId;
-use skein_gossip::places::{Full, Places};
+use skein_gossip::places::{FairPool, Full};
 use tokio::sync::oneshot;
 
 use self::handler::{Handler, HandlerEvent};
@@ -112,7 +112,7 @@ pub(crate) struct Links {
     handshakes: BTreeMap<ConnectionId, (IpAddr, bool)>,
     handshakes_of: BTreeMap<IpAddr, usize>,
     /// The inbound connections of who was no member when it connected.
-    strangers: Places<IpAddr, ConnectionId>,
+    strangers: FairPool<IpAddr, ConnectionId>,
     queue: VecDeque<ToSwarm<LinksEvent, Purpose>>,
 }
 
@@ -124,7 +124,7 @@ impl Links {
             connections: BTreeMap::new(),
             handshakes: BTreeMap::new(),
             handshakes_of: BTreeMap::new(),
-            strangers: Places::new(STRANGERS_OF_ADDRESS, STRANGERS),
+            strangers: FairPool::new(STRANGERS_OF_ADDRESS, STRANGERS),
             queue: VecDeque::new(),
         }
     }

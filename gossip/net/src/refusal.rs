@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use skein_gossip::offences::Offences;
-use skein_gossip::once::Once;
+use skein_gossip::once::LogThrottle;
 use skein_gossip::{Instant, NodeId, Offence};
 
 use crate::metrics::Counter;
@@ -117,7 +117,7 @@ pub type OffenceCounts = [u64; Offence::ALL.len()];
 pub(crate) struct Guard {
     refusals: [Counter; Refusal::ALL.len()],
     offence_counts: [Counter; Offence::ALL.len()],
-    said: Mutex<Once<(String, &'static str)>>,
+    said: Mutex<LogThrottle<(String, &'static str)>>,
     offences: Mutex<Offences>,
     /// Whether anybody was ever refused: who is a member is asked for each frame.
     any: AtomicBool,

@@ -100,7 +100,7 @@ impl World {
             merge_cache: self.merge_cache.clone(),
             serves_api: false,
             tenure: Duration::from_millis(self.knobs.tenure_ms),
-            planted: self.knobs.planted,
+            injected: self.knobs.injected,
         }
     }
 

@@ -73,9 +73,9 @@ fn a_node_whose_object_is_damaged_is_not_given_up() {
     script.cut(&[leader], &[away]);
     script.world.pause(away);
     script.world.kill(leader);
-    script.world.hosts[leader]
-        .disk
-        .corrupt_rows(|table, key| table == "changes" && key.starts_with(node.life(1).to_string().as_bytes()));
+    script.world.hosts[leader].disk.corrupt_rows(|table, key| {
+        table == "changes" && key.starts_with(node.with_incarnation(1).to_string().as_bytes())
+    });
     script.world.boot(leader);
     script.pass(20_000);
     assert_eq!(script.places(&held), before, "nothing of it may move");
@@ -89,7 +89,7 @@ fn a_poisoned_object_harms_nobody() {
     let mut script = Script::new(3);
     let web = script.deploy(0, "web", 2, 1, "alive");
     script.runs(&web, 2);
-    let owner = NameKey::root(&Kind::new("Namespace"), "default").life(1);
+    let owner = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
     let poison: [&[(&str, Scalar)]; 5] = [
         &[("spec.replicas", Scalar::str("many")), ("spec.template", Scalar::Json("[]".into()))],
         &[("spec.replicas", Scalar::Int(i64::MAX)), ("spec.selector", Scalar::Int(3))],

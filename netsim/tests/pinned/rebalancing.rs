@@ -10,13 +10,13 @@ fn crowded(manifests: &[Value]) -> (Script, Vec<ObjectKey>) {
     let mut script = Script::new(4);
     (2..4).for_each(|host| script.world.power_off(host));
     script.pass(10_000);
-    let namespace = NameKey::root(&Kind::new("Namespace"), "default").life(1);
+    let namespace = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
     let mut keys = Vec::new();
     for (number, manifest) in manifests.iter().enumerate() {
         let name = namespace.name_of_child(&Kind::new("Deployment.apps"), &format!("app-{number}"));
         script.write(0, deployment(&script.world, 0, name.clone(), manifest));
-        assert_eq!(script.runs(&name.life(1), 4), [0, 0, 1, 1]);
-        keys.push(name.life(1));
+        assert_eq!(script.runs(&name.with_incarnation(1), 4), [0, 0, 1, 1]);
+        keys.push(name.with_incarnation(1));
     }
     (2..4).for_each(|host| script.world.boot(host));
     (script, keys)

@@ -8,7 +8,7 @@ use skein_netsim::Script;
 
 /// A Secret in the namespace "default".
 fn secret(name: &str) -> NameKey {
-    let owner = NameKey::root(&Kind::new("Namespace"), "default").life(1);
+    let owner = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
     owner.name_of_child(&Kind::new("Secret"), name)
 }
 

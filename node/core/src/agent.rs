@@ -386,7 +386,7 @@ impl Agent {
 
     /// Whether containers may be running that cannot be stopped, because the engine is unresponsive or has not listed them yet.
     #[must_use]
-    pub fn is_helpless(&self) -> bool {
+    pub fn has_unstoppable_containers(&self) -> bool {
         let answers = self.capacity.as_ref().is_some_and(|capacity| capacity.ready);
         // Only the list after a departure shows that no container is there of which the agent does not know.
         let may_run = self.engine.lists == 0 || self.pods.values().any(Pod::has_containers);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now, Offence, Rng, Timers};
 
 mod candidate;
@@ -571,7 +571,7 @@ impl Election {
 
     /// Sends a frame that tells of this node's record: it waits for the disk.
     fn send(&mut self, to: NodeId, frame: &Frame) {
-        let is_due = self.persisted < self.seq && !planted::is(Bug::VoteBeforeDisk);
+        let is_due = self.persisted < self.seq && !injected::is(Bug::VoteBeforeDisk);
         if is_due && self.disk_refuses {
             return self.send_now(to, &Frame::Mute);
         }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use skein_crdt_state::Store;
 use skein_crdt_state::store::Damaged;
 use skein_gossip::membership::Membership;
-use skein_gossip::{Instant, NodeId, Now, Rng, Timers, planted, random};
+use skein_gossip::{Instant, NodeId, Now, Rng, Timers, injected, random};
 
 use crate::agent::Agent;
 use crate::controllers::Notes;
@@ -141,13 +141,13 @@ impl Node {
         now: Now,
         records: Vec<(String, Vec<u8>, Vec<u8>)>,
     ) -> Result<(Self, Vec<Damaged>), StartError> {
-        planted::plant(config.planted);
+        injected::inject(config.injected);
         start::start(config, now, records)
     }
 
     /// Handles one input. Total: it neither blocks nor panics, whatever a peer sent.
     pub fn handle(&mut self, now: Now, input: Input) {
-        planted::plant(self.config.planted);
+        injected::inject(self.config.injected);
         self.route(now, input);
         self.settle(now);
     }

@@ -68,7 +68,7 @@ impl Firewall {
     ///
     /// # Errors
     /// When `nft` or `iptables` fails.
-    pub async fn look_again(&mut self) -> Result<bool, CommandError> {
+    pub async fn restore_rules(&mut self) -> Result<bool, CommandError> {
         let mut missing = false;
         if let Some(table) = &self.written {
             let arguments = [&["list", "chain"], &*Vec::from_iter(TABLE.split(' ')), &[ENTRY_CHAIN]].concat();

@@ -31,7 +31,7 @@ mod tests {
         any_thread(&crate::links::apply(plan));
         any_thread(&crate::links::remove());
         any_thread(&firewall.apply(plan));
-        any_thread(&firewall.look_again());
+        any_thread(&firewall.restore_rules());
         any_thread(&crate::requirements::missing());
     }
 }

@@ -8,7 +8,7 @@ use skein_kube::resource::{self, Resource, Subresource};
 use skein_kube::status::Status;
 
 use super::paths::Route;
-use super::routes::Asked;
+use super::routes::ApiRequest;
 use super::shell::Shell;
 
 pub mod authenticate;
@@ -65,7 +65,7 @@ pub async fn permit(shell: &Shell, user: &User, action: &Action<'_>) -> Result<(
 ///
 /// # Errors
 /// As [`permit`].
-pub async fn permit_route(shell: &Shell, asked: &Asked<'_>, route: &Route) -> Result<(), Status> {
+pub async fn permit_route(shell: &Shell, asked: &ApiRequest<'_>, route: &Route) -> Result<(), Status> {
     let user = &asked.call.caller.user;
     if user.is_master() {
         return Ok(());
@@ -87,7 +87,7 @@ pub async fn permit_route(shell: &Shell, asked: &Asked<'_>, route: &Route) -> Re
 
 /// The RBAC action of a request.
 #[must_use]
-pub fn action_of<'a>(asked: &'a Asked<'_>, route: &'a Route) -> Action<'a> {
+pub fn action_of<'a>(asked: &'a ApiRequest<'_>, route: &'a Route) -> Action<'a> {
     let method = &asked.call.method;
     match route {
         Route::Document(..) => match definitions_of(asked.call.path()) {
@@ -184,7 +184,7 @@ fn verb_of(method: &Method) -> &'static str {
 
 /// The object name in the field selector of a list or watch; the same parsed selector later filters. An invalid
 /// selector yields no name, and is rejected once the caller is authorized to list everything.
-fn selected_name<'a>(asked: &'a Asked<'_>) -> &'a str {
+fn selected_name<'a>(asked: &'a ApiRequest<'_>) -> &'a str {
     asked.fields.as_ref().ok().and_then(FieldSelector::name).unwrap_or_default()
 }
 

@@ -12,10 +12,10 @@ use skein_kube::resource::CLUSTER_ROLES;
 use skein_kube::status::Status;
 
 use super::answer::{Answer, json_answer, text_answer};
-use super::backend::{AdminError, TokenAsk, TokenRole};
+use super::backend::{AdminError, TokenOptions, TokenRole};
 use super::query::Query;
 use super::shell::{Call, Origin, Shell, now_ms};
-use super::{access, users, why_way};
+use super::{access, reachability, users};
 
 /// The default and maximum number of uses of a join token.
 const DEFAULT_USES: u32 = 1;
@@ -144,7 +144,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
 }
 
 /// Parses the options of a token or invitation and checks them against these limits.
-async fn token_ask(shell: &Arc<Shell>, call: &Call, max_uses: u32, max_seconds: u64) -> Result<TokenAsk, Status> {
+async fn token_ask(shell: &Arc<Shell>, call: &Call, max_uses: u32, max_seconds: u64) -> Result<TokenOptions, Status> {
     let body: &[u8] = if call.body.is_empty() { b"{}" } else { &call.body };
     let request: TokenRequest = serde_json::from_slice(body).map_err(|error| {
         let form = r#"{"uses": N, "ttl_seconds": N, "role": "member", "observer" or "client"}"#;
@@ -169,7 +169,7 @@ async fn token_ask(shell: &Arc<Shell>, call: &Call, max_uses: u32, max_seconds: 
         known.policy.referred(&role, "").ok_or_else(|| Status::not_found(&CLUSTER_ROLES, grant))?;
     }
     let TokenRequest { uses, ttl_seconds, role, grant } = request;
-    Ok(TokenAsk { uses, ttl: Duration::from_secs(ttl_seconds), role, grant })
+    Ok(TokenOptions { uses, ttl: Duration::from_secs(ttl_seconds), role, grant })
 }
 
 async fn revoke_token(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
@@ -241,7 +241,7 @@ async fn why(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let object = object.ok_or_else(|| Status::bad_request(needs))?;
     let namespace = query.get("namespace").unwrap_or("default");
     let lines = match query.get("to").filter(|to| !to.is_empty()) {
-        Some(to) => why_way::way(shell, namespace, object, to).await?,
+        Some(to) => reachability::way(shell, namespace, object, to).await?,
         None => shell.backend.why(namespace.to_owned(), object.to_owned()).await?,
     };
     Ok(json_answer(StatusCode::OK, &json!({"lines": lines})))

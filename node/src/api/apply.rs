@@ -13,7 +13,7 @@ use super::access;
 use super::answer::Answer;
 use super::backend::Rendered;
 use super::read;
-use super::routes::{Asked, Target};
+use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 use super::write::{self, Change, RACES_LIMIT};
 
@@ -21,7 +21,7 @@ use super::write::{self, Change, RACES_LIMIT};
 ///
 /// # Errors
 /// When the body or the result is invalid, other managers own conflicting fields, or every retry lost a race.
-pub async fn apply(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn apply(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let options = ApplyOptions::of_query(asked.query.iter())?;
     let (namespace, name) = (&*target.object.namespace, target.name());
     let applied = Applied::read(target.resource, namespace, name, &asked.call.body, &options)?;
@@ -34,7 +34,7 @@ pub async fn apply(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Re
 /// As [`apply`].
 pub async fn apply_read(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     applied: &Applied,
     options: &ApplyOptions,
@@ -67,7 +67,7 @@ struct Step {
 }
 
 impl Step {
-    async fn carry_out(self, shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+    async fn carry_out(self, shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
         let Step { current, prepared, change } = self;
         let Some(current) = current else {
             // Permission to patch does not imply permission to create.

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use skein_gossip::once::Once;
+use skein_gossip::once::LogThrottle;
 use skein_kube::time::rfc3339_micro;
 
 use super::shell::now_ms;
@@ -51,7 +51,7 @@ pub struct Audit {
 #[derive(Debug)]
 struct AnonymousLimiter {
     started: Instant,
-    once: Once<IpAddr>,
+    once: LogThrottle<IpAddr>,
     /// The current minute, and the entries logged in it.
     minute: u64,
     written: u32,
@@ -61,7 +61,7 @@ struct AnonymousLimiter {
 
 impl Default for AnonymousLimiter {
     fn default() -> Self {
-        AnonymousLimiter { started: Instant::now(), once: Once::default(), minute: 0, written: 0, suppressed: 0 }
+        AnonymousLimiter { started: Instant::now(), once: LogThrottle::default(), minute: 0, written: 0, suppressed: 0 }
     }
 }
 

@@ -22,7 +22,7 @@ pub use skein_kube::apply::Authored;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::broadcast;
 
-use crate::joining::Standing;
+use crate::joining::InvitationStatus;
 use crate::metrics::Metrics;
 pub use crate::usage::{ContainerUsage, NodeUsage, Used};
 
@@ -82,7 +82,7 @@ pub struct PeerInfo {
 
 /// Options for a new token or invitation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TokenAsk {
+pub struct TokenOptions {
     /// How often it may be used.
     pub uses: u32,
     /// Its lifetime.
@@ -232,7 +232,7 @@ pub trait Backend: LogSource + UsageSource {
     fn open_peer(&self, peer: NodeId, header: Bytes) -> BoxFuture<'_, Result<PeerStream, LogError>>;
 
     /// A join token.
-    fn create_token(&self, ask: TokenAsk) -> BoxFuture<'_, Result<String, AdminError>>;
+    fn create_token(&self, ask: TokenOptions) -> BoxFuture<'_, Result<String, AdminError>>;
 
     /// All tokens, including expired ones.
     fn tokens(&self) -> BoxFuture<'_, Result<Vec<TokenInfo>, AdminError>>;
@@ -241,10 +241,10 @@ pub trait Backend: LogSource + UsageSource {
     fn revoke_token(&self, id: String) -> BoxFuture<'_, Result<String, AdminError>>;
 
     /// Creates an invitation and returns its code, which only this node knows.
-    fn invite(&self, ask: TokenAsk) -> BoxFuture<'_, Result<String, AdminError>>;
+    fn invite(&self, ask: TokenOptions) -> BoxFuture<'_, Result<String, AdminError>>;
 
     /// The status of this node's invitation with that number; `None` once it is forgotten.
-    fn invitation(&self, number: u8) -> BoxFuture<'_, Result<Option<Standing>, AdminError>>;
+    fn invitation(&self, number: u8) -> BoxFuture<'_, Result<Option<InvitationStatus>, AdminError>>;
 
     /// All members, those that left included.
     fn peers(&self) -> BoxFuture<'_, Result<Vec<PeerInfo>, AdminError>>;

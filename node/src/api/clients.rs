@@ -48,7 +48,7 @@ fn taken(user: &str) -> Status {
 
 /// A client that asks to enroll.
 #[derive(Debug, Clone, Copy)]
-pub struct Guest<'a> {
+pub struct Enrollee<'a> {
     /// Its node id.
     pub node: NodeId,
     /// Its token's id, as in `skein token list`.
@@ -62,7 +62,7 @@ pub struct Guest<'a> {
 ///
 /// # Errors
 /// When there is no such role, the binding could not be written, or somebody else has the name.
-pub async fn admit(shell: &Arc<Shell>, guest: Guest<'_>, role: &str) -> Result<String, Status> {
+pub async fn admit(shell: &Arc<Shell>, guest: Enrollee<'_>, role: &str) -> Result<String, Status> {
     let (began, entry) = (Instant::now(), Entry::of_client(guest.node, guest.token, guest.user, role));
     let made = give(shell, guest, role).await;
     if let Some(audit) = shell.audit.get() {
@@ -71,7 +71,7 @@ pub async fn admit(shell: &Arc<Shell>, guest: Guest<'_>, role: &str) -> Result<S
     made
 }
 
-async fn give(shell: &Arc<Shell>, Guest { node, user, .. }: Guest<'_>, role: &str) -> Result<String, Status> {
+async fn give(shell: &Arc<Shell>, Enrollee { node, user, .. }: Enrollee<'_>, role: &str) -> Result<String, Status> {
     let request = UserRequest::with_role(user, role);
     let call = Call {
         method: Method::POST,

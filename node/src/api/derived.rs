@@ -15,7 +15,7 @@ use skein_kube::resource::{
 use skein_kube::status::Status;
 
 use super::backend::Rendered;
-use super::routes::{Asked, Target};
+use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 use super::write::{After, dry_update, edits, owner, send_as};
 
@@ -36,13 +36,13 @@ const DERIVED: [&Resource; 10] = [
 const OF_CLAIM: &str = "it follows from its claim: change or delete that";
 
 /// Whether objects of this kind can be derived.
-pub(super) fn may_be(resource: &Resource) -> bool {
+pub(super) fn may_be_derived(resource: &Resource) -> bool {
     DERIVED.contains(&resource)
 }
 
 /// Whether an object is derived rather than stored.
 pub(super) fn is_derived(resource: &Resource, object: &Rendered) -> bool {
-    may_be(resource) && object.key.is_none()
+    may_be_derived(resource) && object.key.is_none()
 }
 
 /// Why a derived object cannot be overwritten; `None` if it can.
@@ -99,7 +99,7 @@ pub(super) fn unbind_volume(resource: &Resource, current: &Rendered, old: &mut V
 /// When it cannot be written over, or the write was not taken.
 pub(super) async fn write_over(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
     prepared: Prepared,

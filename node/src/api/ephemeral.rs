@@ -15,7 +15,7 @@ use skein_kube::status::Status;
 use super::answer::{Answer, Versioned, add_warnings};
 use super::backend::Rendered;
 use super::read::{self, object_answer};
-use super::routes::{Asked, Target};
+use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 use super::write::{lock, send};
 
@@ -23,7 +23,7 @@ use super::write::{lock, send};
 ///
 /// # Errors
 /// When one is not valid or would be taken away, the pod does not exist, is being stopped, or is not the one that was seen.
-pub async fn change(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn change(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let options = asked.write_options()?;
     let current = read::object(shell, target).await?;
     let Some(key) = current.key.clone() else {

@@ -13,7 +13,7 @@ use skein_kube::resource::{EVENTS, Resource};
 use skein_kube::status::Status;
 
 use super::backend::Rendered;
-use super::routes::{Asked, Target};
+use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 use super::write::{random_bytes, send, send_as};
 
@@ -40,7 +40,7 @@ pub fn is_event(resource: &Resource) -> bool {
 /// When the write was not taken.
 pub async fn tell(
     shell: &Shell,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     namespace: &ObjectKey,
     mut edits: Vec<Edit>,

@@ -20,7 +20,7 @@ use super::answer::{Answer, status_answer};
 use super::backend::{ApiRef, Rendered};
 use super::read;
 use super::remove::remove;
-use super::routes::{Asked, Target};
+use super::routes::{ApiRequest, Target};
 use super::shell::{Shell, now_ms};
 use super::write::{RACES_LIMIT, send, until_shown_again};
 
@@ -28,7 +28,7 @@ use super::write::{RACES_LIMIT, send, until_shown_again};
 ///
 /// # Errors
 /// 429 when a budget does not allow it now, else as a deletion.
-pub(super) async fn evict(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+pub(super) async fn evict(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let mut body = body::decode(asked.content_type(), &asked.call.body)?;
     let mut options = read_delete_options(body["deleteOptions"].take())?;
     options.dry_run |= asked.write_options()?.dry_run;
@@ -53,7 +53,7 @@ fn is_of_use(pod: &Value) -> bool {
 /// Checks the pod's disruption budget, if any, and records the eviction in it.
 async fn ask_budget(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     pod: &Value,
     dry_run: bool,
@@ -93,7 +93,7 @@ async fn ask_budget(
 }
 
 /// Records an eviction in its budget, conditional on the budget being unchanged.
-async fn note(shell: &Arc<Shell>, asked: &Asked<'_>, budget: &Rendered, pod: &Value) -> Result<(), Status> {
+async fn note(shell: &Arc<Shell>, asked: &ApiRequest<'_>, budget: &Rendered, pod: &Value) -> Result<(), Status> {
     let target = target_of(&budget.value);
     let known = shell.backend.authored(target.object.clone()).await?;
     let leaves = known.map(|(_, authored)| authored.leaves).unwrap_or_default();

@@ -18,7 +18,7 @@ use skein_kube::table::{self, IncludeObject};
 
 use super::answer::{Answer, Versioned, bytes_answer, json_answer, set_version};
 use super::backend::{ApiRef, Authored, Rendered};
-use super::routes::{Asked, Target};
+use super::routes::{ApiRequest, Target};
 use super::shell::{Shell, now_ms};
 use super::watch::{self, Begin, Selects, Shape, WatchRequest};
 
@@ -37,7 +37,7 @@ struct Selector {
 }
 
 impl Selector {
-    fn of(asked: &Asked<'_>) -> Result<Self, Status> {
+    fn of(asked: &ApiRequest<'_>) -> Result<Self, Status> {
         let labels = LabelSelector::parse(asked.query.get("labelSelector").unwrap_or_default());
         Ok(Selector {
             labels: labels.map_err(|error| Status::bad_request(error.to_string()))?,
@@ -86,7 +86,7 @@ pub fn with_managed_fields(resource: &Resource, object: &Rendered, authored: &Au
 ///
 /// # Errors
 /// When the object does not exist or the form cannot be had.
-pub async fn get(shell: &Shell, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn get(shell: &Shell, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let form = form(asked)?;
     let object = match form {
         Form::Table(..) => object(shell, target).await?,
@@ -113,7 +113,7 @@ pub fn object_answer(shell: &Shell, resource: &Resource, code: StatusCode, objec
 /// When the selector, the form or the version cannot be had.
 pub async fn list(
     shell: &Shell,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     resource: &Resource,
     namespace: Option<Arc<str>>,
 ) -> Result<Answer, Status> {
@@ -168,7 +168,7 @@ async fn selection(
 /// When the selector cannot be read.
 pub async fn selected(
     shell: &Shell,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     resource: &Resource,
     namespace: Option<Arc<str>>,
 ) -> Result<Vec<Arc<Rendered>>, Status> {
@@ -182,7 +182,7 @@ pub async fn selected(
 /// When the selector or the form cannot be had, or too many watches are open.
 pub async fn watch(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
 ) -> Result<Answer, Status> {
@@ -224,7 +224,7 @@ fn shape(resource: &'static Resource, form: Form) -> Shape {
     Box::new(move |object, version, first, bytes| write_object(resource, form, object, version, first, bytes))
 }
 
-fn form(asked: &Asked<'_>) -> Result<Form, Status> {
+fn form(asked: &ApiRequest<'_>) -> Result<Form, Status> {
     let form = negotiate::form(&parse_accept(asked.accept)).ok_or_else(Status::not_acceptable)?;
     Ok(match form {
         negotiate::Form::Object => Form::Object,
@@ -239,7 +239,7 @@ fn form(asked: &Asked<'_>) -> Result<Form, Status> {
 }
 
 /// The resourceVersion of the query; `None` for none, empty and 0, which mean "any".
-fn resource_version(asked: &Asked<'_>) -> Result<Option<u64>, Status> {
+fn resource_version(asked: &ApiRequest<'_>) -> Result<Option<u64>, Status> {
     let Some(text) = asked.query.get("resourceVersion").filter(|text| !text.is_empty()) else { return Ok(None) };
     let wrong = |_| Status::bad_request(format!("resourceVersion: Invalid value: \"{text}\": not a whole number"));
     text.parse().map(|version: u64| (version > 0).then_some(version)).map_err(wrong)

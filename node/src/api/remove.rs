@@ -22,7 +22,7 @@ use super::answer::{Answer, add_warnings, status_answer};
 use super::backend::{ApiRef, Rendered};
 use super::derived::{is_derived, why_recreated, why_undeletable};
 use super::read::{self, object_answer};
-use super::routes::{Asked, Target};
+use super::routes::{ApiRequest, Target};
 use super::shell::{Shell, now_ms};
 use super::write::{Change, lock, send, update};
 
@@ -46,7 +46,7 @@ const OWNS_PODS: [&Resource; 5] = [
 ///
 /// # Errors
 /// When the object does not exist, is not the one that is meant, or may not be deleted in this way.
-pub async fn one(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn one(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let options = options(asked)?;
     let current = read::object(shell, target).await?;
     remove(shell, asked, target, &current, &options).await
@@ -58,7 +58,7 @@ pub async fn one(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Resu
 /// When one of them could not be deleted; those before it are gone.
 pub async fn collection(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
 ) -> Result<Answer, Status> {
@@ -84,7 +84,7 @@ pub async fn collection(
 /// Deletes an object as it was seen.
 pub(super) async fn remove(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
     options: &DeleteOptions,
@@ -170,7 +170,7 @@ fn there_again(shell: &Shell, target: &Target, current: &Rendered) -> Answer {
 /// which the deletion is conditional.
 async fn give_grace(
     shell: &Shell,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
     key: &ObjectKey,
@@ -187,7 +187,7 @@ async fn give_grace(
 /// Handles deleting a terminating pod, which may shorten its grace period.
 async fn end_sooner(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
     options: &DeleteOptions,
@@ -277,7 +277,7 @@ async fn dependents(shell: &Shell, owner: &Rendered, key: &ObjectKey) -> Result<
 /// Orphans a dependent by removing its owner reference.
 async fn disown(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     (target, dependent): &(Target, Arc<Rendered>),
     owner: &Rendered,
 ) -> Result<(), Status> {
@@ -326,7 +326,7 @@ fn allowed(
 /// An object with finalizers stays readable until the last of them is removed.
 async fn mark_deleted(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
     options: &DeleteOptions,
@@ -375,6 +375,6 @@ fn at_its_end(target: &Target, current: &Rendered, options: &DeleteOptions) -> R
     Rendered { value: Arc::new(value), ..current.clone() }
 }
 
-fn options(asked: &Asked<'_>) -> Result<DeleteOptions, Status> {
+fn options(asked: &ApiRequest<'_>) -> Result<DeleteOptions, Status> {
     delete_options(&asked.call.body, asked.content_type(), asked.query.iter())
 }

@@ -18,7 +18,7 @@ use super::shell::{Call, Shell};
 use super::{access, ephemeral, evict, logs, read, remove, scale, status, streams, usage, write};
 
 /// A request whose path and query have been read.
-pub struct Asked<'a> {
+pub struct ApiRequest<'a> {
     /// The request.
     pub call: &'a Call,
     /// Its query.
@@ -29,7 +29,7 @@ pub struct Asked<'a> {
     pub fields: Result<FieldSelector, FieldSelectorError>,
 }
 
-impl Asked<'_> {
+impl ApiRequest<'_> {
     /// Its content type, if it names one.
     #[must_use]
     pub fn content_type(&self) -> Option<&str> {
@@ -76,7 +76,7 @@ pub async fn serve(shell: &Arc<Shell>, call: Call) -> Result<Answer, Status> {
         }
         _ => Ok(FieldSelector::default()),
     };
-    let asked = Asked { call: &call, query, accept, fields };
+    let asked = ApiRequest { call: &call, query, accept, fields };
     access::permit_route(shell, &asked, &route).await?;
     match route {
         Route::Document(content_type, text) if reads(&call) => Ok(bytes_answer(StatusCode::OK, &content_type, text)),
@@ -114,7 +114,7 @@ async fn answer_review(
 
 async fn collection(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
 ) -> Result<Answer, Status> {
@@ -129,7 +129,7 @@ async fn collection(
     }
 }
 
-async fn object_verb(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+async fn object_verb(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     match asked.call.method {
         _ if reads(asked.call) && MEASURED.contains(&target.resource) => usage::get(shell, asked, target).await,
         _ if MEASURED.contains(&target.resource) => Err(not_allowed(asked.call)),
@@ -143,7 +143,7 @@ async fn object_verb(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> 
 
 async fn part_verb(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     part: Subresource,
 ) -> Result<Answer, Status> {

@@ -16,7 +16,7 @@ use skein_kube::status::Status;
 
 use super::answer::{Answer, Versioned, add_warnings, json_answer};
 use super::backend::Rendered;
-use super::routes::{Asked, Target};
+use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 use super::write::{Change, lock, update};
 use super::{apply, read};
@@ -34,7 +34,7 @@ pub async fn get(shell: &Shell, target: &Target) -> Result<Answer, Status> {
 ///
 /// # Errors
 /// When the number is not valid, or the object is not the one that the client saw.
-pub async fn replace(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn replace(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let scale = body::decode(asked.content_type(), &asked.call.body)?;
     let current = read::object(shell, target).await?;
     let lock = lock(shell, target, &current, scale["metadata"]["resourceVersion"].as_str())?;
@@ -45,7 +45,7 @@ pub async fn replace(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> 
 ///
 /// # Errors
 /// When the patch cannot be applied, or as [`replace`].
-pub async fn patch(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn patch(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     if is_apply(asked.content_type()) {
         return applied(shell, asked, target).await;
     }
@@ -60,7 +60,7 @@ pub async fn patch(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Re
 }
 
 /// Answers an apply of a scale: the tool owns how many replicas the object has, beside what it applied of the rest.
-async fn applied(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+async fn applied(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let options = ApplyOptions::of_query(asked.query.iter())?.of_part(Subresource::Scale);
     // Applying a scale never creates the object.
     let current = read::object(shell, target).await?;
@@ -83,7 +83,7 @@ async fn applied(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Resu
 
 async fn set(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
     scale: Value,

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::audit::Audit;
-use super::guests::{ConnectionLimits, ConnectionPermit};
+use super::connection_limits::{ConnectionLimits, ConnectionPermit};
 use super::shell::{Origin, Shell, now_ms};
 use super::unread::{UNREAD_LIMIT, WriteTimeout};
 use super::{events, services};

@@ -14,7 +14,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::upgrade::OnUpgrade;
 use skein_core::request::LOST_STATE;
 use skein_gossip::NodeId;
-use skein_gossip::once::Once;
+use skein_gossip::once::LogThrottle;
 use skein_kube::authorize::User;
 use skein_kube::status::Status;
 use tokio::sync::Semaphore;
@@ -29,7 +29,7 @@ use super::answer::{self, Answer, too_many};
 use super::audit::entry::HUNG_UP;
 use super::audit::{Audit, Entry};
 use super::backend::Backend;
-use super::guests::ConnectionPermit;
+use super::connection_limits::ConnectionPermit;
 use super::hub::{Hub, random_tag};
 use super::logs::{LOGS_LIMIT, LOGS_OF_USER_LIMIT};
 use super::quotas::QuotaLocks;
@@ -93,7 +93,7 @@ pub struct Shell {
     /// Their sessions, which go on when their connections are no HTTP any more.
     pub session_tasks: TaskTracker,
     /// Recent refusals by source and reason, so that each is logged once a minute.
-    pub refusal_log: Mutex<Once<(String, &'static str)>>,
+    pub refusal_log: Mutex<LogThrottle<(String, &'static str)>>,
     /// Cancelled when the daemon stops.
     pub stop: CancellationToken,
     pub(super) quota_turns: QuotaLocks,

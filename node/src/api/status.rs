@@ -17,7 +17,7 @@ use skein_kube::status::Status;
 use super::answer::{Answer, Versioned, add_warnings};
 use super::backend::{Authored, Rendered};
 use super::read::{self, object_answer};
-use super::routes::{Asked, Target};
+use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 use super::write::{RACES_LIMIT, edits, lock, send, until_shown_again, wait_to_see};
 
@@ -25,7 +25,7 @@ use super::write::{RACES_LIMIT, edits, lock, send, until_shown_again, wait_to_se
 ///
 /// # Errors
 /// When it is not valid, the object does not exist, or is not the one that the client saw.
-pub async fn write(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn write(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     for race in 1.. {
         let (current, authored) = read::managed(shell, target).await?;
         let old = Versioned { value: &current.value, version: shell.hub.version_of(current.stamp) }.to_value();
@@ -47,7 +47,7 @@ pub async fn write(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Re
     Err(Status::conflict(target.resource, target.name()))
 }
 
-fn written(asked: &Asked<'_>, target: &Target, old: &Value) -> Result<WrittenStatus, Status> {
+fn written(asked: &ApiRequest<'_>, target: &Target, old: &Value) -> Result<WrittenStatus, Status> {
     let (resource, body, content_type) = (target.resource, &asked.call.body, asked.content_type());
     if asked.call.method == Method::PUT {
         return replaced_status(resource, old, body, content_type, &asked.write_options()?);
@@ -64,7 +64,7 @@ fn written(asked: &Asked<'_>, target: &Target, old: &Value) -> Result<WrittenSta
 /// Keeps a status, and answers with the object as it is then.
 async fn keep(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     (current, authored): (&Rendered, &Authored),
     written: WrittenStatus,

@@ -41,7 +41,7 @@ use super::answer::{Answer, too_many};
 use super::backend::Rendered;
 use super::logs;
 use super::query::Query;
-use super::routes::Asked;
+use super::routes::ApiRequest;
 use super::shell::{Call, Shell};
 use crate::runtime::{SessionError, StdStreams};
 
@@ -66,7 +66,12 @@ const FORWARD_SOCKETS: [&str; 4] =
 /// # Errors
 /// When no upgrade is asked for, or to what is not spoken here; when the container is not named or does not run; when its
 /// node cannot be reached, or too many sessions are open.
-pub async fn serve(shell: &Arc<Shell>, asked: &Asked<'_>, pod: &Rendered, part: Subresource) -> Result<Answer, Status> {
+pub async fn serve(
+    shell: &Arc<Shell>,
+    asked: &ApiRequest<'_>,
+    pod: &Rendered,
+    part: Subresource,
+) -> Result<Answer, Status> {
     let forwards = part == Subresource::PortForward;
     let (sockets, streams): (&[&'static str], _) =
         if forwards { (&FORWARD_SOCKETS, FORWARD_STREAMS) } else { (&channels::PROTOCOLS, TERMINAL_STREAMS) };

@@ -17,7 +17,7 @@ use super::answer::{Answer, json_answer};
 use super::backend::{ApiRef, Backend, NodeUsage, Rendered, Used};
 use super::logs::id_of_node;
 use super::read;
-use super::routes::{Asked, Target};
+use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 
 pub mod peers;
@@ -31,7 +31,7 @@ type Answers = BTreeMap<NodeId, NodeUsage>;
 /// When the selector or the form cannot be had, or the daemon stops.
 pub async fn list(
     shell: &Shell,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
 ) -> Result<Answer, Status> {
@@ -46,7 +46,7 @@ pub async fn list(
 ///
 /// # Errors
 /// When there is no such object, or what it uses is not known.
-pub async fn get(shell: &Shell, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn get(shell: &Shell, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     plain(asked)?;
     let of = measured(target.resource);
     let object = ApiRef { kind: of.kind(), ..target.object.clone() };
@@ -86,7 +86,7 @@ pub(super) fn measured(resource: &'static Resource) -> &'static Resource {
 }
 
 /// There is one form alone.
-fn plain(asked: &Asked<'_>) -> Result<(), Status> {
+fn plain(asked: &ApiRequest<'_>) -> Result<(), Status> {
     if asked.query.flag("watch")? {
         return Err(Status::method_not_allowed("watch"));
     }

@@ -7,7 +7,7 @@ use skein_core::runtime::TokenSpec;
 
 use crate::api::shell::now_ms;
 use crate::pki::ServerIdentity;
-use crate::pki::token::{API_AUDIENCE, AccountClaims, Claims, Life};
+use crate::pki::token::{API_AUDIENCE, AccountClaims, BoundObject, Claims};
 use crate::runtime::TokenSigner;
 
 /// What signs them: the key that is the cluster's at that time.
@@ -31,7 +31,7 @@ impl TokenSigner for AccountTokens {
 
 fn claims(token: &TokenSpec, now_s: u64) -> Claims {
     let user = format!("system:serviceaccount:{}:{}", token.namespace, token.account);
-    let life = |name: &str, uid: &str| Life { name: name.to_owned(), uid: uid.to_owned() };
+    let life = |name: &str, uid: &str| BoundObject { name: name.to_owned(), uid: uid.to_owned() };
     Claims {
         aud: vec![if token.audience.is_empty() { API_AUDIENCE } else { &token.audience }.to_owned()],
         account: Some(AccountClaims {
@@ -49,7 +49,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::pki::ClusterSecrets;
-    use crate::pki::epochs::{Epochs, Turn};
+    use crate::pki::epochs::{Epochs, KeyRotation};
     use crate::pki::token::TokenKey;
 
     fn token(audience: &str) -> TokenSpec {
@@ -74,18 +74,18 @@ mod tests {
         assert_eq!(claims.aud, [API_AUDIENCE]);
         // After a rotation the next one is of the new key.
         let new = ClusterSecrets::found("home").unwrap();
-        let turn = Turn { epoch: new.epoch(), lapse_ms: 0 };
+        let turn = KeyRotation { epoch: new.epoch(), lapse_ms: 0 };
         identity
             .change(|epochs| {
                 epochs.insert(new.clone());
-                epochs.set_turns(vec![turn]);
+                epochs.set_rotations(vec![turn]);
             })
             .unwrap();
         let signed = AccountTokens::new(identity).sign(&token("")).unwrap();
         assert!(TokenKey::of(&new).verify(&signed, now_ms() / 1000).is_ok());
         let account = claims.account.unwrap();
-        assert_eq!(account.pod, Some(Life { name: "web-1".into(), uid: "u2".into() }));
-        assert_eq!(account.serviceaccount, Life { name: "robot".into(), uid: "u1".into() });
+        assert_eq!(account.pod, Some(BoundObject { name: "web-1".into(), uid: "u2".into() }));
+        assert_eq!(account.serviceaccount, BoundObject { name: "robot".into(), uid: "u1".into() });
     }
 
     #[test]

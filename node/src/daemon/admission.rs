@@ -10,7 +10,7 @@ use skein_core::node::{KnownToken, TokenRole};
 use skein_core::request::{AdmissionError, AdmissionRequest, Durability, WriteError, WriteOp, WriteRequest};
 use skein_crdt_state::{ClusterId, Edit, Envelope, Operation, Scalar};
 use skein_gossip::NodeId;
-use skein_gossip::once::Once;
+use skein_gossip::once::LogThrottle;
 use skein_net::NetHandle;
 use tracing::{info, warn};
 
@@ -24,7 +24,7 @@ use crate::api::clients;
 use crate::api::shell::Shell as ApiShell;
 use crate::core_handle::{CoreHandle, Stopped};
 use crate::joining::host::Host;
-use crate::joining::wire::{self, Question};
+use crate::joining::wire::{self, JoinRequest};
 use crate::metrics::Metrics;
 use crate::pki::epochs::Epochs;
 
@@ -92,21 +92,21 @@ pub enum JoinError {
 
 /// Asks the members that a token names, one after the other.
 pub(crate) async fn join(net: &NetHandle, token: &JoinToken, name: &str) -> Result<Admitted, JoinError> {
-    let question = Question::Admit { cluster: token.cluster, secret: token.secret, name: name.to_owned() };
+    let question = JoinRequest::Admit { cluster: token.cluster, secret: token.secret, name: name.to_owned() };
     let (peer, answer) = ask(net, token, &question).await?;
     read_answer(&answer, token, peer)
 }
 
 /// Asks for a kubeconfig of a user with a token for clients.
 pub(crate) async fn become_client(net: &NetHandle, token: &JoinToken, user: &str) -> Result<String, JoinError> {
-    let question = Question::Client { cluster: token.cluster, secret: token.secret, user: user.to_owned() };
+    let question = JoinRequest::Client { cluster: token.cluster, secret: token.secret, user: user.to_owned() };
     let (_, answer) = ask(net, token, &question).await?;
     let answer: Result<String, AdmissionError> = wire::read(&answer).ok_or(JoinError::Unreadable)?;
     Ok(answer?)
 }
 
 /// Asks one member after the other until one answers.
-async fn ask(net: &NetHandle, token: &JoinToken, question: &Question) -> Result<(NodeId, Bytes), JoinError> {
+async fn ask(net: &NetHandle, token: &JoinToken, question: &JoinRequest) -> Result<(NodeId, Bytes), JoinError> {
     let question = Bytes::from(question.encode());
     let mut why = "the token names none".to_owned();
     for round in 0..ROUNDS {
@@ -164,7 +164,7 @@ pub(crate) struct AdmissionService {
     pub(crate) addresses: Own,
     pub(crate) book: Arc<Mutex<AddressBook>>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) said: Arc<Mutex<Once<(IpAddr, &'static str)>>>,
+    pub(crate) said: Arc<Mutex<LogThrottle<(IpAddr, &'static str)>>>,
     pub(crate) clock: Clock,
     pub(crate) host: Arc<Host>,
     pub(crate) api: Arc<OnceLock<Arc<ApiShell>>>,
@@ -173,19 +173,19 @@ pub(crate) struct AdmissionService {
 impl AdmissionService {
     /// Answers a stranger.
     pub(crate) async fn answer(&self, stranger: NodeId, from: SocketAddr, question: &[u8]) -> Bytes {
-        match Question::decode(question) {
-            Some(Question::Admit { cluster, secret, name }) => {
+        match JoinRequest::decode(question) {
+            Some(JoinRequest::Admit { cluster, secret, name }) => {
                 self.tell(stranger, from, &self.decide(stranger, cluster, secret, name).await)
             }
-            Some(Question::Client { cluster, secret, user }) => {
+            Some(JoinRequest::Client { cluster, secret, user }) => {
                 self.tell(stranger, from, &self.client(stranger, cluster, secret, &user).await)
             }
-            Some(Question::Introduce { cluster, said }) => {
-                self.tell(stranger, from, &self.acquaint(stranger, cluster, said).await)
+            Some(JoinRequest::Introduce { cluster, said }) => {
+                self.tell(stranger, from, &self.check_introduction(stranger, cluster, said).await)
             }
-            Some(Question::Find { number }) => encode(&self.host.find(number)),
-            Some(Question::Begin { number, hello }) => encode(&self.host.begin(stranger, number, &hello)),
-            Some(Question::Prove { session, proof }) => encode(&self.host.prove(stranger, session, &proof)),
+            Some(JoinRequest::Find { number }) => encode(&self.host.find(number)),
+            Some(JoinRequest::Begin { number, hello }) => encode(&self.host.begin(stranger, number, &hello)),
+            Some(JoinRequest::Prove { session, proof }) => encode(&self.host.prove(stranger, session, &proof)),
             None => {
                 let error = AdmissionError::Unavailable(UNREADABLE.into());
                 self.tell(stranger, from, &Err::<Answer, _>(error))
@@ -242,7 +242,7 @@ impl AdmissionService {
     }
 
     /// Looks at what a stranger shows that says it is a member.
-    async fn acquaint(
+    async fn check_introduction(
         &self,
         stranger: NodeId,
         cluster: ClusterId,
@@ -251,7 +251,7 @@ impl AdmissionService {
         if cluster != self.cluster {
             return Err(AdmissionError::Unproved);
         }
-        let answer = self.core.acquaint(stranger, said).await.map_err(stopping)??;
+        let answer = self.core.check_introduction(stranger, said).await.map_err(stopping)??;
         info!(%stranger, is_member = answer.is_empty(), "a node introduced itself");
         Ok(answer)
     }
@@ -272,8 +272,8 @@ impl AdmissionService {
         clients::check(api, user).await.map_err(|status| AdmissionError::Name(status.message))?;
         let grant = self.use_client_token(hash).await?;
         let token = id_of(&hash);
-        let guest = clients::Guest { node: stranger, token: &token, user };
-        let made = clients::admit(api, guest, &grant).await.map_err(|status| failed(status.message))?;
+        let joiner = clients::Enrollee { node: stranger, token: &token, user };
+        let made = clients::admit(api, joiner, &grant).await.map_err(|status| failed(status.message))?;
         info!(%stranger, user, role = %grant, "let a client in");
         Ok(made)
     }

@@ -39,7 +39,7 @@ use crate::disk::{Disk, Rows, Written};
 use crate::joining::host::Host;
 use crate::metrics::Metrics;
 use crate::pki::ServerIdentity;
-use crate::pki::epochs::Turn;
+use crate::pki::epochs::KeyRotation;
 use crate::pki::seal::Seal;
 use crate::runtime::{self, LinkRequest, RuntimeConfig, RuntimeHandle, RuntimeKind};
 use crate::usage::Meter;
@@ -80,7 +80,7 @@ struct Running {
 }
 
 /// The key rotations that the core knows of.
-type Rotations = watch::Receiver<Option<Vec<Turn>>>;
+type Rotations = watch::Receiver<Option<Vec<KeyRotation>>>;
 
 /// Starts all parts, serves until the daemon is told to stop, and shuts them down.
 pub(super) async fn assemble(
@@ -291,7 +291,7 @@ fn node_config(
         ca_certificate: entry.epochs.authorities(api::shell::now_ms()),
         keyring: entry.epochs.keyring(),
         tenure: TENURE,
-        planted: config.planted,
+        injected: config.injected,
         name,
     })
 }

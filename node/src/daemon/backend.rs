@@ -24,11 +24,11 @@ use super::outbound::{Held, Outbound};
 use super::why::why;
 use crate::api::backend::{
     AdminError, ApiRef, Backend, Known, LeaderInfo, LogError, LogRequest, LogSource, LogStream, NodeUsage, PeerInfo,
-    PeerStream, ProjectedChange, Removal, Rendered, Rotated, Stopped, TokenAsk, TokenInfo, UsageSource,
+    PeerStream, ProjectedChange, Removal, Rendered, Rotated, Stopped, TokenInfo, TokenOptions, UsageSource,
 };
 use crate::api::streams::node_side::SessionServer;
 use crate::core_handle::CoreHandle;
-use crate::joining::Standing;
+use crate::joining::InvitationStatus;
 use crate::joining::host::Host;
 use crate::metrics::Metrics;
 use crate::runtime::{LogOptions, RuntimeHandle};
@@ -183,7 +183,7 @@ impl Backend for Daemon {
         .boxed()
     }
 
-    fn create_token(&self, ask: TokenAsk) -> BoxFuture<'_, Result<String, AdminError>> {
+    fn create_token(&self, ask: TokenOptions) -> BoxFuture<'_, Result<String, AdminError>> {
         async move { Ok(self.mint(&ask).await?.to_string()) }.boxed()
     }
 
@@ -195,11 +195,11 @@ impl Backend for Daemon {
         async move { self.revoke(&id).await }.boxed()
     }
 
-    fn invite(&self, ask: TokenAsk) -> BoxFuture<'_, Result<String, AdminError>> {
+    fn invite(&self, ask: TokenOptions) -> BoxFuture<'_, Result<String, AdminError>> {
         async move { self.open_invitation(&ask).await }.boxed()
     }
 
-    fn invitation(&self, number: u8) -> BoxFuture<'_, Result<Option<Standing>, AdminError>> {
+    fn invitation(&self, number: u8) -> BoxFuture<'_, Result<Option<InvitationStatus>, AdminError>> {
         std::future::ready(Ok(self.host.standing(number))).boxed()
     }
 

@@ -19,7 +19,7 @@ use super::introduction;
 use super::network::{self, Wanted};
 use crate::core_handle::{CoreHandle, ToCore, Waiter};
 use crate::disk::Disk;
-use crate::pki::epochs::Turn;
+use crate::pki::epochs::KeyRotation;
 use crate::runtime::RuntimeHandle;
 
 /// The most frames that wait for the disk; beyond that the oldest are dropped, as a network may.
@@ -42,7 +42,7 @@ pub(crate) struct Shell {
     pub(crate) access: Access,
     pub(crate) book: Arc<Mutex<AddressBook>>,
     /// Takes the rotations that the core knows of.
-    pub(crate) turns: watch::Sender<Option<Vec<Turn>>>,
+    pub(crate) turns: watch::Sender<Option<Vec<KeyRotation>>>,
     /// Takes what the pod network shall be.
     pub(crate) network: watch::Sender<Wanted>,
 }
@@ -142,7 +142,7 @@ fn carry_out(shell: &Shell, node: &Node, held: &mut Held, effect: Effect) {
             }
         }
         Effect::Rotations(rotations) => {
-            let turn = |rotation: &Rotation| Turn { epoch: rotation.epoch, lapse_ms: rotation.lapse_ms };
+            let turn = |rotation: &Rotation| KeyRotation { epoch: rotation.epoch, lapse_ms: rotation.lapse_ms };
             shell.turns.send_replace(Some(rotations.iter().map(turn).collect()));
         }
         Effect::Dial(peer) => shell.net.dial(peer, addresses_of(shell, node, &peer)),

@@ -158,7 +158,7 @@ mod tests {
                 discard: false,
                 opener: None,
                 version: "test".to_owned(),
-                planted: None,
+                injected: None,
             };
             let place = NodeStorage { dir: &dir, seal: &seal, database: &database };
             enter(&config, place, &mut rows, ClusterFile::load(&dir).unwrap(), None, &keys).unwrap().file

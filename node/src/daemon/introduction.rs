@@ -12,7 +12,7 @@ use skein_net::NetHandle;
 use tracing::{debug, warn};
 
 use crate::core_handle::CoreHandle;
-use crate::joining::wire::{self, Question};
+use crate::joining::wire::{self, JoinRequest};
 
 /// Shows a peer at these addresses what makes this node a member, and gives the core the answer.
 pub(super) async fn make(
@@ -22,7 +22,7 @@ pub(super) async fn make(
     (peer, addresses): (NodeId, Vec<SocketAddr>),
     said: Vec<Arc<Envelope>>,
 ) {
-    let question = Bytes::from(Question::Introduce { cluster, said }.encode());
+    let question = Bytes::from(JoinRequest::Introduce { cluster, said }.encode());
     let answer = match net.admission(peer, addresses, question).await {
         Ok(answer) => answer,
         Err(error) => return debug!(%peer, %error, "not introduced"),

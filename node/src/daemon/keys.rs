@@ -28,7 +28,7 @@ use super::core_task::Access;
 use crate::api::backend::{AdminError, PeerStream, Rotated};
 use crate::api::shell::now_ms;
 use crate::core_handle::CoreHandle;
-use crate::pki::epochs::{Epochs, MAX_SETS_BYTES, Turn};
+use crate::pki::epochs::{Epochs, KeyRotation, MAX_SETS_BYTES};
 use crate::pki::seal::Seal;
 use crate::pki::{ClusterSecrets, PkiError, ServerIdentity, file};
 
@@ -141,7 +141,7 @@ impl Keeper {
 
     /// Follows the rotations that the core knows of until the daemon stops: asks for sets that are missing, and says when
     /// something ends.
-    pub(crate) async fn run(self: Arc<Self>, mut turns: watch::Receiver<Option<Vec<Turn>>>) {
+    pub(crate) async fn run(self: Arc<Self>, mut turns: watch::Receiver<Option<Vec<KeyRotation>>>) {
         let hearsay_until = Instant::now() + HEARSAY_LIMIT;
         let (mut pause, mut ask_at) = (FIRST_PAUSE, None);
         loop {
@@ -248,15 +248,15 @@ impl Keeper {
     }
 
     /// Takes over what rotations there are.
-    async fn follow(&self, turns: Vec<Turn>) {
+    async fn follow(&self, turns: Vec<KeyRotation>) {
         let _alone = self.changing.lock().await;
         let mut epochs = self.identity.epochs();
         if epochs.turns() != turns {
-            epochs.set_turns(turns.clone());
+            epochs.set_rotations(turns.clone());
             if let Err(error) = self.store(epochs).await {
                 warn!(%error, "rotations could not be written down; the core knows them all the same");
             }
-            if let Err(error) = self.identity.set_turns(turns) {
+            if let Err(error) = self.identity.set_rotations(turns) {
                 error!(%error, "the cluster's keys were rotated, and this node cannot use the new ones");
             }
             self.tell_core().await;
@@ -352,7 +352,7 @@ impl Keeper {
     }
 
     /// Whether all rotations that this node was told of are among those that the core knows.
-    fn knows_all(&self, told: &[Turn]) -> bool {
+    fn knows_all(&self, told: &[KeyRotation]) -> bool {
         self.identity.epochs().turns().iter().all(|turn| told.contains(turn))
     }
 }
@@ -412,7 +412,7 @@ mod tests {
     async fn a_set_that_cannot_be_used_is_not_written_down() {
         let world = World::new().await;
         let (file, nameless) = (world.dir().join(crate::pki::file::EPOCHS_FILE), crate::pki::nameless());
-        world.keeper.follow(vec![Turn { epoch: nameless.epoch(), lapse_ms: 0 }]).await;
+        world.keeper.follow(vec![KeyRotation { epoch: nameless.epoch(), lapse_ms: 0 }]).await;
         let before = std::fs::read(&file).unwrap();
         assert!(world.keeper.take(vec![nameless]).await.is_err());
         assert_eq!(std::fs::read(&file).unwrap(), before);

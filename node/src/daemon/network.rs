@@ -318,7 +318,7 @@ impl Network {
         self.firewall.apply(plan).await.map_err(|error| error.to_string())?;
         // The first look lets pods through the rules of others.
         let (is_first, is_look) = (self.tries.is_some(), is_look || self.tries.is_some());
-        if is_look && self.firewall.look_again().await.map_err(|error| error.to_string())? && !is_first {
+        if is_look && self.firewall.restore_rules().await.map_err(|error| error.to_string())? && !is_first {
             info!("somebody had taken the pod network's rules out of the packet filter; they are there again");
         }
         let mesh = Mesh { secret: self.secret.clone(), port: self.port, peers: plan.peers.clone() };

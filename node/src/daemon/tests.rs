@@ -25,7 +25,7 @@ use super::keys::Keeper;
 use super::token::JoinToken;
 use crate::core_handle::{CoreHandle, ToCore, Waiter};
 use crate::joining::host::Host;
-use crate::joining::wire::Question;
+use crate::joining::wire::JoinRequest;
 use crate::pki::epochs::Epochs;
 use crate::pki::seal::{Opener, Seal};
 use crate::pki::{ClusterSecrets, ServerIdentity};
@@ -65,7 +65,7 @@ fn config(keys: Keypair, name: &str, epochs: &Epochs) -> NodeConfig {
         ca_certificate: String::new(),
         keyring: epochs.keyring(),
         tenure: Duration::from_secs(600),
-        planted: None,
+        injected: None,
     }
 }
 
@@ -210,7 +210,7 @@ async fn whoever_comes_after_a_thousand_others_is_let_in_over_the_wire_and_knows
         secret[..2].copy_from_slice(&number.to_be_bytes());
         let node = Keypair::from_secret(secret).node_id();
         let token = world.token(TokenRole::Member);
-        let question = Question::Admit { cluster: cluster(), secret: token.secret, name: format!("{number:063}") };
+        let question = JoinRequest::Admit { cluster: cluster(), secret: token.secret, name: format!("{number:063}") };
         let answer = world.door.answer(node, world.address, &question.encode()).await;
         assert!(answer.len() <= skein_net::MAX_ADMISSION_REPLY, "{}", answer.len());
     }
@@ -263,7 +263,7 @@ async fn a_node_that_was_removed_is_known_by_its_name_and_so_is_whether_it_knows
 async fn whoever_wants_to_be_a_client_is_asked_for_the_token_before_anything_else() {
     let world = World::new().await;
     let ask = async |secret: [u8; 16]| {
-        let question = Question::Client { cluster: cluster(), secret, user: "alice".into() };
+        let question = JoinRequest::Client { cluster: cluster(), secret, user: "alice".into() };
         let answer = world.door.answer(id(9), world.address, &question.encode()).await;
         postcard::from_bytes::<Result<String, AdmissionError>>(&answer).unwrap().unwrap_err()
     };

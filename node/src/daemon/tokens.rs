@@ -9,7 +9,7 @@ use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Operation, Scalar};
 
 use super::backend::{Daemon, stopped, token_peers};
 use super::token::{ID_DIGITS, JoinToken};
-use crate::api::backend::{AdminError, TokenAsk, TokenInfo};
+use crate::api::backend::{AdminError, TokenInfo, TokenOptions};
 use crate::core_handle::CoreHandle;
 use crate::joining::invitations::Offer;
 
@@ -18,7 +18,7 @@ const MAX_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 
 impl Daemon {
     /// Makes a token.
-    pub(super) async fn mint(&self, ask: &TokenAsk) -> Result<JoinToken, AdminError> {
+    pub(super) async fn mint(&self, ask: &TokenOptions) -> Result<JoinToken, AdminError> {
         if ask.uses == 0 || ask.ttl.is_zero() || ask.ttl > MAX_TTL {
             let text = "a token may be used at least once and is valid for more than no time and at most a year";
             return Err(AdminError(text.into()));
@@ -73,7 +73,7 @@ impl Daemon {
     }
 
     /// Opens an invitation.
-    pub(super) async fn open_invitation(&self, ask: &TokenAsk) -> Result<String, AdminError> {
+    pub(super) async fn open_invitation(&self, ask: &TokenOptions) -> Result<String, AdminError> {
         let token = self.mint(ask).await?;
         let offer = Offer { token, uses: ask.uses };
         let code = self.host.open(offer, ask.ttl).map_err(|refusal| AdminError(refusal.to_string()))?;

@@ -12,7 +12,7 @@ use skein_gossip::{Keypair, NodeId, Now};
 
 use super::exchange::{Joiner, Parties, SessionId};
 use super::invitations::{Invitations, Offer};
-use super::wire::{Began, Question, Refusal, read};
+use super::wire::{Began, JoinRequest, Refusal, read};
 use crate::daemon::token::JoinToken;
 
 const STRANGER: NodeId = NodeId([1; 32]);
@@ -72,14 +72,14 @@ impl Inviter {
         let proof = joiner.finish(&session, &other).map(|keys| keys.proof()).unwrap_or_default();
         let (cluster, secret) = (CLUSTER, [9; 16]);
         let questions = [
-            Question::Admit { cluster, secret, name: "n1".into() },
-            Question::Find { number: 7 },
-            Question::Begin { number: 7, hello },
-            Question::Prove { session, proof },
-            Question::Client { cluster, secret, user: "alice".into() },
-            Question::Introduce { cluster: founder().cluster(), said: admitted_by_founder() },
+            JoinRequest::Admit { cluster, secret, name: "n1".into() },
+            JoinRequest::Find { number: 7 },
+            JoinRequest::Begin { number: 7, hello },
+            JoinRequest::Prove { session, proof },
+            JoinRequest::Client { cluster, secret, user: "alice".into() },
+            JoinRequest::Introduce { cluster: founder().cluster(), said: admitted_by_founder() },
         ];
-        questions.iter().map(Question::encode).collect()
+        questions.iter().map(JoinRequest::encode).collect()
     }
 
     fn open(&mut self) {
@@ -98,24 +98,24 @@ impl Inviter {
         // A joiner reads what a member answers, which may be anything as well.
         let _ = read::<Result<Began, Refusal>>(bytes);
         let _ = read::<Result<Vec<u8>, Refusal>>(bytes);
-        let Some(question) = Question::decode(bytes) else { return "no question" };
+        let Some(question) = JoinRequest::decode(bytes) else { return "no question" };
         let ends = Parties { joiner: STRANGER, member: NodeId([2; 32]), cluster: CLUSTER };
         match question {
-            Question::Admit { .. } => "admit",
-            Question::Client { .. } => "client",
-            Question::Introduce { said, .. } => {
+            JoinRequest::Admit { .. } => "admit",
+            JoinRequest::Client { .. } => "client",
+            JoinRequest::Introduce { said, .. } => {
                 let members = self.members.members_with(&said);
                 assert!(!members.is_known(&STRANGER), "nobody has ever admitted this one");
                 if members.iter().count() > 1 { "introduced" } else { "unproved" }
             }
-            Question::Find { number } => {
+            JoinRequest::Find { number } => {
                 if self.invitations.is_open(self.now, number) {
                     "open"
                 } else {
                     "closed"
                 }
             }
-            Question::Begin { hello, .. } => {
+            JoinRequest::Begin { hello, .. } => {
                 self.sessions += 1;
                 let mut session = SessionId([0; 16]);
                 session.0[..8].copy_from_slice(&(self.sessions % 4).to_be_bytes());
@@ -132,11 +132,13 @@ impl Inviter {
                     Err(_) => "malformed",
                 }
             }
-            Question::Prove { session, proof } => match self.invitations.prove(self.now, STRANGER, session, &proof) {
-                Ok(_) => panic!("a stranger without the code was given the token"),
-                Err(Refusal::OtherCode { .. }) => "wrong",
-                Err(_) => "no session",
-            },
+            JoinRequest::Prove { session, proof } => {
+                match self.invitations.prove(self.now, STRANGER, session, &proof) {
+                    Ok(_) => panic!("a stranger without the code was given the token"),
+                    Err(Refusal::OtherCode { .. }) => "wrong",
+                    Err(_) => "no session",
+                }
+            }
         }
     }
 }

@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::code::Code;
 use super::exchange::{Parties, SessionId};
-use super::invitations::{Invitations, Offer, SESSION_LIFETIME, Standing, role_name};
+use super::invitations::{InvitationStatus, Invitations, Offer, SESSION_LIFETIME, role_name};
 use super::wire::{Began, Refusal};
 use crate::daemon::token::JoinToken;
 use crate::metrics::Metrics;
@@ -49,7 +49,7 @@ impl Host {
     }
 
     /// An invitation's status.
-    pub(crate) fn standing(&self, number: u8) -> Option<Standing> {
+    pub(crate) fn standing(&self, number: u8) -> Option<InvitationStatus> {
         let standing = self.book().standing(Instant::now(), number);
         self.report_guessed();
         standing

@@ -33,7 +33,7 @@ pub(crate) struct Offer {
 
 /// An invitation's status, for its creator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+pub struct InvitationStatus {
     /// Its number, which the code begins with.
     pub number: u8,
     /// The role that joiners get.
@@ -120,13 +120,13 @@ impl Invitations {
     }
 
     /// An invitation's status, if it is still known.
-    pub(crate) fn standing(&mut self, now: Instant, number: u8) -> Option<Standing> {
+    pub(crate) fn standing(&mut self, now: Instant, number: u8) -> Option<InvitationStatus> {
         self.sweep(now);
         let known = self.open.get(&number)?;
         // An exchange that is under way has taken a try, and may give it back.
         let under_way = self.sessions.values().filter(|session| session.number == number).count();
         let tries_left = usize::from(known.tries_left) + under_way;
-        Some(Standing {
+        Some(InvitationStatus {
             number,
             role: known.offer.token.role.as_str().to_owned(),
             seconds_left: known.until.saturating_duration_since(now).as_secs(),

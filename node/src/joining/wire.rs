@@ -15,7 +15,7 @@ const MAX_USER: usize = 512;
 
 /// A request to a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum JoinRequest {
     /// Join with a token.
     Admit {
         /// The token's cluster.
@@ -96,7 +96,7 @@ pub(crate) enum Refusal {
     Malformed,
 }
 
-impl Question {
+impl JoinRequest {
     /// The bytes that are sent.
     pub(crate) fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(self).unwrap_or_default()
@@ -104,14 +104,14 @@ impl Question {
 
     /// Parses a request. `None`: it is unknown to this version, or has a field that no honest sender produces.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (question, rest) = postcard::take_from_bytes::<Question>(bytes).ok()?;
+        let (question, rest) = postcard::take_from_bytes::<JoinRequest>(bytes).ok()?;
         let is_sane = match &question {
-            Question::Begin { hello: word, .. } | Question::Prove { proof: word, .. } => {
+            JoinRequest::Begin { hello: word, .. } | JoinRequest::Prove { proof: word, .. } => {
                 word.len() <= MAX_MESSAGE_BYTES
             }
-            Question::Client { user, .. } => user.len() <= MAX_USER,
-            Question::Introduce { said, .. } => said.len() <= MAX_INTRODUCTION,
-            Question::Admit { .. } | Question::Find { .. } => true,
+            JoinRequest::Client { user, .. } => user.len() <= MAX_USER,
+            JoinRequest::Introduce { said, .. } => said.len() <= MAX_INTRODUCTION,
+            JoinRequest::Admit { .. } | JoinRequest::Find { .. } => true,
         };
         (rest.is_empty() && is_sane).then_some(question)
     }
@@ -134,18 +134,18 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_are_a_question_or_none(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            if let Some(question) = Question::decode(&bytes) {
-                prop_assert_eq!(Question::decode(&question.encode()), Some(question));
+            if let Some(question) = JoinRequest::decode(&bytes) {
+                prop_assert_eq!(JoinRequest::decode(&question.encode()), Some(question));
             }
             let _ = read::<Result<Began, Refusal>>(&bytes);
         }
 
         #[test]
         fn every_question_is_read_back_whole_only(number in any::<u8>(), word in prop::collection::vec(any::<u8>(), 0..300)) {
-            let asked = Question::Begin { number, hello: word.clone() };
+            let asked = JoinRequest::Begin { number, hello: word.clone() };
             let bytes = asked.encode();
-            prop_assert_eq!(Question::decode(&bytes), Some(asked).filter(|_| word.len() <= MAX_MESSAGE_BYTES));
-            prop_assert_eq!(Question::decode(&bytes[..bytes.len() - 1]), None);
+            prop_assert_eq!(JoinRequest::decode(&bytes), Some(asked).filter(|_| word.len() <= MAX_MESSAGE_BYTES));
+            prop_assert_eq!(JoinRequest::decode(&bytes[..bytes.len() - 1]), None);
         }
     }
 }

@@ -22,7 +22,7 @@ const MAX_FOR_JOINERS: usize = 8;
 
 /// One rotation: from then on the cluster's secrets are those of `epoch`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Turn {
+pub struct KeyRotation {
     /// The set that it leads to.
     pub epoch: EpochId,
     /// When the credentials of all earlier epochs expire.
@@ -34,7 +34,7 @@ pub struct Turn {
 pub struct Epochs {
     founding: EpochId,
     sets: BTreeMap<EpochId, Arc<ClusterSecrets>>,
-    turns: Vec<Turn>,
+    turns: Vec<KeyRotation>,
 }
 
 /// The serialized form, for disk and network.
@@ -124,7 +124,7 @@ impl Epochs {
         let sets = usable;
         let founding = sets.keys().find(|id| id.to_string() == founding).copied();
         let founding = founding.ok_or_else(|| malformed("the founder's set is not among them".to_owned()))?;
-        let turns = turns.into_iter().map(|(epoch, lapse_ms)| Turn { epoch, lapse_ms }).collect();
+        let turns = turns.into_iter().map(|(epoch, lapse_ms)| KeyRotation { epoch, lapse_ms }).collect();
         Ok(Epochs { founding, sets, turns })
     }
 
@@ -145,12 +145,12 @@ impl Epochs {
 
     /// The rotations that are known of, the earliest first.
     #[must_use]
-    pub fn turns(&self) -> &[Turn] {
+    pub fn turns(&self) -> &[KeyRotation] {
         &self.turns
     }
 
     /// Replaces the known rotations, earliest first.
-    pub fn set_turns(&mut self, turns: Vec<Turn>) {
+    pub fn set_rotations(&mut self, turns: Vec<KeyRotation>) {
         self.turns = turns;
     }
 
@@ -231,7 +231,7 @@ impl Epochs {
         self.kept_turns().map(|turn| turn.epoch).filter(|id| !self.sets.contains_key(id)).collect()
     }
 
-    fn kept_turns(&self) -> impl Iterator<Item = &Turn> {
+    fn kept_turns(&self) -> impl Iterator<Item = &KeyRotation> {
         self.turns.iter().rev().take(MAX_KEPT)
     }
 
@@ -265,8 +265,8 @@ mod tests {
         (epochs, made.clone())
     }
 
-    fn turn(set: &ClusterSecrets, lapse_ms: u64) -> Turn {
-        Turn { epoch: set.epoch(), lapse_ms }
+    fn turn(set: &ClusterSecrets, lapse_ms: u64) -> KeyRotation {
+        KeyRotation { epoch: set.epoch(), lapse_ms }
     }
 
     #[test]
@@ -275,7 +275,7 @@ mod tests {
         let ids: Vec<EpochId> = made.iter().map(ClusterSecrets::epoch).collect();
         assert!(epochs.counts(&ids[0], u64::MAX - 1), "nothing ends before a rotation");
         assert!(!epochs.counts(&ids[1], 0), "a set that no rotation led to gave out nothing");
-        epochs.set_turns(vec![turn(&made[1], 500), turn(&made[2], 100)]);
+        epochs.set_rotations(vec![turn(&made[1], 500), turn(&made[2], 100)]);
         assert_eq!(epochs.current(), ids[2]);
         assert_eq!(
             ids[..4].iter().map(|id| epochs.lapse_ms(id)).collect::<Vec<_>>(),
@@ -288,7 +288,7 @@ mod tests {
     #[test]
     fn a_rotation_whose_set_is_not_here_ends_what_is_before_it_all_the_same() {
         let (mut epochs, made) = sets(2);
-        epochs.set_turns(vec![turn(&made[1], 10), turn(&made[2], 20)]);
+        epochs.set_rotations(vec![turn(&made[1], 10), turn(&made[2], 20)]);
         assert_eq!(epochs.current(), made[1].epoch(), "the last one that is here");
         assert_eq!(epochs.lacking(), BTreeSet::from([made[2].epoch()]));
         assert!(epochs.counts(&made[1].epoch(), 19) && !epochs.counts(&made[1].epoch(), 20));
@@ -299,7 +299,7 @@ mod tests {
     #[test]
     fn the_cluster_is_known_by_the_current_authority_first_and_by_those_that_have_not_ended() {
         let (mut epochs, made) = sets(3);
-        epochs.set_turns(vec![turn(&made[1], 10), turn(&made[2], 20)]);
+        epochs.set_rotations(vec![turn(&made[1], 10), turn(&made[2], 20)]);
         let bundle =
             |count: usize| -> String { made[..count].iter().rev().map(|set| set.ca_certificate.clone()).collect() };
         assert_eq!(epochs.authorities(5), bundle(3));
@@ -324,7 +324,7 @@ mod tests {
         let (mut epochs, made) = sets(2);
         let nameless = crate::pki::nameless();
         epochs.insert(nameless.clone());
-        epochs.set_turns(vec![turn(&made[1], 10), turn(&nameless, 20)]);
+        epochs.set_rotations(vec![turn(&made[1], 10), turn(&nameless, 20)]);
         assert!(Epochs::from_bytes(&epochs.to_bytes(), "a test").is_err());
         let read = Epochs::from_disk(&epochs.to_bytes(), "a test").unwrap();
         assert_eq!((read.current(), read.lacking()), (made[1].epoch(), BTreeSet::from([nameless.epoch()])));
@@ -341,7 +341,7 @@ mod tests {
             let next = ClusterSecrets { admin_token: format!("{n:064x}"), ..made[0].clone() };
             assert!(epochs.insert(next.clone()), "{n}");
             turns.push(turn(&next, n as u64));
-            epochs.set_turns(turns[turns.len().saturating_sub(MAX_EPOCHS)..].to_vec());
+            epochs.set_rotations(turns[turns.len().saturating_sub(MAX_EPOCHS)..].to_vec());
             assert_eq!(epochs.current(), next.epoch());
             assert_eq!(epochs.lacking(), BTreeSet::new(), "what was given up is not asked for again");
         }
@@ -358,7 +358,7 @@ mod tests {
             epochs.insert(last.clone());
             turns.push(turn(&last, n));
         }
-        epochs.set_turns(turns);
+        epochs.set_rotations(turns);
         let bytes = epochs.to_short_bytes();
         assert!(bytes.len() < 16 << 10, "{}", bytes.len());
         let told = Epochs::from_bytes(&bytes, "a test").unwrap();
@@ -375,7 +375,7 @@ mod tests {
         #[test]
         fn the_current_set_counts_unless_a_later_rotation_is_known(order in proptest::collection::vec((0usize..6, 0u64..50), 0..10), now in 0u64..60) {
             let (mut epochs, made) = sets(6);
-            epochs.set_turns(order.iter().map(|(at, lapse)| turn(&made[*at], *lapse)).collect());
+            epochs.set_rotations(order.iter().map(|(at, lapse)| turn(&made[*at], *lapse)).collect());
             prop_assert!(epochs.counts(&epochs.current(), now), "all sets are here");
             prop_assert_eq!(epochs.newest_first()[0], epochs.current());
         }

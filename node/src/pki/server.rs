@@ -14,7 +14,7 @@ use rustls::sign::CertifiedKey;
 use skein_crdt_state::keyring::EpochId;
 use tokio::sync::watch;
 
-use super::epochs::{Epochs, Turn};
+use super::epochs::{Epochs, KeyRotation};
 use super::token::{Claims, TokenError, TokenKey};
 use super::{ClusterSecrets, FIRST_YEAR, LAST_YEAR, PkiError, certificate, name};
 
@@ -167,8 +167,8 @@ impl ServerIdentity {
     ///
     /// # Errors
     /// As [`ServerIdentity::change`].
-    pub fn set_turns(&self, turns: Vec<Turn>) -> Result<(), PkiError> {
-        self.change(|epochs| epochs.set_turns(turns))
+    pub fn set_rotations(&self, turns: Vec<KeyRotation>) -> Result<(), PkiError> {
+        self.change(|epochs| epochs.set_rotations(turns))
     }
 
     /// A copy of what is known.
@@ -372,13 +372,13 @@ mod tests {
     fn rotated(times: usize) -> (ServerIdentity, Vec<ClusterSecrets>) {
         let sets: Vec<ClusterSecrets> = (0..=times).map(|_| ClusterSecrets::found("home").unwrap()).collect();
         let identity = identity(Epochs::founded(sets[0].clone()));
-        let turns = sets[1..].iter().map(|set| Turn { epoch: set.epoch(), lapse_ms: NOW }).collect();
+        let turns = sets[1..].iter().map(|set| KeyRotation { epoch: set.epoch(), lapse_ms: NOW }).collect();
         identity
             .change(|epochs| {
                 for set in &sets[1..] {
                     assert!(epochs.insert(set.clone()));
                 }
-                epochs.set_turns(turns);
+                epochs.set_rotations(turns);
             })
             .unwrap();
         (identity, sets)

@@ -55,18 +55,18 @@ pub struct AccountClaims {
     /// The namespace of all of it.
     pub namespace: String,
     /// The account.
-    pub serviceaccount: Life,
+    pub serviceaccount: BoundObject,
     /// The pod that it was made for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pod: Option<Life>,
+    pub pod: Option<BoundObject>,
     /// The Secret that it was bound to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub secret: Option<Life>,
+    pub secret: Option<BoundObject>,
 }
 
 /// One incarnation of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Life {
+pub struct BoundObject {
     /// Its name.
     pub name: String,
     /// Its uid.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::json;
 use skein_gossip::NodeId;
 use skein_node::api::audit::{AUDIT_FILE, Audit};
-use skein_node::api::clients::{Guest, admit, check};
+use skein_node::api::clients::{Enrollee, admit, check};
 use skein_node::api::shell::Shell;
 
 use crate::client::World;
@@ -16,8 +16,8 @@ fn shell(world: &World) -> Arc<Shell> {
     Arc::new(Shell::new(fake, metrics, identity, "home".to_owned(), Box::new(|| "https://127.0.0.1:7443".to_owned())))
 }
 
-fn guest(user: &str) -> Guest<'_> {
-    Guest { node: NodeId([7; 32]), token: "00ff", user }
+fn guest(user: &str) -> Enrollee<'_> {
+    Enrollee { node: NodeId([7; 32]), token: "00ff", user }
 }
 
 #[tokio::test]

@@ -98,7 +98,7 @@ async fn a_lone_pod_that_is_being_stopped_can_be_ended_sooner_too() {
         assert!(!headers.contains("nobody can end it sooner"), "{headers}");
     }
     let WriteOp::Create { name, .. } = world.fake.writes().remove(0).op else { panic!("no note") };
-    assert!(name.life(1).name().ends_with(".0"), "{name:?}");
+    assert!(name.with_incarnation(1).name().ends_with(".0"), "{name:?}");
 }
 
 #[tokio::test]

@@ -18,13 +18,13 @@ use skein_gossip::NodeId;
 use skein_kube::time::rfc3339;
 use skein_node::api::backend::{
     AdminError, ApiRef, Authored, Backend, Known, LeaderInfo, LogError, LogRequest, LogSource, LogStream, NodeUsage,
-    PeerInfo, PeerStream, ProjectedChange, Refusal, Removal, Rendered, Rotated, Stopped, TokenAsk, TokenInfo,
+    PeerInfo, PeerStream, ProjectedChange, Refusal, Removal, Rendered, Rotated, Stopped, TokenInfo, TokenOptions,
     UsageSource,
 };
 use skein_node::api::remote_logs::LogServer;
 use skein_node::api::streams::node_side::SessionServer;
 use skein_node::api::usage::peers;
-use skein_node::joining::Standing;
+use skein_node::joining::InvitationStatus;
 use skein_node::metrics::Metrics;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
@@ -242,7 +242,7 @@ impl Inner {
         edits: &[Edit],
     ) -> Result<WriteReply, WriteError> {
         let life = self.lives.get(name).copied().unwrap_or(1);
-        let key = name.life(life);
+        let key = name.with_incarnation(life);
         let shown =
             edits.iter().find(|edit| &*edit.path == SHOWN_NAME_LEAF).and_then(|edit| edit.value.as_ref()?.as_str());
         let object = reference(key.kind().as_str(), key.namespace().unwrap_or_default(), shown.unwrap_or(key.name()));
@@ -418,7 +418,7 @@ impl Backend for Fake {
     fn get(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Arc<Rendered>>, Stopped>> {
         Box::pin(async move {
             let inner = self.inner.lock().unwrap();
-            assert_ne!(&*object.name, "panic", "a defect, planted by a test");
+            assert_ne!(&*object.name, "panic", "a defect, injected by a test");
             Ok(inner.shown(&object).map(|stored| stored.rendered.clone()))
         })
     }
@@ -509,7 +509,7 @@ impl Backend for Fake {
         })
     }
 
-    fn create_token(&self, ask: TokenAsk) -> BoxFuture<'_, Result<String, AdminError>> {
+    fn create_token(&self, ask: TokenOptions) -> BoxFuture<'_, Result<String, AdminError>> {
         Box::pin(async move { Ok(format!("token-{}-{}", ask.uses, ask.ttl.as_secs())) })
     }
 
@@ -521,11 +521,11 @@ impl Backend for Fake {
         Box::pin(async move { Err(AdminError(format!("no {id}"))) })
     }
 
-    fn invite(&self, ask: TokenAsk) -> BoxFuture<'_, Result<String, AdminError>> {
+    fn invite(&self, ask: TokenOptions) -> BoxFuture<'_, Result<String, AdminError>> {
         Box::pin(async move { Ok(format!("42-{}-{}", ask.role.as_str(), ask.grant.unwrap_or_default())) })
     }
 
-    fn invitation(&self, _: u8) -> BoxFuture<'_, Result<Option<Standing>, AdminError>> {
+    fn invitation(&self, _: u8) -> BoxFuture<'_, Result<Option<InvitationStatus>, AdminError>> {
         Box::pin(async { Ok(None) })
     }
 

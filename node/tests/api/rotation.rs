@@ -8,7 +8,7 @@ use skein_node::api::server::SOCKET_FILE;
 use skein_node::api::shell::now_ms;
 use skein_node::pki::ClusterSecrets;
 use skein_node::pki::client::issue;
-use skein_node::pki::epochs::Turn;
+use skein_node::pki::epochs::KeyRotation;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
@@ -19,13 +19,13 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 /// Turns to a new set; what was issued before counts until then.
 pub fn rotate(world: &World, lapse_ms: u64) -> ClusterSecrets {
     let new = ClusterSecrets::found("home").unwrap();
-    let turn = Turn { epoch: new.epoch(), lapse_ms };
+    let turn = KeyRotation { epoch: new.epoch(), lapse_ms };
     world
         .identity
         .change(|epochs| {
             epochs.insert(new.clone());
             let turns = epochs.turns().iter().copied().chain([turn]).collect();
-            epochs.set_turns(turns);
+            epochs.set_rotations(turns);
         })
         .unwrap();
     new

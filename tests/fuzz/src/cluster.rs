@@ -148,13 +148,13 @@ impl Cluster {
     }
 
     fn fill(&mut self) {
-        let namespace = NameKey::root(&Kind::new("Namespace"), "default").life(1);
+        let namespace = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
         for number in 0..NODES {
             let name = namespace.name_of_child(&Kind::new("ConfigMap"), &format!("c{number}"));
             let edits =
                 vec![Edit::set("data.a", Scalar::str("x")), Edit::set("data.b", Scalar::External("secret".into()))];
             self.write(number, WriteOp::Create { name: name.clone(), edits });
-            let key = name.life(1);
+            let key = name.with_incarnation(1);
             let heads = self.nodes[number].store().object(&key).map(|object| object.heads().to_vec());
             let edits = vec![Edit::set("data.a", Scalar::str("y"))];
             self.write(number, WriteOp::Edit { key: key.clone(), edits, if_heads: heads });
@@ -190,7 +190,7 @@ impl Cluster {
             });
             let leaves = layout.flatten(&Kind::new("Secret"), &object, &BTreeMap::new()).unwrap_or_default();
             let edits = leaves.into_iter().map(|(path, value)| Edit { path, value: Some(value) }).collect();
-            let key = name.life(1);
+            let key = name.with_incarnation(1);
             let heads = self.nodes[number].store().object(&key).map(|object| object.heads().to_vec());
             let op = match heads {
                 Some(heads) => WriteOp::Edit { key, edits, if_heads: Some(heads) },
@@ -270,7 +270,7 @@ pub fn config(number: usize) -> NodeConfig {
         ca_certificate: String::new(),
         keyring: keyring(),
         tenure: Duration::from_secs(600),
-        planted: None,
+        injected: None,
     }
 }
 
@@ -312,8 +312,8 @@ mod tests {
     #[test]
     fn a_secret_stands_in_clear_in_no_record_and_in_no_frame() {
         let cluster = Cluster::formed();
-        let key = NameKey::root(&Kind::new("Namespace"), "default").life(1);
-        let key = key.name_of_child(&Kind::new("Secret"), "login").life(1);
+        let key = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
+        let key = key.name_of_child(&Kind::new("Secret"), "login").with_incarnation(1);
         let last = format!("{CANARY}{}", NODES - 1);
         for node in &cluster.nodes {
             let object = node.store().object(&key).unwrap();

@@ -166,7 +166,7 @@ fn a_creation_that_a_deleter_had_not_seen_is_made_again_with_its_text() {
     let deletion = a.delete(NOW, &secret()).unwrap();
     b.receive(NOW, &deletion);
     let unseen = b.drain_unseen().pop().unwrap();
-    let again = secret().name_key().life(2);
+    let again = secret().name_key().with_incarnation(2);
     b.make_again(NOW, &again, &unseen, "again").unwrap();
     let object = b.object(&again).unwrap().clone();
     assert_eq!(b.json_of(&object)["data"]["password"], "of b, written later than its type");
@@ -274,7 +274,7 @@ fn a_text_that_comes_after_the_end_of_what_nobody_had_seen_is_waited_for() {
         let text = without_text(&mut c, write(&mut b, "of b"));
         let deletion = a.delete(NOW, &secret()).unwrap();
         if is_told_of_a_later_life_first {
-            let next = secret().name_key().life(2);
+            let next = secret().name_key().with_incarnation(2);
             let said = a.edit(NOW, &next, &[Edit::set("data.x", Scalar::Int(1))], "t").unwrap();
             said.iter().for_each(|one| drop(c.receive(NOW, one)));
         }

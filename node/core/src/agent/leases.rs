@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, Now};
 
 use super::pod::{Admission, Pod};
@@ -39,7 +39,7 @@ impl Agent {
     }
 
     fn update_watchdog(&mut self, now: Now) {
-        let fences = self.leases.poll_fences(now.mono).filter(|_| !planted::is(Bug::NoWatchdog));
+        let fences = self.leases.poll_fences(now.mono).filter(|_| !injected::is(Bug::NoWatchdog));
         self.outputs.extend(fences.map(Output::Fences));
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use skein_crdt_state::{ClusterId, Edit, Kind, NameKey, ObjectKey, Scalar};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 use super::Step;
 use super::announced::Announced;
@@ -156,10 +156,10 @@ fn reason_of(error: &ScheduleError) -> &'static str {
 
 fn make_job(builder: &mut PlanBuilder<'_>, cron_job: CronJob<'_>, due_ms: u64) {
     let (key, spec, view) = (cron_job.key, cron_job.spec, builder.view);
-    let by_chance = if planted::is(Bug::JobsForAnyTime) { view.now.wall_ms % 97 } else { 0 };
+    let by_chance = if injected::is(Bug::JobsForAnyTime) { view.now.wall_ms % 97 } else { 0 };
     let Some(name) = job_name(key, due_ms + by_chance * MINUTE_MS) else { return };
     // A name has a Job for its time once: whoever makes it in the first incarnation does not make it again.
-    let job = name.life(1);
+    let job = name.with_incarnation(1);
     if view.workload(&job).is_some() {
         let message = format!("there is another Job {} already, so there is none for {}", job.name(), rfc3339(due_ms));
         return builder.event(key, true, "FailedCreate", message, SOURCE);

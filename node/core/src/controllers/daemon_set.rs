@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use skein_crdt_state::Kind;
 use skein_gossip::NodeId;
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 use super::Step;
 use super::announced::Announced;
@@ -79,7 +79,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     if !spec.common.is_on_delete {
         update(builder, workload, spec, latest, &nodes);
     }
-    let count = usize::from(planted::is(Bug::SlotWithoutNode));
+    let count = usize::from(injected::is(Bug::SlotWithoutNode));
     new_slots(builder, &workload.key, latest.key, None, latest.needs, None, count);
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use skein_crdt_state::{Kind, ObjectKey};
 use skein_gossip::NodeId;
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 use super::announced::Announced;
 use super::builder::{PendingPod, PlanBuilder, Target};
@@ -115,7 +115,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     refill::workload(builder, deployment.key, spec.partition, data_nodes, &sets, grow > 0);
     let (key, needs) =
         holder.map_or((deployment.current, &spec.template.needs), |set| (&set.key, &set.spec.template.needs));
-    let count = grow + usize::from(planted::is(Bug::FightingController));
+    let count = grow + usize::from(injected::is(Bug::FightingController));
     new_slots(builder, deployment.key, key, holder, needs, data_nodes, count);
 }
 
@@ -131,7 +131,7 @@ pub(super) fn new_slots<'v>(
 ) {
     let count = builder.claim_new_slots(count);
     let taken: BTreeSet<u32> = known.into_iter().flat_map(|set| set.slots.iter().map(|slot| slot.number)).collect();
-    let first = if planted::is(Bug::SlotsByChance) { builder.view.now.wall_ms % 97 } else { 0 };
+    let first = if injected::is(Bug::SlotsByChance) { builder.view.now.wall_ms % 97 } else { 0 };
     for number in (u32::try_from(first).unwrap_or(0)..).filter(|number| !taken.contains(number)).take(count) {
         builder.pending_pods.push(new_slot(workload, set, number, needs, data_nodes));
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skein_crdt_state::{Edit, ObjectKey};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId};
 
 use super::Step;
@@ -133,7 +133,7 @@ pub(super) enum Allowed {
 /// What a policy says to replacing the pods of lost nodes, in this component.
 pub(super) fn allowed(view: &View, policy: PartitionPolicy) -> Allowed {
     match policy {
-        _ if planted::is(Bug::PolicyIgnored) => Allowed::All,
+        _ if injected::is(Bug::PolicyIgnored) => Allowed::All,
         PartitionPolicy::Full => Allowed::All,
         PartitionPolicy::Alive if view.has_half() => Allowed::All,
         PartitionPolicy::Alive => Allowed::One,

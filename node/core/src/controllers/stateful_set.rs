@@ -7,7 +7,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skein_crdt_state::ObjectKey;
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 use super::announced::Announced;
 use super::builder::PlanBuilder;
@@ -129,7 +129,7 @@ impl<'v> StatefulSet<'v> {
         let wanted = self.spec.ordinals();
         for ordinal in wanted.clone() {
             let ordinal =
-                if planted::is(Bug::LastPodFirst) { wanted.start + wanted.end - 1 - ordinal } else { ordinal };
+                if injected::is(Bug::LastPodFirst) { wanted.start + wanted.end - 1 - ordinal } else { ordinal };
             all_serve &= self.serves_or_starts(builder, ordinal);
             if !all_serve && self.spec.is_ordered {
                 return false;

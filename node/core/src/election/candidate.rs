@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId};
 
 use super::leader::LeaderState;
@@ -226,7 +226,7 @@ impl Election {
     /// Advances to the next stage once a majority of the live nodes has agreed.
     pub(super) fn count_votes(&mut self, now: Instant) {
         let electorate = self.electorate();
-        let needed = if planted::is(Bug::ElectionNeedsAll) { self.members.len() } else { electorate.len() / 2 + 1 };
+        let needed = if injected::is(Bug::ElectionNeedsAll) { self.members.len() } else { electorate.len() / 2 + 1 };
         let wins = |granted: &BTreeSet<NodeId>| granted.intersection(&electorate).count() >= needed;
         match &mut self.role {
             Role::PreVoting(pre_vote) if wins(&pre_vote.granted) => {

@@ -16,7 +16,7 @@ impl Election {
     /// Without the last condition a decision could be lost after two changes: majorities of consecutive sets intersect, but those of more
     /// distant sets need not.
     pub(super) fn improve_voters(&mut self) {
-        let Some(holders) = self.holders().filter(|holders| self.is_carried_by(holders)) else { return };
+        let Some(holders) = self.holders().filter(|holders| self.is_quorum(holders)) else { return };
         let Role::Leader(leader_state) = &self.role else { return };
         let next = if self.record.voters.at.term == leader_state.term {
             let next = self.next_voters(leader_state);
@@ -73,7 +73,7 @@ impl Election {
             |node: &NodeId| leader_state.answers.get(node).filter(|answers| answers.alike == self.record.voters.at);
         let is_whole = |node: &&NodeId| alike(node).is_some_and(|answers| answers.whole);
         let mut rest = self.record.voters.weights.keys().filter(|voter| self.members.contains(*voter));
-        self.is_carried_by(holders.iter().filter(is_whole))
+        self.is_quorum(holders.iter().filter(is_whole))
             || (!self.members.is_empty() && rest.all(|voter| alike(voter).is_some()))
     }
 

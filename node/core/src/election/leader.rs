@@ -216,7 +216,7 @@ impl Election {
                 return Some(*at);
             }
         }
-        let all_that_remain = || voters.is_carried_by(backed.iter().map(|(_, node)| node), &self.removed);
+        let all_that_remain = || voters.is_quorum(backed.iter().map(|(_, node)| node), &self.removed);
         let latest = backed.iter().rfind(|(_, node)| !self.removed.contains(node));
         latest.map(|(at, _)| *at).filter(|_| all_that_remain())
     }
@@ -226,9 +226,9 @@ impl Election {
         self.removed = removed;
     }
 
-    /// Whether these voters speak for all, see [`VoterSet::is_carried_by`](super::voters::VoterSet::is_carried_by).
-    pub fn is_carried_by<'a>(&self, backers: impl IntoIterator<Item = &'a NodeId>) -> bool {
-        self.record.voters.is_carried_by(backers, &self.removed)
+    /// Whether these voters speak for all, see [`VoterSet::is_quorum`](super::voters::VoterSet::is_quorum).
+    pub fn is_quorum<'a>(&self, backers: impl IntoIterator<Item = &'a NodeId>) -> bool {
+        self.record.voters.is_quorum(backers, &self.removed)
     }
 
     pub(super) fn backs_itself(&self, leader_state: &LeaderState) -> bool {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use skein_gossip::NodeId;
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 /// The most voters, so that the set fits one frame. Further members do not count towards a quorum.
 pub const MAX_VOTERS: usize = 99;
@@ -61,7 +61,7 @@ impl VoterSet {
     /// Whether these voters form a quorum: they have more than half the weight, or are all that were not removed. Otherwise removing most
     /// voters would lose the quorum for good; and a leader backed only by removed nodes leads no member.
     #[must_use]
-    pub fn is_carried_by<'a>(&self, backers: impl IntoIterator<Item = &'a NodeId>, removed: &BTreeSet<NodeId>) -> bool {
+    pub fn is_quorum<'a>(&self, backers: impl IntoIterator<Item = &'a NodeId>, removed: &BTreeSet<NodeId>) -> bool {
         let backers: BTreeSet<&NodeId> = backers.into_iter().collect();
         let mut rest = self.weights.keys().filter(|voter| !removed.contains(voter)).peekable();
         self.is_majority(self.weight_of(backers.iter().copied()))
@@ -85,7 +85,7 @@ impl VoterSet {
     /// one half of a cluster cut in two is quorate, and an odd number gets none.
     pub(super) fn step(&self, wish: &Wish<'_>) -> Option<Self> {
         let mut weights = self.weights.clone();
-        let has_gone = |n: &NodeId| !wish.members.contains(n) && !planted::is(Bug::RemovedKeepsVote);
+        let has_gone = |n: &NodeId| !wish.members.contains(n) && !injected::is(Bug::RemovedKeepsVote);
         let gone = self.weights.iter().find(|(n, _)| has_gone(n) || wish.unwanted.contains(n));
         let heavy = self.weights.iter().find(|(_, weight)| **weight > 1).map(|(n, _)| *n);
         let comes = wish
@@ -165,9 +165,9 @@ mod tests {
     #[test]
     fn where_most_voters_were_removed_all_that_remain_speak_for_them_and_no_fewer() {
         let voters = VoterSet { weights: (1..=5).map(|n| (NodeId([n; 32]), 1)).collect(), ..VoterSet::default() };
-        let by = |backers: [u8; 2], removed: &[u8]| voters.is_carried_by(&set(backers), &set(removed.iter().copied()));
+        let by = |backers: [u8; 2], removed: &[u8]| voters.is_quorum(&set(backers), &set(removed.iter().copied()));
         assert!(by([1, 2], &[3, 4, 5]) && !by([1, 1], &[3, 4, 5]) && !by([1, 2], &[3, 4]) && !by([1, 2], &[]));
-        assert!(!voters.is_carried_by(&set([]), &set(1..=5)), "nobody speaks for nobody");
+        assert!(!voters.is_quorum(&set([]), &set(1..=5)), "nobody speaks for nobody");
     }
 
     #[test]

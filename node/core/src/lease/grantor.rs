@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId};
 
 use super::{Grant, LeaseName, MAX_LEASES, Request, TAKEOVER, Ticket};
@@ -34,7 +34,7 @@ impl Grantor {
     /// For a leader that a majority of the voters has backed in `term` by `now`, so that no earlier leader can be confirmed any more.
     #[must_use]
     pub fn new(term: u64, now: Instant) -> Self {
-        let clear_at = if planted::is(Bug::NewLeaderGrantsAtOnce) { now } else { now + TAKEOVER };
+        let clear_at = if injected::is(Bug::NewLeaderGrantsAtOnce) { now } else { now + TAKEOVER };
         Grantor { term, clear_at, reserved: BTreeMap::new(), swept_at: now, unconfirmed: VecDeque::new() }
     }
 
@@ -76,7 +76,7 @@ impl Grantor {
 
     /// The next grant to send, given the latest moment at which a majority of the voters is known to have backed this leader.
     pub fn poll_grant(&mut self, confirmed_at: Instant) -> Option<(NodeId, Grant)> {
-        let is_unchecked = planted::is(Bug::GrantWithoutVoters);
+        let is_unchecked = injected::is(Bug::GrantWithoutVoters);
         let (_, to, grant) = self.unconfirmed.pop_front_if(|(arrived, ..)| *arrived <= confirmed_at || is_unchecked)?;
         Some((to, grant))
     }

@@ -67,13 +67,13 @@ struct Entry {
 
 /// The allocations of all Services.
 #[derive(Debug, Default)]
-pub struct Book {
+pub struct ServiceAllocator {
     services: BTreeMap<ObjectKey, Entry>,
     by_address: BTreeMap<Ipv4Addr, BTreeSet<Seniority>>,
     by_port: BTreeMap<(Protocol, u16), BTreeSet<Seniority>>,
 }
 
-impl Book {
+impl ServiceAllocator {
     /// Takes in what a Service is now, with the time of its creation. `None`: it is gone.
     pub fn note(&mut self, key: &ObjectKey, service: Option<(Hlc, &Value)>) {
         if let Some(old) = self.services.remove(key) {

@@ -91,11 +91,11 @@ pub struct Sources<'a> {
 
 /// Builds plans, caching the part for each Service.
 #[derive(Debug, Default)]
-pub struct Hold {
+pub struct NetworkPlanner {
     services: BTreeMap<NameIn, plan::Service>,
 }
 
-impl Hold {
+impl NetworkPlanner {
     /// Looks again at Services that became different, or whose endpoints did.
     pub fn refresh<'a>(
         &mut self,
@@ -262,7 +262,7 @@ mod tests {
             endpoints.service(&name(own), Some(ServiceSpec::of(&service)));
             order.push(name(own));
         }
-        let mut hold = Hold::default();
+        let mut hold = NetworkPlanner::default();
         hold.refresh(&order, &endpoints, "n1");
         let range = ClusterRange::new("10.160.0.0/11".parse().unwrap()).unwrap();
         let subnet = |n: u8| format!("10.160.{n}.0/24").parse().unwrap();
@@ -326,7 +326,7 @@ mod tests {
         let all =
             ServiceSpec::of(&json!({"metadata": {"annotations": annotations}, "spec": {"ports": [{"port": 80}]}}));
         endpoints.service(&name("all"), Some(all));
-        let mut hold = Hold::default();
+        let mut hold = NetworkPlanner::default();
         hold.refresh([&name("all")], &endpoints, "n1");
         let ports: Vec<u16> = hold.services[&name("all")].ports.iter().map(|port| port.port).collect();
         assert_eq!(ports, [80, 0, 0]);

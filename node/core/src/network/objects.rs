@@ -57,7 +57,7 @@ pub fn subnet_edits(subnet: &Ipv4Net) -> [Edit; 2] {
 pub fn subnets(store: &Store, range: &ClusterRange) -> Subnets {
     let mut taken: BTreeMap<NodeId, Ipv4Net> = BTreeMap::new();
     for object in store.live(&Kind::new(NODE_KIND)) {
-        if let Some((node, subnet)) = said_by(object).filter(|(node, _)| store.members().is_active(node)) {
+        if let Some((node, subnet)) = subnet_of_node(object).filter(|(node, _)| store.members().is_active(node)) {
             taken.entry(node).or_insert(subnet);
         }
     }
@@ -66,7 +66,7 @@ pub fn subnets(store: &Store, range: &ClusterRange) -> Subnets {
 
 /// The node that an object stands for, and the subnet that it has taken.
 #[must_use]
-pub fn said_by(object: &ObjectState) -> Option<(NodeId, Ipv4Net)> {
+pub fn subnet_of_node(object: &ObjectState) -> Option<(NodeId, Ipv4Net)> {
     let text = |path: &str| object.get(path).and_then(Scalar::as_str);
     let node = text(PROVIDER_ID_LEAF)?.strip_prefix(PROVIDER_ID_PREFIX)?.parse().ok()?;
     Some((node, text(SUBNET_LEAF)?.parse().ok()?))
@@ -90,7 +90,7 @@ mod tests {
         let mut a = World::new(2);
         let mut b = a.fork(1);
         assert_eq!(range_of(&a.store), None);
-        let key = range_name().life(1);
+        let key = range_name().with_incarnation(1);
         a.edit(&key, &[range_edit(&range("10.160.0.0/11"))]);
         b.pass(Duration::from_secs(5));
         b.edit(&key, &[range_edit(&range("10.64.0.0/11"))]);
@@ -105,7 +105,7 @@ mod tests {
         let mut world = World::new(2);
         let range = range("10.160.0.0/11");
         let subnet = "10.160.7.0/24".parse().unwrap();
-        let node = NameKey::root(&Kind::new(NODE_KIND), "n1").life(1);
+        let node = NameKey::root(&Kind::new(NODE_KIND), "n1").with_incarnation(1);
         let provider = Edit::set(PROVIDER_ID_LEAF, Scalar::str(&format!("{PROVIDER_ID_PREFIX}{}", world.id(1))));
         world.edit(&node, &[provider]);
         assert_eq!(subnets(&world.store, &range).get(&world.id(1)), None);

@@ -29,7 +29,7 @@ impl Node {
         // and this node not have heard of it.
         let envelope = self.store.admit_as(now, request.node, &request.name, request.token, role);
         self.members_changed(now);
-        let key = NameKey::root(&Kind::new("Node"), &request.name).life(1);
+        let key = NameKey::root(&Kind::new("Node"), &request.name).with_incarnation(1);
         let write = statement_write(WriteOp::Edit { key: key.clone(), edits: Vec::new(), if_heads: None });
         self.await_durable(now, ReplyTo::Admission(id, request.node), &write, key, &[envelope]);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skein_crdt_state::keyring::Keyring;
 use skein_crdt_state::{ClusterId, Layout, MergeCache};
-use skein_gossip::{Keypair, planted};
+use skein_gossip::{Keypair, injected};
 
 /// A node's settings.
 #[derive(Debug, Clone)]
@@ -48,5 +48,5 @@ pub struct NodeConfig {
     /// How long a leader serves before leadership rotates.
     pub tenure: Duration,
     /// The injected bug, in builds that support them.
-    pub planted: Option<planted::Bug>,
+    pub injected: Option<injected::Bug>,
 }

@@ -273,7 +273,7 @@ impl Decisions {
 
     fn give_question_up(&mut self, cx: &mut Context<'_>, token: u64) {
         let Some(asked) = self.asked.get(&token) else { return };
-        let what = asked.request.op.name().map(|name| name.life(1).to_string()).unwrap_or_default();
+        let what = asked.request.op.name().map(|name| name.with_incarnation(1).to_string()).unwrap_or_default();
         let error = if asked.may_be_done || asked.at.is_some() {
             WriteError::Uncertain(what)
         } else {

@@ -286,7 +286,7 @@ impl Departure {
 
 fn cannot_stop_pods(me: NodeId, store: &Store, agent: &Agent) -> bool {
     // An observer runs nothing.
-    !store.members().is_observer(&me) && agent.is_helpless()
+    !store.members().is_observer(&me) && agent.has_unstoppable_containers()
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use skein_crdt_state::store::Damaged;
 use skein_crdt_state::{Record, Store};
 use skein_gossip::Now;
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 use super::catch_up::HEARS_AGAIN;
 use super::durability::Pending;
@@ -186,7 +186,7 @@ impl Node {
     pub(super) fn persist(&mut self, now: Now) {
         self.compact();
         // The mistake keeps everything in memory but for the first fifth of a second in each eight.
-        let is_put_off = planted::is(Bug::AckBeforeDisk) && now.mono.0 % 8_000_000 > 200_000;
+        let is_put_off = injected::is(Bug::AckBeforeDisk) && now.mono.0 % 8_000_000 > 200_000;
         if !is_put_off {
             self.outbox.add(self.store.drain_records());
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_crdt_state::{Envelope, NameKey, ObjectKey, Operation, Store, WriteId};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now, Timers};
 
 use super::decision::{Accept, Origin};
@@ -143,7 +143,7 @@ impl Pending {
         let token = self.take_token();
         let is_departure = to.is_departure(cx.leave_request);
         let members = cx.store.members().active().len() + usize::from(is_departure);
-        let is_kept_back = planted::is(Bug::DeletionNotSpread) && matches!(request.op, WriteOp::Delete { .. });
+        let is_kept_back = injected::is(Bug::DeletionNotSpread) && matches!(request.op, WriteOp::Delete { .. });
         let needed = match request.durability {
             _ if is_kept_back => 0,
             Durability::Local => 0,
@@ -158,7 +158,7 @@ impl Pending {
             ask_to_accept(cx, accept, asked_to_accept);
         }
         let asked = if is_kept_back { 0 } else { cx.sender.push_to_store(cx.store, envelopes, token, needed) };
-        if planted::is(Bug::AckBeforeDisk) && !is_departure {
+        if injected::is(Bug::AckBeforeDisk) && !is_departure {
             return Some(Completed { to, outcome: Ok(reply) });
         }
         // Envelopes from before a restart are on disk already.
@@ -314,7 +314,7 @@ pub(super) fn acknowledge(cx: &mut Context<'_>, to: NodeId, token: u64, envelope
     if cx.outbox.refusal().is_some() || !cx.store.includes(envelopes) || cx.sender.queued() > MAX_OWED {
         return;
     }
-    let after = cx.outbox.barrier(cx.store).filter(|_| !planted::is(Bug::PromiseBeforeDisk));
+    let after = cx.outbox.barrier(cx.store).filter(|_| !injected::is(Bug::PromiseBeforeDisk));
     cx.sender.send(to, &Frame::Stored { token }, after);
 }
 

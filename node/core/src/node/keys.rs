@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skein_crdt_state::keyring::{EpochId, Keyring};
 use skein_crdt_state::{Kind, NameKey};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now};
 
 use super::durability::{ReplyTo, statement_write};
@@ -41,7 +41,7 @@ impl Node {
             return self.effects.push_back(Effect::Rotated(id, Ok(Vec::new())));
         };
         self.departure.hand_off().begin_again();
-        let node = NameKey::root(&Kind::new("Node"), &self.config.name).life(1);
+        let node = NameKey::root(&Kind::new("Node"), &self.config.name).with_incarnation(1);
         let request = statement_write(WriteOp::Delete { key: node.clone(), if_heads: None });
         self.await_durable(now, ReplyTo::Rotation(id), &request, node, &[said]);
     }
@@ -86,7 +86,7 @@ impl Node {
     }
 
     fn has_outdated_seals(&self) -> bool {
-        self.store.has_outdated_seals() && !planted::is(Bug::SealsStay)
+        self.store.has_outdated_seals() && !injected::is(Bug::SealsStay)
     }
 
     /// Seals again a part of what is under earlier epochs. Two that lead apart do it both; what they say is alike to everybody.

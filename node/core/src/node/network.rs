@@ -9,18 +9,18 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use serde_json::Value;
 use skein_crdt_state::{Kind, NameKey, ObjectKey, StoreChange, layout};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now};
 
 use super::{Node, Wait};
 use crate::agent::{self, network::NetworkMode};
 use crate::model::NODE_KIND;
 use crate::network::action::Action;
-use crate::network::address::{API_SERVICE, Book, Refusal};
+use crate::network::address::{API_SERVICE, Refusal, ServiceAllocator};
 use crate::network::endpoints::{Endpoints, NameIn};
-use crate::network::hold::{Hold, Host, PortRefusal, Sources};
+use crate::network::hold::{Host, NetworkPlanner, PortRefusal, Sources};
 use crate::network::names::Zone;
-use crate::network::objects::{RANGE_KIND, range_edit, range_name, range_of, said_by, subnet_edits, subnets};
+use crate::network::objects::{RANGE_KIND, range_edit, range_name, range_of, subnet_edits, subnet_of_node, subnets};
 use crate::network::plan::Plan;
 use crate::network::policy::Policies;
 use crate::network::service::SERVICE_KIND;
@@ -52,8 +52,8 @@ pub(crate) struct Network {
     /// Why it has nothing.
     lacks: String,
     /// What all Services have.
-    book: Book,
-    hold: Hold,
+    book: ServiceAllocator,
+    hold: NetworkPlanner,
     /// Which Services go first.
     order: Vec<NameIn>,
     /// What members say of themselves, as far as it matters here.
@@ -209,8 +209,8 @@ impl Node {
             && !self.departure.has_left()
             && self.store.members().is_active(&self.me);
         let key = self.own_node_object().filter(|_| may_take)?;
-        let kept = self.store.object(&key).filter(|_| planted::is(Bug::LocksDecidedApart));
-        if let Some((_, subnet)) = kept.and_then(|object| said_by(object)) {
+        let kept = self.store.object(&key).filter(|_| injected::is(Bug::LocksDecidedApart));
+        if let Some((_, subnet)) = kept.and_then(|object| subnet_of_node(object)) {
             return Some(subnet);
         }
         let mut in_use = self.network.host.as_ref()?.networks.clone();

@@ -137,8 +137,8 @@ mod tests {
         let name = NameKey::root(&Kind::new("Node"), "n1");
         let deletions = [1, 2].map(|life| {
             let edit = Edit::set("spec.providerID", Scalar::str("skein://another"));
-            founder.node.store.edit(now(0), &name.life(life), &[edit], "m").unwrap();
-            founder.node.store.delete(now(0), &name.life(life)).unwrap()
+            founder.node.store.edit(now(0), &name.with_incarnation(life), &[edit], "m").unwrap();
+            founder.node.store.delete(now(0), &name.with_incarnation(life)).unwrap()
         });
         let [_, deletion] = deletions;
         let rows = statements.iter().map(|said| ("members".to_owned(), said.digest().to_vec(), said.encode()));
@@ -146,7 +146,7 @@ mod tests {
         host.node.store.exchange(now(1), Exchange::Give { envelopes: vec![deletion], answer: true });
         host.node.settle(now(1));
         host.node.handle(now(3000), Input::Timeout);
-        assert_eq!(host.node.store.current_incarnation(&name), Some(name.life(3)));
+        assert_eq!(host.node.store.current_incarnation(&name), Some(name.with_incarnation(3)));
         assert!(host.node.events.ring.iter().all(|event| event.source != "state"), "nothing is lost or made again");
     }
 

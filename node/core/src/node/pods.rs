@@ -422,7 +422,7 @@ mod tests {
         assert_eq!(stops(&mut host), [30]);
         for (seconds, expected) in [(60, vec![]), (1, vec![1]), (20, vec![])] {
             let Some(WriteOp::Create { name, edits }) = grace::sooner(&pod, &uid, seconds) else { panic!("a pod") };
-            host.node.store.edit(now(0), &name.life(1), &edits, "m").unwrap();
+            host.node.store.edit(now(0), &name.with_incarnation(1), &edits, "m").unwrap();
             assert_eq!(stops(&mut host), expected, "{seconds} s");
         }
     }

@@ -23,7 +23,7 @@ impl Quorum<'_> {
     /// The live, writable members other than observers, in the rendezvous order of a name. Nodes with the same view
     /// compute the same order.
     pub(super) fn coordinators(self, name: &NameKey) -> impl Iterator<Item = NodeId> {
-        let text = name.life(1).to_string();
+        let text = name.with_incarnation(1).to_string();
         let rank = |node: &NodeId| {
             let digest = Sha256::new().chain_update(b"skein owner").chain_update(&text).chain_update(node.0).finalize();
             <[u8; 32]>::from(digest)
@@ -53,7 +53,7 @@ impl Quorum<'_> {
         let record = self.election.record();
         let counts = !record.vote_lost && !self.store.has_lost_changes(key);
         let backers = voters.iter().chain(std::iter::once(&self.me).filter(|me| !voters.contains(*me) && counts));
-        self.election.is_carried_by(backers)
+        self.election.is_quorum(backers)
     }
 
     /// The other voters that are connected.

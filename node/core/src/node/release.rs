@@ -43,7 +43,7 @@ impl Node {
 
     /// The edit by which a founder begins, of whom nobody needs to understand anything older.
     pub(super) fn first_release(&self) -> (ObjectKey, [Edit; 1]) {
-        (name().life(1), [edit(self.config.speaks)])
+        (name().with_incarnation(1), [edit(self.config.speaks)])
     }
 
     /// This node leads: it writes down what all members understand by now.

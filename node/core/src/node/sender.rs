@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rand::seq::SliceRandom;
 use skein_crdt_state::exchange::{Exchange, Refusal};
 use skein_crdt_state::{Envelope, Store};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now, Rng};
 
 use super::disk::Outbox;
@@ -217,7 +217,7 @@ impl<'a> Sender<'a> {
     }
 
     pub(super) fn open_exchange_with(&mut self, store: &Store, peer: NodeId) {
-        if planted::is(Bug::NoAntiEntropy) {
+        if injected::is(Bug::NoAntiEntropy) {
             return;
         }
         let root = store.exchange_root();

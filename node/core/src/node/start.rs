@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use rand::RngExt;
 use skein_crdt_state::store::Damaged;
 use skein_crdt_state::{ClusterId, Edit, Identity, Kind, NameKey, Scalar, Store};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::membership::{Membership, MembershipConfig};
-use skein_gossip::planted::{self, Bug};
 use skein_gossip::{Now, Timers};
 
 use super::admission::check_name;
@@ -69,7 +69,7 @@ pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(
     store.was_hurt_in_term(vote.term);
     // Nobody else can have seen a vote of the only member. Who has founded and knows nobody has lost its disk.
     let me = config.keys.node_id();
-    let founds = meta.is_founders_first() || (planted::is(Bug::FoundsAgain) && store.members().active().is_empty());
+    let founds = meta.is_founders_first() || (injected::is(Bug::FoundsAgain) && store.members().active().is_empty());
     let is_alone = founds || (!meta.lacks_state() && store.members().active().iter().eq([&me]));
     if config.found.is_some() && is_alone && vote.vote_lost {
         vote = VoteRecord::founder(me);
@@ -185,7 +185,7 @@ impl Node {
                     Edit::set("spec.finalizers", Scalar::Json(r#"["kubernetes"]"#.into())),
                 ];
                 // A new store refuses no namespace.
-                let _ = self.store.edit(now, &name.life(1), &edits, "skein\tsystem:founder");
+                let _ = self.store.edit(now, &name.with_incarnation(1), &edits, "skein\tsystem:founder");
             }
             let (key, edits) = self.first_release();
             let _ = self.store.edit(now, &key, &edits, "skein\tsystem:founder");
@@ -356,7 +356,7 @@ mod tests {
             (node, _) = start(&mut disk);
         }
         let namespaces =
-            FIRST_NAMESPACES.map(|name| (NameKey::root(&Kind::new("Namespace"), name).life(1), Vec::new()));
+            FIRST_NAMESPACES.map(|name| (NameKey::root(&Kind::new("Namespace"), name).with_incarnation(1), Vec::new()));
         let want = Exchange::Want { objects: namespaces.into(), items: Vec::new(), last: true };
         for given in founder.node.store.exchange(now(1), want).replies {
             node.store.exchange(now(1), given);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_crdt_state::{Envelope, Kind, NameKey, ObjectKey};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now};
 
 use super::decision::{self, Decisions};
@@ -155,7 +155,7 @@ impl Node {
 
     /// A pending write's timer fired.
     pub(super) fn durable_late(&mut self, now: Now, token: u64) {
-        if planted::is(Bug::UnboundedQueue) {
+        if injected::is(Bug::UnboundedQueue) {
             return;
         }
         if self.durable.is_departure(token, self.departure.leave_request())
@@ -214,7 +214,7 @@ impl Node {
     }
 
     fn announce_departure(&mut self, now: Now, announcement: &Announcement) {
-        let key = NameKey::root(&Kind::new("Node"), &self.config.name).life(1);
+        let key = NameKey::root(&Kind::new("Node"), &self.config.name).with_incarnation(1);
         let request = statement_write(WriteOp::Delete { key: key.clone(), if_heads: None });
         self.await_durable(now, ReplyTo::Client(announcement.id), &request, key, &announcement.envelopes);
     }

@@ -97,8 +97,8 @@ mod tests {
     fn what_a_note_says_is_read_back() {
         let pod = ObjectKey::root(&Kind::new("Namespace"), "shop", 1).child(&Kind::new("Pod"), "solo", 1);
         let Some(WriteOp::Create { name, edits }) = sooner(&pod, "u-1", 5) else { panic!("it is a pod") };
-        assert!(name.life(1).check() && !edits.is_empty());
-        assert_eq!(read_sooner(&name.life(1)), Some(("u-1", 5)));
+        assert!(name.with_incarnation(1).check() && !edits.is_empty());
+        assert_eq!(read_sooner(&name.with_incarnation(1)), Some(("u-1", 5)));
         assert_eq!(read_sooner(&pod), None);
     }
 

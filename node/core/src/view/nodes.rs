@@ -172,5 +172,7 @@ fn was_deleted(store: &Store, id: NodeId, name: &str) -> bool {
 
 /// The name that an object for this node may take.
 fn free_name(store: &Store, id: NodeId, name: &str) -> Option<NameKey> {
-    names(id, name).into_iter().find(|name| name.life(1).check() && store.current_incarnation(name).is_none())
+    names(id, name)
+        .into_iter()
+        .find(|name| name.with_incarnation(1).check() && store.current_incarnation(name).is_none())
 }

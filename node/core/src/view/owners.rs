@@ -33,7 +33,7 @@ fn is_known_dead(owner: &OwnerReference, store: &Store, namespace: &ObjectKey) -
     let next = store.next_incarnation(&name);
     let over = if store.is_live(&next) { next.incarnation() - 1 } else { next.incarnation().saturating_sub(1) };
     let past = over.saturating_sub(PAST_INCARNATIONS)..=over;
-    past.filter(|life| *life > 0).any(|life| name.life(life).uid(&store.cluster()).to_string() == owner.uid)
+    past.filter(|life| *life > 0).any(|life| name.with_incarnation(life).uid(&store.cluster()).to_string() == owner.uid)
 }
 
 /// The objects in which people wrote owners.

@@ -315,7 +315,7 @@ fn rules_that_a_reload_took_away_come_back() {
     host.apply();
     let look = |host: &mut Host| {
         let Host { netns, firewall, .. } = host;
-        netns.run(|| firewall.look_again()).unwrap()
+        netns.run(|| firewall.restore_rules()).unwrap()
     };
     assert!(!look(&mut host));
     // Simulates a firewall flush and a default-deny firewall.
@@ -348,7 +348,7 @@ fn a_reload_is_noticed_at_once_and_our_own_changes_are_not_taken_for_one() {
             let words: Vec<&str> = reload.split(' ').collect();
             netns.output(words[0], &words[1..]);
             assert!(tokio::time::timeout(PATIENCE, monitor.damaged()).await.is_ok(), "{reload}");
-            assert!(firewall.look_again().await.unwrap(), "{reload}");
+            assert!(firewall.restore_rules().await.unwrap(), "{reload}");
         }
     });
 }
@@ -359,7 +359,7 @@ fn nothing_stays_when_the_network_is_removed() {
     host.netns.output("iptables", &["-P", "FORWARD", "DROP"]);
     let Host { netns, firewall, .. } = &mut host;
     netns.run(|| async {
-        firewall.look_again().await.unwrap();
+        firewall.restore_rules().await.unwrap();
         firewall.remove().await.unwrap();
         links::remove().await.unwrap();
     });

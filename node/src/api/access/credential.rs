@@ -11,7 +11,7 @@ use skein_kube::status::Status;
 use super::super::backend::ApiRef;
 use super::super::shell::{Shell, now_ms};
 use crate::pki::client::ClientCertificate;
-use crate::pki::token::{AccountClaims, Claims, Life, TokenError};
+use crate::pki::token::{AccountClaims, BoundObject, Claims, TokenError};
 
 /// The revalidation interval during a streaming response. Expiry and key rotation take effect immediately.
 pub const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -104,7 +104,7 @@ impl Credential {
 
 /// Whether the token's service account and bound object still exist, in the incarnations that it names.
 async fn bound_objects_exist(shell: &Shell, account: &AccountClaims) -> Result<Result<(), String>, Status> {
-    let lives: [(&Resource, Option<&Life>); 3] = [
+    let lives: [(&Resource, Option<&BoundObject>); 3] = [
         (&SERVICE_ACCOUNTS, Some(&account.serviceaccount)),
         (&PODS, account.pod.as_ref()),
         (&SECRETS, account.secret.as_ref()),

@@ -12,10 +12,10 @@ use skein_kube::{body, review};
 use super::super::answer::{Answer, json_answer};
 use super::super::backend::{ApiRef, Rendered};
 use super::super::read;
-use super::super::routes::{Asked, Target};
+use super::super::routes::{ApiRequest, Target};
 use super::super::shell::{Shell, now_ms};
 use super::authenticate::verify;
-use crate::pki::token::{API_AUDIENCE, AccountClaims, Claims, Life, MAX_TTL_S};
+use crate::pki::token::{API_AUDIENCE, AccountClaims, BoundObject, Claims, MAX_TTL_S};
 
 /// A token's default and minimum lifetime in seconds, as in kube-apiserver.
 pub const DEFAULT_TTL_S: u64 = 3600;
@@ -32,7 +32,7 @@ const TOKEN_REQUEST: &str = "TokenRequest";
 ///
 /// # Errors
 /// When the account or bound object does not exist, or the request is invalid.
-pub async fn create(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn create(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let mut request = body::decode(asked.content_type(), &asked.call.body)?;
     let (spec, problems) = (&request["spec"], problems_of(&request["spec"]));
     if !problems.is_empty() {
@@ -126,7 +126,11 @@ fn problems_of(spec: &Value) -> Vec<Problem> {
 }
 
 /// Resolves the object that a token is bound to.
-async fn bound(shell: &Shell, account: &Target, reference: &Value) -> Result<(Option<Life>, Option<Life>), Status> {
+async fn bound(
+    shell: &Shell,
+    account: &Target,
+    reference: &Value,
+) -> Result<(Option<BoundObject>, Option<BoundObject>), Status> {
     if reference.is_null() || reference.as_object().is_some_and(serde_json::Map::is_empty) {
         return Ok((None, None));
     }
@@ -161,8 +165,8 @@ async fn bound(shell: &Shell, account: &Target, reference: &Value) -> Result<(Op
     Ok((Some(life), None))
 }
 
-fn life(object: &Rendered, name: &str) -> Life {
-    Life { name: name.to_owned(), uid: object.value["metadata"]["uid"].as_str().unwrap_or_default().to_owned() }
+fn life(object: &Rendered, name: &str) -> BoundObject {
+    BoundObject { name: name.to_owned(), uid: object.value["metadata"]["uid"].as_str().unwrap_or_default().to_owned() }
 }
 
 fn texts(list: &Value) -> Vec<String> {

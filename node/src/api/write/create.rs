@@ -21,7 +21,7 @@ use crate::api::access::{escalate, pod_account};
 use crate::api::answer::{Answer, add_warnings, json_answer};
 use crate::api::backend::{ApiRef, ProjectedChange, Rendered};
 use crate::api::read::{self, object_answer};
-use crate::api::routes::{Asked, Target};
+use crate::api::routes::{ApiRequest, Target};
 use crate::api::shell::{Shell, now_ms};
 use crate::api::{derived, events, limits, quotas, services};
 
@@ -38,7 +38,7 @@ const NAME_LETTERS: usize = 5;
 /// When the object is not valid, its name is taken, or its namespace does not exist.
 pub async fn create(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     resource: &'static Resource,
     namespace: Option<Arc<str>>,
 ) -> Result<Answer, Status> {
@@ -66,7 +66,7 @@ pub async fn create(
 /// When its name is taken, or the write was rejected.
 pub async fn create_prepared(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     resource: &'static Resource,
     owner: Option<ObjectKey>,
     mut prepared: Prepared,
@@ -97,7 +97,7 @@ pub async fn create_prepared(
         };
     }
     // Derived objects exist without being written, and events are stored under other names.
-    if (derived::may_be(resource) || events::is_event(resource))
+    if (derived::may_be_derived(resource) || events::is_event(resource))
         && shell.backend.get(target.object.clone()).await?.is_some()
     {
         return Err(Status::already_exists(resource, target.name()));

@@ -16,14 +16,14 @@ use crate::api::answer::{Answer, Versioned};
 use crate::api::apply;
 use crate::api::backend::{Authored, Rendered};
 use crate::api::read;
-use crate::api::routes::{Asked, Target};
+use crate::api::routes::{ApiRequest, Target};
 use crate::api::shell::Shell;
 
 /// Answers a replace (PUT).
 ///
 /// # Errors
 /// When the object is not valid, does not exist, or is not the one that the client saw.
-pub async fn replace(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn replace(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let (body, options) = (&asked.call.body, asked.write_options()?);
     let prepare =
         |current: &Rendered| prepare_update(target.resource, &current.value, body, asked.content_type(), &options);
@@ -48,7 +48,7 @@ pub async fn replace(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> 
 ///
 /// # Errors
 /// When it cannot be applied, the result is not valid, the object does not exist or is not the one that the client saw.
-pub async fn patch(shell: &Arc<Shell>, asked: &Asked<'_>, target: &Target) -> Result<Answer, Status> {
+pub async fn patch(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     if is_apply(asked.content_type()) {
         return apply::apply(shell, asked, target).await;
     }

@@ -7,7 +7,7 @@ use skein_crdt_state::{Edit, Kind, ObjectKey, Operation};
 use skein_kube::status::Status;
 
 use crate::api::answer::refused;
-use crate::api::routes::{Asked, Target};
+use crate::api::routes::{ApiRequest, Target};
 use crate::api::shell::{Call, Shell};
 
 /// The header that sets how durable a write must be before it is answered: `local`, `one` or `majority`.
@@ -21,13 +21,13 @@ const LABEL_LIMIT: usize = 128;
 ///
 /// # Errors
 /// When it was rejected.
-pub async fn send(shell: &Shell, asked: &Asked<'_>, target: &Target, op: WriteOp) -> Result<WriteReply, Status> {
+pub async fn send(shell: &Shell, asked: &ApiRequest<'_>, target: &Target, op: WriteOp) -> Result<WriteReply, Status> {
     send_as(shell, asked, target, op, Operation::Update).await
 }
 
 pub(in crate::api) async fn send_as(
     shell: &Shell,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     op: WriteOp,
     operation: Operation,
@@ -77,7 +77,7 @@ fn durability(call: &Call) -> Result<Durability, Status> {
 }
 
 /// The field manager: `fieldManager`, or else the first word of the user agent.
-fn manager(asked: &Asked<'_>) -> String {
+fn manager(asked: &ApiRequest<'_>) -> String {
     let agent = asked.call.header(header::USER_AGENT.as_str()).unwrap_or("unknown");
     let named = asked.query.get("fieldManager").filter(|name| !name.is_empty());
     let name = named.unwrap_or_else(|| agent.split(['/', ' ']).next().unwrap_or(agent));

@@ -18,7 +18,7 @@ use crate::api::access::escalate;
 use crate::api::answer::{Answer, add_warnings};
 use crate::api::backend::Rendered;
 use crate::api::read::{self, object_answer};
-use crate::api::routes::{Asked, Target};
+use crate::api::routes::{ApiRequest, Target};
 use crate::api::shell::Shell;
 use crate::api::{derived, limits, quotas, selected, services};
 
@@ -47,7 +47,7 @@ impl After {
 /// When somebody else was faster and the client named what it saw, or the write was rejected.
 pub async fn update(
     shell: &Arc<Shell>,
-    asked: &Asked<'_>,
+    asked: &ApiRequest<'_>,
     target: &Target,
     current: &Rendered,
     prepared: Prepared,

@@ -63,7 +63,7 @@ impl World {
         Code::new(self.code.number(), [0, 0, 0, 0])
     }
 
-    fn standing(&mut self) -> Standing {
+    fn standing(&mut self) -> InvitationStatus {
         self.invitations.standing(self.now, self.code.number()).unwrap()
     }
 }

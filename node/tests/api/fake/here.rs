@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
-use skein_core::network::address::Book;
+use skein_core::network::address::ServiceAllocator;
 use skein_core::network::subnet::ClusterRange;
 use skein_crdt_state::{Hlc, ObjectKey};
 use skein_node::api::backend::{
@@ -76,7 +76,7 @@ impl Fake {
         mut service: Value,
     ) -> Result<Value, Vec<Refusal>> {
         let Some(range) = self.range.get() else { return Ok(service) };
-        let mut book = Book::default();
+        let mut book = ServiceAllocator::default();
         let inner = self.inner.lock().unwrap();
         for stored in inner.objects.values().filter(|stored| stored.key.kind().as_str() == "Service") {
             book.note(&stored.key, Some((Hlc(1), &*stored.rendered.value)));

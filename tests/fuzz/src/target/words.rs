@@ -194,8 +194,8 @@ pub(super) struct Chunks {
 
 impl Chunks {
     pub(super) fn new() -> Self {
-        let namespace = NameKey::root(&Kind::new("Namespace"), "default").life(1);
-        let key = namespace.name_of_child(&Kind::new("Deployment.apps"), "web").life(1);
+        let namespace = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
+        let key = namespace.name_of_child(&Kind::new("Deployment.apps"), "web").with_incarnation(1);
         Chunks { cluster: Cluster::formed(), number: 1 << 40, key }
     }
 }

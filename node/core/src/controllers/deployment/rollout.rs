@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use skein_crdt_state::ObjectKey;
 use skein_gossip::Instant;
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 use super::super::builder::PlanBuilder;
 use super::Deployment;
@@ -201,7 +201,7 @@ fn shrink<'v>(
 /// Replicas, how many more there may be, and how many must be available.
 fn bounds(spec: &DeploymentSpec) -> (usize, usize, usize) {
     let (surge, unavailable) = spec.strategy.bounds(spec.replicas);
-    let replicas = spec.replicas as usize + usize::from(planted::is(Bug::OneTooMany));
+    let replicas = spec.replicas as usize + usize::from(injected::is(Bug::OneTooMany));
     (replicas, surge as usize, spec.replicas.saturating_sub(unavailable) as usize)
 }
 

@@ -124,7 +124,7 @@ fn a_note_that_a_pod_is_to_end_sooner_goes_with_the_pod() {
     world.say_pod(&key, &pod, Phase::Running, true);
     world.delete(&key);
     let Some(WriteOp::Create { name, edits }) = grace::sooner(&key, &pod.uid, 1) else { panic!("a pod") };
-    let note = name.life(1);
+    let note = name.with_incarnation(1);
     world.edit(&note, &edits);
     world.settle();
     assert!(world.store.is_live(&note), "its node has to read it");

@@ -18,7 +18,7 @@ fn service(spec: &Value) -> Value {
 }
 
 /// The stored form of a new Service, or why it is refused.
-fn given(book: &Book, name: &str, spec: &Value) -> Result<Value, Vec<String>> {
+fn given(book: &ServiceAllocator, name: &str, spec: &Value) -> Result<Value, Vec<String>> {
     let mut service = service(spec);
     let refusals = book.give(&range(), ("shop", name), None, &mut service);
     let described = refusals.iter().map(|refusal| format!("{}: {}: {}", refusal.field, refusal.value, refusal.why));
@@ -31,7 +31,7 @@ fn address(service: &Value) -> Ipv4Addr {
 
 #[test]
 fn a_service_has_the_address_that_its_name_leads_to_and_the_next_one_if_that_is_taken() {
-    let mut book = Book::default();
+    let mut book = ServiceAllocator::default();
     let web = given(&book, "web", &json!({"ports": [{"port": 80}]})).unwrap();
     assert_eq!(web["spec"]["clusterIPs"], json!([address(&web).to_string()]));
     assert_eq!((&web["spec"]["ipFamilies"], &web["spec"]["ipFamilyPolicy"]), (&json!(["IPv4"]), &json!("SingleStack")));
@@ -47,7 +47,7 @@ fn a_service_has_the_address_that_its_name_leads_to_and_the_next_one_if_that_is_
 
 #[test]
 fn an_address_that_is_asked_for_must_be_free_and_one_of_those_that_services_have() {
-    let mut book = Book::default();
+    let mut book = ServiceAllocator::default();
     let asks = |address: &str| json!({"clusterIP": address, "ports": [{"port": 80}]});
     let taken = given(&book, "web", &asks("10.191.0.9")).unwrap();
     book.note(&key("web"), Some((Hlc(1), &taken)));
@@ -66,7 +66,7 @@ fn an_address_that_is_asked_for_must_be_free_and_one_of_those_that_services_have
 
 #[test]
 fn what_a_service_has_it_keeps_when_it_is_changed_and_may_not_be_changed_itself() {
-    let book = Book::default();
+    let book = ServiceAllocator::default();
     let before = given(&book, "web", &json!({"type": "NodePort", "ports": [{"port": 80}]})).unwrap();
     let change = |spec: Value| {
         let mut after = service(&spec);
@@ -86,7 +86,7 @@ fn what_a_service_has_it_keeps_when_it_is_changed_and_may_not_be_changed_itself(
 
 #[test]
 fn ports_of_the_nodes_are_given_alike_for_two_protocols_and_checked_when_they_are_asked_for() {
-    let mut book = Book::default();
+    let mut book = ServiceAllocator::default();
     let both = json!({"type": "NodePort", "ports": [{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]});
     let dns = given(&book, "dns", &both).unwrap();
     let ports: Vec<u16> = list(&dns["spec"]["ports"]).filter_map(|port| number(&port["nodePort"])).collect();
@@ -102,7 +102,7 @@ fn ports_of_the_nodes_are_given_alike_for_two_protocols_and_checked_when_they_ar
 
 #[test]
 fn of_two_that_were_given_the_same_apart_the_older_keeps_it_and_the_other_is_told() {
-    let mut book = Book::default();
+    let mut book = ServiceAllocator::default();
     let spec = json!({"type": "NodePort", "clusterIP": "10.191.0.9", "ports": [{"port": 80, "nodePort": 30080}]});
     let same = service(&spec);
     book.note(&key("a"), Some((Hlc(2), &same)));
@@ -121,7 +121,7 @@ fn of_two_that_were_given_the_same_apart_the_older_keeps_it_and_the_other_is_tol
 
 #[test]
 fn a_service_from_before_there_was_a_range_is_given_an_address_without_a_word() {
-    let mut book = Book::default();
+    let mut book = ServiceAllocator::default();
     let mut old = service(&json!({"type": "ClusterIP", "ports": [{"port": 80}]}));
     book.note(&key("old"), Some((Hlc(1), &old)));
     book.note(&key("out"), Some((Hlc(1), &service(&json!({"type": "ExternalName", "externalName": "a.b"})))));
@@ -133,7 +133,7 @@ fn a_service_from_before_there_was_a_range_is_given_an_address_without_a_word() 
 
 #[test]
 fn only_ipv4_can_be_had() {
-    let book = Book::default();
+    let book = ServiceAllocator::default();
     let why = |spec: Value| given(&book, "web", &spec).unwrap_err();
     assert_eq!(why(json!({"ipFamilies": ["IPv6"]})), ["spec.ipFamilies[0]: \"IPv6\": not configured on this cluster"]);
     assert!(why(json!({"ipFamilyPolicy": "RequireDualStack"}))[0].contains("dual-stack"));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::{Envelope, NameKey, ObjectKey, WriteId};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now};
 
 use super::super::Frame;
@@ -52,7 +52,7 @@ pub(in super::super) fn accept(cx: &mut Context<'_>, now: Now, from: NodeId, ask
     if is_concurrent {
         return cx.sender.send(from, &Frame::Stale { token: *token }, None);
     }
-    let after = cx.outbox.barrier(cx.store).filter(|_| !planted::is(Bug::PromiseBeforeDisk));
+    let after = cx.outbox.barrier(cx.store).filter(|_| !injected::is(Bug::PromiseBeforeDisk));
     cx.sender.send(from, &Frame::Accepted { token: *token }, after);
 }
 

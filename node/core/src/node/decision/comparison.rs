@@ -4,7 +4,7 @@
 
 use skein_crdt_state::Kind;
 use skein_gossip::NodeId;
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 
 use super::super::Frame;
 use super::{Context, Decisions, LEASE_KIND};
@@ -66,7 +66,7 @@ impl Decisions {
             return cx.sender.open_exchange_with(cx.store, from);
         }
         let whole = has_lost_nothing(cx);
-        let after = cx.outbox.barrier(cx.store).filter(|_| !planted::is(Bug::PromiseBeforeDisk));
+        let after = cx.outbox.barrier(cx.store).filter(|_| !injected::is(Bug::PromiseBeforeDisk));
         cx.sender.send(from, &Frame::Alike { at, whole }, after);
     }
 

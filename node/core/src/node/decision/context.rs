@@ -1,7 +1,7 @@
 //! What the node lends to its decisions for one step.
 
 use skein_crdt_state::{ClusterId, NameKey, Store, WriteId};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now, Timers};
 
 use super::By;
@@ -68,7 +68,7 @@ impl Context<'_> {
     /// Who decides what is written under this name, as far as this node knows.
     pub(super) fn decider(&self, by: By, name: &NameKey) -> Option<NodeId> {
         match by {
-            _ if planted::is(Bug::LocksDecidedApart) => Some(self.me),
+            _ if injected::is(Bug::LocksDecidedApart) => Some(self.me),
             By::Coordinator => self.quorum().coordinators(name).next(),
             By::Leader => self.election.leadership().leader.filter(|_| self.election.leadership().quorate),
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use skein_crdt_state::sealed::SealError;
 use skein_crdt_state::{Envelope, NameKey, ObjectKey, WriteId};
-use skein_gossip::planted::{self, Bug};
+use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now, Offence};
 
 use super::super::durability::{Completed, ReplyTo, Rule, Write};
@@ -147,7 +147,7 @@ impl Decisions {
     ) {
         let (mine, term) =
             (cx.election.leadership().mine && cx.election.leadership().quorate, cx.election.leadership().term);
-        if planted::is(Bug::LocksDecidedApart) {
+        if injected::is(Bug::LocksDecidedApart) {
             return self.decide_now(cx, now, origin, &request, name, (Rule::Disks, term));
         }
         if !mine {
@@ -157,7 +157,7 @@ impl Decisions {
             self.forget_quorum_reads(cx, now);
             self.decider.term = term;
         }
-        let is_known = self.decider.quorum_read_done.contains(&name) || planted::is(Bug::LeaseWithoutRecall);
+        let is_known = self.decider.quorum_read_done.contains(&name) || injected::is(Bug::LeaseWithoutRecall);
         if is_known || cx.quorum().is_backed_by(&BTreeSet::new(), &cx.store.next_incarnation(&name)) {
             return self.decide_now(cx, now, origin, &request, name, (Rule::Voters(term), term));
         }

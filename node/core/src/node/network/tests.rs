@@ -110,7 +110,7 @@ fn who_has_lost_its_subnet_to_another_takes_one_that_nobody_has() {
     fixture.node.store.edit(now(6000), &own, &subnet_edits(&contested), "m").unwrap();
     pass(&mut fixture, 6000);
     assert_eq!(plan(&mut fixture).unwrap().node.subnet, contested);
-    let object = NameKey::root(&Kind::new(NODE_KIND), "n1").life(1);
+    let object = NameKey::root(&Kind::new(NODE_KIND), "n1").with_incarnation(1);
     let [first, second] = subnet_edits(&contested);
     let provider = Edit::set(PROVIDER_ID_LEAF, Scalar::str(&format!("{PROVIDER_ID_PREFIX}{other}")));
     fixture.node.store.edit(now(13_000), &object, &[provider, first, second], "m").unwrap();
@@ -127,7 +127,7 @@ fn the_leader_gives_one_of_two_services_with_one_address_another() {
     let mut service = json!({"spec": {"type": "ClusterIP", "ports": [{"port": 80}]}});
     assert_eq!(fixture.node.give_address(("default", "a"), None, &mut service), []);
     let address = service["spec"]["clusterIP"].as_str().unwrap().to_owned();
-    let namespace = NameKey::root(&Kind::new("Namespace"), "default").life(1);
+    let namespace = NameKey::root(&Kind::new("Namespace"), "default").with_incarnation(1);
     let key = |name: &str| namespace.child(&Kind::new(SERVICE_KIND), name, 1);
     for (name, at) in [("a", 6000), ("b", 6001)] {
         let edit = Edit::set("spec.clusterIP", Scalar::str(&address));

@@ -55,7 +55,7 @@ impl Node {
 /// The lives that a name had lately, the present one included.
 fn lives(store: &Store, name: NameKey) -> impl Iterator<Item = ObjectKey> {
     let last = store.next_incarnation(&name).incarnation();
-    (last.saturating_sub(PAST_INCARNATIONS).max(1)..=last).map(move |life| name.life(life))
+    (last.saturating_sub(PAST_INCARNATIONS).max(1)..=last).map(move |life| name.with_incarnation(life))
 }
 
 #[cfg(test)]

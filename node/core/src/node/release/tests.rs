@@ -93,7 +93,7 @@ fn no_history_is_dropped_before_all_understand_checkpoints_and_then_the_disk_is_
         ((node.store.object(&key).unwrap().changes().len(), boot), rows.collect::<Vec<_>>())
     };
     assert_eq!(kept(&mut node).0, (100, 16));
-    node.store.edit(now(0), &name().life(1), &[edit(SPEAKS)], "m\tu").unwrap();
+    node.store.edit(now(0), &name().with_incarnation(1), &[edit(SPEAKS)], "m\tu").unwrap();
     let (compacted, rows) = kept(&mut node);
     assert_eq!(compacted, (skein_crdt_state::checkpoint::COMPACT_AFTER + 1, 17));
     let (mut again, damaged) = Node::start(config(0), now(0), rows).unwrap();

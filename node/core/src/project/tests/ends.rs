@@ -117,7 +117,7 @@ fn a_lone_pod_that_is_ended_once_more_has_less_time_and_is_not_waited_for_if_tha
     assert_eq!(grace(&mut rig), 30);
     for (seconds, shown) in [(60, 30), (5, 5), (20, 5), (0, 0)] {
         let Some(WriteOp::Create { name, edits }) = grace::sooner(&solo, &uid, seconds) else { panic!("a pod") };
-        rig.edit(0, &name.life(1), &edits);
+        rig.edit(0, &name.with_incarnation(1), &edits);
         assert_eq!(grace(&mut rig), shown);
     }
     rig.alive.remove(&id(1));

@@ -8,7 +8,7 @@ use crate::status::NetworkStatus;
 /// A pod network that the rig's pods have their addresses in.
 fn give_range(rig: &mut Rig) {
     let range = ClusterRange::new("10.0.0.0/11".parse().unwrap()).unwrap();
-    rig.edit(0, &range_name().life(1), &[range_edit(&range)]);
+    rig.edit(0, &range_name().with_incarnation(1), &[range_edit(&range)]);
 }
 
 fn service(rig: &mut Rig, name: &str, spec: &Value) {

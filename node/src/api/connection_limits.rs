@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use skein_gossip::places::{Full, Places};
+use skein_gossip::places::{FairPool, Full};
 use skein_kube::authorize::User;
 use tokio_util::sync::CancellationToken;
 
@@ -32,7 +32,7 @@ pub(super) struct ConnectionLimits(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    places: Places<IpAddr, u64>,
+    places: FairPool<IpAddr, u64>,
     unauthenticated: BTreeMap<u64, Arc<SharedState>>,
     /// Authenticated connections, oldest first.
     known: BTreeMap<u64, Authenticated>,
@@ -77,7 +77,7 @@ pub(super) struct TooManyConnections;
 
 impl ConnectionLimits {
     pub(super) fn new() -> Arc<Self> {
-        let places = Places::new(UNAUTHENTICATED_OF_ADDRESS_LIMIT, UNAUTHENTICATED_LIMIT);
+        let places = FairPool::new(UNAUTHENTICATED_OF_ADDRESS_LIMIT, UNAUTHENTICATED_LIMIT);
         Arc::new(Self(Mutex::new(State { places, unauthenticated: BTreeMap::new(), known: BTreeMap::new(), next: 0 })))
     }
 

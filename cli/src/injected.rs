@@ -1,13 +1,13 @@
-//! Reads the bug to inject from `SKEIN_PLANTED`, in builds with the feature `planted-bugs`. skein-gossip defines the
+//! Reads the bug to inject from `SKEIN_INJECTED`, in builds with the feature `injected-bugs`. skein-gossip defines the
 //! bugs.
 
-use skein_gossip::planted::Bug;
+use skein_gossip::injected::Bug;
 use tracing::warn;
 
 use crate::failure::Failure;
 
 /// The variable of the environment that names the rule.
-const VARIABLE: &str = "SKEIN_PLANTED";
+const VARIABLE: &str = "SKEIN_INJECTED";
 
 /// The rule to break, which is also logged; `None` when the environment names none.
 ///
@@ -38,7 +38,7 @@ mod tests {
             assert_eq!(named(&bug.to_string()).unwrap(), bug);
         }
         let message = named("ack_before_disk").unwrap_err().to_string();
-        assert_eq!(message, "SKEIN_PLANTED: there is no rule \"ack_before_disk\" to break");
+        assert_eq!(message, "SKEIN_INJECTED: there is no rule \"ack_before_disk\" to break");
         assert!(named("").is_err());
     }
 }

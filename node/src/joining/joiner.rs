@@ -16,7 +16,7 @@ use tracing::{debug, info};
 
 use super::code::Code;
 use super::exchange::{Joiner, Parties};
-use super::wire::{Began, Question, Refusal, read};
+use super::wire::{Began, JoinRequest, Refusal, read};
 use crate::daemon::JoinError;
 use crate::daemon::token::JoinToken;
 
@@ -176,7 +176,7 @@ async fn ask_at(net: NetHandle, address: SocketAddr, number: u8) -> Found {
 }
 
 async fn ask_whether_open(net: NetHandle, peer: NodeId, addresses: Vec<SocketAddr>, number: u8) -> Found {
-    let question = Bytes::from(Question::Find { number }.encode());
+    let question = Bytes::from(JoinRequest::Find { number }.encode());
     let answer = net.admission(peer, addresses.clone(), question).await;
     let answer = answer.inspect_err(|error| debug!(%peer, %error, "a peer does not answer")).ok()?;
     let cluster = read::<Option<ClusterId>>(&answer)??;
@@ -191,11 +191,11 @@ async fn show(
     addresses: Vec<SocketAddr>,
 ) -> Result<JoinToken, JoinError> {
     let (joiner, hello) = Joiner::new(code, ends);
-    let begin = Question::Begin { number: code.number(), hello };
+    let begin = JoinRequest::Begin { number: code.number(), hello };
     let began: Began = ask(net, ends.member, &addresses, &begin).await?;
     let other = |_| JoinError::Code("the member that answers does not have this code; look at it again".to_owned());
     let keys = joiner.finish(&began.session, &began.hello).map_err(other)?;
-    let prove = Question::Prove { session: began.session, proof: keys.proof() };
+    let prove = JoinRequest::Prove { session: began.session, proof: keys.proof() };
     let sealed: Vec<u8> = ask(net, ends.member, &addresses, &prove).await?;
     let given = keys.take(&sealed).map_err(other)?;
     let token: JoinToken = read(&given).ok_or(JoinError::Unreadable)?;
@@ -210,7 +210,7 @@ async fn ask<T: serde::de::DeserializeOwned>(
     net: &NetHandle,
     member: NodeId,
     addresses: &[SocketAddr],
-    question: &Question,
+    question: &JoinRequest,
 ) -> Result<T, JoinError> {
     let answer = net.admission(member, addresses.to_vec(), question.encode().into()).await;
     let answer = answer.map_err(|error| JoinError::Unreachable { asked: 1, why: error.to_string() })?;

@@ -1,5 +1,5 @@
 //! Injected bugs, one at a time, which show that the simulator and the checker of real clusters find them. Each hook is a line or two
-//! beside the rule that it breaks. Without the feature `planted-bugs` all are a constant `false`; only `skein-planted` is built with it,
+//! beside the rule that it breaks. Without the feature `injected-bugs` all are a constant `false`; only `skein-injected` is built with it,
 //! never `skein`.
 
 use std::fmt;
@@ -117,33 +117,33 @@ impl fmt::Display for Bug {
     }
 }
 
-#[cfg(feature = "planted-bugs")]
+#[cfg(feature = "injected-bugs")]
 std::thread_local! {
-    static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+    static INJECTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
 }
 
 /// Whether this build can break rules at all.
-pub const IS_COMPILED: bool = cfg!(feature = "planted-bugs");
+pub const IS_COMPILED: bool = cfg!(feature = "injected-bugs");
 
 /// Sets or clears this thread's injected bug. A node calls it on each input.
-#[cfg(feature = "planted-bugs")]
-pub fn plant(bug: Option<Bug>) {
-    PLANTED.set(bug);
+#[cfg(feature = "injected-bugs")]
+pub fn inject(bug: Option<Bug>) {
+    INJECTED.set(bug);
 }
 
 /// Nothing is broken in this build.
-#[cfg(not(feature = "planted-bugs"))]
-pub fn plant(_: Option<Bug>) {}
+#[cfg(not(feature = "injected-bugs"))]
+pub fn inject(_: Option<Bug>) {}
 
 /// Whether this rule is broken now.
-#[cfg(feature = "planted-bugs")]
+#[cfg(feature = "injected-bugs")]
 #[must_use]
 pub fn is(bug: Bug) -> bool {
-    PLANTED.get() == Some(bug)
+    INJECTED.get() == Some(bug)
 }
 
 /// Nothing is broken in this build.
-#[cfg(not(feature = "planted-bugs"))]
+#[cfg(not(feature = "injected-bugs"))]
 #[must_use]
 pub const fn is(_: Bug) -> bool {
     false

@@ -40,10 +40,10 @@ impl Member {
         tokio::spawn(async move {
             while let Some(event) = events.recv().await {
                 let NetEvent::Admission { peer, request, reply, .. } = event else { continue };
-                let answer = match Question::decode(&request).unwrap() {
-                    Question::Find { number } => postcard::to_stdvec(&answers.find(number)),
-                    Question::Begin { number, hello } => postcard::to_stdvec(&answers.begin(peer, number, &hello)),
-                    Question::Prove { session, proof } => postcard::to_stdvec(&answers.prove(peer, session, &proof)),
+                let answer = match JoinRequest::decode(&request).unwrap() {
+                    JoinRequest::Find { number } => postcard::to_stdvec(&answers.find(number)),
+                    JoinRequest::Begin { number, hello } => postcard::to_stdvec(&answers.begin(peer, number, &hello)),
+                    JoinRequest::Prove { session, proof } => postcard::to_stdvec(&answers.prove(peer, session, &proof)),
                     other => panic!("{other:?}"),
                 };
                 let _ = reply.send(answer.unwrap().into());
