@@ -191,7 +191,7 @@ def quoted_in_source():
     for folder in ("gossip", "node", "cli"):
         for path in (SOURCE / folder).rglob("*.rs"):
             inside = path.relative_to(SOURCE).parts
-            if not {"tests", "tests.rs", "stories", "stories.rs", "target"} & set(inside):
+            if not {"tests", "tests.rs", "scenarios", "scenarios.rs", "target"} & set(inside):
                 found |= set(re.findall(r'"([\w-]+)"', path.read_text().split("#[cfg(test)]\nmod ")[0]))
     return found
 
