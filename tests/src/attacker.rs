@@ -279,13 +279,13 @@ pub fn half_open(from: &Netns, to: SocketAddr, count: usize, within: Duration) -
 
 #[cfg(test)]
 mod tests {
-    use skein_node::joining::fuzz::Door;
+    use skein_node::joining::fuzz::Inviter;
 
     use super::*;
 
     #[test]
     fn a_guess_is_one_to_the_member_that_has_invited() -> Outcome<()> {
-        let mut door = Door::default();
+        let mut door = Inviter::default();
         assert_eq!(door.hear(&hello_to(7)?), "began");
         let mut session = [0; 16];
         session[7] = 1;
