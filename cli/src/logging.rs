@@ -12,8 +12,7 @@ use crate::failure::Failure;
 /// Crates whose panics on malicious input are caught by their callers, and do not indicate a fault in this node.
 const CONTAINED: [&str; 2] = ["automerge-", "hexane-"];
 /// The libraries' log levels when a bare level is given.
-const QUIET: &str =
-    "libp2p=error,yamux=error,multistream=error,hyper=error,h2=error,rustls=error,bollard=error,boringtun=off";
+const QUIET: &str = "libp2p=error,yamux=error,multistream=error,hyper=error,h2=error,rustls=error,bollard=error,automerge=error,boringtun=off";
 
 /// Begins to log to stderr. `level` is a level, or directives such as `info,skein_node=debug`.
 ///

@@ -56,6 +56,10 @@ pub struct Knobs {
     pub kinds: Kinds,
     /// After how many changes nodes compact an object.
     pub compact_after: usize,
+    /// After how many deletions a leader writes a floor, while Deployments keep no old ReplicaSets; 0: both as in a daemon.
+    pub fold_after: usize,
+    /// How many of a thousand user actions are several concurrent writes at one peer.
+    pub burst_permille: u32,
     /// Which rule the nodes break, in builds with the feature `injected-bugs`; null: none.
     #[serde(rename = "planted")]
     pub injected: Option<Bug>,
@@ -222,10 +226,11 @@ impl Knobs {
     /// The knobs of a seed. Each seed turns on another subset of the faults.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
-        Knobs::without_absence(seed).with_absence()
+        let fold_after = random::from_seed(seed ^ 0x666f_6c64).random_range(0..3);
+        Knobs { fold_after, burst_permille: 100, ..Knobs::without_absence(seed).with_absence() }
     }
 
-    /// The knobs of a seed with all workload kinds but no long absence.
+    /// The knobs of a seed with all workload kinds but no long absence, early floors or bursts.
     #[must_use]
     pub fn without_absence(seed: u64) -> Self {
         Knobs::without_kinds(seed).with_kinds()
@@ -281,6 +286,8 @@ impl Knobs {
             networks: false,
             kinds: Kinds::Nothing,
             compact_after: COMPACT_AFTER[random::from_seed(seed ^ 0x636f_6d70).random_range(0..COMPACT_AFTER.len())],
+            fold_after: 0,
+            burst_permille: 0,
             injected: None,
             faults,
         }
@@ -406,6 +413,9 @@ impl fmt::Display for Knobs {
             write!(f, " kinds {};", self.kinds)?;
         }
         write!(f, " compact_after {};", self.compact_after)?;
+        if self.fold_after > 0 || self.burst_permille > 0 {
+            write!(f, " fold_after {}; burst_permille {};", self.fold_after, self.burst_permille)?;
+        }
         if let Some(bug) = self.injected {
             write!(f, " planted {bug};")?;
         }

@@ -87,6 +87,8 @@ pub struct Outcome {
     pub acknowledged: usize,
     /// How many hosts were away for `absence_days`.
     pub absences: usize,
+    /// The most floors that one node held at the end.
+    pub floors: usize,
 }
 
 /// Callbacks that observe a run.
@@ -147,6 +149,12 @@ impl Runner<'_> {
             lines: world.trace.lines(),
             acknowledged: world.oracle.acknowledged().count(),
             absences: world.absences,
+            floors: world
+                .hosts
+                .iter()
+                .filter_map(|host| Some(host.node.as_ref()?.store().floors().count()))
+                .max()
+                .unwrap_or(0),
         }
     }
 
@@ -257,5 +265,6 @@ fn crashed_at_once(what: String) -> Outcome {
         lines: 0,
         acknowledged: 0,
         absences: 0,
+        floors: 0,
     }
 }

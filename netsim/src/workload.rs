@@ -51,6 +51,9 @@ impl Workload {
         if let Some(op) = choose(world, peer, namespace, name) {
             write(world, peer, op);
         }
+        if world.knobs.burst_permille > 0 && world.chance.users.random_range(0..1000) < world.knobs.burst_permille {
+            burst(world, peer, namespace);
+        }
         if world.knobs.networks {
             services::act(world, peer);
         }
@@ -59,6 +62,22 @@ impl Workload {
 
 /// Sends a write to a peer; under which request.
 pub fn write(world: &mut World, peer: usize, op: WriteOp) -> RequestId {
+    let (id, request) = request(world, peer, op);
+    world.input(peer, Input::Write(id, Box::new(request)));
+    id
+}
+
+/// Edits several ConfigMaps at once, so that the peer batches the writes.
+fn burst(world: &mut World, peer: usize, namespace: &str) {
+    let Some(owner) = current(world, peer, &NameKey::root(&Kind::new("Namespace"), namespace)) else { return };
+    let writes = DEPLOYMENTS.map(|name| {
+        let op = edit_config(world, peer, owner.name_of_child(&Kind::new("ConfigMap"), name));
+        request(world, peer, op)
+    });
+    world.input(peer, Input::Writes(writes.into()));
+}
+
+fn request(world: &mut World, peer: usize, op: WriteOp) -> (RequestId, WriteRequest) {
     world.workload.next += 1;
     let id = world.workload.next;
     world.trace.line(world.now_us, format_args!("h{peer} request {id}: {}", describe(&op)));
@@ -71,8 +90,7 @@ pub fn write(world: &mut World, peer: usize, op: WriteOp) -> RequestId {
         operation: Operation::Update,
         request_id: id.to_string(),
     };
-    world.input(peer, Input::Write(id, Box::new(request)));
-    id
+    (id, request)
 }
 
 fn describe(op: &WriteOp) -> String {

@@ -32,6 +32,7 @@ mod core_task;
 mod departure;
 mod enter;
 mod events;
+mod group_commit;
 pub mod identity;
 mod introduction;
 mod keys;
@@ -176,7 +177,7 @@ pub async fn run(config: DaemonConfig) -> Result<(), DaemonError> {
         warn!(%cluster, folder = %folder.display(), "this data directory belonged to another cluster, whose data is kept in a folder of its own");
         (database, rows) = disk::open(&config.data_dir)?;
     }
-    let place = NodeStorage { dir: &config.data_dir, seal: &seal, database: &database };
+    let place = NodeStorage { dir: &config.data_dir, seal: &seal, database: &mut database };
     let entry = enter(&config, place, &mut rows, goes_on, admitted, &keys)?;
     assemble(config, Startup { keys, seal, entry, database, rows, access, net, stop }, events).await
 }

@@ -9,20 +9,23 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
-use redb::backends::FileBackend;
-use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
-use skein_core::node::is_founding_row;
+use skein_core::node::{is_format_2_row, is_founding_row};
 use skein_crdt_state::Record;
 use skein_crdt_state::store::tables;
 use tracing::{debug, error};
 
-const RECORDS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("records");
-/// The file in the data directory.
-const FILE_NAME: &str = "state.redb";
-/// The most batches that wait for the disk; then the core waits, and with it whoever writes.
+mod database;
+mod wal;
+
+pub use database::Database;
+use database::{Updates, row_key};
+
+/// The database in the data directory.
+pub(crate) const FILE_NAME: &str = "state.redb";
+/// Its write-ahead log.
+pub(crate) const LOG_NAME: &str = "state.wal";
+/// The most batches that wait for the disk; then the core blocks, and with it all writers.
 const MAX_WAITING: usize = 1024;
-/// How much of the file is kept in memory, in bytes.
-const CACHE_BYTES: usize = 8 * 1024 * 1024;
 
 /// Everything that a disk holds: (table, key, value).
 pub type Rows = Vec<(String, Vec<u8>, Vec<u8>)>;
@@ -38,6 +41,17 @@ pub enum DiskError {
         "{path} cannot be used: {reason}; move it away to start empty and take the state from the other members again, if there are any"
     )]
     Unusable {
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        reason: String,
+    },
+    /// The write-ahead log is needed and cannot be read.
+    #[error(
+        "{path} holds the latest writes and cannot be read: {reason}; move {FILE_NAME} away to take the state from the other members \
+         again, or, if there are none, replace {LOG_NAME} by an empty file to start without those writes"
+    )]
+    Log {
         /// The file.
         path: PathBuf,
         /// Why.
@@ -73,27 +87,16 @@ pub struct Disk {
 /// # Errors
 /// When another daemon holds it or it cannot be read.
 pub fn open(dir: &Path) -> Result<(Database, Rows), DiskError> {
-    let database = open_database(dir)?;
+    let database = Database::open(dir)?;
     let unusable = |reason: String| DiskError::Unusable { path: dir.join(FILE_NAME), reason };
-    let rows = read_all(&database).map_err(|error| unusable(error.to_string()))?;
+    let rows = database.rows().map_err(|error| unusable(error.to_string()))?;
     Ok((database, rows))
-}
-
-fn open_database(dir: &Path) -> Result<Database, DiskError> {
-    let path = dir.join(FILE_NAME);
-    let unusable = |reason: String| DiskError::Unusable { path: path.clone(), reason };
-    let file = open_private(&path).map_err(|error| unusable(error.to_string()))?;
-    let open = |file| Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(FileBackend::new(file)?);
-    open(file).map_err(|error| match error {
-        DatabaseError::DatabaseAlreadyOpen => DiskError::InUse(path.clone()),
-        other => unusable(other.to_string()),
-    })
 }
 
 /// Whether a daemon runs on a data directory.
 #[must_use]
 pub fn is_in_use(dir: &Path) -> bool {
-    dir.join(FILE_NAME).exists() && matches!(open_database(dir), Err(DiskError::InUse(_)))
+    dir.join(FILE_NAME).exists() && matches!(Database::open(dir), Err(DiskError::InUse(_)))
 }
 
 /// A file that its owner alone may open, whatever the system gives to new ones and whatever it had before.
@@ -105,30 +108,12 @@ fn open_private(path: &Path) -> std::io::Result<File> {
     Ok(file)
 }
 
-fn read_all(database: &Database) -> Result<Rows, redb::Error> {
-    let transaction = database.begin_write()?;
-    // Opening the table for writing makes it exist.
-    transaction.open_table(RECORDS)?;
-    transaction.commit()?;
-    let transaction = database.begin_read()?;
-    let table = transaction.open_table(RECORDS)?;
-    let mut rows = Vec::new();
-    for row in table.iter()? {
-        let (key, value) = row?;
-        let key = key.value();
-        let Some(end) = key.iter().position(|byte| *byte == 0) else { continue };
-        let table = String::from_utf8_lossy(&key[..end]).into_owned();
-        rows.push((table, key[end + 1..].to_vec(), value.value().to_vec()));
-    }
-    Ok(rows)
-}
-
 /// Writes what a node begins with, and waits until it is on disk. What an earlier beginning left there that was cut short goes:
 /// no start has used it, and it may be of another cluster. A disk that a start has used stays that of its cluster.
 ///
 /// # Errors
 /// When the disk refuses; then all is as it was.
-pub fn begin_with(dir: &Path, database: &Database, found: &mut Rows, mut first: Rows) -> Result<(), DiskError> {
+pub fn begin_with(dir: &Path, database: &mut Database, found: &mut Rows, mut first: Rows) -> Result<(), DiskError> {
     let unusable = |reason: redb::Error| DiskError::Unusable { path: dir.join(FILE_NAME), reason: reason.to_string() };
     // Each start writes other records than a beginning does.
     let is_unused = found.iter().all(|(table, key, _)| table == tables::MEMBERS || is_founding_row(table, key));
@@ -136,24 +121,10 @@ pub fn begin_with(dir: &Path, database: &Database, found: &mut Rows, mut first: 
         first.retain(|(table, key, _)| !is_founding_row(table, key));
     }
     let left_behind = if is_unused { std::mem::take(found) } else { Rows::new() };
-    replace(database, &left_behind, &first).map_err(unusable)?;
+    let removed = left_behind.iter().map(|(table, key, _)| (row_key(table, key), None));
+    let added = first.iter().map(|(table, key, value)| (row_key(table, key), Some(value[..].into())));
+    database.commit(removed.chain(added).collect(), false).map_err(unusable)?;
     found.extend(first);
-    Ok(())
-}
-
-fn replace(database: &Database, gone: &Rows, new: &Rows) -> Result<(), redb::Error> {
-    let transaction = database.begin_write()?;
-    {
-        let mut records = transaction.open_table(RECORDS)?;
-        let row = |table: &str, key: &[u8]| [table.as_bytes(), &[0], key].concat();
-        for (table, key, _) in gone {
-            records.remove(row(table, key).as_slice())?;
-        }
-        for (table, key, value) in new {
-            records.insert(row(table, key).as_slice(), value.as_slice())?;
-        }
-    }
-    transaction.commit()?;
     Ok(())
 }
 
@@ -194,6 +165,8 @@ impl Drop for Disk {
 fn write_all(dir: &Path, database: Database, incoming: &mpsc::Receiver<Batch>, mut written: impl FnMut(Written)) {
     // After an error the database takes nothing more until it has been opened again; then there is none here.
     let mut open = Some(database);
+    // The first release would overlook the log, so it is used only once that release refuses this disk.
+    let mut use_log = false;
     while let Ok(first) = incoming.recv() {
         let mut batches = vec![first];
         batches.extend(incoming.try_iter().take(MAX_WAITING));
@@ -203,7 +176,10 @@ fn write_all(dir: &Path, database: Database, incoming: &mpsc::Receiver<Batch>, m
             batches.drain(..again);
         }
         let (from, until) = (batches[0].number, batches.last().map_or(0, |batch| batch.number));
-        match write(dir, &mut open, &batches) {
+        let records = batches.iter().flat_map(|batch| batch.records.iter());
+        use_log = use_log || records.clone().any(is_format_2_row);
+        let updates = records.map(|record| (row_key(record.table, &record.key), record.value.clone())).collect();
+        match write(dir, &mut open, updates, use_log) {
             Ok(()) => {
                 debug!(from, until, "batches on disk");
                 written(Written::Until(until));
@@ -215,30 +191,17 @@ fn write_all(dir: &Path, database: Database, incoming: &mpsc::Receiver<Batch>, m
             }
         }
     }
+    if let Some(Err(error)) = open.filter(|_| use_log).map(|mut database| database.commit(Updates::new(), false)) {
+        debug!(%error, "the log stays until the next start");
+    }
 }
 
-fn write(dir: &Path, open: &mut Option<Database>, batches: &[Batch]) -> Result<(), String> {
+fn write(dir: &Path, open: &mut Option<Database>, updates: Updates, use_log: bool) -> Result<(), String> {
     let database = match open {
         Some(database) => database,
-        None => open.insert(open_database(dir).map_err(|error| error.to_string())?),
+        None => open.insert(Database::open(dir).map_err(|error| error.to_string())?),
     };
-    commit(database, batches).map_err(|error| error.to_string())
-}
-
-fn commit(database: &Database, batches: &[Batch]) -> Result<(), redb::Error> {
-    let transaction = database.begin_write()?;
-    {
-        let mut table = transaction.open_table(RECORDS)?;
-        for record in batches.iter().flat_map(|batch| batch.records.iter()) {
-            let key = [record.table.as_bytes(), &[0], &record.key[..]].concat();
-            match &record.value {
-                Some(value) => drop(table.insert(key.as_slice(), &value[..])?),
-                None => drop(table.remove(key.as_slice())?),
-            }
-        }
-    }
-    transaction.commit()?;
-    Ok(())
+    database.commit(updates, use_log).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -248,6 +211,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use redb::StorageBackend;
+    use redb::backends::FileBackend;
     use skein_core::node::founding_row;
     use skein_crdt_state::ClusterId;
 
@@ -323,7 +287,7 @@ mod tests {
         drop(open(dir.path()).unwrap());
         let (file, is_full) = (open_private(&dir.path().join(FILE_NAME)).unwrap(), Arc::new(AtomicBool::new(false)));
         let narrow = Narrow { file: FileBackend::new(file).unwrap(), is_full: is_full.clone() };
-        let database = Database::builder().create_with_backend(narrow).unwrap();
+        let database = Database::over(dir.path(), redb::Builder::new().create_with_backend(narrow).unwrap()).unwrap();
         let (sender, receiver) = mpsc::channel();
         let disk = Disk::start(dir.path(), database, move |written| sender.send(written).unwrap()).unwrap();
         disk.persist(1, [record("a", Some("1"))].into(), false);
@@ -347,8 +311,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let row = |table: &str, key: u8| (table.to_owned(), vec![key], vec![key; 3]);
         let begin = |first: Rows| {
-            let (database, mut found) = open(dir.path()).unwrap();
-            begin_with(dir.path(), &database, &mut found, first).unwrap();
+            let (mut database, mut found) = open(dir.path()).unwrap();
+            begin_with(dir.path(), &mut database, &mut found, first).unwrap();
             drop(database);
             let (_, rows) = open(dir.path()).unwrap();
             assert_eq!(rows, found, "what is in memory is what is on disk");
@@ -363,13 +327,13 @@ mod tests {
     fn a_disk_that_was_used_stays_that_of_its_cluster_whoever_founds_on_it() {
         let dir = tempfile::tempdir().unwrap();
         let (mine, other) = (founding_row(ClusterId([1; 16])), founding_row(ClusterId([2; 16])));
-        let (database, mut found) = open(dir.path()).unwrap();
+        let (mut database, mut found) = open(dir.path()).unwrap();
         for row in [&other, &mine] {
-            begin_with(dir.path(), &database, &mut found, vec![row.clone()]).unwrap();
+            begin_with(dir.path(), &mut database, &mut found, vec![row.clone()]).unwrap();
             assert_eq!(found, std::slice::from_ref(row), "nobody has started on it");
         }
         found.push(("meta".to_owned(), b"boot".to_vec(), vec![1]));
-        begin_with(dir.path(), &database, &mut found, vec![other]).unwrap();
+        begin_with(dir.path(), &mut database, &mut found, vec![other]).unwrap();
         assert!(found.len() == 2 && found[0] == mine);
     }
 

@@ -47,6 +47,7 @@ impl ObjectState {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use skein_gossip::Now;
 
     use super::*;

@@ -50,6 +50,7 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::store::fixture::{NOW, cluster_id, pair, store};
     use crate::{ClusterId, Edit, Kind, ObjectKey, Received, Scalar};

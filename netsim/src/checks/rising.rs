@@ -54,7 +54,8 @@ impl Seen {
         let now: BTreeMap<NameKey, u32> = store.deletions().map(|(name, number)| (name.clone(), number)).collect();
         let before = std::mem::replace(&mut self.deletions, now);
         before.into_iter().find_map(|(name, number)| {
-            let kept = self.deletions.get(&name).is_some_and(|now| *now >= number);
+            let kept = self.deletions.get(&name).is_some_and(|now| *now >= number)
+                || store.floors().next().is_some() && (1..=number).all(|it| store.is_over(&name.with_incarnation(it)));
             // Where an owner is over its own number speaks for all below.
             let owner_is_over = name.owner().is_some_and(|owner| !store.is_live(&owner));
             (!kept && !owner_is_over).then(|| format!("the deletion number of {name} fell from {number}"))

@@ -18,7 +18,11 @@ pub(super) fn apply(world: &mut World, peer: usize, name: NameKey) -> WriteOp {
     let version = world.chance.users.random_range(0..5);
     let strict = if world.knobs.kinds == Kinds::All { "quorum" } else { "hold" };
     let policy = any(world, &["alive", "alive", "alive", "full", "hold", strict]);
-    deployment(world, peer, name, &manifest(replicas, version, policy))
+    let mut manifest = manifest(replicas, version, policy);
+    if world.knobs.fold_after > 0 {
+        manifest["spec"]["revisionHistoryLimit"] = json!(0);
+    }
+    deployment(world, peer, name, &manifest)
 }
 
 /// Creates a Deployment from a manifest, or makes all of it so.

@@ -48,6 +48,9 @@ impl World {
         match Node::start(config, now, rows.clone()) {
             Ok((mut node, damaged)) => {
                 node.set_compact_after(self.knobs.compact_after);
+                if self.knobs.fold_after > 0 {
+                    node.set_fold_after(self.knobs.fold_after);
+                }
                 self.trace.line(now_us, format_args!("h{number} boots, start {start}"));
                 let corrupted = self.hosts[number].disk.corrupted().clone();
                 let found = checks::started(self, number, &node, &rows, &corrupted, &damaged);

@@ -384,3 +384,12 @@ fn a_recreated_job_runs() {
 fn the_results_of_a_job_outlive_a_leader_that_lacks_the_job() {
     is_clean(&Knobs::without_absence(61_002_361));
 }
+
+#[test]
+fn rollouts_on_both_sides_of_partitions_are_folded_into_floors() {
+    let mut knobs = Knobs { fold_after: 1, user_every_ms: 200, busy_ms: 40_000, ..Knobs::calm(5, 4) };
+    knobs.faults.partition_every_ms = 8_000;
+    let outcome = run(&knobs);
+    assert_eq!(outcome.end, End::Clean);
+    assert!(outcome.floors > 0);
+}

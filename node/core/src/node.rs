@@ -30,6 +30,7 @@ mod disk;
 mod durability;
 #[cfg(test)]
 mod fixture;
+mod folding;
 mod frame;
 mod handover;
 mod inspect;
@@ -56,6 +57,7 @@ mod twin;
 mod wait;
 mod wiring;
 mod writer;
+mod writes;
 
 pub use admission::check_name;
 pub use config::NodeConfig;
@@ -64,7 +66,7 @@ pub use durability::MAX_PENDING_WRITES;
 pub(crate) use frame::Frame;
 pub use inspect::{Inspected, inspect, push_frame, question_frame};
 pub use interface::{Effect, Input, Lane, MAX_CONTROL_BYTES};
-pub use meta::{founding_record, founding_row, is_founding_row, read_vote};
+pub use meta::{founding_record, founding_row, is_format_2_row, is_founding_row, read_vote};
 pub use release::SPEAKS;
 pub use start::StartError;
 pub use token::{KnownToken, TOKEN_KIND, TokenRole, TokenSpec};

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use skein_crdt_state::{Kind, WriteId};
 use tokio::sync::broadcast::error::RecvError;
@@ -19,6 +20,13 @@ use crate::metrics::Metrics;
 pub const LOG_LIMIT: usize = 4096;
 /// How many changes may wait for one watch; a client that reads no faster is cut off and lists again.
 pub const WATCH_QUEUE_LIMIT: usize = 1024;
+
+/// How many changes the log keeps whatever their age.
+const ALWAYS_KEPT: usize = 256;
+/// Further changes are dropped after [`KEPT_FOR_TICKS`] of these, so that a burst of writes does not hold memory for ever.
+const TICK: Duration = Duration::from_secs(15);
+/// 75 s, as long as Kubernetes' watch cache keeps an event at least.
+const KEPT_FOR_TICKS: usize = 5;
 
 const TAG_BITS: u32 = 16;
 const STAMP_BITS: u32 = 47;
@@ -80,6 +88,8 @@ struct Inner {
     log: VecDeque<Arc<Entry>>,
     /// The position of the next entry.
     next: u64,
+    /// The value of `next` at each of the last ticks, oldest first.
+    at_ticks: VecDeque<u64>,
     /// The cursor of the last entry: the version of a list.
     last_cursor: u64,
     /// The greatest stamp ever given out.
@@ -114,6 +124,7 @@ impl Hub {
             tag,
             log: VecDeque::new(),
             next: 1,
+            at_ticks: VecDeque::from([0; KEPT_FOR_TICKS]),
             last_cursor: stamp,
             highest_stamp: stamp,
             places: BTreeMap::from([(stamp, (0, 1))]),
@@ -125,8 +136,16 @@ impl Hub {
 
     /// Feeds the log until the changes end.
     pub async fn run(&self, mut changes: broadcast::Receiver<Arc<Vec<ProjectedChange>>>) {
+        let mut ticks = tokio::time::interval(TICK);
         loop {
-            match changes.recv().await {
+            let received = tokio::select! {
+                received = changes.recv() => received,
+                _ = ticks.tick() => {
+                    self.lock().tick();
+                    continue;
+                }
+            };
+            match received {
                 Ok(batch) => self.append(&batch),
                 Err(RecvError::Lagged(missed)) => {
                     tracing::warn!(missed, "the watch log fell behind; all watches restart");
@@ -271,6 +290,14 @@ impl Inner {
         self.hand_out(&entry, metrics);
     }
 
+    fn tick(&mut self) {
+        self.at_ticks.push_back(self.next);
+        let first_fresh = self.at_ticks.pop_front().unwrap_or_default();
+        while self.log.len() > ALWAYS_KEPT && self.log.front().is_some_and(|entry| entry.position < first_fresh) {
+            self.forget_oldest();
+        }
+    }
+
     fn forget_oldest(&mut self) {
         let Some(oldest) = self.log.pop_front() else { return };
         let stamp = stamp_of(oldest.version);
@@ -351,6 +378,17 @@ mod tests {
 
     fn positions(subscription: &Subscription) -> Vec<u64> {
         subscription.backlog.iter().map(|entry| entry.position).collect()
+    }
+
+    #[test]
+    fn a_burst_of_changes_leaves_the_log_with_time() {
+        let hub = hub();
+        (101..1101).for_each(|stamp| hub.append(&[change("a", None, Some(stamp))]));
+        let resumes = |stamp| hub.subscribe(&pods(), None, Start::After(hub.version_of(stamp)), no_end()).is_ok();
+        (0..KEPT_FOR_TICKS).for_each(|_| hub.lock().tick());
+        assert!(resumes(101));
+        hub.lock().tick();
+        assert_eq!((resumes(101), resumes(1000), hub.lock().log.len()), (false, true, ALWAYS_KEPT));
     }
 
     #[test]

@@ -54,7 +54,7 @@ pub(super) struct Startup {
     pub(super) keys: Keypair,
     pub(super) seal: Seal,
     pub(super) entry: Entry,
-    pub(super) database: redb::Database,
+    pub(super) database: crate::disk::Database,
     pub(super) rows: Rows,
     pub(super) access: Access,
     pub(super) net: NetHandle,
@@ -296,7 +296,7 @@ fn node_config(
     })
 }
 
-fn start_disk(dir: &Path, database: redb::Database, handle: &CoreHandle) -> Result<Disk, DaemonError> {
+fn start_disk(dir: &Path, database: crate::disk::Database, handle: &CoreHandle) -> Result<Disk, DaemonError> {
     let written = handle.clone();
     Ok(Disk::start(dir, database, move |done| {
         written.input_blocking(match done {

@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::{debug, info, warn};
 
 use super::clock::Clock;
+use super::group_commit::GroupCommit;
 use super::identity::AddressBook;
 use super::introduction;
 use super::network::{self, Wanted};
@@ -51,6 +52,7 @@ pub(crate) struct Shell {
 pub(crate) async fn run(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, shell: Shell) {
     node.handle(shell.clock.now(), Input::Fences(shell.clock.import(shell.runtime.fences())));
     let mut held = Held::default();
+    let mut writes = GroupCommit::default();
     let mut inputs = Vec::with_capacity(INPUTS_AT_ONCE);
     loop {
         while let Some(effect) = node.poll_effect() {
@@ -59,7 +61,8 @@ pub(crate) async fn run(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, sh
         while let Some(action) = node.poll_network() {
             network::carry_out(action, &shell.network, &shell.runtime);
         }
-        let deadline = node.poll_timeout().map(|at| shell.clock.deadline(at));
+        let deadline =
+            node.poll_timeout().map(|at| shell.clock.deadline(at)).into_iter().chain(writes.deadline()).min();
         tokio::select! {
             biased;
             count = receiver.recv_many(&mut inputs, INPUTS_AT_ONCE) => {
@@ -80,13 +83,19 @@ pub(crate) async fn run(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, sh
                     if let Input::Persisted(batch) = *input {
                         held.release(&shell, batch);
                     }
-                    node.handle(shell.clock.now(), *input);
+                    match *input {
+                        Input::Write(id, request) => writes.add(id, *request),
+                        input => node.handle(shell.clock.now(), input),
+                    }
                 }
                 ToCore::Query(ask) => ask(&mut node, shell.clock.now()),
                 ToCore::Stop => return,
             }
         }
         let now = shell.clock.now();
+        if let Some(writes) = writes.take(node.pending_writes() > 0) {
+            node.handle(now, writes);
+        }
         if node.poll_timeout().is_some_and(|at| at <= now.mono) {
             node.handle(now, Input::Timeout);
         }

@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use redb::Database;
+use crate::disk::Database;
 use skein_core::node::{check_name, founding_row};
 use skein_crdt_state::ClusterId;
 use skein_crdt_state::store::tables;
@@ -28,11 +28,10 @@ pub(super) struct Entry {
 }
 
 /// Where a node keeps what it has.
-#[derive(Clone, Copy)]
 pub(super) struct NodeStorage<'a> {
     pub(super) dir: &'a Path,
     pub(super) seal: &'a Seal,
-    pub(super) database: &'a Database,
+    pub(super) database: &'a mut Database,
 }
 
 /// Goes on with a known cluster, with the one that has let this node in, or founds one. `rows` is what the disk holds, before and
@@ -87,12 +86,13 @@ fn begin_as_admitted(
     name: &str,
     admitted: Admitted,
 ) -> Result<Entry, DaemonError> {
-    let (dir, cluster_file) = (place.dir, ClusterFile::new(&cluster, name, None));
+    let NodeStorage { dir, seal, database } = place;
+    let cluster_file = ClusterFile::new(&cluster, name, None);
     let Admitted { members, epochs, peers } = admitted;
     let row = |said: &skein_crdt_state::Envelope| (tables::MEMBERS.to_owned(), said.digest().to_vec(), said.encode());
-    disk::begin_with(dir, place.database, rows, members.iter().map(|said| row(said)).collect())?;
+    disk::begin_with(dir, database, rows, members.iter().map(|said| row(said)).collect())?;
     identity::store_addresses(dir, &peers)?;
-    file::store(dir, place.seal, &epochs)?;
+    file::store(dir, seal, &epochs)?;
     cluster_file.store(dir)?;
     Ok(Entry { file: cluster_file, cluster, epochs, book: peers })
 }
@@ -120,9 +120,9 @@ mod tests {
         let said = Arc::new(Envelope::seal(&keys, &cluster, Sequence { boot: 1, number: 1 }, &body));
         let epochs = Epochs::founded(ClusterSecrets::found("home").unwrap());
         let begin = || {
-            let (database, mut rows) = disk::open(dir).unwrap();
+            let (mut database, mut rows) = disk::open(dir).unwrap();
             let admitted = Admitted { members: vec![said.clone()], epochs: epochs.clone(), peers: AddressBook::new() };
-            let place = NodeStorage { dir, seal, database: &database };
+            let place = NodeStorage { dir, seal, database: &mut database };
             begin_as_admitted(place, &mut rows, cluster, "b", admitted).map(|_| rows)
         };
         // The last step fails: the file's name is taken.
@@ -143,7 +143,7 @@ mod tests {
         identity::create_directory(&dir).unwrap();
         let seal = Seal::open(&dir, &Opener::beside(&dir).unwrap()).unwrap();
         let keys = identity::keypair(&dir, &seal).unwrap();
-        let (database, mut rows) = disk::open(&dir).unwrap();
+        let (mut database, mut rows) = disk::open(&dir).unwrap();
         let mut start = |name: &str| {
             let config = DaemonConfig {
                 data_dir: dir.clone(),
@@ -160,7 +160,7 @@ mod tests {
                 version: "test".to_owned(),
                 injected: None,
             };
-            let place = NodeStorage { dir: &dir, seal: &seal, database: &database };
+            let place = NodeStorage { dir: &dir, seal: &seal, database: &mut database };
             enter(&config, place, &mut rows, ClusterFile::load(&dir).unwrap(), None, &keys).unwrap().file
         };
         let founded = start("n1");

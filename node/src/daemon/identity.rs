@@ -244,7 +244,10 @@ pub fn set_aside(dir: &Path, when: &str) -> Result<PathBuf, IdentityError> {
     let folders = (1..).map(|number| dir.join(format!("{ASIDE_PREFIX}{when}{}", names(number))));
     let folder = folders.into_iter().find(|folder| !folder.exists()).unwrap_or_else(|| dir.join(ASIDE_PREFIX));
     create_directory(&folder)?;
-    let own = |name: &str| [CLUSTER_FILE, PEERS_FILE, "state.redb"].contains(&name) || name.starts_with("api-");
+    let own = |name: &str| {
+        [CLUSTER_FILE, PEERS_FILE, crate::disk::FILE_NAME, crate::disk::LOG_NAME].contains(&name)
+            || name.starts_with("api-")
+    };
     for entry in fs::read_dir(dir).map_err(failed(dir))?.flatten() {
         if entry.file_name().to_str().is_some_and(own) {
             fs::rename(entry.path(), folder.join(entry.file_name())).map_err(failed(&entry.path()))?;

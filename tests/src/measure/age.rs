@@ -14,6 +14,7 @@ use crate::lab::Lab;
 use crate::manifests::{apps, sleeper};
 use crate::process;
 use crate::steps::say;
+use crate::wait::eventually;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
 const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
@@ -26,6 +27,8 @@ const TIMED: usize = 200;
 const WITHIN: Duration = Duration::from_secs(30);
 /// How long a daemon is left alone before it is looked at.
 const REST: Duration = Duration::from_secs(3);
+/// How long it takes until the watch log has dropped a burst of changes.
+const WATCH_LOG_EXPIRED: Duration = Duration::from_secs(100);
 const MB: f64 = 1024.0 * 1024.0;
 
 /// A request: method, path and body.
@@ -53,13 +56,22 @@ pub fn run(percent: usize) -> Outcome<String> {
         let cells = pairs.map(|(old, new)| format!("{} / {} = {}", short(old), short(new), short(old / new)));
         rows.push([format!("{steps} {name}")].into_iter().chain(cells).collect());
     }
-    let titles =
-        ["aged / fresh", "ready, s", "resident MB", "resident MB after a start", "store MB", "ms a step, last / first"];
+    let titles = [
+        "aged / fresh",
+        "ready, s",
+        "leads, s",
+        "resident MB at once",
+        "at rest",
+        "after a start",
+        "store MB",
+        "of it state.redb",
+        "ms a step, last / first",
+    ];
     Ok(table(&titles, &rows))
 }
 
 /// A new daemon takes so many steps, is killed and starts again: its figures in the table's order, and each step's milliseconds.
-fn after(steps: usize, step: Step) -> Outcome<([f64; 4], Vec<f64>)> {
+fn after(steps: usize, step: Step) -> Outcome<([f64; 7], Vec<f64>)> {
     let mut cluster = Cluster::form(Lab::build(0, 1)?, 1)?;
     cluster.agreed_leader(&[1], WITHIN)?;
     let api = cluster.api(1);
@@ -74,17 +86,25 @@ fn after(steps: usize, step: Step) -> Outcome<([f64; 4], Vec<f64>)> {
         }
         took_ms.push(began.elapsed().as_secs_f64() * 1e3);
     }
-    let running = resident_mb(&mut cluster)?;
+    // A fresh cluster's watch log has nothing that expires.
+    let expired = if steps > FRESH { WATCH_LOG_EXPIRED } else { Duration::ZERO };
+    let (at_once, at_rest) = (resident_mb(&mut cluster, REST)?, resident_mb(&mut cluster, expired)?);
+    let start = cluster.daemon(1).start().clone();
     cluster.daemon(1).kill9();
-    let ready = cluster.start_again(1)?;
-    let started = resident_mb(&mut cluster)?;
-    // The file has holes, so its length says little.
-    let blocks = std::fs::metadata(cluster.daemon(1).start().directory().join("state.redb"))?.blocks();
-    Ok(([ready.as_secs_f64(), running, started, blocks as f64 * 512.0 / MB], took_ms))
+    let began = Instant::now();
+    cluster.daemon(1).start_again(&start)?;
+    eventually("the daemon is ready", WITHIN, || api.get_text("/readyz"))?;
+    let ready = began.elapsed().as_secs_f64();
+    cluster.daemon(1).wait_ready()?;
+    let (leads, started) = (began.elapsed().as_secs_f64(), resident_mb(&mut cluster, REST)?);
+    // The database has holes, so its length says little.
+    let mb = |name| std::fs::metadata(start.directory().join(name)).map(|file| file.blocks() as f64 * 512.0 / MB);
+    let (database, log) = (mb("state.redb")?, mb("state.wal")?);
+    Ok(([ready, leads, at_once, at_rest, started, database + log, database], took_ms))
 }
 
-fn resident_mb(cluster: &mut Cluster) -> Outcome<f64> {
-    std::thread::sleep(REST);
+fn resident_mb(cluster: &mut Cluster, after: Duration) -> Outcome<f64> {
+    std::thread::sleep(after);
     Ok(process::resident_bytes(cluster.daemon(1).pid())? as f64 / MB)
 }
 

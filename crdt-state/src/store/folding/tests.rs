@@ -1,4 +1,5 @@
 //! Floors on two stores that create, delete and fold concurrently.
+#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 

@@ -37,7 +37,7 @@ pub(crate) struct Outbox {
     under_way: VecDeque<(u64, Arc<[Record]>)>,
     /// While the disk refuses.
     refusal: Option<Refusal>,
-    /// Whether this start has marked the disk as one that holds checkpoints.
+    /// Whether this start has marked the disk as format 2.
     is_marked: bool,
 }
 
@@ -174,11 +174,12 @@ impl Node {
     /// Drops history where there is too much. A checkpoint and the removal of what it stands for go into one batch.
     fn compact(&mut self) {
         // All that a start has to say waits for its first batch, so that one is kept short.
-        if self.store.is_compaction_due() && self.outbox.unnumbered().is_none() && self.writes_checkpoints() {
+        if self.store.is_compaction_due() && self.outbox.unnumbered().is_none() && self.writes_format_2() {
             self.store.compact();
         }
-        if self.store.has_format_2() && !std::mem::replace(&mut self.outbox.is_marked, true) {
-            self.outbox.add([meta::boot_row_with_checkpoints(self.store.boot())]);
+        if !self.outbox.is_marked && (self.store.has_format_2() || self.writes_format_2()) {
+            self.outbox.is_marked = true;
+            self.outbox.add([meta::boot_row_of_format_2(self.store.boot())]);
         }
     }
 

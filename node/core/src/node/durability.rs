@@ -14,7 +14,7 @@ use super::disk::Outbox;
 use super::quorum::Quorum;
 use super::sender::Sender;
 use super::writer::heads_of;
-use super::{Frame, Peers, Wait};
+use super::{Frame, MAX_CONTROL_BYTES, Peers, Wait};
 use crate::election::Election;
 use crate::request::{Durability, RequestId, WriteError, WriteOp, WriteReply, WriteRequest};
 
@@ -26,6 +26,8 @@ pub(super) const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(5);
 /// The most acknowledgements that wait for this node's own disk before a peer is told.
 const MAX_OWED: usize = 4096;
+/// The most bytes of writes that share a frame, which keeps it on the control lane. A larger write travels alone.
+const MAX_SHARED_BYTES: usize = MAX_CONTROL_BYTES - 512;
 
 /// The writes that are not acknowledged yet.
 #[derive(Debug, Default)]
@@ -39,6 +41,8 @@ struct PendingWrite {
     to: ReplyTo,
     reply: WriteReply,
     batch: u64,
+    /// The token that peers acknowledge it by: its own, or that of the first write in its frame.
+    push: u64,
     /// How many peers must have it still.
     needed: usize,
     asked: usize,
@@ -167,13 +171,67 @@ impl Pending {
         let given_up = asked < needed && asked == 0 && !is_departure;
         let (stored_by, accepted_by, until) = (BTreeSet::new(), BTreeSet::new(), now.mono + ACCEPTED_WITHIN);
         let waits = (needed > 0 && !given_up) || decision.is_some();
-        let write =
-            PendingWrite { to, reply, batch, needed, asked, stored_by, given_up, rule, decision, accepted_by, until };
+        let write = PendingWrite {
+            to,
+            reply,
+            batch,
+            push: token,
+            needed,
+            asked,
+            stored_by,
+            given_up,
+            rule,
+            decision,
+            accepted_by,
+            until,
+        };
         self.writes.insert(token, write);
         if waits {
             cx.timers.set(Wait::Durable(token), now.mono + PEER_TIMEOUT);
         }
         None
+    }
+
+    /// Broadcasts clients' unconditional writes in as few frames as possible. Each waits for one peer's disk.
+    pub(super) fn await_together(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Now,
+        writes: Vec<(RequestId, WriteReply, Vec<Arc<Envelope>>)>,
+    ) {
+        let bytes = |envelopes: &[Arc<Envelope>]| envelopes.iter().map(|envelope| envelope.size()).sum::<usize>();
+        let (needed, batch) = (usize::from(cx.store.members().active().len() > 1), cx.outbox.batch_covering(cx.store));
+        let mut writes = writes.into_iter().peekable();
+        while let Some((id, reply, mut frame)) = writes.next() {
+            let mut replies = vec![(id, reply)];
+            while let Some((id, reply, more)) =
+                writes.next_if(|(.., more)| bytes(&frame) + bytes(more) <= MAX_SHARED_BYTES)
+            {
+                replies.push((id, reply));
+                frame.extend(more);
+            }
+            let push = self.next_token;
+            let asked = cx.sender.push_to_store(cx.store, &frame, push, needed);
+            for (id, reply) in replies {
+                let (token, until) = (self.take_token(), now.mono + PEER_TIMEOUT);
+                let write = PendingWrite {
+                    to: ReplyTo::Client(id),
+                    reply,
+                    batch,
+                    push,
+                    needed,
+                    asked,
+                    stored_by: BTreeSet::new(),
+                    given_up: asked == 0,
+                    rule: Rule::Disks,
+                    decision: None,
+                    accepted_by: BTreeSet::new(),
+                    until,
+                };
+                self.writes.insert(token, write);
+                cx.timers.set(Wait::Durable(token), until);
+            }
+        }
     }
 
     /// A peer has a decision on disk and knows of no concurrent one.
@@ -233,8 +291,12 @@ impl Pending {
 
     /// A peer has a write on disk.
     pub(super) fn stored(&mut self, cx: &mut Context<'_>, from: NodeId, token: u64) -> Vec<Completed> {
-        let Some(write) = self.writes.get_mut(&token) else { return Vec::new() };
-        write.stored_by.insert(from);
+        if !self.writes.contains_key(&token) {
+            return Vec::new();
+        }
+        for (_, write) in self.writes.range_mut(token..).take_while(|(_, write)| write.push == token) {
+            write.stored_by.insert(from);
+        }
         self.finish_writes(cx)
     }
 

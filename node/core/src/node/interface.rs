@@ -46,6 +46,8 @@ pub enum Input {
     },
     /// The API wants something written.
     Write(RequestId, Box<WriteRequest>),
+    /// Concurrent writes, which are cheaper together. They are applied in any order and answered one by one.
+    Writes(Vec<(RequestId, WriteRequest)>),
     /// A node asks to join.
     Admit(RequestId, AdmissionRequest),
     /// A peer rejected a connection because it does not know this node as a member.

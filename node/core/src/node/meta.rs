@@ -19,9 +19,9 @@ const CLUSTER: &[u8] = b"cluster";
 const LOST: &[u8] = b"lost";
 /// How many numbers of starts fall on a millisecond.
 const BOOTS_PER_MS: u64 = 1000;
-/// What follows the number of the start on a disk that holds checkpoints. The first release refuses to start on such a row; without
+/// What follows the number of the start on a disk of format 2. The first release refuses to start on such a row; without
 /// it, it would set all compacted objects aside as damaged.
-const WITH_CHECKPOINTS: u8 = 2;
+const FORMAT_2: u8 = 2;
 /// How long a row's check is, in bytes.
 const CHECK_BYTES: usize = 8;
 
@@ -71,7 +71,7 @@ impl Meta {
     pub(super) fn next_boot(&self, now: Now, chance: u64) -> Result<u64, StartError> {
         let by_clock = now.wall_ms.saturating_mul(BOOTS_PER_MS).saturating_add(chance % BOOTS_PER_MS);
         let Some(bytes) = self.rows.get(BOOT) else { return Ok(by_clock) };
-        let Some((boot, [] | [WITH_CHECKPOINTS])) = bytes.split_first_chunk() else {
+        let Some((boot, [] | [FORMAT_2])) = bytes.split_first_chunk() else {
             return Err(StartError::Unreadable("boot".into()));
         };
         Ok((u64::from_be_bytes(*boot) + 1).max(by_clock))
@@ -126,9 +126,16 @@ pub(super) fn boot_row(boot: u64) -> Record {
     row(BOOT, boot.to_be_bytes().to_vec())
 }
 
-/// The same on a disk that holds checkpoints.
-pub(super) fn boot_row_with_checkpoints(boot: u64) -> Record {
-    row(BOOT, [&boot.to_be_bytes()[..], &[WITH_CHECKPOINTS]].concat())
+/// The same on a disk of format 2.
+pub(super) fn boot_row_of_format_2(boot: u64) -> Record {
+    row(BOOT, [&boot.to_be_bytes()[..], &[FORMAT_2]].concat())
+}
+
+/// Whether a record marks the disk as format 2, which the first release refuses to open.
+#[must_use]
+pub fn is_format_2_row(record: &Record) -> bool {
+    let is_marked = |value| opened(BOOT, value).is_some_and(|boot| boot.get(size_of::<u64>()) == Some(&FORMAT_2));
+    record.table == META && *record.key == *BOOT && record.value.as_deref().is_some_and(is_marked)
 }
 
 /// The row that says which cluster the disk belongs to.

@@ -14,8 +14,8 @@ pub const SPEAKS: u32 = 2;
 const FIRST: u32 = 1;
 /// From here on a Lease is its last decision, not a history.
 const SNAPSHOTS: u32 = 2;
-/// From here on the history of other objects is compacted.
-const CHECKPOINTS: u32 = 2;
+/// From here on nodes write checkpoints, floors and batches.
+const FORMAT_2: u32 = 2;
 /// The kind of the object that says what the cluster has agreed on; its one object has this name.
 pub(super) const KIND: &str = "Release.skein.dev";
 const NAME: &str = "cluster";
@@ -36,9 +36,9 @@ impl Node {
         object.and_then(|object| object.leaf(LEAF)).map_or(0, |leaf| leaf.stamp.millis())
     }
 
-    /// Whether history may be dropped: then peers must understand what is sent in its place.
-    pub(super) fn writes_checkpoints(&self) -> bool {
-        self.config.speaks >= CHECKPOINTS && self.release() >= CHECKPOINTS
+    /// Whether all members understand checkpoints, floors and batches.
+    pub(super) fn writes_format_2(&self) -> bool {
+        self.config.speaks >= FORMAT_2 && self.release() >= FORMAT_2
     }
 
     /// The edit by which a founder begins, of whom nobody needs to understand anything older.

@@ -8,16 +8,15 @@ use skein_crdt_state::StoreChange;
 use skein_gossip::membership::{self, Input as ToMembership};
 use skein_gossip::{NodeId, Now, Offence};
 
-use super::decision::{self, decided_by};
+use super::decision;
 use super::departure::Departure;
-use super::durability::{Pending, ReplyTo};
+use super::durability::Pending;
 use super::spread::DIRECT;
-use super::writer::unchanged;
 use super::{Effect, Frame, Input, Node, Wait};
 use crate::agent;
 use crate::election::{self, Input as ToElection};
 use crate::project::Sources;
-use crate::request::{WriteError, WriteRequest};
+use crate::request::WriteError;
 
 /// How long those who come to a large cluster wait to be looked at together.
 const COMINGS_TOGETHER: Duration = Duration::from_millis(100);
@@ -53,6 +52,7 @@ impl Node {
             }
             Input::Frame { from, bytes } => self.frame(now, from, &bytes),
             Input::Write(id, request) => self.write(now, id, *request),
+            Input::Writes(writes) => self.write_together(now, writes),
             Input::Admit(id, request) => self.admit(now, id, &request),
             Input::Unwelcome(peer) => self.unwelcome(now, peer),
             Input::Introduced { id, stranger, said } => self.introduced(now, id, stranger, &said),
@@ -337,6 +337,7 @@ impl Node {
         self.network_heard(now, changes);
         self.want_reconcile(now);
         self.want_reseal(now);
+        self.fold_tombstones(now, changes);
     }
 
     /// Renders what became different for clients, if there are any.
@@ -409,6 +410,9 @@ impl Node {
     fn refuse_after_leaving(&mut self, now: Now, input: &Input) {
         match *input {
             Input::Write(id, _) => self.effects.push_back(Effect::Written(id, Err(WriteError::Left))),
+            Input::Writes(ref writes) => {
+                self.effects.extend(writes.iter().map(|(id, _)| Effect::Written(*id, Err(WriteError::Left))));
+            }
             Input::Admit(id, _) => {
                 let reason = crate::request::AdmissionError::Unavailable(NOT_IN_ANY_MORE.into());
                 self.effects.push_back(Effect::Admitted(id, Err(reason)));
@@ -428,23 +432,6 @@ impl Node {
             }
             Input::LinkDown(peer) => drop(self.peers.linked.remove(&peer)),
             _ => {}
-        }
-    }
-
-    fn write(&mut self, now: Now, id: crate::request::RequestId, request: WriteRequest) {
-        if !self.has_state() {
-            return self.effects.push_back(Effect::Written(id, Err(WriteError::Lost)));
-        }
-        if let Some(by) = decided_by(&request.op) {
-            return self.with_decisions(|decisions, cx| decisions.ask_decider(cx, now, id, request, by));
-        }
-        match self.writer().write_if_able(now, &request, None) {
-            Ok((key, said)) if said.is_empty() => {
-                let reply = unchanged(&self.store, key);
-                self.effects.push_back(Effect::Written(id, Ok(reply)));
-            }
-            Ok((key, said)) => self.await_durable(now, ReplyTo::Client(id), &request, key, &said),
-            Err(error) => self.effects.push_back(Effect::Written(id, Err(error))),
         }
     }
 }

@@ -1,0 +1,96 @@
+//! The leader folds the tombstones of past ReplicaSets, ControllerRevisions and scheduled Jobs into floors (docs/state.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use skein_crdt_state::floor::Family;
+use skein_crdt_state::{Kind, ObjectKey, Store, StoreChange};
+use skein_gossip::Now;
+
+use super::Node;
+use crate::controllers::WorkloadKind;
+use crate::model::cron_job::MINUTE_MS;
+use crate::model::{CRON_JOB_KIND, JOB_KIND};
+
+/// The first minute since the Unix epoch that counts as a scheduled Job's number (in 2011). Lower suffixes are users' own: counters,
+/// or dates such as 20261231.
+const FIRST_MINUTE: u32 = 22_000_000;
+
+impl Node {
+    /// See [`Store::set_fold_after`].
+    pub fn set_fold_after(&mut self, deletions: usize) {
+        self.store.set_fold_after(deletions);
+    }
+
+    pub(super) fn fold_tombstones(&mut self, now: Now, changes: &BTreeSet<StoreChange>) {
+        if !self.leadership().mine || self.departure.has_left() {
+            return;
+        }
+        let family = |change: &StoreChange| match change {
+            StoreChange::Object(key) => family_of(&self.store, now, key).filter(|_| self.store.is_over(key)),
+            _ => None,
+        };
+        let families: BTreeMap<_, _> = changes.iter().filter_map(family).collect();
+        if families.is_empty() || !self.writes_format_2() {
+            return;
+        }
+        for (family, numbers) in families {
+            let floor = self.store.fold(now, &family, numbers);
+            self.push(floor.as_slice());
+        }
+    }
+}
+
+/// The family of a child that a controller numbers, and the numbers that the controller can have given out.
+fn family_of(store: &Store, now: Now, key: &ObjectKey) -> Option<(Family, RangeInclusive<u32>)> {
+    let kind = key.kind();
+    let owner = WorkloadKind::all().any(|it| it.set_kind == Some(kind.as_str())).then(|| key.owner())??;
+    if kind.as_str() != JOB_KIND {
+        return WorkloadKind::of(&owner).map(|_| (Family::by_incarnation(&owner, kind), 0..=u32::MAX));
+    }
+    let (cron_job, _) = key.name().rsplit_once('-')?;
+    store.current_incarnation(&owner.name_of_child(&Kind::new(CRON_JOB_KIND), cron_job))?;
+    Some((Family::by_suffix(&owner, kind, cron_job), FIRST_MINUTE..=u32::try_from(now.wall_ms / MINUTE_MS).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use skein_crdt_state::store::FOLD_AFTER;
+    use skein_crdt_state::{Edit, Scalar};
+
+    use super::super::Input;
+    use super::super::fixture::{Host, now};
+    use super::*;
+    use crate::model::{DEPLOYMENT_KIND, REPLICA_SET_KIND};
+
+    #[test]
+    fn the_leader_folds_what_controllers_number_and_nothing_that_users_name() {
+        let namespace = ObjectKey::root(&Kind::new("Namespace"), "default", 1);
+        let [cron_job, deployment] = [CRON_JOB_KIND, DEPLOYMENT_KIND].map(|it| namespace.child(&Kind::new(it), "a", 1));
+        for (owner, kind, stem, first, is_folded) in [
+            (&deployment, REPLICA_SET_KIND, "a", 1, true),
+            (&namespace, REPLICA_SET_KIND, "a", 1, false),
+            (&namespace, JOB_KIND, "a", 28_000_000, true),
+            (&namespace, JOB_KIND, "b", 28_000_000, false),
+            (&namespace, JOB_KIND, "a", 20_260_101, false),
+            (&namespace, JOB_KIND, "a", 1_700_000_000, false),
+        ] {
+            let mut host = Host::founder(1, "member");
+            for ms in (0..5000).step_by(100) {
+                host.node.handle(now(ms), Input::Timeout);
+                host.hear();
+                host.batches.drain(..).for_each(|batch| host.node.handle(now(ms), Input::Persisted(batch)));
+            }
+            let (mut node, now) = (host.node, now(5000));
+            node.store.edit(now, &cron_job, &[Edit::set("spec.suspend", Scalar::Bool(true))], "").unwrap();
+            for number in first..first + 200 {
+                let key =
+                    node.store.next_incarnation(&owner.name_of_child(&Kind::new(kind), &format!("{stem}-{number}")));
+                node.store.delete(now, &key);
+                node.settle(now);
+            }
+            assert_eq!(node.store.deletions().count() <= 2 * FOLD_AFTER, is_folded, "{owner}/{kind}:{stem}-{first}");
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Client writes enter here. Conditional ones go to their coordinator; others that arrive together share a signature, frames and
+//! acknowledgements.
+
+use skein_gossip::Now;
+
+use super::decision::decided_by;
+use super::durability::{MAX_PENDING_WRITES, ReplyTo};
+use super::writer::unchanged;
+use super::{Effect, Node};
+use crate::request::{Durability, RequestId, WriteError, WriteOp, WriteReply, WriteRequest};
+
+impl Node {
+    pub(super) fn write(&mut self, now: Now, id: RequestId, request: WriteRequest) {
+        if !self.has_state() {
+            return self.effects.push_back(Effect::Written(id, Err(WriteError::Lost)));
+        }
+        if let Some(by) = decided_by(&request.op) {
+            return self.with_decisions(|decisions, cx| decisions.ask_decider(cx, now, id, request, by));
+        }
+        match self.writer().write_if_able(now, &request, None) {
+            Ok((key, envelopes)) if !envelopes.is_empty() => {
+                self.await_durable(now, ReplyTo::Client(id), &request, key, &envelopes);
+            }
+            other => self.effects.push_back(Effect::Written(id, other.map(|(key, _)| unchanged(&self.store, key)))),
+        }
+    }
+
+    pub(super) fn write_together(&mut self, now: Now, writes: Vec<(RequestId, WriteRequest)>) {
+        let may_batch = writes.len() > 1
+            && self.has_state()
+            && self.writes_format_2()
+            && self.durable.len() + writes.len() <= MAX_PENDING_WRITES;
+        let (batch, others): (Vec<_>, Vec<_>) = writes.into_iter().partition(|(_, it)| may_batch && is_plain(it));
+        let mut written = Vec::with_capacity(batch.len());
+        self.store.begin_batch();
+        for (id, request) in &batch {
+            match self.writer().write_if_able(now, request, None) {
+                Ok((key, envelopes)) if !envelopes.is_empty() => {
+                    written.push((*id, WriteReply { changed: true, ..unchanged(&self.store, key) }, envelopes));
+                }
+                other => {
+                    self.effects.push_back(Effect::Written(*id, other.map(|(key, _)| unchanged(&self.store, key))));
+                }
+            }
+        }
+        self.store.sign_batch();
+        self.with_durability(now, |pending, cx| {
+            pending.await_together(cx, now, written);
+            None
+        });
+        others.into_iter().for_each(|(id, request)| self.write(now, id, request));
+    }
+}
+
+/// Whether a write is an unconditional change with the default durability.
+fn is_plain(request: &WriteRequest) -> bool {
+    matches!(request.op, WriteOp::Create { .. } | WriteOp::Edit { .. })
+        && request.durability == Durability::One
+        && decided_by(&request.op).is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use skein_crdt_state::{Edit, Kind, NameKey, Scalar};
+
+    use super::super::durability::statement_write;
+    use super::super::fixture::{Host, keys, now};
+    use super::super::{Frame, Input, Lane};
+    use super::*;
+
+    /// Gives a node an input, and returns its pushes that ask for an acknowledgement and how many writes it has answered.
+    fn step(node: &mut Node, input: Input) -> (Vec<(u64, usize)>, usize) {
+        let (mut pushes, mut answered) = (Vec::new(), 0);
+        node.handle(now(0), input);
+        while let Some(effect) = node.poll_effect() {
+            match effect {
+                Effect::Persist { batch, .. } => node.handle(now(0), Input::Persisted(batch)),
+                Effect::Written(_, reply) => answered += usize::from(reply.unwrap().warnings.is_empty()),
+                Effect::Send { bytes, lane, .. } => {
+                    if let Frame::Push { envelopes, token: Some(token), .. } = postcard::from_bytes(&bytes).unwrap() {
+                        assert!(lane == Lane::Control && envelopes.iter().all(|envelope| envelope.is_batched()));
+                        pushes.push((token, envelopes.len()));
+                    }
+                }
+                _ => {}
+            }
+        }
+        (pushes, answered)
+    }
+
+    #[test]
+    fn writes_share_control_frames_and_each_waits_for_the_acknowledgement_of_its_own() {
+        let (mut node, peer) = (Host::founder(1, "member").node, keys(1).node_id());
+        node.store.admit(now(0), peer, "peer", [0; 32]);
+        step(&mut node, Input::LinkUp(peer));
+        node.peers.alive.insert(peer);
+        let write = |id: RequestId| {
+            let name = NameKey::root(&Kind::new("Thing"), &format!("t{id}"));
+            let edits = vec![Edit::set("data.a", Scalar::str(&"x".repeat(2048)))];
+            (id, statement_write(WriteOp::Create { name, edits }))
+        };
+        let (pushes, answered) = step(&mut node, Input::Writes((0..10).map(write).collect()));
+        assert_eq!((pushes.len(), answered), (2, 0));
+        for (token, writes) in pushes {
+            let bytes = postcard::to_stdvec(&Frame::Stored { token }).unwrap().into();
+            assert_eq!(step(&mut node, Input::Frame { from: peer, bytes }).1, writes);
+        }
+        assert_eq!(node.pending_writes(), 0);
+    }
+}

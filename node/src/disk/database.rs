@@ -1,0 +1,208 @@
+//! The stored rows: a redb file, plus the latest commits in the write-ahead log. A redb commit rewrites a dozen scattered pages, so
+//! redb takes many commits at once.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use redb::backends::FileBackend;
+use redb::{DatabaseError, ReadableDatabase, ReadableTable, TableDefinition, TableError};
+
+use super::wal::{self, Generation, Wal};
+use super::{DiskError, FILE_NAME, LOG_NAME, Rows, open_private};
+
+const RECORDS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("records");
+/// Holds the log's generation while the log is in use.
+const LOG: TableDefinition<'static, (), Generation> = TableDefinition::new("log");
+/// How much of the file is kept in memory, in bytes.
+const CACHE_BYTES: usize = 8 * 1024 * 1024;
+
+/// New values by [`row_key`]; `None` removes a row.
+pub(super) type Updates = BTreeMap<Vec<u8>, Option<Arc<[u8]>>>;
+
+/// A data directory's rows, locked against other daemons. After an error it must be opened again.
+pub struct Database {
+    redb: redb::Database,
+    log_path: PathBuf,
+    wal: Option<Wal>,
+    /// What the log holds and redb does not.
+    logged: Updates,
+}
+
+pub(super) fn row_key(table: &str, key: &[u8]) -> Vec<u8> {
+    [table.as_bytes(), &[0], key].concat()
+}
+
+impl Database {
+    pub(super) fn open(dir: &Path) -> Result<Self, DiskError> {
+        let path = dir.join(FILE_NAME);
+        let unusable = |reason: String| DiskError::Unusable { path: path.clone(), reason };
+        let file = open_private(&path).map_err(|error| unusable(error.to_string()))?;
+        let open = |file| redb::Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(FileBackend::new(file)?);
+        let redb = open(file).map_err(|error| match error {
+            DatabaseError::DatabaseAlreadyOpen => DiskError::InUse(path.clone()),
+            other => unusable(other.to_string()),
+        })?;
+        Database::over(dir, redb)
+    }
+
+    /// Replays the log over an open redb file.
+    pub(super) fn over(dir: &Path, redb: redb::Database) -> Result<Self, DiskError> {
+        let (path, log_path) = (dir.join(FILE_NAME), dir.join(LOG_NAME));
+        let generation = generation(&redb).map_err(|error| DiskError::Unusable { path, reason: error.to_string() })?;
+        let logged = generation.map(|generation| replay(&log_path, &generation)).transpose();
+        let logged = logged.map_err(|error| DiskError::Log { path: log_path.clone(), reason: error.to_string() })?;
+        Ok(Database { redb, log_path, wal: None, logged: logged.unwrap_or_default() })
+    }
+
+    pub(super) fn rows(&self) -> Result<Rows, redb::Error> {
+        let mut rows = BTreeMap::new();
+        match self.redb.begin_read()?.open_table(RECORDS) {
+            Err(TableError::TableDoesNotExist(_)) => {}
+            table => {
+                for row in table?.iter()? {
+                    let (key, value) = row?;
+                    rows.insert(key.value().to_vec(), Some(value.value().to_vec()));
+                }
+            }
+        }
+        rows.extend(self.logged.iter().map(|(key, value)| (key.clone(), value.as_deref().map(<[u8]>::to_vec))));
+        let split = |(key, value): (Vec<u8>, Option<Vec<u8>>)| {
+            let end = key.iter().position(|byte| *byte == 0)?;
+            Some((String::from_utf8_lossy(&key[..end]).into_owned(), key[end + 1..].to_vec(), value?))
+        };
+        Ok(rows.into_iter().filter_map(split).collect())
+    }
+
+    /// Makes updates durable, all or none. With `use_log`, later commits may go to the log; without, redb alone holds everything
+    /// afterwards.
+    pub(super) fn commit(&mut self, updates: Updates, use_log: bool) -> Result<(), redb::Error> {
+        if let Some(wal) = self.wal.as_mut().filter(|_| use_log)
+            && wal.append(&postcard::to_stdvec(&updates).map_err(io::Error::other)?)?
+        {
+            self.logged.extend(updates);
+            return Ok(());
+        }
+        // Without room for the log, commits are only slower.
+        let wal = use_log.then(|| Wal::begin(&self.log_path).ok()).flatten();
+        let transaction = self.redb.begin_write()?;
+        {
+            let (mut table, mut log) = (transaction.open_table(RECORDS)?, transaction.open_table(LOG)?);
+            for (key, value) in self.logged.iter().chain(&updates) {
+                match value {
+                    Some(value) => drop(table.insert(&key[..], &value[..])?),
+                    None => drop(table.remove(&key[..])?),
+                }
+            }
+            match &wal {
+                Some(wal) => drop(log.insert((), wal.generation())?),
+                None => drop(log.remove(())?),
+            }
+        }
+        transaction.commit()?;
+        (self.wal, self.logged) = (wal, Updates::new());
+        Ok(())
+    }
+}
+
+fn generation(redb: &redb::Database) -> Result<Option<Generation>, redb::Error> {
+    match redb.begin_read()?.open_table(LOG) {
+        Err(TableError::TableDoesNotExist(_)) => Ok(None),
+        table => Ok(table?.get(())?.map(|generation| generation.value())),
+    }
+}
+
+fn replay(path: &Path, generation: &Generation) -> io::Result<Updates> {
+    let (log, mut updates) = (std::fs::read(path)?, Updates::new());
+    for payload in wal::read(&log, generation)? {
+        updates.extend(postcard::from_bytes::<Updates>(payload).map_err(io::Error::other)?);
+    }
+    Ok(updates)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::wal::{BLOCK_BYTES, LOG_BYTES};
+    use super::*;
+
+    fn put(key: u8, value: Option<Vec<u8>>) -> Updates {
+        [(row_key("t", &[key]), value.map(Arc::from))].into()
+    }
+
+    fn keys(dir: &Path) -> Result<Vec<u8>, DiskError> {
+        Ok(Database::open(dir)?.rows().unwrap().iter().map(|(_, key, _)| key[0]).collect())
+    }
+
+    /// A directory after a crash, with row 0 in redb and rows 1 to 3 in the log.
+    fn crashed() -> tempfile::TempDir {
+        let dir = tempfile::tempdir().unwrap();
+        let mut database = Database::open(dir.path()).unwrap();
+        (0..4).for_each(|key| database.commit(put(key, Some(vec![key])), true).unwrap());
+        dir
+    }
+
+    fn alter_log(dir: &Path, alter: impl FnOnce(&mut Vec<u8>)) {
+        let mut log = std::fs::read(dir.join(LOG_NAME)).unwrap();
+        alter(&mut log);
+        std::fs::write(dir.join(LOG_NAME), log).unwrap();
+    }
+
+    #[test]
+    fn every_commit_survives_a_crash_however_often_the_log_has_filled() {
+        let (dir, mut expected) = (tempfile::tempdir().unwrap(), Updates::new());
+        for commits in 1..16 {
+            let mut database = Database::open(dir.path()).unwrap();
+            for n in 0..commits {
+                let bytes = [1, LOG_BYTES / 3, 5000, LOG_BYTES / 3, 9, LOG_BYTES / 2, LOG_BYTES][usize::from(n % 7)];
+                let update = put(n % 5, ((n + commits) % 4 > 0).then(|| vec![commits; bytes]));
+                expected.extend(update.clone());
+                database.commit(update, true).unwrap();
+            }
+            drop(database);
+            let rows = Database::open(dir.path()).unwrap().rows().unwrap();
+            expected.retain(|_, value| value.is_some());
+            assert!(rows.into_iter().flat_map(|(_, key, value)| put(key[0], Some(value))).eq(expected.clone()));
+        }
+    }
+
+    #[test]
+    fn a_torn_last_entry_is_skipped() {
+        let dir = crashed();
+        alter_log(dir.path(), |log| log[2 * BLOCK_BYTES + 22] ^= 1);
+        assert_eq!(keys(dir.path()).unwrap(), [0, 1, 2]);
+    }
+
+    #[test]
+    fn a_damaged_truncated_or_missing_log_stops_the_start_until_it_is_emptied() {
+        let faults: [fn(&Path); 3] = [
+            |dir| alter_log(dir, |log| log[BLOCK_BYTES + 22] ^= 1),
+            |dir| alter_log(dir, |log| log.truncate(BLOCK_BYTES)),
+            |dir| std::fs::remove_file(dir.join(LOG_NAME)).unwrap(),
+        ];
+        for fault in faults {
+            let dir = crashed();
+            fault(dir.path());
+            assert!(matches!(keys(dir.path()), Err(DiskError::Log { .. })));
+            std::fs::write(dir.path().join(LOG_NAME), []).unwrap();
+            assert_eq!(keys(dir.path()).unwrap(), [0]);
+        }
+    }
+
+    #[test]
+    fn the_log_of_a_lost_database_is_ignored() {
+        let dir = crashed();
+        std::fs::remove_file(dir.path().join(FILE_NAME)).unwrap();
+        Database::open(dir.path()).unwrap().commit(put(9, Some(vec![])), true).unwrap();
+        assert_eq!(keys(dir.path()).unwrap(), [9]);
+    }
+
+    #[test]
+    fn after_a_commit_without_the_log_redb_holds_everything() {
+        let dir = crashed();
+        Database::open(dir.path()).unwrap().commit(Updates::new(), false).unwrap();
+        std::fs::remove_file(dir.path().join(LOG_NAME)).unwrap();
+        assert_eq!(keys(dir.path()).unwrap(), [0, 1, 2, 3]);
+    }
+}
