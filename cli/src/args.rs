@@ -20,7 +20,8 @@ const ROLES: &str = "member|observer|client";
 #[derive(Debug, Parser)]
 #[command(name = "skein", version, subcommand_required = true, arg_required_else_help = true)]
 #[command(
-    after_help = "Try it on this machine alone: skein demo\nAll else is kubectl's: skein kubeconfig > skein.yaml, then kubectl --kubeconfig skein.yaml"
+    after_help = "Try it on one machine: skein demo\nUse kubectl for the rest: skein kubeconfig > skein.yaml, then kubectl \
+                  --kubeconfig skein.yaml"
 )]
 pub(crate) struct Args {
     /// Where the node keeps everything [default: /var/lib/skein as root, else ~/.local/share/skein]

@@ -40,7 +40,7 @@ pub(crate) enum ClientError {
         source: io::Error,
     },
     /// The socket belongs to another user.
-    #[error("the socket {path} may not be used by this user", path = socket.display())]
+    #[error("permission denied on the socket {path}", path = socket.display())]
     Denied {
         /// The socket.
         socket: PathBuf,
@@ -94,7 +94,7 @@ impl From<ClientError> for Failure {
 fn remedy(dir: &Path, is_elsewhere: bool) -> String {
     let start = format!("start it with `skein up --data-dir {}`", dir.display());
     let root = if is_elsewhere {
-        format!("if the node of {ROOT_DATA_DIR} is meant, run this as root (sudo); else ")
+        format!("for the node in {ROOT_DATA_DIR}, run this as root (sudo); otherwise ")
     } else {
         String::new()
     };
@@ -253,7 +253,7 @@ impl Lines {
     }
 }
 
-/// Percent-encodes what a query's value or a path's part cannot hold.
+/// Percent-encodes a query value or path segment.
 pub(crate) fn encode(text: &str) -> String {
     let mut encoded = String::new();
     for byte in text.bytes() {

@@ -42,7 +42,7 @@ pub fn main() -> ExitCode {
         let outcome = skein_node::runtime::watchdog_main(Path::new(&lock));
         return outcome.map_or_else(|error| Failure::new(error.to_string()).tell(), |()| ExitCode::SUCCESS);
     }
-    // This one is to stay small for as long as the machine runs.
+    // This process is long-lived and must stay small.
     if verb.is_some_and(|verb| verb == PROCESS_COMMAND) {
         return serve_network(argv.next().as_deref().map(Path::new));
     }
@@ -60,7 +60,9 @@ pub fn main() -> ExitCode {
 fn serve_network(directory: Option<&Path>) -> ExitCode {
     let Some(directory) = directory else {
         let what = format!("{PROCESS_COMMAND} needs a directory");
-        return Failure::usage(what).next("the daemon runs it by itself; to start a node, use skein up").tell();
+        return Failure::usage(what)
+            .next("this command is internal to the daemon; to start a node, use skein up")
+            .tell();
     };
     let failure = logging::start("info").map(|()| Failure::new(run_process(directory)));
     failure.unwrap_or_else(|failure| failure).tell()

@@ -30,7 +30,7 @@ pub(crate) fn start(level: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Makes every panic of the program one line: in the daemon's log, or on stderr while nobody logs.
+/// Reports each panic as one line: in the daemon's log, or on stderr if logging is not set up.
 pub(crate) fn install_panic_hook() {
     std::panic::set_hook(Box::new(|info| {
         let (place, said) = (place(info), said(info));

@@ -1,4 +1,4 @@
-//! The program `skein`. All of it lives in the library beside this file.
+//! The `skein` binary, a thin wrapper around this crate's library.
 
 use std::process::ExitCode;
 

@@ -54,7 +54,7 @@ impl Screen {
         out.flush().map_err(unread)
     }
 
-    /// Leaves the block as it is: what comes next goes below it.
+    /// Keeps the block on screen; later output appears below it.
     pub(crate) fn keep(&mut self) {
         self.drawn = 0;
     }
@@ -82,7 +82,7 @@ fn unread(error: io::Error) -> Failure {
     match error.kind() {
         // As when the output is piped into `head`.
         io::ErrorKind::BrokenPipe => Failure::unread(),
-        _ => Failure::new(format!("stdout cannot be written to: {error}")),
+        _ => Failure::new(format!("cannot write to stdout: {error}")),
     }
 }
 

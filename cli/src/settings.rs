@@ -49,7 +49,8 @@ pub(crate) fn data_dir(asked: Option<PathBuf>) -> Result<PathBuf, Failure> {
             let env = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
             let root = nix::unistd::geteuid().is_root();
             usual_data_dir(root, env("XDG_DATA_HOME"), env("HOME")).ok_or_else(|| {
-                Failure::usage("there is no home directory to keep the node in").next("say where with --data-dir DIR")
+                Failure::usage("there is no home directory to keep the node in")
+                    .next("choose a directory with --data-dir DIR")
             })?
         }
     };
@@ -151,8 +152,8 @@ fn opener(flags: &OpenerFlags, vars: &OpenerVars, file: &FileSettings) -> Result
             (None, Some(path), None) => Opener::passphrase_file(path),
             (None, None, Some(text)) => Opener::passphrase(text),
             _ => {
-                let what = format!("more than one of these says what opens the data directory: {names}");
-                return Err(Failure::usage(what).next("leave all but one out"));
+                let what = format!("more than one key or passphrase is set for the data directory: {names}");
+                return Err(Failure::usage(what).next("set only one"));
             }
         };
         return opener.map(Some).map_err(|error| failure(&error));
@@ -164,7 +165,7 @@ fn usual_data_dir(root: bool, xdg: Option<PathBuf>, home: Option<PathBuf>) -> Op
     if root {
         return Some(PathBuf::from(ROOT_DATA_DIR));
     }
-    // The convention says that a relative path there counts as none.
+    // The XDG specification treats a relative path as unset.
     let base = xdg.filter(|path| path.is_absolute()).or_else(|| Some(home?.join(".local/share")));
     base.map(|base| base.join("skein"))
 }
@@ -175,7 +176,7 @@ fn read_file(config: Option<&Path>, data_dir: &Path) -> Result<FileSettings, Fai
         Ok(text) => FileSettings::read(&path, &text),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && config.is_none() => Ok(FileSettings::default()),
         Err(error) => Err(Failure::usage(format!("the settings' file {}: {error}", path.display()))
-            .next("say which one to read with --config FILE")),
+            .next("choose the file with --config FILE")),
     }
 }
 

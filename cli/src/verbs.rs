@@ -71,8 +71,5 @@ fn alone(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure>
 }
 
 fn started(mut builder: Builder) -> Result<Runtime, Failure> {
-    builder
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::new(format!("the system gives no threads or timers: {error}")))
+    builder.enable_all().build().map_err(|error| Failure::new(format!("cannot create threads or timers: {error}")))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::Instant;
 
-/// What one thing counts in a bucket: a millionth of it flows in each microsecond at a rate of one a second.
+/// One token, in millionths: a rate of one per second adds one unit per microsecond.
 const ONE: i64 = 1_000_000;
 
 /// A rate limit.
@@ -13,7 +13,7 @@ const ONE: i64 = 1_000_000;
 pub struct Rate {
     /// So many in a second.
     pub per_second: u32,
-    /// So many at once after a while in which nothing came.
+    /// The burst allowed after an idle period.
     pub burst: u32,
 }
 
@@ -48,7 +48,7 @@ impl Bucket {
         self.fill(now);
         let count = i64::try_from(count).unwrap_or(i64::MAX / ONE).min(i64::MAX / ONE);
         self.left = self.left.saturating_sub(count * ONE);
-        // What is missing in millionths is missing for so many microseconds times the rate.
+        // The deficit in millionths equals the wait in microseconds times the rate.
         let missing = self.left.min(0).unsigned_abs();
         Duration::from_micros(missing.div_ceil(u64::from(self.rate.per_second.max(1))))
     }

@@ -32,9 +32,9 @@ pub struct MembershipConfig {
     pub large_above: usize,
     /// How often a whole roster goes to one random member of a small cluster; half as often in a large one.
     pub roster_every: Duration,
-    /// Whether the node doubts itself when it misses its own deadlines, hears nobody or is suspected, and then waits longer
-    /// before it accuses anybody. Without it no wait is ever stretched, and a node that wakes late judges at once by what
-    /// it has read so far. Only measurements of what it is worth turn it off.
+    /// Enables Lifeguard's local health: a node that misses its deadlines, hears no peer or is suspected waits longer before it
+    /// suspects others. Without it timeouts never stretch, and a node that wakes late decides immediately on the frames read so far.
+    /// Only benchmarks turn it off.
     pub local_health: bool,
 }
 
@@ -118,7 +118,7 @@ pub struct Counters {
     pub forged: u64,
     /// Frames that could not be read.
     pub malformed: u64,
-    /// Own frames that were dropped since nobody polled them.
+    /// Outgoing frames dropped because they were not polled.
     pub dropped: u64,
     /// How often this node found itself late.
     pub late: u64,

@@ -17,7 +17,7 @@ pub const REFUSED_FOR: Duration = Duration::from_secs(10);
 pub const REFUSED_AT_MOST: Duration = Duration::from_secs(600);
 /// A member that was neither refused nor broke a rule for so long begins again.
 pub const FORGIVEN_AFTER: Duration = Duration::from_secs(3600);
-/// How many offenders are remembered; the one that is quiet for the longest time gives way.
+/// How many offenders are remembered; the least recent is evicted.
 pub const OFFENDERS: usize = 1024;
 
 /// A protocol violation that no correct member commits.
@@ -33,7 +33,7 @@ pub enum Offence {
     ForgedAuthor,
     /// A report that the node which it is of has not signed.
     ForgedReport,
-    /// A vote that nobody asked for.
+    /// An unsolicited vote.
     ForgedVote,
     /// A message that fails validation.
     Invalid,
@@ -120,7 +120,7 @@ impl Offences {
         self.of.get(peer).and_then(|record| record.refused_until).is_some_and(|until| now < until)
     }
 
-    /// Who is refused now.
+    /// The peers currently refused.
     pub fn refused(&self, now: Instant) -> impl Iterator<Item = NodeId> {
         self.of
             .iter()

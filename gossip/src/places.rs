@@ -39,7 +39,7 @@ impl<S: Ord + Clone, I: Ord + Clone> FairPool<S, I> {
         } else if self.held.len() >= self.overall {
             let fullest = self.count_of.iter().max_by_key(|(_, count)| **count).map(|(source, _)| source.clone());
             let single = self.count_of.values().all(|count| *count <= 1);
-            // Where nobody has more than one, the one that came first of all goes.
+            // If no holder has more than one, evict the oldest overall.
             let oldest = if single { self.held.first_key_value().map(|(_, (_, id))| id.clone()) } else { None };
             Some((oldest.or_else(|| self.oldest_of(&fullest?)), Full::All))
         } else {

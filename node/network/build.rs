@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What the process runs. The rest of this crate is the daemon's.
+/// The network process's modules. The rest of this crate is the daemon's.
 const OWN: [&str; 9] = ["command", "links/device", "names", "netlink", "plan", "process", "rules", "seat", "tunnel"];
-/// What it reads from its files is decided elsewhere.
+/// Its file formats are defined elsewhere.
 const READ: [&str; 3] = ["plan.rs", "plan/key.rs", "names.rs"];
 /// The crates whose faults would be its own.
 const BUILT_ON: [&str; 3] = ["boringtun", "hickory-proto", "tun-rs"];

@@ -58,7 +58,7 @@ struct Waiters {
 }
 
 impl CoreHandle {
-    /// A handle, and what the core's task receives from.
+    /// A handle and the core task's receiver.
     pub(crate) fn new() -> (Self, mpsc::Receiver<ToCore>) {
         let (sender, receiver) = mpsc::channel(MAX_WAITING);
         let (changes, _) = broadcast::channel(MAX_CHANGES_BEHIND);
@@ -122,7 +122,7 @@ impl CoreHandle {
         answered.await.map_err(|_| Stopped)
     }
 
-    /// Leaves the cluster; returns when peers know, or cannot be told.
+    /// Leaves the cluster; returns when peers know or are unreachable.
     ///
     /// # Errors
     /// When the daemon is stopping; inside, when it does not leave since it may be the only one to hold something.
@@ -157,7 +157,7 @@ impl CoreHandle {
 
     /// The blocking variant, for threads outside the async runtime.
     pub(crate) fn input_blocking(&self, input: Input) {
-        // Without a core nobody needs it.
+        // Irrelevant once the core has stopped.
         let _ = self.sender.blocking_send(ToCore::Input(Box::new(input)));
     }
 
@@ -166,7 +166,7 @@ impl CoreHandle {
     }
 
     pub(crate) fn publish(&self, changes: Vec<ProjectedChange>) {
-        // Without a listener nobody needs them.
+        // Irrelevant without a listener.
         let _ = self.changes.send(Arc::new(changes));
     }
 

@@ -20,7 +20,7 @@ pub const MAX_ANNOUNCED: usize = 64;
 /// A Service's request for a name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct NameRequest {
-    /// When it was created: of several that ask for one name the oldest has it, which all peers see alike.
+    /// Its creation time. The oldest wins a contested name, identically on all peers.
     born: Hlc,
     service: NameIn,
     name: String,
@@ -86,7 +86,7 @@ fn decide(mut asking: Vec<NameRequest>, nodes: &BTreeSet<String>) -> Names {
     let mut holders: BTreeMap<String, NameIn> = BTreeMap::new();
     for NameRequest { service, name, is_served, .. } in asking {
         let why = match holders.get(&name) {
-            _ if nodes.contains(&name) => Some("a node is called so".to_owned()),
+            _ if nodes.contains(&name) => Some("a node has that name".to_owned()),
             Some((namespace, own)) => Some(format!("Service {namespace}/{own} has had the name for longer")),
             None => None,
         };
@@ -128,7 +128,7 @@ mod tests {
         let expected = [
             ("late", "it is not found as shop.local: Service shop/web has had the name for longer"),
             ("near", "it is not found as music.local: Service shop/far has had the name for longer"),
-            ("odd", "it is not found as h1.local: a node is called so"),
+            ("odd", "it is not found as h1.local: a node has that name"),
         ];
         assert_eq!(refused, expected);
     }

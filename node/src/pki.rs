@@ -37,7 +37,7 @@ const MAX_AUTHORITY_NAME_BYTES: usize = 256;
 pub const MAX_CROSS_SIGNED: u8 = 4;
 /// The start of certificates' validity. A machine without a clock battery boots in the past and must still work.
 const FIRST_YEAR: i32 = 2020;
-/// The authority lives until a rotation ends it.
+/// The CA is valid until rotated.
 const LAST_YEAR: i32 = 2119;
 /// Domain separators for the hashes derived from a set.
 const ID_PURPOSE: &[u8] = b"skein epoch 1\0";
@@ -73,7 +73,7 @@ pub enum PkiError {
     /// The certificate library refused.
     #[error("{doing}: {source}")]
     Certificate {
-        /// What was being done.
+        /// The failed operation.
         doing: &'static str,
         /// Why it failed.
         source: rcgen::Error,

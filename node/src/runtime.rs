@@ -189,8 +189,8 @@ pub async fn start(config: RuntimeConfig, events: mpsc::Sender<RuntimeEvent>) ->
 }
 
 impl RuntimeHandle {
-    /// Queues an action. Its answer is an event. When [`ACTION_QUEUE_LIMIT`] actions wait already, the action
-    /// is not carried out and is answered at once by its failure event, which says so.
+    /// Queues an action, which an event answers. If [`ACTION_QUEUE_LIMIT`] actions are queued, it is rejected immediately with its
+    /// failure event.
     pub fn act(&self, action: RuntimeAction) {
         self.queue.push(action);
     }
@@ -327,8 +327,8 @@ impl RuntimeHandle {
         &self.description
     }
 
-    /// Stops carrying out actions and watching. Touches no container: they go on, and the next daemon finds them.
-    /// What is being carried out gets two seconds to end.
+    /// Stops executing actions and watching. Containers keep running, and the next daemon adopts them. Running actions get two seconds
+    /// to finish.
     pub async fn shutdown(&self) {
         self.stop.cancel();
         self.tasks.close();

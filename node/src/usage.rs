@@ -57,7 +57,7 @@ pub struct ContainerUsage {
     pub container: String,
     /// Its attempt number.
     pub attempt: u32,
-    /// What it uses.
+    /// Its usage.
     pub used: Used,
 }
 
@@ -82,7 +82,7 @@ impl Sampler for RuntimeHandle {
             let looked = timeout(SAMPLE_TIMEOUT, self.usage()).await;
             let looked = looked.unwrap_or_else(|_| Err("the engine did not answer in time".to_owned()));
             let containers = looked.unwrap_or_else(|why| {
-                tracing::debug!("what containers use cannot be known: {why}");
+                tracing::debug!("cannot read the resource usage of containers: {why}");
                 Counters::new()
             });
             Sample { machine: of_machine(), containers }

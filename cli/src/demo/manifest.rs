@@ -23,7 +23,7 @@ impl Manifest {
     /// `examples/web.yaml`.
     ///
     /// # Errors
-    /// When somebody broke it before this program was built.
+    /// When the embedded manifest is invalid.
     pub(crate) fn web() -> Result<Self, Failure> {
         let objects: Result<Vec<Value>, _> =
             serde_yaml_ng::Deserializer::from_str(TEXT).map(Value::deserialize).collect();

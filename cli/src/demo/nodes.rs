@@ -175,7 +175,7 @@ pub(crate) fn free_addresses(count: usize) -> Result<Vec<SocketAddr>, Failure> {
     // All are held until all are known, so that none is given twice.
     let held: io::Result<Vec<TcpListener>> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
     let addresses = held.and_then(|held| held.iter().map(TcpListener::local_addr).collect());
-    addresses.map_err(|error| Failure::new(format!("no port of 127.0.0.1 can be listened on: {error}")))
+    addresses.map_err(|error| Failure::new(format!("cannot listen on any port of 127.0.0.1: {error}")))
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ const PAGE_BYTES: usize = 4096;
 /// How long a visitor may take to ask.
 const ASK_LIMIT: Duration = Duration::from_secs(10);
 
-/// Serves the page until it is told to stop.
+/// Serves the page until a stop signal arrives.
 ///
 /// # Errors
 /// When the port cannot be listened on.

@@ -25,7 +25,7 @@ impl ShimProcess {
 
     /// Kills it with its shim, as the loss of the machine would. The shim first, so that it reports nothing.
     pub(crate) fn kill(&self) {
-        // What has ended meanwhile need not be killed.
+        // It may already have exited.
         let _ = kill(self.shim, Signal::SIGKILL);
         for &process in &self.processes {
             let _ = killpg(process, Signal::SIGKILL);

@@ -44,8 +44,8 @@ impl Stage {
     /// When there is no room for it.
     pub(crate) fn set(containers: Containers) -> Result<Self, Failure> {
         let refused = |error: std::io::Error| {
-            Failure::new(format!("no directory can be made in {}: {error}", std::env::temp_dir().display()))
-                .next("say where there is room with TMPDIR")
+            Failure::new(format!("cannot create a directory in {}: {error}", std::env::temp_dir().display()))
+                .next("set TMPDIR to a directory with free space")
         };
         let base = tempfile::Builder::new().prefix("skein-demo-").tempdir().map_err(refused)?;
         // The program under the name that the manifest has for it, whatever it is called here.
@@ -64,7 +64,7 @@ impl Stage {
         Ok(Stage { nodes, containers, image: None, base, screen, begun, block: Vec::new(), last_line: String::new() })
     }
 
-    /// What runs the containers.
+    /// The container runtime.
     pub(crate) fn containers(&self) -> &Containers {
         &self.containers
     }
@@ -114,7 +114,7 @@ impl Stage {
         self.screen.print_lines(lines)
     }
 
-    /// Leaves what is drawn as it is.
+    /// Keeps the output on screen.
     pub(crate) fn keep(&mut self) {
         self.screen.keep();
     }

@@ -14,7 +14,7 @@ use crate::failure::Failure;
 
 /// How long each act may take before the demo has failed.
 const ACT_LIMIT: Duration = Duration::from_secs(30);
-/// How long what is shown stays before the next act.
+/// The pause between acts.
 const PAUSE: Duration = Duration::from_millis(1500);
 /// How long exactly the desired pods must run to count as stable.
 const STEADY: Duration = Duration::from_secs(2);
@@ -158,7 +158,7 @@ async fn lose_the_leader(stage: &mut Stage, wanted: usize, measured: &mut Measur
     Ok(lost)
 }
 
-/// What has been seen of the recovery.
+/// The observed progress of recovery.
 struct Recovery {
     killed: Instant,
     lost: String,

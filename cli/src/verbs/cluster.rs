@@ -58,7 +58,7 @@ pub(crate) async fn token(client: Client, verb: TokenVerb) -> Result<(), Failure
         TokenVerb::Revoke { id } => {
             let answer = client.post("/skein/v1/revoke-token", &json!({"id": id})).await?;
             let id: String = read(answer["id"].clone())?;
-            print(&format!("token {id} lets nobody in any more, at any peer that has heard of it\n"))
+            print(&format!("token {id} is revoked; each peer rejects it once it learns of that\n"))
         }
     }
 }
@@ -86,7 +86,7 @@ pub(crate) async fn kubeconfig(client: Client, flags: KubeconfigFlags) -> Result
 /// When the daemon is unreachable, or it could not be written.
 pub(crate) async fn revoke(client: Client, user: &str) -> Result<(), Failure> {
     client.post("/skein/v1/revoke", &json!({"user": user})).await?;
-    print(&format!("what was issued to {user} until now counts no more; roles that are bound to {user} stay\n"))
+    print(&format!("all credentials issued to {user} so far are revoked; role bindings of {user} remain\n"))
 }
 
 /// Leaves the cluster.
@@ -97,7 +97,8 @@ pub(crate) async fn leave(client: Client, yes: bool) -> Result<(), Failure> {
     let mut answer = client.get("/skein/v1/peers").await?;
     let peers: Vec<PeerInfo> = read(answer["peers"].take())?;
     if !yes && is_last(&peers) {
-        let what = "this is the last machine of its cluster: all that the cluster holds would be given up with it, and nothing could be written any more";
+        let what = "this is the last machine of its cluster: leaving would discard all cluster state, and no further writes would \
+                    be possible";
         return Err(Failure::new(what)
             .next("skein leave --yes if you mean that; to switch it off for a while, stop the daemon"));
     }
@@ -128,9 +129,9 @@ pub(crate) async fn remove(client: Client, flags: &RemoveFlags) -> Result<(), Fa
     }
     let removed: Removal = read(answer)?;
     let mut lines = vec![
-        format!("{} is removed: its pods start elsewhere, and its key never comes back.", removed.name),
-        "What it has read it keeps: change passwords and other secrets that its pods or its disk held.".to_owned(),
-        "Join tokens that it had made (or counted a client of) let nobody in where this is known; skein token list shows the rest.".to_owned(),
+        format!("{} is removed: its pods start elsewhere, and its key is banned permanently.", removed.name),
+        "It keeps the data it has read: change passwords and other secrets that its pods or its disk held.".to_owned(),
+        "Peers that know of the removal reject join tokens that it created (or admitted a client with); skein token list shows the rest.".to_owned(),
     ];
     match &rotated {
         Some(rotated) => lines.extend(rotated_lines(rotated, now_ms())),
@@ -158,19 +159,18 @@ pub(crate) async fn rotate(client: Client, grace: Duration) -> Result<(), Failur
 /// The output after a rotation.
 fn rotated_lines(rotated: &Rotated, now_ms: u64) -> Vec<String> {
     let left = Duration::from_millis(rotated.lapse_ms.saturating_sub(now_ms));
-    let mut lines =
-        vec![format!("The cluster has new keys ({}): members take them over within seconds.", rotated.epoch)];
+    let mut lines = vec![format!("The cluster has new keys ({}): members adopt them within seconds.", rotated.epoch)];
     if left.is_zero() {
-        lines.push("Kubeconfigs, tokens and certificates that were made before count no more.".to_owned());
+        lines.push("Earlier kubeconfigs, tokens and certificates are no longer valid.".to_owned());
         lines.push("Next: make new ones, the administrator's with: skein kubeconfig > skein.yaml".to_owned());
     } else {
         let left = units::short(left);
-        lines.push(format!("Kubeconfigs, tokens and certificates that were made before count for another {left}."));
+        lines.push(format!("Earlier kubeconfigs, tokens and certificates remain valid for another {left}."));
         lines.push(
             "Next: hand out new ones before that, the administrator's with: skein kubeconfig > skein.yaml".to_owned(),
         );
     }
-    lines.push("A member that cannot be reached goes on with the old keys until it can.".to_owned());
+    lines.push("An unreachable member keeps the old keys until it reconnects.".to_owned());
     lines.extend(rotated.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines
 }
@@ -235,7 +235,7 @@ mod tests {
         let output = |now_ms| rotated_lines(&rotated, now_ms).join("\n");
         assert!(output(0).contains("for another 1m") && output(0).contains("before that"), "{}", output(0));
         assert!(
-            output(60_000).contains("count no more") && output(60_000).contains("skein kubeconfig"),
+            output(60_000).contains("no longer valid") && output(60_000).contains("skein kubeconfig"),
             "{}",
             output(60_000)
         );

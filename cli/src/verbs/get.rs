@@ -64,7 +64,7 @@ async fn follow(mut lines: Lines, mut objects: Objects, screen: &mut Screen) -> 
             event = lines.next() => event,
             () = tokio::time::sleep_until(again), if screen.is_terminal() => return Ok(objects),
         };
-        // A daemon that is restarted ends its streams; the next list says whether it is there again.
+        // A restarting daemon closes its streams; the next list shows whether it is back.
         let Ok(Some(event)) = event else { return Ok(objects) };
         if event["type"] == "ERROR" {
             return Ok(objects);
@@ -123,7 +123,7 @@ impl Objects {
             ..Objects::default()
         };
         for (at, column) in list["columnDefinitions"].as_array().into_iter().flatten().enumerate() {
-            // Columns of a lower priority are for those who ask for more.
+            // Lower-priority columns are for wide output.
             if column["priority"].as_i64().unwrap_or(0) == 0 {
                 objects.columns.push(column["name"].as_str().unwrap_or_default().to_uppercase());
                 objects.shown.push(at);

@@ -29,7 +29,7 @@ pub(crate) async fn invite(client: Client, flags: InviteFlags) -> Result<(), Fai
     let code: String = read(answer["code"].take())?;
     print(&format!("{code}\n"))?;
     let mut screen = Screen::stdout();
-    // What a client is given is a credential, which should not stay on a screen.
+    // A client receives a credential, which should not stay on screen.
     let rest = if matches!(flags.role, Role::Client) {
         " > skein.yaml   (add --user NAME for another name than the login)"
     } else {
@@ -54,7 +54,7 @@ async fn wait(client: &Client, number: &str, uses: u32, screen: &mut Screen) -> 
     loop {
         let mut answer = client.get(&format!("/skein/v1/invitations?number={number}")).await?;
         let standing: Option<InvitationStatus> = read(answer["invitation"].take())?;
-        let forgotten = "the daemon was restarted, and the code with it forgotten";
+        let forgotten = "the daemon was restarted and has forgotten the code";
         let standing = standing.ok_or_else(|| Failure::new(forgotten).next("skein invite makes a new one"))?;
         for joiner in standing.came.iter().skip(came) {
             screen.print_lines([format!("{joiner} has shown the code and comes in as {}", standing.role)])?;

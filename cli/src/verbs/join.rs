@@ -71,7 +71,7 @@ impl Joining {
         // Check first, or the code would be used up before the error.
         if is_code && !self.discard && self.user.is_none() && belongs_to_a_cluster(data_dir) {
             let what = format!("{} belongs to a cluster already", data_dir.display());
-            return Err(Failure::new(what).next("go on with it with skein up, or give it up with --discard"));
+            return Err(Failure::new(what).next("resume it with skein up, or abandon it with --discard"));
         }
         if self.discard && is_running(data_dir) {
             let what = format!("a skein daemon runs on {}", data_dir.display());
@@ -88,13 +88,13 @@ impl Joining {
         };
         if token.role == TokenRole::Client {
             let user = self.user.clone().or_else(login).ok_or_else(|| {
-                Failure::new("it is not known who runs this").next("name the user of the kubeconfig with --user")
+                Failure::new("cannot determine the current user").next("name the user of the kubeconfig with --user")
             })?;
             let kubeconfig = joiner::become_client(&token, &keys, &user).await.map_err(|error| wrong(&error))?;
             return print(&kubeconfig).map(|()| None);
         }
         if self.user.is_some() {
-            let what = format!("--user is for clients, and this lets somebody in as {}", token.role.as_str());
+            let what = format!("--user is for clients, but this code or token has the role {}", token.role.as_str());
             return Err(Failure::usage(what).next("leave it out"));
         }
         // Keep the key that redeemed the code: it may redeem it again if joining fails.

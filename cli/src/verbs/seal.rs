@@ -32,11 +32,10 @@ pub(crate) fn change(flags: SealFlags, dir: &Path) -> Result<(), Failure> {
             let how = "the passphrase: start the daemon with --passphrase-file or SKEIN_PASSPHRASE".to_owned();
             (Opener::passphrase_file(&path).map_err(|error| settings::failure(&error))?, how)
         }
-        (None, None) => return Err(Failure::usage("say what is to open it with --to-key or --to-passphrase-file")),
+        (None, None) => {
+            return Err(Failure::usage("give the new key or passphrase with --to-key or --to-passphrase-file"));
+        }
     };
     Seal::change(dir, &now, &new).map_err(|error| settings::failure(&error))?;
-    print(&format!(
-        "{} is opened by {how}\na copy that was made before is still opened by what opened it before\n",
-        dir.display()
-    ))
+    print(&format!("{} is opened by {how}\nearlier copies still open with the old key or passphrase\n", dir.display()))
 }

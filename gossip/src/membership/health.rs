@@ -6,8 +6,8 @@
 /// The worst score. At the worst every wait is three times as long.
 const MAX_SCORE: u32 = 4;
 
-/// How far hearing nobody can push the score. It is kept small because a node that is cut off hears nobody either, and
-/// must come to know in a few seconds that it is alone.
+/// The highest score that silence alone can cause. It is small because an isolated node also hears no peer, and must detect its
+/// isolation within seconds.
 const MAX_SCORE_BY_SILENCE: u32 = 1;
 
 /// Local health. Zero is well.
@@ -19,7 +19,7 @@ pub(super) struct Health {
 }
 
 impl Health {
-    /// The health of a node that is well. One that does not doubt itself stays so whatever happens.
+    /// A healthy node's state. Without `doubts_itself` it never changes.
     pub(super) fn new(doubts_itself: bool) -> Self {
         Self { score: 0, worst: if doubts_itself { MAX_SCORE } else { 0 } }
     }
@@ -34,7 +34,7 @@ impl Health {
         self.score = self.score.saturating_sub(1);
     }
 
-    /// A probe went unanswered while nobody else was heard either.
+    /// A probe went unanswered and no other peer was heard.
     pub(super) fn heard_nobody(&mut self) {
         if self.score < MAX_SCORE_BY_SILENCE.min(self.worst) {
             self.score += 1;

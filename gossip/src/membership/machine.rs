@@ -56,13 +56,13 @@ pub struct Membership {
     started: bool,
     left: bool,
     large: bool,
-    /// Until when a node that was late reads what has piled up before it judges anybody.
+    /// Until when a delayed node drains its backlog before suspecting any peer.
     grace: Option<Instant>,
     members: BTreeSet<NodeId>,
     links: BTreeSet<NodeId>,
     /// Members without a link.
     unlinked: BTreeSet<NodeId>,
-    /// Members that are not alive. Few, as a rule, so that what is done about them need not look at all.
+    /// Members that are not alive. Usually few, which avoids scanning all members.
     absent: BTreeSet<NodeId>,
     /// When any member was last heard.
     heard_any: Option<Instant>,
@@ -75,7 +75,7 @@ pub struct Membership {
     accused: BTreeSet<NodeId>,
     /// How often members came back from a suspicion lately.
     refutations: Refutations,
-    /// Who suspects us, and is to hear from us.
+    /// The peer that suspects us and is owed a refutation.
     answer_to: Option<NodeId>,
     dial_after: NodeId,
     greet_after: NodeId,
@@ -168,7 +168,7 @@ impl Membership {
         &self.alive
     }
 
-    /// What is believed of a peer, if anything.
+    /// A peer's state, if known.
     #[must_use]
     pub fn state(&self, peer: &NodeId) -> Option<PeerState> {
         self.known.get(peer).map(|member| match member.state() {
@@ -190,7 +190,7 @@ impl Membership {
         self.health.score()
     }
 
-    /// What was ignored so far.
+    /// Counts of ignored input.
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.counters
@@ -332,7 +332,7 @@ impl Membership {
     }
 
     fn roster(&mut self, from: NodeId, members: &[Member<Identity>], wants_reply: bool) {
-        // Most of a roster is what is known already, so that is sorted out first.
+        // Most roster entries are already known, so filter those first.
         let (mut better, mut news) = (Vec::new(), Vec::new());
         for theirs in members {
             match self.known.get(&theirs.id().node) {
@@ -358,8 +358,8 @@ impl Membership {
         }
     }
 
-    /// Tells a member that we are here, and it answers that it is. To an announcement foca answers with as much of the roster as
-    /// fits, which is short in a small cluster; in a large one that would be most of what is sent after a heal.
+    /// Exchanges a greeting with a member. foca answers an announcement with as much of the roster as fits. That is cheap in a small
+    /// cluster, but would dominate a large one's traffic after a partition heals.
     fn greet(&mut self, peer: NodeId) {
         if !self.large {
             return self.swim.announce_to(peer);
@@ -465,7 +465,7 @@ impl Membership {
         }
     }
 
-    /// Carries out what foca asked for, and finds out what it believes now.
+    /// Executes foca's effects and reads its current view.
     fn settle(&mut self, now: Instant) {
         if std::mem::take(&mut self.swim.effects.rejoined) {
             self.counters.rejoins += 1;

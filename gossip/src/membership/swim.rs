@@ -55,7 +55,7 @@ pub struct Timeouts {
     pub suspicion: Duration,
 }
 
-/// What foca asked for while it handled something.
+/// The effects that foca requested.
 #[derive(Debug, Default)]
 pub(super) struct Effects {
     pub sends: Vec<(NodeId, Vec<u8>)>,
@@ -98,7 +98,7 @@ impl foca::Runtime<Identity> for &mut Effects {
     }
 }
 
-/// foca and what it asked for. Its errors are all "this packet is nonsense", which the caller counts.
+/// foca and its pending effects. Its errors all mean a malformed packet, which the caller counts.
 pub(super) struct Swim {
     foca: Foca<Identity, PostcardCodec, Rng, NoCustomBroadcast>,
     timeouts: Timeouts,
@@ -167,7 +167,7 @@ impl Swim {
         let _ = self.foca.apply_many(members.into_iter(), true, &mut self.effects);
     }
 
-    /// Tells a member that we are here; it answers with the members that it knows.
+    /// Announces this node to a member, which replies with the members it knows.
     pub(super) fn announce_to(&mut self, node: NodeId) {
         let known = self.foca.iter_membership_state().find(|member| member.id().node == node);
         let to = known.map_or(Identity { node, bump: 0 }, |member| *member.id());

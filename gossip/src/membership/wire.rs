@@ -26,11 +26,11 @@ const KIND_VOUCH: u8 = 5;
 pub(super) enum Frame<'a> {
     /// A SWIM packet, parsed so that it can be validated before the protocol sees it.
     Swim(SwimPacket<'a>),
-    /// What the sender knows of members. With `wants_reply` it would like to hear what we know better.
+    /// The sender's view of the members. `wants_reply` requests any newer entries.
     Roster { members: Vec<Member<Identity>>, wants_reply: bool },
     /// `origin` has not heard `target` and asks it to speak up, directly or through one other member.
     Ask { target: NodeId, origin: NodeId },
-    /// `target` tells `origin` that it is here, the way the question came.
+    /// `target`'s acknowledgement to `origin`, returned along the probe's path.
     Vouch { target: NodeId, origin: NodeId },
 }
 
@@ -85,7 +85,7 @@ pub(super) fn write_swim(packet: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Who speaks in a packet of the SWIM protocol, and in which incarnation.
+/// A SWIM packet's sender and incarnation.
 pub(super) fn speaker(packet: &[u8]) -> Option<(Identity, u16)> {
     // These are the first two fields of a header.
     take::<(Identity, u16)>(packet).map(|(speaker, _)| speaker)

@@ -63,7 +63,7 @@ pub struct AgentConfig {
     pub me: NodeId,
     /// Its cluster.
     pub cluster: ClusterId,
-    /// What it is called: `spec.nodeName` of its pods.
+    /// The node's name: `spec.nodeName` of its pods.
     pub node_name: String,
     /// Where it is reached, without port: `status.hostIP` of its pods. Empty: not known.
     pub node_address: String,
@@ -82,16 +82,16 @@ pub struct SlotFacts {
     pub live: bool,
     /// All current values of its placement.
     pub values: Vec<Value>,
-    /// What nodes claim of it. This node's own claims are passed over: the agent knows them better.
+    /// Nodes' claims on the slot. This node's own are ignored: the agent's are fresher.
     pub claims: Vec<(NodeId, Claim)>,
     /// The values, current or kept by a claim, whose pod is reported ready by a live node. Entries for this node's pods are ignored.
     pub ready: BTreeSet<WriteId>,
     /// The pod template: the ReplicaSet's, overlaid with the slot's labels and annotations, or the pod itself. A pod waits while this is an
     /// error, since its ReplicaSet may still arrive or be fixed.
     pub template: Result<Arc<PodTemplateSpec>, PodSpecError>,
-    /// What there is of the ConfigMaps and Secrets that the template names.
+    /// The available ConfigMaps and Secrets that the template names.
     pub sources: Sources,
-    /// What was added to its pods while they run.
+    /// Its pods' ephemeral containers.
     pub added: Added,
     /// The uids of its pods that have readiness gates and pass them all.
     pub gates_passed: BTreeSet<String>,
@@ -123,8 +123,8 @@ pub enum Input {
         /// This node's own last reports of its pods, by uid.
         pods: BTreeMap<String, PodStatus>,
     },
-    /// What peers know is known here, or there is nobody to ask. Before it the agent starts nothing: what it would start may
-    /// have been started elsewhere while this node was away.
+    /// This node has synced with its peers, or has none to ask. Until then the agent starts nothing, since its pods may have been
+    /// replaced while it was offline.
     CaughtUp,
     /// A runtime event.
     Runtime(RuntimeEvent),
@@ -134,7 +134,7 @@ pub enum Input {
     Fences(Vec<Fence>),
     /// The leader grants leases.
     Granted(Grant),
-    /// What signs tokens is another one now: all that pods have are signed again.
+    /// The signing key changed: all pod tokens are reissued.
     SignAgain,
     /// The grace period of a terminating pod was shortened.
     EndSooner {
@@ -143,8 +143,7 @@ pub enum Input {
         /// How long it has from now on, unless it has less.
         grace: Duration,
     },
-    /// This node belongs to the cluster no more: whatever it runs ends, and so does what an earlier run had asked for and is
-    /// found later. Nothing takes it back.
+    /// This node left the cluster: all its containers stop, including those from an earlier run that are found later. Irreversible.
     Leave,
     /// The deadline has come.
     Timeout,
@@ -172,7 +171,7 @@ pub enum Output {
     Claims(BTreeSet<Claim>),
     /// Something worth a Kubernetes event.
     Event(Event),
-    /// What the engine offers became different.
+    /// The engine's capacity changed.
     Capacity(Capacity),
 }
 
@@ -187,14 +186,14 @@ pub struct Allocated {
     pub pods: u32,
 }
 
-/// What waits for a deadline.
+/// The agent's timers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Deadline {
     /// To ask for the list of containers again.
     List,
     /// Mark the pods of an unresponsive engine as not ready.
     Silence,
-    /// To let the next pod tell its containers its new address.
+    /// The next pod may pass its new address to its containers.
     Renewal,
     /// To give up the move of this slot's pod.
     Move(ObjectKey),
@@ -373,7 +372,7 @@ impl Agent {
         self.pods.values().any(|pod| pod.identity.namespace == namespace && pod.may_use(source))
     }
 
-    /// Its pods of slots that the state does not know, by uid: nobody knows what they ask for, and they are stopped after a while.
+    /// The uids of pods whose slots are not in the state. Their requests are unknown, and they are stopped after a delay.
     pub fn strays(&self) -> impl Iterator<Item = &Arc<str>> {
         self.strays.values().flatten()
     }
@@ -453,7 +452,7 @@ impl Agent {
             match due {
                 Deadline::List => self.list(),
                 Deadline::Silence => self.step_next.extend(self.pods.keys().cloned()),
-                // What is due follows by itself.
+                // Due work needs no extra trigger.
                 Deadline::Renewal => {}
                 Deadline::Move(slot) => drop(self.judge_next.insert(slot)),
                 Deadline::Pod(uid) => drop(self.step_next.insert(uid)),

@@ -17,8 +17,9 @@ const FAILED_TO_PULL: &str = "Failed to pull image";
 pub(crate) const CONFIG_ERROR: &str = "CreateContainerConfigError";
 /// Kubernetes' message for a host port conflict.
 pub(crate) const NO_FREE_PORTS: &str = "node(s) didn't have free ports for the requested pod ports";
-/// What is wrong with a rolling update that can neither add a pod nor take one away.
-pub(crate) const PORTS_ARE_HELD: &str = "Its new pods want a port of the host that its old ones have on every node: let it take old ones away first, with strategy.rollingUpdate maxSurge 0 and maxUnavailable 1.";
+/// The message for a rolling update that can neither add nor remove a pod.
+pub(crate) const PORTS_ARE_HELD: &str = "Its new pods need a host port that its old pods hold on every node: stop old pods first, \
+                                         with strategy.rollingUpdate maxSurge 0 and maxUnavailable 1.";
 
 /// Why a pod is not as it was asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +35,7 @@ impl Cause {
         Cause { reason, message }
     }
 
-    /// Whether the pod's node tells it again each time that it tries.
+    /// Whether the pod's node reports it on every retry.
     pub(crate) fn is_repeated(&self) -> bool {
         self.reason == BACK_OFF || self.message.starts_with(FAILED_TO_PULL)
     }
@@ -84,7 +85,8 @@ pub(crate) fn no_network(why: &str) -> String {
 
 /// An image could not be pulled.
 pub(crate) fn no_image(image: &str, message: &str) -> String {
-    let next = if message.contains("login") { "; look at its name, or name a login in imagePullSecrets" } else { "" };
+    let next =
+        if message.contains("login") { "; check the image name, or add credentials to imagePullSecrets" } else { "" };
     format!("{FAILED_TO_PULL} \"{image}\": {message}{next}")
 }
 
@@ -111,7 +113,7 @@ pub(crate) fn not_started(reason: &str, message: &str) -> String {
 
 /// A pod has run for a while and is not ready.
 pub(crate) fn not_ready(pod: &str) -> Cause {
-    let message = format!("it runs and is not ready; kubectl describe pod {pod} says what its probes find");
+    let message = format!("it is running but not ready; kubectl describe pod {pod} shows its probe results");
     Cause::new("Unhealthy", message)
 }
 

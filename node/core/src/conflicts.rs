@@ -14,13 +14,13 @@ pub const MAX_CONFLICTS: usize = 32;
 const MAX_LOST: usize = 4;
 /// The longest reported excerpt of a value, in characters.
 const MAX_VALUE_CHARS: usize = 100;
-/// Annotations that tools leave for themselves, which nobody means to set.
+/// Annotations that tools, not users, maintain.
 const FOR_TOOLS: [&str; 3] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     "kubectl.kubernetes.io/restartedAt",
     "deployment.kubernetes.io/revision",
 ];
-/// What users of the system itself are called by: what controllers write they write again.
+/// The prefix of system users. Controllers rewrite their own values.
 const SYSTEM: &str = "system:";
 /// The kind whose values are never reported.
 const SECRET: &str = "Secret";
@@ -30,9 +30,9 @@ const SECRET: &str = "Secret";
 pub struct Conflict {
     /// Which field.
     pub path: LeafPath,
-    /// What stands.
+    /// The winning value.
     pub kept: Setting,
-    /// What does not, the latest first; at least one.
+    /// The losing values, latest first; at least one.
     pub lost: Vec<Setting>,
 }
 
@@ -41,7 +41,7 @@ pub struct Conflict {
 pub struct Setting {
     /// The value as displayed.
     pub value: String,
-    /// Who asked for it; empty when that is not known.
+    /// The writer; empty if unknown.
     pub user: String,
     /// With which tool.
     pub manager: String,
@@ -60,7 +60,7 @@ impl Conflict {
         self.lost.iter().map(|lost| lost.stamp).fold(self.kept.stamp, Hlc::max)
     }
 
-    /// In a sentence. `name` is what a node is called, `time` how a moment is written.
+    /// As a sentence. `name` formats nodes and `time` formats timestamps.
     pub fn sentence(&self, name: impl Fn(&NodeId) -> String, time: impl Fn(u64) -> String) -> String {
         let set = |setting: &Setting| {
             let (node, at) = (name(&setting.node), time(setting.stamp.millis()));
@@ -116,14 +116,14 @@ pub fn of(store: &Store, object: &ObjectState) -> Vec<Conflict> {
     found.take(MAX_CONFLICTS).collect()
 }
 
-/// Whether different values of a leaf below this path were set concurrently, and nobody has settled it.
+/// Whether a leaf below this path has an unresolved conflict.
 #[must_use]
 pub fn is_contested(object: &ObjectState, below: &str) -> bool {
     let mut leaves = object.leaves().iter().filter(|(path, _)| path.starts_with(below));
     leaves.any(|(_, leaf)| leaf.others.iter().any(|other| other.value != leaf.value))
 }
 
-/// Whether a leaf is something that people set: neither a note, nor the place of an element in its list, nor what tools leave.
+/// Whether users set this leaf: it is not a note, a list position or tool bookkeeping.
 fn is_meant(leaf: &str) -> bool {
     if leaf.starts_with(NOTE_PREFIX) {
         return false;

@@ -49,7 +49,7 @@ pub struct ElectionConfig {
     pub stagger: Duration,
     /// How long a candidate waits for answers.
     pub campaign: Duration,
-    /// How long a node that sees nobody waits after its start, when it knows of other members.
+    /// How long a node waits after startup if it knows other members but sees none.
     pub boot_patience: Duration,
     /// How long a leader may go without answers from half of those that it sees alive.
     pub deaf: Duration,
@@ -80,19 +80,19 @@ pub struct VoteRecord {
     pub voted_for: Option<NodeId>,
     /// The voters, as far as it knows.
     pub voters: VoterSet,
-    /// Whether its disk does not hold what it voted for, as far as it knows: it is new, or was lost, damaged or set back. Then its vote
-    /// does not count among the voters until they have gone on without it once.
+    /// Whether its past votes may be missing, because its disk is new, lost, corrupt or rolled back. Its vote then does not count
+    /// until a voter set has excluded it once.
     pub vote_lost: bool,
 }
 
 impl VoteRecord {
-    /// What a node starts with that founds a cluster.
+    /// A founder's initial record.
     #[must_use]
     pub fn founder(me: NodeId) -> Self {
         VoteRecord { voters: VoterSet::founded_by(me), ..VoteRecord::default() }
     }
 
-    /// What a node starts with that knows nothing of the votes: none of them counts on it before it has heard of some without it.
+    /// The initial record of a node without vote history. It counts only after it has seen a voter set that excludes it.
     #[must_use]
     pub fn newcomer() -> Self {
         VoteRecord { vote_lost: true, ..VoteRecord::default() }
@@ -106,7 +106,7 @@ pub enum Input {
     Frame {
         /// The author, as the connection has proved it.
         from: NodeId,
-        /// What an [`Output::Send`] of the peer's held.
+        /// The payload of the peer's [`Output::Send`].
         bytes: Vec<u8>,
     },
     /// The members that the failure detector sees alive now, this node included.
@@ -118,16 +118,16 @@ pub enum Input {
     /// A peer, or this node itself, knows the same decisions as this leader has known at some time since it wrote this set, and has them on
     /// disk: the answer to [`Output::Compare`].
     Alike {
-        /// Who.
+        /// The peer.
         peer: NodeId,
         /// Which set.
         at: SetVersion,
-        /// Whether its disk has damaged nothing of what it knew.
+        /// Whether its stored decisions are intact.
         whole: bool,
     },
     /// All records up to this one are on disk.
     Persisted(u64),
-    /// Whether the disk refuses what is to be written: this node cannot vote then.
+    /// Whether disk writes fail, in which case this node cannot vote.
     DiskRefuses(bool),
     /// The deadline has come.
     Timeout,
@@ -145,11 +145,11 @@ pub enum Input {
 pub enum Output {
     /// Send a frame to a peer. May be lost.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
         /// The frame, at most [`MAX_FRAME_BYTES`].
         bytes: Vec<u8>,
-        /// The record that must be on disk before the frame leaves, since the frame tells of it.
+        /// The record that must be on disk before the frame that depends on it is sent.
         after: Option<u64>,
     },
     /// Write this record to disk in place of the last, then give [`Input::Persisted`]. Of several that wait only the last
@@ -157,18 +157,18 @@ pub enum Output {
     Persist {
         /// Names the record; rises by one each time.
         seq: u64,
-        /// What to write.
+        /// The record.
         record: VoteRecord,
     },
     /// This leader is about to change the voters: compare what was decided with one of them, which may be this node itself. It is asked
     /// for again until there is an [`Input::Alike`].
     Compare {
-        /// With whom.
+        /// The voter to compare with.
         peer: NodeId,
         /// For which set.
         at: SetVersion,
     },
-    /// Who leads has changed.
+    /// The leader changed.
     Changed(Leadership),
 }
 
@@ -196,7 +196,7 @@ pub struct VoterSummary {
     pub at: SetVersion,
     /// How many they are.
     pub count: usize,
-    /// What they weigh together.
+    /// Their total weight.
     pub weight: u32,
     /// Whether this node is one of them.
     pub me: bool,
@@ -208,7 +208,7 @@ pub struct Election {
     config: ElectionConfig,
     me: NodeId,
     rng: Rng,
-    /// Drawn at this start, so that peers can tell a restart.
+    /// Random per start, so peers can detect a restart.
     boot: u64,
     booted: Option<Instant>,
     restored_term: u64,
@@ -240,7 +240,7 @@ pub struct Election {
 #[derive(Debug)]
 enum Role {
     Follower,
-    /// Asking who would vote.
+    /// Running a pre-vote.
     PreVoting(PreVoteRound),
     Candidate(Campaign),
     Leader(LeaderState),
@@ -256,7 +256,7 @@ struct Followed {
     is_direct: bool,
 }
 
-/// What is known of a peer.
+/// A peer's known state.
 #[derive(Debug, Clone, Copy, Default)]
 struct Peer {
     contact: Option<Instant>,
@@ -280,7 +280,7 @@ enum Timer {
 }
 
 impl Election {
-    /// The machine of a node that has just started, with what its disk holds. Its first deadline has come already.
+    /// The state machine at startup, from the stored record. Its first deadline is already due.
     #[must_use]
     pub fn new(config: ElectionConfig, me: NodeId, restored: VoteRecord, mut rng: Rng) -> Self {
         Election {
@@ -372,8 +372,8 @@ impl Election {
         &self.notified
     }
 
-    /// When this node last heard anything from a peer's election. A new leader counts those that it sees alive as heard
-    /// at its election, so that nobody is lost for want of an answer that was never asked for.
+    /// When a peer's last election frame arrived. A new leader counts live peers as heard at its election, so none is declared lost
+    /// before it was asked to reply.
     #[must_use]
     pub fn last_contact(&self, peer: &NodeId) -> Option<Instant> {
         self.peers.get(peer)?.contact
@@ -390,8 +390,8 @@ impl Election {
         }
     }
 
-    /// Whether nothing would be lost with this node's vote: it leads nobody and the voters are known to have gone on without
-    /// it, or nobody else is alive to take its place.
+    /// Whether this node's vote is dispensable: it has no followers and is known to be out of the voter set, or no other live node
+    /// could replace it.
     #[must_use]
     pub fn is_retired(&self) -> bool {
         let alone = self.electorate().len() == 1;
@@ -399,7 +399,7 @@ impl Election {
         alone || (!votes && !matches!(self.role, Role::Leader(_)))
     }
 
-    /// What this node last asked to have on disk.
+    /// The last record submitted to disk.
     #[must_use]
     pub fn record(&self) -> &VoteRecord {
         &self.record
@@ -414,17 +414,17 @@ impl Election {
         }
     }
 
-    /// What a member did that sent this frame, if no honest one would have.
+    /// The offence that this frame proves, if any.
     ///
     /// A node raises its term, on its disk too, before it asks for votes in it: so no vote for it is honest in a later one.
     #[must_use]
     pub fn offence_in(&self, bytes: &[u8]) -> Option<(Offence, &'static str)> {
         match Frame::decode(bytes) {
             Some(Frame::VoteReply { term, granted: true, .. }) if term > self.record.term => {
-                Some((Offence::ForgedVote, "a vote in a term in which nobody asked for it"))
+                Some((Offence::ForgedVote, "an unsolicited vote"))
             }
             Some(_) => None,
-            None => Some((Offence::Unreadable, "a frame of the election that cannot be read")),
+            None => Some((Offence::Unreadable, "a malformed election frame")),
         }
     }
 
@@ -505,7 +505,7 @@ impl Election {
         }
         self.record.vote_lost = true;
         if term >= self.record.term {
-            // It may have voted in that term for anybody; a vote for itself is one for nobody.
+            // It may already have voted in that term; a vote for itself acts as an abstention.
             (self.record.term, self.record.voted_for) = (term, Some(self.me));
         }
         self.persist();
@@ -569,7 +569,7 @@ impl Election {
         self.push(Output::Persist { seq, record });
     }
 
-    /// Sends a frame that tells of this node's record: it waits for the disk.
+    /// Sends a frame once this node's vote record is on disk.
     fn send(&mut self, to: NodeId, frame: &Frame) {
         let is_due = self.persisted < self.seq && !injected::is(Bug::VoteBeforeDisk);
         if is_due && self.disk_refuses {

@@ -17,7 +17,7 @@ pub const EPHEMERAL_FIELD: &str = "ephemeral";
 /// Ephemeral containers by pod uid.
 pub type Added = BTreeMap<String, Arc<[EphemeralContainer]>>;
 
-/// What a document holds once these are a pod's: a list as the pod's spec has it.
+/// The stored form of a pod's ephemeral containers: a list, as in its spec.
 #[must_use]
 pub fn stored(uid: &str, containers: &[Value]) -> Value {
     let by_name: Map<String, Value> = containers
@@ -49,7 +49,7 @@ pub fn has_any(object: &ObjectState) -> bool {
     object.leaves().keys().any(|path| path.starts_with(EPHEMERAL_FIELD))
 }
 
-/// All that a document holds. One that cannot be read is passed over: only a merge could have made it.
+/// All of a document's entries. Unreadable ones, which only a merge can cause, are skipped.
 #[must_use]
 pub fn added(document: &Value) -> Added {
     let pods = document.get(EPHEMERAL_FIELD).and_then(Value::as_object).into_iter().flatten();

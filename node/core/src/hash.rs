@@ -1,6 +1,6 @@
 //! A cheap hash that is the same on every node and in every release.
 
-/// A number for some bytes (FNV-1a, then mixed): for ties alone, so nobody gains from making two collide.
+/// Hashes bytes (FNV-1a, then mixed). Only breaks ties, so collisions gain an attacker nothing.
 pub(crate) fn seed(bytes: &[u8]) -> u64 {
     let fold = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     mix(bytes.iter().fold(0xcbf2_9ce4_8422_2325, fold))

@@ -23,7 +23,7 @@ pub use holder::Holder;
 pub const SINCE: u32 = 2;
 /// How long a lease lasts from when its request was sent, by the holder's clock.
 pub const DURATION: Duration = Duration::from_secs(10);
-/// How long after a request the leader grants the lease to nobody else: [`DURATION`], the time to kill, and the drift of clocks.
+/// How long after a request the leader grants the lease to no other pod: [`DURATION`], the time to kill, and the drift of clocks.
 pub const TAKEOVER: Duration = Duration::from_secs(12);
 /// How much of a lease must be left to start a container, so that a slow start does not outlast it.
 pub const START_MARGIN: Duration = Duration::from_secs(5);
@@ -64,7 +64,7 @@ pub struct Ticket {
 pub struct Fence {
     /// The pod.
     pub uid: Arc<str>,
-    /// What it holds or waits for.
+    /// The lease it holds or awaits.
     pub ticket: Ticket,
     /// When its lease ends or has ended; when it began to wait, if it never had one.
     pub until: Instant,
@@ -86,7 +86,7 @@ pub struct Request {
 pub struct Grant {
     /// To which request.
     pub id: u64,
-    /// What is granted.
+    /// The granted leases.
     pub tickets: Vec<Ticket>,
     /// Whether it counts only for leases that have not ended when it arrives: a new leader does not know what earlier ones granted.
     pub renews_only: bool,

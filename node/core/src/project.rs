@@ -46,7 +46,7 @@ pub use network::Seen;
 pub(crate) use stored::given_uid;
 pub(crate) use workload::{Count, Standing, Status, earlier};
 
-/// How long an object is not shown again while texts that it mentions are missing: peers give them within an exchange or two.
+/// How long re-rendering waits for an object's missing external values. Peers supply them within an exchange or two.
 const EXTERNAL_VALUES_WAIT_MS: u64 = 5000;
 
 /// Names an object as a client does: the API knows no incarnations.
@@ -65,8 +65,7 @@ pub struct ApiRef {
 pub struct Rendered {
     /// The whole object but for `metadata.resourceVersion`, which the API adds.
     pub value: Arc<Value>,
-    /// What a write must name; of a slot's pod it is the slot. `None`: it exists in reports only, such as an Event, or a
-    /// pod that is not wanted any more.
+    /// The key to write to; for a slot's pod, the slot. `None`: it exists only in reports, like an Event or an unwanted pod.
     pub key: Option<ObjectKey>,
     /// The heads of the stored object.
     pub heads: Vec<WriteId>,
@@ -113,11 +112,11 @@ pub struct PodLocation {
 pub struct Sources<'a> {
     /// Objects and reports.
     pub store: &'a Store,
-    /// Whom the failure detector sees alive.
+    /// The nodes that the failure detector considers alive.
     pub alive: &'a BTreeSet<NodeId>,
     /// Milliseconds since the Unix epoch: whether a pod has been ready for long enough, or a rollout has taken too long.
     pub wall_ms: u64,
-    /// What clients trust the API by, as PEM; empty: there is none.
+    /// The API's CA certificate as PEM, or empty.
     pub ca_certificate: &'a str,
 }
 
@@ -129,17 +128,17 @@ pub struct Projection {
     facts: Facts,
     due: BTreeSet<(u64, Unit)>,
     due_of: BTreeMap<Unit, u64>,
-    /// Objects of which texts that are kept beside the document have not arrived, and until when that is waited for.
+    /// Objects with missing external values, and the deadline for each.
     incomplete: BTreeMap<ObjectKey, u64>,
-    /// What every cluster has without anybody writing it.
+    /// The built-in objects of every cluster.
     built_in: Vec<Value>,
-    /// What the pod network needs to know, if the cluster has one.
+    /// The pod network's inputs, if the cluster has one.
     network: Option<Seen>,
     /// The quotas with what is counted against them, by namespace.
     quotas: BTreeMap<Arc<str>, BTreeMap<ObjectKey, Quota>>,
 }
 
-/// What makes objects of the API. The order is that in which units are rendered: workloads count the pods before them.
+/// A source of API objects. Variants are in rendering order: pods precede the workloads that count them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Unit {
     Node(NodeId),
@@ -165,7 +164,7 @@ struct Offer {
     at: Option<PodLocation>,
 }
 
-/// What rendering a unit gives, for each object.
+/// One object rendered from a unit.
 struct Made {
     object: ApiRef,
     value: Value,
@@ -179,7 +178,7 @@ struct Made {
 }
 
 impl Projection {
-    /// An empty one. `built_in` are objects in no namespace that are shown as long as nobody stores one of their name.
+    /// An empty projection. `built_in` are cluster-scoped objects, shown unless a stored one has the same name.
     #[must_use]
     pub fn with_built_in(built_in: Vec<Value>) -> Self {
         Projection { built_in, ..Projection::default() }
@@ -201,7 +200,7 @@ impl Projection {
         all.filter_map(|(object, offers)| Some((object, &offers.first()?.rendered)))
     }
 
-    /// What a write to an object must name.
+    /// The key for writes to an object.
     #[must_use]
     pub fn key_of(&self, object: &ApiRef) -> Option<&ObjectKey> {
         self.get(object)?.key.as_ref()
@@ -232,7 +231,7 @@ impl Projection {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Renders everything that the store holds: what a daemon does first.
+    /// Renders the whole store, at daemon startup.
     pub fn rebuild(&mut self, sources: &Sources<'_>) -> Vec<ProjectedChange> {
         let objects = sources.store.objects().map(|object| StoreChange::Object(object.key().clone()));
         let reports = sources.store.reports().map(|(node, section, _)| StoreChange::Report(*node, section.into()));
@@ -275,7 +274,7 @@ impl Projection {
         self.changes_since(before)
     }
 
-    /// What a unit made the last time.
+    /// A unit's last rendered objects.
     fn shown_by(&self, unit: &Unit) -> Vec<Arc<Value>> {
         let offers = self.made.get(unit).into_iter().flatten().filter_map(|object| self.shown.get(object));
         offers.flatten().filter(|offer| offer.unit == *unit).map(|offer| offer.rendered.value.clone()).collect()
@@ -288,7 +287,7 @@ impl Projection {
             self.incomplete.remove(key);
             return false;
         }
-        // A clock that goes back makes nobody wait longer.
+        // A clock that jumps back must not extend the wait.
         let latest = sources.wall_ms + EXTERNAL_VALUES_WAIT_MS;
         let until = self.incomplete.entry(key.clone()).or_insert(latest);
         *until = latest.min(*until);
@@ -310,7 +309,7 @@ impl Projection {
         }
     }
 
-    /// Puts what a unit makes in the place of what it made before.
+    /// Replaces a unit's previously rendered objects.
     fn put(&mut self, unit: Unit, made: Vec<Made>, before: &mut BTreeMap<ApiRef, Option<Arc<Rendered>>>) {
         let now: BTreeSet<ApiRef> = made.iter().map(|made| made.object.clone()).collect();
         let gone = self.made.remove(&unit).unwrap_or_default();
@@ -360,7 +359,7 @@ impl Projection {
             }
             let uid = |rendered: &Option<Arc<Rendered>>| Some(rendered.as_ref()?.value["metadata"]["uid"].clone());
             if old.is_some() && new.is_some() && uid(&old) != uid(&new) {
-                // Who waits for the end of the one before would wait for ever.
+                // A client awaiting the old object's deletion would otherwise wait forever.
                 changes.push(ProjectedChange { object: object.clone(), old, new: None });
                 changes.push(ProjectedChange { object, old: None, new });
             } else {

@@ -24,11 +24,11 @@ pub enum Durability {
 /// A write. A conditional write is forwarded to the peer that decides it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct WriteRequest {
-    /// What to do.
+    /// The operation.
     pub op: WriteOp,
     /// Where it must be before the reply.
     pub durability: Durability,
-    /// Who asks.
+    /// The requesting user.
     pub user: String,
     /// With which tool (Kubernetes' field manager).
     pub manager: String,
@@ -72,7 +72,7 @@ pub enum WriteOp {
 }
 
 impl WriteOp {
-    /// The name that it is about; of a removal there is none.
+    /// The target name; a removal has none.
     #[must_use]
     pub fn name(&self) -> Option<NameKey> {
         match self {
@@ -101,14 +101,14 @@ pub struct WriteReply {
     pub heads: Vec<WriteId>,
     /// What the client should know, such as that only one disk holds it yet.
     pub warnings: Vec<String>,
-    /// Whether anything became different; a write of what is there already is no write.
+    /// Whether anything changed; writing the current value is a no-op.
     pub changed: bool,
 }
 
 /// The message for a member whose disk has no member list.
-pub const LOST_STATE: &str = "the state of this node is lost: its disk holds nothing of the cluster that it belongs to. It has all again \
-                              once another member reaches it; until then it decides nothing. If no other member is left, or this one \
-                              was removed, begin anew with another --data-dir";
+pub const LOST_STATE: &str = "the state of this node is lost: its disk holds no data of its cluster. It resyncs once another \
+                              member reaches it; until then it decides nothing. If no other member is left, or this one was \
+                              removed, start over with another --data-dir";
 
 /// A failed write. The state is unchanged, except after [`WriteError::Disk`] and [`WriteError::Uncertain`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -138,9 +138,7 @@ pub enum WriteError {
     #[error("this node does not belong to the cluster any more")]
     Left,
     /// It was not decided in time, and may still come to stand.
-    #[error(
-        "{0}: whether it was written is not known, since the peers that decide it changed meanwhile; read it again"
-    )]
+    #[error("{0}: the outcome of the write is unknown, because its coordinator changed meanwhile; read it again")]
     Uncertain(String),
     /// No peer could be asked that decides it.
     #[error("{0}")]
@@ -148,7 +146,7 @@ pub enum WriteError {
     /// There is no such member to remove.
     #[error("{0} was never a member of this cluster; see skein peers")]
     NoSuchMember(NodeId),
-    /// This node's disk was lost, and it has not heard of its cluster since: nobody would take what it writes.
+    /// This node lost its disk and has not resynced, so peers would reject its writes.
     #[error("{LOST_STATE}")]
     Lost,
 }
@@ -156,19 +154,20 @@ pub enum WriteError {
 /// Why a node did not leave. It remains a member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LeaveError {
-    /// What it holds may be on its disk alone.
+    /// Its disk may hold the only copy of some data.
     #[error(
-        "no other node has said that its disk holds everything that this one holds; what only this disk has would be lost. Connect this node to others whose disks take writes (kubectl describe nodes shows no DiskPressure there) and try again, or stop it and give its data directory up"
+        "no other node has confirmed that it stores all of this node's data, so leaving could lose some. Connect this node to \
+         others with writable disks (kubectl describe nodes shows no DiskPressure there) and try again, or stop it and discard its \
+         data directory"
     )]
     Alone,
     /// It was asked to already, and is at it.
-    #[error(
-        "this node makes ready to leave already, since it was asked before; see skein peers on another node in a few seconds"
-    )]
+    #[error("this node is already preparing to leave; see skein peers on another node in a few seconds")]
     Underway,
     /// Its disk was lost, and it has not heard of its cluster since.
     #[error(
-        "the state of this node is lost, so it can tell nobody that it leaves; connect it to another member and try again, or say skein remove there"
+        "the state of this node is lost, so it cannot announce that it leaves; connect it to another member and try again, or run \
+         skein remove there"
     )]
     Lost,
 }
@@ -179,8 +178,8 @@ pub enum RotateError {
     /// Its key is not here.
     #[error("the secrets of epoch {0} are not on this node")]
     NoKey(EpochId),
-    /// It was begun before, and another after it: what was given up does not come back.
-    #[error("epoch {0} was in force already and is over; make new secrets")]
+    /// A later epoch superseded it, and epochs are never reused.
+    #[error("epoch {0} has already ended; generate new secrets")]
     Over(EpochId),
     /// This node's disk did not take it.
     #[error("this node's disk does not take writes: {0}")]
@@ -196,9 +195,9 @@ pub enum RotateError {
 /// A request to join with a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdmissionRequest {
-    /// Who, as the connection has proved it.
+    /// The node, as authenticated by the connection.
     pub node: NodeId,
-    /// What it wants to be called.
+    /// Its requested name.
     pub name: String,
     /// The hash of the token's secret.
     pub token: [u8; 32],
@@ -235,9 +234,7 @@ pub enum AdmissionError {
     /// This node cannot admit now.
     #[error("{0}")]
     Unavailable(String),
-    /// Of what it shows, nothing makes it a member.
-    #[error(
-        "this node does not belong to the cluster, and what it shows does not make it a member; ask to be let in with a token"
-    )]
+    /// Its records do not prove membership.
+    #[error("this node does not belong to the cluster, and its records do not prove membership; join with a token")]
     Unproved,
 }

@@ -42,7 +42,7 @@ pub struct Port {
 pub struct VolumeSpec {
     /// Its name in the pod.
     pub name: String,
-    /// What it is.
+    /// The volume's type.
     pub kind: VolumeKind,
     /// The group that may read it, and write to it if it is a directory; what is the host's stays as it is.
     pub group: Option<u32>,
@@ -65,7 +65,7 @@ pub enum VolumeKind {
     },
     /// A directory of a server: the engine mounts it with each container.
     Nfs,
-    /// Files. Asked for again with others, all of them change at once.
+    /// Files. An update replaces all of them atomically.
     Files {
         /// The files by their paths below the volume.
         files: BTreeMap<String, FileSpec>,
@@ -77,11 +77,11 @@ pub enum VolumeKind {
 /// A file of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileSpec {
-    /// What it holds.
+    /// The contents.
     pub bytes: Vec<u8>,
     /// Its permissions.
     pub mode: u32,
-    /// What it holds instead, if it is a token: the runtime has it signed each time that it is asked for the volume.
+    /// Set if the file is a token, which the runtime has signed on each request for the volume.
     #[serde(default)]
     pub token: Option<TokenSpec>,
 }
@@ -107,7 +107,7 @@ pub struct TokenSpec {
     pub pod: String,
     /// The pod's uid.
     pub pod_uid: String,
-    /// Whom it may be shown to; empty: this cluster's API.
+    /// The token's audience; empty: this cluster's API.
     pub audience: String,
     /// How long it is valid, in seconds.
     pub seconds: u64,
@@ -126,7 +126,7 @@ pub struct Mount {
     pub sub_path: String,
     /// Whether the container may not write there.
     pub read_only: bool,
-    /// What becomes of what is mounted below it later.
+    /// The mount propagation.
     #[serde(default)]
     pub propagation: Propagation,
 }
@@ -199,10 +199,10 @@ pub struct ContainerSpec {
     pub tty: bool,
     /// Keep stdin open.
     pub stdin: bool,
-    /// Close standard input when the first who attached to it goes.
+    /// Close standard input when the first attached client disconnects.
     #[serde(default)]
     pub stdin_once: bool,
-    /// What it calls itself; empty: by the pod's name.
+    /// Its host name; empty: the pod's name.
     #[serde(default)]
     pub hostname: String,
     /// Names and addresses for its file `/etc/hosts`. One that shares a network shares that too.
@@ -211,7 +211,7 @@ pub struct ContainerSpec {
     /// The volumes that it sees.
     #[serde(default)]
     pub mounts: Vec<Mount>,
-    /// What it may do on its node.
+    /// Its privileges on the node.
     #[serde(default)]
     pub security: Security,
 }
@@ -250,11 +250,11 @@ pub struct Security {
 pub struct Login {
     /// Where: the registry's name, with its port if it has one.
     pub server: String,
-    /// Who.
+    /// The user name.
     pub username: String,
     /// The password.
     pub password: String,
-    /// What some registries take in its place; empty: there is none.
+    /// A token that some registries accept instead, or empty.
     pub identity_token: String,
 }
 
@@ -343,13 +343,13 @@ pub enum RuntimeAction {
     MeasureStorage {
         /// The pod.
         uid: Arc<str>,
-        /// What of it.
+        /// The parts to measure.
         query: storage::StorageQuery,
     },
     /// Create and start. Answered by `Started` or `StartFailed`. Creating a [`ContainerRef`] that exists adopts it.
     Start(Box<ContainerSpec>),
-    /// Ask to end, and kill after the grace. Answered by `Exited` (or `StopFailed`); stopping what is gone answers `Exited` with code `None`.
-    /// What is being stopped already can be given less time so; each is answered.
+    /// Terminate, and kill after the grace period. Answered by `Exited` (or `StopFailed`), with code `None` if the container is gone.
+    /// Repeating it can shorten the grace period; each request is answered.
     Stop {
         /// Which container.
         id: ContainerRef,
@@ -391,7 +391,7 @@ pub enum ContainerState {
 /// How a container ended.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Exit {
-    /// The exit code, 128 + n for signal n; `None`: nobody saw it.
+    /// The exit code, 128 + n for signal n; `None`: unknown.
     pub code: Option<i32>,
     /// Whether one of its processes was OOM-killed. The exit code shows the effect.
     pub oom_killed: bool,
@@ -410,11 +410,11 @@ pub struct ContainerInfo {
     pub namespace: String,
     /// Pod's name, from the label.
     pub pod: String,
-    /// The key of what the pod fills, from the label.
+    /// The key of the pod's slot, from the label.
     pub slot: String,
     /// The placement's write, from the label.
     pub write: String,
-    /// What it does.
+    /// Its state.
     pub state: ContainerState,
     /// The engine's own id, such as `docker://3f2a...` or `process://1234`.
     pub runtime_id: String,
@@ -426,7 +426,7 @@ pub struct ContainerInfo {
     pub ip: Option<String>,
     /// When it started, milliseconds since the Unix epoch.
     pub started_at_ms: u64,
-    /// Whether it was made before the machine was last started, and so does not run: what it left in memory is gone.
+    /// Whether it predates the last boot, so it is not running and its in-memory data is gone.
     #[serde(default)]
     pub before_boot: bool,
 }
@@ -485,7 +485,7 @@ pub enum RuntimeEvent {
     StorageMeasured {
         /// The pod.
         uid: Arc<str>,
-        /// What it takes.
+        /// Its usage.
         used: storage::StorageUse,
     },
     /// It runs.

@@ -39,11 +39,11 @@ use topology::Topology;
 /// A pod that needs a node.
 #[derive(Debug, Clone)]
 pub struct Ask<'a> {
-    /// What it fills, as text: breaks ties, so that equal nodes are used evenly and every leader chooses alike.
+    /// Its slot, as text: breaks ties, so that equal nodes are used evenly and every leader chooses alike.
     pub name: &'a str,
     /// The number of its slot, which some of its labels may follow from; 0 where it has none.
     pub index: u32,
-    /// What it asks of a node. All pods of a group ask for the same.
+    /// Its requirements, identical within a group.
     pub needs: &'a PodNeeds,
     /// The ReplicaSet whose pods are spread first; of an ownerless pod its own key.
     pub group: &'a ObjectKey,
@@ -65,7 +65,7 @@ pub struct Leaving<'a> {
     pub key: &'a ObjectKey,
     /// Where it is.
     pub node: NodeId,
-    /// What it asked for.
+    /// Its requirements.
     pub needs: &'a PodNeeds,
     /// Its ReplicaSet.
     pub group: &'a ObjectKey,
@@ -106,8 +106,7 @@ pub struct Room<'a> {
     preemption: Preemption<'a>,
 }
 
-/// What is free on one node. What is asked of every node for every group lies here and not behind the node, where looking for
-/// it would take longer than all that is done with it.
+/// One node's free resources. Fields read for every node and group are stored inline, since the lookup would cost more than their use.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeRoom<'a> {
     pub(crate) node: &'a NodeView,
@@ -135,7 +134,7 @@ impl<'a> NodeRoom<'a> {
 }
 
 impl<'a> Room<'a> {
-    /// What is free when all pods stay but those in `leaving`.
+    /// The free resources, not counting pods in `leaving`.
     #[must_use]
     pub fn new(view: &'a View, mut leaving: Vec<Leaving<'a>>) -> Self {
         let free = |node: &'a NodeView| NodeRoom::new(node, node.used.clone());
@@ -164,19 +163,19 @@ impl<'a> Room<'a> {
     /// Places a pod and reserves its resources. `None`: no node is feasible, see [`Room::why_not`].
     pub fn place(&mut self, ask: &Ask<'_>) -> Option<NodeId> {
         if (ask.needs.inter_pod.uses_index || self.existing.uses_index) && ask.needs.inter_pod.differs_by_index() {
-            // What was found for another pod of its group need not hold for this one.
+            // The order cached for its group may not apply to this pod.
             self.order = None;
             self.forget_refusal(ask.group);
         }
         if let Some(node) = ask.only {
             return self.place_on(node, ask);
         }
-        // What a group's pods ask for is the same.
+        // A group's pods have identical requirements.
         if self.refused.contains_key(ask.group) {
             return None;
         }
         let (mut order, wanted, mut topology) = match self.order.take() {
-            // Which nodes have data that nobody has taken changes with each pod.
+            // The set of nodes with unclaimed data changes with each pod.
             Some(known) if known.0.group == *ask.group && ask.data_nodes.is_none() => known,
             _ => self.order_for(ask),
         };
@@ -264,7 +263,7 @@ impl<'a> Room<'a> {
         message::explain(self.nodes.iter().enumerate().map(|(i, room)| (room, refusal(i, room))), needs)
     }
 
-    /// The first reason why a node will not do, of its own or by other pods.
+    /// The first reason a node is infeasible, including inter-pod rules.
     fn refusal<'b>(&'b self, i: usize, needs: &'b PodNeeds, topology: &'b Topology) -> Option<Refusal<'b>> {
         filter::refusal(&self.nodes[i], needs).or_else(|| topology.refusal(i))
     }

@@ -32,11 +32,10 @@ pub struct Placement {
     pub node: Option<NodeId>,
     /// The pod that this one replaces because its node was lost: that node may claim the slot back.
     pub displaces: Option<Displaced>,
-    /// Turns over each time the same node is to run another pod in place of the same one: a pod is a value, so the same value
-    /// again would be the same pod.
+    /// Flips when a pod is replaced on the same node: the value identifies the pod, so an equal value would be the same pod.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub again: bool,
-    /// Whether it is not to be filled for now, where `node` names none: what it is for is done, or others go first.
+    /// Whether a slot without `node` stays unfilled for now: its work is done, or others go first.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rests: bool,
     /// Whether the displaced pod is moved rather than lost: it claims the slot only after [`MOVE_PATIENCE`].
@@ -81,7 +80,7 @@ pub struct Value {
     pub write: WriteId,
     /// When.
     pub stamp: Hlc,
-    /// What.
+    /// The placement.
     pub placement: Placement,
 }
 

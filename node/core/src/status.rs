@@ -26,7 +26,7 @@ pub struct NodeStatus {
     pub api_address: String,
     /// The daemon's version.
     pub version: String,
-    /// What its engine offers.
+    /// Its engine's capacity.
     pub capacity: Capacity,
     /// Labels the node gives itself (`kubernetes.io/hostname`, `kubernetes.io/os`, `kubernetes.io/arch`).
     pub labels: BTreeMap<String, String>,
@@ -39,7 +39,7 @@ pub struct NodeStatus {
     /// The protocol release that it supports; 0: the first release, which lacks this field.
     #[serde(deserialize_with = "appended")]
     pub speaks: u32,
-    /// What others must know of it to share a pod network. Nothing, while there may be members that do not understand it.
+    /// Its pod network details for peers. Empty while some members may not support them.
     #[serde(deserialize_with = "appended")]
     pub network: NetworkStatus,
 }
@@ -56,17 +56,17 @@ pub fn storage_of(store: &Store, node: &NodeId) -> Option<u64> {
 /// A node's pod network status.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NetworkStatus {
-    /// Who it is in the tunnel; `None`: it has no pod network.
+    /// Its tunnel public key; `None`: it has no pod network.
     pub key: Option<PublicKey>,
     /// The UDP port of its tunnel.
     pub port: u16,
     /// Its own address in the pod network, once it has one.
     pub address: Option<Ipv4Addr>,
-    /// The networks that its machine uses, which nobody's pods are to be in.
+    /// The host's networks, which no pod subnet should overlap.
     pub networks: Vec<Ipv4Net>,
     /// A readable reason why it has no pod network; empty: it has one, or reports none.
     pub lacks: String,
-    /// Whom its tunnel does not reach though it hears them, each in a sentence for a person.
+    /// One readable sentence for each live peer that its tunnel cannot reach.
     pub blocked: Vec<String>,
 }
 
@@ -140,7 +140,7 @@ impl PodStatus {
 pub struct ContainerStatus {
     /// Its name.
     pub name: Arc<str>,
-    /// What it does now.
+    /// Its current state.
     pub state: ContainerPhase,
     /// How it ended the last time, if it was restarted.
     pub last: Option<Terminated>,
@@ -213,7 +213,7 @@ pub struct Events {
 /// One Kubernetes event. Equal ones are folded into one with a count.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// What it is about: kind (`Pod`, `Deployment.apps`), namespace, name, uid.
+    /// The involved object: kind (`Pod`, `Deployment.apps`), namespace, name, uid.
     pub kind: String,
     /// The namespace; empty for cluster-scoped objects.
     pub namespace: String,

@@ -17,7 +17,7 @@ const COMPLAINT_BYTES: usize = 2000;
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
     /// It is not installed.
-    #[error("there is no program `{0}` on this host; `apt install {1}` brings it")]
+    #[error("there is no program `{0}` on this host; install it with `apt install {1}`")]
     Missing(&'static str, &'static str),
     /// It ran and failed.
     #[error("`{program}` failed: {complaint}")]
@@ -68,7 +68,7 @@ impl Program {
         };
         let both = async { tokio::join!(write, child.wait_with_output()).1 };
         let output = timeout(LIMIT, both).await;
-        let output = output.map_err(|_| failed(format!("it took more than {} s and was ended", LIMIT.as_secs())))?;
+        let output = output.map_err(|_| failed(format!("it took more than {} s and was killed", LIMIT.as_secs())))?;
         let output = output.map_err(|error| failed(error.to_string()))?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());

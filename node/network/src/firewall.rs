@@ -10,7 +10,7 @@ use crate::flows::{self, Endpoints};
 use crate::plan::{GATEWAY, Plan};
 use crate::rules::{TABLE, Table};
 
-/// The chain by which packets enter our table. While it has its rules, nobody has flushed the table.
+/// Our table's entry chain. If it has its rules, the table was not flushed.
 pub(crate) const ENTRY_CHAIN: &str = "nat-pre";
 
 /// Our table, as it was last written.
@@ -54,7 +54,7 @@ impl Firewall {
         match forgotten.map_err(io::Error::other).and_then(|done| done) {
             Ok(()) => self.datagrams = Some(datagrams),
             // The next change tries again; without one such clients wait until the kernel forgets by itself.
-            Err(error) => tracing::warn!("UDP clients may be led to endpoints that are gone: {error}"),
+            Err(error) => tracing::warn!("UDP clients may be routed to stale endpoints: {error}"),
         }
     }
 

@@ -62,14 +62,15 @@ struct Link {
 /// # Errors
 /// When something that all pods need cannot be made.
 pub async fn apply(plan: &Plan) -> Result<Vec<(Name, LinkError)>, LinkError> {
-    let handle = connect().while_doing(|| "speak with the kernel about links".to_owned())?;
+    let handle = connect().while_doing(|| "open a netlink connection".to_owned())?;
     let mut links = list(&handle).await?;
     if !links.contains_key(DEVICE) {
         device::create(&handle).await?;
         links = list(&handle).await?;
     }
     let device = links.get(DEVICE).cloned();
-    let device = device.ok_or_else(|| LinkError::new(format!("find {DEVICE}"), "it went as soon as it was made"))?;
+    let device =
+        device.ok_or_else(|| LinkError::new(format!("find {DEVICE}"), "it disappeared right after it was created"))?;
     if !device.up || device.mtu != plan.node.mtu {
         let change = LinkUnspec::new_with_index(device.index).up().mtu(plan.node.mtu).build();
         handle.link().change(change).execute().await.while_doing(|| format!("set {DEVICE} up"))?;
@@ -90,7 +91,7 @@ pub async fn apply(plan: &Plan) -> Result<Vec<(Name, LinkError)>, LinkError> {
 /// # Errors
 /// When the kernel refuses. What went before is gone.
 pub async fn remove() -> Result<(), LinkError> {
-    let handle = connect().while_doing(|| "speak with the kernel about links".to_owned())?;
+    let handle = connect().while_doing(|| "open a netlink connection".to_owned())?;
     for (name, link) in list(&handle).await? {
         handle.link().del(link.index).execute().await.while_doing(|| format!("delete {name}"))?;
     }
@@ -146,7 +147,7 @@ async fn addresses(
     Ok(found)
 }
 
-/// Gives a link addresses of its own, each without a subnet, unless it has them.
+/// Adds any missing addresses to a link, each without a subnet.
 async fn add_addresses<const N: usize>(
     handle: &Handle,
     link: u32,

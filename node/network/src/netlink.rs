@@ -20,7 +20,7 @@ const NESTED: u16 = 0x8000;
 pub(crate) struct Message(Vec<u8>);
 
 impl Message {
-    /// `head` is what the kind of message has before its attributes.
+    /// `head` is the message type's fixed header.
     pub(crate) fn new(kind: u16, flags: u16, head: &[u8]) -> Self {
         let mut bytes = vec![0; HEADER_BYTES];
         bytes[4..6].copy_from_slice(&kind.to_ne_bytes());

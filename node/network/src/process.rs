@@ -130,7 +130,7 @@ pub fn ensure(directory: &Path, command: &[&str]) -> io::Result<()> {
 pub fn stop(directory: &Path) -> io::Result<()> {
     for about in seat::taken(directory)? {
         if let Some(id) = about.split(' ').next().and_then(|id| id.parse().ok()) {
-            // It holds its lock, so this is it. If it ends by itself meanwhile, that is as good.
+            // It holds its lock, so the pid is valid. If it exits meanwhile, that is fine.
             let _ = kill(Pid::from_raw(id), Signal::SIGTERM);
         }
     }
@@ -204,7 +204,7 @@ fn listen(seat: &Seat, own: &OnceLock<Userspace>, names: &Arc<OnceLock<Server>>)
         match (seat.hear(&mut room), own.get()) {
             (Ok(Incoming::Control(Control::End)), _) => {
                 let (own, names) = (own.get().cloned(), Arc::clone(names));
-                // On a thread of its own: what the successor passes on is taken until the end.
+                // A separate thread accepts the successor's forwarded packets until exit.
                 thread::spawn(move || {
                     thread::sleep(SETTLE);
                     names.get().into_iter().for_each(Server::leave);
@@ -217,7 +217,7 @@ fn listen(seat: &Seat, own: &OnceLock<Userspace>, names: &Arc<OnceLock<Server>>)
             (Ok(Incoming::Packet(from, packet)), Some(own)) => own.take(from, packet),
             (Ok(Incoming::Opened(packet)), Some(own)) => own.deliver_decrypted(packet),
             (Ok(_), None) => {}
-            (Err(error), _) => tracing::warn!("the process beside this one: {error}"),
+            (Err(error), _) => tracing::warn!("the other network process: {error}"),
         }
     }
 }
@@ -299,7 +299,7 @@ fn read<T: DeserializeOwned>(directory: &Path, name: &str) -> io::Result<Option<
     match std::fs::read(&path) {
         Ok(bytes) => match serde_json::from_slice(&bytes) {
             Ok(content) => Ok(Some(content)),
-            Err(error) => Err(io::Error::other(format!("{} is not what this process reads: {error}", path.display()))),
+            Err(error) => Err(io::Error::other(format!("cannot parse {}: {error}", path.display()))),
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),

@@ -18,7 +18,7 @@ pub async fn missing() -> Vec<String> {
         Err(error) => missing.push(error.to_string()),
     }
     if IPTABLES.find().is_none() {
-        missing.push("there is no program `iptables` on this host; `apt install iptables` brings it".to_owned());
+        missing.push("there is no program `iptables` on this host; install it with `apt install iptables`".to_owned());
     }
     if !Path::new("/dev/net/tun").exists() && !Path::new("/sys/module/wireguard").exists() {
         missing.push(

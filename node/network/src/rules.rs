@@ -16,7 +16,7 @@ use crate::plan::{Plan, Service};
 /// The table's family and name, as commands have them.
 pub const TABLE: &str = "ip skein";
 
-/// Maps and sets that are always there: what each is, its name, and its type.
+/// Permanent maps and sets: keyword, name and type.
 const NAMED: [(&str, &str, &str); 7] = [
     // Which chain a connection to an address and port goes to.
     ("map", SERVICES, "ipv4_addr . inet_proto . inet_service : verdict"),
@@ -219,7 +219,7 @@ fn line(text: &mut String, what: std::fmt::Arguments<'_>) {
     let _ = writeln!(text, "{what}");
 }
 
-/// An anonymous set of what is given, each once.
+/// An anonymous set of the items, deduplicated.
 fn set<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     let items: BTreeSet<String> = items.into_iter().map(|item| item.to_string()).collect();
     format!("{{ {} }}", Vec::from_iter(items).join(", "))

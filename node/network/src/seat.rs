@@ -128,7 +128,7 @@ impl Seat {
         serde_json::to_writer(&mut bytes, control).is_ok() && self.send(&bytes)
     }
 
-    /// Passes a packet on to the other one; `false` if there is none.
+    /// Forwards a packet to the other process; `false` if there is none.
     pub(crate) fn pass_on(&self, from: SocketAddr, packet: &[u8]) -> bool {
         // As text, an address keeps the interface that it belongs to.
         let from = from.to_string();

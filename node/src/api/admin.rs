@@ -136,7 +136,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
         "peers" => Ok(json_answer(StatusCode::OK, &json!({"peers": shell.backend.peers().await?}))),
         "leader" => match shell.backend.leader().await? {
             Some(leader) => Ok(json_answer(StatusCode::OK, &leader)),
-            None => Err(Status::unavailable("no leader is known now: an election is going on", 1)),
+            None => Err(Status::unavailable("no leader is known now: an election is in progress", 1)),
         },
         "why" => why(shell, call).await,
         _ => Ok(json_answer(StatusCode::OK, &json!({"hash": shell.backend.state_hash().await?}))),

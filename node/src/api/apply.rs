@@ -28,7 +28,7 @@ pub async fn apply(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
     apply_read(shell, asked, target, &applied, &options).await
 }
 
-/// Applies what was read.
+/// Applies a parsed body.
 ///
 /// # Errors
 /// As [`apply`].

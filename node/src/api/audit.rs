@@ -30,7 +30,7 @@ pub use entry::Entry;
 pub const AUDIT_FILE: &str = "audit.log";
 /// How long one file may grow, in bytes.
 pub const FILE_BYTES_LIMIT: u64 = 16 << 20;
-/// How many files there are, with the one that is written to.
+/// The number of files, including the active one.
 pub const FILES_LIMIT: u32 = 4;
 /// The maximum number of unauthenticated requests logged per minute. A client with many addresses could otherwise fill
 /// the log.
@@ -151,7 +151,7 @@ fn write_all(mut log: Log, entries: &Receiver<Entry>, dropped: &AtomicU64, metri
             metrics.audit_dropped.increment();
             dropped.fetch_add(missing + 1, Ordering::Relaxed);
             if !fails {
-                tracing::error!(%error, "the audit log cannot be written; requests go on without it");
+                tracing::error!(%error, "the audit log cannot be written; requests continue without it");
             }
         }
         fails = written.is_err();

@@ -43,7 +43,7 @@ pub struct Removal {
     pub name: String,
     /// Whether it had been removed before.
     pub again: bool,
-    /// Whether it knows the keys that are in force: nobody has changed them since it was removed.
+    /// Whether it knows the current keys: there was no rotation since its removal.
     pub knows_keys: bool,
     /// Warnings for the user, such as that only one disk holds the change so far.
     pub warnings: Vec<String>,
@@ -189,7 +189,7 @@ pub trait Backend: LogSource + UsageSource {
     /// One object now. A read after a write's reply at this node sees the write.
     fn get(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Arc<Rendered>>, Stopped>>;
 
-    /// One object now, with its stored fields and their authors; nothing of them for one that is not stored.
+    /// One object with its stored fields and their authors; derived objects have none.
     fn authored(&self, object: ApiRef) -> BoxFuture<'_, Result<Option<Known>, Stopped>>;
 
     /// All objects of a kind, in one namespace or in all, in the order of namespace and name.
@@ -209,8 +209,8 @@ pub trait Backend: LogSource + UsageSource {
         new: Value,
     ) -> BoxFuture<'_, Result<Result<Vec<Edit>, String>, Stopped>>;
 
-    /// Gives a Service that is created or changed its address and its ports on the nodes, and checks those that its author asks for. `before`
-    /// is what it was. In a cluster without a pod network it comes back as it is.
+    /// Allocates the address and node ports of a new or updated Service, and validates requested ones. `before` is its previous
+    /// version. Without a pod network it is returned unchanged.
     fn give_address(
         &self,
         name: ApiRef,
@@ -255,7 +255,7 @@ pub trait Backend: LogSource + UsageSource {
     /// Leaves the cluster; the daemon stops after the answer. Returns what is still running and how to stop it, if anything.
     fn leave(&self) -> BoxFuture<'_, Result<Option<String>, AdminError>>;
 
-    /// Removes a member for good, by its name or its id. One that was removed already stays so.
+    /// Permanently removes a member, by name or id. Idempotent.
     fn remove(&self, peer: String) -> BoxFuture<'_, Result<Removal, AdminError>>;
 
     /// Makes new keys for the cluster: its authority, its tokens' key, the administrator's token, the key of its data.

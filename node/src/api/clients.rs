@@ -42,7 +42,7 @@ async fn check_that_nobody_has(shell: &Shell, user: &str, own: Option<&str>) -> 
 }
 
 fn taken(user: &str) -> Status {
-    let message = format!("there is a user {user:?} already, whom a role is given to; choose another name with --user");
+    let message = format!("the user {user:?} already has a role binding; choose another name with --user");
     Status::bad_request(message)
 }
 

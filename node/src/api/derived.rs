@@ -33,7 +33,7 @@ const DERIVED: [&Resource; 10] = [
     &PERSISTENT_VOLUMES,
 ];
 /// The message for a volume provisioned for a claim.
-const OF_CLAIM: &str = "it follows from its claim: change or delete that";
+const OF_CLAIM: &str = "it is derived from its claim: change or delete that";
 
 /// Whether objects of this kind can be derived.
 pub(super) fn may_be_derived(resource: &Resource) -> bool {
@@ -48,15 +48,15 @@ pub(super) fn is_derived(resource: &Resource, object: &Rendered) -> bool {
 /// Why a derived object cannot be overwritten; `None` if it can.
 fn why_fixed(resource: &Resource) -> Option<&'static str> {
     if *resource == CONFIG_MAPS {
-        Some("it holds the certificate that clients trust this cluster by, and follows from it")
+        Some("it is derived from the cluster's CA certificate")
     } else if *resource == SERVICES {
         Some("it leads to the API of this cluster, and follows from it")
     } else if *resource == PERSISTENT_VOLUMES {
         Some(OF_CLAIM)
     } else if *resource == ENDPOINTS || *resource == ENDPOINT_SLICES {
         Some(
-            "it follows from a Service and from where that leads; to say yourself where a Service leads, give it no \
-             selector and write Endpoints of its name",
+            "it is derived from a Service and its endpoints; to set endpoints yourself, give it no selector and write Endpoints of \
+             its name",
         )
     } else {
         None
@@ -65,7 +65,7 @@ fn why_fixed(resource: &Resource) -> Option<&'static str> {
 
 /// Why a cluster-scoped derived object cannot be deleted.
 pub(super) fn why_undeletable(resource: &Resource) -> &'static str {
-    if *resource == PERSISTENT_VOLUMES { OF_CLAIM } else { "nobody wrote it: it is built in" }
+    if *resource == PERSISTENT_VOLUMES { OF_CLAIM } else { "it is built in" }
 }
 
 /// Why a derived object reappears after deletion.
@@ -75,7 +75,7 @@ pub(super) fn why_recreated(resource: &Resource) -> &'static str {
     } else if *resource == ENDPOINTS || *resource == ENDPOINT_SLICES {
         "it follows from a Service"
     } else {
-        "every namespace is given it"
+        "every namespace gets one"
     }
 }
 

@@ -19,7 +19,7 @@ use super::routes::{ApiRequest, Target};
 use super::shell::Shell;
 use super::write::{lock, send};
 
-/// Answers a patch or a replace: of the pod that it makes only the added containers count.
+/// Answers a patch or replace. Only the resulting pod's ephemeral containers are used.
 ///
 /// # Errors
 /// When one is not valid or would be taken away, the pod does not exist, is being stopped, or is not the one that was seen.
@@ -77,7 +77,7 @@ async fn edits(
     if before == all {
         return Ok(Vec::new());
     }
-    // What is not there yet has no fields, not even empty ones.
+    // A missing object has no fields, not even empty ones.
     let old = if before.is_empty() { json!({}) } else { stored(uid, &before) };
     let new = stored(uid, all);
     let kind = target.resource.kind();

@@ -19,7 +19,7 @@ use super::write::{random_bytes, send, send_as};
 
 /// How many events of clients each peer keeps for a namespace.
 pub const RING: usize = 100;
-/// How long an event is kept that nobody changes.
+/// How long an unchanged event is kept.
 pub const KEPT_FOR: Duration = Duration::from_secs(3600);
 /// Extra retention for other peers' events, which those peers normally expire themselves.
 const LEFT_TO_OTHERS: Duration = Duration::from_secs(600);
@@ -73,7 +73,7 @@ pub async fn tell(
             other => return other,
         }
     }
-    Err(super::answer::too_many("too many events are told at once; try again", 1))
+    Err(super::answer::too_many("too many events are being reported; try again", 1))
 }
 
 /// Deletes the events of clients that are older than they are kept. `now_ms`: milliseconds since the Unix epoch.

@@ -43,7 +43,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call, pod: &Rendered, query: &Quer
     }
     let share = shell.logs.take(call.caller.own()).map_err(|full| {
         let message = match full {
-            Full::OfUser => "you read too many logs through this peer; end some, or ask another peer",
+            Full::OfUser => "you have too many log streams open at this peer; close some, or ask another peer",
             Full::InAll => "too many logs are read through this peer; try again, or ask another peer",
         };
         too_many(message, 1)
@@ -150,7 +150,7 @@ pub(super) async fn node_id(shell: &Shell, node: &str, pod: &Value) -> Result<No
     let object = ApiRef { kind: Kind::new("Node"), namespace: "".into(), name: node.into() };
     let rendered = shell.backend.get(object).await?;
     let id = rendered.as_ref().and_then(|node| id_of_node(&node.value));
-    id.ok_or_else(|| Status::unavailable(format!("node {node} is not known (any more), and what ran there with it"), 0))
+    id.ok_or_else(|| Status::unavailable(format!("node {node} is not known (any more), nor are its pods"), 0))
 }
 
 /// A user-facing error about a node. It uses the node's name, since network errors only have its id.

@@ -57,7 +57,7 @@ impl Query {
     /// When it is something else.
     pub fn number(&self, name: &str) -> Result<Option<u64>, Status> {
         let Some(text) = self.get(name).filter(|text| !text.is_empty()) else { return Ok(None) };
-        let wrong = |_| Status::bad_request(format!("{name}: \"{text}\" is not a whole number from 0 on"));
+        let wrong = |_| Status::bad_request(format!("{name}: \"{text}\" is not a non-negative whole number"));
         text.parse().map(Some).map_err(wrong)
     }
 }

@@ -96,7 +96,7 @@ impl Snapshot {
                 "There is no Service and no pod that {own} finds as {to}; a Service of another namespace is NAME.NAMESPACE"
             )],
             Some(Destination::Outside(name)) => vec![format!(
-                "{name} is outside of this cluster: skein knows nothing of the way there but that it begins on {}",
+                "{name} is outside of this cluster: skein only knows that the route begins on {}",
                 client.node
             )],
             Some(Destination::Service(name)) => way.to_service(name),
@@ -315,13 +315,11 @@ fn declared(pod: &Value, number: u16) -> Protocol {
 fn asks_elsewhere(pod: &Value, name: &str) -> Option<String> {
     let spec = &pod["spec"];
     if spec["hostNetwork"] == true {
-        return Some(format!(
-            "{name} is on the network of its machine and asks that for names, which knows none of this cluster"
-        ));
+        return Some(format!("{name} uses its host's network and DNS resolver, which does not know cluster names"));
     }
     let policy = spec["dnsPolicy"].as_str().filter(|policy| matches!(*policy, "Default" | "None"))?;
     Some(format!(
-        "{name} does not ask this cluster for names (dnsPolicy: {policy}), and others know none of it; ClusterFirst does"
+        "{name} does not use cluster DNS (dnsPolicy: {policy}), so it cannot resolve cluster names; use ClusterFirst"
     ))
 }
 

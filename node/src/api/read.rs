@@ -59,8 +59,8 @@ pub async fn object(shell: &Shell, target: &Target) -> Result<Arc<Rendered>, Sta
     found.ok_or_else(|| Status::not_found(target.resource, target.name()))
 }
 
-/// One object with its `managedFields`, and what they follow from, or 404. Only single objects have them: a list of ten
-/// thousand pods would become three times as long by them.
+/// One object with its `managedFields` and their sources, or 404. Lists omit them: they would triple the size of a list of ten
+/// thousand pods.
 ///
 /// # Errors
 /// As [`object`].
@@ -129,7 +129,7 @@ pub async fn list(
         return Err(Status::expired("The resourceVersion for the provided list is too old."));
     }
     if asked.query.get("continue").is_some_and(|token| !token.is_empty()) {
-        return Err(Status::expired("this peer continues no lists: it never cuts one; list again"));
+        return Err(Status::expired("this peer does not paginate lists, so it accepts no continue token; list again"));
     }
     // The whole list is returned, which `limit` permits, but an invalid value is still an error.
     asked.query.number("limit")?;

@@ -19,7 +19,7 @@ use skein_gossip::NodeId;
 
 /// The longest header, in bytes.
 pub const HEADER_LIMIT: usize = 4 << 10;
-/// How many logs peers may read here at once; further ones are told to try again.
+/// The limit on concurrent log streams from peers; further requests must retry.
 pub const STREAMS_LIMIT: usize = 256;
 /// The longest first line of an answer, in bytes.
 const LINE_LIMIT: u64 = 4 << 10;

@@ -104,7 +104,7 @@ pub(super) async fn remove(
         if is_derived(target.resource, current) {
             return Err(Status::method_not_allowed(why_undeletable(target.resource)));
         }
-        let message = format!("{} are reported by nodes and fall out by themselves", target.resource.plural);
+        let message = format!("{} are reported by nodes and expire automatically", target.resource.plural);
         return Err(Status::method_not_allowed(&message));
     };
     if options.dry_run {
@@ -122,7 +122,7 @@ pub(super) async fn remove(
     } else if !dependents.is_empty() && key.namespace().is_none() {
         let count = dependents.len();
         warnings.push(format!(
-            "propagationPolicy: the {count} objects that name this one as their owner go after it, not before"
+            "propagationPolicy: the {count} objects that name this one as their owner are deleted after it, not before"
         ));
     }
     let is_slot = key.kind().as_str() == SLOT_KIND;
@@ -313,7 +313,7 @@ fn allowed(
     }
     if options.propagation == Propagation::Orphan && OWNS_PODS.contains(&resource) {
         let why =
-            "what an object owns is named by it and cannot outlive it; to keep the pods, scale or change it instead";
+            "dependents are keyed by their owner and cannot outlive it; to keep the pods, scale or change it instead";
         let problem = Problem::forbidden("propagationPolicy", &format!("Orphan: {why}"));
         return Err(Status::invalid(resource.group, resource.kind_name, name, &[problem]));
     }
@@ -352,7 +352,7 @@ async fn mark_deleted(
     Ok(answer)
 }
 
-/// The answer to a deletion: what went, or that it went.
+/// The response to a deletion: the deleted object or a status.
 fn deleted(shell: &Shell, target: &Target, current: &Rendered, options: &DeleteOptions, warnings: &[String]) -> Answer {
     let mut answer = if target.resource.shows_what_is_deleted() {
         object_answer(shell, target.resource, StatusCode::OK, &at_its_end(target, current, options))

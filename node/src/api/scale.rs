@@ -59,7 +59,7 @@ pub async fn patch(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
     set(shell, asked, target, &current, scale, lock).await
 }
 
-/// Answers an apply of a scale: the tool owns how many replicas the object has, beside what it applied of the rest.
+/// Answers an apply of a scale: the manager owns the replica count, in addition to its other applied fields.
 async fn applied(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let options = ApplyOptions::of_query(asked.query.iter())?.of_part(Subresource::Scale);
     // Applying a scale never creates the object.

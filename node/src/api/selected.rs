@@ -28,8 +28,8 @@ pub(super) async fn check(shell: &Arc<Shell>, target: &Target, pod: &Rendered, n
         return Ok(());
     }
     let why = format!(
-        "{} \"{name}\" selects this pod by them, and skein does not let a pod of a workload go on without it; to look at a pod \
-         while others serve, scale the workload up, or use kubectl debug",
+        "{} \"{name}\" selects this pod by them, and skein cannot detach a pod from its workload; to inspect a pod while others \
+         serve, scale the workload up, or use kubectl debug",
         resource.singular
     );
     let problem = Problem::forbidden("metadata.labels".to_owned(), &why);

@@ -49,7 +49,7 @@ const HEAD_LIMIT: Duration = Duration::from_secs(30);
 /// How often an idle HTTP/2 connection is probed, and how long the answer may take.
 const PROBE_EVERY: Duration = Duration::from_secs(30);
 const PROBE_LIMIT: Duration = Duration::from_secs(20);
-/// How long open requests may go on after the daemon was told to stop.
+/// How long open requests may continue after shutdown begins.
 const STOP_LIMIT: Duration = Duration::from_secs(3);
 /// How many connections may wait to be accepted.
 const BACKLOG: u32 = 1024;
@@ -66,7 +66,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
     /// The address cannot be used.
-    #[error("the API address {address} cannot be used: {source}; is another daemon running? --api says which to use")]
+    #[error("the API address {address} cannot be used: {source}; is another daemon running? Choose another with --api")]
     Address {
         /// The address.
         address: SocketAddr,
@@ -123,7 +123,7 @@ pub async fn listen(shell: Arc<Shell>, api: SocketAddr, data_dir: &Path) -> Resu
     let unix = bind_socket(&socket).await?;
     let audit = Audit::start(data_dir, shell.metrics.clone());
     let audit = audit.map_err(|source| ListenError::Audit { dir: data_dir.to_owned(), source })?;
-    // A shell that listens already goes on with the log that it has.
+    // A shell that is already listening keeps its log.
     let _ = shell.audit.set(audit);
     let (stop, tasks) = (shell.stop.clone(), TaskTracker::new());
     tasks.spawn(accept_tls(tcp, tls, shell.clone(), tasks.clone()));
@@ -430,7 +430,7 @@ mod tests {
         let mode = |of: &Path| std::fs::symlink_metadata(of).unwrap().mode() & 0o777;
         assert_eq!((mode(&beside), mode(&beside.join("s"))), (0o700, 0o600));
         let socket = dir.path().join(SOCKET_FILE);
-        // What a dead daemon left behind is in nobody's way.
+        // A dead daemon's leftovers do not block startup.
         std::fs::rename(&beside, dir.path().join(MAKING_DIRECTORY)).unwrap();
         let _listener = bind_socket(&socket).await.unwrap();
         assert_eq!(mode(&socket), 0o600);

@@ -54,8 +54,8 @@ pub(super) async fn admit(
     Ok(written.map(|_| {
         let (name, namespace) = (target.name(), &target.object.namespace);
         format!(
-            "this Service leads to the pods that it selects, and not where its Endpoints say, which somebody wrote and which are still \
-             shown; delete them: kubectl delete endpoints {name} -n {namespace}"
+            "this Service routes to the pods that it selects, and ignores its manually written Endpoints, which are still shown; \
+             delete them: kubectl delete endpoints {name} -n {namespace}"
         )
     }))
 }

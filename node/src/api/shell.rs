@@ -45,7 +45,7 @@ use crate::pki::client::ClientCertificate;
 pub const BODY_LIMIT: usize = 3 << 20;
 /// How long a request may take until the response headers. Watches and logs go on after that.
 pub const REQUEST_LIMIT: Duration = Duration::from_secs(60);
-/// The longest name of a user that is kept with what they write, in characters.
+/// The longest user name stored with a write, in characters.
 const USER_LIMIT: usize = 128;
 /// The milliseconds between the Unix epoch and 2024, where stamps begin, and a stamp's bits below the millisecond.
 const STAMP_EPOCH_MS: u64 = 1_704_067_200_000;
@@ -74,7 +74,7 @@ pub struct Shell {
     pub hub: Hub,
     /// The metrics.
     pub metrics: Arc<Metrics>,
-    /// The certificate, and what tokens are signed with.
+    /// The certificate and token signing key.
     pub identity: Arc<ServerIdentity>,
     /// The RBAC cache.
     pub known: Cache,
@@ -209,8 +209,7 @@ impl Shell {
         }
     }
 
-    /// Answers one request that came over a connection, with the certificate of its client if it showed one. Never fails:
-    /// what goes wrong is the answer.
+    /// Answers one request, given the client's certificate if it presented one. Never fails: errors become responses.
     pub async fn answer(
         self: &Arc<Self>,
         origin: Origin,

@@ -85,7 +85,7 @@ async fn keep(
             warnings.extend(reply.warnings);
             after = read::managed(shell, target).await?.0;
         } else if current.key.is_none() {
-            warnings.push("status: the pod is being stopped; what clients write of it has no effect".to_owned());
+            warnings.push("status: the pod is being stopped; writing its status has no effect".to_owned());
         }
     } else if derives_status(target.resource) {
         let kind = target.resource.kind_name;

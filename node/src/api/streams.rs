@@ -45,7 +45,7 @@ use super::routes::ApiRequest;
 use super::shell::{Call, Shell};
 use crate::runtime::{SessionError, StdStreams};
 
-/// How many clients may have sessions through this peer at once; further ones are told to try again.
+/// The limit on clients with sessions through this peer; further ones must retry.
 pub const CLIENTS_LIMIT: usize = 256;
 /// The longest message of a WebSocket, in bytes; a longer one ends the session. Some clients send a whole file as one.
 const MESSAGE_LIMIT: usize = 4 << 20;
@@ -61,7 +61,7 @@ const FORWARD_STREAMS: &str = "portforward.k8s.io";
 const FORWARD_SOCKETS: [&str; 4] =
     [forward::TUNNEL, "v4.channel.k8s.io", "v5.channel.k8s.io", "v4.base64.channel.k8s.io"];
 
-/// Answers a request for a session with a pod: with an upgrade, after which the session goes on by itself.
+/// Answers a pod session request with an upgrade. The session then runs in the background.
 ///
 /// # Errors
 /// When no upgrade is asked for, or to what is not spoken here; when the container is not named or does not run; when its
@@ -161,7 +161,7 @@ impl Upgrade {
                         Ok(upgraded) => {
                             until_over(over, &stop, serve_spdy(client, TokioIo::new(upgraded), &stop)).await;
                         }
-                        Err(error) => tracing::debug!(%error, "a client did not go over to SPDY"),
+                        Err(error) => tracing::debug!(%error, "a client did not upgrade to SPDY"),
                     }
                 });
                 let mut answer = Response::new(Body::empty());

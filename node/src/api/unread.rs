@@ -68,7 +68,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
     }
 }
 
-/// A log that ends when nobody took its next piece for too long: over HTTP/2 the connection itself does not show it.
+/// Ends a log stream whose reader stalls, which an HTTP/2 connection does not reveal.
 pub(super) fn log_while_read(
     log: LogStream,
     patience: Duration,

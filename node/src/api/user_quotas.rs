@@ -28,7 +28,7 @@ struct State {
 pub enum Full {
     /// The user has as many as one may have.
     OfUser,
-    /// All are taken, and nobody has more of them than the user.
+    /// All are taken, and no other user holds more.
     InAll,
 }
 
@@ -149,7 +149,7 @@ mod tests {
         let stay = |user_quotas: &[QuotaPermit]| user_quotas.iter().filter(|share| !share.out().is_cancelled()).count();
         assert_eq!((stay(&alice), stay(&bob), stay(&carol)), (3, 3, 2));
         assert!(alice[0].out().is_cancelled() && bob[0].out().is_cancelled());
-        // What was taken away is given back once.
+        // A preempted share is released only once.
         drop((alice, bob, carol));
         assert_eq!(user_quotas.lock().count, 0);
     }

@@ -150,7 +150,7 @@ pub(super) async fn issue(shell: &Shell, request: &UserRequest) -> Result<String
     Ok(write(&Credential::Token(&token)))
 }
 
-/// Binds a role to a user, in a namespace or in the cluster. One that is bound to them already stays: then it is `false`.
+/// Binds a role to a user, in a namespace or cluster-wide. `false` if the binding already exists.
 pub(super) async fn bind(shell: &Arc<Shell>, call: &Call, request: &UserRequest) -> Result<bool, Status> {
     let (role, namespace) = (request.role.as_str(), request.namespace.as_str());
     let known = shell.known.now(&*shell.backend).await?;
@@ -189,7 +189,7 @@ pub(super) fn binding_name(user: &str, role: &str) -> String {
     format!("skein:{user}:{role}").chars().map(plain).collect()
 }
 
-/// Whether the binding that has the name already is the one that is wanted.
+/// Whether the existing binding of that name matches the wanted one.
 async fn is_bound(shell: &Shell, wanted: &Value, namespace: &str, taken: Status) -> Result<(), Status> {
     let resource = if namespace.is_empty() { &CLUSTER_ROLE_BINDINGS } else { &ROLE_BINDINGS };
     let name = wanted["metadata"]["name"].as_str().unwrap_or_default().into();
@@ -217,7 +217,7 @@ async fn ask(shell: &Arc<Shell>, call: &Call, method: Method, path: &str, body: 
 pub(super) fn check_new_user(name: &str) -> Result<(), Status> {
     check_name("user", name)?;
     if [ADMIN, ROOT].contains(&name) {
-        return Err(Status::bad_request(format!("the user {name:?} cannot be: the administrator is called that")));
+        return Err(Status::bad_request(format!("the user name {name:?} is reserved for the administrator")));
     }
     Ok(())
 }

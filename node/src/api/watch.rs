@@ -1,5 +1,5 @@
-//! One watch: the objects that are there if the client wants them, then what changes, as a stream of JSON lines that
-//! lasts until the client goes away, its time is over or it is cut off. The log that feeds it lives in `hub`.
+//! One watch: optional initial objects, then changes, streamed as JSON lines until the client disconnects, times out or is cut off.
+//! The change log is in `hub`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -59,7 +59,7 @@ pub struct WatchRequest {
     pub shape: Shape,
     /// Where to begin.
     pub begin: Begin,
-    /// Whether to send a bookmark when the initial events are over, and whether it says that they are.
+    /// Whether to send a bookmark after the initial events, and whether it is marked as their end.
     pub mark: Option<bool>,
     /// Whether to send bookmarks now and then.
     pub bookmarks: bool,
@@ -206,7 +206,7 @@ impl Watch {
         }
     }
 
-    /// Writes what needs no waiting: initial objects, the mark after them, the backlog. `false`: there is none left.
+    /// Writes the available output: initial objects, their bookmark, the backlog. `false`: none is left.
     fn ready_piece(&mut self, piece: &mut Vec<u8>) -> bool {
         if !self.initial.is_empty() {
             for object in self.initial.drain(..self.initial.len().min(BATCH_LIMIT)).collect::<Vec<_>>() {

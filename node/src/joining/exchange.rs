@@ -141,7 +141,7 @@ mod tests {
         Code::new(42, [1, 2, 3, last])
     }
 
-    /// Both sides' keys, each with what it takes the ends, the code and the session to be.
+    /// Both sides' keys, each from its own view of the parties, code and session.
     fn keys(a: (Parties, Code, SessionId), b: (Parties, Code, SessionId)) -> (Keys, Keys) {
         let (joiner, hello) = Joiner::new(&a.1, &a.0);
         let (member, answer) = answer(&b.1, &b.0, &b.2, &hello).unwrap();

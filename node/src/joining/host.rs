@@ -103,12 +103,12 @@ impl Host {
         };
         for number in unproved {
             self.metrics.wrong_codes.increment();
-            warn!(number, "an exchange about a code was begun and not proved: it counts as a wrong code");
+            warn!(number, "a code exchange was started but not completed: it counts as a wrong code");
         }
         for (number, token) in guessed {
-            warn!(number, "an invitation is over: wrong codes were tried as often as it stands");
+            warn!(number, "an invitation is over: too many wrong codes were tried");
             if self.guessed.try_send(token).is_err() {
-                warn!(number, "its token stays, which nobody was told");
+                warn!(number, "its token remains, but was never disclosed");
             }
         }
     }

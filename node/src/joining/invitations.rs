@@ -206,7 +206,7 @@ impl Invitations {
         std::mem::take(&mut self.unproved)
     }
 
-    /// Ends what has lasted too long. An exchange that was not proved in time was a wrong guess.
+    /// Expires old entries. An exchange not proved in time counts as a wrong guess.
     fn sweep(&mut self, now: Instant) {
         let late: Vec<SessionId> =
             self.sessions.iter().filter(|(_, session)| session.until <= now).map(|(id, _)| *id).collect();

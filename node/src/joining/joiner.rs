@@ -152,14 +152,14 @@ impl Search {
             (0, []) => "no peer was found on this network: multicast DNS may not pass it".to_owned(),
             (0, given) => {
                 let given: Vec<String> = given.iter().map(ToString::to_string).collect();
-                format!("nobody at {} has an open invitation of number {number:02}", given.join(", "))
+                format!("no peer at {} has an open invitation of number {number:02}", given.join(", "))
             }
             (count, _) => {
                 format!("none of {count} peer(s) on this network has an open invitation of number {number:02}")
             }
         };
         JoinError::NotFound(format!(
-            "{where_}; look at the code again, or name the address of the member that has invited with --peer IP:PORT"
+            "{where_}; check the code, or give the inviting member's address with --peer IP:PORT"
         ))
     }
 }
@@ -193,7 +193,7 @@ async fn show(
     let (joiner, hello) = Joiner::new(code, ends);
     let begin = JoinRequest::Begin { number: code.number(), hello };
     let began: Began = ask(net, ends.member, &addresses, &begin).await?;
-    let other = |_| JoinError::Code("the member that answers does not have this code; look at it again".to_owned());
+    let other = |_| JoinError::Code("the member that answers does not have this code; check it".to_owned());
     let keys = joiner.finish(&began.session, &began.hello).map_err(other)?;
     let prove = JoinRequest::Prove { session: began.session, proof: keys.proof() };
     let sealed: Vec<u8> = ask(net, ends.member, &addresses, &prove).await?;
@@ -202,7 +202,7 @@ async fn show(
     if token.cluster != ends.cluster {
         return Err(JoinError::Unreadable);
     }
-    info!(member = %ends.member, "the member that has invited knows the code");
+    info!(member = %ends.member, "the inviting member knows the code");
     Ok(token)
 }
 

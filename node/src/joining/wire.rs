@@ -50,7 +50,7 @@ pub(crate) enum JoinRequest {
         cluster: ClusterId,
         /// Its secret.
         secret: [u8; 16],
-        /// What the user is called.
+        /// The user name.
         user: String,
     },
     /// Prove membership, or learn why it has ended.
@@ -76,14 +76,14 @@ pub(crate) struct Began {
 pub(crate) enum Refusal {
     /// There is no such invitation, or not any more.
     #[error(
-        "the invitation is over: it was used, its time has ended, or wrong codes ended it; ask for a new one (skein invite)"
+        "the invitation is over: it was used, it expired, or wrong codes ended it; ask for a new one (skein invite)"
     )]
     None,
     /// All tries are being made, or as many invitations are open as may be.
     #[error("others are trying the same number now, or too many invitations are open; try again in half a minute")]
     Busy,
     /// The code was wrong.
-    #[error("the code is wrong, and {tries_left} more wrong one(s) end the invitation; look at it again")]
+    #[error("the code is wrong, and {tries_left} more wrong one(s) end the invitation; check it")]
     OtherCode {
         /// How many more tries there are.
         tries_left: u8,
@@ -92,7 +92,7 @@ pub(crate) enum Refusal {
     #[error("the exchange took too long; begin again")]
     NoSession,
     /// This version cannot parse the request.
-    #[error("the question cannot be read; run the same version of skein on both machines")]
+    #[error("the request is malformed; run the same version of skein on both machines")]
     Malformed,
 }
 

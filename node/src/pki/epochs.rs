@@ -14,8 +14,8 @@ use super::{ClusterSecrets, MAX_CROSS_SIGNED, PkiError};
 /// The largest document of sets that is read, in bytes: that many sets of the largest size.
 pub const MAX_SETS_BYTES: usize = MAX_EPOCHS * super::MAX_SECRETS_BYTES;
 
-/// How many of the last rotations lead to sets that are kept, besides the founding one and one that no rotation names yet.
-/// Earlier ones ended long ago, and what was sealed under them is sealed again.
+/// How many recent rotations keep their key sets, besides the founding set and one not yet named by a rotation. Older sets expired
+/// long ago, and their data has been resealed.
 const MAX_KEPT: usize = MAX_EPOCHS - 2;
 /// How many sets the admission reply has, besides the founding one; further ones are asked for later. It has to be short.
 const MAX_FOR_JOINERS: usize = 8;

@@ -25,7 +25,7 @@ pub fn load(dir: &Path, seal: &Seal) -> Result<Option<Epochs>, PkiError> {
     let (bytes, earlier) = (read(&path)?, read(&plain)?);
     let epochs = match (bytes, &earlier) {
         (Some(bytes), _) => {
-            let damaged = || SealError::Damaged { path: path.clone(), why: "it is not as it was sealed".to_owned() };
+            let damaged = || SealError::Damaged { path: path.clone(), why: "it failed its integrity check".to_owned() };
             let text = seal.unseal(EPOCHS_FILE, &bytes).ok_or_else(damaged)?;
             Epochs::from_disk(&text, &path.display().to_string())?
         }

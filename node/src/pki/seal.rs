@@ -65,7 +65,7 @@ pub enum SealError {
         source: io::Error,
     },
     /// The key file cannot be made.
-    #[error("the sealing key {path} cannot be made: {source}; say where it is to be with --seal-key FILE", path = path.display())]
+    #[error("the sealing key {path} cannot be made: {source}; choose its path with --seal-key FILE", path = path.display())]
     Make {
         /// Which.
         path: PathBuf,
@@ -73,7 +73,8 @@ pub enum SealError {
         source: io::Error,
     },
     /// The key file is not there.
-    #[error("{dir} is sealed, and its sealing key is not at {path} (if it is lost, only another --data-dir and a new join help); put the key back there, or say where it is with --seal-key FILE", dir = dir.display(), path = path.display())]
+    #[error("{dir} is sealed, and its sealing key is not at {path} (if it is lost, join again with another --data-dir); put the \
+             key back there, or give its path with --seal-key FILE", dir = dir.display(), path = path.display())]
     NoKey {
         /// The data directory.
         dir: PathBuf,
@@ -81,7 +82,8 @@ pub enum SealError {
         path: PathBuf,
     },
     /// The key file is another directory's.
-    #[error("{path} is not the key that {dir} is sealed with (it is key {found}, and key {wanted} is needed); say where that one is with --seal-key FILE", path = path.display(), dir = dir.display())]
+    #[error("{path} is not the key that {dir} is sealed with (it is key {found}, and key {wanted} is needed); give the right path \
+             with --seal-key FILE", path = path.display(), dir = dir.display())]
     WrongKey {
         /// The data directory.
         dir: PathBuf,
@@ -93,7 +95,8 @@ pub enum SealError {
         wanted: String,
     },
     /// The key file does not hold a key.
-    #[error("{path} is not a sealing key: a key has 32 bytes, it has {bytes}; put the key back there, or say where it is with --seal-key FILE", path = path.display())]
+    #[error("{path} is not a sealing key: a key has 32 bytes, it has {bytes}; put the key back there, or give its path with \
+             --seal-key FILE", path = path.display())]
     NotAKey {
         /// The key file.
         path: PathBuf,
@@ -122,7 +125,7 @@ pub enum SealError {
     #[error("the passphrase is empty; write one of several words")]
     EmptyPassphrase,
     /// The data directory has no sibling path for a key file.
-    #[error("there is no place beside {dir} for its sealing key; say where it is to be with --seal-key FILE", dir = dir.display())]
+    #[error("there is no place beside {dir} for its sealing key; choose its path with --seal-key FILE", dir = dir.display())]
     NoPlace {
         /// The data directory.
         dir: PathBuf,
@@ -136,7 +139,7 @@ pub enum SealError {
         why: String,
     },
     /// The directory is not sealed yet.
-    #[error("{dir} is not sealed yet; start its daemon once, or say with --data-dir which directory is meant", dir = dir.display())]
+    #[error("{dir} is not sealed yet; start its daemon once, or choose another directory with --data-dir", dir = dir.display())]
     NotSealed {
         /// The data directory.
         dir: PathBuf,
@@ -216,7 +219,7 @@ impl Opener {
 }
 
 impl Seal {
-    /// Opens a data directory, which is given a key of its own if it has none yet.
+    /// Opens a data directory, creating its key if it has none.
     ///
     /// # Errors
     /// When what is given does not open it, or a file cannot be read or written.
@@ -337,7 +340,7 @@ impl Document {
                 if found != *wanted {
                     return Err(SealError::WrongKey { dir, path, found, wanted: wanted.clone() });
                 }
-                (key, damaged("it is not as it was sealed"))
+                (key, damaged("it failed its integrity check"))
             }
             (SealedBy::Passphrase { salt, kib, passes }, Opener::Passphrase(text)) => {
                 let salt = unhex(salt).ok_or_else(|| damaged("its salt cannot be read"))?;

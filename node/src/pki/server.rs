@@ -65,7 +65,7 @@ struct ServerCertificate {
 }
 
 impl ServerIdentity {
-    /// A certificate for `names` and `addresses`, for localhost, and for what pods call the API.
+    /// A certificate for `names` and `addresses`, for localhost, and for the API's in-cluster names.
     ///
     /// # Errors
     /// When the secrets cannot sign one.
@@ -190,7 +190,7 @@ impl ServerIdentity {
         known.current().tokens.clone()
     }
 
-    /// The current set, for what is issued now.
+    /// The current set, for new credentials.
     #[must_use]
     pub fn secrets(&self) -> Arc<ClusterSecrets> {
         let known = self.known();

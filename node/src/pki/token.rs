@@ -83,7 +83,7 @@ pub enum TokenError {
     #[error("the token has expired")]
     Expired,
     /// It was signed before a rotation of the cluster's keys whose grace is over.
-    #[error("the token was issued before the cluster's keys were rotated, and counts no more")]
+    #[error("the token was issued before the cluster's keys were rotated, and is no longer valid")]
     Lapsed,
 }
 

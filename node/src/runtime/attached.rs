@@ -71,7 +71,7 @@ pub enum SessionError {
     /// The container is not on this node, or does not run. The message is the kubelet's.
     #[error("container not found (\"{0}\")")]
     NotRunning(String),
-    /// Too much at once.
+    /// A concurrency limit was reached.
     #[error("{0}")]
     Busy(String),
     /// Any other failure, with a user-facing message.

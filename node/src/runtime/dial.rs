@@ -36,7 +36,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_does_not_listen_refuses_and_is_named() {
-        // Held without listening, so that nobody else comes to listen there meanwhile.
+        // Bound but not listening, so no other process takes the port.
         let deaf = tokio::net::TcpSocket::new_v4().unwrap();
         deaf.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let port = deaf.local_addr().unwrap().port();

@@ -33,8 +33,8 @@ const PULLS_LIMIT: usize = 3;
 const STOPS_LIMIT: usize = 64;
 /// How many probes run at once.
 const PROBES_LIMIT: usize = 64;
-/// How many hooks run at once. They may take as long as a pod has to end, so probes do not wait for them; one more waits as
-/// long as it may take, and fails then.
+/// The limit on concurrent hooks. They can last a whole grace period, so probes have a separate limit. A further hook waits up to its
+/// timeout, then fails.
 const HOOKS_LIMIT: usize = 64;
 /// Time limits of actions.
 const LIST_LIMIT: Duration = Duration::from_secs(20);
@@ -178,7 +178,7 @@ impl Lane {
 }
 
 impl<E: Engine> Dispatcher<E> {
-    /// Runs until asked to stop; then what is under way is abandoned where it stands, and adopted by the next start.
+    /// Runs until stopped. Work in progress is then abandoned, and adopted at the next start.
     pub(super) async fn run(mut self) {
         let stop = self.stop.clone();
         loop {
@@ -370,7 +370,7 @@ impl<E: Engine> Work<E> {
     ) -> Result<Option<String>, String> {
         let begun = Instant::now();
         let Ok(_permit) = timeout(limit, self.hooks.acquire()).await else {
-            return Err(format!("{HOOKS_LIMIT} other hooks ran all the time that it had"));
+            return Err(format!("it timed out waiting for {HOOKS_LIMIT} other hooks"));
         };
         self.probe(id, action, limit.saturating_sub(begun.elapsed())).await
     }
@@ -482,7 +482,7 @@ impl<E: Engine> Work<E> {
     }
 
     async fn send(&self, event: RuntimeEvent) {
-        // Nobody listens any more only when the daemon ends.
+        // The receiver is gone only at shutdown.
         let _ = self.events.send(event).await;
     }
 }

@@ -95,7 +95,7 @@ impl DockerClient {
         image::import(&self.0.docker().await?, image, tar.into(), changes).await
     }
 
-    /// Removes an image. One that is gone is no failure, one that is in use is.
+    /// Removes an image. Succeeds if it is missing; fails if it is in use.
     pub async fn remove_image(&self, image: &str) -> Result<(), String> {
         image::remove(&self.0.docker().await?, image).await
     }
@@ -346,7 +346,7 @@ impl DockerEngine {
         spec.mounts.iter().zip(sources.map_err(StartError::create)?).map(mount).collect()
     }
 
-    /// The engine's id of a container that exists under the name, if it is the one that is meant.
+    /// The engine's id of the existing container of that name, if it is the intended one.
     async fn created(&self, docker: &Docker, name: &str, spec: &ContainerSpec) -> Result<Option<String>, StartError> {
         match self.inspect(docker, name).await.map_err(StartError::create)? {
             None => Ok(None),
@@ -356,7 +356,7 @@ impl DockerEngine {
     }
 
     async fn run(&self, docker: &Docker, engine_id: &str) -> Result<ContainerInfo, StartError> {
-        let vanished = || StartError::run("somebody removed it while it was started");
+        let vanished = || StartError::run("it was removed while starting");
         let mut found = self.inspect(docker, engine_id).await.map_err(StartError::run)?.ok_or_else(vanished)?;
         if container::state(found.state.as_ref()) == ContainerState::Created {
             docker
@@ -482,7 +482,7 @@ impl Engine for DockerEngine {
             None => Ok(nobody_saw("somebody removed it")),
             Some(found) => match container::state(found.state.as_ref()) {
                 ContainerState::Exited(exit) => Ok(exit),
-                _ => Err("the engine says that it stopped it, and that it runs".to_owned()),
+                _ => Err("the engine reports it as running after stopping it".to_owned()),
             },
         }
     }
@@ -503,7 +503,7 @@ impl Engine for DockerEngine {
         let found = timeout(limit, self.find(id)).await.map_err(|_| late())??.ok_or("the container is gone")?;
         let left = limit.saturating_sub(begun.elapsed());
         let target = match action {
-            // The engine goes on with a command that takes longer: it offers no way to end one.
+            // A timed-out command keeps running: the engine cannot cancel it.
             ProbeAction::Exec(command) => {
                 let engine_id = found.id.as_deref().unwrap_or_default();
                 return timeout(left, self.exec(engine_id, command)).await.map_err(|_| late())?.map(|()| None);

@@ -71,14 +71,14 @@ pub(super) trait Engine: Send + Sync + 'static {
     fn stop(&self, id: &ContainerRef, grace: Duration) -> impl Future<Output = Result<Exit, String>> + Send;
     /// Removes it with its logs, killing it first if it still runs; removing what is gone succeeds.
     fn remove(&self, id: &ContainerRef) -> impl Future<Output = Result<(), String>> + Send;
-    /// Probes once. One that succeeds may have a warning for a person.
+    /// Probes once. A success may carry a warning.
     fn probe(
         &self,
         id: &ContainerRef,
         action: &ProbeAction,
         timeout: Duration,
     ) -> impl Future<Output = Result<Option<String>, String>> + Send;
-    /// How many bytes a container has written beside its volumes; `None`: that cannot be told.
+    /// The size of a container's writable layer in bytes; `None`: unknown.
     fn written_bytes(&self, _id: &ContainerRef) -> impl Future<Output = Option<u64>> + Send {
         std::future::ready(None)
     }

@@ -69,7 +69,7 @@ fn listed_file(line: &str) -> Option<PathBuf> {
 struct Headers {
     /// The loader; `None` for a static executable.
     loader: Option<PathBuf>,
-    /// Where the last byte ends that is loaded or that describes what is.
+    /// The end of the loaded segments and their headers.
     used_bytes: usize,
 }
 

@@ -31,7 +31,7 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    /// Notes until when pods may run, and why the watchdog could not be told, if so.
+    /// Records pods' lease deadlines, and any failure to notify the watchdog.
     pub(super) fn fence(&self, fences: &[Fence], failure: Option<String>) {
         let mut known = self.fences.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(why) = failure.as_ref().filter(|_| known.1 != failure) {

@@ -31,8 +31,8 @@ pub(super) struct HttpGet<'a> {
     pub(super) headers: &'a [(String, String)],
 }
 
-/// Succeeds when the answer's status is 200 to 399, after redirects on the same host were followed. One that leads to another
-/// host is not, as with a kubelet: it succeeds with a warning for a person.
+/// Succeeds on status 200 to 399, after following same-host redirects. As with a kubelet, a redirect to another host is not followed
+/// and succeeds with a warning.
 pub(super) async fn http_get(get: HttpGet<'_>, limit: Duration) -> Result<Option<String>, String> {
     match tokio::time::timeout(limit, follow(get)).await {
         Ok(answer) => answer,
@@ -86,7 +86,7 @@ pub(super) async fn grpc(host: &str, port: u16, service: &str, limit: Duration) 
     }
 }
 
-/// The answer of a command that was run inside: output is part of what a person is told, but not all of it.
+/// The result of an exec probe. The message includes truncated output.
 pub(super) fn exec_result(code: Option<i64>, output: &[u8]) -> Result<(), String> {
     const OUTPUT_LIMIT: usize = 512;
     match code {

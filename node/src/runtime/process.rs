@@ -72,7 +72,7 @@ impl ProcessEngine {
         fs::create_dir_all(&root).map_err(unusable)?;
         for dir in StateDir::all(&root).map_err(unusable)? {
             if matches!(dir.look(), Ok(Found::Unstarted)) {
-                // What cannot be removed now is removed by the start of the same container.
+                // If this fails, the container's next start removes it.
                 let _ = dir.remove();
             }
         }
@@ -244,7 +244,7 @@ impl Engine for ProcessEngine {
         match self.look(&spec.id).await.map_err(|error| StartError::create(error.to_string()))? {
             Found::Running(record, started) => return Ok(state::info(&record, Some(&started), None)),
             Found::Ended(record, started, ended) => return Ok(state::info(&record, started.as_ref(), Some(&ended))),
-            Found::Starting => return Err(StartError::run("its shim is there and does not start it")),
+            Found::Starting => return Err(StartError::run("its shim is running but has not started it")),
             Found::Absent => {}
             Found::Unstarted => dir.remove().map_err(|error| StartError::create(error.to_string()))?,
         }
@@ -267,7 +267,7 @@ impl Engine for ProcessEngine {
             Found::Running(..) => {}
         }
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
-        // A shim that ended meanwhile cannot be asked; the next look tells.
+        // The shim may have exited; the next poll detects that.
         let asked = dir.ask_to_stop(grace_ms);
         let _ = timeout(grace.saturating_add(KILL_LIMIT), until_free(&dir)).await;
         match (self.look(id).await.map_err(|error| error.to_string())?, asked) {
@@ -436,7 +436,7 @@ async fn pump(
 ) -> io::Result<()> {
     let mut filter = LineFilter::new(options);
     loop {
-        // Asked before reading: what was written until then is read now.
+        // Checked before reading, so all earlier output is included.
         let last = !options.follow || !dir.is_held();
         loop {
             let more;

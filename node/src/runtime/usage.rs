@@ -66,7 +66,7 @@ struct Process {
 pub(super) struct Processes(Vec<Process>);
 
 impl Processes {
-    /// As they are now. One that ends meanwhile is left out.
+    /// A snapshot. Processes that exit meanwhile are left out.
     pub(super) fn now() -> Processes {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());

@@ -1,6 +1,5 @@
-//! The volumes of this node's pods: a directory for each pod below the daemon's data directory, and one in memory for what
-//! must not be written to a disk. What they hold is decided by the agent; how files are swapped at once is in `files`, and how
-//! a path is kept within its volume in `beneath`.
+//! Pod volumes: a directory per pod under the data directory, and one in memory for data that must not reach disk. The agent decides
+//! their contents. `files` swaps files atomically, and `beneath` confines paths to their volume.
 
 mod beneath;
 mod files;
@@ -97,7 +96,7 @@ impl VolumeStore {
                     continue;
                 }
                 if let Err(why) = remove_all(&entry.path()) {
-                    tracing::warn!("a volume of a pod that is gone stays: {why}");
+                    tracing::warn!("cannot remove a volume of a deleted pod: {why}");
                 }
             }
         }
@@ -120,7 +119,7 @@ impl VolumeStore {
         if mount.sub_path.is_empty() {
             return Ok(base);
         }
-        // What is made among files would stand in the way of the file that comes later.
+        // A directory created here would block a file that arrives later.
         let may_make = !files::is_of_files(&base);
         beneath::find(&base, within(&mount.sub_path)?, may_make)
             .map_err(|error| format!("subPath \"{}\" of volume \"{}\": {error}", mount.sub_path, mount.volume))
@@ -150,7 +149,7 @@ impl VolumeStore {
         }
     }
 
-    /// The files with what they hold: those that are tokens are signed now.
+    /// The files with their contents; tokens are signed now.
     fn with_tokens<'a>(
         &self,
         files: &'a BTreeMap<String, FileSpec>,
@@ -186,7 +185,7 @@ impl VolumeStore {
     /// Checks that the tmpfs root is a directory owned by this user, since its parent is world-writable.
     fn memory_root(&self) -> Result<(), String> {
         let failed = |error: io::Error| format!("{}: {error}", self.memory.display());
-        let no_memory = |why: &str| format!("{MEMORY_ROOT} {why}, and what belongs in memory is not written to a disk");
+        let no_memory = |why: &str| format!("{MEMORY_ROOT} {why}, and in-memory volumes are not written to a disk");
         let kind =
             nix::sys::statfs::statfs(MEMORY_ROOT).map_err(|error| no_memory(&format!("cannot be used ({error})")))?;
         if kind.filesystem_type() != nix::sys::statfs::TMPFS_MAGIC {
@@ -199,7 +198,7 @@ impl VolumeStore {
         let found = self.memory.symlink_metadata().map_err(failed)?;
         match found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw() && found.mode() & 0o077 == 0 {
             true => Ok(()),
-            false => Err(format!("{} is not this daemon's own", self.memory.display())),
+            false => Err(format!("{} is not owned by this daemon", self.memory.display())),
         }
     }
 
@@ -221,7 +220,7 @@ fn directory(dir: &Path, group: Option<u32>) -> Result<(), String> {
     made.map_err(|error| format!("{}: {error}", dir.display()))
 }
 
-/// A directory that all containers of the pod may write to. What is made in it belongs to the group, if there is one.
+/// A directory writable by all the pod's containers. New files inherit the group, if any.
 fn empty(dir: &Path, group: Option<u32>) -> io::Result<()> {
     fs::create_dir(dir)?;
     if let Some(group) = group {

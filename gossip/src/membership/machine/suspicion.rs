@@ -10,7 +10,7 @@ use crate::membership::swim::Identity;
 use crate::membership::{PeerState, wire};
 use crate::{Instant, NodeId};
 
-/// How many members are asked to reach one that is not heard.
+/// How many members probe a silent one indirectly.
 const ASKED_TO_REACH: usize = 3;
 /// Up to how many members each one watches all others for silence, besides the random probes. Beyond it each watches one.
 const WATCHED_MEMBERS: usize = 20;
@@ -18,14 +18,14 @@ const WATCHED_MEMBERS: usize = 20;
 const SILENT_PERIODS: u32 = 2;
 
 impl Membership {
-    /// In a single period nobody is heard now and then, since probes are random and the own one may have met a dead node.
+    /// One silent period is normal: probes are random, and ours may have hit a dead node.
     pub(super) fn hears_nobody(&self, now: Instant) -> bool {
         self.heard_any.is_none_or(|at| now.since(at) > self.timeouts().period * SILENT_PERIODS)
     }
 
-    /// Random probes leave a long tail: in bad luck nobody probes a dead node for seconds. With few members each can be
-    /// asked when it has been silent for two periods. With many each asks the one that comes after it, in each period in
-    /// which it has not heard it just now: so every member is watched by one other.
+    /// Random probing has a long tail: a dead node may go unprobed for seconds. Small clusters probe every member that was silent for
+    /// two periods. In large ones each node probes its successor every period, unless it was just heard, so every member has one
+    /// watcher.
     pub(super) fn ask_the_silent(&mut self, now: Instant) {
         let period = self.timeouts().period;
         let patience = self.health.stretch(if self.watches_all() { period * SILENT_PERIODS } else { period / 2 });

@@ -36,7 +36,7 @@ pub(super) fn admit(capacity: &Capacity, tenants: &[AdmittedPod<'_>], needs: &Po
     if fits(capacity, tenants.iter(), needs).is_ok() { Answer::Admitted } else { Answer::Later }
 }
 
-/// What all of them take together.
+/// Their total requests.
 pub(super) fn sum<'a>(tenants: impl Iterator<Item = &'a AdmittedPod<'a>>) -> Allocated {
     tenants.fold(Allocated::default(), |sum, tenant| Allocated {
         cpu_millis: sum.cpu_millis.saturating_add(tenant.needs.cpu_millis),
@@ -57,7 +57,7 @@ fn fits<'a>(
     if used.pods >= capacity.max_pods {
         return Err(("OutOfpods", lacks("pods", 1, u64::from(used.pods), u64::from(capacity.max_pods))));
     }
-    // What asks for nothing fits also where more was promised than there is.
+    // A zero request fits even on an overcommitted node.
     if needs.cpu_millis > 0 && used.cpu_millis.saturating_add(needs.cpu_millis) > capacity.cpu_millis {
         return Err(("OutOfcpu", lacks("cpu", needs.cpu_millis, used.cpu_millis, capacity.cpu_millis)));
     }

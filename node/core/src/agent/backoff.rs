@@ -20,7 +20,7 @@ impl Pace {
     pub(super) const START: Pace = Pace::of(2, 10, 300);
     /// For containers that end: as Kubernetes does, the first restart at once.
     pub(super) const CRASH: Pace = Pace::of(0, 10, 300);
-    /// For an engine that does not do what it is asked.
+    /// For failed engine operations.
     pub(super) const ENGINE: Pace = Pace::of(1, 2, 30);
 
     const fn of(first: u64, second: u64, longest: u64) -> Self {

@@ -29,7 +29,7 @@ pub(super) enum Standing {
         /// Until when it waits, if it does.
         pending: Option<Instant>,
     },
-    /// Nothing: it ended for good.
+    /// Nothing: it has finished.
     Done,
 }
 
@@ -40,7 +40,7 @@ pub(super) enum MustEnd {
     Unhealthy,
     /// The container whose network it shares was replaced: it starts again at once, whatever its policy.
     Rejoin,
-    /// It is to be made from another image: likewise.
+    /// Its image changed: likewise.
     Changed,
     /// Its pod's lease has ended: it starts again with the next, without a back-off.
     Fenced,
@@ -121,7 +121,7 @@ impl Container {
         if ended { self.attempt.saturating_add(1) } else { self.attempt }
     }
 
-    /// Its start is asked for. Returns what is not kept any longer.
+    /// Records a start request. Returns the instance to discard.
     pub(super) fn begin(&mut self, starting: Instance) -> Option<Instance> {
         self.attempt = starting.id.attempt;
         let ended = self.current.replace(starting).filter(Instance::has_ended);
@@ -171,7 +171,7 @@ impl Container {
         }
     }
 
-    /// It ended well, and what it did was lost: it is to do it again.
+    /// Reruns a container that succeeded but whose results were lost.
     pub(super) fn redo(&mut self) {
         if self.finished() == Some(true) && self.current.is_some() {
             self.again = true;
@@ -185,7 +185,7 @@ impl Container {
         self.instances().any(Instance::ran_since_boot)
     }
 
-    /// It is to be made from another image from now on, whatever became of it with the one before.
+    /// Switches to another image, regardless of earlier results.
     pub(super) fn change_image(&mut self) {
         self.has_image = false;
         self.crash.clear();

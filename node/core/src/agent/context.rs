@@ -12,7 +12,7 @@ use crate::model::source::Sources;
 use crate::runtime::{Capacity, Login, PullPolicy, RuntimeAction};
 use crate::status::Event;
 
-/// What a pod needs while it does its next step.
+/// The context for one step of a pod.
 pub(super) struct Context<'a> {
     pub(super) now: Now,
     pub(super) config: &'a AgentConfig,
@@ -21,7 +21,7 @@ pub(super) struct Context<'a> {
     pub(super) capacity: &'a Capacity,
     /// Whether the engine has been unresponsive for so long that pod states are unknown.
     pub(super) engine_is_lost: bool,
-    /// Whether this node knows what its peers know: before, nothing is started.
+    /// Whether this node has synced with its peers. Nothing starts before.
     pub(super) caught_up: bool,
     pub(super) rng: &'a mut Rng,
     pub(super) images: &'a mut Images,
@@ -34,7 +34,7 @@ pub(super) struct Context<'a> {
     pub(super) sources: Sources,
     /// Until when the pod may run; `None`: it needs no lease.
     pub(super) lease_until: Option<Instant>,
-    /// When the pod is to do its next step although nothing happens.
+    /// When to step the pod again without an event.
     pub(super) wake: Option<Instant>,
 }
 

@@ -14,9 +14,8 @@ use crate::runtime::{Capacity, ContainerInfo, ContainerRef, RuntimeAction, Runti
 use crate::slot::SLOT_KIND;
 use crate::status::{Claim, PodStatus};
 
-/// When the agent looks again after its first list. What an earlier run of the daemon had asked for may still be under
-/// way when this one asks for its first list: a start comes true later, and nobody would know of that container. Starts
-/// have a time limit of a minute.
+/// When the agent relists containers after its first list. A start requested by an earlier run of the daemon may complete after that
+/// list, leaving an untracked container. Starts time out after a minute.
 const LOOK_AGAIN_AFTER: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(70)];
 
 /// How long an engine may be unresponsive before its pods count as not ready, since they can be neither observed nor restarted. Long enough
@@ -178,8 +177,7 @@ impl Agent {
         self.judge_next.extend(slots.into_values());
     }
 
-    /// Takes over a pod whose containers were found. One of a slot that the state does not know is stopped after a while:
-    /// its object is gone for good.
+    /// Adopts a pod whose containers were found. If its slot is unknown, it is stopped after a delay: its object was deleted.
     fn take_over(&mut self, now: Now, uid: Arc<str>, infos: &[ContainerInfo], slots: &BTreeMap<String, ObjectKey>) {
         let Some(first) = infos.first() else { return };
         let before = self.before.remove(&*uid);

@@ -15,7 +15,7 @@ use crate::runtime::Capacity;
 /// is obscure.
 const MAX_ENV_BYTES: usize = 1024 * 1024;
 
-/// What a pod's containers can learn about it.
+/// The pod's downward API fields.
 pub(super) struct PodFields<'a> {
     pub(super) name: &'a str,
     pub(super) namespace: &'a str,
@@ -118,7 +118,7 @@ fn text(key: &str, value: &[u8], of: &SourceName, pod: &PodFields<'_>) -> Result
     let fit = std::str::from_utf8(value).ok().filter(|text| !text.contains('\0'));
     fit.map(str::to_owned).ok_or_else(|| {
         let (kind, namespace, name) = (of.kind.as_str(), pod.namespace, &of.name);
-        format!("key {key} in {kind} {namespace}/{name} is no text, which a variable must be")
+        format!("key {key} in {kind} {namespace}/{name} is not text, so it cannot be an environment variable")
     })
 }
 
@@ -212,7 +212,7 @@ pub(super) fn resource_value(
         "memory" => pod.capacity.memory_bytes.saturating_mul(1000),
         _ => 0,
     };
-    // In thousandths; what has no limit may take all of the node.
+    // In thousandths; without a limit, the node's capacity applies.
     let amount = match (amount, which) {
         (Some(amount), _) => amount.millis(),
         (None, "limits") => all,
@@ -323,7 +323,7 @@ mod tests {
         let fails = |container: serde_json::Value| env_with(&container, &sources).unwrap_err();
         let missing = json!({"env": [{"name": "X", "valueFrom": {"configMapKeyRef": {"name": "c", "key": "Z"}}}]});
         assert_eq!(fails(missing), "couldn't find key Z in ConfigMap shop/c");
-        assert!(fails(json!({"envFrom": [{"secretRef": {"name": "s"}}]})).contains("RAW in Secret shop/s is no text"));
+        assert!(fails(json!({"envFrom": [{"secretRef": {"name": "s"}}]})).contains("RAW in Secret shop/s is not text"));
         assert_eq!(fails(json!({"envFrom": [{"configMapRef": {"name": "y"}}]})), "configmap \"y\" not found");
     }
 

@@ -109,7 +109,7 @@ const START_LIMIT_MS: u64 = 60_000;
 /// A runtime in memory. Asserts that no agent starts a second attempt of a container beside one that it could know of.
 #[derive(Debug, Default)]
 pub(super) struct FakeRuntime {
-    /// What was asked and not done yet.
+    /// Pending actions.
     pub(super) asked: VecDeque<RuntimeAction>,
     /// The pods' networks that were asked for and not made yet.
     pub(super) networks: VecDeque<PodNetwork>,
@@ -129,8 +129,7 @@ pub(super) struct FakeRuntime {
 }
 
 impl FakeRuntime {
-    /// Does one of the things that were asked, or fails to. What is asked of one container is done in order, as a runtime
-    /// has to.
+    /// Executes or fails one pending action. Actions on one container run in order, as in a real runtime.
     pub(super) fn carry_out(&mut self, n: usize, works: bool, wall_ms: u64) -> Option<RuntimeEvent> {
         let lane = container_of(self.asked.get(n)?);
         let first = self.asked.iter().position(|action| lane.is_some() && container_of(action) == lane);
@@ -237,7 +236,7 @@ impl FakeRuntime {
         Some(RuntimeEvent::Started(info))
     }
 
-    /// One that exists is adopted as it is.
+    /// An existing container is adopted unchanged.
     fn start(&mut self, spec: &ContainerSpec, wall_ms: u64) -> RuntimeEvent {
         if self.unseen.remove(&spec.id)
             && let Some(info) = self.containers.get(&spec.id)
@@ -265,7 +264,7 @@ impl FakeRuntime {
         }
     }
 
-    /// One of this name has done its work at once.
+    /// A container of this name completes immediately.
     fn run(&mut self, spec: &ContainerSpec, wall_ms: u64) -> ContainerInfo {
         let done = Exit { code: Some(0), finished_at_ms: wall_ms, ..Exit::default() };
         let info = ContainerInfo {
@@ -324,7 +323,7 @@ impl World {
         world
     }
 
-    /// One that has loaded its state and listed its containers, of which there are none.
+    /// An agent that has loaded its state and found no containers.
     pub(super) fn ready() -> Self {
         let mut world = World::new();
         world.sync();
@@ -430,7 +429,7 @@ impl World {
         self.give(Input::Leave);
     }
 
-    /// The machine is started again, and the daemon with it: nothing goes on, and what was asked for is lost.
+    /// Reboots the machine and daemon: all containers stop and pending actions are lost.
     pub(super) fn reboot(&mut self, known: Vec<SlotFacts>) {
         self.runtime.asked.clear();
         self.runtime.late.clear();

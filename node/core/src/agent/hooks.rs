@@ -13,7 +13,7 @@ use crate::runtime::{ContainerRef, ProbeAction, RuntimeAction};
 /// How long a hook may take that runs once a container has started. Kubernetes knows no limit; a container that is not ready
 /// for so long would be of no use either.
 const POST_START_LIMIT: Duration = Duration::from_secs(600);
-/// What a container has at least to end in, however long the hook before took, as in Kubernetes.
+/// The minimum grace period left after the hook, as in Kubernetes.
 pub(super) const LEAST_GRACE: Duration = Duration::from_secs(2);
 
 /// What a hook does.
@@ -99,7 +99,7 @@ impl Hooks {
         Hooks { pre_stop: pre_stop.and_then(|handler| Hook::of(handler, container)), ..Hooks::default() }
     }
 
-    /// Whether its start is not over yet. Looks only at what was heard, so that it can be asked at any time.
+    /// Whether it is still starting. Uses only recorded results, so it can be called at any time.
     pub(super) fn is_starting(&self) -> bool {
         self.starting.is_some()
     }

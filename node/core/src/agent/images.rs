@@ -40,7 +40,7 @@ struct Failing {
 #[derive(Debug, Default)]
 pub(super) struct Images {
     asked: BTreeMap<String, (PullPolicy, Vec<Login>)>,
-    /// What fails with some logins may work with others.
+    /// A pull that fails with some logins may work with others.
     failing: BTreeMap<(String, PullPolicy, Vec<Login>), Failing>,
     /// Those of `asked` that are only checked for: that one is missing is no failed pull.
     checking: BTreeSet<String>,
@@ -49,7 +49,7 @@ pub(super) struct Images {
 }
 
 impl Images {
-    /// A container waits for an image. Returns why it has to, and what to ask of the runtime if that is news.
+    /// Registers a container's need for an image. Returns why it waits, and any new runtime action.
     pub(super) fn want(
         &mut self,
         now: Instant,
@@ -83,7 +83,7 @@ impl Images {
         RuntimeAction::EnsureImage { image: image.to_owned(), policy: PullPolicy::Never, logins: Vec::new() }
     }
 
-    /// The runtime has it. Returns the policy that it was asked with.
+    /// The image is present. Returns the request's pull policy.
     pub(super) fn ready(&mut self, image: &str) -> Option<PullPolicy> {
         let (policy, logins) = self.asked.remove(image)?;
         self.failing.remove(&(image.to_owned(), policy, logins));

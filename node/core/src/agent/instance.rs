@@ -53,7 +53,7 @@ pub(super) struct Instance {
     pub(super) since_boot: bool,
     /// The input that last changed it: a listing requested earlier is stale.
     pub(super) touched: u64,
-    /// What is run in it beside its own process.
+    /// Its lifecycle hooks.
     pub(super) hooks: Hooks,
     /// When it is killed, if its end was asked for.
     killed_at: Instant,
@@ -82,7 +82,7 @@ impl Instance {
         }
     }
 
-    /// One that the engine has.
+    /// An instance found in the engine.
     pub(super) fn found(info: &ContainerInfo, ctx: &Context<'_>) -> Self {
         let mut found = Instance::starting(info.id.clone(), None, ctx);
         found.take(info);
@@ -97,7 +97,7 @@ impl Instance {
         found
     }
 
-    /// One that ran when it was last heard of.
+    /// An instance last known to be running.
     pub(super) fn remembered(id: ContainerRef, ctx: &Context<'_>) -> Self {
         Instance { state: State::Running, since_boot: false, ..Instance::starting(id, None, ctx) }
     }
@@ -164,7 +164,7 @@ impl Instance {
         ctx.act(RuntimeAction::Stop { id: self.id.clone(), grace });
     }
 
-    /// Goes one step towards its being gone. One that is being stopped can be given less time, and no more.
+    /// Advances its removal by one step. A grace period can shrink but not grow.
     pub(super) fn dispose(&mut self, grace: Duration, ctx: &mut Context<'_>) {
         match &self.state {
             State::Running => self.stop(grace, ctx),
@@ -189,7 +189,7 @@ impl Instance {
         true
     }
 
-    /// The engine did not do what it was asked; it will be asked again.
+    /// The engine operation failed and will be retried.
     pub(super) fn refused(&mut self, ctx: &Context<'_>) {
         self.state = match std::mem::replace(&mut self.state, State::Running) {
             State::Removing(exit) => State::Ended(exit),
@@ -212,7 +212,7 @@ impl Instance {
     pub(super) fn terminated(&self) -> Option<Terminated> {
         let exit = self.exit()?;
         let reason = match exit {
-            // What the kernel killed may have been a process that the container could do without.
+            // The kernel may have killed a non-essential process.
             Exit { code: Some(0), .. } => "Completed",
             Exit { oom_killed: true, .. } => OOM_KILLED,
             Exit { code: Some(_), .. } => "Error",

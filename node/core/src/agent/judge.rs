@@ -20,7 +20,7 @@ pub struct LocalPod {
     pub started: bool,
     /// Whether it is ready to serve.
     pub ready: bool,
-    /// Whether it is being stopped, which is for good.
+    /// Whether it is stopping, which is irreversible.
     pub stopping: bool,
 }
 
@@ -99,9 +99,9 @@ impl SlotContext<'_> {
         named.collect()
     }
 
-    /// Whether a pod that is not wanted goes on until the one that is wanted is ready.
+    /// Whether an unwanted pod keeps running until its replacement is ready.
     fn lingers(&self, pod: &LocalPod, claims: &BTreeSet<Claim>) -> bool {
-        // It would keep the lease from the one that it waits for.
+        // It would withhold the lease from its replacement.
         if pod.stopping || !pod.started || self.facts.needs_lease {
             return false;
         }
@@ -118,7 +118,7 @@ impl SlotContext<'_> {
         claimed || (refill && pod.ready)
     }
 
-    /// Whether the winner is to start here. A pod that claims is there already, or its claim would not be.
+    /// Whether to start the winner here. A claim implies that its pod already exists.
     fn starts(&self, won: &Winner, uid: Option<&str>, ours: &[LocalPod]) -> bool {
         !won.claimed && uid.is_some_and(|uid| ours.iter().all(|pod| *pod.uid != *uid))
     }

@@ -10,8 +10,8 @@ use super::{Agent, Output};
 use crate::lease::LeaseName;
 
 impl Agent {
-    /// Asks for a pod's lease or gives it back; until when the pod may run, if it needs one. One that is being stopped keeps its
-    /// lease until its containers are gone, also when its slot is.
+    /// Requests or releases a pod's lease, and returns its deadline if it needs one. A stopping pod keeps its lease until its
+    /// containers are gone, even if its slot is deleted.
     pub(super) fn lease_of(&mut self, now: Now, pod: &Pod) -> Option<Instant> {
         let uid = &pod.identity.uid;
         let facts = pod.identity.slot.as_ref().and_then(|slot| self.facts.get(slot));

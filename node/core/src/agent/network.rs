@@ -22,14 +22,14 @@ pub enum NetworkMode {
     Awaited,
     /// They have.
     On {
-        /// What their addresses are taken from.
+        /// The pod subnet.
         subnet: Ipv4Net,
         /// Where they reach the API.
         api: SocketAddr,
     },
 }
 
-/// Who has which address.
+/// Pod address allocations.
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
     pub(super) mode: NetworkMode,

@@ -57,12 +57,12 @@ pub(super) enum Admission {
 #[derive(Debug, Clone)]
 pub(super) struct Identity {
     pub(super) uid: Arc<str>,
-    /// What it fills; `None` if the state does not know it (any more).
+    /// Its slot; `None` if that is not in the state.
     pub(super) slot: Option<ObjectKey>,
     pub(super) slot_text: String,
     /// The value that placed it, if known.
     pub(super) write: Option<WriteId>,
-    /// What its containers carry as label: empty for a pod without an owner.
+    /// Its containers' label value; empty for a bare pod.
     pub(super) write_label: String,
     pub(super) namespace: String,
     pub(super) name: String,
@@ -75,7 +75,7 @@ enum At {
     Init(usize),
     /// One of the others.
     Main(usize),
-    /// One that was added while it runs.
+    /// An ephemeral container.
     Ephemeral(usize),
 }
 
@@ -92,9 +92,9 @@ pub(super) struct Pod {
     template: Option<Arc<PodTemplateSpec>>,
     init: Vec<Container>,
     containers: Vec<Container>,
-    /// What was added while it runs, in the order in which it became known here.
+    /// Ephemeral containers, in the order this node learned of them.
     ephemeral: Vec<Container>,
-    /// What these are made from.
+    /// Their specs.
     added: Arc<[EphemeralContainer]>,
     /// Attempts that are to be removed.
     leftovers: Vec<Instance>,
@@ -170,7 +170,7 @@ impl Pod {
         self.network.exists() || self.has_own_containers()
     }
 
-    /// The same, but for what holds its network.
+    /// The same, excluding the pause container.
     fn has_own_containers(&self) -> bool {
         !self.leftovers.is_empty() || self.all().any(|container| container.instances().next().is_some())
     }
@@ -188,7 +188,7 @@ impl Pod {
         self.is_stopping() && !self.has_containers() && self.volumes.are_gone()
     }
 
-    /// Whether all its containers ended for good, so that it takes nothing of its node.
+    /// Whether all its containers have finished, so it uses no node resources.
     pub(super) fn has_ended(&self) -> bool {
         self.is_done() && !self.has_active_sidecar()
     }
@@ -210,8 +210,7 @@ impl Pod {
         own.chain(self.added.iter().map(|one| &one.container)).map(|container| container.image.as_str())
     }
 
-    /// It fills no slot that the state knows. That may be behind what an earlier run of this daemon knew, so it goes on
-    /// for a while.
+    /// Its slot is not in the state. The state may be older than in the daemon's last run, so the pod runs for a while.
     pub(super) fn stray(&mut self, until: Instant) {
         self.stray_until = Some(until);
     }
@@ -231,7 +230,7 @@ impl Pod {
         is_news
     }
 
-    /// Begins to stop it, for good.
+    /// Begins stopping it, irreversibly.
     pub(super) fn stop(&mut self, ctx: &mut Context<'_>) {
         if self.is_stopping() {
             return;
@@ -244,7 +243,7 @@ impl Pod {
         }
     }
 
-    /// Does what is due. Doing it again changes nothing.
+    /// Does any due work. Idempotent.
     pub(super) fn step(&mut self, ctx: &mut Context<'_>) {
         let grace = self.grace();
         match self.stray_until {
@@ -296,7 +295,7 @@ impl Pod {
         }
         let template = self.template.clone();
         let Some(container) = self.container_mut(&info.id) else { return };
-        // One that was added is not looked at, and has no hooks.
+        // Ephemeral containers have no probes or hooks.
         let spec = template.as_ref().and_then(|template| template.spec.container(&info.id.container));
         container.started(info, spec, ctx);
         // The network of an init container goes with it.
@@ -319,7 +318,7 @@ impl Pod {
 
     pub(super) fn exited(&mut self, id: &ContainerRef, exit: Exit, ctx: &mut Context<'_>) {
         let (policy, pod) = (self.policy_of(&id.container), self.identity.name.clone());
-        // One that is removed may have the number of one that was only remembered.
+        // A leftover may share its attempt number with an instance that was only remembered.
         if let Some(leftover) = self.leftovers.iter_mut().find(|instance| instance.id == *id) {
             leftover.ended(exit, ctx);
             return;
@@ -446,7 +445,7 @@ impl Pod {
         let Some(network_of) = self.network_for(at, template.spec.host_network) else { return };
         let name = self.at(at).name.clone();
         let attempt = self.at(at).next_attempt();
-        // One that ended gives its number free only once it is removed.
+        // An exited instance frees its number only when removed.
         let another = |instance: &Instance| {
             instance.id.container == name && (!instance.has_ended() || instance.id.attempt == attempt)
         };
@@ -483,7 +482,7 @@ impl Pod {
         }
     }
 
-    /// It cannot be started as things stand. What it lacks may yet come, and then it is stepped again.
+    /// It cannot start yet. It is stepped again if the missing configuration arrives.
     fn misconfigured(&mut self, at: At, message: String, ctx: &mut Context<'_>) {
         let waiting = (cause::CONFIG_ERROR.to_owned(), message);
         if self.at(at).waiting != waiting {
@@ -549,7 +548,7 @@ impl Pod {
         }
     }
 
-    /// What one of its containers is made from.
+    /// The spec of one of its containers.
     fn spec_of(&self, at: At) -> Option<model::Container> {
         let spec = self.template.as_ref().map(|template| &template.spec);
         match at {
@@ -570,7 +569,7 @@ impl Pod {
         }
     }
 
-    /// The init containers, then the others, then what was added.
+    /// Init, regular, then ephemeral containers.
     fn all(&self) -> impl Iterator<Item = &Container> {
         self.init.iter().chain(&self.containers).chain(&self.ephemeral)
     }

@@ -14,7 +14,7 @@ const EAGER_PERIOD: Duration = Duration::from_secs(1);
 /// The interval between events for a probe that keeps failing: events are replicated to all nodes.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
-/// What a probe's answer came to.
+/// The effect of a probe result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Finding {
     /// Nothing new.
@@ -70,8 +70,8 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    /// Those of a container that started at `since`. One that was found running keeps what was known of it, and its first
-    /// look is spread over a period by `spread` (0 to 1), so that a restarted agent does not look at everything at once.
+    /// The probes of a container that started at `since`. An adopted container keeps its known state. Its first probe is offset by
+    /// `spread` (0 to 1) of a period, so a restarted agent does not probe everything at once.
     pub(super) fn start(container: &Container, since: Instant, known_ready: bool, spread: f64) -> Self {
         let probers = [
             (Kind::Startup, &container.startup_probe),
@@ -177,7 +177,7 @@ impl Prober {
     fn schedule(&mut self, now: Instant, asked: Instant) {
         let period = Duration::from_secs(u64::from(self.probe.period_seconds()));
         let period = if self.holds { period } else { period.min(EAGER_PERIOD) };
-        // The period runs from question to question, but a slow answer is not followed by the next question at once.
+        // The period runs from start to start, but a slow probe is followed by a pause.
         self.next = (asked + period).max(now + period / 10);
     }
 }

@@ -21,8 +21,8 @@ impl Agent {
         if !self.engine.listed {
             return;
         }
-        // Ends: a slot is judged again only when one of its pods became ready, unready or gone, a pod that stops never
-        // goes on, and one that starts again waits for the runtime first.
+        // Terminates: a slot is re-evaluated only when a pod becomes ready, unready or gone; stopping is irreversible; and a restart
+        // waits for the runtime first.
         loop {
             if let Some(slot) = self.judge_next.pop_first() {
                 self.judge_slot(now, &slot);
@@ -200,7 +200,7 @@ impl Agent {
                 self.strays.remove(&pod.identity.slot_text);
             }
         }
-        // What it held may be what others wait for.
+        // Other pods may be waiting for its resources.
         let open = self.pods.values().filter(|pod| pod.admission == Admission::Open);
         self.step_next.extend(open.map(|pod| pod.identity.uid.clone()));
         let used: BTreeSet<&str> = self.pods.values().flat_map(Pod::images).collect();
@@ -241,7 +241,7 @@ impl Agent {
     }
 
     fn ours(&self, now: Now, pod: &Pod) -> LocalPod {
-        // One whose lease has ended was interrupted, and has no more right to its slot than one that never ran.
+        // A pod whose lease expired was interrupted, and ranks like a pod that never ran.
         let may_run = self.leases.until(&pod.identity.uid).is_none_or(|until| until > now.mono);
         LocalPod {
             uid: pod.identity.uid.clone(),

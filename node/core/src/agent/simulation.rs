@@ -28,7 +28,7 @@ enum Step {
     End { which: usize, code: i32 },
     /// Time passes.
     Pass(u64),
-    /// A start that an earlier run of the daemon asked for comes true.
+    /// A start that an earlier run of the daemon asked for completes.
     Late,
     /// The daemon is restarted; what was asked of the runtime is lost, or done unseen. It may know less than before.
     Restart { done: usize, behind: bool },

@@ -19,10 +19,10 @@ pub(super) use render::mounts;
 /// Where a pod's volumes stand. Of a pod without any it stays as it began.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Volumes {
-    /// What the runtime has laid out, as far as this run of the daemon knows.
+    /// The volumes that the runtime has set up, as known to this run.
     held: Option<Arc<[VolumeSpec]>>,
     asked: Option<Arc<[VolumeSpec]>>,
-    /// What `held` was rendered from, or what it could not be rendered from.
+    /// The sources of `held`, or of the last failed rendering.
     seen: Option<Sources>,
     /// When the tokens among them were asked for; `None` if they are to be asked for, or there are none.
     signed: Option<Signed>,
@@ -135,7 +135,7 @@ impl Volumes {
     }
 }
 
-/// Whether containers may start, with what is worth an event.
+/// Whether containers may start, with any event message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Ready {
     /// There is nothing to wait for.

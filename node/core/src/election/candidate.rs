@@ -10,7 +10,7 @@ use super::voters::SetVersion;
 use super::wire::{Claim, Frame, State};
 use super::{Election, Role, Timer};
 
-/// Who would vote, so far.
+/// The pre-votes so far.
 #[derive(Debug)]
 pub(super) struct PreVoteRound {
     term: u64,
@@ -18,7 +18,7 @@ pub(super) struct PreVoteRound {
     refused: BTreeSet<NodeId>,
 }
 
-/// Who has voted, so far.
+/// The votes so far.
 #[derive(Debug)]
 pub(super) struct Campaign {
     pub(super) term: u64,
@@ -31,7 +31,7 @@ pub(super) struct Campaign {
     /// Those among them whose vote counts among the voters.
     vote_counts: BTreeSet<NodeId>,
     refused: BTreeSet<NodeId>,
-    /// Until when the tenure goes that this campaign only renews.
+    /// The end of the tenure, if this campaign only renews it.
     tenure_ends: Option<Instant>,
 }
 
@@ -54,7 +54,7 @@ impl Campaign {
 }
 
 impl Election {
-    /// Asks around who would vote.
+    /// Starts a pre-vote.
     pub(super) fn pre_vote(&mut self, now: Instant) {
         if !self.may_campaign() {
             return self.follow(now, None);
@@ -196,7 +196,7 @@ impl Election {
         self.refused(now, state, leader);
     }
 
-    /// What a refusal teaches: a leader, or a later term. Without either the others may still elect.
+    /// Learns a leader or later term from a refusal. Without either, the election may still succeed.
     fn refused(&mut self, now: Instant, state: State, leader: Option<Claim>) {
         let insists = matches!(&self.role, Role::Candidate(campaign) if campaign.insists());
         if let Some(claim) = leader.filter(|claim| claim.leader != self.me && !insists) {

@@ -64,9 +64,9 @@ impl Election {
         self.record.voters.step(&Wish { members, reachable: &reachable, unwanted: &unwanted, leader: self.me })
     }
 
-    /// Whether those of these voters that were seen to know the same decisions since this set was written speak for all. One whose disk has
-    /// damaged what it knew, or gone back in time, counts only where all are asked that are members still: what it has lost one of the
-    /// others would know, or the hand-off target of one that has left.
+    /// Whether enough of these voters were seen to hold the same decisions since this set was written. A voter with a corrupt or
+    /// rolled-back disk counts only if all that are still members are asked: then another voter, or the hand-off target of one that
+    /// left, has the lost decisions.
     fn have_compared(&self, holders: &[NodeId]) -> bool {
         let Role::Leader(leader_state) = &self.role else { return false };
         let alike =
@@ -114,7 +114,7 @@ impl Election {
         }
     }
 
-    /// Sends the voters, and those who were, the set that has just been written; the others learn of it by heartbeat.
+    /// Sends the new set to current and former voters; other nodes learn it by heartbeat.
     fn spread_voters(&mut self, mut peers: BTreeSet<NodeId>) {
         let voters = self.record.voters.clone();
         peers.extend(voters.weights.keys());

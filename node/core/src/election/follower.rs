@@ -36,7 +36,7 @@ impl Election {
         }
     }
 
-    /// The leader that this node leads as or follows, and prefers to the one that claims.
+    /// This node's current leader, possibly itself, if it outranks the claimant.
     fn better_than(&self, now: Instant, claim: Claim) -> Option<Claim> {
         if let Role::Leader(leader_state) = &self.role {
             let own = Claim { leader: self.me, term: leader_state.term, quorate: self.is_quorate(leader_state, now) };
@@ -44,7 +44,7 @@ impl Election {
         }
         let followed = self.followed.filter(|f| now.since(f.heard) < self.config.silence)?;
         if followed.claim.leader == claim.leader {
-            // What an earlier tenure still has on the way.
+            // A delayed frame from an earlier tenure.
             return (followed.claim.term > claim.term).then_some(followed.claim);
         }
         // A leader that cannot hear this node, as far as the failure detector knows, is not one to change to.
@@ -77,7 +77,7 @@ impl Election {
         if self.record.voted_for == Some(claim.leader) { Stand::Backs } else { Stand::Bound }
     }
 
-    /// Becomes a follower, of nobody if nobody leads.
+    /// Becomes a follower, possibly without a leader.
     pub(super) fn follow(&mut self, now: Instant, leader: Option<Followed>) {
         if !matches!(self.role, Role::Follower) {
             self.role = Role::Follower;

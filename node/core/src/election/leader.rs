@@ -32,11 +32,11 @@ pub(super) struct LeaderState {
     pub(super) answers: BTreeMap<NodeId, Answers>,
     /// When half of those alive last answered.
     heard_half: Instant,
-    /// Who was asked to take over already.
+    /// The peers already asked to take over.
     pub(super) asked: BTreeSet<NodeId>,
 }
 
-/// What a peer has answered in this term.
+/// A peer's replies in this term.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Answers {
     /// When the newest heartbeat was sent that it answered.
@@ -274,7 +274,7 @@ mod tests {
         machine: Election,
         ms: u64,
         sent: Vec<(NodeId, Frame)>,
-        /// Whether those with whom decisions are compared know the same.
+        /// Whether the compared voters hold the same decisions.
         all_know: bool,
     }
 
@@ -385,7 +385,7 @@ mod tests {
             }
             let asked = fixture.sent.iter().filter(|(_, frame)| *frame == Frame::Handover { term }).map(|(to, _)| *to);
             let stay = (1..4).filter(|n| *n != retiring).map(id).collect();
-            // By 2 alone of three voters it is not quorate, so what it may not change nobody may.
+            // Backed by node 2 alone it is not quorate, so no successor could change the voters either.
             let next = in_order(term + 1, &stay).into_iter().take(backers.len() - 2);
             assert_eq!(asked.collect::<Vec<_>>(), next.collect::<Vec<_>>(), "{backers:?} back it, {retiring} retires");
         }

@@ -341,7 +341,7 @@ fn chaos(seed: u64) {
     let running = (0..world.hosts.len()).filter(|h| world.is_up(*h)).map(id).collect::<Vec<_>>();
     let sets = world.hosts.iter().filter(|h| h.machine.is_some()).map(|h| &h.disk.voters);
     let newest = sets.max_by_key(|v| v.at).unwrap();
-    // When most voters left for good before the others could go on without them, nobody is quorate again.
+    // If most voters left before the set could shrink, no leader is ever quorate again.
     if newest.is_majority(newest.weight_of(&running)) {
         let whole = world.until(20_000, |w| w.agree(&all) && is_whole(w));
         assert!(whole.is_some(), "seed {seed} does not become whole");

@@ -64,7 +64,7 @@ pub(super) struct World {
     pub(super) left: BTreeSet<NodeId>,
     /// Whether disks only go forward, so that the promises about votes hold.
     pub(super) disks_are_sane: bool,
-    /// Who observes, as everybody knows.
+    /// The observers, known to all nodes.
     pub(super) observers: BTreeSet<NodeId>,
     /// Whose disk takes nothing.
     pub(super) full: BTreeSet<usize>,
@@ -200,7 +200,7 @@ impl World {
         }
     }
 
-    /// One node leaves for good. That it left is known at once to those in its reach, to the others when they meet.
+    /// A node leaves permanently. Reachable nodes learn of it immediately, the others on reconnecting.
     pub(super) fn leave_cluster(&mut self, host: usize) {
         self.left.insert(id(host));
         self.hosts[host].gone.insert(id(host));
@@ -356,7 +356,7 @@ impl World {
         }
     }
 
-    /// Who can be reached both ways, through others if need be: what indirect probes find out.
+    /// The hosts reachable in both directions, including through indirect probes.
     fn in_reach(&self, host: usize) -> BTreeSet<usize> {
         let mut found = BTreeSet::from([host]);
         let mut todo = vec![host];

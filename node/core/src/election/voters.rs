@@ -40,13 +40,13 @@ impl VoterSet {
         VoterSet { at: SetVersion { term: 0, version: 1 }, weights: BTreeMap::from([(founder, 1)]) }
     }
 
-    /// What all voters weigh together.
+    /// The voters' total weight.
     #[must_use]
     pub fn total(&self) -> u32 {
         self.weights.values().map(|w| u32::from(*w)).sum()
     }
 
-    /// What `backers` weigh together; those that are no voters weigh nothing.
+    /// The total weight of `backers`; non-voters weigh nothing.
     #[must_use]
     pub fn weight_of<'a>(&self, backers: impl IntoIterator<Item = &'a NodeId>) -> u32 {
         backers.into_iter().filter_map(|n| self.weights.get(n)).map(|w| u32::from(*w)).sum()
@@ -74,14 +74,14 @@ impl VoterSet {
         self.weights.len() <= MAX_VOTERS && self.weights.values().all(|w| (1..=MAX_WEIGHT).contains(w))
     }
 
-    /// The same voters, written in a leader's own term: what it must do before it may change anything.
+    /// The same voters in the leader's own term, required before it changes the set.
     pub(super) fn rewritten(&self, term: u64) -> Self {
         VoterSet { at: SetVersion { term, version: 0 }, weights: self.weights.clone() }
     }
 
     /// The next set on the way to what `wish` asks for, one unit of weight away from this one; `None`: it is there.
     ///
-    /// Who must go goes first, then who may come comes, and last an even number of voters gets one that weighs 2, so that
+    /// Removals come first, then additions. Last, an even number of voters gets one that weighs 2, so that
     /// one half of a cluster cut in two is quorate, and an odd number gets none.
     pub(super) fn step(&self, wish: &Wish<'_>) -> Option<Self> {
         let mut weights = self.weights.clone();
@@ -113,11 +113,11 @@ impl VoterSet {
     }
 }
 
-/// What a leader wants the set to become.
+/// The leader's target for the voter set.
 pub(super) struct Wish<'a> {
-    /// Who is admitted, did not leave, and is no observer.
+    /// Current members, excluding observers.
     pub(super) members: &'a BTreeSet<NodeId>,
-    /// Who answers the leader now, itself included.
+    /// The leader and the nodes that respond to it.
     pub(super) reachable: &'a BTreeSet<NodeId>,
     /// Those that must not stay: their disk went back in time, so they must leave before they may come again, or they are
     /// about to leave the cluster.

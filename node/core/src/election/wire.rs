@@ -19,7 +19,7 @@ pub(super) enum Frame {
     Ack { term: u64, beat: u64, state: State, stand: Stand, better: Option<Claim> },
     /// "Would you vote for me in `term`?" Changes nothing, so that a node which cannot win does not raise the term.
     PreVote { term: u64, set: SetVersion },
-    /// The answer. `leader` is one that the author heard of at first hand just now.
+    /// The reply. `leader` is a leader that the sender just heard directly.
     PreVoteReply { term: u64, granted: bool, state: State, leader: Option<Claim> },
     /// "Vote for me." `handover`: the leader asked me to, so do not refuse for its sake.
     Vote { term: u64, set: SetVersion, handover: bool },
@@ -77,7 +77,7 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    /// What decides between two leaders that meet: quorate first, then the later term, then the rank in that term.
+    /// The ranking of competing leaders: quorate first, then the later term, then the rank in that term.
     pub(super) fn strength(&self) -> (bool, u64, u64, NodeId) {
         (self.quorate, self.term, super::rank::rank(self.term, &self.leader), self.leader)
     }
@@ -89,11 +89,11 @@ const VERSION: u8 = 1;
 impl Frame {
     /// The frame in bytes; at most [`MAX_FRAME_BYTES`], since a set has at most 99 voters.
     pub(super) fn encode(&self) -> Vec<u8> {
-        // Writing plain data into a growing vector has no way to fail; an empty frame is dropped by who reads it.
+        // Serializing into a vector cannot fail; the receiver would drop an empty frame.
         postcard::to_extend(self, vec![VERSION]).unwrap_or_default()
     }
 
-    /// The frame in `bytes`, or `None` when there is none that a node of ours would send.
+    /// The frame in `bytes`, or `None` if it is invalid.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (version, rest) = bytes.split_first()?;
         if *version != VERSION || bytes.len() > MAX_FRAME_BYTES {

@@ -9,7 +9,7 @@ use skein_gossip::{Instant, Rng};
 
 use super::{DURATION, Fence, Grant, LATE_START, LeaseName, Request, Ticket};
 
-/// How often leases are renewed. What is left of one is what a daemon has for a restart.
+/// The renewal interval. A daemon restart must fit in the rest of the lease.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 /// How often a node asks while one of its pods has no lease.
 const RETRY_EVERY: Duration = Duration::from_millis(250);
@@ -29,7 +29,7 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// Goes on with what an earlier run of the daemon held. That extends nothing.
+    /// Restores the leases of the daemon's previous run, without extending them.
     pub fn restore(&mut self, now: Instant, fences: Vec<Fence>, rng: &mut Rng) {
         for mut fence in fences {
             if fence.until <= now {

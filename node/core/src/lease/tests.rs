@@ -30,7 +30,7 @@ impl Peer {
         self.1.poll_request(at(second), &mut self.2).unwrap()
     }
 
-    /// Asks a leader whom the voters confirm at once.
+    /// Asks a leader whose majority is confirmed immediately.
     fn ask(&mut self, leader: &mut Grantor, second: u64) -> Option<Grant> {
         leader.request(at(second), self.0, &self.request(second));
         leader.poll_grant(at(second)).map(|(_, grant)| grant)

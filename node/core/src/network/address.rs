@@ -55,7 +55,7 @@ pub struct Moved {
 /// Where a Service stands among those that want the same: the older first.
 type Seniority = (Hlc, ObjectKey);
 
-/// What one Service has.
+/// One Service's allocations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Entry {
     born: Hlc,
@@ -74,7 +74,7 @@ pub struct ServiceAllocator {
 }
 
 impl ServiceAllocator {
-    /// Takes in what a Service is now, with the time of its creation. `None`: it is gone.
+    /// Updates a Service, with its creation time. `None`: deleted.
     pub fn note(&mut self, key: &ObjectKey, service: Option<(Hlc, &Value)>) {
         if let Some(old) = self.services.remove(key) {
             let place = (old.born, key.clone());
@@ -179,7 +179,7 @@ impl ServiceAllocator {
         another(self.by_address.get(address), name)
     }
 
-    /// The first from where the name leads that nobody has.
+    /// The first free address, starting from the name's hash.
     fn free_address(&self, services: &Ipv4Net, name: (&str, &str)) -> Option<Ipv4Addr> {
         let first = u32::from(services.network());
         if name == API_SERVICE {
@@ -239,7 +239,7 @@ impl ServiceAllocator {
         refusals
     }
 
-    /// The Services that lack an address or a port, or have one that is an older one's, in the order of their keys.
+    /// The Services that lack an address or port, or collide with an older Service, in key order.
     pub fn to_mend<'a>(&'a self, range: &'a ClusterRange) -> impl Iterator<Item = &'a ObjectKey> {
         let services = range.services();
         let needs = move |(key, entry): &(&ObjectKey, &Entry)| match entry.address {
@@ -274,7 +274,7 @@ impl ServiceAllocator {
         let now = if refusals.is_empty() { "it has another one now" } else { "there is no other one left" };
         let described = given_up.into_iter().map(|(reason, what, holder)| {
             let holder = holder.filter(|holder| *holder != key).map_or_else(
-                || "it is outside of what the cluster gives to Services".to_owned(),
+                || "it is outside the cluster's Service range".to_owned(),
                 |holder| {
                     format!(
                         "Service {}/{} has had it for longer",
@@ -283,7 +283,7 @@ impl ServiceAllocator {
                     )
                 },
             );
-            Moved { reason, message: format!("{what} was given to it apart from others: {holder}; {now}") }
+            Moved { reason, message: format!("{what} was allocated to it concurrently: {holder}; {now}") }
         });
         described.collect()
     }
@@ -293,7 +293,7 @@ impl ServiceAllocator {
         is_usable(services, address, name) && is_first(self.by_address.get(&address), key)
     }
 
-    /// All Services, the oldest first: of two that want the same the earlier one has it.
+    /// All Services, oldest first: the older one wins a collision.
     #[must_use]
     pub fn in_order(&self) -> Vec<NameIn> {
         let mut all: Vec<(Hlc, &ObjectKey)> = self.services.iter().map(|(key, entry)| (entry.born, key)).collect();
@@ -334,7 +334,7 @@ fn is_usable(services: &Ipv4Net, address: Ipv4Addr, name: (&str, &str)) -> bool 
         && (address != first || name == API_SERVICE)
 }
 
-/// Pods have IPv4 alone. Who prefers both gets that one.
+/// Pods only have IPv4, so `PreferDualStack` gets IPv4.
 fn families(spec: &mut Value) -> Option<Refusal> {
     let six = list(&spec["ipFamilies"]).position(|family| family == "IPv6");
     if let Some(i) = six.filter(|_| !list(&spec["ipFamilies"]).any(|family| family == "IPv4")) {

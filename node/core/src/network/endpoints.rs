@@ -15,7 +15,7 @@ use crate::model::needs::{is_sidecar, text_map};
 
 /// The label that names the Service of a manually managed slice.
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
-/// The most endpoints of one part of a Service's, roughly: each part is an object of its own.
+/// The approximate limit on endpoints per slice; each slice is a separate object.
 const PART_SIZE: usize = 100;
 
 /// A namespace and a name in it.
@@ -34,7 +34,7 @@ pub struct PodFacts {
     pub labels: BTreeMap<String, String>,
     /// The ports of its containers that have a name.
     pub ports: Vec<(String, Protocol, u16)>,
-    /// `hostname`: what it is called below its subdomain. Empty: nothing, as in Kubernetes.
+    /// `hostname`: its name within its subdomain. Empty: none, as in Kubernetes.
     pub hostname: String,
     /// `subdomain`: the headless Service whose names it is among.
     pub subdomain: String,
@@ -141,7 +141,7 @@ impl PodFacts {
 }
 
 impl Endpoints {
-    /// Takes in what a pod is now. `None`: it is gone, has ended, or cannot be reached.
+    /// Updates a pod. `None`: it is deleted, finished or unreachable.
     pub fn pod(&mut self, name: &NameIn, pod: Option<PodFacts>) {
         if self.pods.get(name) == pod.as_ref() {
             return;
@@ -167,7 +167,7 @@ impl Endpoints {
         }
     }
 
-    /// Takes in what a Service is now.
+    /// Updates a Service.
     pub fn service(&mut self, name: &NameIn, service: Option<ServiceSpec>) {
         let known = self.services.remove(name);
         let count = known.as_ref().map_or(0, |known| known.pods.len());
@@ -250,7 +250,7 @@ impl Endpoints {
         pods.chain(served.map(|_| self.written_for(service)).into_iter().flatten())
     }
 
-    /// The pods in one part of what a Service leads to. `None`: it has fewer parts, or there is no such Service.
+    /// The pods in one slice of a Service. `None`: no such slice or Service.
     #[must_use]
     pub fn part(&self, service: &NameIn, part: u32) -> Option<Vec<Endpoint>> {
         let served = self.services.get(service)?;

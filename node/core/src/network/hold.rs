@@ -25,7 +25,7 @@ const KEPT_PORTS: [u16; 6] = [22, 53, 5353, 7311, 7443, 7500];
 /// This machine's pod network capabilities.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
-    /// Who it is in the tunnel.
+    /// Its tunnel public key.
     pub key: PublicKey,
     /// The UDP port of its tunnel.
     pub port: u16,
@@ -37,7 +37,7 @@ pub struct Host {
     pub networks: Vec<Ipv4Net>,
     /// The ports on which something listens here that is not skein's pod network.
     pub ports_in_use: BTreeSet<(Protocol, u16)>,
-    /// What its user wants the cluster's range to be, if there is none yet.
+    /// The configured cluster range, used if there is none yet.
     pub range: Option<Ipv4Net>,
 }
 
@@ -52,7 +52,7 @@ pub struct Attached {
     pub address: Ipv4Addr,
     /// Ports of the host that lead to it.
     pub host_ports: Vec<HostPort>,
-    /// What it appends to short names.
+    /// Its DNS search domains.
     pub search: Vec<String>,
 }
 
@@ -85,7 +85,7 @@ pub struct Sources<'a> {
     pub pods: Vec<Attached>,
     /// Where Services lead.
     pub endpoints: &'a Endpoints,
-    /// Who may speak with whom.
+    /// The network policies.
     pub policies: &'a Policies,
 }
 
@@ -129,7 +129,7 @@ impl NetworkPlanner {
             let mut service = service.clone();
             for port in service.ports.iter_mut().filter(|port| port.on_nodes) {
                 let at = (port.protocol, port.port);
-                let kept = KEPT_PORTS.contains(&port.port).then(|| "it is kept for this machine itself".to_owned());
+                let kept = KEPT_PORTS.contains(&port.port).then(|| "it is reserved for this machine".to_owned());
                 if let Some(why) = kept.or_else(|| taken.get(&at).cloned()) {
                     port.on_nodes = false;
                     refused.insert(PortRefusal { service: name.clone(), port: port.port, why });
@@ -178,7 +178,7 @@ fn peer(from: &Sources<'_>, id: &NodeId, status: &NodeStatus) -> Option<Peer> {
     Some(Peer { key, endpoints, subnet, address: address_of_node(&subnet) })
 }
 
-/// What the packet filter needs of a Service. `None`: nothing, since it is names alone.
+/// A Service's packet filter entry. `None`: it only has DNS names.
 fn service(name: &NameIn, spec: &ServiceSpec, endpoints: &Endpoints, node_name: &str) -> Option<plan::Service> {
     if spec.headless || spec.kind == ServiceType::ExternalName {
         return None;
@@ -315,7 +315,7 @@ mod tests {
         assert_eq!(on_nodes, [true, false, false, false]);
         let why: Vec<&str> = refused.iter().map(|refusal| refusal.why.as_str()).collect();
         let reasons =
-            ["Service shop/a has it", "it is kept for this machine itself", "a process of this machine listens there"];
+            ["Service shop/a has it", "it is reserved for this machine", "a process of this machine listens there"];
         assert_eq!(why, reasons);
     }
 

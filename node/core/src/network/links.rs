@@ -15,7 +15,7 @@ const MAX_BYTES: usize = 64 * 1024;
 pub struct Links(BTreeMap<NameIn, Vec<(String, String)>>);
 
 impl Links {
-    /// Takes in what a Service is now. `None`: it is gone.
+    /// Updates a Service. `None`: deleted.
     pub fn note(&mut self, name: &NameIn, service: Option<&ServiceSpec>) {
         // Containers get the API's address separately, even with service links disabled.
         let service = service.filter(|_| (&*name.0, &*name.1) != API_SERVICE);
@@ -39,7 +39,7 @@ impl Links {
     }
 }
 
-/// What Kubernetes tells of a Service. `None`: it has no address.
+/// Kubernetes' environment variables for a Service. `None`: it has no address.
 fn variables(name: &str, service: &ServiceSpec) -> Option<Vec<(String, String)>> {
     let (own, address) = (upper(name), service.address?.to_string());
     let url = |port: &Port| format!("{}://{address}:{}", port.protocol, port.port);

@@ -5,7 +5,7 @@
 //! | `SERVICE.NAMESPACE.svc.cluster.local` | the Service's address; of a headless one those of its endpoints |
 //! | `_PORT._PROTOCOL.SERVICE...` | the port, and the name above; of a headless one a name for each endpoint |
 //! | `HOSTNAME.SERVICE...`, `10-1-2-3.SERVICE...` | one endpoint of a headless Service |
-//! | `10-1-2-3.NAMESPACE.pod.cluster.local` | that address, whoever has it |
+//! | `10-1-2-3.NAMESPACE.pod.cluster.local` | that address, assigned or not |
 //! | `3.2.1.10.in-addr.arpa` | the name behind the address |
 //!
 //! A further name of a Service has all that its own name has, but for the way back from the address. Who asks, and what becomes of
@@ -20,7 +20,7 @@ use super::endpoints::{Endpoint, Endpoints, NameIn};
 use super::plan::GATEWAY;
 use super::service::{Port, ServiceSpec, ServiceType};
 
-/// What all names of the cluster end with.
+/// The cluster's DNS suffix.
 pub const ZONE: &str = "cluster.local";
 /// Which specification the names follow: the answer for `dns-version`.
 const VERSION: &str = "1.1.0";
@@ -44,9 +44,9 @@ pub enum Record {
     Cname(String),
     /// A text.
     Txt(String),
-    /// Who answers for the names below.
+    /// The zone's name server.
     Ns(String),
-    /// The same, and the address of who looks after them, written as a name.
+    /// The name server, and the administrator's mailbox as a name.
     Soa(String, String),
 }
 
@@ -76,7 +76,7 @@ impl Zone {
         zone
     }
 
-    /// What a name stands for. `None`: there is no such name. Empty: there is one, or there are names below it, and nothing else.
+    /// A name's records. `None`: no such name. Empty: it or names below it exist, without records.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<Vec<Record>> {
         let name = name.trim_end_matches('.').to_lowercase();
@@ -86,7 +86,7 @@ impl Zone {
         of_pod(&name).map(|address| vec![address])
     }
 
-    /// All names with what they stand for; those that only have names below them too.
+    /// All names with their records, including empty non-terminals.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &BTreeSet<Record>)> {
         self.names.iter().map(|(name, records)| (name.as_str(), records))
     }
@@ -95,7 +95,7 @@ impl Zone {
         let (namespace, own) = name;
         let within = |label: &str| format!("{label}.{namespace}.svc.{ZONE}");
         let whole = within(own);
-        // A Service's own name is nobody else's.
+        // An alias cannot shadow a Service's own name.
         let is_free = |name: &&String| endpoints.spec(&(namespace.clone(), name.as_str().into())).is_none();
         let further = service.names.iter().filter(is_free).map(|name| within(name));
         let called: Vec<String> = std::iter::once(whole.clone()).chain(further).collect();
@@ -103,7 +103,7 @@ impl Zone {
             return called.into_iter().for_each(|name| self.add(name, Record::Cname(service.external_name.clone())));
         }
         if service.headless {
-            // It is there also while no pod is ready: who asks would else go on and find a machine elsewhere that is called so.
+            // The name exists even without ready pods, or resolvers would continue and find an external host.
             called.iter().filter(|name| is_name(name)).for_each(|name| self.touch(name));
             let ready: Vec<Endpoint> = endpoints.of(name).filter(|endpoint| endpoint.ready).collect();
             return ready.iter().for_each(|endpoint| self.add_endpoint(&called, service, endpoint));

@@ -38,7 +38,7 @@ pub fn range_of(store: &Store) -> Option<ClusterRange> {
     ClusterRange::new(text.as_str()?.parse().ok()?)
 }
 
-/// Of values that were written concurrently the first: what was begun with stays.
+/// The earliest of concurrently written values, so the first choice stays.
 fn first_written(leaf: &Leaf) -> &Scalar {
     let others = leaf.others.iter().map(|other| ((other.stamp, other.write), &other.value));
     let all = std::iter::once(((leaf.stamp, leaf.write), &leaf.value)).chain(others);
@@ -52,7 +52,7 @@ pub fn subnet_edits(subnet: &Ipv4Net) -> [Edit; 2] {
     [Edit::set(SUBNET_LEAF, Scalar::str(&subnet.to_string())), Edit::set(SUBNETS_LEAF, Scalar::Json(list.into()))]
 }
 
-/// Which members have which subnet. What a node had that has left is free.
+/// The members' subnets. Those of departed nodes are free.
 #[must_use]
 pub fn subnets(store: &Store, range: &ClusterRange) -> Subnets {
     let mut taken: BTreeMap<NodeId, Ipv4Net> = BTreeMap::new();

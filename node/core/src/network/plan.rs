@@ -19,9 +19,9 @@ pub use self::key::{NotAKey, PublicKey};
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// The device that leads to other nodes.
 pub const DEVICE: &str = "skein0";
-/// What the names of the host's ends of the pods' links begin with. Together with [`DEVICE`], `sk` matches all that is ours.
+/// The name prefix of pod links on the host side. With [`DEVICE`], `sk` matches all our links.
 pub const POD_LINK_PREFIX: &str = "skp";
-/// What a packet grows by in the tunnel, when the outer one is IPv6.
+/// The tunnel's per-packet overhead over IPv6.
 pub const TUNNEL_OVERHEAD: u32 = 80;
 
 /// The most endpoints that one port of a Service leads to. Those beyond get no connections.
@@ -57,11 +57,11 @@ pub struct Plan {
 pub struct Node {
     /// The node's own address, in `subnet`.
     pub address: Ipv4Addr,
-    /// What its pods' addresses are taken from.
+    /// Its pod subnet.
     pub subnet: Ipv4Net,
-    /// What the subnets of all nodes, and the addresses of Services, are taken from.
+    /// The range of all node subnets and Service addresses.
     pub cluster: Ipv4Net,
-    /// What the addresses of Services are taken from.
+    /// The Service address range.
     pub services: Ipv4Net,
     /// The largest packet that pods send, in bytes: the smallest that the hosts' networks take, less [`TUNNEL_OVERHEAD`].
     pub mtu: u32,
@@ -77,7 +77,7 @@ pub struct Peer {
     pub key: PublicKey,
     /// Where it may be reached, the likeliest first; [`PEER_ENDPOINTS_LIMIT`] at most count.
     pub endpoints: Vec<Endpoint>,
-    /// What its pods' addresses are taken from. Packets from it with another source are dropped.
+    /// Its pod subnet. Its packets with other sources are dropped.
     pub subnet: Ipv4Net,
     /// The node's own address, in `subnet`.
     pub address: Ipv4Addr,
@@ -102,12 +102,12 @@ pub struct Endpoint {
 pub struct Pod {
     /// Its namespace and name.
     pub name: Name,
-    /// The file that stands for its network namespace, as `/proc/PID/ns/net`. Who decides knows no processes and writes the pod's
-    /// uid, which the daemon replaces.
+    /// Its network namespace file, such as `/proc/PID/ns/net`. The core knows no pids and writes the pod's uid, which the daemon
+    /// replaces.
     pub netns: PathBuf,
     /// Its address, in the node's subnet.
     pub address: Ipv4Addr,
-    /// What it appends to short names, in this order.
+    /// Its DNS search domains, in order.
     pub search: Vec<String>,
 }
 
@@ -155,12 +155,11 @@ pub struct Service {
     pub external_addresses: Vec<Ipv4Addr>,
     /// `ports`.
     pub ports: Vec<ServicePort>,
-    /// `internalTrafficPolicy`, for what comes to `address`.
+    /// `internalTrafficPolicy`, for traffic to `address`.
     pub internal: Reach,
-    /// `externalTrafficPolicy`, for what comes from outside to outer addresses and ports. With `Local` the client's address
-    /// stays as it is.
+    /// `externalTrafficPolicy`, for external traffic to external addresses and ports. `Local` preserves the client's address.
     pub external: Reach,
-    /// `loadBalancerSourceRanges`: who may come to the ports `on_nodes`. Empty: everybody.
+    /// `loadBalancerSourceRanges`: the sources allowed on the ports `on_nodes`. Empty: all.
     pub source_ranges: Vec<Ipv4Net>,
     /// `sessionAffinity: ClientIP`: for how long after its last connection a client comes to the same endpoint.
     pub affinity: Option<Duration>,

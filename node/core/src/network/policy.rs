@@ -68,7 +68,7 @@ pub struct Policies {
 }
 
 impl Policies {
-    /// Whether there is none, so that nothing that changes matters.
+    /// Whether there are no policies, so changes can be ignored.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.policies.is_empty()
@@ -91,7 +91,7 @@ impl Policies {
         }
     }
 
-    /// Takes in what a pod is now.
+    /// Updates a pod.
     pub fn pod(&mut self, name: &NameIn, pod: Option<&PodFacts>) {
         for (group, found) in &mut self.groups {
             let is_in = pod.is_some_and(|pod| group.has(&self.namespaces, name, pod));
@@ -103,7 +103,7 @@ impl Policies {
         }
     }
 
-    /// Takes in what a policy is now.
+    /// Updates a policy.
     pub fn policy(&mut self, name: &NameIn, policy: Option<&Value>, all: &Endpoints) {
         match policy {
             Some(policy) => drop(self.policies.insert(name.clone(), Spec::of(&name.0, policy))),
@@ -209,7 +209,7 @@ impl Policies {
         self.groups.get(group).into_iter().flatten().filter_map(move |name| all.get(name))
     }
 
-    /// The policies that keep a pod from connecting to another at a port, each with whether it speaks of who is connected to.
+    /// The policies that block a connection between two pods on a port, each with whether it is an ingress policy.
     #[must_use]
     pub fn between(&self, from: &NameIn, to: &NameIn, port: (Protocol, u16), all: &Endpoints) -> Vec<(NameIn, bool)> {
         let (Some(server), Some(client)) = (all.get(to), all.get(from)) else { return Vec::new() };
@@ -329,7 +329,7 @@ impl Port {
         }
     }
 
-    /// What it is at a pod.
+    /// Resolves it for a pod.
     fn at(&self, pod: &PodFacts) -> Option<PortRange> {
         match self {
             Port::Numbers(range) => Some(*range),

@@ -11,8 +11,8 @@ pub use skein_values::kind::SERVICE_KIND;
 use super::plan::{Protocol, Reach};
 use crate::model::needs::text_map;
 
-/// The annotation with further names of a Service in its namespace, parted by commas. They may hold what Kubernetes takes for no
-/// name, such as `_`.
+/// The annotation with a Service's comma-separated aliases in its namespace. They may contain characters that Kubernetes rejects, such
+/// as `_`.
 const NAMES: &str = "skein.dev/names";
 /// The annotation that makes a Service pass every port, `"true"`.
 const ALL_PORTS: &str = "skein.dev/all-ports";
@@ -188,7 +188,7 @@ fn parsed<T: std::str::FromStr>(value: &Value) -> Vec<T> {
     list(value).filter_map(|text| text.as_str()?.parse().ok()).collect()
 }
 
-/// Who may come. Where ranges are named of which none is IPv4, nobody may: an empty list would let in everybody.
+/// The allowed sources. If ranges are given but none is IPv4, all are denied; an empty list would allow all.
 fn source_ranges(value: &Value) -> Vec<Ipv4Net> {
     let ranges = parsed(value);
     if ranges.is_empty() && list(value).next().is_some() {

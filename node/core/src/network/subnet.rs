@@ -11,7 +11,7 @@ use ipnet::Ipv4Net;
 use sha2::{Digest, Sha256};
 use skein_gossip::NodeId;
 
-/// What clusters take, unless it is in the way of the machine that proposes it.
+/// The default ranges, used unless they overlap the proposing machine's networks.
 const PROPOSED: [Ipv4Net; 3] = [
     Ipv4Net::new_assert(Ipv4Addr::new(10, 160, 0, 0), 11),
     Ipv4Net::new_assert(Ipv4Addr::new(10, 192, 0, 0), 11),
@@ -34,7 +34,9 @@ impl FromStr for ClusterRange {
     fn from_str(text: &str) -> Result<Self, String> {
         let range = text.parse().ok().and_then(ClusterRange::new);
         let (first, last) = (*PREFIXES.start(), *PREFIXES.end());
-        range.ok_or_else(|| format!("\"{text}\" is no IPv4 range from a /{first} to a /{last}, such as 10.32.0.0/12"))
+        range.ok_or_else(|| {
+            format!("\"{text}\" is not an IPv4 range from a /{first} to a /{last}, such as 10.32.0.0/12")
+        })
     }
 }
 
@@ -59,7 +61,7 @@ impl ClusterRange {
         self.0
     }
 
-    /// What the addresses of Services are taken from: the end.
+    /// The Service address range, at the end.
     #[must_use]
     pub fn services(&self) -> Ipv4Net {
         let prefix = self.0.prefix_len() + SERVICES_BITS;
@@ -107,8 +109,8 @@ pub struct Subnets {
 }
 
 impl Subnets {
-    /// Of those that took the same one it is the one's that has the shortest way there from its home, then the lowest id's. What does
-    /// not belong to the range counts for nothing.
+    /// A contested subnet goes to the node whose home position is closest, then to the lowest id. Subnets outside the range are
+    /// ignored.
     #[must_use]
     pub fn of(range: &ClusterRange, taken: impl IntoIterator<Item = (NodeId, Ipv4Net)>) -> Self {
         let mut subnets = Subnets::default();
@@ -124,7 +126,7 @@ impl Subnets {
         subnets
     }
 
-    /// A node's subnet, if it has one that is nobody else's.
+    /// A node's subnet, unless another node holds it.
     #[must_use]
     pub fn get(&self, node: &NodeId) -> Option<Ipv4Net> {
         self.by_node.get(node).copied()
@@ -135,8 +137,8 @@ impl Subnets {
         self.by_node.iter()
     }
 
-    /// What a node takes that has none: the first from its home that nobody has and that is in the way of none of these networks, unless
-    /// each free one is. `None`: all are taken.
+    /// Picks a subnet: the first free one from the node's home position, avoiding overlap with these networks if possible. `None`: all
+    /// are taken.
     #[must_use]
     pub fn choose(&self, range: &ClusterRange, node: &NodeId, in_use: &[Ipv4Net]) -> Option<Ipv4Net> {
         let (home, count) = (range.home(node), range.count());
@@ -228,7 +230,7 @@ mod tests {
         assert_eq!(Subnets::default().choose(&range, &node(1), &everywhere), Some(first), "each is in the way");
     }
 
-    /// Nodes that know what those of their side have taken take one each; the range has few.
+    /// Each node takes a subnet, knowing only its side's allocations; the range is small.
     fn take(range: &ClusterRange, taken: &mut BTreeMap<NodeId, Ipv4Net>, nodes: &[NodeId]) {
         for node in nodes {
             let subnets = Subnets::of(range, taken.iter().map(|(node, subnet)| (*node, *subnet)));

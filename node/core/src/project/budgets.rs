@@ -17,7 +17,7 @@ use crate::slot::SLOT_KIND;
 #[derive(Debug, Default)]
 pub(super) struct Budgets {
     by_namespace: BTreeMap<String, BTreeMap<ObjectKey, Followed>>,
-    /// The namespaces whose pods are to be looked at for a budget that is new or selects others.
+    /// The namespaces to rescan because a budget is new or its selector changed.
     unseen: BTreeSet<String>,
 }
 
@@ -49,7 +49,7 @@ impl Pod {
 }
 
 impl Budgets {
-    /// Takes in how the pod of a slot is shown now; `None`: there is none. The budgets that are about it show that.
+    /// Updates a slot's rendered pod (`None`: no pod) and the budgets that select it.
     pub(super) fn pod(&mut self, slot: &ObjectKey, made: Option<&Made>, open: &mut BTreeSet<Unit>) {
         let Some(budgets) = slot.namespace().and_then(|namespace| self.by_namespace.get_mut(namespace)) else {
             return;
@@ -77,7 +77,7 @@ impl Budgets {
         budgets.filter(|(_, followed)| has_pods(followed)).map(|(key, _)| Unit::Object(key.clone())).collect()
     }
 
-    /// Learns what a budget is about, or that it is gone.
+    /// Records a budget's selector, or its deletion.
     pub(super) fn learn(&mut self, sources: &Sources<'_>, key: &ObjectKey) -> Unit {
         let live = sources.store.object(key).filter(|_| sources.store.is_live(key));
         let namespace = key.namespace().unwrap_or_default();
@@ -96,7 +96,7 @@ impl Budgets {
         Unit::Object(key.clone())
     }
 
-    /// The pods that are to be looked at for budgets that are new, in one pass over all.
+    /// The pods to check against new budgets, found in one pass.
     pub(super) fn unseen(&mut self, store: &Store) -> Vec<Unit> {
         let namespaces = std::mem::take(&mut self.unseen);
         if namespaces.is_empty() {
@@ -133,7 +133,7 @@ impl Followed {
 }
 
 impl Facts {
-    /// A budget with what it allows now, and when that becomes different by itself.
+    /// A budget with its current status, and when that status expires.
     pub(super) fn budget(&self, sources: &Sources<'_>, object: &ObjectState) -> (Vec<Made>, Option<u64>) {
         let mut made = self.render_plain(sources, object);
         let Some(followed) = self.budgets.get(object.key()) else { return (vec![made], None) };

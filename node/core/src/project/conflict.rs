@@ -18,7 +18,7 @@ const SOURCE: &str = "merge";
 
 /// The events about an object's conflicts.
 pub(super) fn events(sources: &Sources<'_>, key: &ObjectKey) -> Vec<Made> {
-    // Slots are looked at most often, and their values are nobody's conflict.
+    // Slots are checked most often, and never have user-visible conflicts.
     if key.kind().as_str() == SLOT_KIND {
         return Vec::new();
     }
@@ -50,7 +50,7 @@ fn event(sources: &Sources<'_>, object: &ObjectState, conflict: &Conflict) -> Ma
     Made { object: reference, value, key: None, heads: Vec::new(), newest_ms, over: false, at: None, common: None }
 }
 
-/// What the event is called: its object's name, and a hash of the values that are in conflict.
+/// The event's name: its object's name and a hash of the conflicting values.
 fn named(event: &Event, conflict: &Conflict) -> ApiRef {
     let mut hash = Sha256::new();
     for text in [event.kind.as_str(), &event.uid, &conflict.path] {

@@ -27,7 +27,7 @@ pub(super) struct Service<'a> {
     name: &'a NameIn,
     spec: &'a ServiceSpec,
     shown: Arc<Rendered>,
-    /// What the uids of what follows from it are made from.
+    /// The seed for the uids of derived objects.
     key: ObjectKey,
 }
 
@@ -57,7 +57,7 @@ impl<'a> Service<'a> {
             return None;
         }
         let all = self.endpoints.of(self.name).filter(|one| one.pod.is_some() || self.is_api());
-        // One that ends is left out.
+        // Terminating endpoints are left out.
         let all: Vec<Endpoint> = all.filter(|one| one.ready || !one.terminating).collect();
         let newest_ms = self.newest_ms(&all[..all.len().min(MAX_ADDRESSES)]);
         // Those that are ready, and those that are not, by the ports that they have.
@@ -180,7 +180,7 @@ impl<'a> Service<'a> {
         ports.collect()
     }
 
-    /// When what it is made from changed last.
+    /// When its inputs last changed.
     fn newest_ms(&self, places: &[Endpoint]) -> u64 {
         let pods = places.iter().filter_map(|one| one.pod.as_ref());
         let shown = pods.filter_map(|(pod, _)| {

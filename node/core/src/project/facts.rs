@@ -50,15 +50,15 @@ pub(super) struct Facts {
     pub(super) templates: BTreeMap<ObjectKey, Arc<Template>>,
     /// The pod settings of stored ServiceAccounts, by namespace and name.
     accounts: BTreeMap<(String, String), Account>,
-    /// What the slots of each workload belong to, where that is not the workload itself: the live ReplicaSets of a Deployment.
+    /// The slot owners of workloads that do not own slots directly: a Deployment's live ReplicaSets.
     pub(super) sets_of: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
-    /// What workloads made beside their pods.
+    /// Non-pod objects created by workloads.
     pub(super) makers: Makers,
     /// How the pods do whose slots belong to one thing, such as a ReplicaSet.
     pub(super) tallies: BTreeMap<ObjectKey, Tally>,
-    /// What is wrong with the pods of slots, where something is.
+    /// Pod problems, by slot.
     pub(super) troubled: BTreeMap<ObjectKey, Trouble>,
-    /// The uids of pods that are not shown since nobody waits for their end.
+    /// The uids of pods that are hidden because nothing awaits their termination.
     pub(super) given_up: BTreeSet<String>,
     /// How many seconds pods were given, by uid, of which no document is left.
     pub(super) sooner: BTreeMap<String, u32>,
@@ -71,7 +71,7 @@ pub(super) struct Facts {
     balancers: BTreeSet<ObjectKey>,
     /// The DaemonSets: how many pods they want follows from the nodes.
     daemon_sets: BTreeSet<ObjectKey>,
-    /// What nodes are like, as long as there are DaemonSets.
+    /// Node properties, tracked while DaemonSets exist.
     traits: BTreeMap<NodeId, Traits>,
     runs_on: BTreeMap<NodeId, BTreeSet<ObjectKey>>,
     nodes_of: BTreeMap<ObjectKey, BTreeSet<NodeId>>,
@@ -93,7 +93,7 @@ pub(super) struct NodeFacts {
     pub(super) turned_ms: u64,
 }
 
-/// By what a node runs pods of DaemonSets.
+/// The node properties that DaemonSets select by.
 #[derive(Debug, PartialEq)]
 struct Traits {
     labels: BTreeMap<String, String>,
@@ -111,7 +111,7 @@ pub(super) struct Reported {
 }
 
 impl Facts {
-    /// Takes in what has changed; the units that it concerns.
+    /// Applies changes and returns the affected units.
     pub(super) fn take_in(&mut self, sources: &Sources<'_>, changes: &BTreeSet<StoreChange>) -> BTreeSet<Unit> {
         let mut open = BTreeSet::new();
         let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
@@ -257,7 +257,7 @@ impl Facts {
         touched.iter().copied().chain(named).collect()
     }
 
-    /// Learns what a node is called, where it is and whether it is alive; its pods show all three.
+    /// Records a node's name, address and liveness; its pods show all three.
     fn learn_node(&mut self, sources: &Sources<'_>, id: NodeId, open: &mut BTreeSet<Unit>) {
         let members = sources.store.members();
         let report = sources.store.report(&id, "node");
@@ -272,7 +272,7 @@ impl Facts {
             (None, None) => id.short().to_lowercase().into(),
         };
         let alive = sources.alive.contains(&id);
-        // Whom a peer has not heard since its start it has not lost.
+        // A node not heard from since this peer started does not count as lost.
         let turned_ms = self.nodes.get(&id).map_or(0, |old| match old.alive == alive {
             false if old.alive || old.turned_ms > 0 => sources.wall_ms,
             _ => old.turned_ms,
@@ -297,7 +297,7 @@ impl Facts {
         self.learn_traits(sources, id, open);
     }
 
-    /// Learns by what a node runs pods of DaemonSets, if there are any: nobody else asks, and nodes are many.
+    /// Records the node properties that DaemonSets select by. Skipped without DaemonSets, since nodes are many.
     fn learn_traits(&mut self, sources: &Sources<'_>, id: NodeId, open: &mut BTreeSet<Unit>) {
         if self.daemon_sets.is_empty() {
             return;
@@ -325,7 +325,7 @@ impl Facts {
         self.traits.iter().filter(runs).count() as u64
     }
 
-    /// A DaemonSet came or went. With the first of them it matters what the nodes are like.
+    /// A DaemonSet was added or removed. The first starts the tracking of node properties.
     fn daemon_set(&mut self, sources: &Sources<'_>, key: &ObjectKey, open: &mut BTreeSet<Unit>) {
         if sources.store.is_live(key) {
             let is_first = self.daemon_sets.is_empty();
@@ -369,7 +369,7 @@ impl Facts {
     }
 
     fn object(&mut self, sources: &Sources<'_>, key: &ObjectKey, open: &mut BTreeSet<Unit>) {
-        // What is wrong with a pod may be what its workload asks for.
+        // A pod's problem may come from its workload's spec.
         open.extend(self.troubled_within(key).map(|(slot, _)| Unit::Pods(slot.clone())));
         if WorkloadKind::of(key).is_some() {
             open.extend(self.makers.learn(sources.store, key));
@@ -433,7 +433,7 @@ impl Facts {
         open.extend(slots.map(|(_, slot)| Unit::Pods(slot.clone())));
     }
 
-    /// What slots belong to has another template, or came or went.
+    /// A slot owner was added or removed, or its template changed.
     fn pod_set(&mut self, sources: &Sources<'_>, key: &ObjectKey, open: &mut BTreeSet<Unit>) {
         let object = sources.store.object(key).filter(|_| sources.store.is_live(key));
         let template = object.map(|object| Arc::new(Template::of_pod_set(object)));
@@ -526,7 +526,7 @@ impl Facts {
         open.insert(Unit::Pods(slot));
     }
 
-    /// What else a namespace makes: what every namespace is given.
+    /// The default objects of every namespace.
     pub(super) fn given(&self, sources: &Sources<'_>, key: &ObjectKey) -> Vec<Made> {
         let is_namespace = key.kind().as_str() == "Namespace" && sources.store.is_live(key);
         let Some(namespace) = sources.store.object(key).filter(|_| is_namespace) else { return Vec::new() };

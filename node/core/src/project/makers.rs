@@ -8,7 +8,7 @@ use skein_crdt_state::{NameKey, ObjectKey, ObjectState, Store};
 use super::Unit;
 use crate::controllers::WorkloadKind;
 
-/// What was made, by the names of those that made it, and the other way round. A maker may arrive later than what it made.
+/// A two-way index of created objects and their creators' names. A creator may arrive after its objects.
 #[derive(Debug, Default)]
 pub(super) struct Makers {
     made: BTreeMap<NameKey, BTreeSet<ObjectKey>>,
@@ -16,7 +16,7 @@ pub(super) struct Makers {
 }
 
 impl Makers {
-    /// An object came, went or became different: who made it shows that.
+    /// An object was added, removed or changed: re-render its creator.
     pub(super) fn learn(&mut self, store: &Store, key: &ObjectKey) -> BTreeSet<Unit> {
         let object = store.object(key).filter(|_| store.is_live(key));
         let now = object.and_then(|object| maker_of(object)).map(|(name, _)| name);
@@ -39,7 +39,7 @@ impl Makers {
         touched.filter_map(|maker| store.current_incarnation(&maker)).map(Unit::Object).collect()
     }
 
-    /// What a workload made and looks after.
+    /// The objects that a workload created and controls.
     pub(super) fn made_by<'a>(
         &'a self,
         store: &'a Store,

@@ -25,7 +25,7 @@ pub(super) fn api_names(kind: &Kind) -> (String, &str) {
     }
 }
 
-/// Names in an annotation what of an object is kept beside its document and cannot be had now.
+/// Lists an object's unavailable external values in an annotation.
 pub(super) fn annotate_missing(store: &Store, object: &ObjectState, value: &mut Value) {
     if store.is_complete(object) {
         return;
@@ -43,7 +43,7 @@ pub(super) fn annotate_missing(store: &Store, object: &ObjectState, value: &mut 
     }
 }
 
-/// The map in a field. A peer may have written anything there; what is no map gives way to one.
+/// The map in a field. A peer may have written anything there; a non-map is replaced.
 fn map_at<'a>(value: &'a mut Value, field: &str) -> Option<&'a mut Value> {
     let inner = value.as_object_mut()?.entry(field).or_insert_with(|| json!({}));
     if !inner.is_object() {
@@ -52,7 +52,7 @@ fn map_at<'a>(value: &'a mut Value, field: &str) -> Option<&'a mut Value> {
     Some(inner)
 }
 
-/// An object's metadata: what is stored of it, and what follows from the key.
+/// An object's metadata, both stored and derived from its key.
 pub(super) fn of_object(object: &ObjectState, stored: Option<Value>, cluster: &ClusterId) -> Map<String, Value> {
     let key = object.key();
     let mut metadata = match stored {

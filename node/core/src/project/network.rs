@@ -25,7 +25,7 @@ use crate::network::policy::{POLICY_KIND, Policies};
 use crate::network::service::{SERVICE_KIND, ServiceSpec};
 use crate::network::subnet::ClusterRange;
 
-/// What is looked at.
+/// The watched kinds.
 const KINDS: [&str; 7] =
     [POD_KIND, SERVICE_KIND, endpoints::ENDPOINTS_KIND, endpoints::SLICE_KIND, POLICY_KIND, NAMESPACE_KIND, NODE_KIND];
 
@@ -35,7 +35,7 @@ pub struct Seen {
     range: ClusterRange,
     /// Where Services lead.
     pub endpoints: Endpoints,
-    /// Who may speak with whom.
+    /// The network policies.
     pub policies: Policies,
     /// The ports at which nodes have their API, each with a slice of its own.
     api_ports: BTreeSet<u16>,
@@ -59,7 +59,7 @@ impl Seen {
         is_changed.then(|| std::mem::take(&mut self.changed))
     }
 
-    /// Takes in what an object is shown as now.
+    /// Records an object's current rendering.
     fn take_in(&mut self, object: &ApiRef, shown: Option<&Rendered>) {
         let name = (object.namespace.clone(), object.name.clone());
         let value = shown.map(|shown| &*shown.value);
@@ -114,13 +114,13 @@ impl Seen {
 }
 
 impl Projection {
-    /// What the pod network needs to know. `None`: the cluster has none.
+    /// The pod network's inputs. `None`: the cluster has no pod network.
     #[must_use]
     pub fn network(&self) -> Option<&Seen> {
         self.network.as_ref()
     }
 
-    /// The same, to ask what became different.
+    /// The same, for taking its changes.
     pub fn network_mut(&mut self) -> Option<&mut Seen> {
         self.network.as_mut()
     }
@@ -131,7 +131,7 @@ impl Projection {
         self.facts.node_name(node)
     }
 
-    /// Follows what changed, and shows where Services lead now.
+    /// Applies changes and renders Services' endpoints.
     pub(super) fn show_network(&mut self, sources: &Sources<'_>, before: &mut BTreeMap<ApiRef, Option<Arc<Rendered>>>) {
         let Some(range) = range_of(sources.store) else { return };
         let is_of_concern = |object: &&ApiRef| KINDS.contains(&object.kind.as_str());

@@ -29,7 +29,7 @@ const GRACE_FIELD: &str = "deletionGracePeriodSeconds";
 /// The label that ties pods and ReplicaSets to one template of a Deployment.
 const TEMPLATE_HASH_LABEL: &str = "pod-template-hash";
 
-/// What the pods of slots are made from that belong to one thing, such as a ReplicaSet.
+/// The pod template shared by one owner's slots, such as a ReplicaSet's.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Template {
     labels: Map<String, Value>,
@@ -58,7 +58,7 @@ impl Template {
         json!({"metadata": {"labels": self.labels, "annotations": self.annotations}, "spec": self.spec})
     }
 
-    /// What is left to show of a pod whose template is gone.
+    /// The fallback for a pod whose template is gone.
     fn of_report(status: &PodStatus) -> Self {
         let container = |c: &crate::status::ContainerStatus| json!({"name": &*c.name, "image": c.image});
         let containers: Vec<Value> = status.containers.iter().map(container).collect();
@@ -78,7 +78,7 @@ struct Pod<'a> {
     wanted: bool,
 }
 
-/// What one pod is rendered from beside its document.
+/// A pod's rendering inputs other than its document.
 struct Seen<'a> {
     pod: &'a Pod<'a>,
     template: Option<&'a Template>,
@@ -160,7 +160,7 @@ impl Facts {
         is_lost && (made.value["metadata"][GRACE_FIELD] == 0 || self.given_up.contains(&at.uid))
     }
 
-    /// The pods of a slot, or the one that nothing owns.
+    /// The pods of a slot, or a bare pod.
     fn pods(&self, slot: &ObjectKey, live: Option<&ObjectState>) -> Vec<Pod<'_>> {
         let values = live.map(slot::values).unwrap_or_default();
         let reported = self.reported.get(slot);
@@ -326,7 +326,7 @@ impl Facts {
         (metadata, spec)
     }
 
-    /// Adds what pods get by their account.
+    /// Adds the service account's defaults.
     fn admit(&self, sources: &Sources<'_>, slot: &ObjectKey, spec: &mut Value) {
         let account = self.account(slot.namespace().unwrap_or_default(), account::name_of(spec));
         let owner = slot.owner().filter(|_| !is_solo(slot));
@@ -386,7 +386,7 @@ fn overlay(store: &Store, object: &ObjectState, labels: &mut Map<String, Value>,
     }
 }
 
-/// Adds to a pod's spec what was added to the pod.
+/// Adds ephemeral containers to a pod's spec.
 fn add_ephemeral(spec: &mut Value, store: &Store, live: Option<&ObjectState>, uid: &str) {
     let object = live.filter(|object| ephemeral::has_any(object));
     let added = object.map(|object| ephemeral::shown(&store.json_of(object), uid)).unwrap_or_default();

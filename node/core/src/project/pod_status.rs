@@ -9,7 +9,7 @@ use crate::cause;
 use crate::model::needs::is_sidecar;
 use crate::status::{ContainerPhase, ContainerStatus, Phase, PodStatus, Terminated};
 
-/// What the status is made from besides the node's report.
+/// The status's inputs other than the node's report.
 pub(super) struct StatusContext<'a> {
     /// When the pod was placed; `None`: it waits for a node.
     pub(super) placed_ms: Option<u64>,
@@ -176,7 +176,7 @@ fn initialized(report: &PodStatus, about: &StatusContext<'_>) -> Value {
     if init.peek().is_none() {
         return condition("Initialized", true, report.started_at_ms, None);
     }
-    // Once the others ran, theirs is done, whatever became of what was left of them.
+    // Once regular containers have run, initialization is done, whatever state remains.
     let begun = main(report, about.spec).any(|c| c.started || c.restart_count > 0 || !c.runtime_id.is_empty());
     let is_done = |c: &ContainerStatus| well(&c.state) || (c.started && is_sidecar_named(about.spec, &c.name));
     let undone: Vec<&str> = init.filter(|c| !begun && !is_done(c)).map(|c| &*c.name).collect();

@@ -15,7 +15,7 @@ const NOT_IMPLEMENTED: &str = "NotImplemented";
 /// The namespace that built-in objects are as old as, and that they follow from: it is there as long as its cluster.
 const SYSTEM_NAMESPACE: &str = "kube-system";
 
-/// Adds to a rendered object what follows from its kind. `fields` has apiVersion, kind and metadata.
+/// Adds to a rendered object its kind's derived fields. `fields` has apiVersion, kind and metadata.
 pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &ObjectState) {
     let unserved = || not_implemented(object, kind);
     let mut status = match kind {
@@ -26,7 +26,7 @@ pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &Obj
         "ReplicationController" => json!({"replicas": 0, "conditions": [unserved()]}),
         "APIService.apiregistration.k8s.io" => json!({"conditions": [{
             "type": "Available", "status": "False", "reason": NOT_IMPLEMENTED,
-            "message": "skein serves its own groups alone; nothing is asked of that server",
+            "message": "skein serves only its own API groups and never calls that server",
             "lastTransitionTime": time(object.born().millis()),
         }]}),
         JOB_KIND => return select_own_pods(fields),
@@ -40,8 +40,7 @@ pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &Obj
     fields.insert("status".into(), status);
 }
 
-/// Why nothing becomes of an object of a kind of which people expect something: the reason of an event, and a text. `None`: something does,
-/// or nobody expects it.
+/// The event reason and message for a kind that users expect to have an effect but is only stored. Otherwise `None`.
 pub(super) fn why_idle(kind: &str) -> Option<(&'static str, String)> {
     let message = "skein stores this ReplicationController but has no controller for it yet; nothing is run";
     (kind == "ReplicationController").then(|| (NOT_IMPLEMENTED, message.to_owned()))
@@ -107,7 +106,7 @@ pub(crate) fn given_uid(namespace: &ObjectKey, kind_name: &str, name: &str, clus
     namespace.child(&Kind::new(&format!("Derived{kind_name}")), name, 1).uid(cluster).to_string()
 }
 
-/// What a namespace has without anybody having written it.
+/// A namespace's default objects.
 pub(super) fn given(namespace: &ObjectState, cluster: &ClusterId, kind_name: &str, name: &str) -> Made {
     let key: &ObjectKey = namespace.key();
     let kind = Kind::new(kind_name);

@@ -405,7 +405,7 @@ fn a_stamp_differs_whenever_the_value_does() {
             rig.alive.insert(id(1))
         };
         for change in rig.refresh(0) {
-            // Events come and go with what they tell of.
+            // Events appear and disappear with their subjects.
             let (Some(old), Some(new)) = (change.old, change.new) else { continue };
             assert!(old.stamp != new.stamp && new.stamp < 1 << 47, "{}", change.object.name);
         }
@@ -535,8 +535,7 @@ fn play(rig: &mut Rig, web: &ObjectKey, set: &ObjectKey, step: &Step) {
     }
 }
 
-/// An object without what only those peers know that were there: since when a node is lost, and what a pod was that is not wanted any
-/// more.
+/// An object without the fields that depend on a peer's own history: when a node was lost, and the details of unwanted pods.
 fn known_to_all(value: &Value) -> Value {
     let mut value = value.clone();
     let is_event = value["kind"] == "Event";

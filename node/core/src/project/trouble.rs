@@ -17,7 +17,7 @@ use crate::status::{Event, Phase};
 
 /// How long a pod may run unready before its workload reports that, in milliseconds.
 const READY_WITHIN_MS: u64 = 60_000;
-/// Who tells what an agent tells of its pods.
+/// The source of the agent's pod events.
 const AGENT: &str = "agent";
 
 /// A pod that is wanted and does not serve.
@@ -37,7 +37,7 @@ pub(super) struct Wanted<'a> {
 pub(super) struct Trouble {
     pod: String,
     cause: Cause,
-    /// Who tells it of the pod; `None`: its node does, again and again.
+    /// The event's source; `None`: the pod's node reports it repeatedly.
     reporter: Option<&'static str>,
     /// Since when, as far as this peer knows: others may have lost a node earlier.
     since_ms: u64,
@@ -139,7 +139,7 @@ impl Facts {
         if names.is_empty() { cause::held_by(spec.refill_policy()) } else { Some(cause::waits_for_data(&names)) }
     }
 
-    /// Learns what is wrong with the pod of a slot, or that nothing is; its workload tells it.
+    /// Sets or clears the problem of a slot's pod, which its workload reports.
     pub(super) fn set_trouble(&mut self, slot: &ObjectKey, trouble: Option<Trouble>, open: &mut BTreeSet<Unit>) {
         if self.troubled.get(slot) == trouble.as_ref() {
             return;
@@ -161,7 +161,7 @@ impl Facts {
         self.troubled.range(workload.clone()..).take_while(move |(slot, _)| slot.is_within(workload))
     }
 
-    /// What is wrong with the pods of a workload at a time.
+    /// A workload's pod problems at a given time.
     pub(super) fn troubles_of_workload(&self, workload: &ObjectKey, wall_ms: u64) -> Troubles {
         let mut troubles = Troubles::default();
         for (slot, trouble) in self.troubled_within(workload) {
@@ -175,7 +175,7 @@ impl Facts {
     }
 }
 
-/// What is wrong with the pods of a workload.
+/// A workload's pod problems.
 #[derive(Debug, Default)]
 pub(crate) struct Troubles {
     /// By slot.
@@ -192,7 +192,7 @@ impl Troubles {
         self.pods.iter().any(|(slot, trouble)| slot.is_within(set) && trouble.cause.is_ports())
     }
 
-    /// What keeps the pods of a ReplicaSet from being as they were asked for; empty: nothing that is known.
+    /// Why a ReplicaSet's pods are not in the desired state; empty if unknown.
     pub(crate) fn why(&self, set: &ObjectKey) -> String {
         if self.are_ports_held {
             return cause::PORTS_ARE_HELD.to_owned();

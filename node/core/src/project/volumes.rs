@@ -10,7 +10,7 @@ use super::{ApiRef, Made, Sources, Unit, trouble};
 use crate::model::persistent_volume::{PersistentVolume, UNSUPPORTED, claim_of, claims_of};
 use crate::model::volume_claim::{LOCAL_CLASS, VOLUME_KIND, VOLUME_PREFIX, VolumeClaim, folder};
 
-/// The node that has a claim's data: what was on one that left is gone with it.
+/// The node with a claim's data. Data on a node that left is gone.
 fn home(store: &Store, claim: &ObjectKey) -> Option<NodeId> {
     let object = store.object(claim).filter(|_| store.is_live(claim))?;
     let claim = VolumeClaim::of(object);
@@ -18,7 +18,7 @@ fn home(store: &Store, claim: &ObjectKey) -> Option<NodeId> {
 }
 
 impl Facts {
-    /// A claim or a PersistentVolume has changed: what shows that. Learns which node has a claim's data, whose name its volume shows.
+    /// Finds the units affected by a changed claim or PersistentVolume. Records the claim's node, which its volume shows.
     pub(super) fn learn_storage(&mut self, sources: &Sources<'_>, key: &ObjectKey) -> Vec<Unit> {
         let (store, kind) = (sources.store, Kind::new(VOLUME_KIND));
         let others = if *key.kind() == kind {

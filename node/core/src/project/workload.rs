@@ -27,9 +27,9 @@ pub(crate) struct Standing<'a> {
     pub(crate) store: &'a Store,
     /// Milliseconds since the Unix epoch.
     pub(crate) wall_ms: u64,
-    /// What its slots belong to: one for each of its templates, or itself.
+    /// Its slot owners: one per template, or itself.
     pub(crate) sets: Vec<&'a ObjectKey>,
-    /// What is wrong with its pods.
+    /// Its pods' problems.
     pub(crate) troubles: Troubles,
     facts: &'a Facts,
 }
@@ -45,27 +45,27 @@ impl Standing<'_> {
         self.facts.nodes_for(needs)
     }
 
-    /// What it made beside its pods and looks after.
+    /// The non-pod objects it created and controls.
     pub(crate) fn made(&self) -> impl Iterator<Item = &Arc<ObjectState>> {
         self.facts.makers.made_by(self.store, self.object.key())
     }
 
-    /// What became of the work that the slots of a set are for.
+    /// The completion state of a set's slots.
     pub(crate) fn work(&self, set: &ObjectKey) -> Work {
         self.facts.tallies.get(set).map(|tally| tally.work.clone()).unwrap_or_default()
     }
 }
 
-/// What is shown of a workload beside what is stored.
+/// The derived fields of a workload.
 #[derive(Debug, Default)]
 pub(crate) struct Status {
     /// Its field `status`.
     pub(crate) fields: Map<String, Value>,
     /// Annotations, each with its text.
     pub(crate) annotations: Vec<(&'static str, String)>,
-    /// When what it follows from became different last, in milliseconds since the Unix epoch.
+    /// When its inputs last changed, in milliseconds since the Unix epoch.
     pub(crate) newest_ms: u64,
-    /// When it becomes different by itself, in milliseconds since the Unix epoch.
+    /// When it next changes with time alone, in milliseconds since the Unix epoch.
     pub(crate) due_ms: Option<u64>,
 }
 
@@ -78,15 +78,15 @@ pub(super) struct Summary {
     pub(super) progress_ms: u64,
     /// Whether it runs, or is about to.
     pub(super) is_active: bool,
-    /// What became of the slot's earlier pods, where that matters.
+    /// The outcome of the slot's earlier pods, if relevant.
     pub(super) past: Option<Outcome>,
 }
 
-/// What became of a slot's earlier pods.
+/// The outcome of a slot's earlier pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Outcome {
     pub(super) failed: u32,
-    /// Whether what the slot is for is done; `None`: it is still tried.
+    /// Whether the slot's work succeeded; `None`: still in progress.
     pub(super) is_done: Option<bool>,
 }
 
@@ -96,16 +96,16 @@ impl Outcome {
     }
 }
 
-/// What became of the work that some slots are for, by their numbers.
+/// The completion state of slots, by index.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Work {
     /// How many pods run, or are about to.
     pub(crate) active: u64,
     /// How many have failed.
     pub(crate) failed: u64,
-    /// What is done.
+    /// Completed indexes.
     pub(crate) done: BTreeSet<u32>,
-    /// What is not tried any more.
+    /// Permanently failed indexes.
     pub(crate) given_up: BTreeSet<u32>,
 }
 
@@ -141,7 +141,7 @@ pub(crate) struct Count {
     pub(crate) available: u64,
     /// When one of them last got further, in milliseconds since the Unix epoch.
     pub(crate) progress_ms: u64,
-    /// When the next one that is ready counts as available.
+    /// When the next ready pod becomes available.
     pub(crate) due_ms: Option<u64>,
 }
 
@@ -219,7 +219,7 @@ impl Count {
 }
 
 impl Facts {
-    /// A stored object with the events that follow from how it does, and when that becomes different by itself.
+    /// A stored object with its derived events, and when they next change with time alone.
     pub(super) fn render_object(&self, sources: &Sources<'_>, key: &ObjectKey) -> (Vec<Made>, Option<u64>) {
         let Some(object) = sources.store.object(key).filter(|_| sources.store.is_live(key)) else {
             return (Vec::new(), None);
@@ -273,7 +273,7 @@ impl Facts {
         (all, earlier(own_status.due_ms, troubles.due_ms))
     }
 
-    /// A template that a workload has or had, as Kubernetes keeps it: what clients would lay onto the workload to have it back.
+    /// A current or past template in Kubernetes' form: the patch that restores it.
     fn revision(&self, sources: &Sources<'_>, object: &ObjectState) -> Made {
         let mut made = self.render_plain(sources, object);
         let Some(fields) = made.value.as_object_mut() else { return made };
@@ -287,7 +287,7 @@ impl Facts {
         made
     }
 
-    /// How many replicas it has follows from its Deployment, which also tells what is wrong.
+    /// Its Deployment determines its replicas and reports its problems.
     fn replica_set_of_deployment(&self, sources: &Sources<'_>, object: &ObjectState) -> (Vec<Made>, Option<u64>) {
         let mut standing = self.standing(sources, object, Troubles::default());
         let own_status = replica_set_status(&mut standing);

@@ -24,7 +24,7 @@ const GRACE_FIELD: &str = "grace";
 const TIMESTAMP_LEAF: &str = "metadata.deletionTimestamp";
 const SECONDS_LEAF: &str = "metadata.deletionGracePeriodSeconds";
 
-/// The edits of a slot that give one of its pods so many seconds. What earlier pods of the slot were given goes.
+/// The slot edits that set one pod's grace period and drop those of earlier pods.
 #[must_use]
 pub fn of_slot(slot: &BTreeMap<LeafPath, Leaf>, uid: &str, seconds: u32) -> Vec<Edit> {
     let path = leaf_of(uid);
@@ -41,12 +41,12 @@ pub fn of_pod(seconds: u32, wall_ms: u64) -> Vec<Edit> {
     vec![Edit::set(TIMESTAMP_LEAF, Scalar::str(&rfc3339(end_ms))), Edit::set(SECONDS_LEAF, Scalar::Int(seconds.into()))]
 }
 
-/// The write that gives a pod so many seconds from now on that nothing owns and that was deleted before; one that has less left keeps that.
-/// If the note exists already, the same was asked before. `None`: this is the key of no pod.
+/// The write that shortens a deleted bare pod's grace period to these seconds from now; it never extends one. An existing note means a
+/// repeated request. `None`: the key is not a pod's.
 #[must_use]
 pub fn sooner(pod: &ObjectKey, uid: &str, seconds: u32) -> Option<WriteOp> {
     let name = pod.owner()?.name_of_child(&Kind::new(SOONER_KIND), &format!("{uid}.{seconds}"));
-    // What has no field is no object.
+    // An object needs at least one field.
     Some(WriteOp::Create { name, edits: vec![Edit::set("seconds", Scalar::Int(seconds.into()))] })
 }
 

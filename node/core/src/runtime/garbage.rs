@@ -10,7 +10,7 @@ use skein_gossip::Instant;
 /// From how much of a disk on images go, and until how much of it, in hundredths.
 const FULL: u128 = 85;
 const ROOMY: u128 = 80;
-/// What was pulled or used a moment ago may be about to run.
+/// A recently pulled or used image may be about to run.
 const IDLE_AFTER: Duration = Duration::from_secs(120);
 /// The most images that are remembered; of more the least recently used are forgotten, and stay on the node.
 const IMAGES_LIMIT: usize = 10_000;
@@ -20,7 +20,7 @@ const IMAGES_LIMIT: usize = 10_000;
 pub struct Disk {
     /// All of it.
     pub size: u64,
-    /// What can still be written.
+    /// The free space.
     pub free: u64,
 }
 
@@ -47,7 +47,7 @@ impl Disk {
 pub struct Image {
     /// The engine's id of it.
     pub id: String,
-    /// What it is called; a newer one may have taken its name.
+    /// Its names; a newer image may have taken them.
     pub names: Vec<String>,
     /// Whether any container uses it, including stopped and foreign ones.
     pub is_in_use: bool,
@@ -87,7 +87,7 @@ impl Pulled {
         true
     }
 
-    /// Learns what the engine has now: what is gone is forgotten, and what a container is made of is used.
+    /// Syncs with the engine's images: forgets removed ones, and marks those with containers as used.
     pub fn look(&mut self, now: Instant, images: &[Image]) {
         self.0.retain(|known| images.iter().any(|image| image.id == known.id));
         for image in images.iter().filter(|image| image.is_in_use) {

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::Login;
 
-/// The registry of images that name none, and what else it is called in logins.
+/// The default registry, and its aliases in logins.
 const DEFAULT_REGISTRY: &str = "docker.io";
 const DEFAULT_ALIASES: [&str; 2] = ["index.docker.io", "registry-1.docker.io"];
 /// The most logins that are tried for one image.
@@ -26,7 +26,7 @@ pub fn fitting<'a>(image: &str, configs: impl IntoIterator<Item = &'a [u8]>) -> 
             found.extend(login(server, entry).map(|login| (place.len(), login)));
         }
     }
-    // A stable sort: of equally close ones that of the configuration that comes first.
+    // A stable sort: the earlier configuration wins ties.
     found.sort_by_key(|(length, _)| std::cmp::Reverse(*length));
     found.into_iter().map(|(_, login)| login).take(LOGINS_LIMIT).collect()
 }

@@ -6,8 +6,7 @@ use std::net::Ipv4Addr;
 
 use super::ContainerRef;
 
-/// What the container is called that holds a pod's network. None of a pod's own can be called so, since these have lower-case letters
-/// alone.
+/// The name of the pause container, which holds a pod's network. Pod containers have lower-case names, so none collides.
 pub const HOLDER: &str = "POD";
 
 /// A pod's network. Answered by `Started` with the address as [`super::ContainerInfo::ip`], or by `StartFailed`. If it already exists, the
@@ -26,7 +25,7 @@ pub struct PodNetwork {
     pub write: String,
     /// The pod's address.
     pub address: Ipv4Addr,
-    /// What the pod calls itself.
+    /// The pod's host name.
     pub hostname: String,
     /// The lines of the file `/etc/hosts`, the pod's own first: names with blanks between them, and their address.
     pub hosts: Vec<(String, String)>,
@@ -39,7 +38,7 @@ pub struct PodNetwork {
 pub struct Dns {
     /// The servers. None: those of the machine, with its searches.
     pub servers: Vec<String>,
-    /// What short names are completed with, in order.
+    /// DNS search domains, in order.
     pub searches: Vec<String>,
     /// Options, such as `ndots:5`.
     pub options: Vec<String>,

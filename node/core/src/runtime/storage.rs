@@ -32,7 +32,7 @@ pub struct NfsExport {
     pub server: String,
     /// The directory on the server.
     pub path: String,
-    /// Whether nobody may write there.
+    /// Whether it is read-only.
     pub read_only: bool,
     /// Options of the mount. Only PersistentVolumes have any.
     pub options: Vec<String>,

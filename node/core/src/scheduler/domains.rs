@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Room;
 
-/// The domains of one topology key, numbered, so that judging a node compares no texts.
+/// The domains of one topology key, numbered, so that checking a node compares no strings.
 #[derive(Debug)]
 pub(super) struct Domains {
     key: String,

@@ -37,7 +37,7 @@ struct Placed {
     node: usize,
 }
 
-/// What a room knows of single pods.
+/// The scheduler's per-pod data.
 #[derive(Debug)]
 pub(super) struct Existing<'a> {
     /// The groups that have terms of affinity or anti-affinity: all that a pod without terms of its own has to look at.

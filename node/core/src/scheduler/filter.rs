@@ -77,7 +77,7 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
         return Some(Refusal::Outdated(feature));
     }
     if !needs.node_name.is_empty() {
-        // As in Kubernetes: who names a node has scheduled the pod already. The node itself still admits what fits.
+        // As in Kubernetes, `nodeName` bypasses scheduling. The node still runs its own admission.
         return (*needs.node_name != *node.name).then_some(Refusal::NodeName);
     }
     if !room.is_open && node.unschedulable {

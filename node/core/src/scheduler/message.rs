@@ -8,7 +8,7 @@ use crate::model::taint::{NOT_READY, UNREACHABLE};
 
 use super::{NodeRoom, Refusal};
 
-/// The most nodes that a message goes into; a summary covers all.
+/// The most nodes detailed in a message; a summary covers all.
 const MAX_DETAILS: usize = 8;
 
 /// `0/5 nodes are available: 2 Insufficient cpu, ...` as in Kubernetes, then each node in turn.
@@ -47,9 +47,9 @@ pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeed
     let capacity = &room.node.capacity;
     let domain = |key: &str| format!("{key}={}", room.node.labels.get(key).map_or("", String::as_str));
     match refusal {
-        Refusal::Unreachable if room.node.alive => "it was not heard of for a moment".to_owned(),
+        Refusal::Unreachable if room.node.alive => "it has not responded recently".to_owned(),
         Refusal::Unreachable => "it is unreachable".to_owned(),
-        Refusal::NotReady if !room.node.reported => "it has not said yet what it offers".to_owned(),
+        Refusal::NotReady if !room.node.reported => "it has not reported its capacity yet".to_owned(),
         Refusal::NotReady => format!("its engine does not answer ({})", capacity.message),
         Refusal::Observes => "it is an observer, which runs no pods".to_owned(),
         Refusal::Outdated(feature) => format!("its release of skein has no {feature}; upgrade it"),

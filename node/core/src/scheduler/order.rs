@@ -41,7 +41,7 @@ impl Order {
         self.take(standing, at)
     }
 
-    /// The same for a pod on which other pods bear. One that is placed changes whole domains, so all nodes are compared.
+    /// The same under inter-pod rules. A placement affects whole domains, so all nodes are compared.
     pub(super) fn take_best_in(
         &mut self,
         topology: &Topology,

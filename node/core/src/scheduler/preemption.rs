@@ -25,11 +25,11 @@ pub struct Victim<'a> {
     pub key: &'a ObjectKey,
     /// The pod.
     pub pod: &'a PodView,
-    /// What else is known of it if nothing owns it.
+    /// Further details, for a bare pod.
     pub solo: Option<&'a SoloView>,
 }
 
-/// What a room keeps from one preemption to the next. Each part is found when it is first needed.
+/// State cached between preemptions. Each part is computed lazily.
 #[derive(Debug, Default)]
 pub(super) struct Preemption<'a> {
     /// The lowest priority that a pod has which can be preempted.
@@ -230,7 +230,7 @@ impl<'a> Preemptible<'a> {
             lower.iter().for_each(|ranked| trial.add(&ranked.pod));
             return None;
         }
-        // What budgets allow is spent on the least important.
+        // Allowed disruptions are spent on the least important pods.
         lower.sort_by_key(Ranked::importance);
         let mut in_turn: Vec<(bool, Ranked<'a>)> = self.violations(room, &lower).into_iter().zip(lower).collect();
         in_turn.sort_by_key(|(is_protected, _)| *is_protected);

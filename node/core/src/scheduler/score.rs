@@ -27,8 +27,8 @@ pub(super) struct NodeScore {
 }
 
 impl NodeScore {
-    /// With what other pods mean; the least is best. What a pod asks for goes before the spreading that all pods get. What other
-    /// pods would like comes after it, or one of them would draw all replicas of a workload to its node.
+    /// Adds inter-pod preferences; the lowest is best. The pod's own preferences outrank default spreading. Those of other pods rank
+    /// below it, or one pod could attract all replicas of a workload to its node.
     pub(super) fn with(self, by_pods: Preference) -> impl Ord {
         let Preference { affinity, spread, of_others } = by_pods;
         (self.blocking_taints, affinity, spread, self.of_group, self.preference, of_others, self)

@@ -45,7 +45,7 @@ pub(super) struct Preference {
 impl Topology {
     /// Counts for the pod of a slot with this number.
     pub(super) fn of(room: &Room<'_>, needs: &PodNeeds, index: u32) -> Self {
-        // Who names a node has scheduled the pod already.
+        // `nodeName` bypasses scheduling.
         let is_scheduled = !needs.node_name.is_empty();
         let pod = if is_scheduled { Arc::default() } else { needs.inter_pod.clone() };
         let (own, namespaces) = (pod.replica(index), &room.view.policies.namespaces);
@@ -67,14 +67,14 @@ impl Topology {
         topology
     }
 
-    /// Whether no other pod bears on it, wherever it goes.
+    /// Whether no inter-pod rule affects it on any node.
     pub(super) fn is_empty(&self) -> bool {
         self.pod.terms().next().is_none()
             && self.existing_anti_affinity.is_empty()
             && self.existing_preferred.is_empty()
     }
 
-    /// A pod comes to a node (`change` is 1), or one that was counted goes (-1).
+    /// Adds a pod to a node's counts (`change` is 1), or removes one (-1).
     pub(super) fn count(&mut self, room: &Room<'_>, other: Replica<'_>, node: usize, change: i64) {
         let (own, namespaces, host) =
             (self.pod.replica(self.index), &room.view.policies.namespaces, room.nodes[node].node);

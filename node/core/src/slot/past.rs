@@ -16,7 +16,7 @@ pub struct Ended {
     pub uid: Arc<str>,
     /// How many of the slot's pods have failed so far, those that do not count left out.
     pub failed: u32,
-    /// What follows from it.
+    /// Its consequence.
     pub means: Meaning,
     /// When it ended, in milliseconds since the Unix epoch.
     pub at_ms: u64,
@@ -25,7 +25,7 @@ pub struct Ended {
 /// The consequence of a pod's end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Meaning {
-    /// What the slot is for is done.
+    /// The slot's work is done.
     Done,
     /// Another one is tried.
     Again,
@@ -40,12 +40,12 @@ pub enum Meaning {
 pub struct Past {
     /// How the last one ended.
     pub ended: Ended,
-    /// Whether what the slot is for was done more than once: on two sides of a partition.
+    /// Whether the slot's work completed more than once, on both sides of a partition.
     pub done_twice: bool,
 }
 
 impl Past {
-    /// Reads a slot. Of what was written concurrently a success counts, the earliest of several; else what has tried most often.
+    /// Reads a slot. Among concurrent writes the earliest success wins, else the one with the most attempts.
     #[must_use]
     pub fn of(slot: &ObjectState) -> Option<Self> {
         let leaf = slot.leaf(LEAF)?;
@@ -65,7 +65,7 @@ impl Past {
         Some(Past { ended: ended.clone(), done_twice: done.len() > 1 })
     }
 
-    /// Whether what the slot is for is done.
+    /// Whether the slot's work is done.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.ended.means == Meaning::Done
@@ -82,7 +82,7 @@ impl Ended {
     /// The edit that writes it to its slot.
     #[must_use]
     pub fn edit(&self) -> Edit {
-        // Texts and numbers: serde has nothing to refuse.
+        // Serializing strings and numbers cannot fail.
         Edit::set(LEAF, Scalar::Json(serde_json::to_string(self).unwrap_or_default().into()))
     }
 }

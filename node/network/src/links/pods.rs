@@ -91,12 +91,13 @@ async fn attach(handle: &Handle, plan: &Plan, pod: &Pod, name: &str, note: Strin
     let doing = || format!("attach pod {}", pod.name);
     let netns = File::open(&pod.netns).while_doing(doing)?;
     let inside = LinkUnspec::new_with_name(INSIDE).mtu(plan.node.mtu).setns_by_fd(netns.as_raw_fd());
-    // What the pod hands over at once then crosses the tunnel as one batch, and not as one and a small rest.
+    // A batch from the pod then crosses the tunnel whole, without a small remainder.
     let inside = inside.append_extra_attribute(LinkAttribute::GsoMaxSegs(packets_per_batch(plan.node.mtu))).build();
     let pair = LinkVeth::new(name, INSIDE).set_info_data(InfoData::Veth(InfoVeth::Peer(inside)));
     handle.link().add(pair.mtu(plan.node.mtu).up().build()).execute().await.while_doing(doing)?;
     let found = handle.link().get().match_name(name.to_owned()).execute().try_next().await.while_doing(doing)?;
-    let index = found.ok_or_else(|| LinkError::new(doing(), "its link went as soon as it was made"))?.header.index;
+    let index =
+        found.ok_or_else(|| LinkError::new(doing(), "its link disappeared right after it was created"))?.header.index;
 
     let finished = async {
         device::allow_localhost(name)?;
@@ -126,7 +127,7 @@ where
         let runtime = result.and_then(|()| {
             tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(|error| error.to_string())
         });
-        // Nobody waits for it only if the daemon is ending.
+        // The receiver is gone only at shutdown.
         let _ = done.send(runtime.and_then(|runtime| runtime.block_on(work()).map_err(|error| error.to_string())));
     });
     outcome.await.unwrap_or_else(|_| Err("the thread in its namespace ended early".to_owned()))

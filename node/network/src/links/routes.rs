@@ -75,7 +75,7 @@ pub(super) async fn apply(
     let links: BTreeSet<u32> = pods.values().copied().chain([device]).collect();
     let there = list(handle, &links).await?;
     for route in wanted.iter().filter(|route| !there.contains_key(route)) {
-        // In place of one that differs in its link or source alone, so that there is one at all times.
+        // Replaces a route that differs only in link or source, so there is never a gap.
         let added = handle.route().add(route.message()).replace().execute().await;
         added.while_doing(|| format!("add the route to {}", route.to))?;
     }
@@ -86,7 +86,7 @@ pub(super) async fn apply(
     apply_rules(handle, &rules(plan)).await
 }
 
-/// Takes away what stays when the links go.
+/// Removes the routing state that outlives the links.
 pub(super) async fn remove(handle: &Handle) -> Result<(), LinkError> {
     for (route, message) in list(handle, &BTreeSet::new()).await? {
         handle.route().del(message).execute().await.while_doing(|| format!("delete the route to {}", route.to))?;

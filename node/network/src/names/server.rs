@@ -18,7 +18,7 @@ use super::zone::Zone;
 use super::{Names, upstream};
 use crate::plan::GATEWAY;
 
-/// How many questions may be under way upstream. One more is answered with a failure at once, which clients repeat.
+/// The limit on in-flight upstream queries. Further ones fail immediately, and clients retry.
 const UPSTREAM_LIMIT: usize = 256;
 /// How many connections there may be. One more waits until another one ends.
 const CONNECTIONS_LIMIT: usize = 256;
@@ -30,7 +30,7 @@ const QUESTION_BYTES: usize = 4096;
 const RECEIVERS: usize = 2;
 /// The listen backlog.
 const BACKLOG: i32 = 128;
-/// A port from which nothing comes.
+/// A port that never sends.
 const DISCARD: u16 = 9;
 
 /// The server. It goes on for as long as its runtime.
@@ -69,7 +69,7 @@ impl Server {
     /// When the port cannot be opened.
     pub(crate) fn start(names: &Names) -> io::Result<Self> {
         let at = (GATEWAY, names.port).into();
-        let in_use = |error: io::Error| io::Error::new(error.kind(), format!("cannot answer names at {at}: {error}"));
+        let in_use = |error: io::Error| io::Error::new(error.kind(), format!("cannot serve DNS at {at}: {error}"));
         let udp: UdpSocket = bind(at, Type::DGRAM).map_err(in_use)?.into();
         let tcp = bind(at, Type::STREAM).map_err(in_use)?;
         tcp.listen(BACKLOG)?;
@@ -104,7 +104,7 @@ impl Server {
     /// `Unsupported` when that is at another port.
     pub(crate) fn set(&self, names: &Names) -> io::Result<()> {
         if names.port != self.port {
-            return Err(io::Error::new(io::ErrorKind::Unsupported, "names are answered at another port now"));
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "the DNS port has changed"));
         }
         *self.shared.zone.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(Zone::new(names));
         Ok(())
@@ -168,7 +168,7 @@ impl Shared {
                     });
                 }
                 Ok(_) => {}
-                // Too many files are open, mostly: it gets better by itself.
+                // Usually too many open files, which is transient.
                 Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
             }
         }

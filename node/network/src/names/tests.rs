@@ -12,7 +12,7 @@ use super::answer::{Outcome, UpstreamResult, answer};
 use super::zone::Zone;
 use super::*;
 
-/// Names of Services in the namespace `default`, each with where it leads if somebody wrote that.
+/// Names of Services in the namespace `default`, each with any manual endpoints.
 fn names(services: &[(&str, Value, &[Value])]) -> Names {
     let mut endpoints = Endpoints::default();
     for (name, spec, places) in services {
@@ -117,7 +117,7 @@ fn an_external_name_is_followed_here_and_upstream() {
     let reply = Message::from_vec(&question.heard(&zone(), &chase, target, heard).unwrap()).unwrap();
     let output: Vec<String> = reply.answers.iter().map(|record| record.data.to_string()).collect();
     assert_eq!(output, ["deb.example.org.", "192.0.2.53"]);
-    // One that leads to itself ends.
+    // A CNAME loop terminates.
     assert_eq!(reply_code("loop.default.svc.cluster.local.", RecordType::A), ResponseCode::ServFail);
 }
 
@@ -196,7 +196,7 @@ fn what_a_pod_appends_is_tried_in_one_round() {
     let names: Vec<String> = found.answers.iter().map(|record| record.name.to_string()).collect();
     assert_eq!(names, ["deb.example.org.default.svc.cluster.local.", "deb.example.org."]);
     assert_eq!(hear(&chase.names[1], UpstreamResult::Missing).unwrap().metadata.response_code, ResponseCode::NXDomain);
-    // Nobody knows whether the first one exists, so the second one may be wrong.
+    // The first name may exist, so the second answer could be wrong.
     assert_eq!(
         hear(&chase.names[0], UpstreamResult::NoResponse).unwrap().metadata.response_code,
         ResponseCode::ServFail
@@ -205,7 +205,7 @@ fn what_a_pod_appends_is_tried_in_one_round() {
 
 #[test]
 fn a_name_of_the_cluster_that_is_not_there_is_not_looked_for_elsewhere() {
-    // A Service that is not there yet, and a pod of a headless one: with nobody upstream that would take seconds, and fail.
+    // A Service that is not there yet, and a pod of a headless one: without an upstream that would take seconds, and fail.
     for name in ["none", "db-7.db", "db-0.idle"] {
         assert_eq!(reply_code(&format!("{name}.default.svc.cluster.local."), RecordType::A), ResponseCode::NXDomain);
     }

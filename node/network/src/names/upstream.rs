@@ -16,7 +16,7 @@ const SERVER_LIMIT: Duration = Duration::from_secs(2);
 /// How many servers are asked for one question; a single one is asked as often.
 const TRIES: usize = 2;
 
-/// Sends a question as it is and gives back what comes; `None` if nobody answers.
+/// Forwards a query unchanged and returns the response; `None` if no server answers.
 pub(super) async fn forward(servers: &[SocketAddr], question: &[u8], by_tcp: bool) -> Option<Vec<u8>> {
     for server in servers.iter().cycle().take(TRIES.min(servers.len() * TRIES)) {
         let answer =

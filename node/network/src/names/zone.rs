@@ -145,7 +145,7 @@ impl Zone {
         false
     }
 
-    /// An address of the cluster that has no name: nobody upstream has one for it.
+    /// A cluster address without a name is not forwarded: upstream cannot know it.
     fn find_reverse(&self, name: &Name) -> Found {
         match name.parse_arpa_name() {
             Ok(IpNet::V4(range)) if self.cluster.contains(&range) && range.prefix_len() == 32 => Found::Missing,

@@ -96,6 +96,6 @@ async fn answers(api: SocketAddrV4) -> bool {
 
 async fn lead(service: &Service) {
     if let Err(error) = NFT.run(&["-f", "-"], &rules::endpoints_of(service)).await {
-        tracing::warn!("cannot lead pods to another node's API: {error}");
+        tracing::warn!("cannot route pods to another node's API: {error}");
     }
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `svc-NAME/PORT` | the endpoints of all nodes |
 //! | `here-NAME/PORT` | those of this node |
-//! | `ext-NAME/PORT` | what comes from outside: one of the above |
+//! | `ext-NAME/PORT` | external traffic: one of the above |
 //! | `lb-NAME/PORT` | the same, if the source range fits |
 //! | `ep-NAME/PORT/ENDPOINT` | one endpoint, and remembers the client |
 //! | `host-PORT` | a pod's host port |

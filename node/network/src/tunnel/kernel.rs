@@ -67,7 +67,7 @@ fn family(connection: &Connection) -> io::Result<u16> {
         let value = body.get(4..).and_then(|attributes| find(attributes, FAMILY_ID));
         id = value.and_then(|id| id.first_chunk()).map(|id| u16::from_ne_bytes(*id));
     })?;
-    id.ok_or_else(|| io::Error::other("the kernel does not say how to speak with its WireGuard"))
+    id.ok_or_else(|| io::Error::other("the kernel reports no netlink family for WireGuard"))
 }
 
 fn request(family: u16, command: u8, flags: u16) -> Message {
@@ -86,7 +86,7 @@ fn known(body: &[u8]) -> Vec<(PublicKey, bool)> {
     peers.collect()
 }
 
-/// The messages that lead from what is `there` to `mesh`. `before` is what was set last.
+/// The messages that turn the kernel's state `there` into `mesh`. `before` is the last mesh applied.
 fn changes(family: u16, mesh: &Mesh, before: Option<&Mesh>, there: &BTreeMap<PublicKey, bool>) -> Vec<Message> {
     let mut parts: Vec<Part<'_>> = Vec::new();
     let wanted: BTreeMap<PublicKey, &Peer> = mesh.peers.iter().rev().map(|peer| (peer.key, peer)).collect();

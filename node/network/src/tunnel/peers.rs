@@ -16,8 +16,8 @@ use crate::plan::{self, Endpoint, PEER_ENDPOINTS_LIMIT, PEERS_LIMIT};
 const HEARD_LIMIT: Duration = Duration::from_secs(10);
 /// The minimum interval between handshakes triggered by undecryptable packets.
 const ASK_PERIOD: Duration = Duration::from_secs(5);
-/// A session's number has a part for its peer (24 bits) and one that counts its sessions (8 bits). Of the first, this bit tells
-/// a process from its successor.
+/// A session number has a peer index (24 bits) and a counter (8 bits). This bit of the index distinguishes a process from its
+/// successor.
 const GENERATION: u32 = 1 << 23;
 /// The first byte of a handshake initiation.
 const INITIATION: u8 = 1;
@@ -177,7 +177,7 @@ impl PeerTable {
         self.by_key.get(&plan::PublicKey::from(*key))
     }
 
-    /// The peer of a session's number, also of one that a process before or after this one has.
+    /// The peer of a session number, even one issued by a predecessor or successor.
     pub(super) fn by_session(&self, number: u32) -> Option<&Arc<Peer>> {
         self.by_index.get(&(((number >> 8) & (GENERATION - 1)) | self.generation))
     }
@@ -235,7 +235,7 @@ mod tests {
         let [old, new] = [&before, &after].map(|roster| Arc::clone(roster.by_key(one.key.as_bytes()).unwrap()));
         assert!(Arc::ptr_eq(&old, &new));
         assert_eq!(PeerTable::new(&mesh(Vec::new()), false, Some(&after)).peers().count(), 0);
-        // A process that starts again knows whom a number was given to, and that it was not given by this one.
+        // A successor can map a number to its peer, and knows that it did not issue it.
         let successor = PeerTable::new(&mesh(vec![one]), true, None);
         let number = old.index << 8 | 5;
         assert_eq!(successor.by_session(number).unwrap().key, old.key);

@@ -18,7 +18,7 @@ pub(super) const BATCH_PACKETS: usize = 64;
 /// The kernel's default size loses a fifth of the packets at full speed.
 const BUFFER_BYTES: usize = 4 << 20;
 
-/// A port from which nothing comes.
+/// A port that never sends.
 const DISCARD: u16 = 9;
 
 /// WireGuard's overhead per packet, in bytes.
@@ -75,7 +75,7 @@ impl Wire {
         if self.send_at_once(bytes, packet, to).is_ok() {
             return;
         }
-        // Some devices cannot be given many at once, and none takes packets that are longer than its own.
+        // Some devices reject batches, and all reject packets over their MTU.
         for one in bytes.chunks(packet.max(1)) {
             let _ = self.send_at_once(one, packet, to);
         }
@@ -102,7 +102,7 @@ impl Wire {
 
     /// Steers new packets to the other process on this port. Queued ones can still be received.
     pub(super) fn retire(&self) -> io::Result<()> {
-        // A socket that is connected gets its peer's packets alone, and nobody speaks from there.
+        // A connected socket only receives from its peer, and this address never sends.
         let nobody = if self.six { IpAddr::from(Ipv6Addr::LOCALHOST) } else { Ipv4Addr::LOCALHOST.into() };
         self.socket.connect((nobody, DISCARD))
     }

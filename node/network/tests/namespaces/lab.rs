@@ -17,10 +17,10 @@ use tempfile::TempDir;
 /// The network's process alone.
 pub(crate) const PROCESS: &str = env!("CARGO_BIN_EXE_skein-test-network");
 
-/// How long anything may take that is not there at once.
+/// The timeout for any wait.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A network namespace. It goes when this is dropped.
+/// A network namespace, deleted on drop.
 pub(crate) struct Netns {
     name: String,
 }
@@ -69,7 +69,7 @@ impl Netns {
         })
     }
 
-    /// The same for what awaits.
+    /// The same for async work.
     pub(crate) fn run<F: Future<Output: Send>>(&self, work: impl FnOnce() -> F + Send) -> F::Output {
         self.inside(|| tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work()))
     }
@@ -111,7 +111,7 @@ impl Netns {
         });
     }
 
-    /// Who answers at an address, and which client it sees; or why nobody does.
+    /// The server at an address and the client address it sees, or the error.
     pub(crate) fn ask(&self, to: &str) -> Result<(String, IpAddr), ErrorKind> {
         let to = to.parse().unwrap();
         self.inside(|| {
@@ -250,7 +250,7 @@ impl Host {
 }
 
 impl Host {
-    /// This host as others are told of it.
+    /// This host as a peer entry for others.
     pub(crate) fn as_peer(&self, endpoints: Vec<Endpoint>) -> Peer {
         let Node { address, subnet, .. } = self.plan.node;
         Peer { key: self.secret().public(), endpoints, subnet, address }
@@ -260,7 +260,7 @@ impl Host {
         SecretKey::from([self.plan.node.address.octets()[2]; 32])
     }
 
-    /// Tells this host of the others, and sees that its network's process runs.
+    /// Configures this host's peers and ensures that its network process runs.
     pub(crate) fn connect(&mut self, peers: &[Peer]) {
         self.plan.peers = peers.iter().filter(|peer| peer.address != self.plan.node.address).cloned().collect();
         self.apply();

@@ -25,7 +25,7 @@ fn host() -> (Lan, Host, Netns) {
 const A: (&str, bool) = ("10.64.1.2", true);
 const B: (&str, bool) = ("10.64.1.3", true);
 
-/// Who answered, of many that ask.
+/// The servers that answered repeated requests.
 fn answers(netns: &Netns, to: &str) -> BTreeSet<String> {
     (0..30).map(|_| netns.ask(to).unwrap().0).collect()
 }
@@ -38,7 +38,7 @@ fn pods_reach_each_other_and_their_host_and_the_lan() {
     assert_eq!(host.netns.ask("10.64.1.2:8080").unwrap().0, "a");
     host.netns.serve("0.0.0.0:7443".parse().unwrap(), "host");
     assert_eq!(a.ask("10.64.1.1:7443").unwrap().0, "host");
-    // Nobody on the LAN knows where pods are, so they come with the host's address.
+    // The LAN has no route to pods, so their traffic is masqueraded.
     client.serve("0.0.0.0:80".parse().unwrap(), "lan");
     assert_eq!(a.ask("10.99.0.9:80"), Ok(("lan".to_owned(), "10.99.0.1".parse().unwrap())));
     // A pod that is gone is known to be.
@@ -48,7 +48,7 @@ fn pods_reach_each_other_and_their_host_and_the_lan() {
 #[test]
 fn to_apply_a_plan_again_changes_nothing() {
     let (_lan, mut host, _client) = host();
-    // Whether the tunnel has a carrier is not ours to say.
+    // We do not control the tunnel's carrier state.
     let state = |host: &Host| {
         let seen = ["link", "addr", "route show table all", "rule"]
             .map(|what| host.netns.output("ip", &["-o"].into_iter().chain(what.split(' ')).collect::<Vec<_>>()));
@@ -191,7 +191,7 @@ fn changes_lead_to_the_table_that_would_be_built_again_and_never_replace_it() {
     let host_port = HostPort { protocol: Protocol::Sctp, port: 9, host_address: None, pod, pod_port: 9 };
     let only = HostPort { host_address: Some(address("10.99.0.1")), ..host_port.clone() };
 
-    // The words of the table, whatever order the kernel has them in.
+    // The table's tokens, independent of the kernel's order.
     let words = |netns: &Netns| {
         let text = netns.output("nft", &["list", "table", "ip", "skein"]);
         let mut words: Vec<String> = text.split([' ', '\t', '\n', ',']).map(str::to_owned).collect();

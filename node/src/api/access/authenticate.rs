@@ -87,7 +87,9 @@ pub async fn verify(shell: &Shell, token: &str, audiences: &[&str]) -> Result<Re
 fn user_of(claims: &Claims) -> Result<User, String> {
     match &claims.account {
         // skein never issues a service account's name without account claims.
-        None if account_of(&claims.sub).is_some() => Err("the token names an account and is not one's".to_owned()),
+        None if account_of(&claims.sub).is_some() => {
+            Err("the token names a service account but is not a service account token".to_owned())
+        }
         None => Ok(User::new(claims.sub.as_str(), claims.groups.iter().cloned())),
         Some(account) => {
             let mut user = User::account(&account.namespace, &account.serviceaccount.name);

@@ -52,7 +52,7 @@ impl Credential {
         };
         let known = shell.known.now(&*shell.backend).await?;
         let revoked = known.is_revoked(user, issued_s);
-        Ok(if revoked { Err(format!("what was issued to {user} before has been revoked")) } else { Ok(()) })
+        Ok(if revoked { Err(format!("earlier credentials of {user} have been revoked")) } else { Ok(()) })
     }
 
     /// Waits until the credential becomes invalid or the daemon stops.
@@ -62,12 +62,12 @@ impl Credential {
             rotations.mark_unchanged();
             match self.check(&shell).await {
                 Ok(Ok(())) => {}
-                Ok(Err(why)) => return tracing::debug!(%why, "an answer that went on was ended"),
+                Ok(Err(why)) => return tracing::debug!(%why, "a streaming response was closed"),
                 Err(_) => return,
             }
             tokio::select! {
                 () = tokio::time::sleep(self.pause(&shell)) => {}
-                // Without a sender the daemon stops, which the answer notices by itself.
+                // Without a sender the daemon is stopping, which the response detects separately.
                 _ = rotations.changed() => {}
             }
         }

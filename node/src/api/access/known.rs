@@ -20,7 +20,7 @@ pub const REVOKED: (&str, &str) = ("kube-system", "skein-revoked");
 /// A snapshot of the authorization state.
 #[derive(Debug, Default)]
 pub struct RbacSnapshot {
-    /// Who may do what.
+    /// The RBAC policy.
     pub policy: Policy,
     /// Bindings created concurrently with the same name and different roles. Roles and subjects merge separately, so
     /// the result was never authorized: they grant nothing until an authorized user resolves the conflict.

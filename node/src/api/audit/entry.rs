@@ -19,7 +19,7 @@ use super::super::shell::{Origin, now_ms};
 const TEXT_LIMIT: usize = 512;
 /// The same limit for unauthenticated requests.
 const ANONYMOUS_TEXT_LIMIT: usize = 64;
-/// The longest part of a path that is kept of what it is about: the longest name that an object can have.
+/// The longest path segment logged: the maximum length of an object name.
 const PART_LIMIT: usize = 253;
 /// The longest method that is kept: clients may send any word.
 const METHOD_LIMIT: usize = 16;
@@ -164,7 +164,7 @@ impl Entry {
         });
         if self.code == HUNG_UP {
             event["responseStatus"]["message"] =
-                "the client went away before it was answered; what it asked for may have been done".into();
+                "the client disconnected before the response; the request may have taken effect".into();
         }
         if self.suppressed > 0 {
             event["annotations"]["skein.dev/not-written"] = self.suppressed.to_string().into();

@@ -20,7 +20,7 @@ use super::request::{Outcome, SessionRequest, Wanted};
 use super::session::{Activity, Session, open};
 use crate::api::backend::Backend;
 
-/// How many connections one client may have forwarded at once over one connection of its own.
+/// The limit on forwarded connections per client connection.
 pub(super) const CONNECTIONS_LIMIT: usize = 64;
 /// The capacity of a connection's input queue. When it is full, the client's other connections wait too.
 const INPUT_LIMIT: usize = 4;

@@ -86,7 +86,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// The next frame; `None` at the stream's end. May be dropped while it waits, without loss.
     ///
     /// # Errors
-    /// When the stream breaks, ends within a frame, or carries what is no frame.
+    /// When the stream breaks, ends within a frame, or carries an invalid frame.
     pub async fn next(&mut self) -> io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = decode(&mut self.buffer)? {
@@ -187,7 +187,7 @@ fn decode(buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
         ERROR_OUTPUT => Frame::ErrorOutput(payload),
         OUTCOME => Frame::Outcome(parsed(&payload)?),
         ALIVE => Frame::Alive,
-        _ => return Err(invalid("a frame of a kind that there is not")),
+        _ => return Err(invalid("a frame of an unknown kind")),
     }))
 }
 

@@ -61,7 +61,7 @@ type FromRequester = FrameReader<ReadHalf<PeerStream>>;
 type ToRequester = FrameWriter<WriteHalf<PeerStream>>;
 
 impl SessionServer {
-    /// Serves what a source has, until `stop`.
+    /// Serves a source's sessions until `stop`.
     #[must_use]
     pub fn new(source: Arc<dyn SessionSource>, stop: CancellationToken) -> Self {
         SessionServer { source, room: Semaphore::new(SESSIONS_LIMIT), stop, alive_every: ALIVE_EVERY }
@@ -79,7 +79,7 @@ impl SessionServer {
         header == HEADER
     }
 
-    /// Serves one stream that somebody opened, until the session is over. What is no request ends it.
+    /// Serves an incoming stream until the session ends. An invalid request closes it.
     pub async fn serve(&self, stream: PeerStream) {
         let (read, write) = tokio::io::split(stream);
         let (mut from, mut to) = (FrameReader::new(read), FrameWriter::new(write));

@@ -22,9 +22,9 @@ use crate::runtime::{SessionError, Size};
 
 /// The idle timeout of a session, as in the kubelet.
 pub const IDLE_LIMIT: Duration = Duration::from_secs(4 * 3600);
-/// How long the node may take to say whether it has the container, or to connect to the port.
+/// How long the node may take to find the container or connect to the port.
 const OPEN_WAIT: Duration = Duration::from_secs(20);
-/// How long a client may take to close its side after it was told how the session ended.
+/// How long a client may take to close its side after receiving the final status.
 const LINGER: Duration = Duration::from_secs(5);
 /// The message for a client whose session ends before its process.
 const STOPPED: &str =

@@ -44,7 +44,7 @@ pub enum Frame {
         stream: u32,
         /// Whether the opener will send no data on it.
         fin: bool,
-        /// What it is for.
+        /// Its headers.
         headers: Headers,
     },
     /// A stream was accepted.
@@ -118,7 +118,7 @@ impl Parser {
     /// The next frame, if it has arrived. Frames that need no answer are passed over.
     ///
     /// # Errors
-    /// When it is none. Everything after that is an error too, or nonsense.
+    /// When it is malformed. Everything after that is an error too, or nonsense.
     pub fn frame(&mut self) -> Result<Option<Frame>, SpdyError> {
         loop {
             if let Some(frame) = &mut self.data {

@@ -21,13 +21,13 @@ const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// How many nodes are asked at once.
 const ASKED_AT_ONCE: usize = 64;
 
-/// What nodes use. Those that do not answer in time are left out.
+/// Node resource usage. Nodes that time out are left out.
 pub(super) async fn ask(backend: &dyn Backend, nodes: Nodes) -> Answers {
     let answers = stream::iter(nodes).map(|node| async move {
         match timeout(ANSWER_WAIT, one(backend, node)).await {
             Ok(Ok(answer)) => Some((node, answer)),
             Ok(Err(why)) => {
-                tracing::debug!(node = %node.short(), "it does not say what it uses: {why}");
+                tracing::debug!(node = %node.short(), "it does not report its resource usage: {why}");
                 None
             }
             Err(_) => None,
@@ -46,7 +46,7 @@ async fn one(backend: &dyn Backend, node: NodeId) -> Result<NodeUsage, String> {
     serde_json::from_slice(&text).map_err(|error| error.to_string())
 }
 
-/// Whether a stream that begins like this asks what this node uses.
+/// Whether this stream header is a usage request.
 #[must_use]
 pub fn takes(header: &[u8]) -> bool {
     header == HEADER

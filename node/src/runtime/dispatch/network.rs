@@ -39,7 +39,7 @@ impl<E: Engine> Work<E> {
     }
 
     async fn link(&self, id: &ContainerRef) -> Result<(), String> {
-        const NOBODY: &str = "nobody makes links of pods here any more";
+        const NOBODY: &str = "the task that creates pod links has stopped";
         let (done, answer) = oneshot::channel();
         let request = LinkRequest { uid: id.uid.clone(), done };
         let links = self.links.as_ref().ok_or(NOBODY)?;

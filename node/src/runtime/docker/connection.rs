@@ -9,7 +9,7 @@ use hyper::{Request, Uri};
 
 use super::messages;
 
-/// How long an engine may take to accept a connection and say its version.
+/// How long an engine may take to accept a connection and report its version.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 /// How long any request may take until its answer begins.
 const REQUEST_SECONDS: u64 = 60;
@@ -46,7 +46,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// From what was asked for, else from `$DOCKER_HOST`, else Docker's default. Connects to nothing yet.
+    /// From `host`, else from `$DOCKER_HOST`, else Docker's default. Connects to nothing yet.
     pub(crate) fn new(host: Option<&str>) -> Result<Connection, DockerHostError> {
         let from_environment = std::env::var("DOCKER_HOST").ok().filter(|host| !host.is_empty());
         let address = parse(host.or(from_environment.as_deref()).unwrap_or(DEFAULT_SOCKET))?;

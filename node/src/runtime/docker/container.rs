@@ -137,7 +137,7 @@ fn host_config(spec: &ContainerSpec, network_of: Option<&str>, bindings: PortMap
         // The kernel's shares: 1024 for a core, at least 2.
         cpu_shares: spec.cpu_request_millis.map(|millis| signed(millis.saturating_mul(1024) / 1000).clamp(2, 262_144)),
         memory,
-        // The same limit with swap: what is over it is killed, not swapped.
+        // The same limit with swap: a container over it is killed, not swapped.
         memory_swap: memory,
         ..privileges(spec, network_of)
     }

@@ -68,7 +68,7 @@ impl Images {
             Err(error) => Err(error),
         };
         if let Err(error) = &written {
-            tracing::debug!("which images were pulled cannot be written to {}: {error}", self.file.display());
+            tracing::debug!("cannot write the list of pulled images to {}: {error}", self.file.display());
         }
         written.is_ok()
     }
@@ -92,7 +92,7 @@ pub(super) async fn collect(engine: &DockerEngine) {
         tokio::select! {
             _ = tick.tick() => {
                 if let Err(why) = engine.free_disk().await {
-                    tracing::debug!("images are not looked at: {why}");
+                    tracing::debug!("image garbage collection is skipped: {why}");
                 }
             }
             () = engine.images.news.notified() => {}

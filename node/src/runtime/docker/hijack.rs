@@ -78,7 +78,7 @@ where
     let to_message = |error: hyper::Error| error.to_string();
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(to_message)?;
-    // It ends when the connection is handed over, or when nobody waits for its answer any more.
+    // It ends when the connection is upgraded or the request is dropped.
     tokio::spawn(connection.with_upgrades());
     let request = Request::post(path)
         .header("host", "engine")

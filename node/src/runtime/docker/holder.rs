@@ -58,7 +58,7 @@ fn holds(pid: i64, uid: &str) -> bool {
     items.split(|byte| *byte == 0).any(|word| word == uid.as_bytes())
 }
 
-/// The file `/etc/hosts` of a pod with the address that the pod has now. What its own containers have written stays.
+/// A pod's `/etc/hosts` with its current address. Lines written by its containers are kept.
 fn renewed(text: &str, network: &PodNetwork) -> String {
     let address = network.address.to_string();
     let is_own =
@@ -197,7 +197,7 @@ impl DockerEngine {
     pub(in super::super) fn lacks_network(&self) -> Option<String> {
         let at = self.connection.address();
         if pause::program().is_none() {
-            return Some("skein has no program for this machine's processor that could hold it".to_owned());
+            return Some("skein has no pause program for this machine's architecture".to_owned());
         }
         if matches!(at, Address::Tcp(_)) || self.is_elsewhere.load(Ordering::Relaxed) {
             return Some(format!(
@@ -209,10 +209,10 @@ impl DockerEngine {
         }
         self.is_podman
             .load(Ordering::Relaxed)
-            .then(|| "Podman gives containers no names to ask where their network is not its own".to_owned())
+            .then(|| "Podman sets no DNS servers for containers on a network that it does not manage".to_owned())
     }
 
-    /// Asks the engine what matters of it for [`Self::lacks_network`].
+    /// Queries the engine properties needed by [`Self::lacks_network`].
     pub(in super::super) async fn look_for_network(&self) -> Result<(), String> {
         let docker = self.connection.docker().await?;
         let info = docker.info().await.map_err(|error| messages::of(&error))?;

@@ -66,7 +66,7 @@ pub(super) async fn ensure(
         }
     }
     let mut message = failure.unwrap_or_default();
-    // Without a tag it is asked for each time, and one that was made here is in no registry.
+    // An untagged image is always pulled, but a locally built one is in no registry.
     if policy == PullPolicy::Always && docker.inspect_image(&full).await.is_ok() {
         message.push_str("; this node has an image of that name: imagePullPolicy: IfNotPresent uses it");
     }
@@ -136,7 +136,7 @@ pub(super) async fn import(docker: &Docker, image: &str, tar: Bytes, changes: Ve
         .map_err(|error| format!("image \"{image}\" cannot be imported: {}", messages::of(&error)))
 }
 
-/// Removes an image, unless a container uses it. One that is gone is no failure.
+/// Removes an image, unless a container uses it. Succeeds if it is missing.
 pub(super) async fn remove(docker: &Docker, image: &str) -> Result<(), String> {
     match docker.remove_image(image, None::<RemoveImageOptions>, None).await {
         Err(error) if !messages::is_missing(&error) => Err(messages::of(&error)),
@@ -144,7 +144,7 @@ pub(super) async fn remove(docker: &Docker, image: &str) -> Result<(), String> {
     }
 }
 
-/// Waits for the end of a pull or an import, for as long as something goes on.
+/// Waits for a pull or import to finish, as long as it makes progress.
 async fn finish<T>(progress: impl futures::Stream<Item = Result<T, Error>>, silence: Duration) -> Result<(), Error> {
     let mut progress = std::pin::pin!(progress);
     loop {

@@ -31,13 +31,13 @@ pub(super) fn limitations(info: &SystemInfo) -> Vec<String> {
     let mut found = Vec::new();
     if is_rootless(info) {
         found.push(format!(
-            "{UNREACHABLE}: of HTTP and gRPC probes it is only looked at whether the port is open, and port-forward does not work. \
-            With Docker of the whole system both do (--docker-host unix:///var/run/docker.sock, as root)"
+            "{UNREACHABLE}: HTTP and gRPC probes only check whether the port is open, and port-forward does not work. Both work \
+            with system-wide Docker (--docker-host unix:///var/run/docker.sock, as root)"
         ));
     }
     if lacks_cgroups(info) {
-        let why = "this Docker has no control groups, so what pods may use of processors and memory is not limited. Start the machine \
-            with their second version (systemd.unified_cgroup_hierarchy=1)";
+        let why = "this Docker has no control groups, so CPU and memory limits are not enforced. Boot the machine with cgroup v2 \
+            (systemd.unified_cgroup_hierarchy=1)";
         found.push(why.to_owned());
     }
     if info.docker_root_dir.as_ref().is_some_and(|dir| dir.starts_with("/var/snap/")) {
@@ -63,7 +63,7 @@ pub(super) fn probe_socket_table(
     let tables =
         ["tcp", "tcp6"].map(|table| fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default());
     if !tables.iter().any(|table| listens(table, port)) {
-        return Err(format!("nobody listens on port {port} of the pod"));
+        return Err(format!("nothing listens on port {port} of the pod"));
     }
     Ok(asks_more.then(|| format!("{UNREACHABLE}: all that is known is that port {port} is open")))
 }

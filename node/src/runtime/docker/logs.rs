@@ -17,7 +17,7 @@ use super::messages;
 /// How many pieces are remembered, and asked for again at the end.
 const RECENT_LIMIT: usize = 32;
 
-/// Feeds the log to `sender` until its end, or until nobody reads.
+/// Feeds the log to `sender` until it ends or the receiver is dropped.
 pub(super) async fn feed(
     docker: &Docker,
     engine_id: &str,
@@ -55,7 +55,7 @@ struct Feed<'a> {
 }
 
 impl Feed<'_> {
-    /// Passes on what is new; whether the end was reached.
+    /// Forwards new output; returns whether the end was reached.
     async fn pass(&mut self, docker: &Docker, engine_id: &str, asked: LogsOptions) -> bool {
         let mut pieces = docker.logs(engine_id, Some(asked));
         while !self.filter.is_full() {
@@ -78,7 +78,7 @@ impl Feed<'_> {
         false
     }
 
-    /// What a reader gets of one piece, which the engine begins with a time stamp.
+    /// The reader's part of a chunk, which the engine prefixes with a timestamp.
     fn take(&mut self, piece: &LogOutput) -> Bytes {
         let bytes = piece.as_ref();
         let stamp = bytes.iter().position(|&byte| byte == b' ').and_then(|end| {
@@ -97,7 +97,7 @@ impl Feed<'_> {
     }
 }
 
-/// The time stamps of the last pieces, to nanoseconds: enough to tell what the second reading has beyond the first.
+/// Nanosecond timestamps of the last chunks, used to skip duplicates in the second read.
 #[derive(Debug, Default)]
 struct Recent {
     stamps: VecDeque<String>,

@@ -15,7 +15,7 @@ pub(crate) fn of(error: &Error) -> String {
         Error::DockerStreamError { error } => plain(error),
         Error::RequestTimeoutError => "the engine did not answer in time".to_owned(),
         Error::SocketNotFoundError(path) => format!("there is no socket {path}"),
-        Error::JsonDataError { .. } | Error::JsonSerdeError { .. } => "the engine's answer makes no sense".to_owned(),
+        Error::JsonDataError { .. } | Error::JsonSerdeError { .. } => "the engine's response is malformed".to_owned(),
         other => match io_kind(other) {
             Some(std::io::ErrorKind::ConnectionRefused) => "nobody listens there".to_owned(),
             Some(std::io::ErrorKind::PermissionDenied) => {

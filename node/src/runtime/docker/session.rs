@@ -104,7 +104,7 @@ impl DockerEngine {
                 .boxed()
             })
         });
-        // What the container's end means is the pod's status, not this connection's.
+        // The container's exit code belongs in the pod's status, not this session's.
         let outcome = futures::future::ready(Ok(0)).boxed();
         let mut attached = attached(wires.stdin, tty, connection, resize, outcome);
         if !ends_once {
@@ -175,9 +175,9 @@ async fn exit_code(docker: &Docker, exec: &str) -> Result<i32, String> {
         if ended.running != Some(true)
             && let Some(code) = ended.exit_code
         {
-            return i32::try_from(code).map_err(|_| format!("the engine says that it ended with {code}"));
+            return i32::try_from(code).map_err(|_| format!("the engine reports exit code {code}"));
         }
         tokio::time::sleep(OUTCOME_EVERY).await;
     }
-    Err("its output has ended, and the engine says that it still runs".to_owned())
+    Err("its output has ended, but the engine reports it as running".to_owned())
 }

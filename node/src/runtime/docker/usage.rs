@@ -103,7 +103,7 @@ fn read(stats: &ContainerStatsResponse) -> Option<Counter> {
 fn working_set(memory: &ContainerMemoryStats) -> Option<u64> {
     let none = HashMap::new();
     let counted = memory.stats.as_ref().unwrap_or(&none);
-    // The second is the name in the first version of cgroups, where the plain one does not count what is below.
+    // The `total_` name is from cgroup v1, where the plain one excludes child groups.
     let files = counted.get("total_inactive_file").or_else(|| counted.get("inactive_file")).copied().unwrap_or(0);
     Some(memory.usage?.saturating_sub(files))
 }
@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(memory(&with(r#"{"inactive_file":30}"#)), Some((7, 70)));
         assert_eq!(memory(&with(r#"{"inactive_file":1,"total_inactive_file":40}"#)), Some((7, 60)));
         assert_eq!(memory(&with("{}")), Some((7, 100)));
-        // A container that has just ended has nothing to say.
+        // A container that just exited has no stats.
         assert_eq!(memory(r#"{"cpu_stats":{"cpu_usage":{"total_usage":0}},"memory_stats":{}}"#), None);
     }
 }

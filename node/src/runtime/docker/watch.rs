@@ -101,7 +101,7 @@ impl Watcher<'_> {
 
     /// Reports exits that the event stream missed.
     async fn reconcile(&mut self, docker: &Docker) -> Result<(), bollard::errors::Error> {
-        // Before the list: what is started after it may be missing there.
+        // Read before listing: containers started later may be missing from the list.
         let running = self.ledger.all_running();
         if running.is_empty() {
             return Ok(());

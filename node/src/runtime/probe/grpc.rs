@@ -9,7 +9,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 
 use super::connect;
 
-/// The most that an answer may be long: a message of two bytes, with room for what later versions add.
+/// The response size limit: a two-byte message, with room for future fields.
 const MAX_ANSWER_BYTES: usize = 4096;
 /// The status of a call that the server does not know.
 const UNIMPLEMENTED: &str = "12";
@@ -111,7 +111,7 @@ fn text(headers: &HeaderMap, name: &str) -> Option<String> {
     headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
 }
 
-/// The status in a framed `HealthCheckResponse`; `None`: it is none. Fields that are not known are passed over.
+/// The status in a framed `HealthCheckResponse`; `None` if malformed. Unknown fields are skipped.
 fn health(mut frame: Bytes) -> Option<u64> {
     if frame.remaining() < 5 || frame.get_u8() != 0 {
         return None;

@@ -11,12 +11,12 @@ pub(crate) const CLAIM_PORT: u16 = 65_434;
 /// After that many taken addresses the last is shared: only pods with equal ports would notice.
 const PROBES_LIMIT: u8 = 16;
 
-/// The address of a pod: the first of its own sequence that nobody claims.
+/// A pod's address: the first unclaimed one in its sequence.
 pub(crate) fn choose(uid: &str) -> Ipv4Addr {
     first_free(uid, |address| claim(address).is_some())
 }
 
-/// Claims an address for as long as the result lives; `None` if somebody else has it.
+/// Claims an address until the result is dropped; `None` if it is taken.
 pub(crate) fn claim(address: Ipv4Addr) -> Option<UdpSocket> {
     UdpSocket::bind((address, CLAIM_PORT)).ok()
 }

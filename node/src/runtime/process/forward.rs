@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use skein_core::runtime::Port;
 
-/// Connections of one container at once; one more is closed at once.
+/// The limit on connections per container; further ones are closed.
 const CONNECTIONS_LIMIT: usize = 256;
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
@@ -36,7 +36,7 @@ pub(crate) fn bind(ports: &[Port], ip: Option<Ipv4Addr>) -> Result<Vec<Published
         };
         let listener = TcpListener::bind((host_ip, host_port)).map_err(|error| match error.kind() {
             io::ErrorKind::AddrInUse => format!("port {host_port} of this host is taken already"),
-            _ => format!("port {host_port} of this host cannot be listened on: {error}"),
+            _ => format!("cannot listen on port {host_port} of this host: {error}"),
         })?;
         published.push(Published { listener, target: SocketAddr::from((ip, port.container_port)) });
     }
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn a_connection_reaches_the_pod_and_ends_with_it() {
         let pod = TcpListener::bind("127.0.0.1:0").unwrap();
-        // Port 0 is one that the system picks, so that nobody takes it between a look and the bind.
+        // Port 0 lets the system pick, avoiding a race between check and bind.
         let published = bind(&[port(0, pod.local_addr().unwrap().port())], Some(Ipv4Addr::LOCALHOST)).unwrap();
         let address = published[0].listener.local_addr().unwrap();
         serve(published);

@@ -31,7 +31,7 @@ pub(in crate::runtime) fn write<T: Serialize>(dir: &Path, value: &T) -> io::Resu
     let place = place(dir);
     let kind = nix::sys::statfs::statfs(MEMORY_ROOT)?;
     if kind.filesystem_type() != nix::sys::statfs::TMPFS_MAGIC {
-        let why = format!("{MEMORY_ROOT} is not in memory, and what may hold secrets is not written to a disk");
+        let why = format!("{MEMORY_ROOT} is not in memory, and data that may hold secrets is not written to a disk");
         return Err(io::Error::other(why));
     }
     let parent = place.parent().unwrap_or(Path::new(MEMORY_ROOT));

@@ -32,7 +32,7 @@ impl LogReader {
         Ok(LogReader { path: path.to_owned(), files, unfinished: Vec::new() })
     }
 
-    /// Reads on, as far as a chunk goes, and adds what `filter` lets through to `out`. `false`: nothing more is there now.
+    /// Reads up to one chunk and appends it to `out` through `filter`. `false`: no more data for now.
     pub(crate) fn read(&mut self, filter: &mut LineFilter, out: &mut Vec<u8>) -> io::Result<bool> {
         if self.files.is_empty() {
             self.files = files_after(&self.path, None)?;
@@ -48,7 +48,7 @@ impl LogReader {
             }
             self.files.extend(newer);
         }
-        // It was rotated away: what came between the last read and the rotation is the last of it.
+        // The file was rotated: read its remaining tail.
         if self.read_chunk(filter, out)? {
             return Ok(true);
         }
@@ -72,7 +72,7 @@ impl LogReader {
     }
 }
 
-/// One stored line, newline included, as the container wrote it. What is no such line is left out.
+/// One stored line, newline included, as the container wrote it. Malformed lines are skipped.
 fn pass(line: &[u8], filter: &mut LineFilter, out: &mut Vec<u8>) {
     let mut parts = line.splitn(4, |&byte| byte == b' ');
     let (Some(stamp), Some(_source), Some(tag), Some(text)) = (parts.next(), parts.next(), parts.next(), parts.next())

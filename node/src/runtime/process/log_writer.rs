@@ -20,7 +20,7 @@ pub(crate) enum Source {
     Stderr,
 }
 
-/// The log of one container. What cannot be written (a full disk) is dropped: the container goes on.
+/// One container's log. Unwritable output (a full disk) is dropped; the container keeps running.
 #[derive(Debug)]
 pub(crate) struct LogWriter {
     path: PathBuf,
@@ -61,7 +61,7 @@ impl LogWriter {
         *self.held(source) = rest.to_vec();
     }
 
-    /// Writes what came without a newline at the end.
+    /// Flushes any unterminated last line.
     pub(crate) fn finish(&mut self) {
         for source in [Source::Stdout, Source::Stderr] {
             let held = std::mem::take(self.held(source));
@@ -124,7 +124,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// Tags and texts of a log file.
+    /// The tag and text of each line of a log file.
     fn lines(path: &Path) -> Vec<(String, String)> {
         let text = fs::read_to_string(path).unwrap();
         text.lines()

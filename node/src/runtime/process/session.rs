@@ -70,7 +70,7 @@ impl ProcessEngine {
         }
         let options = LogOptions { follow: true, tail_lines: Some(0), ..LogOptions::default() };
         let log = self.logs(id, options).await.map_err(|error| SessionError::failed(error.to_string()))?;
-        // The log does not tell the two apart once it is read as text.
+        // Read as text, the log does not distinguish stdout from stderr.
         let output = log.map(|piece| piece.map(Output::Stdout)).boxed();
         Ok(Attached { stdin: None, output, resize: None, outcome: futures::future::ready(Ok(0)).boxed() })
     }

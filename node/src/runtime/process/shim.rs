@@ -31,7 +31,7 @@ use super::state::{Ended, Record, Started, StateDir, identify};
 const SIGNAL_GRACE: Duration = Duration::from_secs(10);
 /// How long output is still read after the container has ended, should an escaped process hold the pipe.
 const DRAIN_LIMIT: Duration = Duration::from_millis(500);
-/// How often what the container left behind is killed, before the shim gives up on it.
+/// How many times the shim tries to kill leftover processes.
 const SWEEPS_LIMIT: u32 = 100;
 /// The maximum request size.
 const REQUEST_BYTES: usize = 256;
@@ -43,7 +43,7 @@ pub fn shim_main(dir: &Path) -> i32 {
     let mut stdout = io::stdout();
     match outcome {
         Ok(mut shim) => {
-            // Nobody reads it if the daemon died just now; the container runs all the same.
+            // Unread if the daemon just died; the container still runs.
             let _ = stdout.write_all(b"started\n").and_then(|()| stdout.flush());
             shim.run();
             0
@@ -77,7 +77,7 @@ fn start(dir: &StateDir) -> Result<Shim, String> {
     let record = dir.record().map_err(in_dir)?;
     // It fails only for the leader of a group, which is a session of its own already.
     let _ = nix::unistd::setsid();
-    // Without it, what daemonises escapes; the container runs all the same.
+    // Without it, daemonised processes escape; the container still runs.
     let _ = nix::sys::prctl::set_child_subreaper(true);
     let control = fifo(&dir.control()).map_err(in_dir)?;
     let alive = fifo(&dir.alive()).map_err(in_dir)?;
@@ -243,7 +243,7 @@ impl Shim {
         let _ = killpg(self.group, signal);
     }
 
-    /// Ends whatever the container left behind: its group, and what left the group and came to this subreaper.
+    /// Kills leftover processes: the container's group, and orphans reparented to this subreaper.
     fn sweep(&mut self) {
         self.kill_group(Signal::SIGKILL);
         for _ in 0..SWEEPS_LIMIT {
@@ -338,7 +338,7 @@ fn signals() -> io::Result<SignalFd> {
     Ok(SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?)
 }
 
-/// The children of this process, of all its threads. Empty where the kernel does not tell.
+/// The children of all this process's threads. Empty if the kernel does not list them.
 fn children() -> Vec<Pid> {
     let Ok(threads) = std::fs::read_dir("/proc/self/task") else { return Vec::new() };
     let lists = threads.flatten().filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());

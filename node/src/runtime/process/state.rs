@@ -83,7 +83,7 @@ pub(crate) enum Found {
     Absent,
 }
 
-/// Kills the containers of the pods that `doomed` names once it is known what runs; how many that were.
+/// Lists containers, then kills those of the pods that `doomed` returns. Returns the count.
 pub(crate) fn kill_pods(root: &Path, doomed: impl FnOnce() -> BTreeSet<Arc<str>>) -> io::Result<usize> {
     let running = |dir: &StateDir| match dir.look() {
         Ok(Found::Running(record, started)) => Some((record.spec.id.uid, started)),
@@ -117,7 +117,7 @@ impl StateDir {
         let mut found = Vec::new();
         for entry in fs::read_dir(root)? {
             let entry = entry?;
-            // What begins with a dot is being removed.
+            // Entries starting with a dot are being removed.
             if !entry.file_name().as_encoded_bytes().starts_with(b".") && entry.file_type()?.is_dir() {
                 found.push(StateDir(entry.path()));
             }
@@ -146,7 +146,7 @@ impl StateDir {
         self.0.join("alive")
     }
 
-    /// Makes the directory with its record, which is on the disk without what may hold values of Secrets.
+    /// Creates the directory and its record. Fields that may hold Secret values stay off the disk.
     pub(crate) fn create(&self, record: &Record) -> io::Result<()> {
         fs::DirBuilder::new().mode(0o700).create(&self.0)?;
         File::create(self.0.join("lock"))?;
@@ -159,7 +159,7 @@ impl StateDir {
         self.write("spec.json", &redacted)
     }
 
-    /// Removes it at once for all who look for it, and then its files.
+    /// Hides the directory atomically, then removes its files.
     pub(crate) fn remove(&self) -> io::Result<()> {
         in_memory::remove(&self.0)?;
         let mut name = std::ffi::OsString::from(".removed-");
@@ -176,8 +176,7 @@ impl StateDir {
         fs::remove_dir_all(&temporary)
     }
 
-    /// What the container was started with; after a restart of the machine without its environment and its command,
-    /// which nothing needs any more then.
+    /// The container's start record. After a reboot it lacks the environment and command, which are no longer needed.
     pub(crate) fn record(&self) -> io::Result<Record> {
         let redacted: Record = self.read("spec.json")?;
         // Ignore a record that another node left under the same name.

@@ -65,7 +65,7 @@ fn beneath(root: &OwnedFd, path: &Path, flags: OFlag) -> Result<OwnedFd, Beneath
 
 /// Makes the directories of a path that are not there, and opens the last one.
 fn make(root: &OwnedFd, path: &Path) -> Result<OwnedFd, BeneathError> {
-    // A directory may belong to a group that what is made in it is to belong to as well.
+    // New entries may have to inherit the directory's group.
     let mode = Mode::from_bits_truncate(fstat(root)?.st_mode & 0o2777);
     let mut at = root.try_clone().map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(0)))?;
     let mut so_far = PathBuf::new();

@@ -50,7 +50,7 @@ pub(super) fn write(dir: &Path, files: &BTreeMap<String, FileSpec>, group: Optio
     remove_old(dir, &fresh)
 }
 
-/// Whether a directory is a volume of files, which are what the system writes and nothing else.
+/// Whether a directory is a volume of system-written files only.
 pub(super) fn is_of_files(dir: &Path) -> bool {
     dir.join(DATA).symlink_metadata().is_ok()
 }

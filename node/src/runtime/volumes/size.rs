@@ -10,7 +10,7 @@ const MAX_ENTRIES: usize = 1_000_000;
 /// The unit in which Linux counts blocks.
 const BLOCK_BYTES: u64 = 512;
 
-/// The bytes below a directory. Links are not followed, and what cannot be read takes nothing.
+/// The bytes below a directory. Links are not followed, and unreadable entries count as zero.
 pub(super) fn of(root: &Path) -> u64 {
     let Ok(device) = root.symlink_metadata().map(|found| found.dev()) else { return 0 };
     let (mut open, mut linked) = (vec![root.to_path_buf()], BTreeSet::new());

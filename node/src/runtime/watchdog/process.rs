@@ -20,7 +20,7 @@ use crate::runtime::process::{in_memory, kill_pods};
 
 /// How often the clock is read. Timers stand still while the machine sleeps, so this is how late it acts after waking.
 const TICK: Duration = Duration::from_millis(50);
-/// How often the engine is asked what runs while all leases go on, and while one has ended.
+/// The engine polling intervals: while all leases are valid, and once one has expired.
 const SURVEY_EVERY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(250));
 /// How long one round with the engine may take; then the next begins.
 const SURVEY_LIMIT: Duration = Duration::from_secs(5);
@@ -56,7 +56,7 @@ struct Watch<'a> {
     orders: RefCell<Orders>,
     /// The Docker containers of fenced pods, by the engine's id.
     running: RefCell<BTreeMap<String, Running>>,
-    /// Whether it was told to end. It does once the leases that it knew then are over.
+    /// Whether termination was requested. It exits once the leases known then have expired.
     is_terminated: Cell<bool>,
     expiry: Notify,
 }

@@ -9,7 +9,7 @@ use crate::model::pod::EphemeralContainer;
 use crate::runtime::ContainerRef;
 
 impl Pod {
-    /// Learns what was added to it. What is known already stays as it is: nothing is taken away from a pod, nor changed.
+    /// Records new ephemeral containers. Existing ones are never changed or removed.
     pub(in crate::agent) fn learn_added(&mut self, added: &Arc<[EphemeralContainer]>) {
         if self.added == *added {
             return;
@@ -32,7 +32,7 @@ impl Pod {
         self.ephemeral.iter().any(|known| *known.name == *container)
     }
 
-    /// Starts what was added, and ends it once the others have ended for good.
+    /// Starts ephemeral containers, and stops them once the others have finished.
     pub(super) fn step_added(&mut self, may_start: bool, ctx: &mut Context<'_>) {
         let grace = self.grace();
         if self.has_ended() {

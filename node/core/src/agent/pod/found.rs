@@ -49,7 +49,7 @@ impl Pod {
             self.leftovers.extend(infos.iter().filter(|info| stale(info)).map(|info| Instance::found(info, ctx)));
             infos.retain(|info| !stale(info));
         }
-        // What holds its network is none of its containers.
+        // The pause container is not one of the pod's containers.
         let holders = attempts.remove(HOLDER).unwrap_or_default();
         self.resume_network(holders, ctx);
         match &self.template {
@@ -85,8 +85,7 @@ impl Pod {
         }
     }
 
-    /// What it is made from came late. Containers that were found before go on if it names them, and what the end of one
-    /// means is judged now.
+    /// Applies a template that arrived late. Adopted containers keep running if it names them, and exits are evaluated now.
     pub(in crate::agent) fn learn_template(&mut self, template: &Arc<PodTemplateSpec>) {
         self.needs.clone_from(&template.needs);
         self.complaint.clear();

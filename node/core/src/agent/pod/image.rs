@@ -42,7 +42,7 @@ impl Pod {
                 }
                 let container = self.at_mut(at);
                 (container.pulls_since, container.is_pull_reported) = (None, false);
-                // Each failure has an end of its own.
+                // Each failure has a distinct deadline.
                 if self.at_mut(at).image_failed.replace(until) != Some(until) {
                     for (is_warning, reason, text) in images::failure_events(&spec.image, reason, &message) {
                         self.event(is_warning, reason, text, ctx);
@@ -143,7 +143,7 @@ impl Pod {
         true
     }
 
-    /// It was found running. Its images may have been changed while nobody looked.
+    /// Checks an adopted pod for images that changed in the meantime.
     pub(super) fn compare_images(&mut self) {
         let Some(template) = self.template.clone().filter(|_| self.is_its_own()) else { return };
         let sidecars = self.init.iter_mut().zip(&template.spec.init_containers).filter(|(_, spec)| spec.is_sidecar());
@@ -155,7 +155,7 @@ impl Pod {
         }
     }
 
-    /// Whether it is an object of its own, and not made from another's template.
+    /// Whether it is a bare pod, not created from a template.
     fn is_its_own(&self) -> bool {
         self.identity.slot.as_ref().is_some_and(|slot| slot.kind().as_str() != SLOT_KIND)
     }

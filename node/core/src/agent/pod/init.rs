@@ -15,13 +15,13 @@ pub(super) enum Turn {
     Init(usize),
     /// The containers'.
     Main,
-    /// Nobody's: an init container failed for good.
+    /// No container's: an init container failed permanently.
     Nobody,
 }
 
 impl Pod {
-    /// Whose turn it is. Once a container ran it stays the containers': what the init containers did is not done again,
-    /// unless it may be lost and there is a container that would need it.
+    /// Which containers run next. Once a regular container has run, init containers rerun only if their results may be lost and a
+    /// container needs them.
     pub(super) fn turn(&self) -> Turn {
         let ran = self.containers.iter().any(|container| !container.never_ran());
         let is_over = self.containers.iter().all(|container| container.finished().is_some());
@@ -35,7 +35,7 @@ impl Pod {
         }
     }
 
-    /// Whether what follows an init container need not wait for it.
+    /// Whether an init container no longer blocks later ones.
     fn is_passed(&self, n: usize) -> bool {
         if !self.is_sidecar(n) {
             return self.init[n].finished() == Some(true);

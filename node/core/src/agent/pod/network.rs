@@ -29,7 +29,7 @@ const DRAIN_FOR: Duration = Duration::from_millis(500);
 pub(super) struct Own {
     /// Whether the pod began with one.
     is_own: bool,
-    /// What holds it.
+    /// The pause container.
     holder: Option<Instance>,
     attempt: u32,
     /// Its address, once it has one.
@@ -44,7 +44,7 @@ pub(super) struct Own {
 }
 
 impl Own {
-    /// What holds it, while it runs.
+    /// The pause container, if running.
     pub(super) fn holder(&self) -> Option<&ContainerRef> {
         self.holder.as_ref().filter(|holder| holder.is_running()).map(|holder| &holder.id)
     }
@@ -62,7 +62,7 @@ impl Own {
         self.holder.as_ref()
     }
 
-    /// Has it removed: nobody is in it any more. An answer that is still to come is waited for, or what was removed would be made again.
+    /// Removes the unused network. Waits for any pending reply first, or the network would be recreated.
     pub(super) fn end(&mut self, ctx: &mut Context<'_>) {
         let is_asked = self.asked.is_some();
         let holder = self.holder.iter_mut().filter(|holder| !is_asked || holder.has_ended());
@@ -70,7 +70,7 @@ impl Own {
     }
 }
 
-/// Whether a container is what holds a pod's network.
+/// Whether a container is a pod's pause container.
 pub(super) fn is_holder(id: &ContainerRef) -> bool {
     *id.container == *HOLDER
 }
@@ -89,9 +89,9 @@ impl Pod {
         }
         let (mode, address) = (ctx.addresses.mode, ctx.addresses.of(&self.identity.uid));
         match (mode, self.network.holder.as_ref().map(|holder| &holder.state)) {
-            // One that has begun with a network goes on with it.
+            // A pod that started with a network keeps it.
             (NetworkMode::Off | NetworkMode::Awaited, Some(State::Running)) | (NetworkMode::Off, None) => true,
-            (NetworkMode::Awaited, None) => self.waits_for_network("its node has no part of the pod network yet"),
+            (NetworkMode::Awaited, None) => self.waits_for_network("its node has no pod subnet yet"),
             (NetworkMode::On { .. }, _) if address.is_none() => {
                 self.waits_for_network("all addresses of its node are taken")
             }
@@ -179,7 +179,7 @@ impl Pod {
         self.event(true, cause::NO_SANDBOX, cause::no_network(message), ctx);
     }
 
-    /// What held the network is gone, and with it the network: the containers start again in another one.
+    /// The pause container and its network are gone: containers restart in a new one.
     pub(super) fn network_removed(&mut self) {
         (self.network.holder, self.network.address, self.network.asked) = (None, None, None);
         self.network.attempt = self.network.attempt.saturating_add(1);
@@ -204,7 +204,7 @@ impl Pod {
         (self.network.is_own, self.network.holder) = (true, Some(holder));
     }
 
-    /// Whose network a container shares: `None` if it has to wait, `Some(None)` if nobody's.
+    /// The container whose network this one joins: `None` if it must wait, `Some(None)` if it joins none.
     pub(super) fn network_for(&self, at: At, host_network: bool) -> Option<Option<ContainerRef>> {
         let n = match at {
             At::Init(_) => 0,
@@ -223,14 +223,14 @@ impl Pod {
         let first = self.containers.first().filter(|_| n > 0 && !host_network);
         match first {
             None => Some(None),
-            // Nothing is added to a pod that nobody is in any more.
+            // No ephemeral container starts in a finished pod.
             Some(first) if first.finished().is_some() => (!matches!(at, At::Ephemeral(_))).then_some(None),
             Some(first) if first.must_end.is_some() => None,
             Some(first) => first.current.as_ref().filter(|one| one.is_running()).map(|one| Some(one.id.clone())),
         }
     }
 
-    /// Whether a container that joins nobody's network publishes the ports of the pod.
+    /// Whether a container with its own network publishes the pod's ports.
     pub(super) fn publishes_ports(&self, at: At, host_network: bool) -> bool {
         match at {
             At::Init(n) => !host_network && self.is_sidecar(n),
@@ -239,7 +239,7 @@ impl Pod {
         }
     }
 
-    /// The attempt of what a container shares the network of, while that runs.
+    /// The attempt of the running container whose network this one shares.
     pub(super) fn network_attempt(&self, at: At) -> Option<u32> {
         if let Some(holder) = self.network.holder() {
             return Some(holder.attempt).filter(|_| !matches!(at, At::Ephemeral(_)));
@@ -283,8 +283,7 @@ impl Pod {
             if self.is_container_misled(at) {
                 self.at_mut(at).must_end.get_or_insert(MustEnd::Rejoin);
                 let name = self.at(at).name.clone();
-                let message =
-                    format!("Container {name} was told an address that its pod has no more, will be restarted");
+                let message = format!("Container {name} was started with an outdated pod IP, will be restarted");
                 self.event(false, "Killing", message, ctx);
             }
         }
@@ -299,7 +298,7 @@ impl Pod {
         self.network.address.filter(|_| self.spec_of(at).as_ref().is_some_and(asks))
     }
 
-    /// What the plan of the node's network has of it.
+    /// Its entry in the node's network plan.
     pub(in crate::agent) fn attached(&self) -> Option<Attached> {
         // It is in the plan before it is asked for.
         let address = self.network.asked.or(self.network.address).filter(|_| self.network.exists())?;

@@ -47,12 +47,12 @@ impl Pod {
             (container, if self.is_sidecar(n) { container.is_ready() } else { container.finished() == Some(true) })
         });
         let all = init.chain(self.containers.iter().map(|container| (container, container.is_ready())));
-        // Whether one that was added is ready is asked by nobody.
+        // Readiness does not apply to ephemeral containers.
         let all = all.chain(self.ephemeral.iter().map(|container| (container, false)));
         let on_host = spec.is_some_and(|spec| spec.host_network) && self.containers.iter().any(|c| !c.never_ran());
         let mut containers: Vec<_> =
             all.enumerate().map(|(n, (container, ready))| container.status(image(n), ready)).collect();
-        // Clients tell from this how far the pod is initialized.
+        // Clients derive initialization progress from this.
         self.sidecars().for_each(|n| containers[n].started = self.init[n].has_started());
         PodStatus {
             slot: self.identity.slot_text.clone(),

@@ -22,7 +22,7 @@ fn a_container_that_ended_for_good_does_not_start_again_once_the_template_is_kno
         (RestartPolicy::Never, Some(3), Phase::Failed),
         (RestartPolicy::Never, Some(0), Phase::Succeeded),
         (RestartPolicy::OnFailure, Some(0), Phase::Succeeded),
-        // It is gone, and nobody saw how it ended.
+        // It is gone and its exit status is unknown.
         (RestartPolicy::Never, None, Phase::Failed),
     ];
     for (policy, code, phase) in cases {

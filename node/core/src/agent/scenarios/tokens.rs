@@ -39,7 +39,7 @@ fn with_token() -> Value {
     spec
 }
 
-/// A pod with a token of its own wish.
+/// A pod with an explicit projected token.
 fn with_projected(token: &Value) -> Value {
     json!({
         "serviceAccountName": "robot",

@@ -63,7 +63,7 @@ pub(in crate::agent) fn mounts(
             // Engines take none that is relative, and Kubernetes does.
             path: format!("/{}", mount.mount_path.trim_start_matches('/')),
             sub_path: sub_path(mount, env)?,
-            // What the system writes it may write again at any time.
+            // System-written files may be replaced at any time.
             read_only: mount.read_only || is_files || is_read_only,
             propagation: match mount.mount_propagation.as_str() {
                 "HostToContainer" => Propagation::FromHost,

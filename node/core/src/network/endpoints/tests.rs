@@ -150,7 +150,7 @@ fn of_a_service_with_many_pods_one_that_changes_concerns_one_part() {
 }
 
 proptest! {
-    /// What is kept up to date is what is found when all is looked at again, in whatever order it comes.
+    /// Incremental updates, in any order, match a full recomputation.
     #[test]
     fn the_order_in_which_things_come_does_not_matter(
         steps in proptest::collection::vec((0u8..6, 0u8..3, any::<bool>()), 0..40),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// The error for a malformed key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a key of the tunnel is 32 bytes in base64, as `wg pubkey` prints it")]
+#[error("a tunnel key is 32 bytes in base64, as `wg pubkey` prints it")]
 pub struct NotAKey;
 
 /// A peer's identity in the tunnel.

@@ -39,7 +39,7 @@ fn a_pod_that_is_being_stopped_keeps_all_that_it_was() {
     let before = names.clone().map(|name| rig.see(&name).unwrap());
     rig.delete(0, &solo);
     rig.delete(0, &set.owner().unwrap());
-    // Also when the node goes on to speak of it.
+    // Even if the node keeps reporting it.
     for _ in 0..2 {
         for (name, before) in names.iter().zip(&before) {
             let mut after = rig.see(name).unwrap();

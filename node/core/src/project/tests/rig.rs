@@ -17,7 +17,7 @@ use crate::slot::{PLACEMENT_LEAF, Placement, SLOT_KIND, pod_name, pod_uid};
 use crate::status::{ContainerPhase, ContainerStatus, NodeStatus, Phase, PodStatus};
 
 const NONCE: [u8; 32] = [7; 32];
-/// What clients trust the API by.
+/// The API's CA certificate.
 pub(super) const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
 
 /// A few nodes that replicate instantly unless partitioned.
@@ -102,7 +102,7 @@ impl Rig {
         let (now, mut said) = (self.now(), self.said.clone());
         let by = turn % said.len().max(1);
         said.rotate_left(by);
-        // What came before what it was built on is taken the second time.
+        // A change that precedes its dependencies is accepted on a later pass.
         for envelope in said.iter().chain(&said).chain(&said) {
             self.stores.iter_mut().for_each(|store| drop(store.receive(now, envelope)));
         }
@@ -223,7 +223,7 @@ impl Rig {
         api("Pod", &pod_name(&self.stores[0].cluster(), slot, write))
     }
 
-    /// What became different at one node.
+    /// The changes at one node.
     pub(super) fn refresh(&mut self, n: usize) -> Vec<ProjectedChange> {
         let changes = self.stores[n].drain_changes();
         let (store, wall_ms) = (&self.stores[n], self.wall_ms);

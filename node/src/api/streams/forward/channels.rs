@@ -26,7 +26,7 @@ const CLOSE: u8 = 255;
 /// The ports that a query names.
 ///
 /// # Errors
-/// When it names none, too many, or what is no port.
+/// When it names none, too many, or an invalid one.
 pub(in super::super) fn ports(query: &Query) -> Result<Vec<u16>, Status> {
     let named = query.iter().filter(|(name, _)| *name == "ports").flat_map(|(_, list)| list.split(','));
     let mut ports = Vec::new();

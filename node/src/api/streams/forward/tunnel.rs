@@ -29,7 +29,7 @@ pub(in super::super) async fn over_tunnel(target: Arc<Target>, socket: WebSocket
                 break;
             }
         }
-        // The end of the SPDY connection, which ends what serves it.
+        // Closing the SPDY connection ends its server task.
         let _ = write.shutdown().await;
         std::future::pending::<()>().await;
     };

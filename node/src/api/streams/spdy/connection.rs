@@ -12,7 +12,7 @@ use super::{Encoder, Frame, PIECE_LIMIT, Parser};
 
 /// Frames that wait to be written; at the limit senders wait. With the longest pieces they are 64 KB.
 const QUEUE_LIMIT: usize = 4;
-/// How long what is queued at the end may take to be written.
+/// The timeout for flushing the queue on close.
 const FLUSH_LIMIT: Duration = Duration::from_secs(2);
 
 /// Where frames are handed over to be written.

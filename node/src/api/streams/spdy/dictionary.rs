@@ -1,4 +1,4 @@
-//! The text that SPDY/3 primes its compression of headers with: what its definition prescribes, byte for byte.
+//! The SPDY/3 header compression dictionary, byte for byte as specified.
 
 /// The dictionary. Its Adler-32 is e3c6a7c2, which begins every compressed block of headers.
 #[rustfmt::skip]

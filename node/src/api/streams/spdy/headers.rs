@@ -67,7 +67,7 @@ pub(super) struct Deflate {
 impl Deflate {
     pub(super) fn new() -> Self {
         let mut zlib = Compress::new(Compression::fast(), true);
-        // It fails only for a stream that has begun. Should it ever, clients cannot read the replies and say so.
+        // Fails only once the stream has started. Clients would then report unreadable replies.
         let _ = zlib.set_dictionary(DICTIONARY);
         Deflate { zlib }
     }

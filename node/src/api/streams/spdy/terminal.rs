@@ -54,7 +54,7 @@ struct Streams {
     resize: Option<u32>,
 }
 
-/// Waits until the client has opened what it promised. `None`: it went away, or took too long.
+/// Waits until the client opens the expected streams. `None`: it disconnected or timed out.
 pub(in super::super) async fn wait_for_streams<S: AsyncRead + Send>(
     reader: Reader<S>,
     out: Sender,
@@ -85,7 +85,7 @@ pub(in super::super) async fn wait_for_streams<S: AsyncRead + Send>(
 }
 
 impl Streams {
-    /// Notes a new stream; `false` for one that is there already, or for nothing.
+    /// Records a new stream; `false` for a duplicate or an unknown type.
     fn open(&mut self, kind: &str, stream: u32) -> bool {
         let place = match kind {
             "error" => &mut self.error,

@@ -27,7 +27,7 @@ fn any_frame() -> impl Strategy<Value = Frame> {
     ]
 }
 
-/// What a parser makes of bytes that arrive in pieces, with data put together again.
+/// Parses bytes that arrive in chunks, reassembling data frames.
 fn heard(bytes: &[u8], piece: usize) -> Result<Vec<Frame>, SpdyError> {
     let (mut parser, mut heard): (Parser, Vec<Frame>) = (Parser::default(), Vec::new());
     let mut open: Option<(u32, Vec<u8>)> = None;
