@@ -353,8 +353,8 @@ mod tests {
 
     #[test]
     fn the_data_directory_may_come_before_or_after_the_verb() {
-        for words in [["skein", "--data-dir", "/d", "leader"], ["skein", "leader", "--data-dir", "/d"]] {
-            assert_eq!(Args::try_parse_from(words).unwrap().data_dir, Some("/d".into()));
+        for argv in [["skein", "--data-dir", "/d", "leader"], ["skein", "leader", "--data-dir", "/d"]] {
+            assert_eq!(Args::try_parse_from(argv).unwrap().data_dir, Some("/d".into()));
         }
     }
 
@@ -379,24 +379,24 @@ mod tests {
             &["seal", "--to-key", "a", "--to-passphrase-file", "b"],
             &["remove", "b", "--grace", "1h", "--keep-keys"],
         ];
-        for words in wrong {
-            let error = Args::try_parse_from([&["skein"], words].concat()).unwrap_err();
-            assert_eq!(error.exit_code(), 2, "{words:?}: {error}");
+        for argv in wrong {
+            let error = Args::try_parse_from([&["skein"], argv].concat()).unwrap_err();
+            assert_eq!(error.exit_code(), 2, "{argv:?}: {error}");
         }
     }
 
     #[test]
     fn a_code_may_be_written_as_words() {
-        let words = ["skein", "join", "42", "amber", "tiger", "lemon", "piano", "--peer", "10.0.0.1:7311"];
-        let Verb::Join(join) = Args::try_parse_from(words).unwrap().verb else { panic!("not a join") };
+        let argv = ["skein", "join", "42", "amber", "tiger", "lemon", "piano", "--peer", "10.0.0.1:7311"];
+        let Verb::Join(join) = Args::try_parse_from(argv).unwrap().verb else { panic!("not a join") };
         assert_eq!(join.ticket.join(" "), "42 amber tiger lemon piano");
         assert_eq!(join.peers, ["10.0.0.1:7311".parse().unwrap()]);
     }
 
     #[test]
     fn joining_takes_the_same_flags_as_up() {
-        let words = ["skein", "join", "-", "--listen=10.0.0.1:1", "--runtime=process", "--discard"];
-        let Verb::Join(join) = Args::try_parse_from(words).unwrap().verb else { panic!("not a join") };
+        let argv = ["skein", "join", "-", "--listen=10.0.0.1:1", "--runtime=process", "--discard"];
+        let Verb::Join(join) = Args::try_parse_from(argv).unwrap().verb else { panic!("not a join") };
         assert!(join.discard && join.ticket == ["-"]);
         assert_eq!(join.daemon.listen, Some("10.0.0.1:1".parse().unwrap()));
         assert_eq!(join.daemon.runtime, Some(Runtime::Process));

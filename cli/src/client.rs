@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_daemon_it_is_said_how_to_start_one() {
+    async fn without_a_daemon_the_error_explains_how_to_start_one() {
         let dir = tempfile::tempdir().unwrap();
         let error = Client::of(dir.path()).get("/x").await.unwrap_err();
         assert!(matches!(error, ClientError::NoDaemon { .. }), "{error}");
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_is_told_in_the_daemon_s_words() {
+    async fn a_refusal_shows_the_daemons_message() {
         let (_dir, client) =
             fake_daemon("HTTP/1.1 503 X\r\ncontent-length: 27\r\n\r\n{\"message\":\"no leader now\"}").await;
         let error = client.get("/x").await.unwrap_err();

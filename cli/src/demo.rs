@@ -37,18 +37,18 @@ pub(crate) async fn run(flags: DemoFlags) -> Result<(), Failure> {
     let (containers, why) = choose(flags.runtime).await?;
     let mut stage = Stage::set(containers)?;
     let mut failed = false;
-    let told = tokio::select! {
-        told = Box::pin(play(&mut stage, &why)) => told.inspect_err(|_| failed = true),
+    let played = tokio::select! {
+        played = Box::pin(play(&mut stage, &why)) => played.inspect_err(|_| failed = true),
         name = interrupted => Err(Failure::new(format!("the demo was interrupted ({name})"))),
     };
     if failed {
         stage.show_logs();
     }
     let cleared = stage.clear().await;
-    match (told, cleared) {
-        (told, Ok(())) => {
+    match (played, cleared) {
+        (played, Ok(())) => {
             print("\nEverything that the demo made is removed again.\n")?;
-            told
+            played
         }
         (Ok(()), Err(left)) => Err(left),
         (Err(failure), Err(left)) => {

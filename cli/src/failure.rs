@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_told_in_one_line_whatever_is_in_it() {
+    fn a_failure_is_reported_in_one_line_whatever_is_in_it() {
         assert_eq!(one_line("a\n  b\n\nc\n"), "a; b; c");
     }
 

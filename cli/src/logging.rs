@@ -33,13 +33,14 @@ pub(crate) fn start(level: &str) -> Result<(), Failure> {
 /// Reports each panic as one line: in the daemon's log, or on stderr if logging is not set up.
 pub(crate) fn install_panic_hook() {
     std::panic::set_hook(Box::new(|info| {
-        let (place, said) = (place(info), said(info));
+        let (place, panic_message) = (place(info), panic_message(info));
         if CONTAINED.iter().any(|name| place.contains(name)) {
-            tracing::debug!(%place, %said, "a bad change made the merge library panic; it is refused");
+            tracing::debug!(%place, said = %panic_message, "a bad change made the merge library panic; it is refused");
         } else if tracing::dispatcher::has_been_set() {
-            tracing::error!(%place, %said, "a defect in skein; please report it");
+            tracing::error!(%place, said = %panic_message, "a defect in skein; please report it");
         } else {
-            let _ = writeln!(std::io::stderr(), "skein: a defect in skein: {said} ({place}); please report it");
+            let _ =
+                writeln!(std::io::stderr(), "skein: a defect in skein: {panic_message} ({place}); please report it");
         }
     }));
 }
@@ -63,7 +64,7 @@ fn place(info: &PanicHookInfo<'_>) -> String {
     info.location().map_or_else(|| "somewhere".to_owned(), |at| format!("{}:{}", at.file(), at.line()))
 }
 
-fn said(info: &PanicHookInfo<'_>) -> String {
+fn panic_message(info: &PanicHookInfo<'_>) -> String {
     info.payload_as_str().unwrap_or("no message").replace('\n', " ")
 }
 

@@ -297,10 +297,10 @@ mod tests {
     }
 
     #[test]
-    fn what_opens_the_directory_is_what_was_said_last() {
+    fn the_key_source_with_the_highest_precedence_wins() {
         let dir = tempfile::tempdir().unwrap();
-        let words = dir.path().join("words");
-        std::fs::write(&words, "several words\n").unwrap();
+        let passphrase_path = dir.path().join("words");
+        std::fs::write(&passphrase_path, "several words\n").unwrap();
         let none = OpenerFlags::default;
         let file = FileSettings { seal_key: Some("/s".into()), ..FileSettings::default() };
         let vars = |passphrase: Option<&str>| OpenerVars {
@@ -315,7 +315,7 @@ mod tests {
         assert_eq!(kind(none(), None, &FileSettings::default()), "nothing");
         assert_eq!(kind(none(), None, &file), "/s");
         assert_eq!(kind(none(), Some("other words"), &file), "other words");
-        let flag = OpenerFlags { passphrase_file: Some(words), ..none() };
+        let flag = OpenerFlags { passphrase_file: Some(passphrase_path), ..none() };
         assert_eq!(kind(flag, Some("other words"), &file), "several words");
         let flag = OpenerFlags { seal_key: Some("/k".into()), ..none() };
         assert_eq!(kind(flag, Some("other words"), &file), "/k");
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_daemon_says_to_do_next_gets_a_line_of_its_own() {
+    fn the_daemons_hint_gets_a_line_of_its_own() {
         let error = std::io::Error::other("the disk is full; make room");
         assert_eq!(failure(&error), Failure::new("the disk is full").next("make room"));
         assert_eq!(failure(&std::io::Error::other("no")), Failure::new("no"));

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_who_goes_on_and_not_who_had_much_to_say_once() {
+    fn sustained_traffic_is_a_flood_and_one_burst_is_not() {
         let flow = || Flow::new(RATE, Rate { per_second: 1000, burst: 2000 }, Some(Duration::from_secs(5)), at(0));
         let mut once = flow();
         assert!((0..20).all(|_| once.frame(at(0), 1) == Pace::Go));

@@ -54,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_is_said_once_in_a_minute_and_then_with_how_often_it_was() {
+    fn a_repeat_is_logged_once_a_minute_with_its_count() {
         let mut once = LogThrottle::default();
         assert_eq!(once.say(at(0), ("10.0.0.1", "token")), Some(0));
         assert!((1..50).all(|second| once.say(at(second), ("10.0.0.1", "token")).is_none()));
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn many_sources_are_not_all_said() {
+    fn many_sources_are_not_all_logged() {
         let mut once = LogThrottle::default();
         let logged = (0..10_000).filter(|source| once.say(at(0), *source).is_some()).count();
         assert_eq!((logged, once.logged.len()), (MAX_TRACKED, MAX_TRACKED));

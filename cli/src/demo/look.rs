@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_and_the_line_say_who_is_down_who_leads_and_what_is_ready() {
+    fn the_table_and_the_line_report_who_is_down_who_leads_and_what_is_ready() {
         let lines = look().lines();
         assert_eq!(lines[1], "n1       down    -        a");
         assert_eq!(lines[2], "n2       alive   leader   b (c) (d)");

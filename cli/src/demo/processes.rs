@@ -59,7 +59,7 @@ pub(crate) fn kill_started_with(path_begin: &Path) -> usize {
     wanted.push(b':');
     let is_ours = |pid: &Pid| {
         *pid != Pid::this()
-            && parent_and_liveness(*pid).is_some_and(|(_, lives)| lives)
+            && parent_and_liveness(*pid).is_some_and(|(_, is_running)| is_running)
             && read(*pid, "environ").split(|&byte| byte == 0).any(|variable| variable.starts_with(&wanted))
     };
     let ours: Vec<Pid> = all().into_iter().filter(is_ours).collect();
@@ -86,8 +86,8 @@ fn parent_and_liveness(pid: Pid) -> Option<(Pid, bool)> {
     let stat = String::from_utf8_lossy(&stat);
     // The program's name is in parentheses and may hold anything.
     let mut fields = stat.get(stat.rfind(')')? + 2..)?.split(' ');
-    let lives = !matches!(fields.next()?, "Z" | "X");
-    Some((Pid::from_raw(fields.next()?.parse().ok()?), lives))
+    let is_running = !matches!(fields.next()?, "Z" | "X");
+    Some((Pid::from_raw(fields.next()?.parse().ok()?), is_running))
 }
 
 #[cfg(test)]
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(shims_below(&dir.path().join("n")), [], "another node's");
         found.kill();
         assert_eq!(shim.wait().unwrap().signal(), Some(9));
-        while parent_and_liveness(found.processes[0]).is_some_and(|(_, lives)| lives) {
+        while parent_and_liveness(found.processes[0]).is_some_and(|(_, is_running)| is_running) {
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
         assert_eq!(shims_below(dir.path()), []);

@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_write_that_fails_is_told_as_such() {
+    fn a_first_write_that_fails_is_reported_as_such() {
         let killed = Instant::now();
         let outcome = Outcome {
             at: "n2".into(),

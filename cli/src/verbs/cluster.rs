@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rotation_says_how_long_what_was_made_before_counts_and_what_to_do() {
+    fn a_rotation_reports_how_long_old_credentials_stay_valid_and_what_to_do() {
         let rotated = Rotated { epoch: "00ff".into(), lapse_ms: 60_000, warnings: vec!["one disk".into()] };
         let output = |now_ms| rotated_lines(&rotated, now_ms).join("\n");
         assert!(output(0).contains("for another 1m") && output(0).contains("before that"), "{}", output(0));
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_leaves_is_told_what_runs_on() {
+    fn leaving_reports_what_keeps_running() {
         assert_eq!(left_lines(&json!({})).len(), 1);
         assert_eq!(left_lines(&json!({"warning": "a container runs on"}))[1], "warning: a container runs on");
     }

@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_daemon_says_to_do_next_gets_a_line_of_its_own() {
+    fn the_daemons_hint_gets_a_line_of_its_own() {
         let error = DaemonError::from(std::io::Error::other("the disk is full; make room"));
         assert_eq!(settings::failure(&error), Failure::new("the disk is full").next("make room"));
         assert_eq!(settings::failure(&DaemonError::from(std::io::Error::other("no"))), Failure::new("no"));

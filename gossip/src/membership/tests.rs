@@ -313,7 +313,7 @@ fn a_restarted_node_is_back_at_once_even_if_its_bump_went_back() {
 }
 
 #[test]
-fn a_node_that_says_goodbye_is_down_without_a_suspicion() {
+fn a_node_that_announces_its_shutdown_is_down_without_a_suspicion() {
     let mut lan = Lan::new(5, 4, 0);
     lan.run_ms(5000);
     lan.announced.clear();
@@ -342,7 +342,7 @@ fn a_paused_node_doubts_itself_and_accuses_nobody() {
 }
 
 #[test]
-fn a_suspect_that_spoke_up_in_time_is_not_told_that_it_is_down() {
+fn a_suspect_that_refuted_in_time_is_not_declared_down() {
     for seed in 0..10 {
         let mut lan = Lan::new(5, seed, 0);
         lan.run_ms(10_000);

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn each_cause_has_kubernetes_reason_and_says_what_to_do() {
+    fn each_cause_has_kubernetes_reason_and_reports_what_to_do() {
         let cause = |reason, message| of_container("web-1", &waiting(reason, message));
         assert_eq!(cause("ContainerCreating", ""), None, "it is being started");
         for (reason, message, expected, phrase) in [
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_pod_that_crashes_it_is_said_how_it_ended_and_of_one_that_runs_nothing() {
+    fn a_crashing_pod_reports_its_exit_and_a_running_one_nothing() {
         let last = Terminated { exit_code: 3, reason: "Error".into(), ..Terminated::default() };
         let crashed = ContainerStatus { last: Some(last), ..waiting("CrashLoopBackOff", "") };
         let running = ContainerStatus { state: ContainerPhase::Running { started_at_ms: 1 }, ..waiting("", "") };

@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn why_a_pod_has_no_node_is_said_again_with_other_numbers() {
+    fn why_a_pod_has_no_node_is_reported_again_with_other_numbers() {
         let event = |reason: &str, message: &str| Event {
             kind: "Pod".into(),
             namespace: "shop".into(),

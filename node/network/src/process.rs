@@ -134,8 +134,8 @@ pub fn stop(directory: &Path) -> io::Result<()> {
             let _ = kill(Pid::from_raw(id), Signal::SIGTERM);
         }
     }
-    for told in [MESH, NAMES, API] {
-        match std::fs::remove_file(directory.join(told)) {
+    for config_file in [MESH, NAMES, API] {
+        match std::fs::remove_file(directory.join(config_file)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }

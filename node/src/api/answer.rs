@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn who_should_try_again_is_told_when() {
+    fn a_retryable_error_has_a_retry_delay() {
         let answer = failure(&refused(&skein_kube::resource::PODS, "x", &WriteError::Busy));
         assert_eq!(answer.status().as_u16(), 429);
         assert_eq!(answer.headers()[header::RETRY_AFTER], "1");

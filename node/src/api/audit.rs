@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_is_dropped_and_said() {
+    fn overflow_is_dropped_and_reported() {
         let dir = tempfile::tempdir().unwrap();
         let (queue, entries) = sync_channel(1);
         let metrics = Arc::new(Metrics::default());

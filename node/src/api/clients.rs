@@ -62,9 +62,9 @@ pub struct Enrollee<'a> {
 ///
 /// # Errors
 /// When there is no such role, the binding could not be written, or somebody else has the name.
-pub async fn admit(shell: &Arc<Shell>, guest: Enrollee<'_>, role: &str) -> Result<String, Status> {
-    let (began, entry) = (Instant::now(), Entry::of_client(guest.node, guest.token, guest.user, role));
-    let made = give(shell, guest, role).await;
+pub async fn admit(shell: &Arc<Shell>, enrollee: Enrollee<'_>, role: &str) -> Result<String, Status> {
+    let (began, entry) = (Instant::now(), Entry::of_client(enrollee.node, enrollee.token, enrollee.user, role));
+    let made = give(shell, enrollee, role).await;
     if let Some(audit) = shell.audit.get() {
         audit.write(entry.end(made.as_ref().map_or_else(|status| status.code, |_| 201), began.elapsed()));
     }

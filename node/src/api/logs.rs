@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_that_waits_for_its_first_start_has_no_log_and_says_so() {
+    fn a_container_that_waits_for_its_first_start_has_no_log_and_reports_it() {
         let waiting = json!({"waiting": {"reason": "ImagePullBackOff"}});
         let message = ask(&pod(0, &waiting, &json!({})), "").unwrap_err();
         assert_eq!(message, "container \"web\" in pod \"web-1\" is waiting to start: ImagePullBackOff");

@@ -141,9 +141,9 @@ impl Snapshot {
     /// What two nodes report about the tunnel between them.
     fn cut_between(&self, one: &str, other: &str) -> Vec<String> {
         let complaint = |from: &str, to: &str| {
-            let words = format!(" from {from} to {to} seems blocked");
+            let fragment = format!(" from {from} to {to} seems blocked");
             let findings = network_trouble(self.nodes.get(from)?)?;
-            findings.split("; ").find(|sentence| sentence.contains(&words)).map(str::to_owned)
+            findings.split("; ").find(|sentence| sentence.contains(&fragment)).map(str::to_owned)
         };
         if one == other {
             return Vec::new();

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_log_that_says_nothing_ends_when_its_reader_goes_away() {
+    async fn a_log_that_is_silent_ends_when_its_reader_goes_away() {
         let (ours, theirs) = tokio::io::duplex(1024);
         let header = br#"{"log":{"container":"silent"}}"#;
         let server =

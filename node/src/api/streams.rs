@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_asked_for_as_the_query_says() {
+    fn a_command_is_asked_for_as_the_query_specifies() {
         let running = pod(&json!({"running": {}}));
         let request = ask(&running, "command=ls&command=-l&stdin=1&stdout=true", Subresource::Exec).unwrap();
         let wires = StdStreams { stdin: true, stdout: true, ..StdStreams::default() };
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_in_kubernetes_words() {
+    fn an_invalid_request_is_refused_with_kubernetes_message() {
         let running = pod(&json!({"running": {}}));
         let refused = |query: &str, part| ask(&running, query, part).unwrap_err();
         assert_eq!(refused("command=ls", Subresource::Exec).1, "you must specify at least 1 of stdin, stdout, stderr");

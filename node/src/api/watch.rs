@@ -308,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watch_whose_client_says_nothing_ends_after_half_an_hour_to_an_hour_and_not_with_all_others() {
+    fn a_watch_whose_client_is_silent_ends_after_half_an_hour_to_an_hour_and_not_with_all_others() {
         let drawn: Vec<Duration> = (0..100).map(|_| jittered_timeout()).collect();
         assert!(drawn.iter().all(|one| (SHORTEST..=2 * SHORTEST).contains(one)));
         assert!(drawn.iter().any(|one| *one != drawn[0]));

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_code_says_what_one_is_and_repeats_nothing() {
+    fn an_invalid_code_gets_a_format_hint_and_is_not_echoed() {
         for text in [
             "",
             "42",

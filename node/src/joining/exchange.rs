@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_side_that_is_sent_its_own_words_is_not_fooled() {
+    fn a_side_that_is_sent_its_own_messages_is_not_fooled() {
         let (joiner, hello) = Joiner::new(&code(4), &ends());
         assert!(joiner.finish(&SESSION, &hello).is_err());
         let (joiner, member) = keys((ends(), code(4), SESSION), (ends(), code(4), SESSION));

@@ -39,12 +39,12 @@ impl Host {
     ///
     /// # Errors
     /// When as many are open as may be, or the system gives no randomness.
-    pub(crate) fn open(&self, offer: Offer, life: Duration) -> Result<Code, Refusal> {
+    pub(crate) fn open(&self, offer: Offer, lifetime: Duration) -> Result<Code, Refusal> {
         let mut random = [0; 5];
         getrandom::fill(&mut random).map_err(|_| Refusal::Busy)?;
         let role = offer.token.role;
-        let code = self.book().open(Instant::now(), offer, life, random)?;
-        info!(number = code.number(), seconds = life.as_secs(), "invited {}", role_name(role));
+        let code = self.book().open(Instant::now(), offer, lifetime, random)?;
+        info!(number = code.number(), seconds = lifetime.as_secs(), "invited {}", role_name(role));
         Ok(code)
     }
 

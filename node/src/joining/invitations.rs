@@ -96,7 +96,7 @@ impl Invitations {
         &mut self,
         now: Instant,
         offer: Offer,
-        life: Duration,
+        lifetime: Duration,
         random: [u8; 5],
     ) -> Result<Code, Refusal> {
         self.sweep(now);
@@ -108,7 +108,7 @@ impl Invitations {
         let mut numbers = (0..NUMBERS).map(|step| (first % NUMBERS + step) % NUMBERS);
         let number = numbers.find(|number| !self.open.contains_key(number)).ok_or(Refusal::Busy)?;
         let code = Code::new(number, words);
-        let (until, came) = (now + life, BTreeSet::new());
+        let (until, came) = (now + lifetime, BTreeSet::new());
         self.open.insert(number, Invitation { code, offer, until, tries_left: TRIES, came, over: None });
         Ok(code)
     }

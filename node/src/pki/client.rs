@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_says_who_it_is_of() {
+    fn a_certificate_names_its_user() {
         let alice = |groups: &[&str]| Subject {
             user: "alice".into(),
             groups: groups.iter().map(|group| (*group).to_owned()).collect(),

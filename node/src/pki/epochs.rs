@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_set_gave_out_counts_until_the_first_later_rotation_says_so() {
+    fn old_credentials_are_valid_until_a_later_rotation_expires_them() {
         let (mut epochs, made) = sets(4);
         let ids: Vec<EpochId> = made.iter().map(ClusterSecrets::epoch).collect();
         assert!(epochs.counts(&ids[0], u64::MAX - 1), "nothing ends before a rotation");
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_is_told_the_latest_sets_and_rotations_in_short() {
+    fn a_stranger_receives_the_latest_sets_and_rotations_in_short() {
         let (mut epochs, made) = sets(6);
         let (mut turns, mut last) = (Vec::new(), made[0].clone());
         for n in 0..20u64 {
@@ -361,9 +361,9 @@ mod tests {
         epochs.set_rotations(turns);
         let bytes = epochs.to_short_bytes();
         assert!(bytes.len() < 16 << 10, "{}", bytes.len());
-        let told = Epochs::from_bytes(&bytes, "a test").unwrap();
-        assert_eq!(told.current(), last.epoch());
-        assert!(!told.counts(&made[0].epoch(), 19) && told.get(&made[0].epoch()).is_some());
+        let received = Epochs::from_bytes(&bytes, "a test").unwrap();
+        assert_eq!(received.current(), last.epoch());
+        assert!(!received.counts(&made[0].epoch(), 19) && received.get(&made[0].epoch()).is_some());
     }
 
     proptest! {

@@ -468,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_missing_or_wrong_or_none_is_said_with_what_to_do() {
+    fn a_key_that_is_missing_or_wrong_or_none_is_reported_with_what_to_do() {
         let place = TestDirectory::new();
         place.open(&place.beside()).unwrap();
         let key = place.0.path().join("node.seal");
@@ -506,25 +506,25 @@ mod tests {
     fn what_opens_a_directory_can_be_changed_and_its_files_stay() {
         let place = TestDirectory::new();
         let sealed = place.open(&place.beside()).unwrap().seal("a", b"text").unwrap();
-        let words = Opener::passphrase("several words").unwrap();
-        assert!(Seal::change(&place.dir(), &words, &words).is_err());
-        Seal::change(&place.dir(), &place.beside(), &words).unwrap();
+        let by_passphrase = Opener::passphrase("several words").unwrap();
+        assert!(Seal::change(&place.dir(), &by_passphrase, &by_passphrase).is_err());
+        Seal::change(&place.dir(), &place.beside(), &by_passphrase).unwrap();
         assert!(place.open(&place.beside()).is_err());
-        assert!(place.open(&words).unwrap().unseal("a", &sealed).is_some());
+        assert!(place.open(&by_passphrase).unwrap().unseal("a", &sealed).is_some());
         let stick = Opener::KeyFile(place.0.path().join("stick"));
-        Seal::change(&place.dir(), &words, &stick).unwrap();
+        Seal::change(&place.dir(), &by_passphrase, &stick).unwrap();
         assert!(place.open(&stick).unwrap().unseal("a", &sealed).is_some());
     }
 
     #[test]
     fn costs_that_somebody_wrote_into_the_file_do_not_take_all_memory() {
         let place = TestDirectory::new();
-        let words = Opener::passphrase("several words").unwrap();
-        place.open(&words).unwrap();
+        let by_passphrase = Opener::passphrase("several words").unwrap();
+        place.open(&by_passphrase).unwrap();
         let path = place.dir().join(SEAL_FILE);
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replace("65536", "4294967295")).unwrap();
-        assert!(matches!(place.open(&words), Err(SealError::Damaged { .. })));
+        assert!(matches!(place.open(&by_passphrase), Err(SealError::Damaged { .. })));
     }
 
     #[test]

@@ -407,9 +407,9 @@ impl<E: Engine> Work<E> {
             Ok(Ok(infos)) => {
                 // Before the agent can ask for any.
                 self.sweep(&infos).await;
-                let told = infos.clone();
+                let reported = infos.clone();
                 self.send(RuntimeEvent::Listed(infos)).await;
-                self.ledger.listed(&told);
+                self.ledger.listed(&reported);
             }
             Ok(Err(message)) => self.send(RuntimeEvent::ListFailed { message }).await,
             Err(_) => {

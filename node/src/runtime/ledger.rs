@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_running_container_is_told_once() {
+    fn the_end_of_a_running_container_is_reported_once() {
         let ledger = Ledger::default();
         ledger.running(&id());
         assert!(ledger.claim_exit(&id()));
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_not_told_while_an_action_will_tell_it() {
+    fn an_end_is_not_reported_while_an_action_will_report_it() {
         let ledger = Ledger::default();
         assert!(!ledger.claim_exit(&id()), "nobody spoke of it yet");
         ledger.busy(&id());

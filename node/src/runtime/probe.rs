@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_says_nothing_does_not_hold_the_probe() {
+    async fn a_server_that_is_silent_does_not_hold_the_probe() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let error = http_get(get(port, &[]), Duration::from_millis(50)).await.unwrap_err();
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_command_says_how_and_what() {
+    fn a_failed_command_reports_how_and_what() {
         assert_eq!(exec_result(Some(0), b"fine"), Ok(()));
         let error = exec_result(Some(3), b"no database\n").unwrap_err();
         assert!(error.contains('3') && error.contains("no database"), "{error}");

@@ -530,7 +530,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machine_says_what_it_has() {
+    fn the_machine_reports_what_it_has() {
         let capacity = capacity(7);
         assert!(capacity.ready && capacity.cpu_millis >= 1000 && capacity.memory_bytes > 1 << 20, "{capacity:?}");
         assert!(!capacity.kernel_version.is_empty() && !capacity.architecture.is_empty());

@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn each_container_is_told_where_its_nodes_api_is_unless_it_says_so_itself() {
+    fn each_container_gets_its_nodes_api_address_unless_it_sets_one() {
         let at = |api: &str, container: serde_json::Value| {
             env_at(Some(api.parse().unwrap()), &container, &Sources::default()).unwrap()
         };
@@ -355,11 +355,11 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_told_of_the_services_beside_it_unless_its_pod_does_not_want_it() {
+    fn a_container_gets_service_variables_unless_its_pod_does_not_want_it() {
         let mut links = Links::default();
         let service = json!({"spec": {"clusterIP": "10.191.0.9", "ports": [{"port": 80}]}});
         links.note(&("shop".into(), "web".into()), Some(&ServiceSpec::of(&service)));
-        let told = |wish: serde_json::Value| {
+        let variables_for = |wish: serde_json::Value| {
             let env =
                 json!([{"name": "URL", "value": "http://$(WEB_SERVICE_HOST)"}, {"name": "WEB_PORT", "value": "own"}]);
             let spec = json!({"enableServiceLinks": wish, "containers": [{"name": "a", "env": env}]});
@@ -381,12 +381,12 @@ mod tests {
             environment(&template.spec.containers[0], &pod).unwrap()
         };
         for wish in [json!(null), json!(true)] {
-            let env = told(wish);
+            let env = variables_for(wish);
             let found = |name: &str| pairs(&env).into_iter().filter(|(own, _)| *own == name).collect::<Vec<_>>();
             assert_eq!(found("URL"), [("URL", "http://10.191.0.9")]);
             assert_eq!(found("WEB_PORT"), [("WEB_PORT", "own")]);
         }
-        assert_eq!(pairs(&told(json!(false))), [("URL", "http://$(WEB_SERVICE_HOST)"), ("WEB_PORT", "own")]);
+        assert_eq!(pairs(&variables_for(json!(false))), [("URL", "http://$(WEB_SERVICE_HOST)"), ("WEB_PORT", "own")]);
     }
 
     #[test]

@@ -217,7 +217,7 @@ fn an_image_that_cannot_be_had_is_tried_again() {
 }
 
 #[test]
-fn an_image_that_no_retry_brings_is_told_with_its_own_reason() {
+fn an_image_that_no_retry_brings_is_reported_with_its_own_reason() {
     for (policy, reasons) in [("Never", ["ErrImageNeverPull", "Failed"]), ("Always", ["InspectFailed", "Failed"])] {
         let mut world = World::ready();
         let containers = json!([{"name": "web", "image": "web:1", "imagePullPolicy": policy}]);
@@ -436,7 +436,7 @@ fn the_containers_of_a_pod_start_in_order_and_follow_the_first_to_its_new_networ
 }
 
 #[test]
-fn a_pod_is_ready_when_its_probe_says_so_and_restarted_when_its_liveness_fails() {
+fn a_pod_is_ready_when_its_probe_succeeds_and_restarted_when_its_liveness_fails() {
     let probed = json!([{"name": "web", "image": "web:1",
         "readinessProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 2, "failureThreshold": 1},
         "livenessProbe": {"tcpSocket": {"port": 80}, "initialDelaySeconds": 60, "failureThreshold": 1}}]);
@@ -457,7 +457,7 @@ fn a_pod_is_ready_when_its_probe_says_so_and_restarted_when_its_liveness_fails()
 }
 
 #[test]
-fn why_a_pod_does_not_become_ready_is_told_from_the_first_failure_on_and_not_all_the_time() {
+fn why_a_pod_does_not_become_ready_is_reported_from_the_first_failure_on_and_not_all_the_time() {
     for (kind, name) in [("readinessProbe", "Readiness"), ("startupProbe", "Startup"), ("livenessProbe", "Liveness")] {
         let probe = json!({"tcpSocket": {"port": 80}, "periodSeconds": 1, "failureThreshold": 1000});
         let probed = json!([{"name": "web", "image": "web:1", kind: probe}]);
@@ -554,7 +554,7 @@ fn a_pod_waits_for_its_template_and_a_running_one_does_not_care() {
 }
 
 #[test]
-fn a_start_of_an_earlier_life_that_comes_true_late_is_found_and_undone() {
+fn a_start_of_an_earlier_run_that_completes_late_is_found_and_undone() {
     let mut world = World::ready();
     world.learn(mine(0));
     world.carry_out(0, true);

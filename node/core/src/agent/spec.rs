@@ -27,7 +27,7 @@ pub(super) struct SpecInput<'a> {
 pub(super) fn container_spec(wish: SpecInput<'_>, pod: &PodFields<'_>) -> Result<ContainerSpec, String> {
     let container = wish.container;
     let env = environment(container, pod)?;
-    let expanded = |texts: &[String]| texts.iter().map(|text| expand(text, &env)).collect();
+    let expanded = |strings: &[String]| strings.iter().map(|text| expand(text, &env)).collect();
     let limit = |name: &str| container.resources.limits.get(name).copied();
     Ok(ContainerSpec {
         namespace: pod.namespace.to_owned(),

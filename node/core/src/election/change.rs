@@ -108,8 +108,8 @@ impl Election {
     /// backed it asks another to take over.
     pub(super) fn give_way(&mut self, now: Instant) {
         let Role::Leader(leader_state) = &self.role else { return };
-        let has_no_say = self.record.vote_lost && self.record.voters.weights.contains_key(&self.me);
-        if has_no_say && leader_state.asked.is_empty() && self.is_quorate(leader_state, now) {
+        let is_vote_void = self.record.vote_lost && self.record.voters.weights.contains_key(&self.me);
+        if is_vote_void && leader_state.asked.is_empty() && self.is_quorate(leader_state, now) {
             self.hand_over(now);
         }
     }

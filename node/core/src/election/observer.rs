@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_observer_says_of_terms_and_votes_moves_nobody() {
+    fn an_observers_terms_and_votes_are_ignored() {
         let mut world = cluster(1, 3, 1);
         let (leader, before) = (world.quorate_leader().unwrap(), world.hosts[0].disk.clone());
         let set = VoterSet { at: SetVersion { term: 900, version: 1 }, weights: [(id(3), 1)].into() };

@@ -141,7 +141,7 @@ fn who_cannot_write_a_vote_down_keeps_nobody_from_leading() {
 }
 
 #[test]
-fn of_two_nodes_cut_apart_both_lead_and_one_is_quorate() {
+fn of_two_partitioned_nodes_both_lead_and_one_is_quorate() {
     for seed in 0..20 {
         let mut world = settled(seed, 2, Knobs::default());
         world.partition(&[vec![0], vec![1]]);
@@ -159,7 +159,7 @@ fn of_two_nodes_cut_apart_both_lead_and_one_is_quorate() {
 }
 
 #[test]
-fn a_minority_that_was_apart_for_long_binds_nobody_after_the_heal() {
+fn a_minority_that_was_partitioned_for_long_binds_nobody_after_the_heal() {
     for seed in 0..20 {
         let mut world = settled(seed, 5, Knobs::default());
         world.partition(&[vec![0, 1], vec![2, 3, 4]]);

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn services_without_an_address_and_those_of_others_are_not_told_of() {
+    fn services_without_an_address_and_those_of_others_get_no_variables() {
         let port = json!([{"port": 80}]);
         let at = |address: &str| json!({"clusterIP": address, "ports": port});
         let mut links = links(&[

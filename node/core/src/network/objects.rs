@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_ranges_that_were_written_apart_the_first_stays_at_all_peers() {
+    fn of_two_ranges_that_were_written_concurrently_the_first_stays_at_all_peers() {
         let mut a = World::new(2);
         let mut b = a.fork(1);
         assert_eq!(range_of(&a.store), None);

@@ -107,7 +107,7 @@ impl Facts {
         let hidden: Vec<bool> =
             pods.iter().zip(&made).map(|(pod, made)| is_namesake(made) && !self.keeps_name(pod, wanted)).collect();
         let summary = live.as_ref().map(|object| self.summary(object, wanted));
-        let (told, trouble) = self.problem_events(sources, slot, live.as_deref(), wanted);
+        let (pod_events, trouble) = self.problem_events(sources, slot, live.as_deref(), wanted);
         self.set_nodes_of(slot, nodes);
         self.set_summary(slot, summary, open);
         self.set_trouble(slot, trouble, open);
@@ -115,7 +115,7 @@ impl Facts {
         let made = made.into_iter().zip(hidden).filter(|(_, is_hidden)| !is_hidden).map(|(made, _)| made);
         let (given_up, mut made): (Vec<Made>, Vec<Made>) = made.partition(|made| self.is_given_up(made));
         self.given_up.extend(given_up.into_iter().filter_map(|made| Some(made.at?.uid)));
-        made.extend(told);
+        made.extend(pod_events);
         made
     }
 

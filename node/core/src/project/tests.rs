@@ -55,14 +55,14 @@ fn a_slots_pod_is_made_from_template_placement_and_report() {
 }
 
 #[test]
-fn a_pod_that_waits_says_why_as_the_leader_does() {
+fn a_pod_that_waits_reports_why_as_the_leader_does() {
     let mut rig = Rig::new(1);
     let set = rig.deployment("i", 1);
     let write = rig.place(0, &slot(&set, 0), None);
     let name = rig.pod(&slot(&set, 0), &write);
     assert_eq!(condition(&rig.see(&name).unwrap(), "PodScheduled"), Value::Null);
-    let said = vec![(slot(&set, 0).to_string(), "0/1 nodes are available: no cpu".to_owned())];
-    rig.report(0, "scheduling", &postcard::to_stdvec(&said).unwrap());
+    let pending_reasons = vec![(slot(&set, 0).to_string(), "0/1 nodes are available: no cpu".to_owned())];
+    rig.report(0, "scheduling", &postcard::to_stdvec(&pending_reasons).unwrap());
     let pod = rig.see(&name).unwrap();
     assert_eq!(condition(&pod, "PodScheduled")["reason"], "Unschedulable");
     assert_eq!(condition(&pod, "PodScheduled")["message"], "0/1 nodes are available: no cpu");
@@ -72,7 +72,7 @@ fn a_pod_that_waits_says_why_as_the_leader_does() {
 }
 
 #[test]
-fn when_a_node_is_lost_its_pods_and_their_workloads_say_so_and_nothing_else_changes() {
+fn when_a_node_is_lost_its_pods_and_their_workloads_report_it_and_nothing_else_changes() {
     let mut rig = Rig::new(2);
     (0..2).for_each(|n| rig.report_node(n));
     let set = rig.deployment("i", 2);
@@ -328,7 +328,7 @@ fn other_kinds_are_shown_as_they_are_stored() {
 }
 
 #[test]
-fn a_workload_without_a_controller_says_so() {
+fn a_workload_without_a_controller_reports_it() {
     let mut rig = Rig::new(1);
     let kind = "ReplicationController";
     rig.put(&namespace().child(&Kind::new(kind), "w", 1), &json!({"spec": {"a": "b"}}));
@@ -344,7 +344,7 @@ fn a_workload_without_a_controller_says_so() {
 }
 
 #[test]
-fn what_a_controller_of_somebody_else_says_of_an_object_is_shown() {
+fn status_from_an_external_controller_is_shown() {
     let mut rig = Rig::new(1);
     let service = namespace().child(&Kind::new("Service"), "web", 1);
     rig.put(&service, &json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}}));
@@ -441,7 +441,7 @@ enum Step {
     Image(bool),
     Alive(usize),
     Solo(usize),
-    Say(usize, u32),
+    ReportUnplaced(usize, u32),
     Partition(bool),
     Wait,
 }
@@ -457,7 +457,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => any::<bool>().prop_map(Step::Image),
         1 => n.clone().prop_map(Step::Alive),
         1 => n.clone().prop_map(Step::Solo),
-        1 => (n, s).prop_map(|(n, s)| Step::Say(n, s)),
+        1 => (n, s).prop_map(|(n, s)| Step::ReportUnplaced(n, s)),
         1 => any::<bool>().prop_map(Step::Partition),
         1 => Just(Step::Wait),
     ];
@@ -521,9 +521,9 @@ fn play(rig: &mut Rig, web: &ObjectKey, set: &ObjectKey, step: &Step) {
             let key = rig.stores[node].next_incarnation(&name);
             rig.place(node, &key, Some(node));
         }
-        Step::Say(node, n) => {
-            let said = vec![(current(rig, node, n).to_string(), format!("no room, says {node}"))];
-            rig.report(node, "scheduling", &postcard::to_stdvec(&said).unwrap());
+        Step::ReportUnplaced(node, n) => {
+            let pending_reasons = vec![(current(rig, node, n).to_string(), format!("no room, says {node}"))];
+            rig.report(node, "scheduling", &postcard::to_stdvec(&pending_reasons).unwrap());
         }
         Step::Partition(partitioned) => {
             rig.partitioned = partitioned;

@@ -48,7 +48,7 @@ pub(super) struct Trouble {
 }
 
 impl Trouble {
-    fn told(&self) -> String {
+    fn describe(&self) -> String {
         format!("{}: {}", self.pod, self.cause.message)
     }
 
@@ -122,12 +122,12 @@ impl Facts {
 
     /// The problem of a pod on a lost node, and why it stays if its workload's policy holds it there.
     fn why_lost(&self, sources: &Sources<'_>, slot: &ObjectKey, node: &NodeId) -> Cause {
-        let said = cause::lost(&self.node_name(node));
+        let lost_message = cause::lost(&self.node_name(node));
         let stays = match slot.kind().as_str() {
             SLOT_KIND => self.why_it_stays(sources, slot),
             _ => Some("Nothing owns it, so it is not replaced.".to_owned()),
         };
-        Cause::new("NodeNotReady", stays.map_or(said.clone(), |stays| format!("{said}. {stays}")))
+        Cause::new("NodeNotReady", stays.map_or(lost_message.clone(), |stays| format!("{lost_message}. {stays}")))
     }
 
     fn why_it_stays(&self, sources: &Sources<'_>, slot: &ObjectKey) -> Option<String> {
@@ -198,7 +198,7 @@ impl Troubles {
             return cause::PORTS_ARE_HELD.to_owned();
         }
         let first = self.pods.iter().find(|(slot, _)| slot.is_within(set));
-        first.map_or_else(String::new, |(_, trouble)| trouble.told())
+        first.map_or_else(String::new, |(_, trouble)| trouble.describe())
     }
 
     /// The events about the workload: one for each reason, however many pods have it.
@@ -236,7 +236,7 @@ impl Troubles {
             uid: workload.uid(&sources.store.cluster()).to_string(),
             warning: true,
             reason: first.cause.reason.to_owned(),
-            message: format!("{held}{}{more}", first.told()),
+            message: format!("{held}{}{more}", first.describe()),
             source: kind.controller.to_owned(),
             first_ms: since_ms,
             last_ms: since_ms.max(reported_ms),

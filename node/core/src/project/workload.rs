@@ -236,14 +236,14 @@ impl Facts {
             AUTOSCALER_KIND => (vec![self.autoscaler(sources, object)], None),
             NODE_KIND if !self.stands_alone(sources, key) => (Vec::new(), None),
             _ => {
-                let told = trouble::of_idle(sources, object);
+                let idle_event = trouble::of_idle(sources, object);
                 let mut made = self.render_plain(sources, object);
                 let addresses = self.addresses_of_balancer(sources, key);
                 if !addresses.is_empty() {
                     let ingress: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
                     made.value["status"]["loadBalancer"] = json!({ "ingress": ingress });
                 }
-                (std::iter::once(made).chain(told).collect(), None)
+                (std::iter::once(made).chain(idle_event).collect(), None)
             }
         }
     }

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_note_says_is_read_back() {
+    fn a_note_is_read_back() {
         let pod = ObjectKey::root(&Kind::new("Namespace"), "shop", 1).child(&Kind::new("Pod"), "solo", 1);
         let Some(WriteOp::Create { name, edits }) = sooner(&pod, "u-1", 5) else { panic!("it is a pod") };
         assert!(name.with_incarnation(1).check() && !edits.is_empty());
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_nothing_owns_says_when_it_ends_as_kubernetes_does() {
+    fn a_pod_that_nothing_owns_reports_when_it_ends_as_kubernetes_does() {
         let expected = [
             Edit::set("metadata.deletionTimestamp", Scalar::str("2024-01-01T00:00:05Z")),
             Edit::set("metadata.deletionGracePeriodSeconds", Scalar::Int(5)),

@@ -341,10 +341,11 @@ fn a_node_of_the_first_release_gets_no_pod_that_it_would_run_wrongly() {
         ("NFS volumes", json!({"volumes": [{"name": "v", "nfs": {"server": "s", "path": "/"}}]})),
         ("persistent volumes", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]})),
     ] {
-        let said = room.explain(&pod(spec), 0);
+        let explanation = room.explain(&pod(spec), 0);
         assert!(
-            said.starts_with("1/2") && said.contains(&format!("n1: its release of skein has no {feature}")),
-            "{said}"
+            explanation.starts_with("1/2")
+                && explanation.contains(&format!("n1: its release of skein has no {feature}")),
+            "{explanation}"
         );
     }
     assert_eq!(room.explain(&pod(json!({})), 0), "2/2 nodes are available.");
@@ -356,7 +357,7 @@ fn ephemeral_storage_counts_on_nodes_that_report_it() {
     let [mut taken, free] = [1, 2].map(|n| NodeView { storage_bytes: Some(3 << 30), ..node(n) });
     taken.used.add(&needs);
     let view = view([taken, free, node(3)]);
-    let said = Room::new(&view, Vec::new()).explain(&needs, 0);
-    assert!(said.starts_with("2/3 nodes are available: 1 Insufficient ephemeral-storage."), "{said}");
-    assert!(said.contains("n1: 2048Mi ephemeral-storage asked for, 1024Mi of 3072Mi free"), "{said}");
+    let explanation = Room::new(&view, Vec::new()).explain(&needs, 0);
+    assert!(explanation.starts_with("2/3 nodes are available: 1 Insufficient ephemeral-storage."), "{explanation}");
+    assert!(explanation.contains("n1: 2048Mi ephemeral-storage asked for, 1024Mi of 3072Mi free"), "{explanation}");
 }

@@ -139,7 +139,7 @@ fn names_are_found_in_whatever_case_and_come_back_as_they_were_asked() {
 }
 
 #[test]
-fn what_is_not_there_is_said_with_how_long_that_holds() {
+fn a_negative_answer_has_a_ttl() {
     let nothing = [
         // Names that exist, and hold nothing of the type, or nothing at all.
         ("web.default.svc.cluster.local.", RecordType::MX, ResponseCode::NoError),

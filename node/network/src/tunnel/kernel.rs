@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernels_answer_says_whom_it_knows() {
+    fn the_kernels_answer_lists_its_peers() {
         let mut answer = Message::new(FAMILY, 0, &[GET, 1, 0, 0]);
         answer.nest(PEERS, |list| {
             list.nest(0, |peer| {

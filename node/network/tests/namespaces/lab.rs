@@ -119,7 +119,7 @@ impl Netns {
             stream.set_read_timeout(Some(PATIENCE)).unwrap();
             let mut room = [0; 100];
             let length = stream.read(&mut room).map_err(|error| error.kind())?;
-            Ok(told(&room[..length]))
+            Ok(parse_reply(&room[..length]))
         })
     }
 
@@ -138,10 +138,10 @@ pub(crate) fn ask_udp_from(socket: &UdpSocket, to: &str) -> Result<(String, IpAd
     socket.send(b"?").map_err(|error| error.kind())?;
     let mut room = [0; 100];
     let length = socket.recv(&mut room).map_err(|error| error.kind())?;
-    Ok(told(&room[..length]))
+    Ok(parse_reply(&room[..length]))
 }
 
-fn told(printed: &[u8]) -> (String, IpAddr) {
+fn parse_reply(printed: &[u8]) -> (String, IpAddr) {
     let printed = std::str::from_utf8(printed).unwrap().trim();
     let (name, client) = printed.split_once(' ').unwrap();
     (name.to_owned(), client.parse().unwrap())

@@ -104,17 +104,20 @@ impl Credential {
 
 /// Whether the token's service account and bound object still exist, in the incarnations that it names.
 async fn bound_objects_exist(shell: &Shell, account: &AccountClaims) -> Result<Result<(), String>, Status> {
-    let lives: [(&Resource, Option<&BoundObject>); 3] = [
+    let bound_objects: [(&Resource, Option<&BoundObject>); 3] = [
         (&SERVICE_ACCOUNTS, Some(&account.serviceaccount)),
         (&PODS, account.pod.as_ref()),
         (&SECRETS, account.secret.as_ref()),
     ];
-    for (resource, life) in lives {
-        let Some(life) = life else { continue };
-        let (namespace, name) = (account.namespace.as_str().into(), life.name.as_str().into());
+    for (resource, bound_object) in bound_objects {
+        let Some(bound_object) = bound_object else { continue };
+        let (namespace, name) = (account.namespace.as_str().into(), bound_object.name.as_str().into());
         let found = shell.backend.get(ApiRef { kind: resource.kind(), namespace, name }).await?;
-        if found.is_none_or(|object| object.value["metadata"]["uid"] != *life.uid) {
-            return Ok(Err(format!("{} {}/{} is there no more", resource.singular, account.namespace, life.name)));
+        if found.is_none_or(|object| object.value["metadata"]["uid"] != *bound_object.uid) {
+            return Ok(Err(format!(
+                "{} {}/{} is there no more",
+                resource.singular, account.namespace, bound_object.name
+            )));
         }
     }
     Ok(Ok(()))

@@ -22,10 +22,10 @@ const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// # Errors
 /// 403 when impersonation is forbidden, 400 when the headers are invalid or unsupported.
 pub async fn caller(shell: &Shell, user: User, headers: &HeaderMap) -> Result<Caller, Status> {
-    let texts = |name: &str| headers.get_all(name).iter().map(|value| value.to_str().map(str::to_owned));
+    let header_values = |name: &str| headers.get_all(name).iter().map(|value| value.to_str().map(str::to_owned));
     let wrong = |_| Status::bad_request("an Impersonate header is not text");
-    let groups: Vec<String> = texts(GROUP).collect::<Result<_, _>>().map_err(wrong)?;
-    let name = texts(USER).next().transpose().map_err(wrong)?.unwrap_or_default();
+    let groups: Vec<String> = header_values(GROUP).collect::<Result<_, _>>().map_err(wrong)?;
+    let name = header_values(USER).next().transpose().map_err(wrong)?.unwrap_or_default();
     if headers.contains_key(UID) || headers.keys().any(|key| key.as_str().starts_with(EXTRA)) {
         return Err(Status::bad_request("skein keeps neither uids nor extra fields of users: leave those headers out"));
     }

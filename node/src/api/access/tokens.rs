@@ -39,7 +39,7 @@ pub async fn create(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target)
         return Err(Status::invalid("authentication.k8s.io", TOKEN_REQUEST, "", &problems));
     }
     let ttl_s = spec["expirationSeconds"].as_u64().unwrap_or(DEFAULT_TTL_S).min(MAX_TTL_S);
-    let mut audiences = texts(&spec["audiences"]);
+    let mut audiences = strings(&spec["audiences"]);
     if audiences.is_empty() {
         audiences.push(API_AUDIENCE.to_owned());
     }
@@ -47,7 +47,7 @@ pub async fn create(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target)
     let (pod, secret) = bound(shell, target, &spec["boundObjectRef"]).await?;
     let of = AccountClaims {
         namespace: target.object.namespace.to_string(),
-        serviceaccount: life(&account, target.name()),
+        serviceaccount: bound_object(&account, target.name()),
         pod,
         secret,
     };
@@ -75,7 +75,7 @@ pub async fn review(shell: &Arc<Shell>, question: Value) -> Result<Value, Status
     let spec = &question["spec"];
     let token = spec["token"].as_str().filter(|token| !token.is_empty());
     let token = token.ok_or_else(|| Status::bad_request("token is required for TokenReview in authentication"))?;
-    let mut audiences = texts(&spec["audiences"]);
+    let mut audiences = strings(&spec["audiences"]);
     if audiences.is_empty() {
         audiences.push(API_AUDIENCE.to_owned());
     }
@@ -115,7 +115,7 @@ fn problems_of(spec: &Value) -> Vec<Problem> {
         let why = "may not specify a duration larger than 2^32 seconds";
         problems.push(Problem::invalid("spec.expirationSeconds", asked, why));
     }
-    let audiences = texts(&spec["audiences"]);
+    let audiences = strings(&spec["audiences"]);
     if audiences.len() > MAX_AUDIENCES {
         problems.push(Problem::too_many("spec.audiences", audiences.len(), MAX_AUDIENCES));
     }
@@ -147,12 +147,12 @@ async fn bound(
     let object = ApiRef { kind: kind.kind(), namespace, name: text("name").into() };
     let target = Target { resource: kind, object };
     let found = read::object(shell, &target).await?;
-    let life = life(&found, target.name());
-    if !text("uid").is_empty() && text("uid") != life.uid {
-        return Err(Status::uid_conflict(kind, target.name(), text("uid"), &life.uid));
+    let bound_object = bound_object(&found, target.name());
+    if !text("uid").is_empty() && text("uid") != bound_object.uid {
+        return Err(Status::uid_conflict(kind, target.name(), text("uid"), &bound_object.uid));
     }
     if *kind == SECRETS {
-        return Ok((None, Some(life)));
+        return Ok((None, Some(bound_object)));
     }
     let runs_as = found.value["spec"]["serviceAccountName"].as_str().filter(|name| !name.is_empty());
     if runs_as.unwrap_or("default") != account.name() {
@@ -162,13 +162,13 @@ async fn bound(
         );
         return Err(Status::bad_request(message));
     }
-    Ok((Some(life), None))
+    Ok((Some(bound_object), None))
 }
 
-fn life(object: &Rendered, name: &str) -> BoundObject {
+fn bound_object(object: &Rendered, name: &str) -> BoundObject {
     BoundObject { name: name.to_owned(), uid: object.value["metadata"]["uid"].as_str().unwrap_or_default().to_owned() }
 }
 
-fn texts(list: &Value) -> Vec<String> {
+fn strings(list: &Value) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }

@@ -320,7 +320,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn of_what_is_long_that_is_kept_which_says_what_it_is_about() {
+    fn truncation_keeps_the_identifying_parts() {
         let event = entry("GET", &format!("/api/v1/namespaces/{}/secrets/db", "n".repeat(2000))).to_value(1);
         assert_eq!((&event["objectRef"]["resource"], &event["objectRef"]["name"]), (&json!("secrets"), &json!("db")));
         let uri = event["requestURI"].as_str().unwrap();

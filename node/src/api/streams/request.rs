@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_exit_code_is_told_as_kubectl_reads_it() {
+    fn an_exit_code_is_reported_as_kubectl_reads_it() {
         assert_eq!(Outcome::Exited(0).to_status()["status"], "Success");
         let status = Outcome::Exited(3).to_status();
         assert_eq!(status["reason"], "NonZeroExitCode");
@@ -102,8 +102,8 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_fits_into_a_frame_whatever_it_says() {
-        let told = serde_json::to_vec(&Outcome::failed(&"\u{1}".repeat(1 << 20))).unwrap_or_default();
-        assert!(told.len() < super::super::frame::PAYLOAD_LIMIT, "{}", told.len());
+    fn a_failure_fits_into_a_frame_whatever_its_message() {
+        let encoded = serde_json::to_vec(&Outcome::failed(&"\u{1}".repeat(1 << 20))).unwrap_or_default();
+        assert!(encoded.len() < super::super::frame::PAYLOAD_LIMIT, "{}", encoded.len());
     }
 }

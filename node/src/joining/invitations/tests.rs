@@ -6,7 +6,7 @@ use super::super::exchange::Joiner;
 use super::*;
 
 const MEMBER: NodeId = NodeId([2; 32]);
-const LIFE: Duration = Duration::from_secs(600);
+const LIFETIME: Duration = Duration::from_secs(600);
 
 fn joiner(n: u8) -> NodeId {
     NodeId([n; 32])
@@ -37,7 +37,7 @@ impl World {
     fn with(uses: u32) -> World {
         let mut invitations = Invitations::default();
         let now = Instant::now();
-        let code = invitations.open(now, Offer { token: token(), uses }, LIFE, [42, 1, 2, 3, 4]).unwrap();
+        let code = invitations.open(now, Offer { token: token(), uses }, LIFETIME, [42, 1, 2, 3, 4]).unwrap();
         World { invitations, code, now, sessions: 0 }
     }
 
@@ -69,7 +69,7 @@ impl World {
 }
 
 #[test]
-fn whoever_has_the_code_is_given_the_token_and_only_as_many_as_were_invited() {
+fn a_joiner_with_the_code_is_given_the_token_and_only_as_many_as_were_invited() {
     let mut world = World::with(1);
     let code = world.code;
     assert_eq!(world.ask(1, code), Ok(token()));
@@ -149,16 +149,16 @@ fn a_code_of_another_cluster_or_for_another_member_is_a_wrong_one() {
 fn an_invitation_ends_with_its_time_and_makes_room_for_others() {
     let mut world = World::with(1);
     let code = world.code;
-    world.now += LIFE;
+    world.now += LIFETIME;
     assert_eq!(world.ask(1, code), Err(Refusal::None));
     assert_eq!(world.standing().over, Some(EndReason::Expired));
     let offer = || Offer { token: token(), uses: 1 };
     let mut numbers = BTreeSet::new();
     for _ in 0..MAX_INVITATIONS {
-        numbers.insert(world.invitations.open(world.now, offer(), LIFE, [42; 5]).unwrap().number());
+        numbers.insert(world.invitations.open(world.now, offer(), LIFETIME, [42; 5]).unwrap().number());
     }
     assert_eq!(numbers.len(), MAX_INVITATIONS, "no two have the same number");
-    assert_eq!(world.invitations.open(world.now, offer(), LIFE, [42; 5]).unwrap_err(), Refusal::Busy);
+    assert_eq!(world.invitations.open(world.now, offer(), LIFETIME, [42; 5]).unwrap_err(), Refusal::Busy);
 }
 
 proptest! {

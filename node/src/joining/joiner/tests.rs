@@ -10,7 +10,7 @@ use super::super::host::Host;
 use super::super::invitations::{EndReason, Offer};
 use super::*;
 
-const LIFE: Duration = Duration::from_secs(600);
+const LIFETIME: Duration = Duration::from_secs(600);
 
 fn keys(n: u8) -> Keypair {
     Keypair::from_secret([n; 32])
@@ -55,7 +55,7 @@ impl Member {
     }
 
     fn invite(&self) -> Code {
-        self.host.open(Offer { token: self.token.clone(), uses: 1 }, LIFE).unwrap()
+        self.host.open(Offer { token: self.token.clone(), uses: 1 }, LIFETIME).unwrap()
     }
 }
 

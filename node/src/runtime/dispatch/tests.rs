@@ -172,7 +172,7 @@ async fn probes_do_not_wait_for_hooks_and_a_hook_that_cannot_begin_in_its_time_f
 }
 
 #[tokio::test]
-async fn a_warning_of_a_probe_that_succeeds_is_told_once_for_each_container() {
+async fn a_warning_of_a_probe_that_succeeds_is_reported_once_for_each_container() {
     let (_engine, queue, dispatcher, mut events) = set_up();
     dispatcher.work.ledger.running(&id("a"));
     tokio::spawn(dispatcher.run());
@@ -181,7 +181,7 @@ async fn a_warning_of_a_probe_that_succeeds_is_told_once_for_each_container() {
         let action =
             ProbeAction::HttpGet { host: None, port: 80, path: "/".to_owned(), https: false, headers: Vec::new() };
         queue.push(RuntimeAction::Probe { id: id("a"), token, action, timeout: SLACK, is_hook: false });
-        while !matches!(seen.last(), Some(RuntimeEvent::Probed { token: told, .. }) if *told == token) {
+        while !matches!(seen.last(), Some(RuntimeEvent::Probed { token: probed_token, .. }) if *probed_token == token) {
             seen.push(events.recv().await.unwrap());
         }
     }

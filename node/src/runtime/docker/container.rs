@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_made_before_the_machine_was_started_is_told_unless_it_runs() {
+    fn what_was_made_before_the_machine_was_started_is_reported_unless_it_runs() {
         let made = |boot: &str, status| {
             let labels = NodeLabels { boot: boot.to_owned(), ..owner() }.labels(&spec());
             let config = ContainerConfig { labels: Some(labels), ..ContainerConfig::default() };
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_and_ports_are_told_in_the_units_of_the_engine() {
+    fn limits_and_ports_are_passed_in_the_units_of_the_engine() {
         let body = create_body(&owner(), &spec(), None);
         assert_eq!(body.hostname.unwrap().len(), 63);
         assert_eq!((body.entrypoint.unwrap(), body.cmd), (vec!["run".to_owned()], None));
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn powers_are_told_as_they_are_asked_for_and_what_is_not_asked_for_is_left_to_the_engine() {
+    fn privileges_are_passed_as_they_are_asked_for_and_what_is_not_asked_for_is_left_to_the_engine() {
         let plain = create_body(&owner(), &spec(), None);
         let host = plain.host_config.unwrap();
         assert_eq!((plain.user, host.privileged, host.security_opt, host.cap_drop), (None, None, None, None));
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_must_say_by_number_that_it_is_not_the_superusers() {
+    fn an_image_must_declare_by_number_that_it_is_not_the_superusers() {
         assert_eq!(check_non_root(&spec(), "1000:7"), Ok(()));
         assert!(check_non_root(&spec(), "").unwrap_err().contains("image will run as root"));
         assert!(check_non_root(&spec(), "0").unwrap_err().contains("image will run as root"));

@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_was_pulled_is_known_to_the_next_life_and_a_broken_file_is_none() {
+    async fn what_was_pulled_is_known_to_the_next_run_and_a_broken_file_is_none() {
         let dir = tempfile::tempdir().unwrap();
         let image = |id: &str| Image { id: id.to_owned(), names: Vec::new(), is_in_use: false };
         let here = [image("a"), image("b"), image("c")];

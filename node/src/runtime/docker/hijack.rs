@@ -131,7 +131,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn outputs_are_told_apart_however_they_arrive(
+        fn outputs_are_separated_however_they_arrive(
             pieces in prop::collection::vec((any::<bool>(), prop::collection::vec(any::<u8>(), 0..40)), 0..8),
             cut in 1usize..30,
         ) {
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_to_be_long_is_given_out_as_it_arrives() {
+    fn a_long_frame_is_delivered_as_it_arrives() {
         let mut demux = Demux::default();
         demux.buffer.extend_from_slice(&[1, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, b'x']);
         assert_eq!(demux.next(), Some(Output::Stdout(Bytes::from_static(b"x"))));

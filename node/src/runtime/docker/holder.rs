@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn its_address_is_what_the_kernel_says_and_before_that_what_it_was_made_for() {
+    fn its_address_is_what_the_kernel_reports_and_before_that_what_it_was_made_for() {
         let table = "Main:\n  +-- 0.0.0.0/0 3 0 5\n     |-- 0.0.0.0\n        /0 universe UNICAST\n     +-- 127.0.0.0/8 2 0 2\n        \
             |-- 127.0.0.1\n           /32 host LOCAL\n     |-- 169.254.1.1\n        /32 link UNICAST\n     |-- 10.160.7.9\n        /32 host LOCAL\n";
         assert_eq!(own_address(table), Some(Ipv4Addr::new(10, 160, 7, 9)));

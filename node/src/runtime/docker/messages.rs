@@ -109,8 +109,8 @@ fn plain(message: &str) -> String {
     if message.contains("No command specified") {
         return "neither the image nor the container has a command".to_owned();
     }
-    let told = message.rsplit("caused: ").next().unwrap_or(message);
-    cut(told.trim().trim_end_matches(": unknown"))
+    let root_cause = message.rsplit("caused: ").next().unwrap_or(message);
+    cut(root_cause.trim().trim_end_matches(": unknown"))
 }
 
 /// The host port in a "port in use" error. The wording varies by engine version, but the host's address and port always
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_told_plainly_in_whatever_words_the_engine_says_it() {
+    fn a_taken_port_is_reported_plainly_whatever_the_engines_message() {
         let prefix = "failed to set up container networking: driver failed programming external connectivity on endpoint x (1f): ";
         for last_error in [
             "Bind for 0.0.0.0:8080 failed: port is already allocated",
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn why_a_pull_failed_is_told() {
+    fn why_a_pull_failed_is_reported() {
         let unreachable = of_pull(&description("Get \"https://r/v2/\": dial tcp: lookup r: no such host"));
         assert!(unreachable.starts_with("its registry cannot be reached"), "{unreachable}");
         for refused in ["manifest for a:1 not found: manifest unknown", "Head \"http://r/\": no basic auth credentials"]

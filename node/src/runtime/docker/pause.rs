@@ -115,7 +115,7 @@ mod tests {
     use nix::unistd::Pid;
 
     #[test]
-    fn the_program_sleeps_until_it_is_told_to_end() {
+    fn the_program_sleeps_until_terminated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pause");
         std::fs::write(&path, program().unwrap()).unwrap();

@@ -145,8 +145,8 @@ mod tests {
         log.append(Source::Stderr, b"other\n");
         log.append(Source::Stdout, b"o\nend");
         log.finish();
-        let texts: Vec<_> = lines(&path).into_iter().map(|(tag, text)| format!("{tag} {text}")).collect();
-        assert_eq!(texts, ["F one", "F other", "F two", "P end"]);
+        let tagged: Vec<_> = lines(&path).into_iter().map(|(tag, text)| format!("{tag} {text}")).collect();
+        assert_eq!(tagged, ["F one", "F other", "F two", "P end"]);
     }
 
     #[test]

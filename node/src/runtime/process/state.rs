@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_told_from_a_later_one_with_its_pid() {
+    fn a_process_is_distinguished_from_a_later_one_with_its_pid() {
         let own = i32::try_from(std::process::id()).unwrap();
         let (ticks, boot) = identify(own).unwrap();
         assert!(ticks > 0 && boot.len() == 36, "{ticks} {boot}");

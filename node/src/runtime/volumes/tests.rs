@@ -130,7 +130,7 @@ fn nothing_is_made_among_files_and_what_stands_in_their_way_goes() {
 }
 
 #[test]
-fn a_path_of_the_host_is_what_its_type_says() {
+fn a_path_of_the_host_is_what_its_type_requires() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
     host(&path("d"), "DirectoryOrCreate").unwrap();

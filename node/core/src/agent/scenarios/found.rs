@@ -77,7 +77,7 @@ fn the_containers_of_a_pod_stay_in_their_network_whatever_they_are_called() {
 }
 
 #[test]
-fn a_pod_that_was_not_ready_is_not_said_to_be_before_the_template_is_known() {
+fn a_pod_that_was_not_ready_is_not_reported_ready_before_the_template_is_known() {
     let probed = json!([{"name": "web", "image": "web:1", "readinessProbe": {"tcpSocket": {"port": 80}}}]);
     let mut world = World::ready();
     world.runtime.healthy = false;
@@ -114,7 +114,7 @@ fn the_volumes_of_a_pod_that_was_deleted_while_the_daemon_was_away_go_with_it() 
 }
 
 #[test]
-fn a_start_of_an_earlier_life_that_comes_true_after_this_node_has_left_is_found_and_ended() {
+fn a_start_of_an_earlier_run_that_completes_after_this_node_has_left_is_found_and_ended() {
     let mut world = World::ready();
     world.learn(mine(0));
     while !matches!(world.runtime.asked.front(), Some(crate::runtime::RuntimeAction::Start(_))) {

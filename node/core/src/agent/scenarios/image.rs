@@ -81,7 +81,7 @@ fn a_pod_of_a_workload_stays_as_it_was_made() {
 }
 
 #[test]
-fn an_image_that_takes_long_is_said_to_be_pulled_and_one_that_is_there_soon_is_not() {
+fn an_image_that_takes_long_is_reported_as_pulling_and_one_that_is_there_soon_is_not() {
     for (seconds, reasons) in [(4, &[][..]), (12, &["Pulling", "Pulled"][..])] {
         let mut world = World::ready();
         world.learn(solo("web:1"));

@@ -138,7 +138,7 @@ fn when_a_pods_network_is_lost_its_containers_start_again_in_another() {
 }
 
 #[test]
-fn in_another_subnet_those_alone_start_again_that_were_told_their_address_and_one_pod_after_the_other() {
+fn in_another_subnet_those_alone_start_again_that_were_given_their_address_and_one_pod_after_the_other() {
     let mut world = World::ready();
     world.give(on("10.160.7.0/24"));
     (0..2).for_each(|n| world.learn(asks(n)));
@@ -187,7 +187,7 @@ fn a_pod_that_was_active_for_too_long_has_no_network_any_more() {
 }
 
 #[test]
-fn a_network_that_cannot_be_made_is_said_and_tried_again() {
+fn a_network_that_cannot_be_made_is_reported_and_tried_again() {
     let mut world = World::ready();
     world.give(on("10.160.7.0/24"));
     world.learn(mine(0));

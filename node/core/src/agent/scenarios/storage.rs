@@ -49,7 +49,7 @@ fn only_a_pod_with_a_limit_is_measured() {
 
 #[test]
 fn a_pod_over_a_limit_is_evicted_and_stays_so_over_a_restart() {
-    for (layer, volume, words) in
+    for (layer, volume, fragment) in
         [(5, 0, "Container web exceeded"), (0, 7, "EmptyDir volume"), (4, 5, "containers 8Mi")]
     {
         let mut world = started(limited());
@@ -60,6 +60,6 @@ fn a_pod_over_a_limit_is_evicted_and_stays_so_over_a_restart() {
         world.pass(60_000);
         let report = world.report();
         assert_eq!((report.phase, report.reason.as_str(), world.running().len()), (Phase::Failed, "Evicted", 0));
-        assert!(report.message.contains(words), "{}", report.message);
+        assert!(report.message.contains(fragment), "{}", report.message);
     }
 }

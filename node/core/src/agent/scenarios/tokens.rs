@@ -87,7 +87,7 @@ fn a_pod_mounts_a_token_of_its_account_in_memory_that_ends_with_it() {
 }
 
 #[test]
-fn a_token_is_asked_for_again_before_four_fifths_of_its_life_and_after_a_restart() {
+fn a_token_is_asked_for_again_before_four_fifths_of_its_lifetime_and_after_a_restart() {
     let mut world = World::ready();
     let token = json!({"path": "t", "audience": "vault", "expirationSeconds": 600});
     let facts = facts(&with_projected(&token), sources(Some("u7"), "PEM"));
@@ -125,7 +125,7 @@ fn tokens_are_asked_for_again_when_the_key_is_another_and_when_the_clock_went_el
 }
 
 #[test]
-fn tokens_are_asked_for_again_with_the_certificate_and_with_another_life_of_the_account() {
+fn tokens_are_asked_for_again_with_the_certificate_and_with_another_incarnation_of_the_account() {
     let mut world = World::ready();
     world.learn(facts(&with_token(), sources(Some("u7"), "PEM")));
     world.pass(1000);

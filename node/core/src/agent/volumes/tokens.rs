@@ -31,9 +31,9 @@ pub(super) struct Signed {
 impl Signed {
     /// They are asked for now. `None`: there is no token among the files.
     pub(super) fn now(volumes: &[VolumeSpec], ctx: &mut Context<'_>) -> Option<Signed> {
-        let life = shortest_life(volumes)?;
+        let lifetime = shortest_lifetime(volumes)?;
         let early = Duration::from_millis(ctx.rng.random_range(0..SPREAD_MS));
-        Some(Signed { at: ctx.now, lasts: good_for(life).saturating_sub(early), round: ctx.signing_round })
+        Some(Signed { at: ctx.now, lasts: good_for(lifetime).saturating_sub(early), round: ctx.signing_round })
     }
 
     /// Whether they are to be signed again.
@@ -51,12 +51,12 @@ impl Signed {
 }
 
 /// How old a token may get that is valid for so long.
-fn good_for(life: Duration) -> Duration {
-    (life / 100 * MAX_SPENT).min(MAX_AGE)
+fn good_for(lifetime: Duration) -> Duration {
+    (lifetime / 100 * MAX_SPENT).min(MAX_AGE)
 }
 
 /// How long the token is valid that ends first.
-fn shortest_life(volumes: &[VolumeSpec]) -> Option<Duration> {
+fn shortest_lifetime(volumes: &[VolumeSpec]) -> Option<Duration> {
     let files = volumes.iter().filter_map(|volume| match &volume.kind {
         VolumeKind::Files { files, .. } => Some(files),
         VolumeKind::Empty { .. } | VolumeKind::Host { .. } | VolumeKind::Nfs => None,
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_signed_again_before_four_fifths_of_its_life_and_every_day() {
+    fn a_token_is_signed_again_before_four_fifths_of_its_lifetime_and_every_day() {
         assert_eq!(good_for(Duration::from_secs(600)), Duration::from_secs(480));
         assert_eq!(good_for(Duration::from_secs(24 * 3600)), Duration::from_secs(69_120));
         assert_eq!(good_for(Duration::from_secs(365 * 24 * 3600)), Duration::from_secs(24 * 3600));

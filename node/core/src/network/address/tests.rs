@@ -101,7 +101,7 @@ fn ports_of_the_nodes_are_given_alike_for_two_protocols_and_checked_when_they_ar
 }
 
 #[test]
-fn of_two_that_were_given_the_same_apart_the_older_keeps_it_and_the_other_is_told() {
+fn of_two_that_were_given_the_same_concurrently_the_older_keeps_it_and_the_other_is_notified() {
     let mut book = ServiceAllocator::default();
     let spec = json!({"type": "NodePort", "clusterIP": "10.191.0.9", "ports": [{"port": 80, "nodePort": 30080}]});
     let same = service(&spec);

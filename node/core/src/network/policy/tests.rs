@@ -125,7 +125,7 @@ fn pods_of_other_nodes_are_none_of_this_ones_concern() {
 }
 
 #[test]
-fn what_is_on_the_network_of_a_pods_own_node_reaches_it_whatever_policies_say() {
+fn what_is_on_the_network_of_a_pods_own_node_reaches_it_despite_policies() {
     let mut world = World::new();
     world.policy(&json!({"podSelector": {}}));
     for (n, node, is_refused) in [(1, "n1", false), (2, "n2", true)] {

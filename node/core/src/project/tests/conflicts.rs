@@ -35,7 +35,7 @@ fn shown(rig: &mut Rig) -> Vec<Vec<Value>> {
 }
 
 #[test]
-fn a_field_set_apart_is_told_with_the_other_value_its_author_peer_and_time() {
+fn a_field_set_concurrently_is_reported_with_the_other_value_its_author_peer_and_time() {
     let (mut rig, web) = partitioned();
     rig.edit_as(0, &web, &[replicas(5)], "kubectl-scale\talice");
     rig.edit_as(1, &web, &[replicas(8), Edit::set("spec.paused", Scalar::Bool(true))], "kubectl-edit\tbob");
@@ -98,7 +98,7 @@ fn what_nobody_meant_to_set_is_no_conflict() {
 }
 
 #[test]
-fn a_long_value_is_cut_and_a_secret_is_not_told() {
+fn a_long_value_is_cut_and_a_secret_is_hidden() {
     let (mut rig, _) = partitioned();
     let map = namespace().child(&Kind::new("ConfigMap"), "c", 1);
     let secret = namespace().child(&Kind::new("Secret"), "s", 1);
@@ -117,7 +117,7 @@ fn a_long_value_is_cut_and_a_secret_is_not_told() {
 }
 
 #[test]
-fn the_same_secret_set_apart_is_no_conflict_and_another_one_is() {
+fn the_same_secret_set_concurrently_is_no_conflict_and_another_one_is() {
     let (mut rig, _) = partitioned();
     let secret = namespace().child(&Kind::new("Secret"), "s", 1);
     for (n, text) in ["one", "other"].into_iter().enumerate() {

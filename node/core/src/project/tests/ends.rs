@@ -137,7 +137,7 @@ fn a_pod_that_waits_for_a_node_is_as_old_as_its_waiting_and_not_as_its_slot() {
 }
 
 #[test]
-fn conditions_say_since_when_a_node_is_lost_and_since_when_it_is_back() {
+fn conditions_report_since_when_a_node_is_lost_and_since_when_it_is_back() {
     let mut rig = Rig::new(2);
     rig.refresh(0);
     let mut status = NodeStatus { name: "host-1".into(), started_at_ms: rig.wall_ms, ..NodeStatus::default() };
@@ -179,6 +179,6 @@ fn conditions_say_since_when_a_node_is_lost_and_since_when_it_is_back() {
     // A condition that the node reports has the time of its report.
     status.capacity.ready = false;
     rig.report(1, "node", &postcard::to_stdvec(&status).unwrap());
-    let said = rfc3339(rig.wall_ms);
-    assert_eq!(since(&mut rig, &node), ("False".to_owned(), said));
+    let reported_at = rfc3339(rig.wall_ms);
+    assert_eq!(since(&mut rig, &node), ("False".to_owned(), reported_at));
 }

@@ -15,7 +15,7 @@ fn about(rig: &mut Rig, kind: &str, name: &str) -> Vec<Value> {
 }
 
 /// An event about a pod.
-fn told(pod: &ApiRef, uid: &Value, (reason, message, source): (&str, &str, &str), last_ms: u64) -> Event {
+fn pod_event(pod: &ApiRef, uid: &Value, (reason, message, source): (&str, &str, &str), last_ms: u64) -> Event {
     Event {
         kind: "Pod".into(),
         namespace: "shop".into(),
@@ -53,14 +53,14 @@ fn what_keeps_a_pod_from_running_is_one_event_whether_its_node_has_it_still_or_n
     };
     rig.report_status(0, &slot(&set, 0), &write, &status);
     let derived = about(&mut rig, "Pod", &pod.name);
-    let said = format!("Error: {missing}; it starts once that is there");
+    let reported = format!("Error: {missing}; it starts once that is there");
     assert_eq!(derived.len(), 1, "{derived:?}");
-    assert_eq!((&derived[0]["reason"], &derived[0]["message"]), (&json!("Failed"), &json!(said)));
+    assert_eq!((&derived[0]["reason"], &derived[0]["message"]), (&json!("Failed"), &json!(reported)));
     let of_workload = about(&mut rig, "Deployment", "web");
     assert_eq!((of_workload.len(), &of_workload[0]["reason"]), (1, &json!("Failed")));
-    assert_eq!(of_workload[0]["message"], format!("{}: {said}", pod.name));
+    assert_eq!(of_workload[0]["message"], format!("{}: {reported}", pod.name));
     // Its node has reported it too, with a count.
-    let event = told(&pod, &derived[0]["involvedObject"]["uid"], ("Failed", &said, "agent"), rig.wall_ms);
+    let event = pod_event(&pod, &derived[0]["involvedObject"]["uid"], ("Failed", &reported, "agent"), rig.wall_ms);
     rig.report(0, "events", &ring(event));
     let both = about(&mut rig, "Pod", &pod.name);
     assert_eq!((both.len(), &both[0]["count"]), (1, &json!(3)));
@@ -74,17 +74,17 @@ fn what_keeps_a_pod_from_running_is_one_event_whether_its_node_has_it_still_or_n
 }
 
 #[test]
-fn a_pod_without_a_node_has_one_event_whoever_leads_and_however_the_numbers_change() {
+fn a_pod_without_a_node_has_one_event_under_any_leader_and_however_the_numbers_change() {
     let mut rig = Rig::new(2);
     let set = rig.deployment("i", 1);
     let write = rig.place(0, &slot(&set, 0), None);
     let pod = rig.pod(&slot(&set, 0), &write);
     let uid = rig.see(&pod).unwrap()["metadata"]["uid"].clone();
     for (leader, message) in [(1, "no room: 5m free"), (0, "no room: 7m free")] {
-        let said = vec![(slot(&set, 0).to_string(), message.to_owned())];
-        rig.report(leader, "scheduling", &postcard::to_stdvec(&said).unwrap());
+        let reported = vec![(slot(&set, 0).to_string(), message.to_owned())];
+        rig.report(leader, "scheduling", &postcard::to_stdvec(&reported).unwrap());
         let derived = about(&mut rig, "Pod", &pod.name);
-        let event = told(&pod, &uid, ("FailedScheduling", message, "scheduler"), rig.wall_ms);
+        let event = pod_event(&pod, &uid, ("FailedScheduling", message, "scheduler"), rig.wall_ms);
         rig.report(leader, "events", &ring(event));
         let events = about(&mut rig, "Pod", &pod.name);
         assert_eq!((derived.len(), events.len(), &events[0]["message"]), (1, 1, &json!(message)));
@@ -93,7 +93,7 @@ fn a_pod_without_a_node_has_one_event_whoever_leads_and_however_the_numbers_chan
 }
 
 #[test]
-fn a_rollout_that_waits_for_ports_of_the_host_says_so_in_an_event_and_in_its_condition() {
+fn a_rollout_that_waits_for_ports_of_the_host_reports_it_in_an_event_and_in_its_condition() {
     let mut rig = Rig::new(1);
     rig.report_node(0);
     let old = rig.deployment("i", 1);
@@ -103,8 +103,8 @@ fn a_rollout_that_waits_for_ports_of_the_host_says_so_in_an_event_and_in_its_con
     rig.edit(0, &web, &[Edit::set("spec.template.spec.containers[name=\"main\"].image", Scalar::str("j"))]);
     let new = rig.replica_set(&web, "j");
     rig.place(0, &slot(&new, 0), None);
-    let said = vec![(slot(&new, 0).to_string(), format!("0/1 nodes are available: 1 {NO_FREE_PORTS}."))];
-    rig.report(0, "scheduling", &postcard::to_stdvec(&said).unwrap());
+    let reported = vec![(slot(&new, 0).to_string(), format!("0/1 nodes are available: 1 {NO_FREE_PORTS}."))];
+    rig.report(0, "scheduling", &postcard::to_stdvec(&reported).unwrap());
     let next = "with strategy.rollingUpdate maxSurge 0 and maxUnavailable 1.";
     let events = about(&mut rig, "Deployment", "web");
     assert_eq!((events.len(), &events[0]["reason"]), (1, &json!("FailedScheduling")));
@@ -126,7 +126,7 @@ fn a_rollout_that_waits_for_ports_of_the_host_says_so_in_an_event_and_in_its_con
 }
 
 #[test]
-fn a_pod_whose_machine_is_lost_says_that_it_waits_for_it() {
+fn a_pod_whose_machine_is_lost_reports_that_it_waits_for_it() {
     let mut rig = Rig::new(2);
     (0..2).for_each(|n| rig.report_node(n));
     let set = rig.deployment("i", 1);
@@ -158,7 +158,7 @@ fn a_pod_whose_machine_is_lost_says_that_it_waits_for_it() {
 }
 
 #[test]
-fn a_workload_says_that_a_pod_does_not_get_ready_once_that_takes_long() {
+fn a_workload_reports_that_a_pod_does_not_get_ready_once_that_takes_long() {
     let mut rig = Rig::new(1);
     rig.report_node(0);
     let set = rig.deployment("i", 1);
@@ -173,7 +173,7 @@ fn a_workload_says_that_a_pod_does_not_get_ready_once_that_takes_long() {
 }
 
 #[test]
-fn an_object_on_which_nothing_acts_says_so_in_an_event() {
+fn an_object_on_which_nothing_acts_reports_it_in_an_event() {
     let mut rig = Rig::new(1);
     let kind = "ReplicationController";
     let key = namespace().child(&Kind::new(kind), "one", 1);
@@ -214,7 +214,7 @@ fn an_event_that_is_counted_up_keeps_its_name() {
 }
 
 #[test]
-fn an_event_that_a_client_told_is_called_as_it_says() {
+fn an_event_from_a_client_keeps_its_name() {
     let mut rig = Rig::new(1);
     let key = namespace().child(&Kind::new("Event"), "abcd.7", 1);
     rig.edit(0, &key, &[Edit::set(SHOWN_NAME_LEAF, Scalar::str("web.1")), Edit::set("reason", Scalar::str("Told"))]);

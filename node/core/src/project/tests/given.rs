@@ -67,7 +67,7 @@ fn pods_show_what_they_get_by_their_account_and_nothing_of_it_is_stored() {
 }
 
 #[test]
-fn pods_follow_what_their_account_says_of_them() {
+fn pods_follow_their_accounts_settings() {
     let mut rig = Rig::new(1);
     let bare = namespace().child(&Kind::new("Pod"), "bare", 1);
     rig.put(&bare, &json!({"spec": {"serviceAccountName": "robot", "containers": [{"name": "main", "image": "i"}]}}));

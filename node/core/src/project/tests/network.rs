@@ -108,7 +108,7 @@ fn what_somebody_wrote_is_shown_as_it_is_and_as_a_slice() {
 }
 
 #[test]
-fn a_node_says_what_its_pod_network_lacks_and_whom_it_does_not_reach() {
+fn a_node_reports_what_its_pod_network_lacks_and_whom_it_does_not_reach() {
     let mut rig = Rig::new(1);
     for (lacks, blocked, status, message) in [
         ("there is no nft", &[][..], "True", "there is no nft"),
@@ -118,8 +118,8 @@ fn a_node_says_what_its_pod_network_lacks_and_whom_it_does_not_reach() {
         let key = lacks.is_empty().then(|| [7; 32].into());
         let blocked = blocked.iter().map(|text| (*text).to_owned()).collect();
         let network = NetworkStatus { key, lacks: lacks.into(), blocked, ..NetworkStatus::default() };
-        let said = NodeStatus { name: "host-0".into(), network, ..NodeStatus::default() };
-        rig.report(0, "node", &postcard::to_stdvec(&said).unwrap());
+        let node_status = NodeStatus { name: "host-0".into(), network, ..NodeStatus::default() };
+        rig.report(0, "node", &postcard::to_stdvec(&node_status).unwrap());
         let node = ApiRef { kind: Kind::new("Node"), namespace: "".into(), name: "host-0".into() };
         let shown = condition(&rig.see(&node).unwrap(), "NetworkUnavailable");
         assert_eq!((&shown["status"], &shown["message"]), (&json!(status), &json!(message)));

@@ -27,7 +27,7 @@ pub(super) struct Rig {
     pub(super) alive: BTreeSet<NodeId>,
     pub(super) wall_ms: u64,
     /// All messages so far.
-    pub(super) said: Vec<Arc<Envelope>>,
+    pub(super) signed_messages: Vec<Arc<Envelope>>,
     /// Whether replication is suspended.
     pub(super) partitioned: bool,
 }
@@ -67,7 +67,7 @@ impl Rig {
             projections: (0..nodes).map(|_| Projection::default()).collect(),
             alive: (0..nodes).map(id).collect(),
             wall_ms: 1_750_000_000_000,
-            said: Vec::new(),
+            signed_messages: Vec::new(),
             partitioned: false,
         };
         let now = rig.now();
@@ -93,17 +93,17 @@ impl Rig {
                 assert!(!format!("{received:?}").contains("Refused"), "{n}: {received:?}");
             }
         }
-        self.said.push(envelope);
+        self.signed_messages.push(envelope);
     }
 
     /// Delivers all messages to all nodes, in an order that `turn` picks.
     pub(super) fn meet(&mut self, turn: usize) {
         self.partitioned = false;
-        let (now, mut said) = (self.now(), self.said.clone());
-        let by = turn % said.len().max(1);
-        said.rotate_left(by);
+        let (now, mut signed_messages) = (self.now(), self.signed_messages.clone());
+        let by = turn % signed_messages.len().max(1);
+        signed_messages.rotate_left(by);
         // A change that precedes its dependencies is accepted on a later pass.
-        for envelope in said.iter().chain(&said).chain(&said) {
+        for envelope in signed_messages.iter().chain(&signed_messages).chain(&signed_messages) {
             self.stores.iter_mut().for_each(|store| drop(store.receive(now, envelope)));
         }
     }

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_says_which_channel_it_is_for() {
+    fn a_message_reports_which_channel_it_is_for() {
         let decoded = |bytes: &'static [u8]| {
             decode(&Bytes::from_static(bytes)).map(|(channel, piece)| match piece {
                 ForwardInput::Bytes(bytes) => (channel, Some(bytes)),
