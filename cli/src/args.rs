@@ -24,142 +24,142 @@ const ROLES: &str = "member|observer|client";
                   --kubeconfig skein.yaml"
 )]
 pub(crate) struct Args {
-    /// Where the node keeps everything [default: /var/lib/skein as root, else ~/.local/share/skein]
+    /// The node's data directory [default: /var/lib/skein as root, else ~/.local/share/skein]
     #[arg(long, global = true, env = "SKEIN_DATA_DIR", value_name = "DIR", hide_env_values = true)]
     pub(crate) data_dir: Option<PathBuf>,
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub(crate) verb: Verb,
 }
 
-/// What can be asked for.
+/// The subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Run this machine's node: found a cluster, or go on with the one in the data directory
+    /// Run this machine's node: found a cluster, or resume the one in the data directory
     Up(DaemonFlags),
-    /// Join a cluster with a code from `skein invite` or a token from `skein token create`, and go on as its node
+    /// Join a cluster with a code from `skein invite` or a token from `skein token create`, then run as its node
     Join(JoinFlags),
-    /// Invite a machine on this network: print a code for `skein join` on it, and wait until it has come
+    /// Invite a machine on this network: print a code for `skein join`, and wait until it joins
     Invite(InviteFlags),
-    /// Leave the cluster: this node's pods start elsewhere, and its daemon ends
+    /// Leave the cluster: this node's pods start elsewhere, and its daemon exits
     Leave {
-        /// Leave also as the cluster's last machine: with it goes all that the cluster holds
+        /// Leave even if this is the last machine, which discards all cluster state
         #[arg(long)]
         yes: bool,
     },
-    /// Remove another node for good, and change all keys that it knew: kubeconfigs made before count no more
+    /// Permanently remove another node and rotate all keys it knew; existing kubeconfigs stop working
     Remove(RemoveFlags),
-    /// Change the keys that members hold in common: the authority, all tokens, the key of the data
+    /// Rotate the cluster's shared keys: the certificate authority, all tokens and the data key
     Rotate {
-        /// How long what was issued before counts still, such as 24h or 0s
+        /// How long existing credentials stay valid, such as 24h or 0s
         #[arg(long, default_value = "24h", value_parser = units::grace)]
         grace: Duration,
     },
-    /// Change what opens the data directory: another key file, or a passphrase (while the daemon is stopped)
+    /// Change the data directory's key file or passphrase (stop the daemon first)
     Seal(SealFlags),
-    /// Make, list and revoke join tokens
+    /// Create, list and revoke join tokens
     #[command(subcommand)]
     Token(TokenVerb),
-    /// Print a kubeconfig for kubectl and its like: the administrator's, or another user's
+    /// Print a kubeconfig for the administrator or another user
     Kubeconfig(KubeconfigFlags),
-    /// Let no token and no certificate count any more that was issued to a user until now
+    /// Revoke all tokens and certificates issued to a user so far
     Revoke {
         /// The user's name
         user: String,
     },
-    /// List the cluster's nodes: alive, down, refused (it broke the rules), left, removed, or unvouched (let in by a removed one alone)
+    /// List nodes: alive, down, refused (violated the protocol), left, removed, or unvouched (admitted only by a removed node)
     Peers,
-    /// Say who leads now
+    /// Show the current leader
     Leader,
     /// Show objects as a table, and with --watch keep it up to date
     Get(GetFlags),
-    /// Explain why a pod is where it is or is nowhere, why it does not reach another one, and what was set to different values on two sides of a cut
+    /// Explain a pod's placement, why it cannot reach a target, or which fields have conflicting concurrent writes
     Why(WhyFlags),
-    /// Watch three nodes on this machine lose their leader and carry on (under 40 s; removes all it made)
+    /// Watch three nodes on this machine lose their leader and recover (under 40 s; cleans up afterwards)
     Demo(DemoFlags),
     /// Serve the demo's page.
     #[command(name = "__serve", hide = true)]
     Serve(ServeFlags),
 }
 
-/// Which node to remove, and what of the keys.
+/// Flags of `remove`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RemoveFlags {
     /// The node's name, or its id as `skein peers` shows it
     pub(crate) peer: String,
-    /// How long what was issued before counts still, such as 1h: for as long the removed node can act with it
+    /// How long existing credentials stay valid, such as 1h; the removed node can use them until then
     #[arg(long, default_value = "0s", value_parser = units::grace, conflicts_with = "keep_keys")]
     pub(crate) grace: Duration,
-    /// Do not change the keys, though the removed node knows them
+    /// Do not rotate the keys, although the removed node knows them
     #[arg(long)]
     pub(crate) keep_keys: bool,
 }
 
-/// What opens the data directory.
+/// The data directory's key or passphrase.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct OpenerFlags {
-    /// The file with the key that the data directory is sealed with [env: SKEIN_SEAL_KEY] [default: beside it, DATA_DIR.seal]
+    /// The key file that seals the data directory [env: SKEIN_SEAL_KEY] [default: beside it, DATA_DIR.seal]
     #[arg(long, value_name = "FILE")]
     pub(crate) seal_key: Option<PathBuf>,
-    /// A file with the passphrase that the data directory is sealed with; it may also be in SKEIN_PASSPHRASE [env: SKEIN_PASSPHRASE_FILE]
+    /// A file with the data directory's passphrase; or set SKEIN_PASSPHRASE [env: SKEIN_PASSPHRASE_FILE]
     #[arg(long, value_name = "FILE", conflicts_with = "seal_key")]
     pub(crate) passphrase_file: Option<PathBuf>,
 }
 
-/// What is to open the data directory from now on.
+/// Flags of `seal`.
 #[derive(Debug, clap::Args)]
 #[group(id = "to", required = true, multiple = false, args = ["to_key", "to_passphrase_file"])]
 pub(crate) struct SealFlags {
-    /// What opens it now.
+    /// The current key or passphrase.
     #[command(flatten)]
     pub(crate) now: OpenerFlags,
-    /// The key file from now on; made if it is not there
+    /// The new key file; created if missing
     #[arg(long, value_name = "FILE")]
     pub(crate) to_key: Option<PathBuf>,
-    /// The file with the passphrase from now on
+    /// A file with the new passphrase
     #[arg(long, value_name = "FILE")]
     pub(crate) to_passphrase_file: Option<PathBuf>,
-    /// The settings' file, as for `up`
+    /// The settings file, as for `up`
     #[arg(long, env = "SKEIN_CONFIG", hide_env_values = true, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 }
 
-/// How a daemon runs. All of them can also be set in the environment and in a file, in this order.
+/// Daemon flags. They override the environment, which overrides the settings file.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct DaemonFlags {
-    /// Where peers connect to [default: 0.0.0.0:7311]
+    /// The address to listen on for peers [default: 0.0.0.0:7311]
     #[arg(long, env = "SKEIN_LISTEN", hide_env_values = true, value_name = "IP:PORT")]
     pub(crate) listen: Option<SocketAddr>,
-    /// Where clients such as kubectl connect to [default: 0.0.0.0:7443]
+    /// The address to listen on for API clients such as kubectl [default: 0.0.0.0:7443]
     #[arg(long, env = "SKEIN_API", hide_env_values = true, value_name = "IP:PORT")]
     pub(crate) api: Option<SocketAddr>,
-    /// What peers are told to connect to, if that is not what is listened on; may be repeated
+    /// The address to advertise to peers, if different from --listen; may be repeated
     #[arg(long, env = "SKEIN_ADVERTISE", hide_env_values = true, value_name = "IP:PORT", value_delimiter = ',')]
     pub(crate) advertise: Vec<SocketAddr>,
-    /// What runs containers [default: auto]
+    /// The container runtime [default: auto]
     #[arg(long, env = "SKEIN_RUNTIME", hide_env_values = true, value_enum, value_name = RUNTIMES, hide_possible_values = true)]
     pub(crate) runtime: Option<Runtime>,
-    /// Where Docker's engine is, such as unix:///var/run/docker.sock [default: $DOCKER_HOST, or where it usually is]
+    /// The Docker engine's address, such as unix:///var/run/docker.sock [default: $DOCKER_HOST, or the usual socket]
     #[arg(long, env = "SKEIN_DOCKER_HOST", hide_env_values = true, value_name = "URL")]
     pub(crate) docker_host: Option<String>,
-    /// What a new cluster takes the addresses of pods and Services from, such as 10.32.0.0/12 [default: a range that is free]
+    /// A new cluster's address range for pods and Services, such as 10.32.0.0/12 [default: a free range]
     #[arg(long, env = "SKEIN_POD_RANGE", hide_env_values = true, value_name = "CIDR")]
     pub(crate) pod_range: Option<PodRange>,
-    /// The node's name [default: the machine's]
+    /// The node's name [default: the host name]
     #[arg(long, env = "SKEIN_NAME", hide_env_values = true, value_parser = units::node_name)]
     pub(crate) name: Option<String>,
     /// How much to log to stderr: error, warn, info, debug, trace [default: info]
     #[arg(long, env = "SKEIN_LOG", hide_env_values = true, value_name = "LEVEL")]
     pub(crate) log: Option<String>,
-    /// What opens the data directory.
+    /// The data directory's key or passphrase.
     #[command(flatten)]
     pub(crate) opener: OpenerFlags,
-    /// A TOML file with settings [default: DATA_DIR/skein.toml, if it is there]
+    /// A TOML file with settings [default: DATA_DIR/skein.toml, if it exists]
     #[arg(long, env = "SKEIN_CONFIG", hide_env_values = true, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
 }
 
-/// How to join.
+/// Flags of `join`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct JoinFlags {
     /// The code or the token, or - to read it from stdin (others on this machine can read arguments) [env: SKEIN_TOKEN]
@@ -168,13 +168,13 @@ pub(crate) struct JoinFlags {
     /// Read the code or the token from a file
     #[arg(long, value_name = "FILE", conflicts_with = "ticket")]
     pub(crate) token_file: Option<PathBuf>,
-    /// Where the member is that has made the code, if mDNS does not find it; may be repeated
+    /// The inviting member's address, if mDNS does not find it; may be repeated
     #[arg(long = "peer", value_name = "IP:PORT")]
     pub(crate) peers: Vec<SocketAddr>,
-    /// For clients: what the user of the kubeconfig is called [default: whoever runs this]
+    /// For clients: the kubeconfig's user name [default: your login name]
     #[arg(long, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// Give up the cluster that the data directory belongs to, once the new one has let this machine in; its data is set aside
+    /// Abandon the data directory's current cluster once the new one admits this machine; the old data is moved, not deleted
     #[arg(long)]
     pub(crate) discard: bool,
     /// As for `up`.
@@ -182,109 +182,109 @@ pub(crate) struct JoinFlags {
     pub(crate) daemon: DaemonFlags,
 }
 
-/// Whom to invite.
+/// Flags of `invite`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct InviteFlags {
-    /// What whoever comes is to be: observers run nothing and do not vote, clients get a kubeconfig
+    /// The role to join in: observers run nothing and do not vote, clients get a kubeconfig
     #[arg(long, value_enum, default_value = "member", value_name = ROLES, hide_possible_values = true)]
     pub(crate) role: Role,
-    /// How many may come with the code, at most 64
+    /// How many times the code may be used, at most 64
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) uses: u32,
-    /// How long the code counts, such as 10m or 1h, at most 1d
+    /// How long the code is valid, such as 10m or 1h, at most 1d
     #[arg(long, default_value = "10m", value_parser = units::duration)]
     pub(crate) ttl: Duration,
-    /// For clients: the role that they are given, such as view or edit [default: view]
+    /// For clients: the RBAC role to grant, such as view or edit [default: view]
     #[arg(long, value_name = "NAME")]
     pub(crate) grant: Option<String>,
-    /// Do not wait until somebody has come
+    /// Print the code and exit without waiting
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
 
-/// Whose kubeconfig to print.
+/// Flags of `kubeconfig`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct KubeconfigFlags {
-    /// A user's name [default: the administrator's own, which counts until the keys are changed: skein rotate, skein remove]
+    /// The user's name [default: the administrator, valid until skein rotate or skein remove changes the keys]
     #[arg(long, value_name = "NAME")]
     pub(crate) user: Option<String>,
     /// A group that the user is in; may be repeated
     #[arg(long = "group", value_name = "NAME", requires = "user")]
     pub(crate) groups: Vec<String>,
-    /// A role to give to the user, such as view, edit, admin or cluster-admin
+    /// An RBAC role to grant, such as view, edit, admin or cluster-admin
     #[arg(long, value_name = "NAME", requires = "user")]
     pub(crate) role: Option<String>,
-    /// Where the user has the role, and where kubectl looks [default: in all namespaces]
+    /// The namespace of the role binding and of the kubectl context [default: all namespaces]
     #[arg(short, long, value_name = "NAME", requires = "user")]
     pub(crate) namespace: Option<String>,
     /// How long it is valid, such as 12h or 30d, at most a year
     #[arg(long, default_value = "30d", value_parser = units::duration, requires = "user")]
     pub(crate) expires: Duration,
-    /// Put a certificate into it rather than a token
+    /// Use a client certificate instead of a token
     #[arg(long, requires = "user")]
     pub(crate) certificate: bool,
 }
 
-/// What can be done with tokens.
+/// Subcommands of `token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenVerb {
     /// Print a new join token, and nothing else
     Create {
-        /// How often it may be used, at most 10000 times
+        /// How many times it may be used, at most 10000
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
         uses: u32,
         /// How long it is valid, such as 30m, 1h or 7d, at most 365d
         #[arg(long, default_value = "1h", value_parser = units::duration)]
         ttl: Duration,
-        /// What it is for: observers run nothing and do not vote, clients get a kubeconfig
+        /// The role to join in: observers run nothing and do not vote, clients get a kubeconfig
         #[arg(long, value_enum, default_value = "member", value_name = ROLES, hide_possible_values = true)]
         role: Role,
-        /// For clients: the role that they are given, such as view or edit [default: view]
+        /// For clients: the RBAC role to grant, such as view or edit [default: view]
         #[arg(long, value_name = "NAME")]
         grant: Option<String>,
     },
-    /// List all tokens, each by an id that tells nothing of its secret
+    /// List all tokens by id, without revealing their secrets
     List,
-    /// Let nobody in any more with a token
+    /// Revoke a join token
     Revoke {
         /// Its id, as `skein token list` shows it
         id: String,
     },
 }
 
-/// What to show.
+/// Flags of `get`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct GetFlags {
-    /// The kind: pods, deployments, nodes, or another one that the cluster has
+    /// The kind, such as pods, deployments or nodes
     pub(crate) kind: String,
-    /// In which namespace
+    /// The namespace
     #[arg(short, long, default_value = "default", conflicts_with = "all_namespaces")]
     pub(crate) namespace: String,
-    /// In all namespaces
+    /// List across all namespaces
     #[arg(short = 'A', long)]
     pub(crate) all_namespaces: bool,
-    /// Go on showing changes until interrupted
+    /// Keep showing changes until interrupted
     #[arg(short, long)]
     pub(crate) watch: bool,
 }
 
-/// What to explain.
+/// Flags of `why`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct WhyFlags {
     /// A pod's name, or KIND/NAME of anything else, such as deployment/web
     #[arg(value_name = "POD|KIND/NAME")]
     pub(crate) object: String,
-    /// Whom the pod does not reach: a pod, a Service, or a name or an address that it asks for, with a port behind a colon
+    /// The target that the pod cannot reach: a pod, Service, host name or address, with an optional :PORT
     pub(crate) to: Option<String>,
     /// Its namespace
     #[arg(short, long, default_value = "default")]
     pub(crate) namespace: String,
 }
 
-/// How to run the demo.
+/// Flags of `demo`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DemoFlags {
-    /// What runs containers; auto takes Docker if an engine answers
+    /// The container runtime; auto uses Docker if an engine responds
     #[arg(long, value_enum, default_value = "auto", value_name = RUNTIMES, hide_possible_values = true)]
     pub(crate) runtime: Runtime,
 }
@@ -297,19 +297,19 @@ pub(crate) struct ServeFlags {
     pub(crate) port: u16,
 }
 
-/// What somebody is let in as, as people write it.
+/// A joiner's role, as written on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Role {
-    /// A node that does all that nodes do
+    /// A full node
     Member,
     /// A node that holds the state and serves the API, runs nothing and does not vote
     Observer,
-    /// No node: somebody with a kubeconfig
+    /// A user with a kubeconfig, not a node
     Client,
 }
 
 impl Role {
-    /// As the daemon reads it.
+    /// The role's name in the daemon's API.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Role::Member => "member",
@@ -319,10 +319,10 @@ impl Role {
     }
 }
 
-/// What runs containers, as people write it.
+/// A container runtime, as written on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Runtime {
-    /// Docker, or what speaks its API
+    /// Docker, or an engine with a compatible API
     Docker,
     /// Processes of the host, without isolation
     Process,

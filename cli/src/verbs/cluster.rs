@@ -131,7 +131,8 @@ pub(crate) async fn remove(client: Client, flags: &RemoveFlags) -> Result<(), Fa
     let mut lines = vec![
         format!("{} is removed: its pods start elsewhere, and its key is banned permanently.", removed.name),
         "It keeps the data it has read: change passwords and other secrets that its pods or its disk held.".to_owned(),
-        "Peers that know of the removal reject join tokens that it created (or admitted a client with); skein token list shows the rest.".to_owned(),
+        "Informed peers reject join tokens that it created or admitted a client with; skein token list shows the rest."
+            .to_owned(),
     ];
     match &rotated {
         Some(rotated) => lines.extend(rotated_lines(rotated, now_ms())),
