@@ -1,8 +1,7 @@
-//! Blobs: values that are kept beside an object's document, so that its history keeps no secret and a change stays small. The
-//! document holds a blob's id and length; the value goes once its last mention in the object's fields has gone.
+//! External values (blobs) are stored outside an object's document, which keeps secrets out of its history and changes small. The document
+//! holds a blob's id and length; the blob is dropped with the last reference to it.
 //!
-//! Which fields are kept aside whatever their length is the layout's to say. When a blob may be taken in does not live here but
-//! in the store.
+//! The layout says which fields are always external. The store decides when to accept a blob.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -16,29 +15,28 @@ use crate::leaf::{Edit, LeafPath, Scalar};
 use crate::object::{Leaf, ObjectState};
 use crate::{Envelope, ObjectKey};
 
-/// The longest text that a blob may hold, in bytes: a MiB of binary data in base64, and some more.
+/// The largest blob, in bytes: 1 MiB in base64, plus headroom.
 pub const MAX_BLOB_BYTES: usize = 1_500_000;
 /// The longest text that is kept in the document itself, in bytes.
 pub const MAX_INLINE_BYTES: usize = 32 * 1024;
-/// What controllers read and copy is part of the document whatever its length, as far as a change may be long.
+/// Controllers read and copy this subtree, so it stays inline, up to the size limit of a change.
 const READ_BY_CONTROLLERS: &str = "spec";
-/// If the texts of one write are longer than this together, in bytes, the longest are kept aside too: so the change stays within
+/// If the strings of one write are longer than this together, in bytes, the longest become external too, so the change stays within
 /// [`MAX_CHANGE_BYTES`](crate::validation::MAX_CHANGE_BYTES).
 const MAX_INLINE_BYTES_OF_A_WRITE: usize = 48 * 1024;
-/// The most blobs, and the most bytes of them, that are kept of objects that do not mention them yet. The oldest go first; a
-/// peer gives them again.
+/// Limits on blobs that no object references yet. The oldest are evicted; peers resend them.
 const MAX_EARLY: usize = 4096;
 const MAX_EARLY_BYTES: usize = 16 * 1024 * 1024;
 
 /// Names a blob: the hash of its salt and its text.
 pub type BlobId = [u8; 32];
 
-/// What a field holds of a blob.
+/// A field's reference to a blob.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BlobRef {
-    /// Which.
+    /// The blob's id.
     pub id: BlobId,
-    /// How long its text is, in bytes.
+    /// The value's length in bytes.
     pub bytes: u32,
 }
 
@@ -48,11 +46,11 @@ impl fmt::Debug for BlobRef {
     }
 }
 
-/// The first byte of a mention in a document; no text begins with it.
+/// The first byte of an encoded reference; never valid in UTF-8.
 const MENTION: u8 = 0xff;
 
 impl BlobRef {
-    /// Names a text. Without the salt, whoever sees a mention could find out a short secret by trying.
+    /// The reference to a value. The salt prevents brute-forcing a short secret from its id.
     #[must_use]
     pub fn of(salt: &[u8; 16], text: &str) -> Self {
         let mut hash = Sha256::new();
@@ -62,37 +60,37 @@ impl BlobRef {
         BlobRef { id: hash.finalize().into(), bytes: u32::try_from(text.len()).unwrap_or(u32::MAX) }
     }
 
-    /// As it stands in a document.
+    /// The encoding used in documents.
     pub(crate) fn to_bytes(self) -> Vec<u8> {
         [&[MENTION][..], &self.id, &self.bytes.to_be_bytes()].concat()
     }
 
-    /// Reads what stands in a document. `None`: it is no mention of a blob.
+    /// Decodes a reference; `None` if the bytes are not one.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (id, length) = bytes.strip_prefix(&[MENTION])?.split_at_checked(32)?;
         Some(BlobRef { id: id.try_into().ok()?, bytes: u32::from_be_bytes(length.try_into().ok()?) })
     }
 }
 
-/// A blob that is here.
+/// A locally stored blob.
 #[derive(Debug, Clone)]
 pub(crate) struct Blob {
     pub(crate) text: Arc<str>,
     pub(crate) salt: [u8; 16],
     /// Under which epoch it is sealed.
     pub(crate) epoch: EpochId,
-    /// As it was signed.
+    /// The signed envelope.
     pub(crate) envelope: Arc<Envelope>,
 }
 
-/// The blobs that are here.
+/// The locally stored blobs.
 #[derive(Debug, Default)]
 pub(crate) struct BlobTable {
-    /// Those that an object mentions.
+    /// Blobs that an object references.
     held: BTreeMap<(ObjectKey, BlobId), Blob>,
     /// The same by the epoch under which they are sealed. An epoch without any has no entry.
     by_epoch: BTreeMap<EpochId, BTreeSet<(ObjectKey, BlobId)>>,
-    /// Those that came before the change that mentions them.
+    /// Blobs that arrived before the change that references them.
     early: BTreeMap<(ObjectKey, BlobId), Blob>,
     early_order: VecDeque<(ObjectKey, BlobId)>,
     early_bytes: usize,
@@ -155,7 +153,7 @@ impl BlobTable {
         }
     }
 
-    /// What came early and is mentioned now.
+    /// Takes a blob that arrived before its reference.
     pub(crate) fn take_early(&mut self, key: &ObjectKey, id: &BlobId) -> Option<Blob> {
         if self.early.is_empty() {
             return None;
@@ -167,7 +165,7 @@ impl BlobTable {
         Some(blob)
     }
 
-    /// Lets go of all of an object's blobs but those in `mentioned`.
+    /// Drops an object's blobs except those in `referenced`.
     pub(crate) fn retain(&mut self, key: &ObjectKey, mentioned: &BTreeSet<BlobId>) -> Vec<(BlobId, Blob)> {
         if self.held.is_empty() {
             return Vec::new();
@@ -178,7 +176,7 @@ impl BlobTable {
     }
 }
 
-/// The blobs that an object's fields mention, those of values that lost included.
+/// The blobs that an object references, including conflict losers.
 pub(crate) fn mentioned(leaves: &BTreeMap<LeafPath, Leaf>) -> BTreeSet<BlobId> {
     let values = leaves
         .values()
@@ -186,14 +184,14 @@ pub(crate) fn mentioned(leaves: &BTreeMap<LeafPath, Leaf>) -> BTreeSet<BlobId> {
     values.filter_map(|value| if let Scalar::Blob(blob) = value { Some(blob.id) } else { None }).collect()
 }
 
-/// Edits whose long or secret texts are kept aside, and these texts with their salts.
+/// Edits with long or secret values replaced by references, and those values with their salts.
 pub(crate) struct Externalized {
     pub(crate) edits: Vec<Edit>,
     pub(crate) texts: Vec<([u8; 16], Arc<str>)>,
 }
 
-/// Takes out of edits what is not for the document. `None`: there is nothing of the kind. A text that a field holds already, as
-/// `held` tells, is no edit; `salt` draws one for a field.
+/// Extracts external values from edits; `None` if there are none. Drops edits that repeat the current value, looked up by `held`. `salt`
+/// generates a field's salt.
 pub(crate) fn externalize(
     state: &ObjectState,
     edits: &[Edit],

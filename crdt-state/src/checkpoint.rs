@@ -1,5 +1,5 @@
-//! Checkpoints: what a node says of an object in place of the history that it has dropped. This is their format; how they are made
-//! and merged is in `object::compacted`, when in `store::compaction`.
+//! The format of checkpoints, which replace an object's dropped history. `object::compacted` builds and merges them; `store::compaction`
+//! decides when.
 //!
 //! A checkpoint holds no values. It names signed changes, and which of their operations still hold a value. Each actor's last change
 //! is among them, so the version vector rests on the actors' own signatures: nobody can declare a write seen before it is made.
@@ -16,10 +16,10 @@ pub const COMPACT_AFTER: usize = 32;
 pub const RECENT_MS: u64 = 90 * 24 * 3600 * 1000;
 /// The longest checkpoint, in bytes: some 18 000 changes. An object that needs a longer one is not compacted.
 pub const MAX_CHECKPOINT_BYTES: usize = 1024 * 1024;
-/// What stands for a change's hash in the row of an object's checkpoint.
+/// The placeholder for a change hash in a checkpoint's row key.
 pub const ROW: WriteId = WriteId([0xff; 32]);
-/// The kinds that have no checkpoints. Leases have snapshots; a join token counts by who has written it, and a checkpoint would take
-/// fields away in nobody's name; which release the cluster speaks every release must be able to read.
+/// Kinds without checkpoints. Leases have snapshots. A join token's validity depends on its authors, and a checkpoint could remove fields
+/// anonymously. The Release object must be readable by every release.
 pub const EXEMPT_KINDS: [&str; 3] = [snapshot::KIND, "Token.skein.dev", "Release.skein.dev"];
 
 /// The highest sequence number that was seen of each actor; all below it were seen too.
@@ -48,7 +48,7 @@ pub struct Actor {
 pub struct Kept {
     /// Its hash.
     pub id: WriteId,
-    /// Why.
+    /// Why it is kept.
     pub role: Role,
     /// The counters of its operations that still hold a value, rising.
     pub live: Vec<u64>,
@@ -57,11 +57,11 @@ pub struct Kept {
 /// Why a change is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// No other change was built on it.
+    /// No other change depends on it.
     Head,
-    /// The state cannot be told without it.
+    /// Required to rebuild the state.
     Needed,
-    /// It is one of the last. The state is the same without it.
+    /// Kept only as recent history.
     Recent,
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn is_allowed(key: &ObjectKey) -> bool {
 }
 
 impl Checkpoint {
-    /// Whether it keeps the rules that need no look at its changes.
+    /// Checks the rules that do not require its changes.
     pub(crate) fn is_well_formed(&self) -> bool {
         let ends_well = |actor: &Actor| {
             let last = actor.kept.last_key_value();
@@ -87,7 +87,7 @@ impl Checkpoint {
             && self.heads().next().is_some()
     }
 
-    /// Whether peers would take it, by its length.
+    /// Whether it is within the size limit.
     pub(crate) fn fits(&self) -> bool {
         // The body's tag takes a byte.
         postcard::to_stdvec(self).is_ok_and(|bytes| bytes.len() < MAX_CHECKPOINT_BYTES)

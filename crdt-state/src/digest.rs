@@ -1,5 +1,4 @@
-//! Digests: a table of items and their versions, summed up so that two peers find out in a few bytes whether and where
-//! they differ.
+//! Digests: hashed tables of item versions, with which two peers cheaply locate their differences.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,10 +15,10 @@ use crate::{NameKey, ObjectKey};
 /// How many buckets a table is summed up in.
 pub const BUCKETS: usize = 256;
 
-/// Names one replicated thing.
+/// Identifies a replicated item.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Item {
-    /// A statement about membership.
+    /// A membership record.
     Member(NodeId, u8, NodeId),
     /// A name's deletion number.
     Deletion(NameKey),
@@ -27,9 +26,9 @@ pub enum Item {
     Object(ObjectKey),
     /// A section of a node's reports.
     Report(NodeId, Arc<str>),
-    /// A text that is kept beside an object's document.
+    /// An external value.
     Blob(ObjectKey, BlobId),
-    /// That an epoch of the cluster's secrets was begun.
+    /// A key rotation.
     Rotation(RotationName),
     /// A floor.
     Floor(Family, FloorId),

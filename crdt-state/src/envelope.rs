@@ -29,7 +29,7 @@ const BATCH_CONTEXT: &[u8] = b"skein batch\0";
 pub const MAX_BODY_BYTES: usize = 72 * 1024;
 /// The longest body of a blob.
 pub const MAX_BLOB_BODY_BYTES: usize = crate::blob::MAX_BLOB_BYTES + 8 * 1024;
-/// The longest body of a removal, which names all that was seen of the removed node.
+/// The longest body of a removal, which lists all known records by the removed node.
 pub const MAX_REMOVAL_BODY_BYTES: usize = 512 * 1024;
 /// How the body of a removal begins: its place in [`Body`].
 const REMOVAL_TAG: u8 = 6;
@@ -38,7 +38,7 @@ const BLOB_TAG: u8 = 7;
 /// How the body of a checkpoint begins: its place in [`Body`].
 const CHECKPOINT_TAG: u8 = 9;
 
-/// An author's place in its own sequence: which start of the daemon, then a number that rises by one.
+/// A position in an author's sequence: boot number, then a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Sequence {
     /// The boot incarnation: greater for each start on a data directory.
@@ -65,7 +65,7 @@ struct Proof {
     path: Box<[merkle::Hash]>,
 }
 
-/// What is said.
+/// An envelope's payload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
     /// An Automerge change of one object.
@@ -78,7 +78,7 @@ pub enum Body {
         #[serde(with = "wire::block")]
         chunk: Vec<u8>,
     },
-    /// One section of what the author says of itself.
+    /// One section of the author's report.
     Report {
         /// Which section.
         section: Arc<str>,
@@ -88,38 +88,37 @@ pub enum Body {
         #[serde(with = "wire::block")]
         body: Arc<[u8]>,
     },
-    /// All lives of a name up to this one are over.
+    /// A tombstone for all incarnations of a name up to this one.
     Deletion {
         /// The name.
         name: NameKey,
-        /// The highest incarnation that is over.
+        /// The highest deleted incarnation.
         incarnation: u32,
         /// When.
         stamp: Hlc,
-        /// The heads and the births that the deleter saw, so that an edit that it had not seen can be reported, and a
-        /// creation made again.
+        /// The heads and creating changes that the deleter saw, so that concurrent edits can be reported and creations redone.
         seen: Vec<WriteId>,
     },
     /// The founding of a cluster; its id is the hash of founder and nonce.
     Founding {
-        /// Drawn once.
+        /// A random nonce.
         nonce: [u8; 32],
-        /// What the founder is called.
+        /// The founder's name.
         name: String,
         /// When.
         stamp: Hlc,
     },
     /// The author admits a node.
     Admission {
-        /// Who.
+        /// The admitted node.
         node: NodeId,
-        /// What it is called.
+        /// Its name.
         name: String,
         /// The hash of the token that it showed.
         token: [u8; 32],
         /// When.
         stamp: Hlc,
-        /// As what.
+        /// Its role.
         role: crate::members::Role,
     },
     /// The author leaves the cluster for good.
@@ -129,28 +128,27 @@ pub enum Body {
     },
     /// The author removes a node for good.
     Removal {
-        /// Whom.
+        /// The removed node.
         node: NodeId,
         /// When.
         stamp: Hlc,
-        /// What the removed node had said as far as the author had seen, so that it stays: whom it has admitted, and which epochs it
-        /// has begun.
+        /// The removed node's admissions and rotations that the author had seen. They stay valid.
         seen: Vec<crate::members::Seen>,
     },
-    /// A text that is kept beside an object's document.
+    /// An external value.
     Blob {
         /// The object.
         key: ObjectKey,
         /// The text, and the salt that makes its id hard to guess from a short one.
         sealed: Sealed,
     },
-    /// The cluster's secrets are those of this epoch from now on.
+    /// Starts a new key epoch.
     Rotation {
-        /// Which.
+        /// The new epoch.
         epoch: EpochId,
         /// When.
         stamp: Hlc,
-        /// What earlier epochs gave out counts until then, milliseconds since the Unix epoch by the wall clock.
+        /// When credentials of earlier epochs expire, in Unix milliseconds.
         lapse_ms: u64,
     },
     /// A state of an object, in place of history that the author has dropped.
@@ -189,7 +187,7 @@ impl Envelope {
     }
 
     pub(crate) fn unsigned(author: NodeId, sequence: Sequence, body: &Body) -> Self {
-        // Serialising into memory fails for no value of `Body`: it has no maps of unknown length.
+        // Cannot fail: `Body` has no maps of unknown length.
         let body = postcard::to_stdvec(body).unwrap_or_default().into();
         Envelope { author, sequence, body, proof: OnceLock::new() }
     }
@@ -296,7 +294,7 @@ impl Envelope {
         }
     }
 
-    /// Who says it.
+    /// The signer.
     #[must_use]
     pub fn author(&self) -> NodeId {
         self.author
@@ -314,7 +312,7 @@ impl Envelope {
         self.body.len() + 128 + self.proof.get().map_or(0, |proof| size_of_val(&*proof.path))
     }
 
-    /// The last bytes of its body: of a change the chunk, which comes last in it.
+    /// The last bytes of the body. A change's body ends with its chunk.
     pub(crate) fn end_of_body(&self, bytes: usize) -> &[u8] {
         &self.body[self.body.len().saturating_sub(bytes)..]
     }

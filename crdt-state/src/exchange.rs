@@ -1,8 +1,7 @@
-//! Anti-entropy: how two peers find out where they differ, and give each other what is missing.
+//! Anti-entropy: two peers find their differences and send each other what is missing.
 //!
-//! One hash of everything, then hashes of buckets, then versions, then what is missing. No state is kept between messages:
-//! each answer follows from the message and the store alone, so that a lost, doubled or late message does no harm, and
-//! this exchange alone is enough for convergence.
+//! They compare root hashes, bucket hashes, then versions. The protocol is stateless, so lost, duplicated or late messages are harmless. It
+//! suffices for convergence on its own.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +21,7 @@ pub const MAX_ITEMS: usize = 2000;
 pub const MAX_GIVE_BYTES: usize = 256 * 1024;
 /// The most heads of one object that are named.
 const MAX_HEADS: usize = 256;
-/// How often the envelopes of one message are gone through, so that the work grows with their number and no faster. What still waits
-/// for others after that is asked for, and comes in order.
+/// The most passes over one message's envelopes, to keep the work linear. Any still blocked are requested again, in order.
 const MAX_ROUNDS: usize = 4;
 
 /// Which of the two tables.
@@ -38,21 +36,21 @@ pub enum Table {
 /// One message of an exchange.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Exchange {
-    /// "This is the hash of all I have": opens an exchange.
+    /// The sender's root hashes; opens an exchange.
     Root {
-        /// Of what is wanted.
+        /// The hash of the desired state.
         wanted: [u8; 32],
-        /// Of what is reported.
+        /// The hash of the reports.
         reported: [u8; 32],
     },
-    /// "Ours differ; these are the sums of my buckets."
+    /// The sender's bucket hashes, after the roots differed.
     Buckets {
         /// Of which table.
         table: Table,
         /// One for each bucket.
         sums: Vec<u64>,
     },
-    /// "In these buckets we differ; this is what I have there." Without buckets: "we do not differ."
+    /// The sender's items in the differing buckets. No buckets means no difference.
     Items {
         /// Of which table.
         table: Table,
@@ -61,49 +59,48 @@ pub enum Exchange {
         /// What is in them, with versions.
         items: Vec<(Item, u64)>,
     },
-    /// "I lack these."
+    /// Requests missing items.
     Want {
-        /// Objects, with the heads that I have.
+        /// Objects, with the sender's heads.
         objects: Vec<(ObjectKey, Vec<WriteId>)>,
         /// Other items.
         items: Vec<Item>,
-        /// Whether it answers a `Want`: then it is not answered by another, so that two peers who refuse what the other
-        /// has do not ask each other for ever.
+        /// Set in reply to a `Want`, and forbids another. Otherwise peers that reject each other's data would loop.
         last: bool,
     },
-    /// "Here."
+    /// Delivers envelopes.
     Give {
-        /// What was said, as it was signed.
+        /// The signed messages.
         envelopes: Vec<Arc<Envelope>>,
         /// Whether it answers a comparison: then what is still missing waits for the next exchange.
         answer: bool,
     },
-    /// "Your changes may be built on history that I have dropped: give me your state." Only who has a checkpoint says so.
+    /// Requests full states, because the peer's changes may depend on dropped history. Sent only by a node with a checkpoint.
     WantState {
         /// Of which objects.
         objects: Vec<ObjectKey>,
     },
 }
 
-/// What a message led to.
+/// The result of handling a message.
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// What to answer.
     pub replies: Vec<Exchange>,
-    /// What was news here.
+    /// Newly applied envelopes.
     pub applied: Vec<Arc<Envelope>>,
-    /// What was here already and held against the rules.
+    /// Envelopes already stored and validated.
     pub known: Vec<Arc<Envelope>>,
-    /// What was refused: somebody breaks a rule.
+    /// Invalid envelopes.
     pub refused: Vec<Refusal>,
 }
 
-/// Something that was refused; nothing of it was used.
+/// A rejected envelope. It had no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
-    /// Whose fault that is. `None`: it is that of whoever sent it, since nobody passes on what they have not looked at.
+    /// The node to blame. `None` means the sender, which must validate what it relays.
     pub by: Option<NodeId>,
-    /// What they did.
+    /// The kind of violation.
     pub offence: Offence,
     /// Why it was refused.
     pub reason: String,
@@ -185,7 +182,7 @@ impl Store {
             buckets.push(bucket);
             items.extend(mine.bucket(bucket).iter().map(|(item, version)| (item.clone(), *version)));
         }
-        // That there is no difference is worth an answer too: who has just started waits for it.
+        // Reply even without a difference: a starting node waits for it.
         if !buckets.is_empty() || messages.is_empty() {
             messages.push(Exchange::Items { table, buckets, items });
         }
@@ -248,7 +245,7 @@ impl Store {
         object.map(|object| object.envelopes_since(heads)).unwrap_or_default()
     }
 
-    /// The changes of an object that somebody lacks, and before them the texts that they mention.
+    /// The changes that a peer with `heads` lacks, preceded by their external values.
     fn news_since(&self, key: &ObjectKey, heads: &[WriteId]) -> Vec<Arc<Envelope>> {
         let Some(object) = self.object(key).filter(|_| self.could_live(key)) else { return Vec::new() };
         let changes = object.changes_since(heads);
@@ -315,7 +312,7 @@ impl Store {
         outcome
     }
 
-    /// Takes in what can be. Returns the objects of which something is missing, with the heads that are here.
+    /// Applies what it can. Returns the objects with missing dependencies, and their local heads.
     fn take_all(
         &mut self,
         now: Now,
@@ -323,12 +320,12 @@ impl Store {
         outcome: &mut Outcome,
     ) -> BTreeMap<ObjectKey, Vec<WriteId>> {
         let mut missing = BTreeMap::new();
-        // Within one message what others were built on may come later.
+        // A dependency may come later in the same message.
         for _ in 0..MAX_ROUNDS {
             let before = waiting.len();
             missing.clear();
             waiting.retain(|said| match self.take_in(now, said) {
-                // It is not for passing on: each node tells of its state in its own.
+                // Checkpoints are not relayed: each node signs its own.
                 Received::Applied | Received::Known if matches!(said.body(), Body::Checkpoint(_)) => false,
                 Received::Applied => {
                     outcome.applied.push(said.envelope().clone());
@@ -358,14 +355,13 @@ impl Store {
             if waiting.is_empty() || waiting.len() == before {
                 break;
             }
-            // What comes in the very opposite order is there after two rounds too.
+            // Fully reversed input then also takes just two passes.
             waiting.reverse();
         }
         missing
     }
 
-    /// Whether this node holds everything that was said in `envelopes`, or knows that it is over: what an acknowledgement
-    /// promises once it is on disk.
+    /// Whether every envelope is applied or obsolete. An acknowledgement promises this, once persisted.
     #[must_use]
     pub fn includes(&self, envelopes: &[Arc<Envelope>]) -> bool {
         envelopes.iter().all(|envelope| self.includes_one(envelope))

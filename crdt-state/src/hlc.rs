@@ -1,4 +1,4 @@
-//! Order in time without a shared clock: the hybrid logical clock that stamps every write, and the write's own name.
+//! Hybrid logical clock timestamps and write ids.
 
 use std::fmt;
 

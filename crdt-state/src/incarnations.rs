@@ -1,4 +1,4 @@
-//! Which lives of a name are over: numbers that only rise, so that nothing that was deleted ever returns.
+//! Tracks deleted incarnations. Deletion numbers only increase, so deleted objects never return.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::{Hlc, Kind, NameKey, ObjectKey};
 /// What is known of one name.
 #[derive(Debug, Clone, Default)]
 struct Incarnations {
-    /// The highest incarnation that somebody deleted, and the statement that says so.
+    /// The highest deleted incarnation, and its tombstone.
     deleted: u32,
     envelope: Option<Arc<Envelope>>,
     deleted_at: Hlc,
@@ -20,14 +20,13 @@ struct Incarnations {
 }
 
 impl Incarnations {
-    /// That incarnation k exists implies that all below k are over: a deletion which got lost while its successor spread is not
-    /// missed.
+    /// Incarnation k implies that all earlier ones are deleted, even if their tombstones were lost.
     fn over(&self) -> u32 {
         self.deleted.max(self.seen.saturating_sub(1))
     }
 }
 
-/// The deletion numbers of all names. A name of which no incarnation is over has no entry, which is most of them.
+/// The deletion numbers. Names that were never deleted have no entry.
 #[derive(Debug, Clone, Default)]
 pub struct IncarnationTable {
     names: BTreeMap<NameKey, Incarnations>,
@@ -35,7 +34,7 @@ pub struct IncarnationTable {
 }
 
 impl IncarnationTable {
-    /// Whether a key's incarnation and those of its owners go on. Computed from keys and numbers alone.
+    /// Whether neither the key nor an owner is deleted. Uses only keys and deletion numbers.
     #[must_use]
     pub fn is_live(&self, key: &ObjectKey) -> bool {
         self.names.is_empty() && self.floors.is_empty()
@@ -62,7 +61,7 @@ impl IncarnationTable {
     /// Learns that a key exists. Returns the names of which an earlier incarnation ended by that.
     pub fn learn(&mut self, key: &ObjectKey) -> Vec<NameKey> {
         let mut ended = Vec::new();
-        // Of a first incarnation nothing follows.
+        // A first incarnation implies no deletion.
         for link in key.lineage().filter(|link| link.incarnation() > 1) {
             let name = link.name_key();
             let incarnations = self.names.entry(name.clone()).or_default();
@@ -77,7 +76,7 @@ impl IncarnationTable {
         ended
     }
 
-    /// Learns a deletion; whether it was news.
+    /// Records a deletion; returns whether it was new.
     pub fn delete(&mut self, name: &NameKey, incarnation: u32, stamp: Hlc, envelope: &Arc<Envelope>) -> bool {
         if self.floors.about(name).any(|floor| floor.replaces(name.name(), incarnation)) {
             return false;
@@ -92,8 +91,7 @@ impl IncarnationTable {
         true
     }
 
-    /// Forgets the names within those lives of `ended` that are over: its own number speaks for them, so every peer lets
-    /// go of them alike. Returns those that had a number.
+    /// Drops names under deleted incarnations of `ended`, whose number covers them on every peer. Returns those with a tombstone.
     pub fn forget_within(&mut self, ended: &NameKey) -> Vec<NameKey> {
         let over = self.names.get(ended).map_or(0, Incarnations::over);
         let first = ended.with_incarnation(1);
@@ -155,7 +153,7 @@ impl IncarnationTable {
             .map(|(name, incarnations)| (name, incarnations.deleted))
     }
 
-    /// The statement that holds a name's deletion number.
+    /// A name's deletion number and tombstone.
     #[must_use]
     pub fn deletion(&self, name: &NameKey) -> Option<(u32, &Arc<Envelope>)> {
         let incarnations = self.names.get(name)?;

@@ -1,5 +1,5 @@
-//! Identity: an object is named by its whole owner chain with the incarnation of each link, so that a name created
-//! twice apart is one object, and a child of a dead owner is dead by its key alone.
+//! Object keys: the owner chain, with each link's incarnation. Concurrent creations of a name yield one object, and the key alone shows
+//! whether an owner is deleted.
 
 use std::fmt;
 use std::str::FromStr;
@@ -79,7 +79,7 @@ pub struct Segment {
 #[serde(try_from = "Arc<[Segment]>")]
 pub struct ObjectKey(Arc<[Segment]>);
 
-/// A key without a link names nothing; it is not read.
+/// The error for deserializing an empty key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a key without a link")]
 pub struct NoLink;
@@ -88,7 +88,7 @@ impl TryFrom<Arc<[Segment]>> for ObjectKey {
     type Error = NoLink;
 
     /// # Errors
-    /// When there is no link. What else a key must be is looked at by [`ObjectKey::check`].
+    /// When there is no link. [`ObjectKey::check`] checks the rest.
     fn try_from(segments: Arc<[Segment]>) -> Result<Self, NoLink> {
         if segments.is_empty() { Err(NoLink) } else { Ok(ObjectKey(segments)) }
     }
@@ -156,7 +156,7 @@ impl ObjectKey {
         (self.0.len() > 1 && &*self.0[0].kind.0 == "Namespace").then(|| &*self.0[0].name)
     }
 
-    /// The one of this object and its owners whose key has so many links. `None`: this key has fewer.
+    /// The prefix with `links` links; `None` if the key is shorter.
     #[must_use]
     pub fn outermost(&self, links: usize) -> Option<ObjectKey> {
         match self.0.len() {
@@ -188,7 +188,7 @@ impl ObjectKey {
         Uuid::new_v5(&Uuid::from_bytes(cluster.0), self.to_string().as_bytes())
     }
 
-    /// Whether a key that came from outside is one that this node would have made.
+    /// Whether an untrusted key is well formed.
     #[must_use]
     pub fn check(&self) -> bool {
         let sane = |text: &str, parts: &[u8]| {
@@ -196,7 +196,7 @@ impl ObjectKey {
                 && text.len() <= MAX_NAME_BYTES
                 && text.bytes().all(|b| b.is_ascii_graphic() && !parts.contains(&b))
         };
-        // A name may hold what parts it from its kind and its incarnation: the first `:` and the last `@` do so.
+        // A name may contain separators: parsing splits at the first `:` and the last `@`.
         let is_link = |s: &Segment| s.incarnation > 0 && sane(&s.kind.0, b"/@:") && sane(&s.name, b"/");
         !self.0.is_empty() && self.0.len() <= MAX_CHAIN && self.0.iter().all(is_link)
     }

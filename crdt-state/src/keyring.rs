@@ -1,7 +1,7 @@
-//! The keys that values are sealed with, one for each epoch of the cluster's secrets, as far as they are here.
+//! The locally available encryption keys, one per epoch.
 //!
-//! An epoch is everything that members hold in common at a time: it begins with the founding or with a rotation. What else is in
-//! such a set, how it is kept and how it reaches a node does not live here, nor which epoch is the current one.
+//! An epoch is a generation of the cluster's secrets, started by the founding or a rotation. Its other secrets, their storage and
+//! distribution, and the choice of the current epoch are handled elsewhere.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +12,7 @@ use zeroize::Zeroize;
 /// The most epochs that a keyring holds, and that the cluster remembers to have begun.
 pub const MAX_EPOCHS: usize = 64;
 
-/// Names a set of secrets: the beginning of a hash of all that is in it.
+/// Identifies an epoch: a prefix of the hash of its secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct EpochId(pub [u8; 16]);
 
@@ -22,7 +22,7 @@ impl fmt::Display for EpochId {
     }
 }
 
-/// The key by which the values of one epoch are sealed. Forgotten in memory once it is dropped.
+/// An epoch's encryption key. Zeroed on drop.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DataKey([u8; 32]);
 
@@ -52,7 +52,7 @@ impl Drop for DataKey {
     }
 }
 
-/// The keyring holds as many epochs as it may; nothing was put in.
+/// The keyring is full; the key was not added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the keys of {MAX_EPOCHS} epochs are kept already")]
 pub struct KeyringFull;
@@ -65,7 +65,7 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// A keyring that holds the key of the cluster's founding, the epoch that nobody has to begin.
+    /// A keyring with the founding epoch's key.
     #[must_use]
     pub fn new(founding: EpochId, key: DataKey) -> Self {
         Keyring { keys: BTreeMap::from([(founding, key)]), founding }
@@ -77,7 +77,7 @@ impl Keyring {
         self.founding
     }
 
-    /// Puts a key in. One that is there already stays: the id follows from the set that the key is from.
+    /// Adds a key. An existing one is kept, since the epoch id determines it.
     ///
     /// # Errors
     /// When [`MAX_EPOCHS`] are held.

@@ -1,7 +1,7 @@
 //! The layout: how a Kubernetes object becomes flat leaves and comes back.
 //!
-//! Which lists are keyed is a table that is handed in (Kubernetes' own knowledge lives in `skein-kube`), and wire format:
-//! every change names the version of the table it was written with. The way back needs no table.
+//! The caller supplies the table of keyed lists (see `skein-kube`). It is part of the wire format: each change names its table version.
+//! Unflattening needs no table.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +16,7 @@ const ORDER_STEP: i64 = 1 << 20;
 /// The most leaves that one object may have.
 pub const MAX_LEAVES: usize = 8192;
 
-/// What paths begin with that are no part of the object: notes that are kept beside its fields and merge as they do, such as
-/// what each tool applied. No field of Kubernetes' begins so.
+/// The path prefix of hidden metadata that merges like fields, such as what each manager applied. No Kubernetes field has it.
 pub const NOTE_PREFIX: char = '$';
 
 /// Which lists have which keys.
@@ -56,7 +55,7 @@ impl Layout {
         Layout { version, keyed: keyed.collect(), external: BTreeSet::new() }
     }
 
-    /// With maps whose texts are kept beside the document whatever their length, by kind and path: they are secrets.
+    /// Adds the maps, by kind and path, whose values are secret and so always external.
     #[must_use]
     pub fn with_external_values<'a>(mut self, maps: impl IntoIterator<Item = (Kind, &'a str)>) -> Self {
         self.external.extend(maps.into_iter().map(|(kind, path)| (kind, path.to_owned())));
@@ -99,7 +98,7 @@ pub fn diff(old: &BTreeMap<LeafPath, Leaf>, new: &BTreeMap<LeafPath, Scalar>) ->
     gone.chain(set.map(|(path, value)| Edit { path: path.clone(), value: Some(value.clone()) })).collect()
 }
 
-/// The edits that do to an object what was done between two forms of it: what both forms have alike is left alone.
+/// The edits from `before` to `after`, leaving equal fields untouched.
 #[must_use]
 pub fn changes(before: &BTreeMap<LeafPath, Scalar>, after: &BTreeMap<LeafPath, Scalar>) -> Vec<Edit> {
     let gone =
@@ -108,8 +107,7 @@ pub fn changes(before: &BTreeMap<LeafPath, Scalar>, after: &BTreeMap<LeafPath, S
     gone.chain(set.map(|(path, value)| Edit { path: path.clone(), value: Some(value.clone()) })).collect()
 }
 
-/// The edits that belong to edits of elements of a list which also stands as a whole, since both were written concurrently: nobody sees the
-/// whole beside its elements, and it would be back once the last of them goes.
+/// Edits that remove an atomic list hidden by concurrently written elements. It would otherwise reappear with the last one's removal.
 #[must_use]
 pub fn hidden_lists(old: &BTreeMap<LeafPath, Leaf>, edits: &[Edit]) -> Vec<Edit> {
     let edited: BTreeSet<&str> = edits.iter().map(|edit| &*edit.path).collect();
@@ -196,7 +194,7 @@ impl Flatten<'_> {
             let mut child = path.to_owned();
             path::push_element(&mut child, &keys_of(path, keys, element)?);
             if !seen.insert(child.clone()) {
-                // What its keys do not tell apart merges as one value.
+                // A list with duplicate keys merges atomically.
                 return self.leaf(path, Scalar::Json(Value::from(elements.to_vec()).to_string().into()));
             }
             paths.push(child);
@@ -289,7 +287,7 @@ impl Node {
             Scalar::Float(number) => number.into(),
             Scalar::Str(text) | Scalar::External(text) => Value::from(&*text),
             Scalar::Json(text) => serde_json::from_str(&text).unwrap_or(Value::Null),
-            // Whoever wants the text puts it in its place first, see `Store::json_of`.
+            // Callers resolve external values first; see `Store::json_of`.
             Scalar::Blob(_) => return None,
         })
     }

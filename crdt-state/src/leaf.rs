@@ -16,19 +16,19 @@ pub type LeafPath = Arc<str>;
 pub enum Scalar {
     /// `null`: the field is set, to nothing.
     Null,
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
-    /// A whole number.
+    /// An integer.
     Int(i64),
     /// Any other number.
     Float(f64),
-    /// A text.
+    /// A string.
     Str(Arc<str>),
     /// A value that is replaced as a whole, as canonical JSON: a list without a key, an empty map.
     Json(Arc<str>),
-    /// A text that a write wants kept beside the document, see [`blob`](crate::blob). In edits alone: what is stored mentions it.
+    /// A string to store as a [`blob`](crate::blob). Occurs only in edits; the document holds a reference.
     External(Arc<str>),
-    /// The mention of a text that is kept beside the document.
+    /// A reference to an external value.
     Blob(BlobRef),
 }
 

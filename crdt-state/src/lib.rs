@@ -1,8 +1,7 @@
-//! What the cluster wants, and what its nodes say: state that merges without coordination, and without any IO.
+//! The cluster's desired state and its nodes' reports, as CRDTs. No IO.
 //!
-//! Objects (many writers, a small Automerge document each), reports (one writer), deletions (numbers that only rise) and
-//! memberships (signed, a chain to the founder). Automerge is named in this crate alone. What a field means to
-//! Kubernetes does not live here: the layout of lists is a table that is handed in.
+//! It holds objects (multi-writer, one Automerge document each), reports (single-writer), deletion numbers and signed membership records.
+//! Only this crate uses Automerge. Kubernetes semantics stay outside: the caller supplies the list layout.
 
 pub mod blob;
 pub mod checkpoint;

@@ -1,9 +1,8 @@
-//! Changes that were built on all that an object has, which nearly all are. Nothing is merged then: what Automerge would make
-//! of them follows from their operations alone, so they are written and applied without a document, in a fraction of the time
-//! and with nothing kept in memory.
+//! The fast path for changes that depend on all of an object's heads, as nearly all do. They need no merge, so they are written and applied
+//! without loading an Automerge document.
 //!
-//! Only what Automerge itself would have written passes here, byte for byte; all else, and every change that was made concurrently
-//! from another, is for validation's trial on a document. Property tests hold both against each other.
+//! It accepts only the exact bytes that Automerge would write. Anything else, including concurrent changes, is validated on a document.
+//! Property tests compare both paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -15,7 +14,7 @@ use crate::WriteId;
 use crate::leaf::{Edit, LeafPath, Scalar};
 use crate::object::{Authorship, Leaf, ObjectState, StoredChange, from_scalar, to_automerge};
 
-/// The operations that stand for a field's value now, in Automerge's order; none for a field that is not there.
+/// The operations holding a field's current values, in Automerge's order; empty if it is unset.
 type Standing = Vec<OpId>;
 
 /// Authors a change of an object: the chunk, or `None` when the edits change nothing.
@@ -43,8 +42,7 @@ pub(crate) fn author(state: &ObjectState, edits: &[Edit], by: &Authorship) -> Op
     Some(change.raw_bytes().to_vec())
 }
 
-/// An object's fields after a change that passed validation's rules. `None`: it was made concurrently with others, or not in the way in which
-/// Automerge writes; then a document has to show what comes of it.
+/// The fields after a validated change. `None` if it is concurrent or not canonical, and so needs a document.
 pub(crate) fn leaves_after(
     state: &ObjectState,
     expanded: &ExpandedChange,
@@ -77,7 +75,7 @@ pub(crate) fn leaves_after(
                 leaves.insert(LeafPath::from(path.as_str()), leaf);
                 vec![OpId::new(counter, &expanded.actor_id)]
             }
-            // To strike out what is not there leaves no trace in a document, which would then not be what was signed.
+            // A document would drop the deletion of an absent field, and then differ from what was signed.
             OpType::Delete if !before.is_empty() => {
                 leaves.remove(path.as_str());
                 Standing::new()
@@ -89,20 +87,19 @@ pub(crate) fn leaves_after(
     Some(leaves)
 }
 
-/// What a change names as its past when it was built on all that is there: the heads, and, as Automerge has it, the actor's own
-/// last change also where others have built on it since.
+/// A linear change's dependencies: the heads and, as in Automerge, the actor's last change even if it is not a head.
 fn all_of(state: &ObjectState, actor: &[u8]) -> Vec<WriteId> {
     let own = state.last_change(actor).map(|change| change.id);
     let all: BTreeSet<WriteId> = state.heads().iter().copied().chain(own).collect();
     all.into_iter().collect()
 }
 
-/// Whether the chunk is what Automerge makes of the operations in it: no other encoding, nothing beside them.
+/// Whether the chunk is exactly Automerge's encoding of its operations.
 fn is_as_automerge_writes(expanded: &ExpandedChange, chunk: &[u8]) -> bool {
     expanded.extra_bytes.is_empty() && Change::from(expanded.clone()).raw_bytes() == chunk
 }
 
-/// What stands for a field in an object. `None`: the object does not know who wrote it, which cannot be.
+/// A field's current operations. `None` if their change is unknown, which should not happen.
 fn standing_of(state: &ObjectState, path: &str) -> Option<Standing> {
     let Some(leaf) = state.leaf(path) else { return Some(Standing::new()) };
     let writes = std::iter::once((leaf.write, leaf.counter));
@@ -122,7 +119,7 @@ struct Writer<'a> {
     actor: &'a ActorId,
     start_op: u64,
     operations: Vec<Op>,
-    /// Fields that this change has written: what stands for them now, and their value.
+    /// The current operations and value of each field written so far.
     pending: BTreeMap<&'a str, (Standing, Option<&'a Scalar>)>,
 }
 
@@ -140,8 +137,8 @@ impl<'a> Writer<'a> {
         let (standing, value) = match &edit.value {
             Some(wanted) if value == Some(wanted) => (standing, value),
             Some(wanted) => {
-                // Writing what one side of a dispute says must be a write of its own. Automerge would only strike out
-                // the other sides, and whoever replaces the value apart would take this write along unseen.
+                // Choosing one of several conflicting values must be a new write. Automerge would only delete the others, and a concurrent
+                // overwrite would silently discard the choice.
                 let before = if is_disputed { self.push(edit, OpType::Delete, standing) } else { standing };
                 (self.push(edit, OpType::Put(to_automerge(wanted)), before), Some(wanted))
             }
@@ -151,7 +148,7 @@ impl<'a> Writer<'a> {
         self.pending.insert(&edit.path, (standing, value));
     }
 
-    /// Adds an operation on what stands for a field. Returns what stands for it then.
+    /// Adds an operation that supersedes `standing`. Returns the field's new operations.
     fn push(&mut self, edit: &Edit, action: OpType, standing: Standing) -> Standing {
         let counter = self.start_op + self.operations.len() as u64;
         let after = match action {

@@ -1,4 +1,4 @@
-//! Who was admitted, by whom, who left and who was removed: signed statements in a chain that ends at the founder.
+//! Membership: signed admissions, departures and removals, in a chain that ends at the founder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,11 +20,9 @@ use role::admitted;
 
 /// The most nodes that may ever be admitted to one cluster.
 pub const MAX_MEMBERS: usize = 4096;
-/// The most statements that are kept: beyond it nobody is admitted any more. Who leaves may still say so, and each member may
-/// still remove some others.
+/// The most membership records. Beyond it admissions are rejected; departures and some removals per member are still accepted.
 pub const MAX_STATEMENTS: usize = 3 * MAX_MEMBERS;
-/// The most bytes that all statements together have, with the same exceptions. Statements of a node that was called by a short
-/// name have some two hundred each.
+/// The total size limit of all records, with the same exceptions. A typical record has about 200 bytes.
 pub const MAX_STATEMENT_BYTES: usize = 8 << 20;
 /// The longest name of a node, in bytes: what DNS allows.
 pub const MAX_NAME_BYTES: usize = 253;
@@ -32,7 +30,7 @@ pub const MAX_NAME_BYTES: usize = 253;
 /// A node that was admitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Who.
+    /// Its id.
     pub id: NodeId,
     /// What it was called when it was admitted.
     pub name: String,
@@ -42,7 +40,7 @@ pub struct Member {
     pub stamp: Hlc,
     /// The hash of the token that it showed; zeros for the founder.
     pub token: [u8; 32],
-    /// What it was admitted as; if as both, a member.
+    /// Its role; member takes precedence over observer.
     pub role: Role,
     /// Why it does not belong to the cluster any more, if it does not.
     pub ended: Option<Ended>,
@@ -55,12 +53,12 @@ pub enum Ended {
     Left(Hlc),
     /// A member removed it. Its key never comes back.
     Removed {
-        /// Who did; of several the first in the order of their keys.
+        /// The remover; the lowest id if there are several.
         by: NodeId,
         /// When.
         stamp: Hlc,
     },
-    /// Only a removed node vouches for it, and whoever removed that node had not seen it admitted. Somebody else may admit it.
+    /// Its only sponsor was removed by a node that had not seen the admission. It may be admitted again.
     Unvouched,
 }
 
@@ -78,18 +76,18 @@ impl Member {
     }
 }
 
-/// Names a statement: the node that it is about, its kind, and who says it.
+/// Identifies a membership record: subject, kind and author.
 pub type StatementName = (NodeId, u8, NodeId);
 
 const FOUNDING: u8 = 0;
 const ADMISSION: u8 = 1;
 const DEPARTURE: u8 = 2;
-/// The kind of the statements that remove somebody, in their names.
+/// The record kind of a removal.
 pub const REMOVAL: u8 = 3;
-/// An admission as an observer. A kind of its own, so that it takes nothing from what the same author says of a node as a member.
+/// The record kind of an observer's admission. Distinct, so that it cannot replace the same author's admission as a member.
 const OBSERVATION: u8 = 4;
 
-/// The name of a statement that this author makes, if the body is one.
+/// The record's key; `None` if the body is not a membership record.
 #[must_use]
 pub fn statement_name(author: NodeId, body: &Body) -> Option<StatementName> {
     match body {
@@ -102,19 +100,17 @@ pub fn statement_name(author: NodeId, body: &Body) -> Option<StatementName> {
     }
 }
 
-/// Whether a statement lets somebody in: the founding, or an admission in whatever role.
+/// Whether a record is the founding or an admission.
 #[must_use]
 pub fn lets_in(name: &StatementName) -> bool {
     name.1 == FOUNDING || is_admission(name)
 }
 
-/// All that is known of who belongs to the cluster.
+/// The membership records and the members derived from them.
 ///
-/// An admission counts once its author's own admission as a member does, in whatever order they arrive: what an observer says
-/// of others never counts. Of several admissions of one node the earliest counts, and the greatest role: a key that was let in
-/// as a member does not become an observer's, whoever says so. Of several departures the latest. A removal ends a node for ever, whoever else says what, and
-/// with it the admissions by that node that its remover had not seen: their stamps are the removed node's own word. Two
-/// members that remove each other apart are both out.
+/// An admission is valid once its author is a full member, in any order of arrival. A node's earliest admission, highest role and latest
+/// departure apply. Removal is permanent, and voids the node's admissions that the remover had not seen, since their timestamps cannot be
+/// trusted. Two members that remove each other concurrently are both removed.
 #[derive(Debug, Clone, Default)]
 pub struct Members {
     envelopes: BTreeMap<StatementName, Arc<Envelope>>,
@@ -123,10 +119,9 @@ pub struct Members {
     active: BTreeSet<NodeId>,
     /// What the envelopes have together, in bytes.
     bytes: usize,
-    /// Whether statements were taken in of which nothing was computed yet, see [`Members::settle`].
+    /// Whether new records await [`Members::settle`].
     stale: bool,
-    /// Whether an admission waits for that of its author, or there is a removal, whose author may not be known yet: then one more
-    /// admission may change the standing of others.
+    /// Whether an admission awaits its author's, or a removal exists. A new admission may then affect other nodes.
     entangled: bool,
 }
 
@@ -150,7 +145,7 @@ impl Members {
         self.active.contains(node)
     }
 
-    /// Whether a node was ever admitted: what it said then still counts.
+    /// Whether a node was ever admitted. If so, its signed messages stay valid.
     #[must_use]
     pub fn is_known(&self, node: &NodeId) -> bool {
         self.members.contains_key(node)
@@ -162,18 +157,18 @@ impl Members {
         self.members.get(node)
     }
 
-    /// All that were ever admitted, those that do not belong to the cluster any more included.
+    /// All nodes ever admitted, including former members.
     pub fn iter(&self) -> impl Iterator<Item = &Member> {
         self.members.values()
     }
 
-    /// Those who belong to the cluster.
+    /// The current members.
     #[must_use]
     pub fn active(&self) -> &BTreeSet<NodeId> {
         &self.active
     }
 
-    /// How many nodes a token let in, as far as is known here.
+    /// How many known nodes were admitted with a token.
     #[must_use]
     pub fn admitted_with(&self, token: &[u8; 32]) -> usize {
         let with = |(name, body): (&StatementName, &Body)| match body {
@@ -183,42 +178,41 @@ impl Members {
         self.statements.iter().filter_map(with).collect::<BTreeSet<_>>().len()
     }
 
-    /// Whether a node is known as a member, not only as an observer: then what it says of others counts.
+    /// Whether a node was admitted as a full member, and so may admit and remove others.
     fn is_full(&self, node: &NodeId) -> bool {
         self.members.get(node).is_some_and(|member| member.role == Role::Member)
     }
 
-    /// The stamp of the latest statement about a node: what is said of it next must be later, whatever clocks say.
+    /// The timestamp of the latest record about a node. The next must be later, regardless of clock skew.
     #[must_use]
     pub fn latest_word_on(&self, node: &NodeId) -> Hlc {
         self.about(node).filter_map(|(_, body)| stamp_of(body)).max().unwrap_or_default()
     }
 
-    /// The statements themselves, for storing and sending.
+    /// The signed records, for storing and sending.
     pub fn envelopes(&self) -> impl Iterator<Item = (&StatementName, &Arc<Envelope>)> {
         self.envelopes.iter()
     }
 
-    /// The statements that let a node in.
+    /// A node's admissions.
     pub fn admissions_of(&self, node: &NodeId) -> impl Iterator<Item = (&StatementName, &Arc<Envelope>)> {
         let names = self.about(node).map(|(name, _)| name).filter(|name| lets_in(name));
         names.filter_map(|name| self.envelopes.get_key_value(name))
     }
 
-    /// What a node has said of its own departure, if it ever left.
+    /// A node's departure record, if any.
     #[must_use]
     pub fn departure_of(&self, node: &NodeId) -> Option<&Arc<Envelope>> {
         self.envelopes.get(&(*node, DEPARTURE, *node))
     }
 
-    /// One statement.
+    /// One record.
     #[must_use]
     pub fn envelope(&self, item: &StatementName) -> Option<&Arc<Envelope>> {
         self.envelopes.get(item)
     }
 
-    /// Takes a statement in. `None`: it is no news or no valid statement. Otherwise its name, by which it is stored. What follows
-    /// from it counts after [`Members::settle`].
+    /// Adds a record and returns its key; `None` if it is known or invalid. Takes effect after [`Members::settle`].
     pub fn insert(&mut self, cluster: &ClusterId, envelope: &Arc<Envelope>, body: Body) -> Option<StatementName> {
         let author = envelope.author();
         let item = statement_name(author, &body)?;
@@ -227,16 +221,16 @@ impl Members {
                 cluster_id(&author, nonce) == *cluster && name.len() <= MAX_NAME_BYTES
             }
             Body::Admission { name, .. } => name.len() <= MAX_NAME_BYTES && self.has_room(envelope),
-            // Anybody can make up keys that leave.
+            // Anyone can generate keys and sign departures.
             Body::Departure { .. } => self.has_room(envelope) || self.is_known_by_now(&author),
-            // Who is asked to go leaves by itself; a removal of oneself would only make it impossible to come back.
+            // A node must leave instead: removing itself would only prevent rejoining.
             Body::Removal { node, seen, .. } => {
                 let may_be = *node != author && seen.len() <= MAX_SEEN;
                 may_be && (self.has_room(envelope) || self.is_reserved_removal(&author, node))
             }
             _ => true,
         };
-        // Of two statements of one author about one node the later stands: who left and was admitted again, for example.
+        // An author's later record about a node replaces the earlier, as on readmission.
         let is_later = self.envelopes.get(&item).is_none_or(|known| known.sequence() < envelope.sequence());
         if !is_valid || !is_later {
             return None;
@@ -248,8 +242,8 @@ impl Members {
         Some(item)
     }
 
-    /// Finds out what follows from the statements that were taken in since the last time; whether there were any of which something
-    /// may follow for others than those whom they are about. Once for many of them: a hostile member may have made thousands.
+    /// Processes new records; returns whether any may affect nodes other than their subjects. Batched, because a hostile member may send
+    /// thousands.
     pub fn settle(&mut self) -> bool {
         let is_stale = std::mem::take(&mut self.stale);
         if is_stale {
@@ -267,8 +261,7 @@ impl Members {
         self.is_known(node)
     }
 
-    /// Takes in the admission of somebody of whom nothing was said, where nobody else's standing follows from it: nearly all
-    /// are such, and to compute everything again for each would take a cluster of a thousand minutes to form.
+    /// The fast path for a new node's admission that affects no other. Recomputing each time would take minutes for 1000 nodes.
     fn admit_simply(&mut self, author: NodeId, body: &Body) -> bool {
         let Body::Admission { node, .. } = body else { return false };
         if self.stale || self.entangled || !self.is_full(&author) || self.about(node).next().is_some() {
@@ -287,7 +280,7 @@ impl Members {
         self.statements.range(from..).take_while(move |((of, _, _), _)| *of == about)
     }
 
-    /// Finds out everything again, in a time that grows little faster than the statements: any member may have made thousands.
+    /// Recomputes membership in near-linear time: any member may have written thousands of records.
     fn recompute(&mut self) {
         self.members.clear();
         let known = self.reached(|_| true);
@@ -322,7 +315,7 @@ impl Members {
     }
 }
 
-/// When a statement about a member was made.
+/// A membership record's timestamp.
 pub(crate) fn stamp_of(body: &Body) -> Option<Hlc> {
     match body {
         Body::Founding { stamp, .. }

@@ -1,4 +1,4 @@
-//! What was computed once and is worth keeping: loaded documents, merges and checked signatures.
+//! A cache of loaded documents, merge results and verified signatures.
 //!
 //! Merging is a pure function of (state, change), so in the simulator hundreds of nodes share one cache and each merge is
 //! done once. A cache never changes a result, only how long it takes.
@@ -38,7 +38,7 @@ impl MergeCacheLimits {
 #[derive(Clone)]
 pub struct MergeCache(Arc<Mutex<Inner>>);
 
-/// What it holds is nobody's business in a log, and much.
+/// The contents are large and sensitive, so they are omitted.
 impl std::fmt::Debug for MergeCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("MergeCache(..)")
@@ -135,7 +135,7 @@ impl MergeCache {
     }
 }
 
-/// A map that forgets what was put in longest ago.
+/// A map with FIFO eviction.
 struct Bounded<K, V> {
     entries: BTreeMap<K, (u64, V)>,
     ages: BTreeMap<u64, K>,

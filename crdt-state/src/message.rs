@@ -1,5 +1,4 @@
-//! What a change's message says: with which tool somebody asked for it, who that was, whether the tool applied what it
-//! wants as a whole, and whether the write was decided. Which fields follow from that as whose does not live here.
+//! A change's commit message: field manager, user, operation, and whether the write was decided. Field ownership is derived elsewhere.
 
 use std::fmt;
 
@@ -15,13 +14,13 @@ const UPDATE: &str = "Update";
 /// What marks a snapshot. With it the longest message has 255 characters, of the 256 that a change keeps.
 const SNAPSHOT: &str = "s";
 
-/// How a tool wrote, in Kubernetes' words.
+/// The `managedFields` operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum Operation {
     /// It set single fields, or sent the whole object.
     #[default]
     Update,
-    /// It sent what it wants of the object, and wants to keep that.
+    /// A server-side apply.
     Apply,
 }
 
@@ -45,12 +44,10 @@ pub struct Message<'a> {
     pub user: &'a str,
     /// How the tool wrote.
     pub operation: Operation,
-    /// The write was decided: whoever made it knew all that was decided before, and others accepted it. The number is the term of
-    /// the leader that did, and 0 where the object's owner did. Of values that were written concurrently the one of the later term
-    /// holds, whatever the clocks say.
+    /// Set for a decided write, which saw all earlier decisions and was accepted by peers: the leader's term, or 0 for a coordinator. Among
+    /// concurrent values the later term wins, regardless of clocks.
     pub decided: Option<u64>,
-    /// The change holds the whole object and takes the place of all that was decided before; see [`snapshot`](crate::snapshot). Only
-    /// what was decided can say so.
+    /// The change holds the whole object and replaces earlier decisions; see [`snapshot`](crate::snapshot). Decided writes only.
     pub snapshot: bool,
 }
 

@@ -1,4 +1,4 @@
-//! One object's state: immutable, named by its heads, shared by whoever holds it.
+//! One object's state: immutable, shared, and identified by its heads.
 //!
 //! Made by [`crate::validation`] from what a peer sent, or by `ObjectState::edit` from what was asked here. Who wins a leaf is
 //! decided here: among concurrent values the latest term of those that were decided, then the greatest hybrid logical clock, ties
@@ -22,10 +22,10 @@ mod merge;
 
 pub use history::FieldEdit;
 
-/// A field's value, who wrote it when, and what was written concurrently with it.
+/// A field's value, its origin, and any concurrent values.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Leaf {
-    /// The value that is in force.
+    /// The winning value.
     pub value: Scalar,
     /// When it was written.
     pub stamp: Hlc,
@@ -35,12 +35,12 @@ pub struct Leaf {
     pub write: WriteId,
     /// The number of the operation that wrote it; with the change's actor it names that operation in Automerge.
     pub counter: u64,
-    /// Concurrent values that lost, the one that would win without the others first.
+    /// The losing concurrent values, best first.
     pub others: Vec<Contender>,
 }
 
 impl Leaf {
-    /// All its values, the one in force first.
+    /// All values, the winner first.
     fn contenders(&self) -> impl Iterator<Item = Contender> {
         let Leaf { stamp, author, write, counter, .. } = *self;
         let first = Contender { value: self.value.clone(), stamp, author, write, counter };
@@ -68,11 +68,11 @@ pub struct Contender {
 pub struct StoredChange {
     /// Its hash.
     pub id: WriteId,
-    /// As it was signed.
+    /// The signed envelope.
     pub envelope: Arc<Envelope>,
     /// How long the Automerge chunk is, see [`StoredChange::chunk`].
     pub chunk_bytes: usize,
-    /// What it was built on.
+    /// Its dependencies.
     pub deps: Vec<WriteId>,
     /// The actor that made it.
     pub actor: Vec<u8>,
@@ -84,7 +84,7 @@ pub struct StoredChange {
     pub stamp: Hlc,
     /// Whether it touches `spec`.
     pub touches_spec: bool,
-    /// What the change's message says: who asked for it, with which tool.
+    /// The commit message, naming the user and field manager.
     pub message: String,
     /// Whether it was decided, and in which term: see [`Message::decided`](crate::Message::decided).
     pub decided: Option<u64>,
@@ -100,7 +100,7 @@ impl StoredChange {
     }
 }
 
-/// How far an actor has come.
+/// An actor's progress.
 #[derive(Debug, Clone, Copy)]
 struct Last {
     /// Its last change, which is always kept.
@@ -133,7 +133,7 @@ pub struct Authorship {
     pub actor: Vec<u8>,
     /// The stamp.
     pub stamp: Hlc,
-    /// Who asked for it, with which tool.
+    /// The commit message.
     pub message: String,
 }
 
@@ -177,19 +177,19 @@ impl ObjectState {
         self.leaves.get(path)
     }
 
-    /// A field's value that is in force.
+    /// A field's winning value.
     #[must_use]
     pub fn get(&self, path: &str) -> Option<&Scalar> {
         self.leaves.get(path).map(|leaf| &leaf.value)
     }
 
-    /// The blobs that its fields mention, those of values that lost included.
+    /// The referenced blobs, including conflict losers.
     #[must_use]
     pub fn blobs(&self) -> &BTreeSet<BlobId> {
         &self.blobs
     }
 
-    /// The object as Kubernetes would store it, without name and status, and without what is kept beside the document: that
+    /// The object as Kubernetes would store it, without name and status, and without external values, which
     /// [`Store::json_of`](crate::Store::json_of) adds.
     #[must_use]
     pub fn to_json(&self) -> serde_json::Value {
@@ -226,15 +226,15 @@ impl ObjectState {
         self.changes.values().filter(|change| change.deps.is_empty() && !change.snapshot).map(|change| change.id)
     }
 
-    /// The changes that somebody with `heads` lacks, in an order in which they can be applied. Heads that are unknown here
-    /// are passed over. Where history was dropped, these are the kept changes that it is not known to have.
+    /// The changes that a peer with `heads` lacks, in an order in which they can be applied. Heads that are unknown here are ignored. Where
+    /// history was dropped, these are the kept changes that it is not known to have.
     #[must_use]
     pub fn changes_since(&self, heads: &[WriteId]) -> Vec<&Arc<StoredChange>> {
         let seen = self.seen_with(heads);
         let lacks =
             |change: &&Arc<StoredChange>| seen.get(&change.actor[..]).is_none_or(|seen| change.sequence > *seen);
         let mut missing: Vec<_> = self.changes.values().filter(lacks).collect();
-        // A change's operations count on from those it was built on, so this order is a causal one.
+        // Operation counters exceed those of dependencies, so this order is causal.
         missing.sort_by_key(|change| (change.max_op, change.id));
         missing
     }
@@ -246,7 +246,7 @@ impl ObjectState {
 
     /// The greatest counter of an operation; 0 of an object of which nothing is known.
     pub(crate) fn max_op(&self) -> u64 {
-        // What a change was built on has lesser counters.
+        // Dependencies have lower counters.
         self.heads.iter().filter_map(|head| self.changes.get(head)).map(|head| head.max_op).max().unwrap_or(0)
     }
 
@@ -255,7 +255,7 @@ impl ObjectState {
         self.changes.get(&self.last.get(actor)?.id)
     }
 
-    /// This object with one more change that was built on all it has, and the leaves that come of it.
+    /// A copy with a linear change and its resulting leaves.
     pub(crate) fn followed_by(&self, leaves: BTreeMap<LeafPath, Leaf>, change: &Arc<StoredChange>) -> Self {
         let (changes, last, base) = (self.changes.clone(), self.last.clone(), self.base.clone());
         let mut next = ObjectState { changes, last, base, ..ObjectState::empty(self.key.clone()) };
@@ -264,7 +264,7 @@ impl ObjectState {
         next
     }
 
-    /// Takes one more change in that was built on all it has, with the leaves that come of it.
+    /// Applies a linear change and its resulting leaves in place.
     pub(crate) fn follow(&mut self, leaves: BTreeMap<LeafPath, Leaf>, change: &Arc<StoredChange>) {
         self.note(change);
         self.blobs = blob::mentioned(&leaves);
@@ -293,7 +293,7 @@ impl ObjectState {
         next.settled()
     }
 
-    /// With what follows from its heads and leaves.
+    /// Recomputes the fields derived from heads and leaves.
     fn settled(mut self) -> Self {
         self.heads.sort_unstable();
         self.version = version_of(&self.key, &self.heads);
@@ -301,15 +301,15 @@ impl ObjectState {
         self
     }
 
-    /// The same object, of which a snapshot says when it was created and how often its `spec` was changed.
+    /// Sets the creation time and generation from a snapshot.
     pub(crate) fn with_past(mut self, born: Hlc, generation: u64) -> Self {
         (self.born, self.generation) = (born, generation);
         self
     }
 }
 
-/// The actor of one start of a node: the author's first bytes, by which validation knows it, and a nonce, since an actor that
-/// comes back after a restored backup would repeat its numbers for ever.
+/// The actor id for one run: a prefix of the author, checked by validation, and a nonce, so that restoring a backup cannot reuse sequence
+/// numbers.
 #[must_use]
 pub fn actor(author: &NodeId, nonce: u64) -> Vec<u8> {
     [&author.0[..8], &nonce.to_be_bytes()[..]].concat()
@@ -358,10 +358,10 @@ pub(crate) fn to_automerge(value: &Scalar) -> ScalarValue {
         Scalar::Int(number) => ScalarValue::Int(*number),
         Scalar::Float(number) => ScalarValue::F64(*number),
         Scalar::Str(text) => ScalarValue::Str((&**text).into()),
-        // Texts are taken, so the values that are replaced as a whole go as bytes.
+        // Atomic JSON values are stored as bytes to distinguish them from strings.
         Scalar::Json(text) => ScalarValue::Bytes(text.as_bytes().to_vec()),
         Scalar::Blob(blob) => ScalarValue::Bytes(blob.to_bytes()),
-        // The store has put a mention in its place; were it forgotten, a secret must not get into the history.
+        // The store has already substituted a reference. Even if not, a secret must not enter the history.
         Scalar::External(_) => ScalarValue::Null,
     }
 }

@@ -1,12 +1,11 @@
-//! An envelope that was checked and read: what it says beside how it was signed, and how it is written to disk. Each is made
-//! once; where many nodes share a cache, as in the simulator, they share these too.
+//! A verified envelope with its decoded body and disk encoding, each computed once. Simulated nodes share them through the cache.
 
 use std::sync::{Arc, OnceLock};
 
 use crate::envelope::{Body, Envelope};
 use crate::store::Report;
 
-/// An envelope and what follows from it alone. Cheap to clone.
+/// A verified, decoded envelope. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Opened(Arc<Inner>);
 
@@ -20,7 +19,7 @@ struct Inner {
 }
 
 impl Opened {
-    /// Of an envelope whose body was read and whose signature is known to be good.
+    /// The signature must already be verified.
     pub(crate) fn new(envelope: Arc<Envelope>, body: Body) -> Self {
         let report = match &body {
             Body::Report { section, stamp, body } => Some(Arc::new(Report {
@@ -37,12 +36,12 @@ impl Opened {
         Opened(Arc::new(Inner { envelope, body, report, row_key, encoded }))
     }
 
-    /// As it was signed.
+    /// The signed envelope.
     pub(crate) fn envelope(&self) -> &Arc<Envelope> {
         &self.0.envelope
     }
 
-    /// What it says.
+    /// The decoded body.
     pub(crate) fn body(&self) -> &Body {
         &self.0.body
     }
@@ -57,7 +56,7 @@ impl Opened {
         self.0.encoded.get_or_init(|| self.0.envelope.encode().into()).clone()
     }
 
-    /// The key under which it is stored, which follows from what it says; `make` makes it at the first call.
+    /// The storage key, derived from the body by `make` on the first call.
     pub(crate) fn row_key(&self, make: impl FnOnce() -> Vec<u8>) -> Arc<[u8]> {
         self.0.row_key.get_or_init(|| make().into()).clone()
     }

@@ -1,7 +1,6 @@
-//! Which epochs of the cluster's secrets were begun, when and by whom: signed statements, each a thing of its own.
+//! Signed records of key rotations.
 //!
-//! The secrets themselves do not live here, nor the keys: see [`keyring`](crate::keyring). Whether a statement's author could make
-//! it is for [`Members`](crate::Members) to say.
+//! The keys are in [`keyring`](crate::keyring). [`Members`](crate::Members) decides whether a record's author was authorized.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,23 +11,23 @@ use crate::keyring::{EpochId, MAX_EPOCHS};
 use crate::members::{Seen, tag_of_rotation};
 use crate::{Envelope, Hlc};
 
-/// An epoch that a member has begun.
+/// The start of an epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rotation {
-    /// Which.
+    /// The new epoch.
     pub epoch: EpochId,
     /// When.
     pub stamp: Hlc,
-    /// Who.
+    /// The author.
     pub by: NodeId,
-    /// What earlier epochs gave out counts until then, milliseconds since the Unix epoch by the wall clock.
+    /// When credentials of earlier epochs expire, in Unix milliseconds.
     pub lapse_ms: u64,
 }
 
-/// Names a statement: the beginning of its envelope's hash, so that nobody can put another in its place.
+/// Identifies a rotation: a prefix of its envelope's hash, so it cannot be substituted.
 pub type RotationName = [u8; 16];
 
-/// The name of a statement.
+/// A rotation's id.
 #[must_use]
 pub fn name_of(envelope: &Envelope) -> RotationName {
     let mut name = [0; 16];
@@ -36,11 +35,10 @@ pub fn name_of(envelope: &Envelope) -> RotationName {
     name
 }
 
-/// The statements that count, at most [`MAX_EPOCHS`]: the latest.
+/// The latest valid rotations, at most [`MAX_EPOCHS`].
 ///
-/// A statement counts if its author was ever admitted, and if each member that removed its author had seen it; not while nobody
-/// but a removed node vouches for its author. What does not count any more is let go, so that nobody who was removed can crowd
-/// others' out.
+/// A rotation is valid if its author was admitted and all the author's removers had seen it, unless only a removed node vouches for the
+/// author. Invalid ones are dropped, so a removed node cannot crowd out others.
 #[derive(Debug, Clone, Default)]
 pub struct Rotations {
     said: BTreeMap<RotationName, (Rotation, Arc<Envelope>)>,
@@ -61,20 +59,20 @@ impl Rotations {
         self.said.values().filter(|(rotation, _)| rotation.epoch == *epoch).map(|(rotation, _)| rotation.stamp).max()
     }
 
-    /// A statement as it was signed.
+    /// A rotation's envelope.
     #[must_use]
     pub fn envelope(&self, name: &RotationName) -> Option<&Arc<Envelope>> {
         self.said.get(name).map(|(_, envelope)| envelope)
     }
 
-    /// The statements of one author: what its removal says was seen.
+    /// An author's rotations, to list in its removal.
     pub fn by<'a>(&'a self, author: &NodeId) -> impl Iterator<Item = Seen> + use<'a> {
         let author = *author;
         let by_author = self.said.iter().filter(move |(_, (rotation, _))| rotation.by == author);
         by_author.map(|(name, (_, envelope))| Seen { said: tag_of_rotation(name), sequence: envelope.sequence() })
     }
 
-    /// Takes a statement in. `None`: it is known, or there are [`MAX_EPOCHS`] later ones. Otherwise what had to go for it.
+    /// Adds a rotation and returns the evicted one, if any. `None` if it is known, or there are [`MAX_EPOCHS`] later ones.
     pub fn insert(&mut self, rotation: Rotation, envelope: &Arc<Envelope>) -> Option<Option<RotationName>> {
         let name = name_of(envelope);
         if self.said.contains_key(&name) {
@@ -89,7 +87,7 @@ impl Rotations {
         (earliest != name).then_some(Some(earliest))
     }
 
-    /// Lets go of what does not count; which these were.
+    /// Drops and returns the invalid rotations.
     pub fn retain(&mut self, counts: impl Fn(&RotationName, &Rotation) -> bool) -> Vec<RotationName> {
         let gone = self.said.iter().filter(|(name, (rotation, _))| !counts(name, rotation));
         let gone: Vec<RotationName> = gone.map(|(name, _)| *name).collect();
@@ -98,7 +96,7 @@ impl Rotations {
     }
 }
 
-/// A statement's place in the order of all.
+/// A rotation's sort key.
 fn place((name, (rotation, _)): (&RotationName, &(Rotation, Arc<Envelope>))) -> (Hlc, EpochId, RotationName) {
     (rotation.stamp, rotation.epoch, *name)
 }

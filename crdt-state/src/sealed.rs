@@ -1,6 +1,6 @@
-//! Texts under seal: encrypted with an epoch's key for one object of one cluster, and read again by whoever holds that key.
+//! Encryption of values with an epoch's key, bound to one object of one cluster.
 //!
-//! Which epoch holds, and when a text is sealed again, does not live here.
+//! The store chooses the epoch and when to reseal.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::{ClusterId, ObjectKey};
 
 /// How many bytes a salt is long.
 const SALT: usize = 16;
-/// How much longer what is sealed is than its text: a salt before it, and a tag that proves it behind.
+/// The bytes that sealing adds: the salt and the authentication tag.
 const OVERHEAD: usize = SALT + 16;
 
 /// A text and its salt, encrypted and authenticated (XChaCha20-Poly1305). Belongs to one object of one cluster: elsewhere it
@@ -35,7 +35,7 @@ impl fmt::Debug for Sealed {
     }
 }
 
-/// Whose text it is.
+/// The cluster and object that a value is bound to.
 #[derive(Debug, Clone, Copy)]
 pub struct ValueContext<'a> {
     /// The cluster.
@@ -44,10 +44,10 @@ pub struct ValueContext<'a> {
     pub key: &'a ObjectKey,
 }
 
-/// What was under seal.
+/// A decrypted value.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Unsealed {
-    /// Names it.
+    /// Its id.
     pub id: BlobId,
     /// Its salt.
     pub salt: [u8; SALT],
@@ -62,13 +62,13 @@ impl fmt::Debug for Unsealed {
     }
 }
 
-/// Why a text cannot be read.
+/// Why decryption failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
-    /// The key is not here. It may come.
+    /// The key has not arrived.
     #[error("a value is sealed under epoch {0}, whose key is not here")]
     NoKey(EpochId),
-    /// It was not sealed with that key, or for another object, or was changed on its way.
+    /// Wrong key, wrong object, or modified ciphertext.
     #[error("a value that its epoch's key does not open for this object")]
     Broken,
     /// It is too long.
@@ -91,15 +91,15 @@ impl Sealed {
         let nonce = nonce(&epoch, place, author, &BlobRef::of(salt, text).id);
         let clear = [&salt[..], text.as_bytes()].concat();
         let payload = Payload { msg: &clear, aad: &about(&epoch, place) };
-        // It fails for nothing that is shorter than 256 GB.
+        // Cannot fail below 256 GB.
         let bytes = cipher.encrypt(XNonce::from_slice(&nonce), payload).ok()?;
         Some(Sealed { epoch, nonce, bytes: bytes.into() })
     }
 
-    /// Reads it.
+    /// Decrypts the value.
     ///
     /// # Errors
-    /// When it is too long, the key is not here, or what is sealed is not what it says to be.
+    /// When it is too long, the key is missing, or authentication fails.
     pub fn open(&self, keyring: &Keyring, place: ValueContext<'_>) -> Result<Unsealed, SealError> {
         if self.bytes.len() > MAX_BLOB_BYTES + OVERHEAD {
             return Err(SealError::TooLong);
@@ -112,12 +112,11 @@ impl Sealed {
         Ok(Unsealed { id: BlobRef::of(salt, &text).id, salt: *salt, text })
     }
 
-    /// Seals other bytes than a value, such as a question that holds one. `about` says what they are and for whom: it must be the
-    /// same when they are opened. `None`: the epoch's key is not here.
+    /// Seals arbitrary bytes, such as a request, with `about` as associated data. `None` if the epoch's key is missing.
     #[must_use]
     pub fn seal_bytes(keyring: &Keyring, epoch: EpochId, about: &[u8], clear: &[u8]) -> Option<Self> {
         let aad = about_bytes(&epoch, about);
-        // A hash with the key before it: nobody else can tell from it what is sealed, and the same comes of the same bytes alone.
+        // A keyed hash: it reveals nothing about the plaintext, and repeats only for identical input.
         let hash = Sha256::new().chain_update(b"skein nonce of bytes\0").chain_update(keyring.get(&epoch)?.bytes());
         let hash = hash.chain_update((aad.len() as u64).to_be_bytes()).chain_update(&aad).chain_update(clear);
         let digest: [u8; 32] = hash.finalize().into();
@@ -128,10 +127,10 @@ impl Sealed {
         Some(Sealed { epoch, nonce, bytes: bytes.into() })
     }
 
-    /// Reads other bytes than a value.
+    /// Decrypts arbitrary bytes.
     ///
     /// # Errors
-    /// When the key is not here, or what is sealed is not what it says to be.
+    /// When the key is missing or authentication fails.
     pub fn open_bytes(&self, keyring: &Keyring, about: &[u8]) -> Result<Vec<u8>, SealError> {
         let cipher = cipher(keyring, &self.epoch).ok_or(SealError::NoKey(self.epoch))?;
         let payload = Payload { msg: &self.bytes, aad: &about_bytes(&self.epoch, about) };
@@ -149,7 +148,7 @@ fn cipher(keyring: &Keyring, epoch: &EpochId) -> Option<XChaCha20Poly1305> {
     Some(XChaCha20Poly1305::new(keyring.get(epoch)?.bytes().into()))
 }
 
-/// What is authenticated with the text: an envelope that names another object or epoch opens nothing.
+/// The associated data, which binds a value to its object and epoch.
 fn about(epoch: &EpochId, place: ValueContext<'_>) -> Vec<u8> {
     let key = postcard::to_stdvec(place.key).unwrap_or_default();
     [&b"skein sealed value\0"[..], &epoch.0, &place.cluster.0, &key].concat()
@@ -159,8 +158,8 @@ fn about_bytes(epoch: &EpochId, about: &[u8]) -> Vec<u8> {
     [&b"skein sealed bytes\0"[..], &epoch.0, about].concat()
 }
 
-/// No two texts ever share one: it follows from the id, which is a hash of salt and text. That the same author makes the same
-/// again of the same text, key and object tells nobody anything, and needs no randomness and no count that a disk could forget.
+/// Derived from the id, a hash of salt and value, so distinct values never share a nonce. Repeating identical input leaks nothing, and no
+/// randomness or persistent counter is needed.
 fn nonce(epoch: &EpochId, place: ValueContext<'_>, author: &NodeId, id: &BlobId) -> [u8; 24] {
     let hash = Sha256::new().chain_update(b"skein nonce\0").chain_update(author.0).chain_update(id);
     let digest: [u8; 32] = hash.chain_update(about(epoch, place)).finalize().into();

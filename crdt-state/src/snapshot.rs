@@ -1,8 +1,7 @@
-//! Snapshots: changes that hold a whole object and take the place of all that was known of it before.
+//! Snapshots: changes that hold a whole object and replace its history.
 //!
-//! They are for what is decided in order and never merged. A Lease is renewed every two seconds for years, and all that anybody
-//! needs of it is its last decision. Of two snapshots the later decision stands: that of the later term, then of the later stamp.
-//! What a snapshot cannot show by itself, when the object was created and who wrote the fields that it repeats, is in a note.
+//! They suit objects that are decided in order and never merged: a Lease is renewed every two seconds, and only its last decision matters.
+//! The later term wins, then the later timestamp. A hidden field keeps the creation time and each field's writer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,17 +18,17 @@ use crate::{Hlc, Message, WriteId, linear};
 /// The kind whose objects are decided in order; no other has snapshots.
 pub const KIND: &str = "Lease.coordination.k8s.io";
 
-/// The note of what was before. No client sees it, see [`NOTE_PREFIX`](crate::layout::NOTE_PREFIX).
+/// The hidden field that summarizes the history. No client sees it, see [`NOTE_PREFIX`](crate::layout::NOTE_PREFIX).
 const PAST: &str = "$past";
 
-/// What a snapshot says of the time before it.
+/// A snapshot's summary of the history it replaces.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Past {
     /// The stamp of the object's creation.
     born: Hlc,
     /// How many changes touched `spec`, this one included.
     generation: u64,
-    /// What it was built on, and takes the place of.
+    /// The heads that it replaces.
     replaces: Vec<[u8; 32]>,
     /// Who wrote the fields that this one repeats.
     writes: Vec<Write>,
@@ -43,14 +42,14 @@ struct Write {
     fields: Vec<LeafPath>,
 }
 
-/// Which of two changes was decided later: that of the later term, then the later one.
+/// Orders decisions by term, then timestamp.
 type Rank = (u64, Hlc, WriteId);
 
 fn rank(change: &StoredChange) -> Rank {
     (term(change.decided), change.stamp, change.id)
 }
 
-/// The term counts before the clock: an earlier leader, with a clock that is ahead, may have decided what nobody accepted.
+/// The term outranks the clock: an earlier leader with a fast clock may have made an unaccepted decision.
 fn term(decided: Option<u64>) -> u64 {
     if injected::is(Bug::OlderDecisionWins) { 0 } else { decided.unwrap_or_default() }
 }
@@ -84,7 +83,7 @@ pub(crate) fn author(state: &ObjectState, edits: &[Edit], by: &Authorship) -> Op
         writes.entry((stamp, message)).or_default().push(path);
     }
     past.writes = writes.into_iter().map(|((stamp, message), fields)| Write { stamp, message, fields }).collect();
-    // Numbers and texts: serde has nothing to refuse.
+    // Serializing numbers and strings cannot fail.
     let past = Scalar::Json(serde_json::to_string(&past).unwrap_or_default().into());
     let note = Edit::set(PAST, past);
     let whole = fields.into_iter().map(|(path, value)| Edit { path: path.clone(), value: Some(value.clone()) });
@@ -114,7 +113,7 @@ pub(crate) fn take(
     Ok(empty.followed_by(leaves, stored).with_past(past.born, past.generation))
 }
 
-/// Whether the object is a snapshot that was decided later than a change: then it does without the change.
+/// Whether the object is a later snapshot that supersedes this change.
 pub(crate) fn overrules(state: &ObjectState, change: &Change) -> bool {
     let message = change.message().unwrap_or_default();
     let stamp = Hlc(u64::try_from(change.timestamp()).unwrap_or(u64::MAX));
@@ -134,7 +133,7 @@ fn past_of(leaves: &BTreeMap<LeafPath, Leaf>) -> Option<Past> {
     }
 }
 
-/// What the changes of an object were built on, each by its hash: of a snapshot that is what it took the place of, which is not here.
+/// Each change's dependencies. For a snapshot, the heads that it replaced, which are no longer stored.
 pub fn built_on(object: &ObjectState) -> impl Iterator<Item = (WriteId, Vec<WriteId>)> + '_ {
     object.changes().values().map(|change| {
         let past = past_of(object.leaves()).filter(|_| change.snapshot);
@@ -143,7 +142,7 @@ pub fn built_on(object: &ObjectState) -> impl Iterator<Item = (WriteId, Vec<Writ
     })
 }
 
-/// When each field of an object was written, and what the change says that did.
+/// The timestamp and commit message of each field's last write.
 #[must_use]
 pub fn origins(object: &ObjectState) -> BTreeMap<LeafPath, (Hlc, Arc<str>)> {
     let written = |(path, leaf): (&LeafPath, &Leaf)| {

@@ -1,7 +1,6 @@
-//! The store: everything this node knows, in one place with one door in for each way something becomes known.
+//! The store: this node's replica of the cluster state.
 //!
-//! It holds no disk and no network: what must be written is drained as [`Record`]s, what changed as [`StoreChange`]s, and
-//! what peers should hear is what the authoring calls return.
+//! It does no IO. Callers drain [`Record`]s to persist and [`StoreChange`]s to react to, and broadcast the envelopes that writes return.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +48,7 @@ pub const MAX_REPORT_BYTES: usize = 64 * 1024;
 /// The longest name of a section.
 pub const MAX_SECTION_BYTES: usize = 128;
 
-/// Who this node is in the store's eyes.
+/// This node's identity and keys.
 #[derive(Debug, Clone)]
 pub struct Identity {
     /// The node's key.
@@ -58,18 +57,18 @@ pub struct Identity {
     pub cluster: ClusterId,
     /// This start's boot incarnation: greater than that of every earlier start.
     pub boot: u64,
-    /// Drawn for this start, so that no actor ever comes back.
+    /// Random for each start, so that actor ids are never reused.
     pub nonce: u64,
     /// The layout's version that local edits follow.
     pub layout_version: u16,
-    /// The keys that values are sealed with, as far as they are here.
+    /// The available encryption keys.
     pub keyring: Keyring,
 }
 
-/// One section of what a node says of itself.
+/// One section of a node's report.
 #[derive(Debug, Clone)]
 pub struct Report {
-    /// Who says it.
+    /// The author.
     pub node: NodeId,
     /// The section's name.
     pub section: Arc<str>,
@@ -77,9 +76,9 @@ pub struct Report {
     pub sequence: Sequence,
     /// When.
     pub stamp: Hlc,
-    /// What; empty: the section is retracted.
+    /// The contents; empty if retracted.
     pub body: Arc<[u8]>,
-    /// As it was signed.
+    /// The signed envelope.
     pub envelope: Arc<Envelope>,
 }
 
@@ -94,16 +93,16 @@ pub struct Record {
     pub value: Option<Arc<[u8]>>,
 }
 
-/// What became different.
+/// A change notification.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StoreChange {
-    /// An object was created, edited or is over; one that is over need not have been here.
+    /// An object was created, edited or deleted. A deleted one may never have been stored here.
     Object(ObjectKey),
     /// A section of a node's reports.
     Report(NodeId, Arc<str>),
-    /// Somebody was admitted or left.
+    /// Membership changed.
     Members,
-    /// An epoch of the cluster's secrets was begun, one counts no more, or other keys are here.
+    /// The rotations or the keyring changed.
     Epochs,
     /// An edit was lost to a deletion that had not seen it: the object, and who deleted it.
     EditLost(ObjectKey, NodeId),
@@ -112,15 +111,15 @@ pub enum StoreChange {
 /// Why a local write was refused; nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EditError {
-    /// The object or one of its owners is over.
+    /// The object or one of its owners is deleted.
     #[error("{0} is over: it or one of its owners was deleted")]
     Over(ObjectKey),
-    /// The edit does not pass validation that peers would put it through.
+    /// The edit would fail peers' validation.
     #[error("{key}: {reason}")]
     Refused {
         /// The object.
         key: ObjectKey,
-        /// Why.
+        /// The validation error.
         reason: ValidationError,
     },
     /// The name is not one that a key may hold.
@@ -134,7 +133,7 @@ pub enum EditError {
     ReportTooLong(usize),
 }
 
-/// Everything this node knows of what the cluster wants and of what its nodes say.
+/// This node's replica of the desired state and all reports.
 pub struct Store {
     identity: Identity,
     actor: Vec<u8>,
@@ -156,7 +155,7 @@ pub struct Store {
     drained: u64,
     unseen: Vec<Unseen>,
     hurt: restore::Hurt,
-    /// What was last said with this node's key and not by this start nor one that its disk remembers: when, and what it said of itself.
+    /// The time and status of the last report signed with this node's key by an unknown run.
     foreign: Option<(Hlc, Arc<[u8]>)>,
     ended: BTreeMap<ObjectKey, unseen::Last>,
     awaited: unseen::Awaited,
@@ -220,8 +219,8 @@ impl Store {
         self.identity.boot
     }
 
-    /// Takes out what was last said with this node's key and not by it: when, and the section "node" if it was that. A start before a
-    /// restored backup may have said it, or another machine.
+    /// Takes the last report signed with this node's key by an unknown run: its time, and its body if it is the "node" section. It comes
+    /// from a clone, or from before a backup was restored.
     pub fn take_foreign_word(&mut self) -> Option<(Hlc, Arc<[u8]>)> {
         self.foreign.take()
     }
@@ -232,13 +231,13 @@ impl Store {
         self.objects.get(key)
     }
 
-    /// Whether an object exists and neither it nor an owner of it is over.
+    /// Whether an object exists and neither it nor an owner of it is deleted.
     #[must_use]
     pub fn is_live(&self, key: &ObjectKey) -> bool {
         self.objects.contains_key(key) && self.incarnations.is_live(key)
     }
 
-    /// Whether an incarnation, or one of its owners', has ended; a key that no node makes never began.
+    /// Whether an incarnation or an owner has ended. False for a malformed key.
     #[must_use]
     pub fn is_over(&self, key: &ObjectKey) -> bool {
         !key.check() || !self.incarnations.is_live(key)
@@ -300,19 +299,19 @@ impl Store {
         &self.members
     }
 
-    /// A hash of all that is wanted: equal at two peers exactly if their objects, deletions and members are.
+    /// A hash of the desired state: equal at two peers exactly if their objects, deletions and members are.
     #[must_use]
     pub fn state_hash(&self) -> [u8; 32] {
         self.wanted.root()
     }
 
-    /// The digest of what is wanted.
+    /// The digest of the desired state.
     #[must_use]
     pub fn wanted(&self) -> &DigestTable {
         &self.wanted
     }
 
-    /// The digest of what is reported.
+    /// The digest of the reports.
     #[must_use]
     pub fn reported(&self) -> &DigestTable {
         &self.reported
@@ -323,12 +322,12 @@ impl Store {
         self.incarnations.deletions()
     }
 
-    /// The statement that holds a name's deletion number.
+    /// A name's tombstone.
     pub(crate) fn deletion(&self, name: &NameKey) -> Option<Arc<Envelope>> {
         self.incarnations.deletion(name).map(|(_, envelope)| envelope.clone())
     }
 
-    /// Whether neither a key's incarnation nor an owner's is known to be over; the object itself need not be here.
+    /// Whether neither a key's incarnation nor an owner's is known to be deleted; the object itself need not be here.
     pub(crate) fn could_live(&self, key: &ObjectKey) -> bool {
         self.incarnations.is_live(key)
     }
@@ -337,7 +336,7 @@ impl Store {
         self.reports.get(&(*node, section.into())).map(|report| report.envelope.clone())
     }
 
-    /// What became different since the last call, each once, in a fixed order.
+    /// The changes since the last call, each once, in a fixed order.
     pub fn drain_changes(&mut self) -> BTreeSet<StoreChange> {
         self.drained += self.changed.len() as u64;
         std::mem::take(&mut self.changed)
@@ -349,7 +348,7 @@ impl Store {
         &self.changed
     }
 
-    /// How many changes were drained so far: whoever was told of fewer has missed some.
+    /// How many changes were drained so far. A consumer that saw fewer has missed some.
     #[must_use]
     pub fn drained(&self) -> u64 {
         self.drained
@@ -373,11 +372,10 @@ impl Store {
         std::mem::take(&mut self.records)
     }
 
-    /// Edits an object, or creates it. `message` says who asked for it, with which tool. Returns what was said, the change last;
-    /// nothing: nothing changes.
+    /// Edits or creates an object. `message` names the user and field manager. Returns the envelopes, the change last; none for a no-op.
     ///
     /// # Errors
-    /// When the object is over or the edit is too large; nothing is changed then.
+    /// When the object is deleted or the edit is too large; nothing is changed then.
     pub fn edit(
         &mut self,
         now: Now,
@@ -436,7 +434,7 @@ impl Store {
         snapshot::author(state, edits, &by)
     }
 
-    /// Says something about this node; an empty body retracts the section. `None`: that is what it says already.
+    /// Sets a section of this node's report; an empty body retracts it. `None` if unchanged.
     ///
     /// # Errors
     /// When the section is too long; the one before stays.
@@ -476,7 +474,7 @@ impl Store {
         self.objects.get(key).cloned().unwrap_or_else(|| Arc::new(ObjectState::empty(key.clone())))
     }
 
-    /// Puts an object's new state in its place; `said` is the change that made it.
+    /// Stores an object's new state and the change that produced it.
     fn put_object(&mut self, object: &Arc<ObjectState>, said: &Opened) {
         let envelope = said.envelope();
         let key = object.key().clone();
@@ -496,7 +494,7 @@ impl Store {
         self.hold_object(object);
     }
 
-    /// A snapshot takes the place of what was here of its object, on disk too.
+    /// Deletes the rows that a snapshot replaces.
     fn forget_replaced(&mut self, object: &ObjectState) {
         let Some(before) = self.objects.get(object.key()) else { return };
         if object.key().kind().as_str() != snapshot::KIND {
@@ -530,7 +528,7 @@ fn change_row(key: &ObjectKey, id: &WriteId) -> Vec<u8> {
     row
 }
 
-/// A statement about a member, twice.
+/// The two disk copies of a membership record.
 fn member_records((node, kind, author): &members::StatementName, said: &Envelope) -> [Record; 2] {
     let key: Arc<[u8]> = [&node.0[..], &[*kind], &author.0[..]].concat().into();
     let value: Arc<[u8]> = said.encode().into();

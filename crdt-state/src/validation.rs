@@ -40,17 +40,16 @@ pub enum ValidationError {
     /// The object has it already.
     #[error("already applied")]
     Known,
-    /// The object has had its actor's change of this number, and dropped it. It was not held against the rules.
+    /// The change with this actor and sequence number was compacted away. It was not validated.
     #[error("already applied and compacted")]
     Dropped,
     /// It was built on changes that are not here yet; ask for them and offer it again.
     #[error("built on {} changes that are not here", .0.len())]
     Missing(Vec<WriteId>),
-    /// It breaks a rule, whatever the object has: everybody sees that.
+    /// It is invalid in any state, so every node rejects it.
     #[error("{0}")]
     Invalid(&'static str),
-    /// It does not go with what this node has of the object: its author says one thing here and another thing there. Whoever has
-    /// the other one cannot see that.
+    /// It contradicts the local history: its author equivocated. A node with the other branch cannot detect that.
     #[error("{0}")]
     Contradicts(&'static str),
 }
@@ -78,7 +77,7 @@ pub fn admit(
         }
         Ok(Some(leaves)) => Arc::new(state.followed_by(leaves, &stored)),
         _ if state.checkpoint().is_some() => Arc::new(state.with_operations(&expanded, &stored)?),
-        // It was made concurrently with others, or by somebody who writes in another way.
+        // The change is concurrent or not canonical.
         _ => catch_unwind(AssertUnwindSafe(|| merge(merge_cache, state, change, &stored)))
             .map_err(|_| ValidationError::Contradicts("applying it fails"))??,
     };
@@ -99,7 +98,7 @@ pub fn admit_own(
     chunk: &[u8],
 ) -> Result<(), ValidationError> {
     let id = news(state, chunk)?;
-    // Where many share a cache, as in the simulator, whoever starts again shares what it holds with those that ran on.
+    // In the simulator, a restarted node shares state with the others through the cache.
     if let Some(merged) = merge_cache.merged(state, &id) {
         *state = merged;
         return Ok(());
@@ -143,7 +142,7 @@ fn apply_own(
     Ok(merged)
 }
 
-/// Whether an object does without a change, since it is a snapshot that was decided later.
+/// Whether a later snapshot supersedes this change.
 pub(crate) fn is_overruled(state: &ObjectState, chunk: &[u8]) -> bool {
     state.key().kind().as_str() == snapshot::KIND
         && catch_unwind(|| Change::from_bytes(chunk.to_vec()).ok())
@@ -168,7 +167,7 @@ fn news(state: &ObjectState, chunk: &[u8]) -> Result<WriteId, ValidationError> {
     if state.changes().contains_key(&id) { Err(ValidationError::Known) } else { Ok(id) }
 }
 
-/// Reads a change and holds it against the rules.
+/// Parses and validates a change.
 fn read(
     state: &ObjectState,
     id: WriteId,
@@ -184,7 +183,7 @@ fn read(
     Ok((change, expanded, stored))
 }
 
-/// Reads a change that a checkpoint names, and holds it against the rules that need no look at its past.
+/// Parses a checkpoint's change, and checks the rules that do not require its dependencies.
 pub(crate) fn read_alone(said: &Opened) -> Result<(ExpandedChange, Arc<StoredChange>), ValidationError> {
     let Body::Change { chunk, .. } = said.body() else { return Err(ValidationError::Invalid("not a change")) };
     let (id, change) = (check_chunk(chunk)?, parse(chunk)?);

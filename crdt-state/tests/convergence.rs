@@ -1,5 +1,4 @@
-//! Whatever is written where, in any order, with any loss, doubling and partition: all replicas end in the same state, what
-//! was written is kept or reported, and what was deleted stays deleted.
+//! Under any reordering, loss, duplication and partition, replicas converge, writes are kept or reported, and deletions are final.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};

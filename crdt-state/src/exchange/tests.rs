@@ -1,4 +1,4 @@
-//! What comes of the envelopes of one message, whoever sent them and in whatever order.
+//! Tests of applying one message's envelopes, from any sender and in any order.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -50,7 +50,7 @@ fn a_message_in_the_opposite_order_is_taken_in_whole_and_none_of_it_is_looked_at
 #[test]
 fn who_says_one_thing_here_and_another_there_is_to_blame_and_not_who_passes_it_on() {
     let (mut stores, said) = cluster(4);
-    // The third lies: it is two.
+    // The third node equivocates.
     let mut other = store(3, 1);
     give(&mut other, &said);
     let (here, there) = (edit(&mut stores[2], "here"), edit(&mut other, "there"));
@@ -71,7 +71,7 @@ fn what_breaks_a_rule_is_the_fault_of_who_sends_it_and_is_passed_on_by_nobody_wh
     let broken = [Arc::new(Envelope::seal(&keys(3), &stores[0].cluster(), Sequence { boot: 1, number: 99 }, &broken))];
     let refused = give(&mut stores[0], &broken).refused;
     assert!(matches!(&refused[..], [Refusal { by: None, .. }]), "{refused:?}");
-    // Where the object is over nobody looks, so nobody vouches for it.
+    // Changes to a deleted object are not validated, so they are not relayed.
     stores[1].delete(NOW, &map().with_incarnation(1));
     let outcome = give(&mut stores[1], &broken);
     assert!(outcome.refused.is_empty() && outcome.applied.is_empty() && outcome.known.is_empty());

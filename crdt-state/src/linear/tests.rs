@@ -1,4 +1,4 @@
-//! Whatever is written without a document is what Automerge would have written, and comes to what Automerge would have made.
+//! The fast path must produce the same bytes and state as Automerge.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ fn merge_cache() -> MergeCache {
     MergeCache::new(MergeCacheLimits { documents: 64, merges: 0, signatures: 0, shares_envelopes: false })
 }
 
-/// Somebody who writes.
+/// An author's key.
 fn author_number(n: u8) -> Keypair {
     Keypair::from_secret([n + 1; 32])
 }
@@ -80,7 +80,7 @@ fn assert_same(one: &ObjectState, other: &ObjectState) {
     assert!(one.changes().keys().eq(other.changes().keys()));
 }
 
-/// An edit of a few fields, by somebody, who had heard of all others or only of those before the last round.
+/// An edit based on the current state or on the previous one.
 #[derive(Debug, Clone)]
 struct Write {
     by: u8,
@@ -116,7 +116,7 @@ proptest! {
         let mut state = Arc::new(ObjectState::empty(key()));
         let mut before = state.clone();
         for (write, stamp) in writes.iter().zip(1..) {
-            // Who has written since cannot have heard of less than that: its numbers would come twice.
+            // An actor cannot branch from before its own last change: it would reuse a sequence number.
             let last = |state: &ObjectState| state.last_change(&authorship(write.by, 0).actor).map(|last| last.id);
             let heard_of = if write.apart && last(&before) == last(&state) { &before } else { &state };
             let (edits, by) = (edits_of(write), authorship(write.by, stamp));
@@ -142,7 +142,7 @@ fn started() -> Arc<ObjectState> {
     validation::admit(&merge_cache(), &Arc::new(state), &sealed(0, &chunk), &chunk).unwrap()
 }
 
-/// A change of `data.a` by somebody who may write operations as they like.
+/// A change of `data.a` with forged operations.
 fn forged(state: &ObjectState, forge: impl FnOnce(&mut ExpandedChange)) -> (ExpandedChange, Arc<StoredChange>) {
     let chunk = author(state, &[Edit::set("data.a", Scalar::str("y"))], &authorship(0, 2)).unwrap();
     let mut expanded = Change::from_bytes(chunk).unwrap().decode();
@@ -183,7 +183,7 @@ fn operations_that_automerge_would_not_write_are_left_to_the_trial() {
         &|change| change.operations[0].pred = vec![OpId(1, nobody.clone())].into(),
         &|change| change.operations[0].pred = vec![].into(),
         &|change| change.operations[0].pred = vec![OpId(2, actor.clone())].into(),
-        // It strikes out what is not there.
+        // It deletes an absent field.
         &|change| {
             change.operations[0].key = Key::Map("data.b".into());
             change.operations[0].action = OpType::Delete;

@@ -1,4 +1,4 @@
-//! What a member that means harm, or a key that was stolen, can do with statements, and what it cannot.
+//! Tests of membership records from a hostile member or a stolen key.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Instant;
@@ -33,7 +33,7 @@ impl World {
         world
     }
 
-    /// Whether it was taken.
+    /// Returns whether the record was accepted.
     fn say(&mut self, by: u64, body: Body) -> bool {
         self.next += 1;
         self.say_as(by, Sequence { boot: 1, number: self.next }, body)
@@ -102,7 +102,7 @@ fn whoever_lets_in_made_up_nodes_by_the_thousand_takes_nobody_with_it_whom_it_le
         let mut node = [0; 32];
         node[..8].copy_from_slice(&n.to_be_bytes());
         let body = world.admission(NodeId(node), 5);
-        // What is signed is looked at by the store.
+        // Signatures are checked by the store.
         world.next += 1;
         let said = Envelope::seal(&keys(2), &world.cluster, Sequence { boot: 1, number: world.next }, &body);
         world.members.insert(&world.cluster, &Arc::new(said), body);

@@ -1,4 +1,4 @@
-//! What a removal ends: the removed node, and what it said that its removers had not seen. Who says so is decided in `members`.
+//! A removal ends a node's membership and voids its records that the removers had not seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,39 +12,37 @@ use crate::Hlc;
 use crate::envelope::{Body, Sequence};
 use crate::keyring::MAX_EPOCHS;
 
-/// The most that one removal names as seen: all that the removed node can have said. So none of it is ever left out, and whoever
-/// lets in made-up nodes by the thousand cannot have those forgotten whom it let in honestly.
+/// The most records that a removal lists: all that a node can have written, so fake admissions cannot crowd out real ones.
 pub const MAX_SEEN: usize = MAX_STATEMENTS + MAX_EPOCHS;
-/// How many removals of each member's are taken though there is no room for statements any more.
+/// How many removals per member are accepted beyond the record limit.
 const RESERVED_REMOVALS: usize = 64;
 
-/// How a removal calls something that the removed node had said: a hash, so that nobody can say something else later that is
-/// called the same.
+/// Identifies a record in a removal. It is a hash, so no later record can take its place.
 pub type SaidTag = [u8; 20];
 
-/// Something that the removed node had said before, as far as its remover had seen: it stays.
+/// A record by the removed node that the remover had seen. It stays valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
-    /// What.
+    /// Identifies the record.
     pub said: SaidTag,
-    /// Its number: what is said of the same node later brings nobody back.
+    /// Its sequence number. Later records about the same node cannot readmit it.
     pub sequence: Sequence,
 }
 
-/// What all removals of one node say together.
+/// The combined removals of one node.
 pub(super) struct Removals {
     by: NodeId,
     stamp: Hlc,
-    /// What of the removed node each of its removers had seen, and under which number the first of them.
+    /// The records that every remover had seen, each with the lowest sequence number.
     seen: BTreeMap<SaidTag, Sequence>,
 }
 
-/// How an admission is called by the removal of who made it.
+/// An admission's tag.
 pub(super) fn tag_of_admission((node, kind, _): &StatementName) -> SaidTag {
     tag(*kind, &node.0)
 }
 
-/// How a rotation is called by the removal of who began it.
+/// A rotation's tag.
 #[must_use]
 pub fn tag_of_rotation(name: &[u8; 16]) -> SaidTag {
     const ROTATION: u8 = 255;
@@ -62,15 +60,14 @@ fn tag(kind: u8, about: &[u8]) -> SaidTag {
 }
 
 impl Members {
-    /// Whom a node has admitted, as far as is known here: what its removal says was seen.
+    /// A node's known admissions of others, to list in its removal.
     #[must_use]
     pub fn admitted_by(&self, author: &NodeId) -> Vec<Seen> {
         let said = self.envelopes.iter().filter(|(name, _)| is_admission(name) && name.2 == *author);
         said.map(|(name, envelope)| Seen { said: tag_of_admission(name), sequence: envelope.sequence() }).collect()
     }
 
-    /// Whether something that a node said counts, by what its removals would call it: not if a member has removed the node and
-    /// had not seen it, nor while nobody but a removed node vouches for the node.
+    /// Whether a record is valid: not if a remover of its author had not seen it, or only a removed node vouches for the author.
     #[must_use]
     pub fn stands(&self, author: &NodeId, said: &SaidTag) -> bool {
         let is_vouched = self.members.get(author).is_none_or(|member| member.ended != Some(Ended::Unvouched));
@@ -81,14 +78,14 @@ impl Members {
         is_vouched && !self.about(author).any(unseen)
     }
 
-    /// Whoever fills up the statements must not become impossible to remove: beyond them each member may still remove some others.
+    /// Each member has a reserve of removals, so that a node that fills the record table can still be removed.
     pub(super) fn is_reserved_removal(&mut self, author: &NodeId, node: &NodeId) -> bool {
         self.settle();
         let by_author = self.envelopes.keys().filter(|(_, kind, by)| *kind == REMOVAL && by == author);
         self.is_full(author) && self.is_known(node) && by_author.count() < RESERVED_REMOVALS
     }
 
-    /// Who was removed by a member, whoever that is by now.
+    /// The nodes removed by a current or former member.
     pub(super) fn removals(&self) -> BTreeMap<NodeId, Removals> {
         // Of a node that has admitted nobody it does not matter what was seen.
         let authors: BTreeSet<NodeId> =
@@ -127,8 +124,8 @@ impl Members {
         self.is_full(&name.2) && (is_unseen || removals.get(&name.2).is_none_or(is_of_time))
     }
 
-    /// Whether all who removed an admission's author had seen one like it. What the author says of the same node since takes nothing
-    /// away: a key that was stolen and removed must not throw out those whom it let in honestly.
+    /// Whether all removers of the author had seen some version of this admission. A removed key must not be able to expel nodes by
+    /// reissuing their admissions.
     fn was_seen(name: &StatementName, removals: &BTreeMap<NodeId, Removals>) -> bool {
         let seen = |removals: &Removals| removals.seen.contains_key(&tag_of_admission(name));
         injected::is(Bug::UnseenAdmissionCounts) || removals.get(&name.2).is_none_or(seen)
@@ -153,7 +150,7 @@ impl Members {
     }
 }
 
-/// Whether a statement lets somebody in, in whatever role.
+/// Whether a record is an admission, in any role.
 pub(super) fn is_admission((_, kind, _): &StatementName) -> bool {
     [ADMISSION, OBSERVATION].contains(kind)
 }

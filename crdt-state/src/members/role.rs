@@ -1,4 +1,4 @@
-//! What a node is let in as, and what an admission makes of it. Which admissions count is decided in `members`.
+//! Node roles, and how admissions determine them. `members` decides which admissions are valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +13,13 @@ use crate::envelope::Body;
 pub enum Role {
     /// It holds the state and serves the API. It runs nothing, does not vote, and neither admits nor removes anybody.
     Observer,
-    /// It does all that a node does.
+    /// A full member.
     #[default]
     Member,
 }
 
 impl Role {
-    /// How people write it.
+    /// The user-facing name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -36,8 +36,7 @@ impl Members {
         self.members.get(node).is_some_and(|member| member.role == Role::Observer)
     }
 
-    /// Those who were let in as observers only, those who do not belong to the cluster any more included: until everybody has heard of
-    /// an end, nobody may take them for members.
+    /// All observers, including former ones: they must not pass for members while their exit propagates.
     #[must_use]
     pub fn observers(&self) -> BTreeSet<NodeId> {
         let is_observer = |member: &&Member| member.role == Role::Observer;
@@ -51,7 +50,7 @@ impl Members {
         self.about(node).any(|(name, body)| with(body) && self.is_full(&name.2))
     }
 
-    /// Takes in one admission of a node: the earliest counts, and the greatest role.
+    /// Applies an admission. The earliest admission and the highest role win.
     pub(super) fn take_in(&mut self, mut member: Member) {
         if let Some(known) = self.members.get_mut(&member.id) {
             let role = known.role.max(member.role);
@@ -64,7 +63,7 @@ impl Members {
         self.members.insert(member.id, member);
     }
 
-    /// Who has a chain to the founder of admissions that count, each by a member, and as what: the greatest role of several.
+    /// The nodes with a valid chain of admissions to the founder, each with its highest role.
     pub(super) fn reached(&self, counts: impl Fn(&StatementName) -> bool) -> BTreeMap<NodeId, Role> {
         let (mut said, mut open) = (BTreeMap::<NodeId, Vec<(NodeId, Role)>>::new(), Vec::new());
         for (name, body) in &self.statements {
@@ -88,7 +87,7 @@ impl Members {
     }
 }
 
-/// What a founding or an admission makes of a node, if its author's word counts.
+/// The member that a founding or admission creates, if valid.
 pub(super) fn admitted(id: NodeId, admitted_by: NodeId, body: &Body) -> Option<Member> {
     let (name, token, stamp, role) = match body {
         Body::Founding { name, stamp, .. } => (name.clone(), [0; 32], *stamp, Role::Member),
@@ -138,7 +137,7 @@ mod tests {
         say(by, at, body)
     }
 
-    /// By somebody who had seen nothing of what the removed node had said.
+    /// A removal that lists no records as seen.
     fn removal(by: u8, at: u64, of: u8) -> Said {
         say(by, at, Body::Removal { node: id(of), stamp: Hlc(at), seen: Vec::new() })
     }
@@ -157,7 +156,7 @@ mod tests {
         (1..20).filter(|n| of.is_active(&id(*n))).map(|n| (n, of.get(&id(n)).unwrap().role)).collect()
     }
 
-    /// Two members, an observer, and whom that one wants in and out.
+    /// Two members, and an observer that tries to admit and remove nodes.
     fn cluster_with_an_observer() -> Vec<Said> {
         vec![
             founding(),

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster, in whatever order it is heard.
+//! Tests that membership is independent of message order.
 use super::*;
 use crate::Sequence;
 use proptest::prelude::*;

@@ -13,7 +13,7 @@ const MAX_MARKS: usize = 3;
 /// How many hashes of dropped changes are remembered for each recent change that is kept.
 const DROPPED_PER_RECENT: usize = 8;
 
-/// What stands in place of an object's dropped history. Only the checkpoint is on disk; the rest saves exchanges of whole states.
+/// Replaces an object's dropped history. Only the checkpoint is on disk; the rest saves exchanges of whole states.
 #[derive(Debug)]
 pub(super) struct Base {
     checkpoint: Arc<Envelope>,
@@ -23,7 +23,7 @@ pub(super) struct Base {
     dropped: Vec<(WriteId, u64)>,
 }
 
-/// Whoever has these heads has seen so much, which the hashes no longer show where changes between are gone.
+/// The version vector at these heads, which cannot be derived once history is dropped.
 #[derive(Debug, Clone)]
 struct Mark {
     heads: Vec<WriteId>,
@@ -43,7 +43,7 @@ impl ObjectState {
         self.last.keys().map(|actor| self.seen_of(actor)).sum()
     }
 
-    /// Whether a change is known by its hash to be part of it. Of one that was dropped long ago that cannot be told.
+    /// Whether a change's hash is known. False for changes dropped long ago.
     #[must_use]
     pub fn knows(&self, id: &WriteId) -> bool {
         self.max_op_of(id).is_some()
@@ -141,7 +141,7 @@ impl ObjectState {
         self
     }
 
-    /// What somebody with these heads has seen at least; exactly, as long as no history is dropped.
+    /// A lower bound on the version vector at these heads; exact if no history was dropped.
     pub(super) fn seen_with(&self, heads: &[WriteId]) -> BTreeMap<&[u8], u64> {
         let (mut known, mut open) = (BTreeSet::new(), heads.to_vec());
         while let Some(id) = open.pop() {
@@ -161,8 +161,8 @@ impl ObjectState {
         seen
     }
 
-    /// What brings somebody with `heads` up to this state, in order: the changes that it lacks, and the checkpoint if some of these
-    /// may have been dropped.
+    /// The envelopes that bring a peer with `heads` up to this state, in order: the changes that it lacks, and the checkpoint if some of
+    /// these may have been dropped.
     pub(crate) fn envelopes_since(&self, heads: &[WriteId]) -> Vec<Arc<Envelope>> {
         let lacking = self.changes_since(heads);
         let has_gaps = |_: &&Arc<Envelope>| {

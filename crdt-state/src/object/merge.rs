@@ -1,7 +1,7 @@
 //! Merging without a document, which Automerge cannot build once history is dropped. Each field is a multi-value register: an
 //! operation removes the values that it names, and of two states a value stays if the other has it too or has not seen its change.
 //!
-//! Both come to what Automerge makes of the whole history; the tests of `store::compaction` hold them against it.
+//! The tests of `store::compaction` check that both match Automerge on the full history.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

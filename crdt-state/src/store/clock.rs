@@ -1,4 +1,4 @@
-//! The node's own hybrid logical clock: what its writes are stamped with, and whose stamps it follows.
+//! The node's hybrid logical clock.
 
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now};
@@ -16,8 +16,7 @@ impl Store {
         self.clock
     }
 
-    /// A stamp after all that was said of a node: of an admission and a departure the later holds, and clocks may be far
-    /// apart.
+    /// A timestamp after all records about a node: the later of admission and departure wins, and clocks may be skewed.
     pub(super) fn tick_on_member(&mut self, now: Now, node: &NodeId) -> Hlc {
         self.tick(now).max(self.members.latest_word_on(node).next(0))
     }

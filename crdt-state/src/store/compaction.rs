@@ -13,8 +13,8 @@ use crate::checkpoint::{self, COMPACT_AFTER, Checkpoint};
 
 /// The most objects that one call compacts, so that a store of long histories holds nothing up; the rest waits for the next.
 const MAX_AT_ONCE: usize = 16;
-/// The most bytes that wait for the rest of a state. Beyond it all is let go but what the checkpoint names of the object that is
-/// arriving, so that a longer state gets through at its second exchange.
+/// The most bytes buffered for incomplete states. On overflow only the changes in the arriving object's checkpoint are kept, so a larger
+/// state completes on its second exchange.
 const MAX_WAITING_BYTES: usize = 16 << 20;
 /// How many checkpoints of other objects stay then, without their changes: long states must not push each other out for ever.
 const MAX_WAITING_CHECKPOINTS: usize = 8;
@@ -31,7 +31,7 @@ pub(super) struct Compaction {
     waiting_bytes: usize,
 }
 
-/// The parts of an object's state that have come: it may take several frames, which overtake each other.
+/// The received parts of an object's state, whose frames may arrive out of order.
 #[derive(Debug, Default)]
 struct Waiting {
     checkpoint: Option<Opened>,
@@ -46,7 +46,7 @@ impl Default for Compaction {
 }
 
 impl Compaction {
-    /// Keeps a change whose past is not here: a checkpoint may stand for that.
+    /// Buffers a change with missing dependencies, which a checkpoint may cover.
     pub(super) fn keep(&mut self, key: &ObjectKey, chunk: &[u8], said: &Opened) {
         if let (true, Ok(id)) = (checkpoint::is_allowed(key), validation::check_chunk(chunk)) {
             self.room_for(key, said).changes.insert(id, said.clone());
@@ -81,7 +81,7 @@ impl Compaction {
         }
     }
 
-    /// An object is over.
+    /// Forgets a deleted object.
     pub(super) fn forget(&mut self, key: &ObjectKey) {
         self.due.remove(key);
         self.waiting.remove(key);
@@ -131,7 +131,7 @@ impl Store {
         }
         let Some(compacted) = self.write_checkpoint(ObjectState::clone(&object)) else { return };
         self.objects.insert(key.clone(), compacted);
-        // Whoever shares the state of before would keep a long history in memory until the next edit.
+        // Holders of the previous state would keep its long history in memory until the next edit.
         if object.uncompacted() > self.compaction.after.saturating_mul(2) {
             self.changed.insert(StoreChange::Object(key.clone()));
         }
@@ -161,7 +161,7 @@ impl Store {
             return Received::Refused("a checkpoint that no node makes".into());
         }
         let (key, state) = (&theirs.key, self.state_of(&theirs.key));
-        // Nobody passes checkpoints on: who took one in before the removal tells of the result in its own.
+        // Checkpoints are not relayed: a node that merged one before the removal sends the result in its own.
         let is_removed = self.members.get(&said.envelope().author()).is_some_and(|member| member.is_removed());
         // Of a fork both sides would count as replaced. The change itself comes along, and shows who is to blame.
         if is_removed || !self.incarnations.is_live(key) || state.is_forked_from(theirs) {
@@ -181,7 +181,7 @@ impl Store {
         }
     }
 
-    /// Puts a state in its object's place that a start could not reach change by change from what the disk has.
+    /// Stores a state with a checkpoint, because a restart could not rebuild it by replaying changes.
     pub(super) fn put_with_checkpoint(&mut self, now: Now, state: ObjectState) -> Received {
         let Some(object) = self.write_checkpoint(state) else { return Received::Over };
         self.compaction.waiting.remove(object.key());

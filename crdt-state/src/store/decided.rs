@@ -1,5 +1,4 @@
-//! What the store knows of writes that were decided, for whoever decides the next one or accepts it. Who decides does not live
-//! here.
+//! Queries about decided writes, for deciders and acceptors.
 
 use std::sync::Arc;
 
@@ -11,8 +10,7 @@ use crate::object::StoredChange;
 use crate::{Kind, NameKey, ObjectKey, WriteId};
 
 impl Store {
-    /// All that somebody lacks of a name who has its present incarnation up to `heads`: the deletion of its earlier incarnations, and the
-    /// changes of the present one, in an order in which they can be taken in.
+    /// The envelopes that a peer with `heads` lacks for a name: its tombstone, then the current incarnation's changes in causal order.
     #[must_use]
     pub fn all_since(&self, name: &NameKey, heads: &[WriteId]) -> Vec<Arc<Envelope>> {
         let life = self.current_incarnation(name);
@@ -27,20 +25,19 @@ impl Store {
         changes.is_empty() || self.object(key).is_some_and(|object| changes.iter().all(|id| object.knows(id)))
     }
 
-    /// Whether this disk has damaged changes of an object that have not come again: what this node accepted may be among them.
+    /// Whether an object has corrupt changes not yet refetched. They may include accepted decisions.
     #[must_use]
     pub fn has_lost_changes(&self, key: &ObjectKey) -> bool {
         let is_here = |id: &WriteId| self.object(key).is_some_and(|object| object.changes().contains_key(id));
         self.hurt.changes(key).any(|id| !is_here(id)) && !self.is_decided_since(key)
     }
 
-    /// What this disk has lost was decided in this term at the latest.
+    /// Sets the latest term in which a lost change can have been decided.
     pub fn was_hurt_in_term(&mut self, term: u64) {
         self.hurt.term = term;
     }
 
-    /// Whether an object is here as it was decided in a later term than all that this disk may have lost. Its leader has asked a majority,
-    /// among which this node did not count.
+    /// Whether an object was decided in a term after any lost change. That term's leader read from a majority without this node.
     fn is_decided_since(&self, key: &ObjectKey) -> bool {
         let later = |change: &Arc<StoredChange>| change.snapshot && change.decided > Some(self.hurt.term);
         self.object(key).is_some_and(|object| object.changes().values().any(later))
@@ -53,8 +50,7 @@ impl Store {
         self.hurt.objects().any(|key| has_lost(&key))
     }
 
-    /// A hash of the live objects of a kind, of their changes, and of which lives of such names are over: the same at two peers exactly if
-    /// these are. Who has not heard of a deletion would make the incarnation again that it ended.
+    /// A hash of a kind's live objects, changes and deletion numbers. A node that missed a deletion would reuse its incarnation.
     #[must_use]
     pub fn hash_of(&self, kind: &Kind) -> [u8; 32] {
         let mut hasher = Sha256::new();
@@ -73,9 +69,8 @@ impl Store {
         hasher.finalize().into()
     }
 
-    /// Whether something was decided on an object without knowledge of a state of it: then that state cannot be accepted as well. `term`: the
-    /// leader's that decided that state. A snapshot does not tell what it was built on, but a leader builds each on all before it.
-    /// Where dropped history leaves it open, the answer is yes.
+    /// Whether a decision is concurrent with the state at `heads`, decided in `term`; if so, that state must be rejected. Snapshots list no
+    /// dependencies, but those of one term are sequential. True if dropped history leaves it open.
     #[must_use]
     pub fn is_decided_concurrently(&self, key: &ObjectKey, heads: &[WriteId], term: Option<u64>) -> bool {
         let apart = self.object(key).map(|object| object.changes_since(heads)).unwrap_or_default();

@@ -9,7 +9,7 @@ use super::{Item, Opened, Received, Record, Store, StoreChange, change_row, tabl
 use crate::{Body, Envelope, Hlc, NameKey, ObjectKey, WriteId, checkpoint};
 
 impl Store {
-    /// Ends an object's incarnation, and with it all that it owns. `None`: it is over already.
+    /// Deletes an object and all that it owns. `None` if it is already deleted.
     pub fn delete(&mut self, now: Now, key: &ObjectKey) -> Option<Arc<Envelope>> {
         if !self.incarnations.is_live(key) {
             return None;
@@ -54,8 +54,7 @@ impl Store {
         Received::Applied
     }
 
-    /// Lets go of everything within the lives of `name` that are over. The deleter, if it is known, with the incarnation that it
-    /// deleted and what it had seen of that.
+    /// Removes everything under deleted incarnations of `name`. `deleter` is the deleted incarnation, the author and the changes it saw.
     pub(super) fn sweep(&mut self, name: &NameKey, deleter: Option<(u32, NodeId, &[WriteId])>) {
         let first = name.with_incarnation(1);
         let within = |key: &ObjectKey| {

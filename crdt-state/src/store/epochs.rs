@@ -1,4 +1,4 @@
-//! The epochs of the cluster's secrets in the store: which one holds, what is sealed under it, and sealing again what is not.
+//! Key epochs in the store: choosing the current one, rotating and resealing.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -14,8 +14,7 @@ use crate::keyring::EpochId;
 use crate::members::tag_of_rotation;
 use crate::rotations::{Rotation, RotationName};
 
-/// A rotation whose stamp is further ahead than this is not taken in yet: no later one could take its place while clocks are
-/// right. A day is longer than honest clocks err.
+/// A rotation further in the future is deferred, since nodes with correct clocks could not supersede it. A day exceeds honest skew.
 const MAX_ROTATION_AHEAD_MS: u64 = 24 * 3600 * 1000;
 
 /// Values from this disk that cannot be read yet, by their row: the keys of their epochs are not here. They stay on the disk.
@@ -28,7 +27,7 @@ impl Locked {
     }
 }
 
-/// Where an epoch stands among all: one that nobody has begun comes first, then the founding one, then by when it was begun.
+/// Orders epochs: those without a rotation, then the founding one, then by rotation time.
 pub(super) type Rank = (Option<Hlc>, EpochId);
 
 impl Store {
@@ -58,7 +57,7 @@ impl Store {
         self.blobs.count_by_epoch()
     }
 
-    /// Takes other keys: what could not be read for want of them is read now.
+    /// Replaces the keyring, and decrypts values that were waiting for a key.
     pub fn hold_keys(&mut self, now: Now, keyring: Keyring) {
         if self.identity.keyring == keyring {
             return;
@@ -70,7 +69,7 @@ impl Store {
             let Body::Blob { key, sealed } = said.body() else { continue };
             match outcome {
                 Received::NoKey(_) => self.locked.put(row, said),
-                // What a peer gave meanwhile has taken its place; what the object does without goes.
+                // A peer's copy has replaced it, or it is unreferenced and can be deleted.
                 Received::Known => {
                     let id = sealed.open(&self.identity.keyring, self.place(key)).map(|unsealed| unsealed.id);
                     let is_held = id.is_ok_and(|id| self.blobs.get(key, &id).is_some());
@@ -84,13 +83,13 @@ impl Store {
         }
     }
 
-    /// Begins an epoch. `None`: its key is not here, or it holds already, or it did and another has begun since.
+    /// Starts an epoch. `None` if its key is missing or it was started before.
     pub fn rotate(&mut self, now: Now, epoch: EpochId, lapse_ms: u64) -> Option<Arc<Envelope>> {
         let is_new = epoch != self.identity.keyring.founding() && self.rotations.begun(&epoch).is_none();
         if !is_new || !self.identity.keyring.holds(&epoch) {
             return None;
         }
-        // After all that were begun, whatever clocks say.
+        // Later than all known rotations, regardless of clock skew.
         let latest = self.rotations.in_order().last().map(|rotation| rotation.stamp.next(0)).unwrap_or_default();
         let stamp = self.tick(now).max(latest);
         Some(self.say(now, Body::Rotation { epoch, stamp, lapse_ms }))
@@ -102,7 +101,7 @@ impl Store {
         !self.blobs.all_are_under(&self.current_epoch())
     }
 
-    /// Seals values again that are not under the current epoch: of so many bytes together, but at least one. Returns what was said.
+    /// Reseals up to `bytes` of values under the current epoch, at least one value. Returns the new envelopes.
     pub fn reseal(&mut self, bytes: usize) -> Vec<Arc<Envelope>> {
         let epoch = self.current_epoch();
         let mut total = 0;
@@ -125,7 +124,7 @@ impl Store {
         if self.put_rotation(said) { Received::Applied } else { Received::Known }
     }
 
-    /// Puts a statement among those that count, if it does; one that does not leaves the disk.
+    /// Adds a valid rotation; deletes an invalid one from disk.
     pub(super) fn put_rotation(&mut self, said: &Opened) -> bool {
         let Body::Rotation { epoch, stamp, lapse_ms } = *said.body() else { return false };
         let (name, by) = (rotations::name_of(said.envelope()), said.envelope().author());
@@ -148,7 +147,7 @@ impl Store {
         true
     }
 
-    /// The members changed: what they said may not count any more.
+    /// Revalidates rotations after a membership change.
     pub(super) fn recount_rotations(&mut self) {
         let members = &self.members;
         let gone = self.rotations.retain(|name, rotation| members.stands(&rotation.by, &tag_of_rotation(name)));
@@ -172,10 +171,10 @@ impl Store {
         (self.rotations.begun(epoch).max(founded), *epoch)
     }
 
-    /// How a value here stands to a peer's of this version: `Less`, it is missing or under an earlier epoch here. `None`: nothing
-    /// follows, since the object does without it here, or the key of the peer's epoch is not here.
+    /// Compares a local value with a peer's version: `Less` if it is missing or under an earlier epoch. `None` if it is unreferenced or the
+    /// key of the peer's epoch is missing.
     pub(crate) fn compare_blob(&self, key: &ObjectKey, id: &BlobId, version: u64) -> Option<Ordering> {
-        // What the object does without here, it does without there as soon as both know the same changes of it.
+        // Once both have the same changes, it is unreferenced on the peer too.
         if !self.mentions(key, id) {
             return None;
         }

@@ -1,7 +1,7 @@
-//! What the store keeps beside documents: when a blob is taken in, when it is let go, and objects with their texts in place.
+//! Storing, dropping and resolving external values.
 //!
-//! A blob is part of the state while its object lives and mentions it. One that comes before the change that mentions it waits
-//! in memory; one that is missing is found by the exchange, since the digest of whoever holds it differs.
+//! A blob is part of the state while a live object references it. One that arrives before its reference waits in memory; anti-entropy finds
+//! missing ones.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,8 +21,7 @@ use crate::sealed::{SealError, Sealed, Unsealed, ValueContext};
 use crate::{Hlc, WriteId, layout};
 
 impl Store {
-    /// An object as Kubernetes would store it, without name and status, with the texts that are kept beside its document. Where
-    /// one of them has not arrived, see [`Store::is_complete`], its field is not there.
+    /// An object's JSON, without name and status, with external values resolved. Missing ones are omitted; see [`Store::is_complete`].
     #[must_use]
     pub fn json_of(&self, object: &ObjectState) -> Value {
         if object.blobs().is_empty() {
@@ -34,7 +33,7 @@ impl Store {
         layout::unflatten(leaves.iter())
     }
 
-    /// Whether all texts that an object's values in force mention are here. One that is not here is on its way.
+    /// Whether all of an object's winning external values have arrived.
     #[must_use]
     pub fn is_complete(&self, object: &ObjectState) -> bool {
         let is_here = |leaf: &crate::Leaf| match &leaf.value {
@@ -44,8 +43,7 @@ impl Store {
         object.blobs().is_empty() || object.leaves().values().all(is_here)
     }
 
-    /// What is said beside a change whose edits mention texts that are here: who stores the change must have them. An edit that
-    /// mentions another would bring back what nobody has.
+    /// The blobs to send with edits that reference them. Edits that reference a missing blob are dropped.
     pub(super) fn texts_mentioned(&self, key: &ObjectKey, edits: &mut Cow<'_, [Edit]>) -> Vec<Arc<Envelope>> {
         let mention = |edit: &Edit| if let Some(Scalar::Blob(blob)) = &edit.value { Some(blob.id) } else { None };
         let mentioned: Vec<BlobId> = edits.iter().filter_map(mention).collect();
@@ -55,13 +53,13 @@ impl Store {
         mentioned.iter().filter_map(|id| self.blob_envelope(key, id)).collect()
     }
 
-    /// A text that an object mentions, if it is here.
+    /// A referenced external value, if it has arrived.
     #[must_use]
     pub fn text_of(&self, key: &ObjectKey, blob: &BlobRef) -> Option<&Arc<str>> {
         self.blobs.get(key, &blob.id).map(|blob| &blob.text)
     }
 
-    /// A field's value with the text that it mentions as one to keep aside.
+    /// Resolves a blob reference to `Scalar::External`.
     #[must_use]
     pub fn in_place(&self, key: &ObjectKey, value: &Scalar) -> Scalar {
         match value {
@@ -72,10 +70,10 @@ impl Store {
         }
     }
 
-    /// Takes texts out of edits that are not for the document.
+    /// Extracts external values from edits.
     pub(super) fn externalize(&self, state: &ObjectState, edits: &[Edit], stamp: Hlc) -> Option<Externalized> {
         let key = state.key();
-        // Nobody else can sign this, so nobody else knows the salt before it is told with the text; and no randomness is needed.
+        // A signature makes the salt unpredictable to others without needing randomness.
         let salt = |path: &LeafPath| {
             let signed = self.identity.keys.sign(format!("skein blob salt\0{key}\0{path}\0{}", stamp.0).as_bytes());
             let digest: [u8; 32] = Sha256::new().chain_update(signed.0).chain_update(signed.1).finalize().into();
@@ -86,7 +84,7 @@ impl Store {
         blob::externalize(state, edits, |blob| self.text_of(key, blob).cloned(), salt)
     }
 
-    /// Says the texts of an edit that was taken in.
+    /// Seals, signs and stores an applied edit's external values.
     pub(super) fn say_texts(&mut self, key: &ObjectKey, texts: Vec<([u8; 16], Arc<str>)>) -> Vec<Arc<Envelope>> {
         let mut said = Vec::with_capacity(texts.len());
         for (salt, text) in texts {
@@ -96,7 +94,7 @@ impl Store {
         said
     }
 
-    /// Says a text, sealed under an epoch. `None`: its key is not here, which that of the current one always is.
+    /// Seals, signs and stores a value. `None` if the epoch's key is missing; the current one never is.
     pub(super) fn say_text(
         &mut self,
         key: &ObjectKey,
@@ -153,12 +151,12 @@ impl Store {
         ValueContext { cluster: &self.identity.cluster, key }
     }
 
-    /// Whether an object that is here mentions a blob.
+    /// Whether a stored object references a blob.
     pub(crate) fn mentions(&self, key: &ObjectKey, id: &BlobId) -> bool {
         self.objects.get(key).is_some_and(|object| object.blobs().contains(id))
     }
 
-    /// Whether whoever said a blob need not wait for this node to store it: it holds it, or the object does without it.
+    /// Whether a blob can be acknowledged: it is stored or not needed.
     pub(super) fn includes_blob(&self, key: &ObjectKey, sealed: &Sealed) -> bool {
         let Ok(Unsealed { id, .. }) = sealed.open(&self.identity.keyring, self.place(key)) else { return false };
         self.blobs.get(key, &id).is_some() || !self.mentions(key, &id)
@@ -168,7 +166,7 @@ impl Store {
         self.blobs.get(key, id).map(|blob| blob.envelope.clone())
     }
 
-    /// The texts that these changes of an object mention and that still count.
+    /// The blobs of these changes that are still referenced.
     pub(crate) fn blobs_of_changes(&self, object: &ObjectState, changes: &BTreeSet<WriteId>) -> Vec<Arc<Envelope>> {
         if object.blobs().is_empty() {
             return Vec::new();
@@ -184,7 +182,7 @@ impl Store {
             .collect()
     }
 
-    /// An object mentions other blobs now: those that came early are taken in, those that it does without go.
+    /// Stores buffered blobs that the object now references, and drops unreferenced ones.
     pub(super) fn settle_blobs(&mut self, object: &ObjectState) {
         let key = object.key();
         for id in object.blobs() {
@@ -197,7 +195,7 @@ impl Store {
         self.let_go(key, object.blobs());
     }
 
-    /// Lets go of an object's blobs but these. Returns the texts that went.
+    /// Drops an object's other blobs and returns their values.
     pub(super) fn let_go(&mut self, key: &ObjectKey, mentioned: &BTreeSet<BlobId>) -> BTreeMap<BlobId, Arc<str>> {
         let gone = self.blobs.retain(key, mentioned);
         for (id, _) in &gone {

@@ -7,7 +7,7 @@ use crate::keyring::{Keyring, founding};
 use crate::merge_cache::{MergeCache, MergeCacheLimits};
 use crate::{ClusterId, members};
 
-/// A moment, where it does not matter which.
+/// An arbitrary time.
 pub(crate) const NOW: Now = Now { mono: Instant(0), wall_ms: 1_700_000_000_000 };
 
 /// A node's key.

@@ -1,4 +1,4 @@
-//! What the store does with something that was said, by a peer or by this node itself.
+//! Applies signed messages, remote or local, to the store.
 
 use super::restore::leap;
 use super::{
@@ -12,29 +12,29 @@ use skein_gossip::injected::{self, Bug};
 /// The most retracted sections that are kept of one node; beyond that it starts a new boot, which forgets them.
 const MAX_SECTIONS: usize = 4096;
 
-/// What became of something that was received.
+/// The result of receiving an envelope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Received {
-    /// It was news and is part of the state now.
+    /// It was new and was applied.
     Applied,
     /// It was known.
     Known,
-    /// It is about something that is over, or is of no use here any more; whether it keeps the rules was not looked at.
+    /// It is obsolete or concerns a deleted object, and was not validated.
     Over,
-    /// It is built on changes of this object that are not here yet.
+    /// It depends on changes that have not arrived.
     Missing(ObjectKey, Vec<WriteId>),
     /// Its author is not known to be a member; it may be offered again when its admission has arrived.
     UnknownAuthor(NodeId),
     /// It is sealed under an epoch whose key is not here; it may be offered again when the key is.
     NoKey(EpochId),
-    /// It breaks a rule; nothing of it was used.
+    /// It is invalid and had no effect.
     Refused(String),
-    /// It does not go with something else that its author has said; nothing of it was used. Whoever passed it on need not have known.
+    /// It contradicts another message by its author and had no effect. A relay may not have known.
     Contradicts(String),
 }
 
 impl Store {
-    /// Takes in what somebody said. Total: nothing that a peer sends does harm.
+    /// Verifies and applies an envelope. Safe for any input.
     pub fn receive(&mut self, now: Now, envelope: &Arc<Envelope>) -> Received {
         match self.open(envelope) {
             Ok(opened) => {
@@ -46,8 +46,7 @@ impl Store {
         }
     }
 
-    /// Who would belong to the cluster if these admissions were known here as well. Whatever else is among them is left out, and so
-    /// is what its author has not said; nothing is taken in.
+    /// The membership if these admissions were added, ignoring other or forged envelopes. Does not modify the store.
     #[must_use]
     pub fn members_with(&self, said: &[Arc<Envelope>]) -> Members {
         let mut members = self.members.clone();
@@ -61,8 +60,7 @@ impl Store {
         members
     }
 
-    /// Takes in what was said by somebody who proved it. Of statements about members nothing follows yet for what is said of members
-    /// elsewhere, see [`Store::settle_members`].
+    /// Applies a verified envelope. Membership records take full effect in [`Store::settle_members`].
     pub(crate) fn take_in(&mut self, now: Now, said: &Opened) -> Received {
         let author = said.envelope().author();
         let about_members = members::statement_name(author, said.body()).is_some();
@@ -87,7 +85,7 @@ impl Store {
         }
     }
 
-    /// Whether what was said is part of the state here, or is about something that is over.
+    /// Whether an envelope is applied or obsolete.
     pub(crate) fn includes_one(&self, envelope: &Arc<Envelope>) -> bool {
         let Ok(opened) = self.open(envelope) else { return false };
         let author = envelope.author();
@@ -124,7 +122,7 @@ impl Store {
         }
     }
 
-    /// What somebody did who sent words that nobody can be held to.
+    /// The offence of sending this unverifiable envelope.
     pub(crate) fn offence_in(&self, envelope: &Envelope) -> Offence {
         match envelope.open(&self.identity.cluster) {
             Err(EnvelopeError::Signature(_)) => match envelope.open_verified() {
@@ -161,7 +159,7 @@ impl Store {
         Received::Applied
     }
 
-    /// Finds out what follows from the statements about members that came since the last time.
+    /// Processes the membership records received since the last call.
     pub(crate) fn settle_members(&mut self) {
         if self.members.settle() {
             self.recount_rotations();
@@ -172,7 +170,7 @@ impl Store {
         if !key.check() {
             return Received::Refused("a key that no node makes".into());
         }
-        // A change of a later incarnation says that the earlier ones are over, even if the change itself must wait.
+        // A later incarnation implies that earlier ones are deleted, even if this change must wait.
         if !self.incarnations.is_live(key) {
             return Received::Over;
         }
@@ -234,7 +232,7 @@ impl Store {
         self.changed.insert(StoreChange::Report(node, section));
     }
 
-    /// The boot that a node's own section names; what it said in earlier ones counts no more.
+    /// The boot number of a node's "node" section. Reports of earlier boots are obsolete.
     fn boot_of(&self, node: &NodeId) -> u64 {
         self.reports.get(&(*node, Arc::from("node"))).map_or(0, |report| report.sequence.boot)
     }
@@ -257,15 +255,14 @@ impl Store {
         }
     }
 
-    /// Whether a report of this node's own was not made by this start nor by one that this disk remembers: the disk went
-    /// back in time.
+    /// Whether this node's report comes from a run unknown to its disk, which means the disk was rolled back.
     fn is_from_another_past(&self, sequence: Sequence) -> bool {
         sequence.boot > self.identity.boot
             || (sequence.boot == self.identity.boot && sequence.number >= self.next_number)
     }
 
-    /// Takes a boot number beyond what peers remember, and says everything again under it. An earlier start with an empty disk may
-    /// have done so before, and of its words nobody who is heard need know.
+    /// Jumps past the boot number that peers remember and republishes all reports. An earlier run on an empty disk may have done the same,
+    /// unknown to any reachable peer.
     fn be_reborn(&mut self, now: Now, beyond: Sequence) {
         self.identity.boot = leap(beyond.boot, self.identity.nonce);
         self.next_number = 1;
@@ -273,7 +270,7 @@ impl Store {
         let sections = self.reports.range((me, Arc::from(""))..).take_while(|((of, _), _)| *of == me);
         let mut own: Vec<(Arc<str>, Arc<[u8]>)> =
             sections.map(|((_, section), report)| (section.clone(), report.body.clone())).collect();
-        // The node's own section comes last, since its arrival ends what was said under the earlier boot.
+        // The "node" section goes last, since it invalidates the earlier boot's reports.
         own.sort_by_key(|(section, _)| &**section == "node");
         for (section, body) in own.into_iter().filter(|(_, body)| !body.is_empty()) {
             // It was short enough before.
@@ -301,7 +298,7 @@ mod tests {
         Store::new(identity(n, 1, crate::keyring::founding()), MergeCache::new(limits))
     }
 
-    /// What a member says again under another number is not its word, however well its first is known.
+    /// Changing the sequence number invalidates an envelope, even if the original is known.
     #[test]
     fn a_word_whose_number_was_changed_on_its_way_is_refused_though_it_was_known_before() {
         for limits in [MergeCacheLimits::DAEMON, MergeCacheLimits::SIMULATOR] {
@@ -318,7 +315,7 @@ mod tests {
         }
     }
 
-    /// A member that signs with its own key what it says in another's name.
+    /// A member signs an envelope that names another author.
     #[test]
     fn words_in_the_name_of_another_are_told_apart_from_words_that_break_a_rule() {
         let (mut author, mut reader) = (store(1, MergeCacheLimits::DAEMON), store(2, MergeCacheLimits::DAEMON));

@@ -1,4 +1,4 @@
-//! Bringing the store back from what a disk holds.
+//! Restores the store from disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::checkpoint::Checkpoint;
 use crate::validation::ValidationError;
 use skein_gossip::injected::{self, Bug};
 
-/// A record that could not be used: the disk lost or changed some of it. It is set aside; peers give it again.
+/// A corrupt record. It is quarantined and fetched again from peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damaged {
     /// Its table.
@@ -23,13 +23,13 @@ pub struct Damaged {
 }
 
 impl Damaged {
-    /// The record in words.
+    /// A description for messages.
     #[must_use]
     pub fn name(&self) -> String {
         format!("the record {} of {}", self.key, self.table)
     }
 
-    /// What must be written to set it aside: it moves to a table of its own, where people find it.
+    /// The writes that move it to the quarantine table, for inspection.
     #[must_use]
     pub fn set_aside(&self) -> Vec<Record> {
         let (key, value) = self.record.clone();
@@ -40,12 +40,11 @@ impl Damaged {
     }
 }
 
-/// How many boots a start goes beyond the last word that is known, where its clock is behind that: about an hour, by the rate at
-/// which clocks give boots, and by chance up to another one. No disk remembers what was said in between, nor what an earlier start said
-/// that knew as little.
+/// How far the boot number jumps past the last known one if the clock is behind: about an hour's worth, plus up to another at random. This
+/// skips numbers that forgotten runs may have used.
 const LEAP: u64 = 1 << 32;
 
-/// A boot well beyond one that is known to have been, by the nonce of a start.
+/// A boot number well past `last`, randomized by `nonce`.
 pub(super) fn leap(last: u64, nonce: u64) -> u64 {
     last.saturating_add(LEAP + nonce % LEAP)
 }
@@ -56,7 +55,7 @@ type Raw = (Vec<u8>, Vec<u8>);
 type Said = (Raw, Opened);
 
 impl Store {
-    /// Takes in what a disk holds: (table, key, value). Must be called once, before anything else becomes known.
+    /// Loads (table, key, value) rows. Call it once, on an empty store.
     pub fn restore(&mut self, now: Now, records: impl IntoIterator<Item = (String, Vec<u8>, Vec<u8>)>) -> Vec<Damaged> {
         let mut damaged = Vec::new();
         let mut by_table: BTreeMap<String, Vec<Said>> = BTreeMap::new();
@@ -74,7 +73,7 @@ impl Store {
         self.has_format_2 = by_table.values().flatten().any(|(_, said)| said.envelope().is_batched());
         let kept = [tables::MEMBERS, tables::MEMBERS_COPY].map(|table| by_table.get(table).map_or(0, Vec::len));
         self.outlive_earlier_words(by_table.values().flatten().map(|(_, said)| &**said.envelope()));
-        // Members first, since whoever is not known says nothing; deletions before objects, so that the dead stay dead.
+        // Members first, since unknown authors are rejected; then deletions, so that deleted objects stay deleted.
         for table in [tables::MEMBERS, tables::MEMBERS_COPY, tables::DELETIONS, tables::REPORTS] {
             let mut said = by_table.remove(table).unwrap_or_default();
             said.retain(|_| table != tables::DELETIONS || !injected::is(Bug::DeletionForgotten));
@@ -96,8 +95,8 @@ impl Store {
         damaged
     }
 
-    /// Whoever was let in again with an empty disk may have said things under a later boot than its clock now gives it. What is
-    /// known of it here need not be its last word: starts that came after may have said nothing about members.
+    /// A node readmitted with an empty disk may have used a later boot number than its clock now gives. The highest one known is only a
+    /// lower bound: later runs may have written no membership record.
     fn outlive_earlier_words<'a>(&mut self, said: impl Iterator<Item = &'a Envelope>) {
         let own = said.filter(|envelope| envelope.author() == self.me()).map(|envelope| envelope.sequence().boot);
         if let Some(last) = own.max() {
@@ -108,7 +107,7 @@ impl Store {
         }
     }
 
-    /// What counts no more goes. How far ahead a clock was is not asked again: it was when the statement came.
+    /// Drops invalid rotations. Timestamps were checked on arrival and are not checked again.
     fn restore_rotations(&mut self, rotations: Vec<Said>, damaged: &mut Vec<Damaged>) {
         for (record, said) in rotations {
             if matches!(said.body(), Body::Rotation { .. }) {
@@ -120,8 +119,7 @@ impl Store {
         self.records.retain(|record| record.value.is_none());
     }
 
-    /// Without the statements about its members a node reaches nobody who could give them again, so each is on disk twice. `kept`: how
-    /// many each table holds.
+    /// Membership records are stored twice: without them a node cannot reach peers to refetch them. `kept` counts each table's rows.
     fn keep_members_twice(&mut self, kept: [usize; 2], damaged: &[Damaged]) {
         let is_hurt = damaged.iter().any(|record| [tables::MEMBERS, tables::MEMBERS_COPY].contains(&&*record.table));
         let count = self.members.envelopes().count();
@@ -132,8 +130,7 @@ impl Store {
         }
     }
 
-    /// What an object does without, a disk may still hold: it went in the same moment as the power. What is mentioned by a change
-    /// that was damaged stays: peers that give the change again need not have it.
+    /// Drops unreferenced blobs left by a power loss. Blobs of corrupt changes stay: a peer that resends the change may lack them.
     fn restore_blobs(&mut self, now: Now, blobs: Vec<Said>, hurt: &Hurt, damaged: &mut Vec<Damaged>) {
         for (record, said) in blobs {
             if !matches!(said.body(), Body::Blob { .. }) {
@@ -151,7 +148,7 @@ impl Store {
         }
     }
 
-    /// Whether what is said is about an object that is not over.
+    /// Whether the body concerns an object that is not deleted.
     fn is_live_subject(&self, body: &Body) -> bool {
         matches!(body, Body::Blob { key, .. } if self.incarnations.is_live(key))
     }
@@ -170,7 +167,7 @@ impl Store {
             if !self.incarnations.is_live(&key) {
                 continue;
             }
-            // The disk has them in the order of their hashes. In this one each comes after what it was built on.
+            // Sort from hash order into causal order.
             waiting.sort_by_cached_key(|(_, said)| match said.body() {
                 Body::Change { chunk, .. } => validation::first_operation(chunk),
                 _ => None,
@@ -201,7 +198,7 @@ impl Store {
     }
 }
 
-/// The objects of which a change was damaged, now or at an earlier start, by the text of their keys, and which changes.
+/// The changes found corrupt at this or an earlier start, by object key.
 #[derive(Debug, Default)]
 pub(super) struct Hurt {
     objects: BTreeMap<Vec<u8>, BTreeSet<WriteId>>,
@@ -229,7 +226,7 @@ impl Hurt {
         self.objects.get(key.to_string().as_bytes()).into_iter().flatten()
     }
 
-    /// Of a record that was set aside: its table comes first.
+    /// Notes a quarantined row, whose key starts with its table.
     fn note_external(&mut self, row: &[u8]) {
         let mut parts = row.splitn(2, |byte| *byte == 0);
         if let (Some(table), Some(row)) = (parts.next(), parts.next()) {
@@ -248,7 +245,7 @@ fn object_of_row(row: &[u8]) -> Option<&[u8]> {
 }
 
 fn damage(table: &str, record: Raw, reason: String) -> Damaged {
-    // What is no text is a statement's key: the node that it is about comes first.
+    // A binary key is a membership record's, and starts with the subject's id.
     let text = record.0.split(|byte| *byte == 0).next().and_then(|key| std::str::from_utf8(key).ok());
     let text = text.filter(|key| !key.chars().any(char::is_control)).map(str::to_owned);
     let key = text.unwrap_or_else(|| record.0.iter().take(8).map(|byte| format!("{byte:02x}")).collect());

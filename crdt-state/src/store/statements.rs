@@ -1,4 +1,4 @@
-//! What this node says of who belongs to the cluster. What follows from it is in `members`.
+//! Writes membership records. `members` interprets them.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! What a deletion had not seen of what it ended: an edit is lost and reported; a creation is handed to whoever makes it again
-//! as the next incarnation, since its deleter cannot have meant it.
+//! Writes concurrent with a deletion. An edit is lost and reported. A creation is handed to the caller to recreate as the next incarnation,
+//! since the deleter cannot have meant it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,31 +12,31 @@ use crate::blob::BlobId;
 use crate::envelope::Envelope;
 use crate::{Edit, Hlc, Leaf, LeafPath, NameKey, ObjectKey, ObjectState, Scalar, WriteId};
 
-/// The most ended objects whose deletion has not come that are kept; beyond it those first in order are let go.
+/// The most ended objects kept while awaiting their tombstones. The lowest keys are evicted.
 const MAX_ENDED: usize = 256;
-/// The most texts of ended objects that are waited for, and the most bytes of them that are kept; what is beyond is let go.
+/// Limits on the number and size of awaited external values. The excess is dropped.
 const MAX_AWAITED: usize = 1024;
 const MAX_AWAITED_BYTES: usize = 16 << 20;
-/// The most unseen creations that wait to be drained; more are let go with a report.
+/// The most unseen creations that wait to be drained; more are dropped and reported.
 const MAX_UNSEEN: usize = 1024;
 
-/// An object at its end.
+/// A deleted object.
 #[derive(Debug)]
 pub(super) struct Last {
-    /// What it was.
+    /// Its last state.
     pub(super) object: Arc<ObjectState>,
-    /// The texts that were kept beside its document.
+    /// Its external values.
     pub(super) texts: BTreeMap<BlobId, Arc<str>>,
 }
 
-/// An object that was created concurrently with somebody who deleted another creation of the same incarnation.
+/// An object created concurrently with the deletion of the same incarnation.
 #[derive(Debug, Clone)]
 pub struct Unseen {
-    /// What it was in the end.
+    /// Its last state.
     pub object: Arc<ObjectState>,
     /// Who deleted the incarnation.
     pub by: NodeId,
-    /// The texts that were kept beside its document.
+    /// Its external values.
     texts: BTreeMap<BlobId, Arc<str>>,
 }
 
@@ -57,7 +57,7 @@ impl Unseen {
         by_stamp
     }
 
-    /// One of its values with the text that it mentions as one to keep aside.
+    /// Resolves a blob reference to `Scalar::External`.
     #[must_use]
     pub fn in_place(&self, value: &Scalar) -> Scalar {
         let text = if let Scalar::Blob(blob) = value { self.texts.get(&blob.id) } else { None };
@@ -65,7 +65,7 @@ impl Unseen {
     }
 }
 
-/// Texts that ended objects mention and that were not here when they ended. What was under way then still comes.
+/// External values that were missing when their objects were deleted. They may still be in flight.
 #[derive(Debug, Default)]
 pub(super) struct Awaited {
     texts: BTreeMap<(ObjectKey, BlobId), Option<Arc<str>>>,
@@ -73,7 +73,7 @@ pub(super) struct Awaited {
 }
 
 impl Awaited {
-    /// Waits for what an object's values in force mention and `here` does not have.
+    /// Starts waiting for an object's winning external values that are not in `here`.
     fn begin(&mut self, object: &ObjectState, here: &BTreeMap<BlobId, Arc<str>>) {
         for id in mentions_in_force(object).filter(|id| !here.contains_key(id)) {
             if self.texts.len() < MAX_AWAITED {
@@ -82,13 +82,13 @@ impl Awaited {
         }
     }
 
-    /// Whether a text of this object is waited for.
+    /// Whether any value of this object is awaited.
     pub(super) fn waits_for(&self, key: &ObjectKey) -> bool {
         let mut of_it = self.texts.range((key.clone(), [0; 32])..=(key.clone(), [0xff; 32]));
         !self.texts.is_empty() && of_it.any(|(_, text)| text.is_none())
     }
 
-    /// Takes a text in, if it is waited for.
+    /// Keeps a value if it is awaited.
     pub(super) fn take(&mut self, key: &ObjectKey, id: &BlobId, text: &Arc<str>) {
         if self.texts.is_empty() || self.bytes + text.len() > MAX_AWAITED_BYTES {
             return;
@@ -107,7 +107,7 @@ impl Awaited {
         self.texts.is_empty() && self.bytes == 0
     }
 
-    /// What has come for an object.
+    /// The values received for an object.
     fn of<'a>(&'a self, key: &ObjectKey) -> impl Iterator<Item = (BlobId, &'a Arc<str>)> + use<'a> {
         let of_it = self.texts.range((key.clone(), [0; 32])..=(key.clone(), [0xff; 32]));
         of_it.filter_map(|((_, id), text)| Some((*id, text.as_ref()?)))
@@ -134,17 +134,15 @@ impl Store {
         std::mem::take(&mut self.unseen)
     }
 
-    /// Gives an unseen creation the texts that have come since it ended. Whether none is missing; one that is may be on its way
-    /// until [`Store::forget_unseen`].
+    /// Adds late external values to an unseen creation; returns whether it is complete. More may arrive until [`Store::forget_unseen`].
     pub fn complete(&mut self, unseen: &mut Unseen) -> bool {
         let came = self.awaited.of(unseen.object.key()).map(|(id, text)| (id, text.clone()));
         unseen.texts.extend(came);
         mentions_in_force(&unseen.object).all(|id| unseen.texts.contains_key(&id))
     }
 
-    /// Makes an unseen creation again under another key. Every field counts as written when it was: somebody may be
-    /// creating the same incarnation concurrently with this, and what users wrote last has to stand, not what was made again last. It takes a
-    /// change for each stamp, which are no more than its fields.
+    /// Recreates an unseen creation under another key. Fields keep their timestamps, so that the latest user write wins over a concurrent
+    /// recreation. Takes one change per distinct timestamp.
     ///
     /// # Errors
     /// Those of [`Store::edit`]; nothing is changed then.
@@ -161,7 +159,7 @@ impl Store {
         let by_stamp = unseen.by_stamp();
         let mut in_order = by_stamp.into_iter();
         let Some((earliest, _)) = in_order.next() else { return Ok(Vec::new()) };
-        // Nobody is to see half of it, so the first change has it all, and those after it say later of some fields again.
+        // The first change holds all fields, so no partial object is visible. Later ones only raise timestamps.
         let mut said = self.edit_as_of(now, Some(earliest), key, &unseen.edits(), message)?;
         for (stamp, paths) in in_order {
             let Some(made) = self.objects.get(key).cloned() else { break };
@@ -170,14 +168,14 @@ impl Store {
                 Some([Edit::unset(path), Edit { path: (*path).clone(), value: Some(value) }])
             };
             let edits: Vec<Edit> = paths.iter().filter_map(again).flatten().collect();
-            // A field that cannot be said again stays as it is: it is there, and counts as written earlier.
+            // On failure the field keeps its value with the earlier timestamp.
             let Ok(more) = self.edit_as_of(now, Some(stamp), key, &edits, message) else { continue };
             said.extend(more);
         }
         Ok(said)
     }
 
-    /// Nothing more is waited for of an unseen creation.
+    /// Stops waiting for an unseen creation's values.
     pub fn forget_unseen(&mut self, key: &ObjectKey) {
         self.awaited.end(key);
     }
@@ -197,8 +195,7 @@ impl Store {
         }
     }
 
-    /// An object ended since a later incarnation of its name is known; what its deleter had seen is told by the deletion, which is
-    /// still to come.
+    /// Keeps an object superseded by a later incarnation until its tombstone shows what the deleter saw.
     pub(super) fn ended_before_its_deletion(&mut self, last: Last) {
         self.awaited.begin(&last.object, &last.texts);
         self.ended.insert(last.object.key().clone(), last);
@@ -209,7 +206,7 @@ impl Store {
         }
     }
 
-    /// The deletion of an incarnation has come: of what ended before it came, now more is known.
+    /// Resolves the objects that were waiting for this tombstone.
     pub(super) fn deletion_came(&mut self, name: &NameKey, incarnation: u32, by: NodeId, seen: &[WriteId]) {
         let (first, last) = (name.with_incarnation(0), name.with_incarnation(incarnation));
         let between = self.ended.range(first..=last).map(|(key, _)| key);
@@ -219,7 +216,7 @@ impl Store {
             if key.incarnation() == incarnation {
                 self.ended_by(last, by, seen);
             } else {
-                // The word on its own incarnation was overtaken by one on a later incarnation, so nobody knows what was seen of it.
+                // A later tombstone superseded its own, so what its deleter saw is unknown.
                 self.awaited.end(&key);
                 self.changed.insert(StoreChange::EditLost(key, by));
             }

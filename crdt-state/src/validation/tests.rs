@@ -134,7 +134,7 @@ fn somebody_elses_actor_is_refused() {
     assert_eq!(error, ValidationError::Invalid("its actor is not its author's"));
 }
 
-/// Mutates a chunk and repairs its checksum, which is what somebody hostile would do.
+/// Mutates a chunk and repairs its checksum, as an attacker would.
 fn mutated(chunk: &[u8], at: usize, to: u8) -> Vec<u8> {
     let mut bytes = chunk.to_vec();
     let at = 8 + at % (bytes.len() - 8);

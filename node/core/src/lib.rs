@@ -1,6 +1,6 @@
-//! The brain of a node: everything it decides, without any IO.
+//! A node's logic, without IO.
 //!
-//! One door in, one door out: [`node`] takes inputs and returns effects. What talks to the outside does not live here.
+//! The entry point is [`node`], which takes inputs and returns effects.
 
 pub mod agent;
 mod cause;

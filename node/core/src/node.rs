@@ -1,7 +1,6 @@
-//! One node, whole: inputs enter through [`Node::handle`], effects leave through [`Node::poll_effect`].
+//! The node state machine: inputs enter through [`Node::handle`], effects leave through [`Node::poll_effect`].
 //!
-//! What the parts decide does not live here: each is a machine of its own, and `route.rs` carries what one says to the
-//! others. The same code runs in the daemon and in the simulator.
+//! Each part is a separate state machine; `route.rs` connects them. The same code runs in the daemon and in the simulator.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -72,12 +71,12 @@ pub use start::StartError;
 pub use token::{KnownToken, TOKEN_KIND, TokenRole, TokenSpec};
 pub(crate) use wait::Wait;
 
-/// Who this node can hear and who counts.
+/// Peer connectivity and liveness.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    /// Who is connected.
+    /// The connected peers.
     pub(crate) linked: BTreeSet<NodeId>,
-    /// Whom the failure detector sees alive, this node included.
+    /// The live nodes according to the failure detector, including this one.
     pub(crate) alive: BTreeSet<NodeId>,
     /// When a node was last seen alive, by the wall clock in milliseconds.
     pub(crate) seen_ms: BTreeMap<NodeId, u64>,
@@ -95,7 +94,7 @@ pub struct Node {
     membership: Membership,
     election: Election,
     agent: Agent,
-    /// While it leads, from when most voters first backed it.
+    /// Set while it leads, once a majority has confirmed it.
     grantor: Option<Grantor>,
     is_stopping: bool,
     projection: Projection,
@@ -124,17 +123,17 @@ pub struct Node {
     /// The members that the parts of this node know of.
     known_members: BTreeSet<NodeId>,
     reports: spread::UnpushedReports,
-    /// How many exchanges new links have opened since the last that the clock did.
+    /// How many exchanges new links have started since the last periodic one.
     link_exchanges: u32,
     introductions: introduction::Introductions,
-    /// The nodes of which this leader has said that they must be upgraded.
+    /// The nodes that this leader has reported as needing an upgrade.
     outdated: BTreeSet<NodeId>,
-    /// When it was last said that another machine has this node's key.
+    /// When a clone of this node was last reported.
     twin_told_at: Option<Instant>,
 }
 
 impl Node {
-    /// A node from its settings and its disk: (table, key, value). Says what could not be used; that is set aside, and peers give it again.
+    /// Starts a node from its settings and (table, key, value) rows. Also returns corrupt rows, which are quarantined and refetched.
     ///
     /// # Errors
     /// When the disk belongs to another cluster or was written by a version that this one does not read.
@@ -154,7 +153,7 @@ impl Node {
         self.settle(now);
     }
 
-    /// The next thing that this node asks for.
+    /// The next effect to carry out.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }

@@ -1,4 +1,4 @@
-//! A compacted object is what Automerge makes of its whole history, whoever compacts when, and whatever disks and peers do.
+//! A compacted object must match Automerge on the full history, under any order of compactions, exchanges and restarts.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::VecDeque;
@@ -48,7 +48,7 @@ impl Cluster {
         cluster
     }
 
-    /// Clocks are too far apart to follow each other, so that stamps and causality disagree.
+    /// Clock skew is large enough for timestamps and causality to disagree.
     fn now(&self, peer: usize) -> Now {
         let wall_ms = NOW.wall_ms + self.seconds * 1000 + peer as u64 * 70_000;
         Now { mono: Instant(self.seconds * 1_000_000), wall_ms }
@@ -140,7 +140,7 @@ impl Cluster {
         self.history.iter().filter(|change| wanted.contains(&change.id)).cloned().collect()
     }
 
-    /// Holds a peer's object, and what a kill would leave of it, against a document with its whole history.
+    /// Compares a peer's object, in memory and on disk, with a document that has the full history.
     fn judge(&self, peer: usize) {
         let object = self.object(peer);
         let past = self.past(object.heads());
@@ -172,7 +172,7 @@ enum Step {
     Edit(Vec<Edit>, bool),
     /// One of the changes that were made, counted from the last.
     Push(usize),
-    /// With the next peer but so many, cut off after so many messages.
+    /// The peer's offset, and the message limit.
     Exchange(usize, usize),
     Restart,
 }

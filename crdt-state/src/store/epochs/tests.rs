@@ -53,7 +53,7 @@ fn shown(store: &Store) -> Option<String> {
     store.json_of(object)["data"]["password"].as_str().map(str::to_owned)
 }
 
-/// Lets two stores exchange until neither has anything more to say; what was given.
+/// Runs anti-entropy to completion and counts what was transferred.
 fn compare(a: &mut Store, b: &mut Store) -> usize {
     let mut given = 0;
     for _ in 0..3 {
@@ -223,7 +223,7 @@ fn a_row_whose_key_is_not_here_is_no_damage_and_is_read_once_the_key_is() {
     assert!(rows.keys().any(|(table, _)| *table == tables::BLOBS), "the row stays");
     again.hold_keys(NOW, keyring_with(&[2]));
     assert_eq!((shown(&again).as_deref(), again.current_epoch()), (Some(CANARY), epoch(2)));
-    // One that the object does without by then goes.
+    // A value that is unreferenced by then is deleted.
     let mut again = restored(3, keyring::founding(), &rows);
     write(&mut again, "another");
     again.hold_keys(NOW, keyring_with(&[2]));

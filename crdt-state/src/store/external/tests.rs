@@ -24,7 +24,7 @@ fn shown(store: &Store) -> Option<String> {
     store.json_of(object)["data"]["password"].as_str().map(str::to_owned)
 }
 
-/// Lets two stores exchange until neither has anything more to say.
+/// Runs anti-entropy to completion.
 fn compare(a: &mut Store, b: &mut Store) {
     let mut messages = vec![(false, b.exchange_root())];
     for _ in 0..100 {
@@ -228,7 +228,7 @@ fn confirming_a_value_says_its_text_too_and_nobody_brings_back_a_text_that_is_go
     let first = write(&mut a, "first");
     let mention = a.object(&secret()).unwrap().get(PATH).unwrap().clone();
     first.iter().for_each(|one| drop(b.receive(NOW, one)));
-    // The same mention again, as who confirms one of two disputed values writes it.
+    // Writes the same reference again, as resolving a conflict does.
     a.edit(NOW, &secret(), &[Edit::unset(PATH)], "t").unwrap();
     assert!(a.edit(NOW, &secret(), &[Edit::set(PATH, mention.clone())], "t").unwrap().is_empty());
     write(&mut b, "of b");
@@ -254,7 +254,7 @@ fn a_text_of_a_value_that_lost_keeps_nobody_waiting() {
     assert!(b.is_complete(&object) && shown(&b).as_deref() == Some("of b"));
 }
 
-/// Tells a store of a change without the text that it mentions, which is left.
+/// Delivers a change without its external value, and returns that value's envelope.
 fn without_text(to: &mut Store, said: Vec<Arc<Envelope>>) -> Arc<Envelope> {
     let [text, change] = <[Arc<Envelope>; 2]>::try_from(said).unwrap();
     assert_eq!(to.receive(NOW, &change), Received::Applied);
@@ -303,7 +303,7 @@ fn a_text_whose_change_was_damaged_is_kept_until_a_peer_gives_the_change_again()
     assert_eq!(hurt.len(), 1, "{:?}", all.keys());
     let value: Vec<u8> = all[&hurt[0]].iter().rev().copied().collect();
     all.insert(hurt[0].clone(), value.into());
-    // The second start finds the change set aside by the first.
+    // The second start finds the change quarantined by the first.
     for boot in 2..4 {
         let mut again = store(1, boot);
         let found =

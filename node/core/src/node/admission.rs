@@ -18,15 +18,14 @@ const MAX_NODE_NAME: usize = 63;
 pub(super) const FAREWELL: Duration = Duration::from_millis(100);
 
 impl Node {
-    /// Lets a stranger in. Whoever is let in takes the cluster's keys with it, so it is told once the admission is on this disk, and
-    /// on a peer's if one answers in time: a power loss must not leave a node with the keys that nobody knows.
+    /// Admits a node. The reply grants the cluster keys, so it waits for this disk and, if one answers in time, a peer's: a power loss must
+    /// not leave an unknown node with the keys.
     pub(super) fn admit(&mut self, now: Now, id: RequestId, request: &AdmissionRequest) {
         let role = match self.check_admission(now, request).and_then(|role| self.may_say_more().map(|()| role)) {
             Ok(role) => role,
             Err(error) => return self.effects.push_back(Effect::Admitted(id, Err(error))),
         };
-        // Who asks again after its answer got lost is admitted again, without another use of the token: it may also have left
-        // and this node not have heard of it.
+        // A retry is admitted again without spending a token use: the node may have left, unknown to this one.
         let envelope = self.store.admit_as(now, request.node, &request.name, request.token, role);
         self.members_changed(now);
         let key = NameKey::root(&Kind::new("Node"), &request.name).with_incarnation(1);
@@ -34,7 +33,7 @@ impl Node {
         self.await_durable(now, ReplyTo::Admission(id, request.node), &write, key, &[envelope]);
     }
 
-    /// What became of an admission, in its own words.
+    /// Converts a write's outcome to an admission reply.
     pub(super) fn tell_admitted(&mut self, id: RequestId, node: NodeId, outcome: Result<WriteReply, WriteError>) {
         let members = self.store.members();
         let answer = match outcome {
@@ -45,7 +44,7 @@ impl Node {
         self.effects.push_back(Effect::Admitted(id, answer));
     }
 
-    /// Whether the disk takes another admission, and there is room for another that waits for it.
+    /// Checks that the disk is writable and another write may be queued.
     fn may_say_more(&self) -> Result<(), AdmissionError> {
         let error = match self.outbox.refusal() {
             Some(reason) => WriteError::Disk(reason.to_owned()),
@@ -55,7 +54,7 @@ impl Node {
         Err(AdmissionError::Unavailable(format!("{error}; ask another member")))
     }
 
-    /// As what a stranger may come in. Whoever shows no token that counts learns that, and nothing of who is here.
+    /// The role to admit a node with. Without a valid token it learns nothing about the members.
     fn check_admission(&self, now: Now, request: &AdmissionRequest) -> Result<Role, AdmissionError> {
         let token = self.valid_token(now, &request.token)?;
         let members = self.store.members();
@@ -86,10 +85,10 @@ impl Node {
         Ok(role)
     }
 
-    /// Whether this node may let anybody in.
+    /// Checks that this node may admit others.
     ///
     /// # Errors
-    /// When it is an observer: what it says of others would not count.
+    /// When it is an observer.
     pub fn check_that_it_admits(&self) -> Result<(), AdmissionError> {
         if self.store.members().is_observer(&self.me) {
             let text =
@@ -99,7 +98,7 @@ impl Node {
         Ok(())
     }
 
-    /// Others say that this node does not belong to the cluster any more: it runs nothing from now on.
+    /// Handles this node's removal: it runs nothing from now on.
     pub(super) fn expelled(&mut self, now: Now, why: &Ended) {
         let text = self.why_out(why);
         self.effects.push_back(Effect::Notice(text));
@@ -111,8 +110,7 @@ impl Node {
         }
     }
 
-    /// Somebody else has removed nodes that this one has connections to: they are told why these end. Whether there were any; then
-    /// the connections stay for a moment.
+    /// Notifies connected peers that another node removed them. Returns true if there were any; their connections then linger briefly.
     pub(super) fn tell_removed(&mut self, now: Now) -> bool {
         let members = self.store.members();
         let is_removed = |node: &NodeId| members.get(node).is_some_and(Member::is_removed);
@@ -128,9 +126,8 @@ impl Node {
         !told.is_empty()
     }
 
-    /// A node that was removed, or whom only removed nodes have admitted, tells whoever it meets: the remover may have been removed
-    /// itself before anybody else had heard, and then all others would wait for this one to come back. It may also be one that
-    /// nobody else knows yet.
+    /// A removed or unvouched node forwards the evidence to each peer. The remover may be unknown to them, or have been removed before the
+    /// record spread, and they would keep waiting for this node.
     pub(super) fn tell_why_out(&mut self, peer: NodeId) {
         let envelopes = why_out(self.store.members(), &self.me);
         if !envelopes.is_empty() {
@@ -138,7 +135,7 @@ impl Node {
         }
     }
 
-    /// What a node that is out tells whoever reads its log, and what to do about it.
+    /// The log message explaining why this node is no longer a member, and what to do.
     pub(super) fn why_out(&self, why: &Ended) -> String {
         match why {
             Ended::Removed { by, .. } => {

@@ -1,5 +1,5 @@
-//! Catching up: after a start this node compares what it holds with the first peer that it meets, before its agent starts
-//! anything. What its disk says may be long out of date, and its pods may run elsewhere by now.
+//! Initial sync: a starting node syncs with the first peer it reaches before starting pods. Its disk may be stale, and its pods may have
+//! moved.
 
 use std::time::Duration;
 
@@ -11,42 +11,41 @@ use skein_gossip::{Instant, NodeId, Now};
 use super::{Frame, Node, Wait, meta};
 use crate::agent;
 
-/// How long a node waits for a peer that would tell it what is new, before it goes by its own disk.
+/// How long to wait for a peer before relying on local state.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// How often one that lacks its state asks again, until somebody has told it all: what its own disk says is nothing.
+/// The retry interval of a node that lost its state, which cannot fall back on its disk.
 const ASK_AGAIN: Duration = Duration::from_secs(10);
-/// Of how many things it may have heard since it asked last, and still take that for the news of the day and not for what it lacks.
+/// The most new items between retries that count as ordinary traffic rather than missing state.
 const NEWS: usize = 200;
-/// What its status says of its disk meanwhile, so that no write is left to it and no pod placed there.
+/// The disk error reported during a resync, which keeps writes and pods away from this node.
 pub(super) const HEARS_AGAIN: &str = "it was lost, and this node still hears again what was on it";
-/// How often it compares with peers meanwhile. Where others write all the time the two are never quite alike.
+/// The most comparisons: under constant writes two replicas never match exactly.
 const MAX_COMPARISONS: u32 = 16;
-/// How long one peer has to answer before another may be asked, in a large cluster. In one where a third of all come back at
-/// once, all that each would be told by many is more than the network and the peers can carry.
+/// How long to wait for one peer before asking another, in a large cluster. Parallel syncs would overload the network and peers if a third
+/// of the nodes restarted at once.
 const ONE_AT_A_TIME: Duration = Duration::from_millis(500);
 
-/// Where a node stands with it.
+/// The progress of the initial sync.
 #[derive(Debug, Default)]
 pub(crate) struct CatchUp {
     pub(super) done: bool,
-    /// Whether the disk was lost, and no member has told yet all that the cluster holds.
+    /// Whether the disk was lost and the resync is incomplete.
     pub(super) lacks_state: bool,
     comparisons: u32,
-    /// How much it knew when it asked again last, while it lacks its state.
+    /// The item count at the last resync retry.
     known: usize,
     /// Whom it waits for, and since when.
     asked: Option<(NodeId, Instant)>,
 }
 
 impl Node {
-    /// Whether this node knows what its cluster holds, be it what it was some time ago. One whose disk was lost does not before it has
-    /// heard all again: until then it decides nothing, and stops nothing.
+    /// Whether this node has the cluster's state, however stale. After losing its disk it decides and stops nothing until resynced.
     #[must_use]
     pub fn has_state(&self) -> bool {
         !self.catch_up.lacks_state
     }
 
-    /// Begins: at once done for who has no peers. Whoever does not know its cluster begins when it hears of it.
+    /// Starts the initial sync, which ends at once without peers. Deferred until the node knows its cluster.
     pub(super) fn begin_catching_up(&mut self, now: Now) {
         let members = self.store.members();
         if self.catch_up.lacks_state {
@@ -60,7 +59,7 @@ impl Node {
         }
     }
 
-    /// Nobody said for a while that this node knows all. It goes on by its own disk, unless there is nothing on it.
+    /// The sync timed out. Continues from local state, unless that was lost.
     pub(super) fn waited_to_catch_up(&mut self, now: Now) {
         if self.departure.has_left() {
             return;
@@ -78,12 +77,12 @@ impl Node {
         }
     }
 
-    /// Every cluster has namespaces. Who knows of none has heard nothing yet, and so has a peer that knows the same.
+    /// Every cluster has namespaces. Without any, matching a peer only means that both are empty.
     fn knows_objects(&self) -> bool {
         self.store.live(&Kind::new("Namespace")).next().is_some()
     }
 
-    /// Nobody said anything for so long that this node goes on alone, or somebody said all.
+    /// Ends the initial sync, on success or timeout.
     pub(super) fn caught_up(&mut self, now: Now) {
         if std::mem::replace(&mut self.catch_up.done, true) {
             return;
@@ -93,7 +92,7 @@ impl Node {
             self.outbox.add([meta::lost_row(false)]);
             self.status.disk = self.outbox.refusal().unwrap_or_default().to_owned();
             self.say_status(now);
-            // From now on it has a say.
+            // It now takes part in elections.
             self.members_changed(now);
         }
         self.ensure_node_object(now);
@@ -117,7 +116,7 @@ impl Node {
         self.send(peer, &Frame::Exchange(Exchange::Buckets { table: Table::Wanted, sums }), None);
     }
 
-    /// What a message of an exchange says about whether this node knows all.
+    /// Advances the initial sync after an anti-entropy message.
     pub(super) fn catch_up_by(&mut self, now: Now, from: NodeId, heard: Heard, outcome: &Outcome) {
         match heard {
             _ if self.catch_up.done => {}
@@ -130,7 +129,7 @@ impl Node {
         }
     }
 
-    /// What kind of message that is, for catching up.
+    /// Classifies a message for the initial sync.
     pub(super) fn heard(&self, message: &Exchange) -> Heard {
         match message {
             Exchange::Root { wanted, .. } if *wanted == self.store.wanted().root() => Heard::Alike,
@@ -142,15 +141,15 @@ impl Node {
     }
 }
 
-/// What a message says.
+/// An anti-entropy message's meaning for the initial sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Heard {
-    /// Peer and node hold the same.
+    /// The replicas match.
     Alike,
-    /// This is where they differ.
+    /// It lists differences.
     Differs,
-    /// This was missing.
+    /// It delivers missing data.
     Given,
-    /// Nothing about that.
+    /// Irrelevant.
     Other,
 }

@@ -1,5 +1,4 @@
-//! What a newcomer is given of the statements about members: enough to find itself in the cluster and to know who was removed,
-//! and of the rest what there is room for. What it lacks then it hears from its peers.
+//! Selects membership records for a joining node: its own chain, the removals, and as many others as fit. Peers supply the rest.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,18 +7,18 @@ use skein_crdt_state::Envelope;
 use skein_crdt_state::members::{Ended, Members, REMOVAL, StatementName, lets_in};
 use skein_gossip::NodeId;
 
-/// The most that a newcomer is given, in bytes. All statements that honest members can make fit: a cluster keeps 12 288, of up to
-/// 260 bytes each, and removals name each admission once.
+/// The most that a newcomer is given, in bytes. All records that honest members can make fit: a cluster keeps 12 288, of up to 260 bytes
+/// each, and removals name each admission once.
 pub const MAX_CREDENTIALS_BYTES: usize = 4 * 1024 * 1024;
 
-/// The most that a peer is told of removals, in bytes.
+/// The most bytes of removals sent to a peer.
 pub const MAX_REMOVALS_BYTES: usize = 1024 * 1024;
 
-/// The most statements by which a node introduces itself, and the most bytes: they fit into one question.
+/// The most records and bytes in an introduction, so that it fits one request.
 pub const MAX_INTRODUCTION: usize = 128;
 const MAX_INTRODUCTION_BYTES: usize = 56 * 1024;
 
-/// The statements for a newcomer, those that it cannot do without first.
+/// The records for a joining node, essential ones first.
 #[must_use]
 pub fn credentials(members: &Members, newcomer: &NodeId) -> Vec<Arc<Envelope>> {
     credentials_within(members, newcomer, MAX_CREDENTIALS_BYTES)
@@ -39,14 +38,13 @@ fn credentials_within(members: &Members, newcomer: &NodeId, limit: usize) -> Vec
     chosen(members, need, limit)
 }
 
-/// The removals that are known here, of nodes that would be members without them, and what makes their authors members: for a peer
-/// that must not take any of these for a member.
+/// The removals of nodes that would otherwise be members, with their authors' admission chains.
 #[must_use]
 pub fn removals(members: &Members) -> Vec<Arc<Envelope>> {
     removals_of(members, |node| members.is_known(node))
 }
 
-/// The removals of these nodes, and what makes their authors members: whoever hears them may not have heard of the authors.
+/// The removals of these nodes, with their authors' admission chains, which the receiver may lack.
 pub(super) fn removals_of(members: &Members, whom: impl Fn(&NodeId) -> bool) -> Vec<Arc<Envelope>> {
     let judges = closure(&let_in_by(members), removers(members, &whom));
     let need = |name: &StatementName| match name {
@@ -57,8 +55,7 @@ pub(super) fn removals_of(members: &Members, whom: impl Fn(&NodeId) -> bool) -> 
     chosen(members, need, MAX_REMOVALS_BYTES)
 }
 
-/// What makes somebody no member any more that was one: its removals, or those of whoever had let it in; with what makes their
-/// authors members. Nothing if it left, since it says so itself, or if it is one.
+/// The removals of a former member or its sponsors, with their authors' admission chains. Empty if it left or is a member.
 pub(super) fn why_out(members: &Members, node: &NodeId) -> Vec<Arc<Envelope>> {
     match members.get(node).and_then(|member| member.ended) {
         Some(Ended::Removed { .. }) => removals_of(members, |removed| removed == node),
@@ -70,8 +67,7 @@ pub(super) fn why_out(members: &Members, node: &NodeId) -> Vec<Arc<Envelope>> {
     }
 }
 
-/// What makes a node a member, the nearest first: who let it in, who let those in, and so on, as much as there is room for. Whoever is
-/// shown it knows one of them, or the founder is among them.
+/// A node's admission chain, nearest first, as far as it fits. The receiver needs to reach a known member or the founder.
 pub(super) fn introduction(members: &Members, node: &NodeId) -> Vec<Arc<Envelope>> {
     let (mut said, mut bytes) = (Vec::new(), 0);
     let (mut known, mut open) = (BTreeSet::from([*node]), VecDeque::from([*node]));
@@ -103,8 +99,7 @@ fn removers(members: &Members, whom: impl Fn(&NodeId) -> bool) -> BTreeSet<NodeI
     removals.map(|((_, _, author), _)| *author).collect()
 }
 
-/// Statements in the order of how much they are needed, the short ones first: a member that makes long ones keeps out none but its
-/// own. As many as there is room for.
+/// As many records as fit, by priority and then size, so that oversized records crowd out only each other.
 fn chosen(members: &Members, need: impl Fn(&StatementName) -> Option<u8>, limit: usize) -> Vec<Arc<Envelope>> {
     let needed = members.envelopes().filter_map(|(name, said)| Some((need(name)?, said.size(), said)));
     let mut all: Vec<(u8, usize, &Arc<Envelope>)> = needed.collect();
@@ -120,7 +115,7 @@ fn chosen(members: &Members, need: impl Fn(&StatementName) -> Option<u8>, limit:
     all.into_iter().map(|(_, _, said)| said.clone()).collect()
 }
 
-/// These nodes, who let them in, who let those in, and so on.
+/// These nodes and, transitively, their sponsors.
 fn closure(let_in_by: &BTreeMap<NodeId, Vec<NodeId>>, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let (mut found, mut open) = (nodes.clone(), Vec::from_iter(nodes));
     while let Some(node) = open.pop() {
@@ -167,7 +162,7 @@ mod tests {
         say(members, by, &Body::Admission { node, name, token: [1; 32], stamp, role: Role::Member });
     }
 
-    /// A founder, so many that it admitted one after the other's word, and one that the last admitted.
+    /// A founder and a chain of admissions.
     fn chain(count: u16) -> Members {
         let mut members = Members::default();
         say(&mut members, 0, &Body::Founding { nonce: [9; 32], name: "n0".into(), stamp: Hlc(0) });
@@ -215,7 +210,7 @@ mod tests {
             let seen = members.admitted_by(&id(of));
             say(&mut members, 2, &Body::Removal { node: id(of), stamp: Hlc(99), seen });
         }
-        // Who hears them knows those that are removed, and their removers not yet.
+        // The receiver knows the removed nodes but not their removers.
         let told = removals(&members);
         assert_eq!(told.len(), 4, "founder, two admissions and the removal of somebody who is known");
         let heard = members_of(&told);

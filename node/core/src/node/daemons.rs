@@ -1,5 +1,4 @@
-//! This node's own pods of DaemonSets. Nobody has to lead for them: what they are made from is on this disk, also when the machine
-//! was switched on a moment ago and hears nobody.
+//! This node's DaemonSet pods. They derive from local state and need no leader, even right after an isolated boot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +32,7 @@ impl Node {
         })
     }
 
-    /// Sees to this node's own pods of all DaemonSets.
+    /// Reconciles this node's DaemonSet pods.
     pub(super) fn run_daemons(&mut self, now: Now) {
         let (members, kind) = (self.store.members(), Kind::new(DAEMON_SET_KIND));
         let may_run =
@@ -62,7 +61,7 @@ impl Node {
 
     fn write_own(&mut self, now: Now, step: Step) {
         const MESSAGE: &str = "agent\tsystem:node";
-        // A refusal means that the state moved on; the next look sees how.
+        // An error means the state changed; the next pass handles it.
         let edit = |node: &mut Node, key: &ObjectKey, edits: &[_]| {
             let said = node.store.edit(now, key, edits, MESSAGE).unwrap_or_default();
             node.push(&said);
@@ -81,7 +80,7 @@ impl Node {
         }
     }
 
-    /// What this node is called, its labels and its taints: those that it gives itself, and over them those that people give it.
+    /// This node's name, labels and taints. Those set by users override its own.
     fn own_traits(&self) -> (String, BTreeMap<String, String>, Vec<Taint>) {
         let object = self.own_node_object().and_then(|key| self.store.object(&key));
         let mut labels = self.config.labels.clone();

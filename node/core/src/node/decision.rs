@@ -31,11 +31,11 @@ pub(super) use context::Context;
 const LEASE_KIND: &str = skein_crdt_state::snapshot::KIND;
 /// The most writes of clients of this node that wait for a verdict; one more is refused as busy.
 const MAX_ASKED: usize = 4096;
-/// How long a client waits for a verdict. The failure detector gives a lost peer up, and another leads, in less than half of it.
+/// How long a client waits for a verdict: over twice the time for failure detection and an election.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How soon a decider that has not answered is asked again: frames get lost.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// How soon one is asked again that does not see itself as the decider yet.
+/// The retry delay when a node does not yet consider itself the decider.
 const SEE_AGAIN: Duration = Duration::from_millis(150);
 
 /// Who decides a write.
@@ -47,19 +47,19 @@ pub(super) enum By {
     Leader,
 }
 
-/// "Decide this."
+/// A request to decide a write.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Ask {
-    /// Names the question among all that its author asks.
+    /// The request id, unique per author.
     token: u64,
     /// The [`WriteRequest`], sealed because it may contain secret values.
     request: Sealed,
-    /// What the author has of the object, so that it can be told the rest.
+    /// The author's heads, so that the reply can include missing changes.
     known: Vec<WriteId>,
 }
 
 impl Ask {
-    /// A question of a node, sealed for that node alone. `None`: the epoch's key is not here.
+    /// Seals a request, bound to its author. `None` if the epoch's key is missing.
     pub(super) fn sealed(
         (keyring, epoch): (&Keyring, EpochId),
         (cluster, author): (&ClusterId, &NodeId),
@@ -77,25 +77,25 @@ fn about_question(cluster: &ClusterId, author: &NodeId, token: u64) -> Vec<u8> {
     [&b"decide\0"[..], &cluster.0, &author.0, &token.to_be_bytes()].concat()
 }
 
-/// What became of a write that was to be decided.
+/// A decider's reply.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Verdict {
     /// It is done.
     Done(WriteReply),
-    /// It is not done, or may not be.
+    /// It failed, or its outcome is unknown.
     Failed(WriteError),
-    /// Somebody else decides it.
+    /// Another node is the decider.
     NotMine,
-    /// It depends on changes that are not known here; these are.
+    /// The decider lacks changes that it depends on, and has these heads.
     Behind(Vec<WriteId>),
 }
 
 /// Whom a verdict is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// A client of this node: its question's token.
+    /// A local client, by request token.
     Here(u64),
-    /// A peer, its question's token, and what it has of the object.
+    /// A peer, its request token and its heads.
     Peer(NodeId, u64, Vec<WriteId>),
 }
 
@@ -105,7 +105,7 @@ pub(crate) struct Decisions {
     asked: BTreeMap<u64, Asked>,
     next_token: u64,
     decider: decider::Deciding,
-    /// What this leader knows itself, for the set that it is about to change.
+    /// This leader's own part in the comparison before a voter change.
     own: Option<comparison::Own>,
     /// A state hash, and the cached hash of the Leases in that state.
     known_of_leases: Option<([u8; 32], [u8; 32])>,
@@ -119,11 +119,11 @@ struct Asked {
     id: RequestId,
     request: WriteRequest,
     by: By,
-    /// Who may be about to answer.
+    /// The decider currently asked.
     at: Option<NodeId>,
-    /// Everybody who was asked.
+    /// All deciders asked so far.
     ever: BTreeSet<NodeId>,
-    /// One of them may have done it and not been able to say so.
+    /// A decider may have applied the write without its reply arriving.
     may_be_done: bool,
     /// What it lacked was pushed to the decider already.
     pushed: bool,
@@ -257,7 +257,7 @@ impl Decisions {
         for (token, by, name, at) in waiting {
             let is_lost = at.is_none_or(|at| !cx.peers.alive.contains(&at));
             let decider = name.and_then(|name| cx.decider(by, &name));
-            // A leader that was followed by another may have done what it was asked before, and says so if it can.
+            // A deposed leader may already have applied the write, and replies if it can.
             if decider.is_some() && decider != at && (is_lost || by == By::Leader) {
                 self.consult(cx, now, token);
             }

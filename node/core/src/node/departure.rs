@@ -17,11 +17,11 @@ use crate::agent::Agent;
 use crate::election::Election;
 use crate::request::{LeaveError, RequestId};
 
-/// How long a node that leaves waits for the voters to go on without it, and for a peer to hold all that it holds.
+/// How long a leaving node waits for its removal from the voters and for the hand-off.
 const RETIRE_PATIENCE: Duration = Duration::from_secs(5);
-/// How long a node that leaves waits for a container engine that does not answer: what runs there nobody else can stop.
+/// How long a leaving node waits for an unresponsive container engine; no other node can stop its containers.
 const ENGINE_PATIENCE: Duration = Duration::from_secs(30);
-/// The most pods that are named when containers of them run on.
+/// The most pods listed in the warning about leftover containers.
 const MAX_NAMED: usize = 20;
 /// How often an unacknowledged departure is sent again.
 const TELL_DEPARTURE: u32 = 20;

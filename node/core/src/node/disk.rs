@@ -1,5 +1,4 @@
-//! The way to the disk: what waits to be written, what is on its way, and what to do when the disk refuses. Nothing that was
-//! refused is forgotten: it is written again, in one batch with all that came meanwhile, until the disk takes it.
+//! The disk write queue. Failed writes are retried, in one batch with all later ones, until they succeed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -15,16 +14,16 @@ use super::durability::Pending;
 use super::{Effect, Node, Wait, meta};
 use crate::status::Event;
 
-/// How long after a refusal the disk is asked again.
+/// The retry delay after a failed write.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
-/// The first batch of a start: it holds the start's number.
+/// A run's first batch, which holds its boot number.
 const FIRST_BATCH: u64 = 1;
 
 /// A key or a value.
 type Bytes = Arc<[u8]>;
 
-/// What is between the state and the disk.
+/// Records that are not on disk yet.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     /// The last batch that was handed over.
@@ -33,21 +32,21 @@ pub(crate) struct Outbox {
     on_disk: u64,
     /// What waits for the next batch.
     waiting: Vec<Record>,
-    /// Batches that were handed over and of which nothing was heard.
+    /// Batches in flight.
     under_way: VecDeque<(u64, Arc<[Record]>)>,
-    /// While the disk refuses.
+    /// Set while writes fail.
     refusal: Option<Refusal>,
     /// Whether this start has marked the disk as format 2.
     is_marked: bool,
 }
 
-/// The disk refuses.
+/// An ongoing disk failure.
 #[derive(Debug)]
 struct Refusal {
     reason: String,
-    /// What must be written when it takes something again: each record as it was meant last.
+    /// The records to retry, each with its latest value.
     owed: BTreeMap<(&'static str, Bytes), Option<Bytes>>,
-    /// The batch that asks again, while it is under way.
+    /// The retry batch in flight.
     asked: Option<u64>,
 }
 
@@ -57,13 +56,12 @@ impl Outbox {
         self.on_disk
     }
 
-    /// The batch that holds the number of this start, until it is on disk. Nothing that is ordered by that number may leave
-    /// before: a start that is cut short would be followed by another of the same number.
+    /// The batch with the boot number, until it is on disk. Messages that use the number must wait, or a crash could lead to its reuse.
     pub(crate) fn unnumbered(&self) -> Option<u64> {
         (self.on_disk < FIRST_BATCH).then_some(FIRST_BATCH)
     }
 
-    /// Why the disk takes nothing, while it does not.
+    /// The current disk error, if any.
     pub(crate) fn refusal(&self) -> Option<&str> {
         self.refusal.as_ref().map(|refusal| refusal.reason.as_str())
     }
@@ -116,7 +114,7 @@ impl Outbox {
         Effect::Persist { batch: self.batch, records, again }
     }
 
-    /// The batch that asks a disk which refused whether it takes something again.
+    /// The retry batch after a failure.
     fn ask_again(&mut self) -> Option<Effect> {
         let refusal = self.refusal.as_mut().filter(|refusal| refusal.asked.is_none())?;
         let owed = std::mem::take(&mut refusal.owed);
@@ -126,7 +124,7 @@ impl Outbox {
         Some(self.hand_over(records, true))
     }
 
-    /// A batch is on disk; whether the disk had refused before.
+    /// Marks a batch as written; returns whether that ends a failure.
     fn written(&mut self, batch: u64) -> bool {
         self.on_disk = self.on_disk.max(batch);
         while self.under_way.front().is_some_and(|(of, _)| *of <= batch) {
@@ -140,7 +138,7 @@ impl Outbox {
         true
     }
 
-    /// The disk has refused a batch, and all that were handed over after it. `false`: that is no news.
+    /// Marks a batch and all later ones as failed. Returns false if that was known.
     fn refused(&mut self, batch: u64, reason: &str) -> bool {
         let is_old = self.refusal.as_ref().is_some_and(|refusal| refusal.asked != Some(batch));
         if is_old || batch <= self.on_disk {
@@ -173,7 +171,7 @@ impl Node {
 
     /// Drops history where there is too much. A checkpoint and the removal of what it stands for go into one batch.
     fn compact(&mut self) {
-        // All that a start has to say waits for its first batch, so that one is kept short.
+        // A run's messages wait for its first batch, so keep that small.
         if self.store.is_compaction_due() && self.outbox.unnumbered().is_none() && self.writes_format_2() {
             self.store.compact();
         }
@@ -186,7 +184,7 @@ impl Node {
     /// Hands over what waits for the disk.
     pub(super) fn persist(&mut self, now: Now) {
         self.compact();
-        // The mistake keeps everything in memory but for the first fifth of a second in each eight.
+        // The injected bug persists only during the first 200 ms of every 8 s.
         let is_put_off = injected::is(Bug::AckBeforeDisk) && now.mono.0 % 8_000_000 > 200_000;
         if !is_put_off {
             self.outbox.add(self.store.drain_records());
@@ -216,7 +214,7 @@ impl Node {
         self.with_durability(now, Pending::finish_writes);
     }
 
-    /// The disk refuses: writes are refused with it, and all else goes on.
+    /// Handles a disk failure: writes are refused, everything else continues.
     pub(super) fn persist_failed(&mut self, now: Now, batch: u64, reason: &str) {
         let is_new = self.outbox.refusal().is_none();
         if !self.outbox.refused(batch, reason) {
@@ -232,12 +230,12 @@ impl Node {
         }
     }
 
-    /// What on the disk could not be used is set aside there for people.
+    /// Quarantines corrupt records for inspection.
     pub(super) fn set_aside(&mut self, damaged: &[Damaged]) {
         self.outbox.add(damaged.iter().flat_map(Damaged::set_aside));
     }
 
-    /// It is named as well.
+    /// Reports corrupt records.
     pub(super) fn name_damage(&mut self, now: Now, damaged: &[Damaged]) {
         for record in damaged {
             let message =

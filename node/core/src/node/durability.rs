@@ -20,9 +20,9 @@ use crate::request::{Durability, RequestId, WriteError, WriteOp, WriteReply, Wri
 
 /// The most writes that wait for their acknowledgement at once; one more is refused as busy.
 pub const MAX_PENDING_WRITES: usize = 4096;
-/// How long a peer has to say that its disk has a write; then this disk has to do, and the reply says so.
+/// How long to wait for a peer's disk before replying with a warning.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a decision waits for those that accept it: then nobody knows whether it stands. Longer than a lost peer is noticed.
+/// How long a decision waits for acceptors before its outcome is unknown. Longer than failure detection takes.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(5);
 /// The most acknowledgements that wait for this node's own disk before a peer is told.
 const MAX_OWED: usize = 4096;
@@ -55,7 +55,7 @@ struct PendingWrite {
     until: Instant,
 }
 
-/// Whom the outcome of a write is for.
+/// The request sent to acceptors, if this is a decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ReplyTo {
     /// A client of this node.
@@ -325,7 +325,7 @@ impl Pending {
         None
     }
 
-    /// The disk refused what was to be in this batch and in those after it.
+    /// Fails the writes in this and later batches after a disk error.
     pub(super) fn refuse_writes_since(&mut self, cx: &mut Context<'_>, batch: u64, reason: &str) -> Vec<Completed> {
         // A departure stands all the same: it is done when the disk takes it.
         let is_refused = |write: &PendingWrite| write.batch >= batch && !write.to.is_departure(cx.leave_request);

@@ -77,7 +77,7 @@ impl Host {
         host
     }
 
-    /// A founder with a token for so many.
+    /// A founder with a token for `uses` admissions.
     pub(super) fn founder(uses: i64, role: &str) -> Self {
         let mut host = Host::start(0, vec![founding_row(cluster())]);
         let name = NameKey::root(&Kind::new(TOKEN_KIND), &hex(&TOKEN));
@@ -154,7 +154,7 @@ impl Host {
         pod
     }
 
-    /// There is a link, and what this one has to say arrives.
+    /// Connects to a peer and delivers this node's frames.
     pub(super) fn speak_to(&mut self, peer: &mut Host) {
         self.node.handle(now(0), Input::LinkUp(peer.node.me()));
         while let Some(effect) = self.node.poll_effect() {
@@ -171,7 +171,7 @@ impl Host {
         self.input(Input::Admit(u64::from(of), request));
     }
 
-    /// What one who asks is told once the disk is done.
+    /// The reply to a join request, once persisted.
     pub(super) fn answer(
         &mut self,
         of: u16,

@@ -10,7 +10,7 @@ use super::{decision, spread};
 use crate::election::SetVersion;
 use crate::lease;
 
-/// What peers say to each other.
+/// A message between peers.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Frame {
     /// For the failure detector.
@@ -19,92 +19,92 @@ pub(crate) enum Frame {
     Election(Vec<u8>),
     /// For anti-entropy.
     Exchange(Exchange),
-    /// News, sent at once.
+    /// A broadcast of new envelopes.
     Push {
-        /// What was said.
+        /// The signed messages.
         envelopes: Vec<Arc<Envelope>>,
-        /// Asks to be told under this token when all of it is on the receiver's disk.
+        /// Requests an acknowledgement once they are on the receiver's disk.
         token: Option<u64>,
         /// Peers to pass it on to.
         pass_to: Vec<spread::ShortId>,
     },
-    /// "What you pushed under this token is on my disk."
+    /// Acknowledges that a push is on disk.
     Stored {
         /// The token.
         token: u64,
     },
-    /// "Decide this write."
+    /// Requests a decision on a write.
     Decide(Box<decision::Ask>),
-    /// "So", and what the other may lack of the object.
+    /// A verdict, with changes that the requester may lack.
     Decided {
-        /// Which question.
+        /// The request id.
         token: u64,
-        /// What became of it.
+        /// The outcome.
         verdict: decision::Verdict,
         /// Changes of the object, and the deletion of its earlier incarnations.
         news: Vec<Arc<Envelope>>,
     },
-    /// "I decided this: accept it."
+    /// Asks an acceptor to accept a decision.
     Accept(Box<decision::Accept>),
-    /// "It is on my disk, and I know of no decision that was made without it."
+    /// The decision is on the sender's disk, and no concurrent one is known.
     Accepted {
         /// Which decision.
         token: u64,
     },
-    /// "I know of another decision, or of a later term."
+    /// The sender knows of a concurrent decision or a later term.
     Stale {
         /// Which decision.
         token: u64,
     },
-    /// "I lead in this term: what do you know of this name?"
+    /// The leader requests a voter's state of a name.
     QuorumRead {
-        /// Names the question.
+        /// The request id.
         token: u64,
         /// The term.
         term: u64,
         /// The name.
         name: NameKey,
-        /// What the leader has of its present incarnation.
+        /// The leader's heads of the current incarnation.
         heads: Vec<WriteId>,
     },
-    /// "This, and I take part in no earlier term."
+    /// A voter's state, and its promise to reject earlier terms.
     QuorumReadReply {
-        /// Which question.
+        /// The request id.
         token: u64,
         /// What the leader lacks.
         known: Vec<Arc<Envelope>>,
     },
-    /// "I lead, and am about to change these voters. Do you know of Leases what I know, and nothing else?"
+    /// Before changing the voters, the leader asks whether a voter has the same Leases.
     Compare {
         /// The set.
         at: SetVersion,
-        /// A hash of what the leader knows.
+        /// The hash of the leader's Leases.
         known: [u8; 32],
     },
-    /// "I do, it is on my disk, and I take part in no earlier term."
+    /// The voter has the same Leases on disk, and rejects earlier terms.
     Alike {
         /// The set.
         at: SetVersion,
-        /// Whether this disk has damaged nothing of it that has not come again.
+        /// False if corrupt Leases have yet to be refetched.
         whole: bool,
     },
-    /// "How are you and your pods now?"
+    /// Requests the receiver's current reports.
     AskReports,
-    /// "So": all reports of the sender's own, in one frame or several.
+    /// All the sender's reports, in one or more frames.
     Reports {
-        /// What it says.
+        /// The signed reports.
         envelopes: Vec<Arc<Envelope>>,
-        /// Whether that is all.
+        /// Whether this is the last frame.
         last: bool,
     },
-    /// "My pods want these leases."
+    /// Requests leases for the sender's pods.
     LeaseRequest(lease::Request),
-    /// "They have these."
+    /// Grants leases.
     LeaseGrant(lease::Grant),
 }
 
 impl Frame {
-    /// Whether it may hold what this node has said: its words are ordered by the number of its start.
+    /// Whether it may carry this node's envelopes, which depend on its boot number.
     pub(super) fn holds_words(&self) -> bool {
         match self {
             Frame::Push { .. }

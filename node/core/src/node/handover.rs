@@ -1,5 +1,4 @@
-//! Pods of slots that were deleted while nothing else of their workload serves: they run on until something does, or their
-//! patience ends. When they may stop is judged by `controllers::may_stop`.
+//! Pods of deleted slots keep running until another pod of their workload serves, or a timeout. See `controllers::may_stop`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +8,11 @@ use skein_gossip::{Instant, Now};
 use super::{Node, Wait};
 use crate::controllers::{HANDOVER_PATIENCE, may_stop};
 
-/// Slots that are over and whose pods here run on, with how long they may at most.
+/// Deleted slots with pods still running here, and their deadlines.
 pub(crate) type Handovers = BTreeMap<ObjectKey, Instant>;
 
 impl Node {
-    /// Whether the pod of a slot that is over may stop now.
+    /// Whether a deleted slot's pod may stop now.
     pub(super) fn may_go(&mut self, now: Now, slot: &ObjectKey) -> bool {
         let serves = |node: &_, uid: &str| self.serves(node, uid);
         if !self.agent.serves(slot) || may_stop(&self.store, &self.claims, slot, serves) {
@@ -25,7 +24,7 @@ impl Node {
             self.handovers.remove(slot);
             return true;
         }
-        // Any of them may run what serves.
+        // Any peer may run a serving pod.
         for peer in self.peers.alive.clone() {
             self.want_word_of(peer);
         }
@@ -33,13 +32,13 @@ impl Node {
         false
     }
 
-    /// Something that the handovers may wait for has happened.
+    /// Re-evaluates pending handovers.
     pub(super) fn look_at_handovers(&mut self, now: Now) {
         let slots: BTreeSet<ObjectKey> = self.handovers.keys().cloned().collect();
         self.refresh_slots(now, &slots);
     }
 
-    /// Whether that is something that the handovers may wait for: how pods are, and which there are.
+    /// Whether these changes affect pods or their status.
     pub(super) fn concerns_handovers(&self, changes: &BTreeSet<StoreChange>) -> bool {
         let is_one = |change: &StoreChange| matches!(change, StoreChange::Report(..) | StoreChange::Object(_));
         !self.handovers.is_empty() && changes.iter().any(is_one)

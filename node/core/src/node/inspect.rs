@@ -1,5 +1,4 @@
-//! What a frame says, for whoever watches what is sent, decides what gets lost or says something in a node's stead: the simulator
-//! and hostile tests, and nobody else.
+//! Decodes and forges frames, for the simulator and adversarial tests only.
 
 use std::sync::Arc;
 
@@ -11,14 +10,14 @@ use super::Frame;
 use super::decision::Ask;
 use crate::election::Election;
 
-/// What a frame says, as far as it matters to a watcher.
+/// A summary of a frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Inspected {
     /// It gives its receiver the author's vote in this term.
     Vote(u64),
-    /// It pushes what somebody has said.
+    /// Broadcast envelopes.
     News(Vec<Arc<Envelope>>),
-    /// It gives what somebody has said to a peer that lacked it.
+    /// Envelopes sent by anti-entropy.
     Given(Vec<Arc<Envelope>>),
     /// Something else, or nothing that can be read.
     Other,
@@ -35,7 +34,7 @@ pub fn inspect(frame: &[u8]) -> Inspected {
     }
 }
 
-/// The frame by which a node pushes what somebody has said.
+/// Encodes a push of these envelopes.
 #[must_use]
 pub fn push_frame(envelopes: Vec<Arc<Envelope>>) -> Vec<u8> {
     let frame = Frame::Push { envelopes, token: None, pass_to: Vec::new() };
@@ -43,8 +42,7 @@ pub fn push_frame(envelopes: Vec<Arc<Envelope>>) -> Vec<u8> {
     postcard::to_stdvec(&frame).unwrap_or_default()
 }
 
-/// The frame by which an author asks for a decision on these bytes, which are a write if they can be read. `None`: the epoch's key is not
-/// in the keyring.
+/// Encodes a decision request with an arbitrary payload. `None` if the epoch's key is missing.
 #[must_use]
 pub fn question_frame(
     keyring: &Keyring,

@@ -110,14 +110,14 @@ pub enum Input {
     Timeout,
 }
 
-/// What a node asks for.
+/// An action for the driver to carry out.
 #[derive(Debug)]
 pub enum Effect {
     /// Send a frame. It may be lost.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeId,
-        /// How.
+        /// The lane.
         lane: Lane,
         /// The frame.
         bytes: Arc<[u8]>,
@@ -146,7 +146,7 @@ pub enum Effect {
     /// Send a peer proof of membership over the protocol open to non-members; then [`Input::Acquainted`]. It may be
     /// lost.
     Introduce {
-        /// Whom.
+        /// The recipient.
         to: NodeId,
         /// The signed membership records.
         said: Vec<Arc<Envelope>>,
@@ -169,7 +169,7 @@ pub enum Effect {
     Leadership(Leadership),
     /// A peer sent what no honest peer sends: drop its connections, count it, log it once.
     Offence {
-        /// Who.
+        /// The offender.
         peer: NodeId,
         /// Of what kind.
         offence: Offence,

@@ -1,8 +1,7 @@
-//! Introductions: a node that a peer does not take for a member shows it what makes it one, and hears why it is none any more.
+//! Introductions: a node rejected by a peer presents proof of membership, or learns why it is no longer a member.
 //!
-//! The admission of a node is passed on by who let it in. If that one is gone before it could, nobody else knows the node; and
-//! a node that was away when it was removed, or whose disk went back, hears it from nobody, since nobody talks to it. Both are
-//! refused wherever they knock, which is when they introduce themselves. How that travels does not live here.
+//! They cover a sponsor that vanished before spreading the admission, and a node that missed its removal by being offline or rolled back.
+//! All peers reject such nodes. The transport is handled elsewhere.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,9 +18,9 @@ use crate::request::{AdmissionError, RequestId};
 
 /// How long a peer must have refused this node before it introduces itself: an admission spreads within a second or two.
 const AFTER: Duration = Duration::from_secs(3);
-/// How often it does to one peer.
+/// The interval between introductions to one peer.
 const EVERY: Duration = Duration::from_secs(10);
-/// The most statements that are looked at in an answer.
+/// The most records read from a reply.
 const MAX_ANSWER: usize = 2048;
 
 /// Which members refuse this node: at most all of them.
@@ -37,12 +36,12 @@ struct Refused {
 }
 
 impl Introductions {
-    /// A peer takes this node for a member.
+    /// A peer accepts this node as a member.
     pub(super) fn welcome(&mut self, peer: &NodeId) {
         self.refused.remove(peer);
     }
 
-    /// A peer does not; whether it is time to introduce oneself.
+    /// Records a rejection; returns whether an introduction is due.
     fn is_due(&mut self, now: Instant, peer: NodeId) -> bool {
         let refused = self.refused.entry(peer).or_insert(Refused { since: now, introduced: None });
         let is_due = match refused.introduced {
@@ -70,8 +69,8 @@ impl Node {
         }
     }
 
-    /// A stranger shows what makes it a member. If it does, that is taken in, and the stranger is one here. If it did once, the
-    /// stranger is told why not any more. Nothing else is taken in: whoever was removed must not fill up the statements.
+    /// Stores a peer's proof of membership if valid, or tells a former member why it is out. Stores nothing else, so that a removed node
+    /// cannot fill the record table.
     pub(super) fn introduced(&mut self, now: Now, id: RequestId, stranger: NodeId, said: &[Arc<Envelope>]) {
         let answer = self.look_at_introduction(now, stranger, said);
         self.effects.push_back(Effect::Acquainted(id, answer));
@@ -104,7 +103,7 @@ impl Node {
         }
     }
 
-    /// A member has answered why it does not take this node for one.
+    /// Handles the reply to an introduction.
     pub(super) fn acquainted(&mut self, now: Now, peer: NodeId, said: &[Arc<Envelope>]) {
         if self.store.members().is_active(&peer) {
             self.pushed(now, peer, &said[..said.len().min(MAX_ANSWER)], None, &[]);

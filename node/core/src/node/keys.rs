@@ -1,4 +1,4 @@
-//! The cluster's secrets: which keys are here, which epoch holds, beginning one, and sealing again what is under an earlier one.
+//! Keyring updates, key rotation and resealing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const RESEAL_BYTES: usize = 256 * 1024;
 const RESEAL_EVERY: Duration = Duration::from_millis(250);
 
 impl Node {
-    /// The shell holds other keys now. Values that could not be read for want of them are asked for at once.
+    /// The daemon has new keys. Requests the values that could not be decrypted before.
     pub(super) fn hold_keys(&mut self, now: Now, keyring: Keyring, ca_certificate: String) {
         self.config.keyring = keyring.clone();
         self.store.hold_keys(now, keyring);
@@ -31,13 +31,13 @@ impl Node {
         }
     }
 
-    /// Begins an epoch: as with any write, it is told once this disk has it, and a peer's if one answers in time.
+    /// Starts an epoch. Like any write, it waits for this disk and, if one answers in time, a peer's.
     pub(super) fn rotate(&mut self, now: Now, id: RequestId, epoch: EpochId, lapse_ms: u64) {
         if let Err(error) = self.may_rotate(&epoch) {
             return self.effects.push_back(Effect::Rotated(id, Err(error)));
         }
         let Some(said) = self.store.rotate(now, epoch, lapse_ms) else {
-            // It holds already: whoever asks again after its answer got lost is not told anything else.
+            // Already current: a retry gets the same reply.
             return self.effects.push_back(Effect::Rotated(id, Ok(Vec::new())));
         };
         self.departure.hand_off().begin_again();
@@ -61,7 +61,7 @@ impl Node {
         if was_begun && *epoch != self.store.current_epoch() { Err(RotateError::Over(*epoch)) } else { Ok(()) }
     }
 
-    /// What became of a rotation, in its own words.
+    /// Converts a write's outcome to a rotation reply.
     pub(super) fn tell_rotated(&mut self, id: RequestId, outcome: Result<Vec<String>, WriteError>) {
         let outcome = outcome.map_err(|error| match error {
             WriteError::Left => RotateError::Left,
@@ -72,7 +72,7 @@ impl Node {
         self.effects.push_back(Effect::Rotated(id, outcome));
     }
 
-    /// Other epochs were begun, or other keys are here.
+    /// The rotations or the keyring changed.
     pub(super) fn epochs_changed(&mut self, now: Now) {
         self.effects.push_back(Effect::Rotations(self.store.rotations()));
         self.want_reseal(now);
@@ -89,7 +89,7 @@ impl Node {
         self.store.has_outdated_seals() && !injected::is(Bug::SealsStay)
     }
 
-    /// Seals again a part of what is under earlier epochs. Two that lead apart do it both; what they say is alike to everybody.
+    /// Reseals one batch. Concurrent leaders may both do so, with equivalent results.
     pub(super) fn reseal(&mut self, now: Now) {
         if !self.leadership().mine || self.departure.has_left() || self.outbox.refusal().is_some() {
             return;

@@ -1,4 +1,4 @@
-//! Leading: while this node is the leader, the controllers look at the state and their plans are carried out.
+//! The leader's work: running the controllers and applying their plans.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,22 +15,21 @@ use crate::slot::{self, PLACEMENT_LEAF, SLOT_KIND, pod_name, pod_uid};
 use crate::status::Event;
 use crate::view::{Component, Release, View};
 
-/// How soon after a change the controllers look, so that changes that come together are seen together.
+/// The delay before reconciling, which batches changes.
 const RECONCILE_AFTER: Duration = Duration::from_millis(20);
-/// How much later for each thousand slots that there are. In a large cluster something changes all the time, and to look at
-/// 150 000 slots takes some 20 ms even if little did: without this a leader would do nothing else.
+/// The extra delay per 1000 slots. A pass over 150 000 slots takes about 20 ms, so constant changes would saturate the leader.
 const RECONCILE_LATER_PER_1000_SLOTS: Duration = Duration::from_micros(500);
-/// How often they look although nothing changed: a leader that was elected without noticing misses nothing for long.
+/// The interval of periodic reconciliation, which covers missed triggers.
 const RECONCILE_EVERY: Duration = Duration::from_secs(5);
-/// The most steps of one plan that are carried out at once; the rest follows from the next look.
+/// The most steps of one plan that are carried out at once; the rest follows from the next pass.
 const MAX_STEPS: usize = 1000;
-/// How long a node counts as one of those that are to be expected after it was last seen, in milliseconds.
+/// How long a node is expected back after it was last seen, in milliseconds.
 const EXPECTED_MS: u64 = 24 * 3600 * 1000;
 /// The section of the leader's report that says what cannot be placed, and why.
 const SCHEDULING: &str = "scheduling";
 
 impl Node {
-    /// What the controllers may know of who is there.
+    /// The controllers' view of reachable nodes.
     #[must_use]
     pub fn component(&self, now: Now) -> Component {
         let members = self.store.members();
@@ -61,7 +60,7 @@ impl Node {
         }
     }
 
-    /// How soon after a change the controllers look.
+    /// The delay before reconciling.
     fn pause(&self) -> Duration {
         pause_for(self.store.count(&Kind::new(SLOT_KIND)))
     }
@@ -78,17 +77,17 @@ impl Node {
             self.said_unschedulable.clear();
             self.say(now, SCHEDULING, &[]);
         }
-        // Where it said nothing, nothing is said.
+        // A no-op if the section is absent.
         self.say(now, AUTOSCALING, &[]);
     }
 
-    /// The nodes of which must be known what their pods use, so that [`Node::autoscale`] can decide. `None`: it has nothing to decide.
+    /// The nodes whose pod metrics [`Node::autoscale`] needs; `None` if it has nothing to decide.
     pub fn nodes_to_measure(&mut self, now: Now) -> Option<BTreeSet<NodeId>> {
         if !self.leadership().mine || self.departure.has_left() {
             return None;
         }
         if self.store.count(&Kind::new(AUTOSCALER_KIND)) == 0 {
-            // What was said of those that there were.
+            // Retract the status of deleted autoscalers.
             self.say(now, AUTOSCALING, &[]);
             return None;
         }
@@ -96,8 +95,7 @@ impl Node {
         nodes_to_measure(&view, &self.store)
     }
 
-    /// Gives workloads with an autoscaler as many pods as what they use asks for, if this node leads. `uses` has what containers use, by the
-    /// uids of their pods; what could not be measured is not in it.
+    /// Runs the autoscalers if this node leads. `uses` holds container usage by pod uid, omitting unmeasured pods.
     pub fn autoscale(&mut self, now: Now, uses: &BTreeMap<String, Uses>) {
         if !self.leadership().mine || self.departure.has_left() {
             return;
@@ -137,7 +135,7 @@ impl Node {
             self.reconcile_wanted = true;
             self.timers.set(Wait::Reconcile, now.mono + RECONCILE_AFTER);
         } else if !self.reconcile_wanted {
-            // What was carried out asks for another look by itself, which is sooner.
+            // Applied steps trigger an earlier pass themselves.
             self.timers.set(Wait::Reconcile, next.max(now.mono + self.pause()));
         }
     }
@@ -151,7 +149,7 @@ impl Node {
             match step {
                 Step::Create { name, edits } if self.store.current_incarnation(&name).is_none() => {
                     let key = self.store.next_incarnation(&name);
-                    // A refusal means that the state moved on under the plan; the next look sees how.
+                    // An error means the plan is stale; the next pass handles it.
                     said.extend(self.store.edit(now, &key, &edits, message).unwrap_or_default());
                     placed.push((key, edits));
                 }
@@ -183,7 +181,7 @@ impl Node {
         }
     }
 
-    /// Tells people where a pod was placed.
+    /// Emits an event for a pod's placement.
     fn say_scheduled(&mut self, now: Now, slot: &ObjectKey) {
         let Some(object) = self.store.object(slot) else { return };
         let placed = slot::values(object).into_iter().find_map(|value| Some((value.placement.node?, value.write)));
@@ -219,7 +217,7 @@ impl Node {
     }
 }
 
-/// How soon after a change the controllers look at so many slots.
+/// The delay before reconciling this many slots.
 fn pause_for(slots: usize) -> Duration {
     RECONCILE_AFTER + RECONCILE_LATER_PER_1000_SLOTS * u32::try_from(slots / 1000).unwrap_or(u32::MAX)
 }

@@ -9,7 +9,7 @@ use crate::lease::{self, Grantor, Request};
 use crate::model::partition::PartitionPolicy;
 use crate::{agent, election};
 
-/// A daemon that stops stays a voter where there are no more than these: fewer could not bear the loss of one.
+/// With this many voters or fewer, a stopping daemon keeps its vote: a smaller set could not tolerate a failure.
 const MIN_VOTERS: usize = 3;
 
 impl Node {

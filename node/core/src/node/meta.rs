@@ -1,5 +1,4 @@
-//! What a disk holds besides what is said to peers: the vote, the boot, the cluster. Each row carries a check of its own,
-//! since no signature tells whether the disk has changed it.
+//! Local metadata: the vote, boot number and cluster id. These rows are unsigned, so each has a checksum.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +16,10 @@ const VOTE: &[u8] = b"vote";
 const BOOT: &[u8] = b"boot";
 const CLUSTER: &[u8] = b"cluster";
 const LOST: &[u8] = b"lost";
-/// How many numbers of starts fall on a millisecond.
+/// Boot numbers per millisecond.
 const BOOTS_PER_MS: u64 = 1000;
-/// What follows the number of the start on a disk of format 2. The first release refuses to start on such a row; without
-/// it, it would set all compacted objects aside as damaged.
+/// The boot number's suffix on a disk of format 2. The first release refuses to start on such a row; without it, it would quarantine all
+/// compacted objects.
 const FORMAT_2: u8 = 2;
 /// How long a row's check is, in bytes.
 const CHECK_BYTES: usize = 8;
@@ -32,7 +31,7 @@ pub(super) struct Meta {
 }
 
 impl Meta {
-    /// Reads the rows; what the disk has changed is set aside.
+    /// Reads the rows, separating out corrupt ones.
     pub(super) fn read(rows: Vec<Row>) -> Self {
         let mut meta = Meta { rows: BTreeMap::new(), damaged: Vec::new() };
         for (table, key, value) in rows {
@@ -65,9 +64,8 @@ impl Meta {
         }
     }
 
-    /// Greater than that of every earlier start: the wall clock usually is, also when the disk was restored from a backup.
-    /// Where a clock went back and the disk is a new one, the last digits, by `chance`, keep it from being the same as an
-    /// earlier one, under which other things were said.
+    /// A boot number above all earlier ones. It follows the wall clock, which survives restoring a backup. Random low digits (`chance`)
+    /// avoid reuse if the disk is new and the clock went back.
     pub(super) fn next_boot(&self, now: Now, chance: u64) -> Result<u64, StartError> {
         let by_clock = now.wall_ms.saturating_mul(BOOTS_PER_MS).saturating_add(chance % BOOTS_PER_MS);
         let Some(bytes) = self.rows.get(BOOT) else { return Ok(by_clock) };
@@ -77,8 +75,7 @@ impl Meta {
         Ok((u64::from_be_bytes(*boot) + 1).max(by_clock))
     }
 
-    /// The vote. Whoever has lost its vote cannot know whom it voted for, and a disk that holds none is a new one or one that
-    /// came in the place of another.
+    /// The vote record. Without one, past votes are unknown: the disk may be new or a replacement.
     pub(super) fn vote(&self) -> Result<VoteRecord, StartError> {
         match self.rows.get(VOTE) {
             Some(bytes) => postcard::from_bytes(bytes).map_err(|_| StartError::Unreadable("vote".into())),
@@ -86,18 +83,18 @@ impl Meta {
         }
     }
 
-    /// Whether an earlier start lacked the state and did not hear all of it again, as far as can be told.
+    /// Whether an earlier run appears to have left a resync unfinished.
     pub(super) fn lacks_state(&self) -> bool {
         self.rows.contains_key(LOST) || self.damaged.iter().any(|row| row.record.0 == LOST)
     }
 
-    /// Whether no start has written anything yet on the disk of who is to found this cluster.
+    /// Whether this is the founder's disk before its first start.
     pub(super) fn is_founders_first(&self) -> bool {
         self.rows.contains_key(CLUSTER) && self.rows.len() == 1 && self.damaged.is_empty()
     }
 }
 
-/// What the disk of a founder holds before its first start. Without it the disk is not the one on which it was to found its cluster.
+/// The marker written before a founder's first start. A disk without it must not found the cluster.
 #[must_use]
 pub fn founding_record(cluster: ClusterId) -> Record {
     cluster_row(cluster)
@@ -121,7 +118,7 @@ pub(super) fn vote_row(vote: &VoteRecord) -> Record {
     row(VOTE, postcard::to_stdvec(vote).unwrap_or_default())
 }
 
-/// The row that holds the number of this start.
+/// The row that holds the boot number.
 pub(super) fn boot_row(boot: u64) -> Record {
     row(BOOT, boot.to_be_bytes().to_vec())
 }
@@ -149,7 +146,7 @@ pub fn read_vote(value: &[u8]) -> Option<VoteRecord> {
     postcard::from_bytes(opened(VOTE, value)?).ok()
 }
 
-/// The row that says that this node lacks its state, and no such row.
+/// Sets or clears the lost-state marker.
 pub(super) fn lost_row(lacks_state: bool) -> Record {
     if lacks_state { row(LOST, Vec::new()) } else { Record { table: META, key: LOST.into(), value: None } }
 }

@@ -1,5 +1,5 @@
-//! This node's place in the pod network: it says what it has, takes a subnet, and keeps the plan of its host up to date. The leader
-//! gives the cluster its range, and Services that lost their address to an older one another.
+//! The pod network: this node reports its capabilities, takes a subnet and updates its host's plan. The leader picks the cluster range and
+//! reassigns Service addresses lost to older Services.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -33,13 +33,13 @@ use crate::status::{Event, NetworkStatus, NodeStatus};
 const SHARED: u32 = 2;
 /// How soon after a change the plan is made, so that changes that come together make one.
 const PLAN_AFTER: Duration = Duration::from_millis(20);
-/// How long a node that starts waits for others to say how they are, before it plans without them.
+/// How long a starting node waits for peers' status before planning without it.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// The most networks of its machine that a node tells others of.
+/// The most host networks that a node reports.
 const MAX_NETWORKS: usize = 64;
-/// The most nodes that a node says its tunnel does not reach: beyond them it is its own network that is wrong.
+/// The most unreachable tunnel peers reported; more suggests a local fault.
 const MAX_BLOCKED: usize = 8;
-/// The most Services that a leader mends at once.
+/// The most Services that a leader repairs at once.
 const MAX_MENDED: usize = 100;
 /// The port of the Service that leads to the API.
 const API_PORT: u16 = 443;
@@ -47,16 +47,16 @@ const API_PORT: u16 = 443;
 /// What a node knows of its pod network.
 #[derive(Debug, Default)]
 pub(crate) struct Network {
-    /// What the machine has; `None`: nothing, or nobody has said yet.
+    /// The host's pod network; `None` if absent or not yet known.
     host: Option<Box<Host>>,
-    /// Why it has nothing.
+    /// Why it is absent.
     lacks: String,
-    /// What all Services have.
+    /// The addresses and ports allocated to Services.
     book: ServiceAllocator,
     hold: NetworkPlanner,
     /// Which Services go first.
     order: Vec<NameIn>,
-    /// What members say of themselves, as far as it matters here.
+    /// The network-related parts of members' status.
     members: BTreeMap<NodeId, NodeStatus>,
     mode: NetworkMode,
     plan: Option<Arc<Plan>>,
@@ -85,15 +85,14 @@ impl Node {
         network.pods.pop_front().map(Action::Pod)
     }
 
-    /// Gives a Service that is created or changed its address and its ports on the nodes, and checks those that its user asks for; in a
-    /// cluster without a pod network neither. What cannot be is said, and then nothing of it may be stored.
+    /// Allocates or validates a Service's address and node ports; a no-op without a pod network. After an error it must not be stored.
     #[must_use]
     pub fn give_address(&self, name: (&str, &str), before: Option<&Value>, service: &mut Value) -> Vec<Refusal> {
         let range = range_of(&self.store);
         range.map(|range| self.network.book.give(&range, name, before, service)).unwrap_or_default()
     }
 
-    /// Why this node has no pod network, for a person; empty: it has one, or nobody has said yet.
+    /// Why this node has no pod network; empty if it has one or does not know yet.
     #[must_use]
     pub fn lacks_network(&self) -> &str {
         &self.network.lacks
@@ -108,7 +107,7 @@ impl Node {
         self.look_at_network(now);
     }
 
-    /// The tunnel has no answer from the nodes at these addresses of the pod network. Of those that are not heard either it is no news.
+    /// Records unreachable tunnel addresses, ignoring nodes that are down anyway.
     pub(super) fn tunnels_blocked(&mut self, now: Now, addresses: &BTreeSet<Ipv4Addr>) {
         let is_silent = |status: &NodeStatus| status.network.address.is_some_and(|at| addresses.contains(&at));
         let members = self.network.members.iter();
@@ -126,7 +125,7 @@ impl Node {
         self.look_at_network(now);
     }
 
-    /// Takes up what the disk holds.
+    /// Initializes from the restored state.
     pub(super) fn restore_network(&mut self, now: Now) {
         let kind = Kind::new(SERVICE_KIND);
         let services: Vec<ObjectKey> = self.store.live(&kind).map(|service| service.key().clone()).collect();
@@ -134,13 +133,13 @@ impl Node {
         self.look_at_network(now);
     }
 
-    /// Something was said that may concern the network.
+    /// Handles store changes that may affect the network.
     pub(super) fn network_heard(&mut self, now: Now, changes: &BTreeSet<StoreChange>) {
         let mut is_concerned = false;
         for change in changes {
             match change {
                 StoreChange::Object(key) if key.kind().as_str() == SERVICE_KIND => self.note_service(key),
-                // The object that says what all understand is one of them.
+                // This includes the Release object.
                 StoreChange::Object(key) => {
                     is_concerned |= [NODE_KIND, RANGE_KIND, super::release::KIND].contains(&key.kind().as_str());
                 }
@@ -159,7 +158,7 @@ impl Node {
         self.network.book.note(key, json.as_ref().map(|(born, json)| (*born, json)));
     }
 
-    /// A member says something else of itself.
+    /// A member's status changed.
     pub(super) fn note_member(&mut self, now: Now, node: NodeId, status: Option<&NodeStatus>) {
         let said = status.map(|status| NodeStatus {
             address: status.address.clone(),
@@ -177,7 +176,7 @@ impl Node {
         self.want_plan(now);
     }
 
-    /// Says what this node has, takes a subnet if it needs one, and tells the agent.
+    /// Reports network status, takes a subnet if it needs one, and tells the agent.
     pub(super) fn look_at_network(&mut self, now: Now) {
         let range = range_of(&self.store);
         let own = range.and_then(|range| self.own_subnet(now, &range));
@@ -240,7 +239,7 @@ impl Node {
         named.filter(is_own).or_else(all)
     }
 
-    /// What others must know, once all of them understand it.
+    /// Reports network status, once all members support it.
     fn say_network(&mut self, now: Now, subnet: Option<&Ipv4Net>) {
         if self.config.speaks < SHARED || self.release() < SHARED {
             return;
@@ -262,7 +261,7 @@ impl Node {
         }
     }
 
-    /// This node leads: it gives the cluster its range once there is a node with a pod network, and mends what Services have.
+    /// On the leader: picks the cluster range once a node has a pod network, and repairs Service allocations.
     pub(super) fn lead_network(&mut self, now: Now) {
         let Some(range) = range_of(&self.store) else { return self.give_range(now) };
         let to_mend: Vec<ObjectKey> = self.network.book.to_mend(&range).take(MAX_MENDED).cloned().collect();
@@ -280,7 +279,7 @@ impl Node {
         let wish = self.network.host.as_ref().and_then(|host| host.range).and_then(ClusterRange::new);
         let range = wish.unwrap_or_else(|| ClusterRange::propose(&in_use));
         let key = self.store.next_incarnation(&range_name());
-        // A refusal means that somebody is faster; the next look sees what was written.
+        // An error means another write came first; the next pass sees it.
         let edits = [range_edit(&range)];
         let said = self.store.edit(now, &key, &edits, "controller\tsystem:leader").unwrap_or_default();
         self.push(&said);
@@ -293,12 +292,12 @@ impl Node {
         let moved = self.network.book.mend(range, key, &mut after);
         let flat = |json: &Value| self.config.layout.flatten(key.kind(), json, object.leaves()).unwrap_or_default();
         let edits = layout::changes(&flat(&before), &flat(&after));
-        // There is nothing left to give it, and it has given up already what was not its own.
+        // Nothing is free, and its conflicting allocations are already released.
         if edits.is_empty() {
             return;
         }
         let said = self.store.edit(now, key, &edits, "controller\tsystem:leader").unwrap_or_default();
-        // What is mended next must not get the same.
+        // Reserve it before repairing the next Service.
         self.network.book.note(key, Some((object.born(), &after)));
         self.push(&said);
         for moved in moved {
@@ -306,7 +305,7 @@ impl Node {
         }
     }
 
-    /// Something may be different for the host. Cheap to ask again.
+    /// Schedules a new host plan. Cheap to repeat.
     pub(super) fn want_plan(&mut self, now: Now) {
         let at = now.mono + PLAN_AFTER;
         if self.network.host.is_some() && self.timers.get(&Wait::Network).is_none_or(|due| due > at) {
@@ -314,7 +313,7 @@ impl Node {
         }
     }
 
-    /// The runtime says something to the agent. A plan has to do with which containers there are.
+    /// Passes a runtime event to the agent. The plan depends on which containers exist.
     pub(super) fn runtime_said(&mut self, now: Now, event: RuntimeEvent) {
         let is_list = matches!(event, RuntimeEvent::Listed(_));
         self.agent.handle(now, agent::Input::Runtime(event));
@@ -323,8 +322,8 @@ impl Node {
         }
     }
 
-    /// Whether enough is known for a plan. It takes away what is not in it, also what an earlier life of this node has left in use: the
-    /// networks of pods that the engine has not told of yet, and the ways to nodes that have not said yet how they are.
+    /// Whether enough is known to plan. A plan removes whatever it omits, including an earlier run's networks of pods not yet listed by the
+    /// engine, and routes to nodes that have not reported.
     fn can_plan(&mut self, now: Now) -> bool {
         if self.network.plan.is_some() {
             return true;
@@ -398,7 +397,7 @@ impl Node {
         self.tell_of_service(now, service, "PortInUse", message);
     }
 
-    /// Tells an event about a Service, for `kubectl describe`.
+    /// Emits an event about a Service, for `kubectl describe`.
     pub fn tell_of_service(&mut self, now: Now, (namespace, name): &NameIn, reason: &str, message: String) {
         let namespace = NameKey::root(&Kind::new(crate::model::NAMESPACE_KIND), namespace);
         let service = self.store.next_incarnation(&namespace).name_of_child(&Kind::new(SERVICE_KIND), name);

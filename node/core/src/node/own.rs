@@ -1,4 +1,4 @@
-//! What this node says of itself: its status, its events, and the Node object that people put labels and taints on.
+//! This node's status, events and Node object.
 
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
 use skein_gossip::{NodeId, Now};
@@ -34,7 +34,7 @@ impl Node {
         self.say_status(now);
     }
 
-    /// Adds an event to the ring; one that says the same as an earlier one counts that one up.
+    /// Adds an event to the ring, or increments a duplicate's count.
     pub(super) fn event(&mut self, event: Event) {
         match self.events.ring.iter().position(|known| event.repeats(known)) {
             Some(at) => {
@@ -49,7 +49,7 @@ impl Node {
         self.events_unsaid = true;
     }
 
-    /// Says all that came together at once: each word of the ring is a whole ring.
+    /// Publishes events in one batch, since each report holds the whole ring.
     pub(super) fn say_events(&mut self, now: Now) {
         self.events_unsaid = false;
         let mut body = postcard::to_stdvec(&self.events).unwrap_or_default();
@@ -62,7 +62,7 @@ impl Node {
         self.say(now, "events", &body);
     }
 
-    /// An edit that a deletion had not seen is lost with the object: whoever made it must be able to learn that.
+    /// Reports an edit lost to a concurrent deletion.
     pub(super) fn edit_lost(&mut self, now: Now, key: &ObjectKey, by: &NodeId) {
         let by = self.store.members().get(by).map_or_else(|| by.short(), |member| member.name.clone());
         let cluster = self.store.cluster();
@@ -81,9 +81,9 @@ impl Node {
         });
     }
 
-    /// Another node's word on itself changed: its claims decide about slots.
+    /// Another node's status changed; its claims affect slots.
     pub(super) fn node_reported(&mut self, now: Now, node: NodeId) {
-        // Whoever has left holds on to nothing.
+        // A former member has no claims.
         let report = self.store.report(&node, "node").filter(|_| self.store.members().is_active(&node));
         let status = report.and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok());
         if let Some(status) = &status {
@@ -104,8 +104,7 @@ impl Node {
         self.refresh_slots(now, &slots);
     }
 
-    /// Makes sure that this node has its Node object, which says whose it is. Whoever has not caught up does not know which lives of
-    /// its name are over, and what it wrote into one of these would be lost.
+    /// Ensures that this node's Node object exists and names it. Waits for the initial sync, or it might write to a deleted incarnation.
     pub(super) fn ensure_node_object(&mut self, now: Now) {
         let name = NameKey::root(&Kind::new("Node"), &self.config.name);
         let is_ready = self.catch_up.done && !self.departure.has_left() && self.store.members().is_active(&self.me);

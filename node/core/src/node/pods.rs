@@ -1,4 +1,4 @@
-//! From state to agent: what the slots that concern this node say, whenever that becomes different.
+//! Passes changes in this node's slots from the store to the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,10 +25,10 @@ use crate::status::PodStatus;
 
 mod volumes;
 
-/// The most parsed templates that are remembered; then all are forgotten and parsed again as needed.
+/// The template cache's limit; it is cleared when full.
 const MAX_TEMPLATES: usize = 1024;
 
-/// The most ConfigMaps and Secrets that are remembered as they are read; then all are forgotten and read again as needed.
+/// The ConfigMap and Secret cache's limit; it is cleared when full.
 const MAX_SOURCES: usize = 256;
 
 type Template = Result<Arc<PodTemplateSpec>, PodSpecError>;
@@ -41,7 +41,7 @@ struct Parsed {
     template: Template,
 }
 
-/// What the glue between state and agent remembers.
+/// Indexes and caches for this node's pods.
 #[derive(Debug, Default)]
 pub(crate) struct PodIndex {
     /// Of which slot a pod is, for all pods of slots that concern this node now, and the other way round.
@@ -93,7 +93,7 @@ impl Node {
         self.refresh_slots(now, &slots);
     }
 
-    /// Somebody wants a pod to end sooner of which no document is left.
+    /// Shortens the grace period of a pod whose object is already deleted.
     fn end_sooner(&mut self, now: Now, note: &ObjectKey) {
         if let Some((uid, seconds)) = grace::read_sooner(note).filter(|_| self.store.is_live(note)) {
             let grace = Duration::from_secs(seconds.into());
@@ -140,8 +140,7 @@ impl Node {
         let slots = kinds.iter().flat_map(|kind| self.store.live(kind)).map(|slot| slot.key().clone()).collect();
         self.refresh_slots(now, &slots);
         let pods = self.said_of_pods();
-        // What was said in an earlier boot ends when this one's first word of the node itself arrives, so it is said again.
-        // The agent corrects what is not so any more.
+        // This boot's first status report invalidates earlier pod reports, so republish them. The agent corrects stale ones.
         for (uid, body, _) in &pods {
             self.say(now, &format!("pod/{uid}"), body);
         }
@@ -150,7 +149,7 @@ impl Node {
         self.agent.handle(now, synced);
     }
 
-    /// What this node said of its pods before it was restarted.
+    /// This node's pod reports from before the restart.
     fn said_of_pods(&self) -> Vec<(String, Arc<[u8]>, PodStatus)> {
         let own = self.store.reports().filter(|(node, _, _)| **node == self.me);
         own.filter_map(|(_, section, report)| {
@@ -160,7 +159,7 @@ impl Node {
         .collect()
     }
 
-    /// What the state says of a slot, if it is live and concerns this node.
+    /// The agent's input for a slot, if it is live and concerns this node.
     fn facts(&mut self, slot: &ObjectKey) -> Option<SlotFacts> {
         // An observer runs nothing, whatever leaders write.
         if !self.store.is_live(slot) || self.store.members().is_observer(&self.me) {
@@ -278,7 +277,7 @@ impl Node {
         let namespace = self.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), namespace))?;
         let key = self.store.current_incarnation(&namespace.name_of_child(&Kind::new(name.kind.as_str()), &name.name));
         let Some(key) = key else { return self.given(&namespace, name) };
-        // What has not arrived as a whole is not there yet; its arrival is a change.
+        // An incomplete object counts as absent; its completion triggers a change.
         let object = self.store.object(&key).filter(|object| self.store.is_complete(object))?;
         if name.kind == SourceKind::VolumeClaim {
             return Some(Arc::new(SourceData { volume: self.claimed_volume(object), ..SourceData::default() }));
@@ -298,7 +297,7 @@ impl Node {
         Some(read)
     }
 
-    /// What every namespace is given without its being stored.
+    /// The implicit, unstored sources of every namespace.
     fn given(&self, namespace: &ObjectKey, name: &SourceName) -> Option<Arc<SourceData>> {
         if *name == SourceName::new(SourceKind::Account, DEFAULT_ACCOUNT) {
             let uid = given_uid(namespace, account::ACCOUNT_KIND, DEFAULT_ACCOUNT, &self.config.cluster);
@@ -311,8 +310,7 @@ impl Node {
         is_root.then(|| Arc::new(data()))
     }
 
-    /// What a slot's pods are made from: the template of what it belongs to, such as its ReplicaSet, or for a pod without an owner the pod itself; with what pods
-    /// get by their account.
+    /// A slot's pod template, from its owner or the bare pod itself, with the service account's additions.
     fn template_of(&mut self, slot: &Arc<ObjectState>) -> Template {
         let missing = || PodSpecError("its ReplicaSet is not here yet".into());
         let is_owned = slot.key().kind().as_str() == SLOT_KIND;
@@ -350,7 +348,7 @@ impl Node {
         template
     }
 
-    /// What an account says, if there is an API for its pods to speak to.
+    /// A service account's data, if pods can reach an API.
     fn said_by(&mut self, namespace: &str, account: &SourceName) -> Option<Arc<SourceData>> {
         if has_api(&self.config) { self.source(namespace, account) } else { None }
     }
@@ -390,7 +388,7 @@ mod tests {
     use crate::request::WriteOp;
     use crate::runtime::RuntimeAction;
 
-    /// For how long containers are asked to end, in seconds.
+    /// The grace periods of requested stops, in seconds.
     fn stops(host: &mut Host) -> Vec<u64> {
         host.node.settle(now(0));
         let effects = std::iter::from_fn(|| host.node.poll_effect());

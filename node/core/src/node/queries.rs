@@ -59,7 +59,7 @@ impl Node {
         self.agent.strays()
     }
 
-    /// Whether its disk has lost the record of its votes: then it votes no more until a quorate leader has let it go and taken it in again.
+    /// Whether its vote record was lost. It then abstains until a quorate leader removes and re-adds it as a voter.
     #[must_use]
     pub fn has_lost_vote(&self) -> bool {
         self.election.record().vote_lost

@@ -1,5 +1,5 @@
-//! Who has been heard since they were last out of reach. What a node said of its pods before that may have changed while
-//! nobody could hear it, so whoever is about to stop a pod because another one serves asks first.
+//! Tracks whose reports are fresh. They may go stale while a peer is unreachable, so a node refreshes them before stopping a pod in favour
+//! of that peer's.
 //!
 //! Asking is lazy: only a slot that concerns this node makes it ask, and it asks only the nodes of that slot's pods.
 
@@ -12,23 +12,23 @@ use skein_gossip::{NodeId, Now};
 
 use super::{Frame, Node};
 
-/// Whose word on their pods counts.
+/// The freshness of peers' pod reports.
 #[derive(Debug, Default)]
 pub(crate) struct Reach {
-    /// They said how all their pods are since the link to them came up.
+    /// Peers that sent all their reports since their link came up.
     confirmed: BTreeSet<NodeId>,
     /// They were asked, or will be when there is a link.
     wanted: BTreeSet<NodeId>,
 }
 
 impl Node {
-    /// Whether a pod is ready, by a word of its node that is no older than this node's link to it.
+    /// Whether a pod is ready, by a report from its node that is no older than this node's link to it.
     pub(super) fn serves(&self, node: &NodeId, uid: &str) -> bool {
         let is_heard = *node == self.me || self.reach.confirmed.contains(node);
         is_heard && self.peers.alive.contains(node) && self.is_reported_ready(node, uid)
     }
 
-    /// Wants a node's word, if a slot depends on it and an old one is all there is.
+    /// Requests a node's reports if they may be stale.
     pub(super) fn want_word_of(&mut self, node: NodeId) {
         let known = node == self.me || self.reach.confirmed.contains(&node);
         if !known && self.reach.wanted.insert(node) && self.peers.linked.contains(&node) {
@@ -36,14 +36,14 @@ impl Node {
         }
     }
 
-    /// Asks again whoever has not answered: questions get lost with their links.
+    /// Retries unanswered requests, which are lost when links drop.
     pub(super) fn ask_again(&mut self) {
         for node in self.reach.wanted.intersection(&self.peers.linked).copied().collect::<Vec<_>>() {
             self.send(node, &Frame::AskReports, None);
         }
     }
 
-    /// A node went out of reach: whatever it says next counts, and nothing that it said before.
+    /// Marks an unreachable node's reports as stale.
     pub(super) fn out_of_reach(&mut self, now: Now, node: NodeId) {
         if self.reach.confirmed.remove(&node) {
             self.refresh_pods_of(now, &[node].into());
@@ -57,7 +57,7 @@ impl Node {
         }
     }
 
-    /// Says all that this node says of itself to a peer that asks.
+    /// Sends all this node's reports to a peer.
     pub(super) fn tell_reports(&mut self, to: NodeId) {
         let me = self.me;
         let own = self.store.reports().filter(|(node, _, _)| **node == me);
@@ -69,7 +69,7 @@ impl Node {
         }
     }
 
-    /// A node said what it says of itself.
+    /// Handles a peer's requested reports.
     pub(super) fn told_reports(&mut self, now: Now, from: NodeId, envelopes: Vec<Arc<Envelope>>, last: bool) {
         self.exchange(now, from, Exchange::Give { envelopes, answer: true });
         if last && self.peers.linked.contains(&from) && self.reach.confirmed.insert(from) {

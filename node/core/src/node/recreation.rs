@@ -1,5 +1,5 @@
-//! What users created concurrently with somebody who deleted the same name is made again as the next incarnation of the name. Whoever holds
-//! it may do that; a fixed order of the peers says who does it first.
+//! Recreates user objects that were created concurrently with a deletion of their name, as its next incarnation. Any node with a copy may
+//! do so; they take turns in a fixed order.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,36 +18,35 @@ use crate::status::Event;
 
 /// How long each peer waits for the one before it in the order.
 const TURN: Duration = Duration::from_millis(500);
-/// Who the history says made it again.
+/// A recreation's commit message.
 const MESSAGE: &str = "skein\tsystem:merge";
 
-/// How long texts are waited for that an object mentions and that are not here. They may be on their way, and who has them all
-/// makes the object again meanwhile.
+/// How long to wait for missing external values. They may arrive, or a node that has them may recreate the object.
 const TEXTS_WAIT: Duration = Duration::from_secs(10);
 
-/// What is to be made again.
+/// The pending recreations.
 pub(crate) type Recreations = BTreeMap<ObjectKey, Recreation>;
 
-/// One object that is to be made again.
+/// An object to recreate.
 #[derive(Debug)]
 pub(crate) struct Recreation {
     /// When it is this node's turn.
     turn: Instant,
-    /// Until when its texts are waited for.
+    /// The deadline for its external values.
     until: Instant,
     unseen: Unseen,
 }
 
 impl Node {
-    /// Takes up what the store has let go.
+    /// Queues the store's unseen creations.
     pub(super) fn take_up_unseen(&mut self, now: Now) {
         for unseen in self.store.drain_unseen() {
-            // What controllers make they make again by themselves, if it is still wanted: a Job that was done and deleted is not.
+            // Controllers recreate their own objects if needed; a finished, deleted Job must stay deleted.
             let owners = unseen.object.key().owner().into_iter().flat_map(|owner| owner.lineage().collect::<Vec<_>>());
-            // Of a join token nobody makes two incarnations, and who makes one again would vouch for it.
+            // Join tokens have one incarnation, and recreating one would vouch for it.
             let is_token = *unseen.object.key().kind() == Kind::new(TOKEN_KIND);
             if conflicts::is_contested(&unseen.object, "roleRef") {
-                // Of a binding whose role was set concurrently nobody says what it gives; one that is made again would give it.
+                // A binding with conflicting roles grants nothing, but a recreated one would.
                 self.store.forget_unseen(unseen.object.key());
                 self.edit_lost(now, unseen.object.key(), &unseen.by);
             } else if !is_token
@@ -64,7 +63,7 @@ impl Node {
         self.set_recreation_timer();
     }
 
-    /// Makes again whatever it is this node's turn to make, unless somebody has done so.
+    /// Performs the due recreations, unless another node has.
     pub(super) fn recreations_due(&mut self, now: Now) {
         let due = |(_, recreation): &(&ObjectKey, &Recreation)| recreation.turn <= now.mono;
         let keys: Vec<ObjectKey> = self.recreations.iter().filter(due).map(|(key, _)| key.clone()).collect();
@@ -86,10 +85,10 @@ impl Node {
     fn make_again(&mut self, now: Now, unseen: &Unseen, is_complete: bool) {
         let name = unseen.object.key().name_key();
         if let Some(living) = self.store.current_incarnation(&name).and_then(|key| self.store.object(&key)) {
-            // Made again by the peer before in the order; or a user has made something else of the name, and this is lost.
+            // Either an earlier peer recreated it, or a user reused the name and this creation is lost.
             let is_kept = |(path, leaf): (&LeafPath, &Leaf)| {
                 let was = unseen.object.get(path).map(|value| unseen.in_place(value));
-                // Nobody can say here that a text which never came is another one.
+                // A missing external value cannot be shown to differ.
                 matches!(was, Some(Scalar::Blob(_))) || was == Some(self.store.in_place(living.key(), &leaf.value))
             };
             if !living.leaves().iter().all(is_kept) {
@@ -98,17 +97,17 @@ impl Node {
             return;
         }
         let key = self.store.next_incarnation(&name);
-        // Its owner may be over by now; then it is too.
+        // Its owner may have been deleted meanwhile.
         let Ok(mut said) = self.store.make_again(now, &key, unseen, MESSAGE) else { return };
         // A Job's results went with its slots, and may have been those of the one that was deleted.
         if let Some(edit) = JobEnd::clear(&unseen.object) {
             said.extend(self.store.edit(now, &key, &[edit], MESSAGE).unwrap_or_default());
         }
-        // No peer has it yet that was to have everything.
+        // The hand-off target lacks this write.
         self.departure.hand_off().begin_again();
         self.push(&said);
         if !is_complete {
-            // What it mentions nobody has who could be asked, so it is made without.
+            // No reachable node has the missing values, so it is recreated without them.
             self.edit_lost(now, unseen.object.key(), &unseen.by);
         }
         let by = self.store.members().get(&unseen.by).map_or_else(|| unseen.by.short(), |member| member.name.clone());

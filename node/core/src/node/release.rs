@@ -1,6 +1,5 @@
-//! What all members of a cluster understand. Machines are upgraded one after the other, so for a while two releases work together: a
-//! frame or a form of shared state that is new is used once every member that was seen lately has said that it understands it, and
-//! from then on for good. Until then each machine can go back.
+//! Version negotiation for rolling upgrades. A new frame or state format is enabled, permanently, once all recently seen members report
+//! support for it. Until then any node can be downgraded.
 
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar, Store};
 use skein_gossip::{NodeId, Now};
@@ -8,15 +7,15 @@ use skein_gossip::{NodeId, Now};
 use super::Node;
 use crate::status::{Event, NodeStatus};
 
-/// What this build understands. It rises with each release that says something new.
+/// The release that this build supports. It increases with each new format.
 pub const SPEAKS: u32 = 2;
-/// What the first release understands, which does not say so.
+/// The first release, which reports no number.
 const FIRST: u32 = 1;
 /// From here on a Lease is its last decision, not a history.
 const SNAPSHOTS: u32 = 2;
 /// From here on nodes write checkpoints, floors and batches.
 const FORMAT_2: u32 = 2;
-/// The kind of the object that says what the cluster has agreed on; its one object has this name.
+/// The kind and name of the singleton that holds the agreed release.
 pub(super) const KIND: &str = "Release.skein.dev";
 const NAME: &str = "cluster";
 const LEAF: &str = "spec.speaks";
@@ -24,13 +23,13 @@ const LEAF: &str = "spec.speaks";
 const WAITS_MS: u64 = 7 * 24 * 3600 * 1000;
 
 impl Node {
-    /// What all members understand, as far as this node knows.
+    /// The agreed release, as known here.
     #[must_use]
     pub fn release(&self) -> u32 {
         agreed(&self.store)
     }
 
-    /// Since when they do, in milliseconds since the Unix epoch; 0: they never said so.
+    /// When it was agreed, in Unix milliseconds; 0 if never.
     pub(super) fn release_since_ms(&self) -> u64 {
         let object = self.store.current_incarnation(&name()).and_then(|key| self.store.object(&key));
         object.and_then(|object| object.leaf(LEAF)).map_or(0, |leaf| leaf.stamp.millis())
@@ -41,12 +40,12 @@ impl Node {
         self.config.speaks >= FORMAT_2 && self.release() >= FORMAT_2
     }
 
-    /// The edit by which a founder begins, of whom nobody needs to understand anything older.
+    /// The edit that starts a new cluster at its founder's release.
     pub(super) fn first_release(&self) -> (ObjectKey, [Edit; 1]) {
         (name().with_incarnation(1), [edit(self.config.speaks)])
     }
 
-    /// This node leads: it writes down what all members understand by now.
+    /// On the leader: records the release that all members now support.
     pub(super) fn agree_on_release(&mut self, now: Now) {
         let agreed = self.release();
         if !self.leadership().quorate || agreed >= self.config.speaks {
@@ -58,7 +57,7 @@ impl Node {
             return;
         }
         let key = self.store.next_incarnation(&name());
-        // A refusal means that somebody is faster; the next look sees what was agreed on.
+        // An error means another write came first; the next pass sees it.
         let said = self.store.edit(now, &key, &[edit(least)], "controller\tsystem:leader").unwrap_or_default();
         self.push(&said);
     }
@@ -78,7 +77,7 @@ impl Node {
         status.map_or(0, |status| status.speaks).max(FIRST)
     }
 
-    /// A node says of itself how it is: one that does not understand what the others have agreed on must be upgraded.
+    /// Reports a node that must be upgraded to the agreed release.
     pub(super) fn look_at_release_of(&mut self, now: Now, node: NodeId, status: &NodeStatus) {
         let is_behind = status.speaks.max(FIRST) < self.release();
         if !is_behind {

@@ -18,12 +18,11 @@ use crate::election::{self, Input as ToElection};
 use crate::project::Sources;
 use crate::request::WriteError;
 
-/// How long those who come to a large cluster wait to be looked at together.
+/// How long arrivals are batched in a large cluster.
 const COMINGS_TOGETHER: Duration = Duration::from_millis(100);
-/// The least time between two renderings that only time asks for.
+/// The minimum interval between timer-driven projections.
 const PROJECT_AGAIN: Duration = Duration::from_millis(50);
-/// How often the machines may hand each other things within one input before the rest waits for the next deadline. Never
-/// reached unless two of them answer each other for ever, which would be a mistake of ours.
+/// The most routing rounds per input; the rest waits for the next deadline. Only a bug that loops reaches it.
 const MAX_ROUNDS: usize = 64;
 
 /// What a node answers that left or was removed.
@@ -76,11 +75,11 @@ impl Node {
         }
     }
 
-    /// Lets every machine hear what became of the input, until none has anything more to say.
+    /// Routes outputs between the state machines until all are idle.
     pub(super) fn settle(&mut self, now: Now) {
         for _ in 0..MAX_ROUNDS {
             let mut quiet = true;
-            // Of many that come at once, as when a cluster forms, each would make everybody look at everybody.
+            // Batch liveness changes: each costs every node a scan of all members.
             let mut aliveness = false;
             while let Some(output) = self.membership.poll_output() {
                 aliveness |= matches!(output, membership::Output::Alive(_) | membership::Output::Down(_));
@@ -225,8 +224,8 @@ impl Node {
         }
     }
 
-    /// While a large cluster forms or heals, somebody comes every few milliseconds, and each would make everybody look at
-    /// everybody. Who goes is never waited with.
+    /// Batches arrivals, which come every few milliseconds while a large cluster forms or heals, each costing a scan of all members. Losses
+    /// are handled at once.
     fn aliveness_changed_soon(&mut self, now: Now) {
         let before = self.peers.alive.len();
         let only_more = self.membership.alive().len() + 1 > before
@@ -340,7 +339,7 @@ impl Node {
         self.fold_tombstones(now, changes);
     }
 
-    /// Renders what became different for clients, if there are any.
+    /// Updates the API projection, if this node serves one.
     pub(super) fn project(&mut self, now: Now, changes: &BTreeSet<StoreChange>) {
         if !self.config.serves_api {
             return;
@@ -380,7 +379,7 @@ impl Node {
         }
         self.membership.handle(now, ToMembership::Members(members.clone()));
         let mut observers = self.store.members().observers();
-        // Whose disk was lost does not know what it is in the cluster, nor what there is. It may be an observer, so it has no say.
+        // A node that lost its disk does not know its role. It may be an observer, so it must not vote.
         if !members.contains(&self.me) || !self.has_state() {
             observers.insert(self.me);
         }
@@ -394,7 +393,7 @@ impl Node {
         self.aliveness_changed(now);
     }
 
-    /// A node that has left still hears what it waits for: that its departure is on disks, and that its pods have ended.
+    /// After leaving, a node handles only inputs needed to persist its departure and stop its pods.
     fn is_heard_after_leaving(&self, input: &Input) -> bool {
         matches!(
             input,
@@ -425,7 +424,7 @@ impl Node {
                 self.effects.push_back(Effect::Rotated(id, Err(crate::request::RotateError::Left)));
             }
             Input::Leave(id) => self.leave_again(now, id),
-            // Who is told of the departure must be known; nothing else is said to it.
+            // Track the link only to send the departure.
             Input::LinkUp(peer) => {
                 self.peers.linked.insert(peer);
                 self.tell_why_out(peer);

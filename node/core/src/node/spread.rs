@@ -14,7 +14,7 @@ use skein_gossip::{Instant, NodeId, Now};
 use super::wiring::sender;
 use super::{Effect, Frame, Node, Wait};
 
-/// To how many peers a node sends news itself; it asks others to pass them on to the rest.
+/// The most direct recipients of a broadcast; beyond that it is relayed.
 pub(super) const DIRECT: usize = 24;
 /// The time between two exchanges that this node opens, and how much it varies.
 const EXCHANGE_EVERY: Duration = Duration::from_millis(800);
@@ -22,19 +22,18 @@ const EXCHANGE_JITTER_MS: u64 = 400;
 /// How many exchanges new links open in one such time in a large cluster. When it forms or heals, each would find the same.
 const EXCHANGES_BY_LINKS: u32 = 1;
 
-/// In a large cluster a node pauses so long for each member between two pushes of what it says of itself. When pods start
-/// everywhere, that is most of what is sent; so it is at most 2 000 pushes a second in the whole cluster, however large.
+/// The pause between report broadcasts in a large cluster, per member. Reports dominate traffic when many pods start; this caps them at 2
+/// 000 a second cluster-wide.
 const REPORT_PAUSE_PER_MEMBER: Duration = Duration::from_micros(500);
 
-/// What this node has said of itself and not pushed yet, by section.
+/// Reports not yet broadcast, by section.
 #[derive(Debug, Default)]
 pub(crate) struct UnpushedReports {
     waiting: BTreeMap<String, Arc<Envelope>>,
     pushed_at: Option<Instant>,
 }
 
-/// How a frame names a peer that news should be passed on to: the first bytes of its id. One that is mistaken for another costs
-/// a frame.
+/// A relay target's id prefix. A collision costs one extra frame.
 pub(crate) type ShortId = [u8; 8];
 
 impl Node {
@@ -78,7 +77,7 @@ impl Node {
         }
     }
 
-    /// A link came up: whoever was apart finds out at once what it missed.
+    /// Starts anti-entropy on a new link, so that a partitioned node catches up at once.
     pub(super) fn exchange_over_new_link(&mut self, peer: NodeId) {
         if !self.is_large() || self.link_exchanges < EXCHANGES_BY_LINKS {
             self.link_exchanges += 1;
@@ -110,7 +109,7 @@ impl Node {
         self.timers.set(Wait::Exchange, now.mono + EXCHANGE_EVERY + jitter);
     }
 
-    /// Says a section of this node's report and pushes it.
+    /// Sets and broadcasts a section of this node's report.
     pub(super) fn say(&mut self, now: Now, section: &str, body: &[u8]) {
         match self.store.set_report(now, section, body) {
             Ok(Some(envelope)) => {
@@ -129,7 +128,7 @@ impl Node {
         }
     }
 
-    /// Pushes what this node has said of itself since it did so last.
+    /// Broadcasts the pending reports.
     pub(super) fn push_reports(&mut self, now: Now) {
         self.reports.pushed_at = Some(now.mono);
         self.timers.clear(&Wait::Reports);

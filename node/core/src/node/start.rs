@@ -1,4 +1,4 @@
-//! Starting: from settings and from what the disk holds to a node that runs.
+//! Builds a running node from its settings and disk.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -33,9 +33,9 @@ pub enum StartError {
         "the data directory belongs to cluster {found}, not to {wanted}; use another directory, or --discard to give it up"
     )]
     OtherCluster {
-        /// What the disk says.
+        /// The cluster on disk.
         found: String,
-        /// What the settings say.
+        /// The configured cluster.
         wanted: ClusterId,
     },
     /// The disk was written by a version that this one does not read.
@@ -67,7 +67,7 @@ pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(
     let mut damaged = store.restore(now, said);
     let mut vote = meta.vote()?;
     store.was_hurt_in_term(vote.term);
-    // Nobody else can have seen a vote of the only member. Who has founded and knows nobody has lost its disk.
+    // No other node can have seen a sole member's vote. A founder that knows no members has lost its disk.
     let me = config.keys.node_id();
     let founds = meta.is_founders_first() || (injected::is(Bug::FoundsAgain) && store.members().active().is_empty());
     let is_alone = founds || (!meta.lacks_state() && store.members().active().iter().eq([&me]));
@@ -84,7 +84,7 @@ pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(
         node.status.disk = HEARS_AGAIN.to_owned();
     }
     node.first_records(boot);
-    // Before anything that is known otherwise, such as by a copy, is written in its place.
+    // Quarantine first, before repairs overwrite the rows.
     node.set_aside(&damaged);
     node.first_words(now);
     node.name_damage(now, &damaged);
@@ -92,7 +92,7 @@ pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(
     Ok((node, damaged))
 }
 
-/// Whether pods can speak to this node's API: without an authority they could not know it.
+/// Whether pods can use this node's API; they need a CA to verify it.
 pub(super) fn has_api(config: &NodeConfig) -> bool {
     !config.ca_certificate.is_empty()
 }
@@ -170,7 +170,7 @@ impl Node {
         }
     }
 
-    /// What a node does before its first input: a founder founds, everybody takes up what it knows.
+    /// Runs before the first input: founds the cluster if needed, and loads the restored state.
     fn first_words(&mut self, now: Now) {
         let has_none = !self.store.members().is_known(&self.me) && self.has_state();
         let founds = has_none && !self.election.record().vote_lost;
@@ -306,7 +306,7 @@ mod tests {
             let (node, damaged) = start(&mut disk);
             assert!(node.store().members().is_active(&node.me()) && !node.has_lost_vote() && damaged.is_empty());
         }
-        // What it said before it is gone, and so is what it voted for: also after another start.
+        // Its earlier messages and votes are lost, even after another restart.
         let mut empty = Disk::new();
         for _ in 0..2 {
             let (node, _) = start(&mut empty);
@@ -329,7 +329,7 @@ mod tests {
         assert_eq!(damaged.len(), 1);
         assert!(!node.has_lost_vote() && node.voters().eq([&node.me()]));
     }
-    /// A peer says that it holds the same.
+    /// A peer reports identical state.
     fn hears_that_all_is_alike(node: &mut Node) {
         let alike = Exchange::Items { table: Table::Wanted, buckets: Vec::new(), items: Vec::new() };
         let heard = node.heard(&alike);

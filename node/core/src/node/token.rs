@@ -1,4 +1,4 @@
-//! Tokens: what their objects say, and whether one may be used. Whom one lets in is decided in `admission`.
+//! Parses and validates join tokens. `admission` admits nodes with them.
 
 use serde::{Deserialize, Serialize};
 use skein_crdt_state::members::{Ended, Role};
@@ -12,21 +12,21 @@ use crate::request::{AdmissionError, LOST_STATE, WriteOp};
 /// The kind of a join token's object: its name is the hash of the secret, in hexadecimal.
 pub const TOKEN_KIND: &str = "Token.skein.dev";
 
-/// What a token lets somebody be.
+/// The role that a token grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TokenRole {
-    /// A node that does all that nodes do.
+    /// A full member.
     #[default]
     Member,
     /// A node that runs nothing and does not vote.
     Observer,
-    /// No node: somebody with a kubeconfig.
+    /// A kubeconfig user.
     Client,
 }
 
 impl TokenRole {
-    /// How people write it, and how it stands in a token's object.
+    /// The user-facing and stored name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -36,7 +36,7 @@ impl TokenRole {
         }
     }
 
-    /// As what a node comes in; a client is no node.
+    /// The node role; `None` for a client.
     pub(super) fn of_node(self) -> Option<Role> {
         match self {
             TokenRole::Member => Some(Role::Member),
@@ -46,7 +46,7 @@ impl TokenRole {
     }
 }
 
-/// What a token's object says.
+/// A token's fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TokenSpec {
@@ -54,13 +54,13 @@ pub struct TokenSpec {
     pub expires_ms: i64,
     /// How many nodes or clients it admits.
     pub uses: i64,
-    /// For what.
+    /// The role granted.
     #[serde(default)]
     pub role: TokenRole,
-    /// How many clients it has admitted; who it let in as nodes is known from the admissions.
+    /// How many clients it has admitted. Nodes are counted from their admissions.
     #[serde(default)]
     pub clients: i64,
-    /// The role in Kubernetes' sense that a client is given.
+    /// The RBAC role granted to a client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grant: Option<String>,
 }
@@ -72,14 +72,14 @@ pub struct KnownToken {
     pub key: ObjectKey,
     /// The state of its object, for a write that depends on it.
     pub heads: Vec<WriteId>,
-    /// What it says.
+    /// Its fields.
     pub spec: TokenSpec,
     /// How often it was used, as far as is known here.
     pub used: i64,
 }
 
 impl Node {
-    /// A token for clients that is neither over nor used up.
+    /// A token for clients that is neither expired nor used up.
     ///
     /// # Errors
     /// When there is no such token, or it is for nodes.
@@ -96,7 +96,7 @@ impl Node {
         Ok(token)
     }
 
-    /// A token that is known here and not over.
+    /// A token that is known here and not expired.
     pub(super) fn valid_token(&self, now: Now, hash: &[u8; 32]) -> Result<KnownToken, AdmissionError> {
         if !self.has_state() {
             return Err(AdmissionError::Unavailable(LOST_STATE.to_owned()));
@@ -112,14 +112,13 @@ impl Node {
         Ok(token)
     }
 
-    /// All tokens that somebody may have let others in with, those that are over or used up included, in the order of their names.
+    /// All tokens that may have been used, including expired and exhausted ones, sorted by name.
     #[must_use]
     pub fn tokens(&self) -> Vec<KnownToken> {
         self.store.live(&Kind::new(TOKEN_KIND)).filter_map(|object| self.known_token(object)).collect()
     }
 
-    /// Whether all that was ever said of a token was said by nodes that may let others in. Its secret lets in whoever knows it, so a token
-    /// counts as its authors' word on who belongs to the cluster, and ends with them as their admissions do.
+    /// Whether all of a token's authors may admit nodes. A token delegates their authority, so it ends with them, like their admissions.
     fn is_vouched_for(&self, object: &ObjectState) -> bool {
         let members = self.store.members();
         let may = |author: NodeId| {
@@ -152,13 +151,13 @@ pub(super) fn gives_uses_back(store: &Store, op: &WriteOp) -> bool {
     uses_said(op).is_some_and(|said| said <= known)
 }
 
-/// Whether a peer may have this write decided. Of a join token it may only say how often it was used: whoever decides signs the write, so
-/// that anything else would count as made by a member.
+/// Whether a peer may request this decision. On a join token it may only set the use count: the decider signs the write, which would give
+/// it a member's authority.
 pub(super) fn is_fit_to_decide(op: &WriteOp) -> bool {
     op.name().is_none_or(|name| *name.kind() != Kind::new(TOKEN_KIND)) || uses_said(op).is_some()
 }
 
-/// How often a token was used, if that is all that a write says.
+/// The new use count, if the write sets nothing else.
 fn uses_said(op: &WriteOp) -> Option<i64> {
     let WriteOp::Edit { edits, .. } = op else { return None };
     let [edit] = &edits[..] else { return None };

@@ -1,5 +1,5 @@
-//! Another machine with this node's key: somebody has copied a data directory, as when one disk image is put on thirty machines.
-//! Each takes the other's words for those of an earlier start of its own and says more than it, again and again.
+//! Detects another machine with this node's key, as after cloning a disk image. Each mistakes the other's reports for those of its own
+//! earlier run, and keeps superseding them.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use skein_gossip::Now;
 use super::{Effect, Node};
 use crate::status::{Event, NodeStatus};
 
-/// How much later than this node's start a word must have been said: of an earlier start of its own all are before it, but clocks differ.
+/// How long after this start a report must be dated to indicate a clone; allows for clock skew.
 const LATER_MS: u64 = 1000;
-/// How long it is quiet before it is said again.
+/// The interval between warnings.
 const AGAIN_AFTER: Duration = Duration::from_secs(3600);
 
 impl Node {
-    /// Something was said. If somebody else speaks with this node's key, that is told where people look.
+    /// Warns if another machine signs with this node's key.
     pub(super) fn look_for_twin(&mut self, now: Now) {
         let Some((stamp, of_itself)) = self.store.take_foreign_word() else { return };
         let is_told = self.twin_told_at.is_some_and(|at| now.mono.since(at) < AGAIN_AFTER);

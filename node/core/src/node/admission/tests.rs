@@ -1,4 +1,4 @@
-//! What strangers are told, and when.
+//! Tests of admission replies and their timing.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -96,7 +96,7 @@ fn the_thousandth_that_is_admitted_starts_as_a_member_that_knows_all_the_others(
     assert_eq!(members.active().len(), 1001);
 }
 
-/// What a peer says of a token and signs, as changes that others hear.
+/// The signed changes with which a peer creates a token.
 fn minted_by(host: &mut Host, name: [u8; 32], role: &str) -> Vec<Arc<Envelope>> {
     let name = NameKey::root(&Kind::new(TOKEN_KIND), &hex(&name));
     let edits = vec![
@@ -150,7 +150,7 @@ fn a_token_that_an_observer_has_made_lets_nobody_in() {
     let mut founder = Host::founder(9, "observer");
     let mut observer = let_in(&mut founder, 1);
     let token = [5; 32];
-    // Its program was changed: an honest one refuses.
+    // Simulates a modified binary; an honest observer refuses.
     let said = minted_by(&mut observer, token, "member");
     hear_from(&mut founder, &observer, said);
     assert!(matches!(founder.answer(1, "n1", token), Err(AdmissionError::UnknownToken)));
@@ -171,7 +171,7 @@ fn of_a_token_peers_have_nothing_decided_but_that_it_was_used() {
     let (used, other) = (edit("spec.clients", Scalar::Int(1)), edit("spec.role", Scalar::str("member")));
     assert!(is_fit_to_decide(&used) && !is_fit_to_decide(&other));
     assert!(!is_fit_to_decide(&WriteOp::Delete { key: key.clone(), if_heads: Some(heads.clone()) }));
-    // A question that is asked again finds its answer: what it says is known by then, and nothing is refused for that.
+    // A retried request gets its original verdict, although its write is already applied.
     let verdict = |founder: &mut Host, op: &WriteOp| {
         let request = WriteRequest { op: op.clone(), ..statement_write(op.clone()) };
         founder.input(Input::Write(9, Box::new(request)));

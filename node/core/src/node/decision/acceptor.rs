@@ -1,5 +1,4 @@
-//! The peers that accept what another has decided, and answer for it if that one is lost: the next in an object's order, the
-//! voters for Leases.
+//! Acceptors persist a decision so that it survives its decider: the next coordinator, or the voters for Leases.
 
 use std::sync::Arc;
 
@@ -12,12 +11,12 @@ use super::super::Frame;
 use super::super::spread::batches;
 use super::Context;
 
-/// "I decided this: accept it."
+/// A request to accept a decision.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Accept {
     /// Names the decision among its author's.
     pub(in super::super) token: u64,
-    /// The term of the leader that decided; `None`: the object's owner did.
+    /// The term of the leader that decided; `None`: the object's coordinator did.
     pub(in super::super) term: Option<u64>,
     /// Which object.
     pub(in super::super) key: ObjectKey,
@@ -36,7 +35,7 @@ pub(in super::super) fn accept(cx: &mut Context<'_>, now: Now, from: NodeId, ask
     match term.map(|term| takes_part_in(cx, term)) {
         Some(Part::Later) => return cx.sender.send(from, &Frame::Stale { token: *token }, None),
         Some(Part::NotYet) => return,
-        // What it has accepted may be what it has lost, and would be forgotten by a majority.
+        // The lost changes may include an accepted decision, which a majority would then forget.
         Some(Part::Now) if !ends && cx.store.has_lost_changes(key) => return,
         Some(Part::Now) | None => {}
     }
@@ -89,10 +88,10 @@ fn takes_part_in(cx: &Context<'_>, term: u64) -> Part {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
-    /// It has taken part in a later one.
+    /// The voter is in a later term.
     Later,
-    /// In this one.
+    /// The voter is in this term.
     Now,
-    /// It has not heard of it, or cannot vouch for its past.
+    /// The voter has not seen this term, or lost its vote record.
     NotYet,
 }

@@ -1,6 +1,5 @@
-//! What a leader and its voters compare before it changes who votes. A majority of the set knows what was decided; two changes later
-//! no voter of it need be left in a majority. So before each change most voters must know what the leader knows, and the leader what
-//! they know. Where they differ they exchange what they have, as peers always do, and are asked again.
+//! Before changing the voters, the leader and a majority must hold the same decisions (invariant 19): two changes later, a majority need
+//! not overlap the old one. If they differ, they run anti-entropy and compare again.
 
 use skein_crdt_state::Kind;
 use skein_gossip::NodeId;
@@ -70,8 +69,7 @@ impl Decisions {
         cx.sender.send(from, &Frame::Alike { at, whole }, after);
     }
 
-    /// A hash of what is known of Leases. A leader compares with many voters at once, and there may be many Leases: it is found once for
-    /// each state.
+    /// The hash of all Leases, cached per state, since there may be many Leases and voters.
     fn known_of_leases(&mut self, cx: &Context<'_>) -> [u8; 32] {
         let state = cx.store.state_hash();
         match self.known_of_leases {
@@ -85,7 +83,7 @@ impl Decisions {
     }
 }
 
-/// Whether this disk has neither damaged what it knew of Leases nor gone back in time.
+/// Whether this disk has no corrupt Leases and was not rolled back.
 fn has_lost_nothing(cx: &Context<'_>) -> bool {
     !cx.election.record().vote_lost && !cx.store.has_lost_changes_of(&Kind::new(LEASE_KIND))
 }

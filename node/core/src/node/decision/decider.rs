@@ -1,9 +1,8 @@
-//! The peer that decides: an object's coordinator, or the quorate leader for Leases.
+//! The decider: an object's coordinator, or the quorate leader for Leases.
 //!
-//! A coordinator compares what the write depends on with what it has, writes, and says so once the peer that would be asked if it were
-//! gone has accepted it. A leader asks a majority of the voters what they know of a name before its first decision on it in its
-//! term, and says that something is decided once a majority has accepted it; a voter that took part in a later term does neither.
-//! So each decision of a leader is built on all that were acknowledged before, and of what was not, the later term's holds.
+//! A coordinator checks the precondition, writes, and replies once the next coordinator accepts. A leader does a quorum read before its
+//! term's first decision on a name, and replies once a majority accepts; voters in a later term refuse both. So each decision builds on all
+//! acknowledged ones, and among unacknowledged ones the later term wins.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,29 +20,29 @@ use super::super::{Effect, Frame, Wait};
 use super::{ASK_AGAIN, Ask, By, Context, Decisions, Origin, PATIENCE, Verdict, about_question, decided_by};
 use crate::request::{WriteError, WriteOp, WriteReply, WriteRequest};
 
-/// The most questions of peers that are remembered, so that one which is asked again gets the first answer.
+/// The most requests remembered, so that a retry gets the original verdict.
 const MAX_REMEMBERED: usize = 4096;
-/// The most writes that wait until it is known what voters know of a name; one more is refused as busy.
+/// The most writes waiting on a quorum read; more are refused as busy.
 const MAX_WAITING: usize = 256;
-/// The most names that voters are asked about at once; a write of one more is refused as busy.
+/// The most concurrent quorum reads; writes that need more are refused as busy.
 const MAX_QUORUM_READS: usize = 4096;
-/// The most names that a leader remembers to have asked about in its term; beyond that it asks again.
+/// The most completed quorum reads remembered per term; beyond that they are repeated.
 const MAX_QUORUM_READS_DONE: usize = 65_536;
 
 /// What a decider keeps.
 #[derive(Debug, Default)]
 pub(super) struct Deciding {
-    /// Questions of peers, oldest first, and their verdicts.
+    /// Peers' requests, oldest first, and their verdicts.
     answers: BTreeMap<(NodeId, u64), Option<Verdict>>,
     order: VecDeque<(NodeId, u64)>,
     /// The term for which the rest holds.
     term: u64,
-    /// The names of which this leader knows all that was decided before its term.
+    /// The names whose quorum read completed in this term.
     quorum_read_done: BTreeSet<NameKey>,
     quorum_reads: BTreeMap<u64, QuorumRead>,
 }
 
-/// A name that a leader asks voters about.
+/// A quorum read in progress.
 #[derive(Debug)]
 struct QuorumRead {
     name: NameKey,
@@ -176,7 +175,7 @@ impl Decisions {
         self.quorum_read(cx, now, token);
     }
 
-    /// Asks voters what they know of a name, for the first time or again.
+    /// Sends or resends a quorum read.
     pub(in super::super) fn quorum_read(&mut self, cx: &mut Context<'_>, now: Now, token: u64) {
         let Some(quorum_read) = self.decider.quorum_reads.get(&token) else { return };
         if quorum_read.until <= now.mono {

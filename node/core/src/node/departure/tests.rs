@@ -1,4 +1,4 @@
-//! Who may be left everything, and from when on.
+//! Tests of the hand-off before leaving.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

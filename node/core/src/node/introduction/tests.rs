@@ -1,4 +1,4 @@
-//! Who is told what it is, and what of it is kept.
+//! Tests of introductions.
 #![allow(clippy::unwrap_used)]
 
 use skein_crdt_state::members::Role;
@@ -29,7 +29,7 @@ fn admit(by: &mut Host, of: u16) -> Host {
     Host::start(of, said.iter().map(row).collect())
 }
 
-/// A member that somebody has let in with a statement of its own, without a token.
+/// A member admitted directly, without a token.
 fn let_in(by: &mut Host, of: u16) -> Host {
     by.node.store.admit_as(now(0), id(of), &format!("n{of}"), TOKEN, Role::Member);
     let said = crate::node::credentials::credentials(by.node.store.members(), &id(of));

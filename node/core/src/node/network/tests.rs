@@ -1,4 +1,4 @@
-//! How a node comes to its place in the pod network, and keeps it or takes another.
+//! Tests of range and subnet allocation.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::json;
@@ -104,7 +104,7 @@ fn who_has_lost_its_subnet_to_another_takes_one_that_nobody_has() {
     let mut fixture = founder(1);
     let other = keys(1).node_id();
     let range = range_of(&fixture.node.store).unwrap();
-    // The place to which the other has the shortest way.
+    // The other node's preferred subnet.
     let contested = Subnets::default().choose(&range, &other, &[]).unwrap();
     let own = fixture.node.own_node_object().unwrap();
     fixture.node.store.edit(now(6000), &own, &subnet_edits(&contested), "m").unwrap();

@@ -1,4 +1,4 @@
-//! The folders of claims on this node's disk: where the data of a claim is, and which folders may go.
+//! Locates local PersistentVolumeClaim directories and decides which can be removed.
 
 use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, Store};
 
@@ -9,7 +9,7 @@ use crate::model::pod::volume::HostPath;
 use crate::model::source::{SourceKind, SourceName};
 use crate::model::volume_claim::{self, VOLUME_CLAIM_KIND, VolumeClaim, claim_of};
 
-/// How many past lives of a name are looked at; what is of an older one stays.
+/// How many past incarnations are checked; older directories are kept.
 const PAST_INCARNATIONS: u32 = 64;
 
 impl Node {
@@ -36,7 +36,7 @@ impl Node {
     pub fn may_remove_volume(&self, folder: &str) -> bool {
         let Some((namespace, name, uid)) = claim_of(folder) else { return false };
         let source = SourceName::new(SourceKind::VolumeClaim, name);
-        // Of pods whose slots are not known here nobody can say what they use.
+        // Pods of unknown slots might use any volume.
         let is_used =
             !self.agent.has_listed() || self.agent.strays().next().is_some() || self.agent.may_use(namespace, &source);
         !is_used && self.claim(namespace, name, uid).is_some_and(|claim| self.store.is_over(&claim))
@@ -52,7 +52,7 @@ impl Node {
     }
 }
 
-/// The lives that a name had lately, the present one included.
+/// A name's recent incarnations, including the current one.
 fn lives(store: &Store, name: NameKey) -> impl Iterator<Item = ObjectKey> {
     let last = store.next_incarnation(&name).incarnation();
     (last.saturating_sub(PAST_INCARNATIONS).max(1)..=last).map(move |life| name.with_incarnation(life))

@@ -1,4 +1,4 @@
-//! Who says that it knows the same, and when.
+//! Tests of the comparison before a voter change.
 #![allow(clippy::unwrap_used)]
 
 use skein_crdt_state::{Edit, NameKey, Scalar};
