@@ -17,7 +17,7 @@ use crate::{Envelope, ObjectKey};
 
 /// The largest blob, in bytes: 1 MiB in base64, plus headroom.
 pub const MAX_BLOB_BYTES: usize = 1_500_000;
-/// The longest text that is kept in the document itself, in bytes.
+/// The longest string that is kept in the document itself, in bytes.
 pub const MAX_INLINE_BYTES: usize = 32 * 1024;
 /// Controllers read and copy this subtree, so it stays inline, up to the size limit of a change.
 const READ_BY_CONTROLLERS: &str = "spec";
@@ -28,7 +28,7 @@ const MAX_INLINE_BYTES_OF_A_WRITE: usize = 48 * 1024;
 const MAX_EARLY: usize = 4096;
 const MAX_EARLY_BYTES: usize = 16 * 1024 * 1024;
 
-/// Names a blob: the hash of its salt and its text.
+/// A blob's id: the hash of its salt and value.
 pub type BlobId = [u8; 32];
 
 /// A field's reference to a blob.
@@ -77,7 +77,7 @@ impl BlobRef {
 pub(crate) struct Blob {
     pub(crate) text: Arc<str>,
     pub(crate) salt: [u8; 16],
-    /// Under which epoch it is sealed.
+    /// The epoch it is sealed under.
     pub(crate) epoch: EpochId,
     /// The signed envelope.
     pub(crate) envelope: Arc<Envelope>,
@@ -118,7 +118,7 @@ impl BlobTable {
         self.by_epoch.keys().all(|other| other == epoch)
     }
 
-    /// Those that are sealed under other epochs.
+    /// The blobs sealed under other epochs.
     pub(crate) fn not_under<'a>(
         &'a self,
         epoch: &EpochId,

@@ -12,7 +12,7 @@ use crate::floor::{Family, FloorId};
 use crate::rotations::RotationName;
 use crate::{NameKey, ObjectKey};
 
-/// How many buckets a table is summed up in.
+/// The number of buckets in a table.
 pub const BUCKETS: usize = 256;
 
 /// Identifies a replicated item.
@@ -101,7 +101,7 @@ impl DigestTable {
     }
 }
 
-/// An item as it is hashed, and its bucket.
+/// An item's encoding and bucket.
 fn place_of(item: &Item) -> (Vec<u8>, usize) {
     let bytes = postcard::to_stdvec(item).unwrap_or_default();
     let bucket = usize::from(hash(&bytes, 0) as u8);

@@ -31,17 +31,17 @@ pub const MAX_BODY_BYTES: usize = 72 * 1024;
 pub const MAX_BLOB_BODY_BYTES: usize = crate::blob::MAX_BLOB_BYTES + 8 * 1024;
 /// The longest body of a removal, which lists all known records by the removed node.
 pub const MAX_REMOVAL_BODY_BYTES: usize = 512 * 1024;
-/// How the body of a removal begins: its place in [`Body`].
+/// The first byte of a removal: its variant index in [`Body`].
 const REMOVAL_TAG: u8 = 6;
-/// How the body of a blob begins: its place in [`Body`].
+/// The first byte of a blob: its variant index in [`Body`].
 const BLOB_TAG: u8 = 7;
-/// How the body of a checkpoint begins: its place in [`Body`].
+/// The first byte of a checkpoint: its variant index in [`Body`].
 const CHECKPOINT_TAG: u8 = 9;
 
 /// A position in an author's sequence: boot number, then a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Sequence {
-    /// The boot incarnation: greater for each start on a data directory.
+    /// The boot number: greater for each start on a data directory.
     pub boot: u64,
     /// Rises by one with each envelope of this boot.
     pub number: u64,
@@ -80,9 +80,9 @@ pub enum Body {
     },
     /// One section of the author's report.
     Report {
-        /// Which section.
+        /// The section.
         section: Arc<str>,
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
         /// Opaque here; empty retracts the section.
         #[serde(with = "wire::block")]
@@ -94,7 +94,7 @@ pub enum Body {
         name: NameKey,
         /// The highest deleted incarnation.
         incarnation: u32,
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
         /// The heads and creating changes that the deleter saw, so that concurrent edits can be reported and creations redone.
         seen: Vec<WriteId>,
@@ -105,7 +105,7 @@ pub enum Body {
         nonce: [u8; 32],
         /// The founder's name.
         name: String,
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
     },
     /// The author admits a node.
@@ -116,21 +116,21 @@ pub enum Body {
         name: String,
         /// The hash of the token that it showed.
         token: [u8; 32],
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
         /// Its role.
         role: crate::members::Role,
     },
     /// The author leaves the cluster for good.
     Departure {
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
     },
     /// The author removes a node for good.
     Removal {
         /// The removed node.
         node: NodeId,
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
         /// The removed node's admissions and rotations that the author had seen. They stay valid.
         seen: Vec<crate::members::Seen>,
@@ -139,14 +139,14 @@ pub enum Body {
     Blob {
         /// The object.
         key: ObjectKey,
-        /// The text, and the salt that makes its id hard to guess from a short one.
+        /// The encrypted value and the salt that protects its id from guessing.
         sealed: Sealed,
     },
     /// Starts a new key epoch.
     Rotation {
         /// The new epoch.
         epoch: EpochId,
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
         /// When credentials of earlier epochs expire, in Unix milliseconds.
         lapse_ms: u64,
@@ -160,7 +160,7 @@ pub enum Body {
 /// Why an envelope was not opened; nothing of it was used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EnvelopeError {
-    /// The bytes are no envelope.
+    /// The bytes are not an envelope.
     #[error("not an envelope")]
     Malformed,
     /// A format that this daemon does not read.
@@ -286,7 +286,7 @@ impl Envelope {
     /// Reads an envelope; its signature is checked by [`Envelope::open`].
     ///
     /// # Errors
-    /// When the bytes are no envelope.
+    /// When the bytes are not an envelope.
     pub fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         match postcard::take_from_bytes(bytes) {
             Ok((envelope, [])) => Ok(envelope),

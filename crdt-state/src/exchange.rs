@@ -45,14 +45,14 @@ pub enum Exchange {
     },
     /// The sender's bucket hashes, after the roots differed.
     Buckets {
-        /// Of which table.
+        /// The table.
         table: Table,
         /// One for each bucket.
         sums: Vec<u64>,
     },
     /// The sender's items in the differing buckets. No buckets means no difference.
     Items {
-        /// Of which table.
+        /// The table.
         table: Table,
         /// Which buckets are complete in this message.
         buckets: Vec<u8>,
@@ -77,7 +77,7 @@ pub enum Exchange {
     },
     /// Requests full states, because the peer's changes may depend on dropped history. Sent only by a node with a checkpoint.
     WantState {
-        /// Of which objects.
+        /// The objects.
         objects: Vec<ObjectKey>,
     },
 }

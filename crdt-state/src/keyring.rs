@@ -57,7 +57,7 @@ impl Drop for DataKey {
 #[error("the keys of {MAX_EPOCHS} epochs are kept already")]
 pub struct KeyringFull;
 
-/// The keys that are here, by epoch.
+/// The available keys, by epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Keyring {
     keys: BTreeMap<EpochId, DataKey>,

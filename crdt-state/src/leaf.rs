@@ -14,7 +14,7 @@ pub type LeafPath = Arc<str>;
 /// What a leaf holds.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub enum Scalar {
-    /// `null`: the field is set, to nothing.
+    /// An explicit `null`.
     Null,
     /// A boolean.
     Bool(bool),
@@ -77,7 +77,7 @@ impl fmt::Debug for Scalar {
 /// One change of one leaf.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Edit {
-    /// Which field.
+    /// The field.
     pub path: LeafPath,
     /// The new value, or `None` to unset the field.
     pub value: Option<Scalar>,

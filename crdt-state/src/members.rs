@@ -36,7 +36,7 @@ pub struct Member {
     pub name: String,
     /// Who admitted it; the founder admitted itself.
     pub admitted_by: NodeId,
-    /// When.
+    /// The timestamp.
     pub stamp: Hlc,
     /// The hash of the token that it showed; zeros for the founder.
     pub token: [u8; 32],
@@ -55,7 +55,7 @@ pub enum Ended {
     Removed {
         /// The remover; the lowest id if there are several.
         by: NodeId,
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
     },
     /// Its only sponsor was removed by a node that had not seen the admission. It may be admitted again.

@@ -29,7 +29,7 @@ pub struct Leaf {
     pub value: Scalar,
     /// When it was written.
     pub stamp: Hlc,
-    /// By which node.
+    /// The writing node.
     pub author: NodeId,
     /// The change that wrote it.
     pub write: WriteId,
@@ -55,7 +55,7 @@ pub struct Contender {
     pub value: Scalar,
     /// When it was written.
     pub stamp: Hlc,
-    /// By which node.
+    /// The writing node.
     pub author: NodeId,
     /// The change that wrote it.
     pub write: WriteId,
@@ -138,7 +138,7 @@ pub struct Authorship {
 }
 
 impl ObjectState {
-    /// An object of which nothing is known yet.
+    /// An object without changes.
     #[must_use]
     pub fn empty(key: ObjectKey) -> Self {
         let (changes, leaves, last) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
@@ -147,7 +147,7 @@ impl ObjectState {
         ObjectState { key, heads, version: 0, leaves, blobs, changes, last, base, born, newest, generation: 0 }
     }
 
-    /// Which object.
+    /// The object.
     #[must_use]
     pub fn key(&self) -> &ObjectKey {
         &self.key
@@ -244,7 +244,7 @@ impl ObjectState {
         linear::author(self, edits, by)
     }
 
-    /// The greatest counter of an operation; 0 of an object of which nothing is known.
+    /// The highest operation counter; 0 for an empty object.
     pub(crate) fn max_op(&self) -> u64 {
         // Dependencies have lower counters.
         self.heads.iter().filter_map(|head| self.changes.get(head)).map(|head| head.max_op).max().unwrap_or(0)

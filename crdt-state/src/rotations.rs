@@ -16,7 +16,7 @@ use crate::{Envelope, Hlc};
 pub struct Rotation {
     /// The new epoch.
     pub epoch: EpochId,
-    /// When.
+    /// The timestamp.
     pub stamp: Hlc,
     /// The author.
     pub by: NodeId,

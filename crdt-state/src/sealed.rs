@@ -137,7 +137,7 @@ impl Sealed {
         cipher.decrypt(XNonce::from_slice(&self.nonce), payload).map_err(|_| SealError::Broken)
     }
 
-    /// Under which epoch.
+    /// The epoch it is sealed under.
     #[must_use]
     pub fn epoch(&self) -> EpochId {
         self.epoch

@@ -55,7 +55,7 @@ pub struct Identity {
     pub keys: Keypair,
     /// The cluster.
     pub cluster: ClusterId,
-    /// This start's boot incarnation: greater than that of every earlier start.
+    /// This start's boot number: greater than that of every earlier start.
     pub boot: u64,
     /// Random for each start, so that actor ids are never reused.
     pub nonce: u64,
@@ -74,7 +74,7 @@ pub struct Report {
     pub section: Arc<str>,
     /// Its place in the author's sequence.
     pub sequence: Sequence,
-    /// When.
+    /// The timestamp.
     pub stamp: Hlc,
     /// The contents; empty if retracted.
     pub body: Arc<[u8]>,
@@ -213,7 +213,7 @@ impl Store {
         self.identity.keys.node_id()
     }
 
-    /// The number of this start; greater than that of every earlier one that is known of.
+    /// This run's boot number, above all known earlier ones.
     #[must_use]
     pub fn boot(&self) -> u64 {
         self.identity.boot
@@ -237,7 +237,7 @@ impl Store {
         self.objects.contains_key(key) && self.incarnations.is_live(key)
     }
 
-    /// Whether an incarnation or an owner has ended. False for a malformed key.
+    /// Whether an incarnation or an owner has ended. Also true for a malformed key.
     #[must_use]
     pub fn is_over(&self, key: &ObjectKey) -> bool {
         !key.check() || !self.incarnations.is_live(key)
@@ -293,7 +293,7 @@ impl Store {
         present.map(|((node, section), report)| (node, &**section, report))
     }
 
-    /// Who belongs to the cluster.
+    /// The membership.
     #[must_use]
     pub fn members(&self) -> &Members {
         &self.members

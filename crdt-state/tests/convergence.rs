@@ -249,7 +249,7 @@ fn visible_or_kept(store: &Store, key: &ObjectKey, path: &str, write: &WriteId) 
     let Some(change) = object.changes().get(write) else { return false };
     let Some(leaf) = object.leaf(path) else { return false };
     let shown = leaf.write == *write || leaf.others.iter().any(|other| other.write == *write);
-    // Superseded: the value that is shown was written by somebody who had seen this one.
+    // Superseded: the visible value's writer had seen this one.
     let since: BTreeSet<WriteId> = object.changes_since(&[change.id]).iter().map(|change| change.id).collect();
     let after = |id: &WriteId| {
         let mut open = vec![*id];
@@ -293,7 +293,7 @@ proptest! {
             if first.is_live(key) {
                 prop_assert!(visible_or_kept(first, key, path, write), "{} {} was lost", key, path);
             } else {
-                // Only what somebody deleted, or an owner of it, is gone.
+                // An object is gone only if it or an owner was deleted.
                 let over = key.lineage().any(|link| (1..=u32::MAX).take(64).any(|k| {
                     k >= link.incarnation() && world.deleted.contains(&link.name_key().with_incarnation(k))
                 }));

@@ -6,7 +6,7 @@ use crate::members::Role;
 use crate::store::fixture::{NOW, keys, store};
 use crate::{Body, Edit, Kind, NameKey, Scalar, Sequence};
 
-/// A founder and members, all of whom know each other; and what they know.
+/// A founder and members that know each other, and their membership records.
 fn cluster(of: u8) -> (Vec<Store>, Vec<Arc<Envelope>>) {
     let mut stores: Vec<Store> = (1..=of).map(|n| store(n, 1)).collect();
     let mut said = vec![stores[0].found(NOW, [5; 32], "n1")];
@@ -39,7 +39,7 @@ fn a_message_in_the_opposite_order_is_taken_in_whole_and_none_of_it_is_looked_at
     said.reverse();
     let outcome = give(&mut stores[1], &said);
     assert_eq!((outcome.applied.len(), outcome.replies.len()), (said.len(), 0));
-    // In an order that fits neither way the rest is asked for instead.
+    // In random order, the remainder is requested again.
     let mut said: Vec<_> = (0..300).flat_map(|n| edit(&mut stores[0], &format!("b{n}"))).collect();
     said.sort_by_key(|envelope| envelope.digest());
     let outcome = give(&mut stores[1], &said);

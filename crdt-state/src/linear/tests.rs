@@ -179,7 +179,7 @@ fn operations_that_automerge_would_not_write_are_left_to_the_trial() {
     let nobody = ActorId::from(&[9; 16][..]);
     let actor = ActorId::from(authorship(0, 0).actor.as_slice());
     let forge: [&dyn Fn(&mut ExpandedChange); 4] = [
-        // It overwrites what never was, or nothing, or itself.
+        // Its predecessor is unknown, missing, or itself.
         &|change| change.operations[0].pred = vec![OpId(1, nobody.clone())].into(),
         &|change| change.operations[0].pred = vec![].into(),
         &|change| change.operations[0].pred = vec![OpId(2, actor.clone())].into(),

@@ -146,7 +146,7 @@ fn what_was_said_before_and_is_replayed_changes_nothing() {
 fn whoever_fills_up_all_statements_can_still_be_removed_and_only_by_members() {
     let mut world = World::founded();
     assert!(world.admit(1, 2) && world.admit(1, 3));
-    // Made-up nodes cost a member nothing; who would sign for them does not matter.
+    // Fake nodes cost a member nothing, and need no real keys.
     let flood =
         Arc::new(Envelope::seal(&keys(2), &world.cluster, Sequence { boot: 9, number: 9 }, &world.admission(id(4), 4)));
     let body = world.admission(id(4), 4);
@@ -165,7 +165,7 @@ fn whoever_fills_up_all_statements_can_still_be_removed_and_only_by_members() {
     assert!(!world.say(3, body(88)), "nor of somebody whom nobody knows");
 }
 
-/// How long it takes is printed and decides nothing.
+/// The duration is printed, not asserted.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "it is measured, and nothing follows from it")]
 fn five_hundred_members_and_a_hundred_removals_come_in_one_by_one() {

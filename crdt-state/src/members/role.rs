@@ -151,7 +151,7 @@ mod tests {
         members
     }
 
-    /// Who belongs to the cluster, and as what.
+    /// The members and their roles.
     fn standing(of: &Members) -> Vec<(u8, Role)> {
         (1..20).filter(|n| of.is_active(&id(*n))).map(|n| (n, of.get(&id(n)).unwrap().role)).collect()
     }

@@ -92,7 +92,7 @@ impl ObjectState {
         self.seen_by_checkpoint().and_then(|seen| seen.get(actor)).is_some_and(|last| (1..=*last).contains(&sequence))
     }
 
-    /// The checkpoint of this state, with so many of its last changes.
+    /// The checkpoint of this state, with its last `recent` changes.
     pub(crate) fn to_checkpoint(&self, recent: usize) -> Checkpoint {
         let mut live: BTreeMap<WriteId, BTreeSet<u64>> = BTreeMap::new();
         for value in self.leaves.values().flat_map(super::Leaf::contenders) {

@@ -83,7 +83,7 @@ fn a_history_of_an_earlier_release_ends_with_the_first_snapshot_and_changes_of_i
     b.receive(at(1), &history[0]);
     let first = renew(&mut a, at(100), 2, "a");
     assert_eq!(b.receive(at(1), &first[0]), Received::Applied);
-    // What they were built on is not here any more, and nobody must ask for it.
+    // Their dependencies are gone and must not be requested.
     assert!(history[1..].iter().all(|said| b.receive(at(1), said) == Received::Known));
     assert_eq!(a.state_hash(), b.state_hash());
     assert_eq!(b.object(&key()).unwrap().get("spec.leaseTransitions"), Some(&Scalar::Int(8)));

@@ -1,5 +1,5 @@
-//! When objects are compacted, what that writes to disk, and how a peer's checkpoint is taken in. Whether the cluster understands
-//! checkpoints is for the caller of [`Store::compact`] to know.
+//! When objects are compacted, what that writes to disk, and how a peer's checkpoint is merged. Whether the cluster understands checkpoints
+//! is for the caller of [`Store::compact`] to know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -89,7 +89,7 @@ impl Compaction {
 }
 
 impl Store {
-    /// Objects are compacted after so many changes, at least one, in place of [`COMPACT_AFTER`]. Peers need not agree on it.
+    /// Overrides [`COMPACT_AFTER`] with `changes`, at least one. Peers need not agree on it.
     pub fn set_compact_after(&mut self, changes: usize) {
         self.compaction.after = changes.max(1);
         let due = self.objects.values().filter(|object| self.is_due(object));
@@ -112,7 +112,7 @@ impl Store {
     }
 
     fn is_due(&self, object: &ObjectState) -> bool {
-        // Peers take no checkpoint that a removed node has signed, and this disk may have been one's.
+        // Peers reject checkpoints signed by a removed node, and this disk may come from one.
         let is_foreign = object.checkpoint().is_some_and(|said| said.author() != self.me());
         (is_foreign || object.uncompacted() >= self.compaction.after) && checkpoint::is_allowed(object.key())
     }

@@ -45,7 +45,7 @@ impl Store {
         self.rotations.in_order()
     }
 
-    /// The keys that are here.
+    /// The available keys.
     #[must_use]
     pub fn keyring(&self) -> &Keyring {
         &self.identity.keyring
@@ -77,7 +77,7 @@ impl Store {
                         self.records.push(Record { table: tables::BLOBS, key: row.into(), value: None });
                     }
                 }
-                // One that cannot be used is found and named at the next start.
+                // An unusable row is reported at the next start.
                 _ => {}
             }
         }

@@ -20,7 +20,7 @@ pub(crate) fn cluster_id() -> ClusterId {
     members::cluster_id(&keys(1).node_id(), &[5; 32])
 }
 
-/// Who a node is at one of its starts, with these keys.
+/// A node's identity for one boot.
 pub(crate) fn identity(n: u8, boot: u64, keyring: Keyring) -> Identity {
     let nonce = u64::from(n) << 32 | boot;
     Identity { keys: keys(n), cluster: cluster_id(), boot, nonce, layout_version: 1, keyring }

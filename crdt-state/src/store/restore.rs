@@ -202,7 +202,7 @@ impl Store {
 #[derive(Debug, Default)]
 pub(super) struct Hurt {
     objects: BTreeMap<Vec<u8>, BTreeSet<WriteId>>,
-    /// The last term in which something of it can have been decided.
+    /// The latest term in which any of them can have been decided.
     pub(super) term: u64,
 }
 

@@ -1,12 +1,12 @@
-//! Which of a host's addresses peers are told: those at which they could reach it.
+//! Selects the host addresses to advertise to peers.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use nix::ifaddrs::getifaddrs;
 
-/// What the interfaces begin with that container engines and hypervisors make, and this node's own pod network (`skein0`, `skp`). Their
-/// addresses exist on every such host, so a peer that dials one reaches a container of its own.
+/// Interface name prefixes of container engines, hypervisors and this node's own pod network (`skein0`, `skp`). Their addresses exist on
+/// every such host, so a peer that dials one reaches a container of its own.
 const BRIDGES: [&str; 11] =
     ["docker", "veth", "cni", "virbr", "podman", "flannel", "cali", "lxc", "lxdbr", "skein0", "skp"];
 
@@ -18,19 +18,19 @@ pub fn is_container_bridge(interface: &str) -> bool {
     BRIDGES.iter().any(|prefix| interface.starts_with(prefix)) || interface.strip_prefix("br-").is_some_and(dockers)
 }
 
-/// Whether peers may be told this listen address. `asked` are the IP addresses that the configuration named.
+/// Whether to advertise this listen address. `asked` holds the configured IP addresses.
 pub(crate) fn is_announced(ip: IpAddr, asked: &BTreeSet<IpAddr>) -> bool {
     is_announced_given(ip, asked, &bridge_addresses())
 }
 
 fn is_announced_given(ip: IpAddr, asked: &BTreeSet<IpAddr>, bridges: &BTreeSet<IpAddr>) -> bool {
-    // A link-local one of IPv4 may be all that two machines with a cable between them have. Those of IPv6 each finds by itself, and
-    // others of IPv6 count where the configuration asks for it.
+    // IPv4 link-local may be the only address on a direct cable. IPv6 link-local addresses are discovered separately, and other IPv6
+    // addresses are advertised only if configured.
     let hidden = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local() || !asked.iter().any(IpAddr::is_ipv6));
     if ip.is_unspecified() || hidden || bridges.contains(&ip) || is_docker_default(ip) {
         return false;
     }
-    // A loopback address reaches this host alone, which is what who names one wants.
+    // Loopback is advertised only if configured explicitly.
     !ip.is_loopback() || asked.contains(&ip)
 }
 

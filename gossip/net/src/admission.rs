@@ -1,5 +1,5 @@
-//! Admission on the wire: one request, one reply, each a length (u32, big endian) and so many bytes. Also the heads of
-//! streams, which are written the same way. What a request says, and who is admitted, is the daemon's.
+//! The admission protocol: one request and one reply, each prefixed with its length (u32, big endian). Stream headers use the same framing.
+//! The daemon interprets requests and decides.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::{ADMISSION_LIMIT, MAX_ADMISSION, MAX_ADMISSION_REPLY, NetEvent};
 
-/// Asks, and waits for the answer.
+/// Sends a request and waits for the reply.
 pub(crate) async fn ask<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, request: &[u8]) -> io::Result<Bytes> {
     write_block(&mut stream, request).await?;
     let reply = read_block(&mut stream, MAX_ADMISSION_REPLY).await?;
@@ -19,7 +19,7 @@ pub(crate) async fn ask<S: AsyncRead + AsyncWrite + Unpin>(mut stream: S, reques
     Ok(reply)
 }
 
-/// Hears one request and gives the daemon's answer. Whatever goes wrong closes the stream.
+/// Reads one request and sends the daemon's reply. Any error closes the stream.
 pub(crate) async fn answer<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     peer: NodeId,
@@ -49,8 +49,7 @@ pub(crate) async fn write_block<S: AsyncWrite + Unpin>(stream: &mut S, block: &[
     stream.flush().await
 }
 
-/// Reads one block of at most `limit` bytes; a longer one is `InvalidData`. Memory is taken as bytes come, and not as they are
-/// announced.
+/// Reads one block of at most `limit` bytes; a longer one is `InvalidData`. Allocates as bytes arrive, not by the declared length.
 pub(crate) async fn read_block<S: AsyncRead + Unpin>(stream: &mut S, limit: usize) -> io::Result<Bytes> {
     let len = stream.read_u32().await? as usize;
     if len > limit {

@@ -29,7 +29,7 @@ use crate::refusal::Refusal;
 use crate::shared::Shared;
 use crate::{AdmissionError, HANDSHAKES, HANDSHAKES_OF_ADDRESS, Lane, OpenError, STRANGERS, STRANGERS_OF_ADDRESS};
 
-/// All that runs on the swarm.
+/// The swarm's combined behaviours.
 #[derive(NetworkBehaviour)]
 pub(crate) struct Behaviour {
     pub limits: connection_limits::Behaviour,
@@ -38,7 +38,7 @@ pub(crate) struct Behaviour {
     pub mdns: Toggle<Mdns>,
 }
 
-/// What a stream is for. The order of the names is the order in which they are offered.
+/// A stream's protocol, in the order offered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Lane(Lane),
@@ -64,7 +64,7 @@ impl Protocol {
     }
 }
 
-/// A stream that we open, and who waits for it.
+/// An outbound stream and its requester.
 pub(crate) enum Purpose {
     Lane(Lane),
     Stream { header: Bytes, reply: oneshot::Sender<Result<crate::Stream, OpenError>> },
@@ -105,13 +105,13 @@ pub(crate) enum StreamEvent {
 /// Offers the member protocols to members and admission to everybody.
 pub(crate) struct Links {
     shared: Arc<Shared>,
-    /// Whether the configuration asks for IPv6. If not, it is for who is on the same link alone.
+    /// Whether IPv6 is configured. If not, only link-local peers may use it.
     ipv6: bool,
     connections: BTreeMap<ConnectionId, NodeId>,
-    /// Handshakes of inbound connections: from where, and whether a member is known there.
+    /// Inbound handshakes: the source address, and whether a member is known there.
     handshakes: BTreeMap<ConnectionId, (IpAddr, bool)>,
     handshakes_of: BTreeMap<IpAddr, usize>,
-    /// The inbound connections of who was no member when it connected.
+    /// Inbound connections from non-members.
     strangers: FairPool<IpAddr, ConnectionId>,
     queue: VecDeque<ToSwarm<LinksEvent, Purpose>>,
 }
@@ -144,7 +144,7 @@ impl Links {
         Ok((node, Handler::new(node, self.shared.clone())))
     }
 
-    /// A stranger always finds a place, if need be that of another.
+    /// Admits a non-member's connection, evicting another if necessary.
     fn place_stranger(&mut self, connection: ConnectionId, address: IpAddr) {
         let Some((gone, why)) = self.strangers.take(connection, address) else { return };
         let Some(peer) = self.connections.get(&gone).copied() else { return };
@@ -190,7 +190,7 @@ impl Links {
     }
 }
 
-/// A connection is not wanted.
+/// A denied connection.
 #[derive(Debug, thiserror::Error)]
 #[error("refused: {}", .0.name())]
 pub(crate) struct Denied(pub Refusal);

@@ -1,10 +1,10 @@
-//! What the network is started with, and why it may not start.
+//! Network settings and startup errors.
 
 use std::net::SocketAddr;
 
 use skein_gossip::Keypair;
 
-/// How this node is on the network.
+/// The network settings.
 #[derive(Debug, Clone)]
 pub struct NetConfig {
     /// The node's key, which is also its name.
@@ -13,12 +13,11 @@ pub struct NetConfig {
     pub listen: Vec<SocketAddr>,
     /// What to tell peers to dial. Empty: the listen addresses, without loopback and container bridges.
     pub advertise: Vec<SocketAddr>,
-    /// The program and its version, told to everybody who connects.
+    /// The program name and version sent to every peer.
     pub agent_version: String,
     /// Whether to find members, and be found, by multicast DNS. Has no effect when listening on loopback alone.
     pub mdns: bool,
-    /// Whether to tell of strangers that mDNS finds, for a machine that looks for members to be let in by. They are claims of
-    /// whoever sends them; nobody is trusted for being found.
+    /// Whether to report non-members found by mDNS, for a machine looking for a cluster to join. The results are unauthenticated.
     pub tells_strangers: bool,
 }
 
@@ -43,9 +42,9 @@ pub enum NetError {
     /// The address is taken, or is none of this host's.
     #[error("cannot listen for peers on {addr}: {source} (is another daemon running? --listen takes another address)")]
     Listen {
-        /// Which one.
+        /// The address.
         addr: SocketAddr,
-        /// What the system said.
+        /// The OS error.
         source: std::io::Error,
     },
     /// The node's key does not work with the transport.

@@ -1,8 +1,8 @@
-//! A byte stream between members, with at most 64 KB under way in each direction.
+//! A byte stream between members, with at most 64 KB in flight in each direction.
 //!
-//! Yamux alone lets a stream fill the socket's buffer, behind which a probe would wait. So data go in small chunks, and
-//! the receiver says what its program has read before more is sent. Data and acknowledgements share the stream:
-//! `0 len data`, `1 len` (so many bytes were read), `2` (no more data from here).
+//! Yamux alone lets a stream fill the socket's buffer, behind which a probe would wait. So data go in small chunks, and the receiver
+//! acknowledges what was read before more is sent. Data and acknowledgements share the stream: `0 len data`, `1 len` (bytes consumed), `2`
+//! (end of data).
 
 use std::io;
 use std::pin::Pin;
@@ -50,7 +50,7 @@ impl Stream {
             let (local_read, local_write) = tokio::io::split(inner);
             let mut local_write = local_write;
             let result = carry(remote_read, remote_write, local_read, &mut local_write).await;
-            // Set while the pipe is still whole, so that its reader sees why it ends.
+            // Set before the pipe closes, so that its reader sees the error.
             flag.store(result.is_err(), Ordering::Release);
             drop(permit);
         });
@@ -83,14 +83,14 @@ impl AsyncWrite for Stream {
     }
 }
 
-/// What the other side has read since we last looked.
+/// Credit granted by the peer since the last check.
 #[derive(Default)]
 struct Grants {
     bytes: AtomicUsize,
     more: Notify,
 }
 
-/// Both directions until both have ended, or anything fails.
+/// Relays both directions until both end or one fails.
 async fn carry<S: AsyncRead + AsyncWrite>(
     remote_read: ReadHalf<S>,
     remote_write: WriteHalf<S>,
@@ -111,7 +111,7 @@ async fn carry<S: AsyncRead + AsyncWrite>(
     .map(|_| ())
 }
 
-/// Takes apart what comes in. Never waits for the program, so that acknowledgements get through while it reads nothing.
+/// Demultiplexes input. Never waits for the application, so acknowledgements pass even if it is not reading.
 async fn receive<S: AsyncRead>(
     mut remote: ReadHalf<S>,
     arrived: mpsc::UnboundedSender<Vec<u8>>,
@@ -254,7 +254,7 @@ mod tests {
         });
         tokio::time::sleep(Duration::from_millis(100)).await;
         let before = written.load(Ordering::Relaxed);
-        // What is under way, and a pipe at each end.
+        // The in-flight limit, plus a pipe at each end.
         assert!(before <= BULK_IN_FLIGHT + 3 * CHUNK, "{before}");
         b.write_all(b"still here").await.unwrap();
         let mut answer = [0; 10];

@@ -1,5 +1,4 @@
-//! The task that runs the swarm: which connections there are, which of them carries a member's frames, and when one is
-//! given up. Frames themselves go through the tasks in `lanes`.
+//! The swarm task: tracks connections, picks each member's link and closes stale ones. Frames pass through the tasks in `lanes`.
 
 mod discovery;
 mod door;
@@ -38,12 +37,12 @@ use crate::{
     STALL_LIMIT, Stream, addresses, ids,
 };
 
-/// How often links are looked at.
+/// The interval between link checks.
 const TICK: Duration = Duration::from_secs(1);
-/// How often a shutdown looks whether all is written.
+/// How often a shutdown checks that the queues are flushed.
 const FLUSH_CHECK: Duration = Duration::from_millis(5);
 
-/// What the handle asks for.
+/// A request from the handle.
 pub(crate) enum Command {
     Dial {
         peer: NodeId,
@@ -86,9 +85,9 @@ pub(crate) struct Driver {
     /// The IP addresses that the configuration named.
     asked: BTreeSet<IpAddr>,
     door: Door,
-    /// Whether strangers that mDNS finds are told of.
+    /// Whether to report non-members found by mDNS.
     tells_strangers: bool,
-    /// Dials of addresses at which anybody is welcome, and who waits for them.
+    /// Dials to addresses with an unknown peer id, and their requesters.
     meetings: BTreeMap<ConnectionId, oneshot::Sender<Result<NodeId, AdmissionError>>>,
     neighbours: Option<Neighbours>,
 }
@@ -155,7 +154,7 @@ impl Driver {
     }
 
     async fn emit(&mut self, event: NetEvent) {
-        // Nobody reads any more: `run` sees it too.
+        // The receiver is gone, which `run` also detects.
         let _ = self.events.send(event).await;
     }
 
@@ -184,7 +183,7 @@ impl Driver {
         }
     }
 
-    /// Dials unless there is no reason to; `beside` dials although there is a link, since it is doubted.
+    /// Dials if needed. `beside` dials despite an existing link that is suspect.
     fn dial(&mut self, peer: NodeId, addrs: &[SocketAddr], beside: bool) {
         let (now_ms, me) = (self.shared.now_ms(), self.shared.me);
         if self.shared.is_refused(&peer) {
@@ -303,7 +302,7 @@ impl Driver {
         self.count_connections();
     }
 
-    /// A connection did not come about. Those that were denied here are counted already, but for a peer that has too many.
+    /// An inbound connection failed. Local denials are already counted, except for the per-peer limit.
     fn not_connected(&self, from: &libp2p::Multiaddr, error: ListenError) {
         let refusal = match error {
             ListenError::Denied { cause } => match cause.downcast::<connection_limits::Exceeded>() {
@@ -331,7 +330,7 @@ impl Driver {
         }
     }
 
-    /// Gives a connection up. It counts as gone at once: one that is cut cannot be closed in an orderly way.
+    /// Closes a connection and forgets it at once, since a broken one cannot close gracefully.
     async fn close(&mut self, peer: NodeId, id: ConnectionId) {
         self.swarm.close_connection(id);
         self.closed(peer, id).await;
@@ -403,7 +402,7 @@ impl Driver {
                     }
                 }
             }
-            // Dropping the purpose tells who waits.
+            // Dropping the purpose notifies the requester.
             StreamEvent::Refused { .. } => {}
         }
     }
@@ -486,7 +485,7 @@ impl Driver {
         }
     }
 
-    /// What was read before the connections were dropped may hold more of the kind, which is not counted again.
+    /// Frames read before the disconnect may repeat the offence; those are not counted.
     async fn offence(&mut self, peer: NodeId, offence: Offence, what: &str) {
         if self.peers.get(&peer).is_some_and(|entry| !entry.connections.is_empty()) {
             self.broke(peer, offence, what).await;
@@ -494,7 +493,7 @@ impl Driver {
         }
     }
 
-    /// Counts what a member did, and cuts it off for a while if it was too much.
+    /// Counts an offence, and bans the member temporarily after too many.
     async fn broke(&mut self, peer: NodeId, offence: Offence, what: &str) {
         self.shared.counters.violations.add(1);
         if let Some(length) = self.shared.guard.offence(self.shared.now(), peer, offence, what) {
@@ -503,7 +502,7 @@ impl Driver {
         }
     }
 
-    /// Closes what belongs to nobody's link any more, and asks new members for theirs.
+    /// Closes former members' connections and opens links to new members.
     async fn check_access(&mut self) {
         let peers: Vec<_> = self.peers.keys().copied().collect();
         for peer in peers {

@@ -1,4 +1,4 @@
-//! What the network tells the daemon.
+//! Events from the network to the daemon.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use tokio::sync::oneshot;
 
 use crate::{MAX_BULK_FRAME, MAX_CONTROL_FRAME, Stream};
 
-/// One of the two ways of frames between members. Order holds within a lane only.
+/// One of the two frame channels between members. Frames are ordered only within a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// Small and urgent: probes, votes, news. Frames of at most 16 KB.
+    /// Small and urgent: probes, votes, broadcasts. Frames of at most 16 KB.
     Control,
-    /// Large and patient: catching up. Frames of at most 1 MiB, 64 KB of which are under way at a time.
+    /// Large transfers such as anti-entropy. Frames of at most 2 MiB, with 64 KB in flight.
     Bulk,
 }
 
@@ -29,7 +29,7 @@ impl Lane {
     }
 }
 
-/// What happened. The receiver must keep reading: at 4096 unread events, reading from peers pauses.
+/// A network event. The receiver must keep reading: at 4096 unread events, reading from peers pauses.
 #[derive(Debug)]
 pub enum NetEvent {
     /// Frames can be exchanged with this member now.
@@ -44,7 +44,7 @@ pub enum NetEvent {
         /// The member.
         peer: NodeId,
     },
-    /// There is a connection to this member, which takes this node for none. Told again about once a second while that is so.
+    /// A connected member does not recognize this node as one. Repeated about once a second.
     Unwelcome {
         /// The member.
         peer: NodeId,
@@ -62,34 +62,34 @@ pub enum NetEvent {
     Stream {
         /// The member.
         peer: NodeId,
-        /// What it opened the stream with.
+        /// The stream's header.
         header: Bytes,
         /// The stream.
         stream: Stream,
     },
-    /// Somebody, most likely no member, asks to be admitted. Dropping `reply` closes without an answer.
+    /// A peer, usually a non-member, asks to be admitted. Dropping `reply` closes without an answer.
     Admission {
-        /// Who asks, authenticated.
+        /// The authenticated requester.
         peer: NodeId,
-        /// From where.
+        /// Its address.
         addr: SocketAddr,
-        /// The question.
+        /// The request.
         request: Bytes,
-        /// Takes the answer, at most 64 KB.
+        /// Takes the reply, at most 5 MiB.
         reply: oneshot::Sender<Bytes>,
     },
-    /// A member said, by mDNS or over its link, that it can be reached here.
+    /// A member advertised an address, by mDNS or over its link.
     Found {
         /// The member.
         peer: NodeId,
         /// The address, good for dialling.
         addr: SocketAddr,
     },
-    /// mDNS has found somebody who is no member; only for a network that was started to tell of them.
+    /// mDNS found a non-member. Sent only if configured.
     Stranger {
-        /// Who it says it is: a connection proves it.
+        /// Its claimed id, unverified until connected.
         peer: NodeId,
-        /// Where it says it is.
+        /// Its claimed address.
         addr: SocketAddr,
     },
     /// This node can be reached here; announced to peers.
@@ -101,13 +101,13 @@ pub enum NetEvent {
         /// What it did.
         what: &'static str,
     },
-    /// A member broke rules so often that it is not heard for a while: its connections are closed, and it gets none.
+    /// A member is temporarily banned for repeated offences: its connections are closed and new ones refused.
     Refused {
         /// The member.
         peer: NodeId,
-        /// What it did last.
+        /// Its last offence.
         offence: Offence,
-        /// For how long.
+        /// The ban's duration.
         length: Duration,
     },
 }

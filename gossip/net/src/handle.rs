@@ -1,4 +1,4 @@
-//! What the daemon asks of the network.
+//! The daemon's interface to the network.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl Net {
     }
 }
 
-/// The daemon's hold on the network. All clones are one network; it runs until [`NetHandle::shutdown`].
+/// A cloneable handle to the network, which runs until [`NetHandle::shutdown`].
 #[derive(Clone)]
 pub struct NetHandle {
     shared: Arc<Shared>,
@@ -45,14 +45,14 @@ pub struct NetHandle {
 }
 
 impl NetHandle {
-    /// The node's own name.
+    /// This node's id.
     #[must_use]
     pub fn me(&self) -> NodeId {
         self.shared.me
     }
 
-    /// Dials a peer at these addresses, all at once, for at most 2 seconds. Nothing happens when it has a link that
-    /// was heard lately, or is being dialled. The result is an event, or silence.
+    /// Dials all addresses concurrently, for at most 2 seconds, unless the peer has a healthy link or is being dialled. Only success
+    /// produces an event.
     pub fn dial(&self, peer: NodeId, addrs: Vec<SocketAddr>) {
         self.command(Command::Dial { peer, addrs });
     }
@@ -68,20 +68,18 @@ impl NetHandle {
         self.command(Command::Disconnect(peer));
     }
 
-    /// Says that a member sent a frame that no honest peer sends: its connections are dropped, which is counted, and logged
-    /// unless something of it was logged lately.
+    /// Reports a member's protocol violation: drops its connections, counts it, and logs it with throttling.
     pub fn offence(&self, peer: NodeId, offence: Offence, what: String) {
         self.command(Command::Offence { peer, offence, what });
     }
 
-    /// The members that are refused now since they broke rules too often.
+    /// The currently banned members.
     #[must_use]
     pub fn refused(&self) -> Vec<NodeId> {
         self.shared.guard.refused(self.shared.now())
     }
 
-    /// Says that `access` answers differently now: connections of who is no member any more are closed, links with new
-    /// members come up. Without the call this takes up to a second.
+    /// Signals that `access` changed: former members are disconnected and new ones linked. Otherwise this takes up to a second.
     pub fn access_changed(&self) {
         self.command(Command::AccessChanged);
     }
@@ -128,8 +126,7 @@ impl NetHandle {
         }
     }
 
-    /// Dials an address, whoever is there, and says who it is, as the connection has proved it. Must not be awaited by the task
-    /// that reads the events.
+    /// Dials an address and returns its authenticated node id. Must not be awaited by the task that reads the events.
     ///
     /// # Errors
     /// When nobody answers there within 10 seconds.
@@ -142,13 +139,13 @@ impl NetHandle {
         }
     }
 
-    /// The addresses that peers are told.
+    /// The advertised addresses.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.shared.announced()
     }
 
-    /// The numbers of now.
+    /// The current metrics.
     #[must_use]
     pub fn metrics(&self) -> NetMetrics {
         self.shared.metrics()
@@ -164,7 +161,7 @@ impl NetHandle {
 
     fn command(&self, command: Command) {
         if self.commands.try_send(command).is_err() {
-            // Dials and the like are asked for again by whoever needs them.
+            // Callers retry dials and similar commands.
             self.shared.refuse("this node", Refusal::Busy);
         }
     }
@@ -193,10 +190,10 @@ pub enum OpenError {
 /// Why an admission got no answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdmissionError {
-    /// Nobody with this name answers at the addresses.
+    /// No node with this id answers at the addresses.
     #[error("cannot reach {peer}: {reason}")]
     Unreachable {
-        /// Who.
+        /// The peer.
         peer: NodeId,
         /// What happened at each address.
         reason: String,

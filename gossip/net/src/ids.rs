@@ -1,4 +1,4 @@
-//! Our words for nodes and addresses, and libp2p's.
+//! Conversions to and from libp2p's ids and addresses.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,7 +11,7 @@ use skein_gossip::{Keypair, NodeId};
 #[error("the peer {0} is no node: nodes are named by Ed25519 keys")]
 pub struct NotANode(pub PeerId);
 
-/// The node that libp2p calls so.
+/// The node id for a libp2p peer id.
 ///
 /// # Errors
 /// When the peer's key is of another kind.
@@ -19,7 +19,7 @@ pub fn node_id(peer: &PeerId) -> Result<NodeId, NotANode> {
     peer.to_string().parse().map_err(|_| NotANode(*peer))
 }
 
-/// What libp2p calls this node.
+/// The libp2p peer id for a node.
 #[must_use]
 pub fn peer_id(node: &NodeId) -> PeerId {
     let wrapped = [&[0x00, 0x24, 0x08, 0x01, 0x12, 0x20][..], &node.0].concat();
@@ -42,7 +42,7 @@ pub(crate) fn quic(addr: SocketAddr) -> Multiaddr {
     Multiaddr::empty().with(addr.ip().into()).with(Protocol::Udp(addr.port())).with(Protocol::QuicV1)
 }
 
-/// The IP address that a multiaddress begins with; of IPv4 in IPv6 the IPv4 one.
+/// A multiaddress's leading IP address, with IPv4-mapped addresses converted to IPv4.
 pub(crate) fn ip_addr(addr: &Multiaddr) -> Option<IpAddr> {
     match addr.iter().next()? {
         Protocol::Ip4(ip) => Some(ip.into()),

@@ -1,8 +1,7 @@
 //! The tasks that write and read the frames of a lane.
 //!
-//! Each side opens a stream for each lane and writes on it; what it reads there are acknowledgements of bulk, so that
-//! at most 64 KB of it are under way. A frame is a length (u32, big endian) and so many bytes. An empty frame says "I
-//! am here".
+//! Each side opens and writes one stream per lane. Acknowledgements flow back on the bulk lane, limiting it to 64 KB in flight. Frames are
+//! length-prefixed (u32, big endian); an empty one is a heartbeat.
 
 use std::future::Future;
 use std::io;
@@ -31,13 +30,13 @@ const BATCH: usize = 64 * 1024;
 pub(crate) enum Report {
     /// The stream that we wrote a lane on is gone.
     WriterGone { peer: NodeId, connection: ConnectionId, lane: Lane },
-    /// The peer took nothing of what it was sent for too long.
+    /// The peer stopped reading for too long.
     Stalled { peer: NodeId, connection: ConnectionId },
     /// The peer broke the protocol.
     Violation { peer: NodeId, connection: ConnectionId, offence: Offence, what: &'static str },
 }
 
-/// How much a peer says, over all of its connections.
+/// A peer's rate limiters, shared by its connections.
 #[derive(Debug)]
 pub(crate) struct Flows {
     control: Mutex<Flow>,
@@ -48,7 +47,7 @@ impl Flows {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             control: Flow::new(CONTROL_FRAMES, CONTROL_BYTES, Some(FLOOD_PATIENCE), now).into(),
-            // Who sends bulk waits for what it sent to be read, so that a pause is all that is needed.
+            // Bulk senders wait for acknowledgements, so pausing is enough.
             bulk: Flow::new(BULK_FRAMES, BULK_BYTES, None, now).into(),
         }
     }
@@ -59,7 +58,7 @@ impl Flows {
     }
 }
 
-/// What a reading task works with.
+/// A reader task's state.
 #[derive(Clone)]
 pub(crate) struct Reader {
     pub peer: NodeId,
@@ -114,7 +113,7 @@ impl Reader {
                 continue;
             }
             let bytes = self.frame(lane, stream, len).await?;
-            // Asked for each frame: a peer that was removed a moment ago is not heard any more.
+            // Checked per frame, so that a removal takes effect at once.
             if !self.shared.is_member(&self.peer) {
                 return Ok(());
             }
@@ -127,7 +126,7 @@ impl Reader {
         }
     }
 
-    /// Waits when the peer says more than it may.
+    /// Waits while the peer exceeds its rate.
     async fn pace(&self, lane: Lane, bytes: usize) -> Result<(), Broken> {
         match self.flows.frame(self.shared.now(), lane, bytes) {
             Pace::Go => Ok(()),
@@ -179,8 +178,8 @@ impl From<io::Error> for Broken {
     }
 }
 
-/// Writes frames from the queue until it is closed and the peer has read them, or the stream breaks. `TimedOut`: the other side took nothing
-/// of it for as long as `patience`.
+/// Writes frames from the queue until it is closed and the peer has read them, or the stream breaks. `TimedOut`: the peer read nothing for
+/// `patience`.
 pub(crate) async fn write<S: AsyncRead + AsyncWrite + Unpin>(
     lane: Lane,
     mut stream: S,
@@ -224,7 +223,7 @@ async fn write_control<S: AsyncWrite + Unpin>(
     }
 }
 
-/// Waits for the other side for so long and no longer; then it is `TimedOut`.
+/// Runs an IO step, failing with `TimedOut` after `patience`.
 async fn taken<T>(patience: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     tokio::time::timeout(patience, step).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

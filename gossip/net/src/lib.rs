@@ -1,9 +1,8 @@
-//! How bytes reach peers: libp2p (TCP, Noise, Yamux), and the only crate that names it.
+//! The peer transport: libp2p (TCP, Noise, Yamux). No other crate uses libp2p.
 //!
-//! A peer is named by its key. Between two members there is a *link*: frames on two lanes (control, which is small and
-//! urgent, and bulk, which never delays it), and byte streams of their own for logs and the like. A peer that is no
-//! member reaches admission and nothing else; who is a member is asked of the daemon each time. What the frames mean is
-//! not known here.
+//! A peer is identified by its key. Two members share a *link*: a control lane for small, urgent frames, a bulk lane that never delays it,
+//! and byte streams for logs and the like. Non-members can only request admission; the daemon is asked about membership each time. Frames
+//! are opaque here.
 
 mod addresses;
 mod admission;

@@ -1,4 +1,4 @@
-//! Every bound of this crate, with what happens at it.
+//! The crate's limits, and what happens when each is reached.
 
 use std::time::Duration;
 
@@ -20,8 +20,7 @@ pub const MAX_STREAM_HEADER: usize = 16 * 1024;
 pub const STREAMS_PER_PEER: usize = 128;
 /// The longest admission request, in bytes; longer ones are refused.
 pub const MAX_ADMISSION: usize = 64 * 1024;
-/// The longest reply to one, in bytes; longer ones are refused. Whoever is let in is told who belongs to the cluster, which in a
-/// large one is long.
+/// The longest admission reply, in bytes; longer ones are refused. It carries the membership records of a possibly large cluster.
 pub const MAX_ADMISSION_REPLY: usize = 5 * 1024 * 1024;
 /// How long an admission may take, from dialling to the last byte of the reply.
 pub const ADMISSION_LIMIT: Duration = Duration::from_secs(10);
@@ -33,23 +32,22 @@ pub const ADMISSION_RATE_OF_ADDRESS: Rate = Rate { per_second: 2, burst: 10 };
 pub const ADMISSIONS_AT_ONCE: usize = 32;
 /// Admission requests that are being served at a time for one address; more are closed and counted.
 pub const ADMISSIONS_AT_ONCE_OF_ADDRESS: usize = 8;
-/// Inbound connections of peers that are no members. One more takes the place of the oldest of the address that has most.
+/// Inbound connections from non-members. One more evicts the oldest of the address with the most.
 pub const STRANGERS: usize = 64;
-/// Inbound connections of peers that are no members from one address. One more takes the place of the address' oldest.
+/// Inbound connections from non-members per address. One more evicts that address's oldest.
 pub const STRANGERS_OF_ADDRESS: usize = 8;
-/// How long a peer that is no member may stay connected: longer than any admission takes. Then it is closed and counted.
+/// How long a non-member may stay connected: longer than any admission takes. Then it is closed and counted.
 pub const STRANGER_LIFETIME: Duration = Duration::from_secs(30);
 /// Streams that are open at a time on a connection that a peer made before it was a member; one more ends the connection.
 /// Each may hold 256 KB that nobody reads.
 pub const STREAMS_OF_STRANGER: usize = 16;
 /// Streams that are open at a time on a connection with a member, of both sides together; one more ends the connection.
 pub const STREAMS_OF_MEMBER: usize = 2 * STREAMS_PER_PEER + 32;
-/// Streams on which a protocol is being agreed on; further ones wait.
+/// Streams in protocol negotiation; further ones wait.
 pub const NEGOTIATIONS: usize = 32;
-/// Inbound connections whose handshake is under way and which come from where no member was seen yet; more are refused.
+/// Concurrent inbound handshakes from addresses without a known member; more are refused.
 pub const HANDSHAKES: usize = 256;
-/// The same from one address; more are refused. An address where a member was seen has these for itself, so that no stranger
-/// can keep it out.
+/// Concurrent handshakes per address; more are refused. For a member's address they are reserved, so others cannot lock it out.
 pub const HANDSHAKES_OF_ADDRESS: usize = 16;
 /// The same from all addresses, members' included; more are refused.
 pub const HANDSHAKES_IN_ALL: u32 = 2048;
@@ -64,19 +62,19 @@ pub const BULK_FRAMES: Rate = Rate { per_second: 2_000, burst: 2_000 };
 pub const BULK_BYTES: Rate = Rate { per_second: 64 << 20, burst: 64 << 20 };
 /// How long a peer may go on above the rate of control frames before it is cut off and refused for a while.
 pub const FLOOD_PATIENCE: Duration = Duration::from_secs(5);
-/// How long a peer that is heard may take nothing of what it is sent; then its connection is closed and counted.
+/// How long a live peer may stop reading before its connection is closed and counted.
 pub const STALL_LIMIT: Duration = Duration::from_secs(20);
-/// Peers that are known from the local network's announcements (mDNS). At one more all are forgotten and it begins again.
+/// Peers remembered from mDNS. On overflow discovery restarts empty.
 pub const ANNOUNCED: usize = 1024;
 /// Connections with one peer; more are refused. Two are usual for a moment, when both dial at once.
 pub const CONNECTIONS_PER_PEER: u32 = 8;
-/// How long a dial may take, handshakes included. Whoever wants the peer dials again, so TCP's own back-off never rules.
+/// The dial timeout, handshakes included. Callers redial, so TCP's back-off never dominates.
 pub const DIAL_LIMIT: Duration = Duration::from_secs(2);
 /// How long opening a lane or a stream on a connection may take.
 pub const OPEN_LIMIT: Duration = Duration::from_secs(5);
 /// An idle control lane carries an empty frame this often.
 pub const HEARTBEAT: Duration = Duration::from_secs(2);
-/// A link that was silent this long is doubted: the peer is dialled again beside it.
+/// A link silent this long is suspect, and a second connection is dialled.
 pub const DOUBT_AFTER: Duration = Duration::from_secs(4);
 /// A link that was silent this long is down, whatever TCP says.
 pub const SILENCE_LIMIT: Duration = Duration::from_secs(8);

@@ -1,5 +1,5 @@
-//! TCP to who is on the same link. An IPv6 link-local address is all that two machines with a cable between them have for certain, and it
-//! means nothing without an interface, which libp2p's addresses do not carry. So the address is tried on all of them.
+//! TCP to IPv6 link-local addresses, the only ones that directly cabled machines always have. They need an interface, which libp2p's
+//! addresses lack, so every interface is tried.
 
 use std::io;
 use std::net::{SocketAddr, SocketAddrV6};
@@ -17,10 +17,10 @@ use tokio::net::TcpStream;
 use crate::addresses::is_container_bridge;
 use crate::ids::socket_addr;
 
-/// On how many interfaces a peer is looked for; on further ones it is not.
+/// The most interfaces tried.
 const INTERFACES: usize = 16;
 
-/// TCP as libp2p has it, and to link-local addresses too.
+/// libp2p's TCP transport, extended to link-local addresses.
 pub(crate) struct LinkTcp(pub tcp::tokio::Transport);
 
 impl Transport for LinkTcp {
@@ -52,7 +52,7 @@ impl Transport for LinkTcp {
     }
 }
 
-/// Whoever answers first, on whichever interface.
+/// Connects on all interfaces; the first success wins.
 async fn connect(to: SocketAddrV6) -> io::Result<tcp::tokio::TcpStream> {
     let on = |interface| TcpStream::connect(SocketAddrV6::new(*to.ip(), to.port(), 0, interface)).boxed();
     let tries: Vec<_> = interfaces().into_iter().take(INTERFACES).map(on).collect();
@@ -64,7 +64,7 @@ async fn connect(to: SocketAddrV6) -> io::Result<tcp::tokio::TcpStream> {
     Ok(tcp::tokio::TcpStream(stream))
 }
 
-/// The numbers of the interfaces that have a link-local address and are no container engine's.
+/// The indexes of interfaces with a link-local address, except container bridges.
 fn interfaces() -> Vec<u32> {
     let Ok(all) = getifaddrs() else { return Vec::new() };
     let mut found: Vec<u32> = all

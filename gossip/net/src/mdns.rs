@@ -1,4 +1,4 @@
-//! Multicast DNS, with the addresses filtered that nobody should be told.
+//! Multicast DNS, restricted to advertised addresses.
 //!
 //! libp2p's own behaviour does the work, one socket for each address of the host; this wrapper hides listen addresses
 //! that are not announced.
@@ -23,7 +23,7 @@ use crate::ids::socket_addr;
 use crate::refusal::Refusal;
 use crate::shared::Shared;
 
-/// How often the network is asked again who is there; a node that starts asks at once.
+/// The query interval. A starting node queries at once.
 const QUERY_EVERY: Duration = Duration::from_secs(60);
 
 pub(crate) struct Mdns {
@@ -31,7 +31,7 @@ pub(crate) struct Mdns {
     asked: BTreeSet<IpAddr>,
     me: PeerId,
     shared: Arc<Shared>,
-    /// What the inner one was told, for the next one.
+    /// Listen addresses, replayed when the inner behaviour is recreated.
     listens: BTreeMap<Multiaddr, ListenerId>,
 }
 
@@ -42,13 +42,13 @@ impl Mdns {
 
     /// Where a peer has announced itself.
     pub(crate) fn addresses_of(&mut self, peer: PeerId) -> Vec<SocketAddr> {
-        // libp2p tells them only as candidates for a dial, whose id it does not look at.
+        // libp2p exposes them only as dial candidates, and ignores the dial's id.
         let dial = ConnectionId::new_unchecked(0);
         let known = self.inner.handle_pending_outbound_connection(dial, Some(peer), &[], Endpoint::Dialer);
         known.iter().flatten().filter_map(socket_addr).collect()
     }
 
-    /// Forgets everybody and begins again: whoever is really there is found again by the next question.
+    /// Restarts discovery. The next query finds the real peers again.
     fn begin_again(&mut self) {
         self.shared.refuse("the local network", Refusal::Announced);
         match begin(self.me) {

@@ -1,31 +1,31 @@
-//! What is counted.
+//! Network metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::{Lane, OffenceCounts, Refusals};
 
-/// Numbers since the start, except `links` and `connections`, which are of now.
+/// Counters since the start; `links` and `connections` are gauges.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct NetMetrics {
     /// Members with a link.
     pub links: u64,
-    /// Connections with members and strangers.
+    /// Connections with members and non-members.
     pub connections: u64,
     /// Frames sent on the control lane.
     pub control_frames_sent: u64,
-    /// Bytes of them.
+    /// Bytes sent on the control lane.
     pub control_bytes_sent: u64,
     /// Frames received on the control lane.
     pub control_frames_received: u64,
-    /// Bytes of them.
+    /// Bytes received on the control lane.
     pub control_bytes_received: u64,
     /// Frames sent on the bulk lane.
     pub bulk_frames_sent: u64,
-    /// Bytes of them.
+    /// Bytes sent on the bulk lane.
     pub bulk_bytes_sent: u64,
     /// Frames received on the bulk lane.
     pub bulk_frames_received: u64,
-    /// Bytes of them.
+    /// Bytes received on the bulk lane.
     pub bulk_bytes_received: u64,
     /// Frames that were not sent: no link, a full queue, or too long.
     pub frames_dropped: u64,
@@ -41,11 +41,11 @@ pub struct NetMetrics {
     pub dials_failed: u64,
     /// How often reading from a peer paused since it sent too much.
     pub paused: u64,
-    /// Members that are refused for a while now.
+    /// Members currently banned.
     pub offenders: u64,
     /// What was refused, by reason.
     pub refusals: Refusals,
-    /// What members did that no honest one does, by kind.
+    /// Members' offences, by kind.
     pub offences: OffenceCounts,
 }
 
@@ -105,7 +105,7 @@ impl Counters {
     }
 }
 
-/// A number that many tasks count in. Order between counters does not matter, so all accesses are relaxed.
+/// A shared counter. Order between counters does not matter, so all accesses are relaxed.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 

@@ -1,5 +1,5 @@
-//! Who is on the same link, found by multicast DNS over IPv6: libp2p's own asks one link alone there. What is told is a port and a key;
-//! the address is a link-local one, which each machine gives itself.
+//! Link-local discovery by mDNS over IPv6, where libp2p's own queries only one interface. A node announces its port and key at its
+//! self-assigned link-local address.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use crate::refusal::Refusal;
 use crate::shared::Shared;
 
 const SERVICE: &str = "_skein._tcp.local.";
-/// The property that holds the node's key, as a name may come in other letters.
+/// The property that holds the node's key, since DNS names may change case.
 const NODE: &str = "node";
 /// How many addresses of one neighbour are taken.
 const ADDRESSES: usize = 4;
@@ -34,7 +34,7 @@ impl Neighbours {
         Ok(Self { daemon, events, known: BTreeSet::new(), port, shared })
     }
 
-    /// The next who is found, with its addresses.
+    /// The next discovered node and its addresses.
     pub(crate) async fn next(&mut self) -> (NodeId, Vec<SocketAddr>) {
         loop {
             let Ok(event) = self.events.recv_async().await else { return std::future::pending().await };
@@ -64,7 +64,7 @@ impl Neighbours {
         }
     }
 
-    /// Forgets everybody: whoever is really there is found again by the next question.
+    /// Restarts discovery. The next query finds the real peers again.
     fn begin_again(&mut self) {
         self.shared.refuse("the local network", Refusal::Announced);
         self.known.clear();
@@ -94,7 +94,7 @@ fn begin(me: &NodeId, port: Option<u16>) -> mdns_sd::Result<(ServiceDaemon, Rece
         let host = format!("{name}.local.");
         let mut told = ServiceInfo::new(SERVICE, &name, &host, "", port, &[(NODE, &name)][..])?.enable_addr_auto();
         told.set_link_local_only(true);
-        // The name is a key's, which nobody else has.
+        // The name derives from the key, so it is unique.
         told.set_requires_probe(false);
         daemon.register(told)?;
     }

@@ -1,5 +1,4 @@
-//! What is refused to strangers and members, by reason: counted each time, and logged once for each source and reason in a
-//! minute. Also who of the members is not heard for a while. Where each is found out does not live here.
+//! Counts refusals by reason, logs each source and reason once a minute, and tracks temporarily banned members.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -20,33 +19,33 @@ const KNOWN_ADDRESSES: usize = 4096;
 /// Why something was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Refusal {
-    /// A connection on which no peer proved who it is: random bytes, nothing at all, or another protocol.
+    /// A connection did not authenticate: garbage, silence, or another protocol.
     Handshake,
-    /// An address had as many handshakes under way as one may.
+    /// The per-address handshake limit was reached.
     HandshakesOfAddress,
-    /// As many handshakes were under way as may be.
+    /// The total handshake limit was reached.
     Handshakes,
-    /// A peer had as many connections as one may.
+    /// The per-peer connection limit was reached.
     Connections,
-    /// An address had as many connections of strangers as one may; the oldest made room.
+    /// An address reached its limit of non-member connections; the oldest was evicted.
     StrangersOfAddress,
-    /// There were as many connections of strangers as may be; the oldest of who had most made room.
+    /// The limit of non-member connections was reached; the busiest address lost its oldest.
     Strangers,
-    /// A stranger stayed connected for longer than admission takes.
+    /// A non-member stayed connected for longer than admission takes.
     StrangerStayed,
-    /// A stranger asked for what members alone may speak.
+    /// A non-member requested a members-only protocol.
     StrangerStream,
-    /// A member had as many streams as one may.
+    /// A member reached its stream limit.
     Streams,
-    /// A stream that did not say what it is for.
+    /// A stream had no valid header.
     StreamHead,
-    /// An address asked for admission more often than one may.
+    /// An address exceeded its admission limit.
     AdmissionsOfAddress,
-    /// Admission was asked for more often than it is answered.
+    /// The total admission limit was exceeded.
     Admissions,
     /// A request for admission that was broken off, or too long.
     AdmissionBroken,
-    /// A member that is refused for a while tried to connect.
+    /// A banned member tried to connect.
     Offender,
     /// A member that read nothing for long lost its connection.
     Stalled,
@@ -54,7 +53,7 @@ pub enum Refusal {
     Announced,
     /// The network was asked for more than it can do at once.
     Busy,
-    /// Somebody connected by IPv6 from another network, and the node was not asked to listen there.
+    /// A non-link-local IPv6 peer connected, and IPv6 is not configured.
     NotOnLink,
 }
 
@@ -107,25 +106,25 @@ impl Refusal {
     }
 }
 
-/// How often each [`Refusal`] was, in the order of [`Refusal::ALL`].
+/// The count of each [`Refusal`], in the order of [`Refusal::ALL`].
 pub type Refusals = [u64; Refusal::ALL.len()];
-/// How often each [`Offence`] was, in the order of [`Offence::ALL`].
+/// The count of each [`Offence`], in the order of [`Offence::ALL`].
 pub type OffenceCounts = [u64; Offence::ALL.len()];
 
-/// The counts, what was logged, and who is refused.
+/// Counters, log throttling and bans.
 #[derive(Debug, Default)]
 pub(crate) struct Guard {
     refusals: [Counter; Refusal::ALL.len()],
     offence_counts: [Counter; Offence::ALL.len()],
     said: Mutex<LogThrottle<(String, &'static str)>>,
     offences: Mutex<Offences>,
-    /// Whether anybody was ever refused: who is a member is asked for each frame.
+    /// Whether any member was ever banned: a fast path for the per-frame check.
     any: AtomicBool,
     known: RwLock<BTreeSet<IpAddr>>,
 }
 
 impl Guard {
-    /// Something of `source` was refused.
+    /// Counts and logs a refusal.
     pub(crate) fn refuse(&self, now: Instant, source: &dyn Display, refusal: Refusal) {
         if let Some(counter) = Refusal::ALL.iter().position(|known| *known == refusal) {
             self.refusals[counter].add(1);
@@ -135,7 +134,7 @@ impl Guard {
         }
     }
 
-    /// A member broke a rule. For how long it is refused therefore, if it is.
+    /// Records an offence. Returns the ban's duration if it causes one.
     pub(crate) fn offence(&self, now: Instant, peer: NodeId, offence: Offence, what: &str) -> Option<Duration> {
         if let Some(counter) = Offence::ALL.iter().position(|known| *known == offence) {
             self.offence_counts[counter].add(1);
@@ -149,17 +148,17 @@ impl Guard {
         refused
     }
 
-    /// Whether a member is refused now.
+    /// Whether a member is banned.
     pub(crate) fn is_refused(&self, now: Instant, peer: &NodeId) -> bool {
         self.any.load(Ordering::Relaxed) && lock(&self.offences).is_refused(now, peer)
     }
 
-    /// The members that are refused now.
+    /// The banned members.
     pub(crate) fn refused(&self, now: Instant) -> Vec<NodeId> {
         lock(&self.offences).refused(now).collect()
     }
 
-    /// A member is at this address: its handshakes do not stand in line with those of strangers.
+    /// Records a member's address, whose handshakes then do not compete with non-members'.
     pub(crate) fn learn(&self, address: IpAddr) {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= KNOWN_ADDRESSES && !known.contains(&address) {

@@ -1,4 +1,4 @@
-//! What the handle, the tasks and the swarm have in common: who is a member, where frames for whom go, the counters.
+//! State shared by the handle, tasks and swarm: the membership check, routes and counters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -57,23 +57,23 @@ impl Shared {
         skein_gossip::Instant(u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
-    /// Whether the peer is a member now, and not one that is refused for a while.
+    /// Whether the peer is a member and not banned.
     pub(crate) fn is_member(&self, peer: &NodeId) -> bool {
         (self.access)(peer) && !self.is_refused(peer)
     }
 
-    /// Whether the peer broke rules so often that it is not heard for a while.
+    /// Whether the peer is temporarily banned.
     pub(crate) fn is_refused(&self, peer: &NodeId) -> bool {
         self.guard.is_refused(self.now(), peer)
     }
 
-    /// Counts what was refused to somebody, and logs it unless it was logged lately.
+    /// Counts a refusal and logs it with throttling.
     pub(crate) fn refuse(&self, source: impl Display, refusal: Refusal) {
         self.counters.refused.add(1);
         self.guard.refuse(self.now(), &source, refusal);
     }
 
-    /// The numbers of now.
+    /// The current metrics.
     pub(crate) fn metrics(&self) -> NetMetrics {
         let (refusals, offences) = self.guard.counts();
         let offenders = self.guard.refused(self.now()).len() as u64;

@@ -1,5 +1,5 @@
-//! Notices when this node tells a peer "no such protocol", which libp2p keeps to itself: a stranger that asks for what is the
-//! members' is counted so. Changes no byte.
+//! Detects this node's "no such protocol" replies, which libp2p does not expose, to count non-members that request member protocols. The
+//! stream is not modified.
 
 use std::io;
 use std::net::IpAddr;
@@ -17,10 +17,10 @@ use crate::shared::Shared;
 
 /// "Not available" in multistream-select: a length, the word, the end of the line.
 const NOT_AVAILABLE: &[u8] = b"\x03na\n";
-/// How many bytes from a stream's start are looked at: a protocol is agreed on by then, or not at all.
+/// How many leading bytes are inspected; negotiation ends within them.
 const LOOKED_AT: usize = 256;
 
-/// Who is on the other side of a connection.
+/// The remote end of a connection.
 #[derive(Clone)]
 pub(crate) struct Other {
     pub peer: Option<NodeId>,
@@ -40,7 +40,7 @@ impl Other {
     }
 }
 
-/// A connection of which streams that the other side opens are looked at.
+/// A connection whose inbound streams are inspected.
 pub(crate) struct Sniffed<M> {
     pub inner: M,
     pub other: Other,
@@ -75,7 +75,7 @@ where
     }
 }
 
-/// A stream whose first answers are looked at.
+/// A stream whose first replies are inspected.
 pub(crate) struct Sniffer<S> {
     inner: S,
     left: usize,

@@ -275,7 +275,7 @@ async fn nobody_there_is_an_error_that_names_the_peer() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = a.handle.admission(key(7).node_id(), vec![closed], Bytes::new()).await.unwrap_err();
     assert!(matches!(&error, AdmissionError::Unreachable { peer, .. } if *peer == key(7).node_id()), "{error}");
-    // Somebody else lives there.
+    // Another node has that address.
     let b = Node::start(2, &[]).await;
     assert!(a.handle.admission(key(7).node_id(), vec![b.addr], Bytes::new()).await.is_err());
 }
@@ -343,7 +343,7 @@ impl Raw {
             match self.step().await {
                 Some(StreamEvent::Opened { stream, .. }) => return Some(stream),
                 Some(StreamEvent::Refused { .. }) => return None,
-                // What the other side opens of itself, to a member.
+                // Streams that the other side opens to a member.
                 _ => assert!(self.connection.is_some(), "the connection was closed"),
             }
         }

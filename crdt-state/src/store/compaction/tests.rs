@@ -110,7 +110,7 @@ impl Cluster {
         assert_eq!(self.object(one).heads(), self.object(other).heads(), "one exchange is enough");
     }
 
-    /// What a start would make of a peer's disk.
+    /// The store restored from a peer's disk.
     fn restored(&self, peer: usize) -> (Store, Vec<Damaged>) {
         let mut store = fixture::store(peer as u8 + 1, self.stores[peer].boot() + 1);
         store.merge_cache = self.stores[peer].merge_cache.clone();
@@ -351,7 +351,7 @@ fn a_change_that_was_built_on_a_dropped_one_is_there_after_a_start() {
     assert_eq!(cluster.object(0).get("data.d"), Some(&Scalar::Int(0)));
 }
 
-/// What the second peer makes of a checkpoint of the first one's object that the third has signed, after all its changes.
+/// The second peer's response to a checkpoint forged by the third, after receiving all the object's changes.
 fn offered(cluster: &mut Cluster, forge: &dyn Fn(&mut Checkpoint)) -> Received {
     let object = cluster.object(0);
     let mut checkpoint = object.to_checkpoint(5);

@@ -72,7 +72,7 @@ fn compare(a: &mut Store, b: &mut Store) -> usize {
     given
 }
 
-/// Whether a store that is told what another holds asks for a value.
+/// Whether a store requests a value after seeing another's digest.
 fn asks_for_values(store: &mut Store, other: &Store) -> bool {
     use crate::exchange::{Exchange, Table};
     let all = (0..=u8::MAX).flat_map(|bucket| other.wanted().bucket(bucket));
@@ -286,7 +286,7 @@ fn a_removed_nodes_rotation_counts_if_its_remover_had_seen_it_and_no_later_one_d
         assert_eq!(store.current_epoch(), epoch(2));
     }
     assert_eq!(a.state_hash(), c.state_hash());
-    // What does not count leaves the disk, and a start does not bring it back.
+    // Invalid rotations are deleted from disk and stay gone after a restart.
     let mut rows = Rows::new();
     keep(&mut rows, &mut c);
     assert_eq!(rows.keys().filter(|(table, _)| *table == tables::ROTATIONS).count(), 1);

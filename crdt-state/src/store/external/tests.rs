@@ -152,7 +152,7 @@ fn what_an_object_kept_goes_with_it() {
     for store in [&mut a, &mut b] {
         assert!(!rows(store).keys().any(|(table, _)| *table == tables::BLOBS));
     }
-    // It comes late: the object is over.
+    // It arrives after the object was deleted.
     assert_eq!(b.receive(NOW, &said[0]), Received::Over);
     assert_eq!(a.state_hash(), b.state_hash());
 }
@@ -247,7 +247,7 @@ fn a_text_of_a_value_that_lost_keeps_nobody_waiting() {
     let apart = write(&mut a, "of a");
     let later = Now { wall_ms: NOW.wall_ms + 1000, ..NOW };
     b.edit(later, &secret(), &[Edit::set(PATH, Scalar::External("of b".into()))], "t").unwrap();
-    // The change comes, its text does not.
+    // The change arrives without its external value.
     b.receive(later, apart.last().unwrap());
     let object = b.object(&secret()).unwrap().clone();
     assert_eq!((object.blobs().len(), object.leaf(PATH).unwrap().others.len()), (2, 1));

@@ -1,5 +1,4 @@
-//! One connection: asks for each inbound stream again whether its peer is a member, and opens the streams that are asked
-//! for.
+//! The per-connection handler: checks membership for each inbound stream and opens outbound ones.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -113,7 +112,7 @@ impl ConnectionHandler for Handler {
     fn on_connection_event(&mut self, event: ConnectionEvent<'_, Offer, Offer, (), Purpose>) {
         match event {
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound { protocol: (stream, name), .. }) => {
-                // Asked again: the peer may have been removed while the protocol was negotiated.
+                // Check again: the peer may have been removed while the protocol was negotiated.
                 match Protocol::by_name(&name) {
                     Some(protocol) if self.allows(protocol) => self.tell(HandlerEvent::Inbound(protocol, stream)),
                     _ => self.shared.refuse(self.peer, Refusal::StrangerStream),

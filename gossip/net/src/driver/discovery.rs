@@ -1,4 +1,4 @@
-//! Where this node is, and where others say that they are: by multicast DNS, and when they introduce themselves.
+//! Address discovery and advertisement, through mDNS and libp2p's identify protocol.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use crate::neighbours::Neighbours;
 use crate::shared::Shared;
 use crate::{NetConfig, NetEvent, ids};
 
-/// Looks for who is on the same link, unless the node is on one address alone.
+/// Starts link-local discovery, unless the node listens on a single address.
 pub(super) fn neighbours(config: &NetConfig, shared: &Arc<Shared>) -> Option<Neighbours> {
     let on_all = config.listen.iter().find(|addr| addr.ip().is_unspecified());
     if !config.mdns || (on_all.is_none() && !config.listen.is_empty()) {
@@ -21,7 +21,7 @@ pub(super) fn neighbours(config: &NetConfig, shared: &Arc<Shared>) -> Option<Nei
     started.inspect_err(|error| tracing::warn!(%error, "peers without IPv4 addresses are not found")).ok()
 }
 
-/// The next neighbour that is found; none ever where nobody is looked for.
+/// The next discovered neighbour. Never resolves if discovery is off.
 pub(super) async fn next(neighbours: &mut Option<Neighbours>) -> (NodeId, Vec<SocketAddr>) {
     match neighbours {
         Some(neighbours) => neighbours.next().await,
@@ -30,7 +30,7 @@ pub(super) async fn next(neighbours: &mut Option<Neighbours>) -> (NodeId, Vec<So
 }
 
 impl Driver {
-    /// Tells peers that this node is reached here.
+    /// Advertises an address of this node.
     pub(super) async fn announce(&mut self, addr: SocketAddr) {
         self.swarm.add_external_address(ids::tcp(addr));
         if self.shared.announce(addr) {
@@ -45,21 +45,21 @@ impl Driver {
         }
     }
 
-    /// Somebody says by multicast DNS that it is at this address.
+    /// Handles an mDNS announcement.
     pub(super) async fn announced(&mut self, peer: &libp2p::PeerId, addr: &libp2p::Multiaddr) {
         if let (Ok(peer), Some(addr)) = (ids::node_id(peer), ids::socket_addr(addr)) {
             self.neighbour(peer, vec![addr]).await;
         }
     }
 
-    /// A peer that is connected says that it is at this address too.
+    /// Handles an address advertised by a connected peer.
     pub(super) async fn introduced(&mut self, peer: &libp2p::PeerId, addr: &libp2p::Multiaddr) {
         if let (Ok(peer), Some(addr)) = (ids::node_id(peer), ids::socket_addr(addr)) {
             self.found(peer, addr).await;
         }
     }
 
-    /// Takes up where a member has announced itself. Each address is reported once, which at a start can be before the members are known.
+    /// Loads a member's announced addresses. mDNS reports each only once, possibly before the members are known.
     pub(super) fn remember_announced(&mut self, peer: NodeId) {
         if let Some(mdns) = self.swarm.behaviour_mut().mdns.as_mut() {
             let addrs = mdns.addresses_of(ids::peer_id(&peer));
@@ -67,7 +67,7 @@ impl Driver {
         }
     }
 
-    /// Of interest are members alone.
+    /// Reports a discovered address, for members only.
     async fn found(&mut self, peer: NodeId, addr: SocketAddr) {
         if peer == self.shared.me || !self.shared.is_member(&peer) {
             return;
@@ -78,7 +78,7 @@ impl Driver {
         self.emit(NetEvent::Found { peer, addr }).await;
     }
 
-    /// Whoever looks for somebody to be let in by hears of everybody.
+    /// Reports a non-member, if this machine is looking for a cluster to join.
     async fn found_stranger(&mut self, peer: NodeId, addr: SocketAddr) {
         if self.tells_strangers && peer != self.shared.me && !self.shared.is_member(&peer) {
             self.emit(NetEvent::Stranger { peer, addr }).await;

@@ -1,5 +1,4 @@
-//! Who may ask for admission now: so many in a second and at a time, from one address and in all. What is asked does not live
-//! here.
+//! Rate and concurrency limits for admission requests, per address and in total.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::refusal::Refusal;
 use crate::{ADMISSION_RATE, ADMISSION_RATE_OF_ADDRESS, ADMISSIONS_AT_ONCE, ADMISSIONS_AT_ONCE_OF_ADDRESS};
 
-/// How many addresses are told apart; beyond it those that asked for the longest time ago are not.
+/// The most addresses tracked; the least recently used are evicted.
 const ADDRESSES: usize = 1024;
 
 /// What is held while a request is served.
@@ -36,7 +35,7 @@ impl Door {
         }
     }
 
-    /// Lets one request in. What its address may not have costs the others nothing.
+    /// Admits one request. One rejected by its address's limit does not consume the shared quota.
     pub(super) fn enter(&mut self, now: Instant, address: IpAddr) -> Result<Permits, Refusal> {
         if !self.rates.take(now, &address) {
             return Err(Refusal::AdmissionsOfAddress);

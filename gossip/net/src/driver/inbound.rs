@@ -1,4 +1,4 @@
-//! What peers open towards this node: streams of members, and questions of who wants in. Lanes are with the links.
+//! Inbound member streams and admission requests. Lanes are handled with the links.
 
 use libp2p::swarm::ConnectionId;
 use skein_gossip::{NodeId, Offence};
@@ -9,7 +9,7 @@ use crate::refusal::Refusal;
 use crate::{MAX_STREAM_HEADER, NetEvent, OPEN_LIMIT, Stream, admission};
 
 impl Driver {
-    /// A member opens a stream: its head says what for.
+    /// Accepts a member's stream and reads its header.
     pub(super) fn stream_from(&mut self, peer: NodeId, id: ConnectionId, stream: libp2p::Stream) {
         let Some(entry) = self.peers.get(&peer) else { return };
         let (Some(connection), Ok(permit)) = (entry.find(id), entry.streams.clone().try_acquire_owned()) else {
@@ -34,7 +34,7 @@ impl Driver {
         });
     }
 
-    /// A stranger asks to be let in, if there is room for one more who asks.
+    /// Serves an admission request if the limits allow.
     pub(super) fn admission_from(&mut self, peer: NodeId, id: ConnectionId, stream: libp2p::Stream) {
         let Some(addr) = self.peers.get(&peer).and_then(|entry| entry.find(id)).map(|it| it.addr) else { return };
         let address = addr.ip().to_canonical();

@@ -1,4 +1,4 @@
-//! What is known of one peer: its connections, its addresses, and who waits for it.
+//! Per-peer state: connections, addresses and pending requests.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -73,7 +73,7 @@ impl Peer {
         Some(Route { control: link.control.sender.clone()?, bulk: link.bulk.sender.clone()? })
     }
 
-    /// Whether there is any reason to know of the peer.
+    /// Whether the entry is still needed.
     pub(super) fn is_used(&self) -> bool {
         !self.connections.is_empty() || self.dialing.is_some() || !self.waiting.is_empty()
     }
@@ -103,7 +103,7 @@ impl Peer {
         self.connections.iter().filter(older).filter(old).map(|connection| connection.id)
     }
 
-    /// The connections that a stranger made and has kept for longer than admission takes.
+    /// A non-member's inbound connections that have outlasted the time for admission.
     pub(super) fn stayed(&self, now_ms: u64) -> impl Iterator<Item = (ConnectionId, SocketAddr)> {
         let stayed = move |connection: &&Connection| !connection.dialed && connection.age(now_ms) > STRANGER_LIFETIME;
         self.connections.iter().filter(stayed).map(|connection| (connection.id, connection.addr))
@@ -120,9 +120,9 @@ impl Peer {
 pub(super) struct Connection {
     pub id: ConnectionId,
     pub addr: SocketAddr,
-    /// Whether it was made from here.
+    /// Whether it is outbound.
     dialed: bool,
-    /// When anything was last heard on it.
+    /// When it last received data.
     pub heard: Arc<AtomicU64>,
     since_ms: u64,
     linked: bool,
@@ -174,7 +174,7 @@ impl Connection {
         }
     }
 
-    /// The lanes that nobody has asked for; they count as asked for now.
+    /// Returns the lanes not yet requested, and marks them as requested.
     pub(super) fn lanes_to_open(&mut self) -> Vec<Lane> {
         [Lane::Control, Lane::Bulk]
             .into_iter()

@@ -1,4 +1,4 @@
-//! What a machine does that belongs to no cluster yet: it meets whoever is at an address.
+//! Outbound requests of a machine that has not joined yet.
 
 use std::net::SocketAddr;
 
@@ -26,7 +26,7 @@ impl Driver {
         }
     }
 
-    /// Dials an address to find out who is there.
+    /// Dials an address to learn its node id.
     pub(super) fn meet(&mut self, addr: SocketAddr, reply: oneshot::Sender<Result<NodeId, AdmissionError>>) {
         if self.meetings.len() >= WAITING_PER_PEER {
             let _ = reply.send(Err(AdmissionError::Busy));
@@ -48,7 +48,7 @@ impl Driver {
     }
 }
 
-/// Tells who waits for a peer that it is not reached.
+/// Fails the requests waiting for an unreachable peer.
 pub(super) fn fail(peer: NodeId, purposes: impl IntoIterator<Item = Purpose>, reason: &str) {
     for purpose in purposes {
         if let Purpose::Admission { reply, .. } = purpose {

@@ -1,4 +1,4 @@
-//! How the swarm is put together: transports, what runs on it, and where it listens.
+//! Builds the swarm: transports, behaviours and listeners.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -86,7 +86,7 @@ pub(crate) fn new_swarm(
     Ok(Swarm::new(transport, behaviour, me, swarm_config))
 }
 
-/// Listens, unless anybody else listens there.
+/// Listens, failing if the port is in use.
 pub(super) fn listen(swarm: &mut Swarm<Behaviour>, addr: SocketAddr) -> Result<(), NetError> {
     // The transport sets SO_REUSEPORT, with which two daemons of one user would share a port and each get half of the
     // connections. A plain socket finds out that the port is taken.
@@ -105,8 +105,7 @@ pub(super) fn listen(swarm: &mut Swarm<Behaviour>, addr: SocketAddr) -> Result<(
     Ok(())
 }
 
-/// Who listens on all addresses of IPv4 is also reached by who is on the same link and has none. Others are refused there; see
-/// [`Links`].
+/// A node on the IPv4 wildcard also accepts IPv6 link-local peers. [`Links`] rejects other IPv6 peers.
 pub(super) fn listen_on_links(swarm: &mut Swarm<Behaviour>, addr: SocketAddr) {
     if addr.ip() != Ipv4Addr::UNSPECIFIED || addr.port() == 0 {
         return;
@@ -117,7 +116,7 @@ pub(super) fn listen_on_links(swarm: &mut Swarm<Behaviour>, addr: SocketAddr) {
     }
 }
 
-/// What libp2p is to try for an address.
+/// The multiaddresses to dial for an address.
 pub(super) fn dial_addresses(addr: SocketAddr) -> Vec<libp2p::Multiaddr> {
     #[cfg(feature = "quic")]
     return vec![ids::quic(addr), ids::tcp(addr)];

@@ -1,4 +1,4 @@
-//! What strangers and members may take at most, and that the others go on meanwhile.
+//! Tests that limits hold and do not affect other peers.
 
 use skein_gossip::Offence;
 use skein_gossip::offences::{OFFENCES_ALLOWED, REFUSED_FOR};
@@ -19,7 +19,7 @@ fn offences(handle: &NetHandle, offence: Offence) -> u64 {
     Offence::ALL.iter().zip(handle.metrics().offences).find(|(known, _)| **known == offence).unwrap().1
 }
 
-/// Connections from a loopback address of their own, on which nothing is said.
+/// Silent connections from a distinct loopback address.
 async fn half_open(from: [u8; 4], to: SocketAddr, count: usize) -> Vec<TcpStream> {
     let mut streams = Vec::new();
     for _ in 0..count {

@@ -34,7 +34,7 @@ pub(crate) struct CatchUp {
     comparisons: u32,
     /// The item count at the last resync retry.
     known: usize,
-    /// Whom it waits for, and since when.
+    /// The peer being waited for, and since when.
     asked: Option<(NodeId, Instant)>,
 }
 

@@ -90,7 +90,7 @@ pub(crate) enum Verdict {
     Behind(Vec<WriteId>),
 }
 
-/// Whom a verdict is for.
+/// A verdict's recipient.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Origin {
     /// A local client, by request token.
@@ -186,7 +186,7 @@ impl Decisions {
         if decider == cx.me {
             return self.decide(cx, now, Origin::Here(token), request);
         }
-        // Serialising into memory fails for no request.
+        // Serializing to memory cannot fail.
         let request = postcard::to_stdvec(&request).unwrap_or_default();
         let keys = (cx.store.keyring(), cx.store.current_epoch());
         let Some(ask) = Ask::sealed(keys, (&cx.cluster, &cx.me), token, &request, known) else { return };

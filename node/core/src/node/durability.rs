@@ -49,13 +49,13 @@ struct PendingWrite {
     stored_by: BTreeSet<NodeId>,
     given_up: bool,
     rule: Rule,
-    /// What those who accept it are asked, and who does.
+    /// The request sent to acceptors, if this is a decision.
     decision: Option<Accept>,
     accepted_by: BTreeSet<NodeId>,
     until: Instant,
 }
 
-/// The request sent to acceptors, if this is a decision.
+/// The recipient of a write's outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum ReplyTo {
     /// A client of this node.

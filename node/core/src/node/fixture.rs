@@ -121,13 +121,13 @@ impl Host {
         }
     }
 
-    /// Its container engine says whether it answers.
+    /// Sets whether its container engine responds.
     pub(super) fn engine_answers(&mut self, ready: bool) {
         let capacity = Capacity { ready, cpu_millis: 4000, memory_bytes: 1 << 30, max_pods: 9, ..Capacity::default() };
         self.input(Input::Runtime(RuntimeEvent::Capacity(capacity)));
     }
 
-    /// A pod that nothing owns is placed here, and its engine has a container of it that runs; the pod.
+    /// Places a bare pod here with a running container, and returns its key.
     pub(super) fn runs_a_pod(&mut self) -> ObjectKey {
         let pod = ObjectKey::root(&Kind::new("Namespace"), "default", 1).child(&Kind::new("Pod"), "solo", 1);
         let containers = Scalar::Json(r#"[{"name":"main","image":"i"}]"#.into());

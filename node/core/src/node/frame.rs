@@ -48,12 +48,12 @@ pub(crate) enum Frame {
     Accept(Box<decision::Accept>),
     /// The decision is on the sender's disk, and no concurrent one is known.
     Accepted {
-        /// Which decision.
+        /// The id of the decision.
         token: u64,
     },
     /// The sender knows of a concurrent decision or a later term.
     Stale {
-        /// Which decision.
+        /// The id of the decision.
         token: u64,
     },
     /// The leader requests a voter's state of a name.

@@ -38,7 +38,7 @@ pub fn inspect(frame: &[u8]) -> Inspected {
 #[must_use]
 pub fn push_frame(envelopes: Vec<Arc<Envelope>>) -> Vec<u8> {
     let frame = Frame::Push { envelopes, token: None, pass_to: Vec::new() };
-    // Serialising into memory fails for no frame.
+    // Serializing to memory cannot fail.
     postcard::to_stdvec(&frame).unwrap_or_default()
 }
 

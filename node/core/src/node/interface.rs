@@ -30,7 +30,7 @@ pub enum Lane {
     Bulk,
 }
 
-/// What happens to a node.
+/// An input to the node.
 #[derive(Debug)]
 pub enum Input {
     /// A member connected.
@@ -171,7 +171,7 @@ pub enum Effect {
     Offence {
         /// The offender.
         peer: NodeId,
-        /// Of what kind.
+        /// The kind of violation.
         offence: Offence,
         /// What it sent.
         what: String,

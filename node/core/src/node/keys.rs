@@ -78,7 +78,7 @@ impl Node {
         self.want_reseal(now);
     }
 
-    /// The leader looks whether anything is sealed under an earlier epoch.
+    /// On the leader: schedules resealing if any value is under an earlier epoch.
     pub(super) fn want_reseal(&mut self, now: Now) {
         if self.leadership().mine && self.timers.get(&Wait::Reseal).is_none() && self.has_outdated_seals() {
             self.timers.set(Wait::Reseal, now.mono + RESEAL_EVERY);

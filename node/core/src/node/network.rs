@@ -44,7 +44,7 @@ const MAX_MENDED: usize = 100;
 /// The port of the Service that leads to the API.
 const API_PORT: u16 = 443;
 
-/// What a node knows of its pod network.
+/// A node's pod network state.
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     /// The host's pod network; `None` if absent or not yet known.

@@ -56,7 +56,7 @@ pub(crate) struct PodIndex {
 }
 
 impl PodIndex {
-    /// These are the pods of a slot now, and no others.
+    /// Replaces a slot's set of pods.
     fn note(&mut self, slot: &ObjectKey, uids: BTreeSet<String>) {
         let before = self.pods_of.remove(slot).unwrap_or_default();
         before.difference(&uids).for_each(|uid| drop(self.slot_of.remove(uid)));
@@ -366,7 +366,7 @@ impl Node {
         }
         let mut template = PodTemplateSpec::of(&json)?;
         if has_api {
-            // Also where the template names them no more: a pod keeps what it began with.
+            // Even if the template no longer names them: a pod keeps its initial sources.
             let root = SourceName::new(SourceKind::ConfigMap, ROOT_CA_NAME);
             template.sources.extend([account.clone(), root]);
         }

@@ -50,7 +50,7 @@ impl Node {
         }
     }
 
-    /// A node can be asked.
+    /// A node became reachable.
     pub(super) fn in_reach(&mut self, node: NodeId) {
         if self.reach.wanted.contains(&node) {
             self.send(node, &Frame::AskReports, None);

@@ -25,7 +25,7 @@ const PROJECT_AGAIN: Duration = Duration::from_millis(50);
 /// The most routing rounds per input; the rest waits for the next deadline. Only a bug that loops reaches it.
 const MAX_ROUNDS: usize = 64;
 
-/// What a node answers that left or was removed.
+/// The error returned after leaving or removal.
 const NOT_IN_ANY_MORE: &str = "this node does not belong to the cluster any more; ask another member";
 
 impl Node {

@@ -63,7 +63,7 @@ impl<'a> Sender<'a> {
 
     /// Sends a frame by the lane that fits its length.
     pub(super) fn send(&mut self, to: NodeId, frame: &Frame, after: Option<u64>) {
-        // Serialising into memory fails for no frame.
+        // Serializing to memory cannot fail.
         let bytes: Arc<[u8]> = postcard::to_stdvec(frame).unwrap_or_default().into();
         self.send_bytes(to, bytes, after.or_else(|| self.outbox.unnumbered().filter(|_| frame.holds_words())));
     }
@@ -164,7 +164,7 @@ impl<'a> Sender<'a> {
             if let Frame::Push { token, pass_to, .. } = &mut frame {
                 (*token, *pass_to) = (asks, rest);
             }
-            // Serialising into memory fails for no frame.
+            // Serializing to memory cannot fail.
             let bytes: Arc<[u8]> = postcard::to_stdvec(&frame).unwrap_or_default().into();
             plain = plain.or_else(|| is_plain.then(|| bytes.clone()));
             self.send_bytes(peer, bytes, after);

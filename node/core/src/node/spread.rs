@@ -85,7 +85,7 @@ impl Node {
         }
     }
 
-    /// Whether there are too many to send everything to all of them.
+    /// Whether the cluster is too large for direct broadcast.
     pub(super) fn is_large(&self) -> bool {
         self.store.members().active().len() > DIRECT
     }
@@ -139,7 +139,7 @@ impl Node {
     }
 }
 
-/// Splits what is pushed so that no frame grows beyond bounds.
+/// Splits envelopes into frames of bounded size.
 pub(super) fn batches(envelopes: Vec<Arc<Envelope>>) -> Vec<Vec<Arc<Envelope>>> {
     let gives = Store::gives(envelopes, false).into_iter();
     gives.filter_map(|give| if let Exchange::Give { envelopes, .. } = give { Some(envelopes) } else { None }).collect()

@@ -172,7 +172,7 @@ fn count(value: &Scalar) -> Option<i64> {
     }
 }
 
-/// Thirty-two bytes out of hexadecimal.
+/// Decodes 32 bytes from hexadecimal.
 fn unhex(text: &str) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
     if text.len() != 64 {

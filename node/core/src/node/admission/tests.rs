@@ -61,7 +61,7 @@ fn who_shows_no_token_that_counts_learns_nothing_of_who_is_here() {
     let node = keys(1).node_id();
     let remove = WriteRequest { op: WriteOp::Remove { node }, ..statement_write(WriteOp::Remove { node }) };
     host.answer(2, "n2", TOKEN).expect_err("it is used up");
-    // The founder's name, no name that a node can have, and a name that nobody has.
+    // A taken name, an invalid name and a free name.
     for name in ["n0", "No Name", "free"] {
         assert_eq!(host.answer(2, name, [8; 32]), Err(AdmissionError::UnknownToken), "{name}");
         assert_eq!(host.answer(2, name, TOKEN), Err(AdmissionError::UsedUp(1)), "{name}");
@@ -112,7 +112,7 @@ fn minted_by(host: &mut Host, name: [u8; 32], role: &str) -> Vec<Arc<Envelope>> 
     object.changes().values().map(|change| change.envelope.clone()).collect()
 }
 
-/// A host that was let in, as it starts.
+/// Starts a newly admitted host.
 fn let_in(founder: &mut Host, n: u16) -> Host {
     let statements = founder.answer(n, &format!("n{n}"), TOKEN).unwrap();
     let rows = statements.iter().map(|said| ("members".to_owned(), said.digest().to_vec(), said.encode()));

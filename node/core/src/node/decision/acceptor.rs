@@ -18,7 +18,7 @@ pub(crate) struct Accept {
     pub(in super::super) token: u64,
     /// The term of the leader that decided; `None`: the object's coordinator did.
     pub(in super::super) term: Option<u64>,
-    /// Which object.
+    /// The object.
     pub(in super::super) key: ObjectKey,
     /// Its heads after the decision; if that ends the object's incarnation, those before.
     pub(in super::super) heads: Vec<WriteId>,

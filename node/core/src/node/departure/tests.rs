@@ -7,7 +7,7 @@ use crate::node::durability::statement_write;
 use crate::node::fixture::*;
 use crate::request::{WriteOp, WriteRequest};
 
-/// A founder that makes ready to leave, and the two that it let in, of whom others know.
+/// A founder preparing to leave, and two members known to others.
 fn retiring() -> (Host, [NodeId; 2]) {
     let mut host = Host::founder(9, "member");
     let peers = [1, 2].map(|n| {

@@ -51,7 +51,7 @@ fn remove(at: &mut Host, of: u16) {
     assert!(!at.node.store.members().is_active(&id(of)));
 }
 
-/// What a node shows a peer that refuses it at these milliseconds.
+/// The introductions sent to a peer that rejects the node at these times.
 fn shown(host: &mut Host, to: NodeId, at_ms: &[u64]) -> Vec<Vec<Arc<Envelope>>> {
     let mut shown = Vec::new();
     for ms in at_ms {
@@ -77,7 +77,7 @@ fn asked(host: &mut Host, stranger: u16, said: &[Arc<Envelope>]) -> Answer {
     answer.unwrap()
 }
 
-/// A stranger introduces itself and hears the answer.
+/// A non-member introduces itself and receives the reply.
 fn meet(stranger: &mut Host, n: u16, peer: &mut Host) -> Answer {
     let said = shown(stranger, peer.node.me(), &[0, 3_000]).pop().unwrap();
     let answer = asked(peer, n, &said);

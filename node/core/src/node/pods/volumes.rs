@@ -13,7 +13,7 @@ use crate::model::volume_claim::{self, VOLUME_CLAIM_KIND, VolumeClaim, claim_of}
 const PAST_INCARNATIONS: u32 = 64;
 
 impl Node {
-    /// Where a claim's data is; `None`: this node cannot reach it.
+    /// A PersistentVolumeClaim's location; `None` if this node cannot reach it.
     pub(super) fn claimed_volume(&self, object: &ObjectState) -> Option<VolumeSource> {
         let claim = VolumeClaim::of(object);
         if claim.node == Some(self.me) && claim.refusal.is_empty() {
@@ -30,8 +30,7 @@ impl Node {
         claims_of(&self.store, volume).iter().flat_map(|claim| self.users_of(claim)).collect()
     }
 
-    /// Whether a folder of a claim, by the folder's own name, may be removed: its claim was deleted, and no pod here uses it. What is not
-    /// known here was not deleted: it may be on its way.
+    /// Whether a volume directory may be removed: its claim was deleted and no local pod uses it. An unknown claim may still arrive.
     #[must_use]
     pub fn may_remove_volume(&self, folder: &str) -> bool {
         let Some((namespace, name, uid)) = claim_of(folder) else { return false };

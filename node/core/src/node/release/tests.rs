@@ -79,7 +79,7 @@ fn no_history_is_dropped_before_all_understand_checkpoints_and_then_the_disk_is_
         node.store.edit(now(0), &key, &[Edit::set("data.a", Scalar::Int(value))], "m\tu").unwrap();
     }
     let mut disk = std::collections::BTreeMap::new();
-    // How many changes are kept, and how long the row of the start's number is: the first release reads one of 16 bytes alone.
+    // The number of kept changes and the boot row's length; the first release accepts only 16 bytes.
     let mut kept = |node: &mut Node| {
         node.handle(now(0), Input::Timeout);
         while let Some(effect) = node.poll_effect() {

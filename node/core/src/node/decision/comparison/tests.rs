@@ -31,7 +31,7 @@ fn answers(voter: &mut Host, at: SetVersion, known: &[u8; 32]) -> Vec<Frame> {
     answers
 }
 
-/// Somebody writes a Lease here, with a majority or without.
+/// Writes a Lease locally, with or without a majority.
 fn writes_lease(host: &mut Host) {
     let name = NameKey::root(&Kind::new(LEASE_KIND), "lock");
     let op = WriteOp::Create { name, edits: vec![Edit::set("spec.holderIdentity", Scalar::str("a"))] };
