@@ -47,7 +47,7 @@ impl fmt::Debug for BlobRef {
 }
 
 /// The first byte of an encoded reference; never valid in UTF-8.
-const MENTION: u8 = 0xff;
+const REFERENCE_TAG: u8 = 0xff;
 
 impl BlobRef {
     /// The reference to a value. The salt prevents brute-forcing a short secret from its id.
@@ -62,12 +62,12 @@ impl BlobRef {
 
     /// The encoding used in documents.
     pub(crate) fn to_bytes(self) -> Vec<u8> {
-        [&[MENTION][..], &self.id, &self.bytes.to_be_bytes()].concat()
+        [&[REFERENCE_TAG][..], &self.id, &self.bytes.to_be_bytes()].concat()
     }
 
     /// Decodes a reference; `None` if the bytes are not one.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (id, length) = bytes.strip_prefix(&[MENTION])?.split_at_checked(32)?;
+        let (id, length) = bytes.strip_prefix(&[REFERENCE_TAG])?.split_at_checked(32)?;
         Some(BlobRef { id: id.try_into().ok()?, bytes: u32::from_be_bytes(length.try_into().ok()?) })
     }
 }
@@ -166,18 +166,18 @@ impl BlobTable {
     }
 
     /// Drops an object's blobs except those in `referenced`.
-    pub(crate) fn retain(&mut self, key: &ObjectKey, mentioned: &BTreeSet<BlobId>) -> Vec<(BlobId, Blob)> {
+    pub(crate) fn retain(&mut self, key: &ObjectKey, referenced: &BTreeSet<BlobId>) -> Vec<(BlobId, Blob)> {
         if self.held.is_empty() {
             return Vec::new();
         }
         let of_it = self.held.range((key.clone(), [0; 32])..=(key.clone(), [0xff; 32])).map(|((_, id), _)| *id);
-        let gone: Vec<BlobId> = of_it.filter(|id| !mentioned.contains(id)).collect();
+        let gone: Vec<BlobId> = of_it.filter(|id| !referenced.contains(id)).collect();
         gone.into_iter().filter_map(|id| Some((id, self.let_go_of(&(key.clone(), id))?))).collect()
     }
 }
 
 /// The blobs that an object references, including conflict losers.
-pub(crate) fn mentioned(leaves: &BTreeMap<LeafPath, Leaf>) -> BTreeSet<BlobId> {
+pub(crate) fn referenced(leaves: &BTreeMap<LeafPath, Leaf>) -> BTreeSet<BlobId> {
     let values = leaves
         .values()
         .flat_map(|leaf| std::iter::once(&leaf.value).chain(leaf.others.iter().map(|other| &other.value)));
@@ -187,7 +187,7 @@ pub(crate) fn mentioned(leaves: &BTreeMap<LeafPath, Leaf>) -> BTreeSet<BlobId> {
 /// Edits with long or secret values replaced by references, and those values with their salts.
 pub(crate) struct Externalized {
     pub(crate) edits: Vec<Edit>,
-    pub(crate) texts: Vec<([u8; 16], Arc<str>)>,
+    pub(crate) external_values: Vec<([u8; 16], Arc<str>)>,
 }
 
 /// Extracts external values from edits; `None` if there are none. Drops edits that repeat the current value, looked up by `held`. `salt`
@@ -202,7 +202,7 @@ pub(crate) fn externalize(
     if external.is_empty() {
         return None;
     }
-    let mut set = Externalized { edits: Vec::with_capacity(edits.len()), texts: Vec::new() };
+    let mut set = Externalized { edits: Vec::with_capacity(edits.len()), external_values: Vec::new() };
     for (number, edit) in edits.iter().enumerate() {
         let text = match &edit.value {
             Some(Scalar::External(text) | Scalar::Str(text)) if external.contains(&number) => text,
@@ -219,7 +219,7 @@ pub(crate) fn externalize(
         }
         let salt = salt(&edit.path);
         set.edits.push(Edit { path: edit.path.clone(), value: Some(Scalar::Blob(BlobRef::of(&salt, text))) });
-        set.texts.push((salt, text.clone()));
+        set.external_values.push((salt, text.clone()));
     }
     Some(set)
 }
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mention_is_read_back_and_no_text_is_one() {
+    fn a_reference_round_trips_and_no_string_parses_as_one() {
         let blob = BlobRef::of(&[3; 16], "hunter2");
         assert_eq!(BlobRef::from_bytes(&blob.to_bytes()), Some(blob));
         assert_ne!(BlobRef::of(&[4; 16], "hunter2").id, blob.id);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn long_and_secret_texts_go_aside_and_of_many_the_longest() {
+    fn long_and_secret_values_become_external_longest_first() {
         let long = "x".repeat(MAX_INLINE_BYTES + 1);
         let edits = [
             edit("data.secret", Scalar::External("s".into())),

@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_version_says_so() {
+    fn an_unknown_version_is_reported() {
         let (cluster, envelope, _) = sealed();
         let newer = Envelope::decode(&[&[9], &envelope.encode()[1..]].concat()).unwrap();
         assert_eq!(newer.open(&cluster), Err(EnvelopeError::Version(9)));
@@ -390,7 +390,7 @@ mod tests {
         let blob = Body::Blob { key, sealed };
         assert_eq!(seal(&blob).open(&cluster), Ok(blob));
         let sequence = Sequence { boot: u64::MAX, number: u64::from(u32::MAX) };
-        let seen = vec![Seen { said: [7; 20], sequence }; crate::members::MAX_SEEN];
+        let seen = vec![Seen { tag: [7; 20], sequence }; crate::members::MAX_SEEN];
         let removal = Body::Removal { node: keys.node_id(), stamp: Hlc(u64::MAX), seen };
         assert_eq!(seal(&removal).open(&cluster), Ok(removal));
         let report = Body::Report { section: "node".into(), stamp: Hlc(5), body: vec![0; MAX_BODY_BYTES].into() };

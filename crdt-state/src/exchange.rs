@@ -250,8 +250,8 @@ impl Store {
         let Some(object) = self.object(key).filter(|_| self.could_live(key)) else { return Vec::new() };
         let changes = object.changes_since(heads);
         let ids = changes.iter().map(|change| change.id).collect();
-        let texts = self.blobs_of_changes(object, &ids).into_iter();
-        texts.chain(object.envelopes_since(heads)).collect()
+        let external_values = self.blobs_of_changes(object, &ids).into_iter();
+        external_values.chain(object.envelopes_since(heads)).collect()
     }
 
     fn give_states(&mut self, objects: &[ObjectKey]) -> Vec<Exchange> {
@@ -261,7 +261,7 @@ impl Store {
             let mut state = self.news_since(key, &[]);
             // Also where nothing was dropped here: it is the peer that cannot follow the history.
             let checkpoint = self.object(key).and_then(|object| object.checkpoint());
-            state.extend(checkpoint.filter(|said| !state.contains(said)).cloned());
+            state.extend(checkpoint.filter(|envelope| !state.contains(envelope)).cloned());
             envelopes.append(&mut state);
         }
         Store::gives(envelopes, true)
@@ -324,15 +324,15 @@ impl Store {
         for _ in 0..MAX_ROUNDS {
             let before = waiting.len();
             missing.clear();
-            waiting.retain(|said| match self.take_in(now, said) {
+            waiting.retain(|opened| match self.take_in(now, opened) {
                 // Checkpoints are not relayed: each node signs its own.
-                Received::Applied | Received::Known if matches!(said.body(), Body::Checkpoint(_)) => false,
+                Received::Applied | Received::Known if matches!(opened.body(), Body::Checkpoint(_)) => false,
                 Received::Applied => {
-                    outcome.applied.push(said.envelope().clone());
+                    outcome.applied.push(opened.envelope().clone());
                     false
                 }
                 Received::Known => {
-                    outcome.known.push(said.envelope().clone());
+                    outcome.known.push(opened.envelope().clone());
                     false
                 }
                 Received::Over => false,
@@ -347,7 +347,7 @@ impl Store {
                     false
                 }
                 Received::Contradicts(reason) => {
-                    let by = Some(said.envelope().author());
+                    let by = Some(opened.envelope().author());
                     outcome.refused.push(Refusal { by, offence: Offence::Invalid, reason });
                     false
                 }

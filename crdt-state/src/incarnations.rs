@@ -171,7 +171,7 @@ mod tests {
         NameKey::root(&Kind::new("Namespace"), "shop")
     }
 
-    fn statement() -> Arc<Envelope> {
+    fn tombstone() -> Arc<Envelope> {
         let body = envelope::Body::Departure { stamp: crate::Hlc(1) };
         let sequence = envelope::Sequence { boot: 1, number: 1 };
         Arc::new(Envelope::seal(&Keypair::from_secret([1; 32]), &ClusterId([1; 16]), sequence, &body))
@@ -183,14 +183,14 @@ mod tests {
         let pod = namespace().with_incarnation(1).child(&Kind::new("Pod"), "a", 1);
         incarnations.learn(&pod);
         assert!(incarnations.is_live(&pod));
-        assert!(incarnations.delete(&namespace(), 1, Hlc(1), &statement()));
+        assert!(incarnations.delete(&namespace(), 1, Hlc(1), &tombstone()));
         assert!(!incarnations.is_live(&pod));
         assert_eq!(incarnations.next(&namespace(), || false), 2);
         assert!(incarnations.is_live(&namespace().with_incarnation(2).child(&Kind::new("Pod"), "a", 1)));
     }
 
     #[test]
-    fn a_later_life_of_an_owner_ends_the_earlier_ones_though_their_deletion_got_lost() {
+    fn a_later_incarnation_of_an_owner_ends_earlier_ones_without_their_tombstones() {
         let mut incarnations = IncarnationTable::default();
         let old = namespace().with_incarnation(1).child(&Kind::new("Pod"), "a", 1);
         incarnations.learn(&old);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_names_within_lives_that_are_over_are_forgotten_and_no_others() {
+    fn only_names_under_deleted_incarnations_are_forgotten() {
         let (mut incarnations, pod) = (IncarnationTable::default(), Kind::new("Pod"));
         let other = |name| ObjectKey::root(&Kind::new("Namespace"), name, 1);
         let deep = namespace().with_incarnation(1).child(&pod, "b", 1);
@@ -216,16 +216,16 @@ mod tests {
             other("z"),
         ];
         let names = owners.map(|owner| owner.name_of_child(&pod, "a"));
-        assert!(names.iter().all(|name| incarnations.delete(name, 1, Hlc(1), &statement())));
-        incarnations.delete(&namespace(), 2, Hlc(1), &statement());
+        assert!(names.iter().all(|name| incarnations.delete(name, 1, Hlc(1), &tombstone())));
+        incarnations.delete(&namespace(), 2, Hlc(1), &tombstone());
         assert_eq!(incarnations.forget_within(&namespace()), names[1..4]);
     }
 
     #[test]
     fn a_deletion_number_never_falls() {
         let mut incarnations = IncarnationTable::default();
-        assert!(incarnations.delete(&namespace(), 3, Hlc(1), &statement()));
-        assert!(!incarnations.delete(&namespace(), 2, Hlc(1), &statement()));
+        assert!(incarnations.delete(&namespace(), 3, Hlc(1), &tombstone()));
+        assert!(!incarnations.delete(&namespace(), 2, Hlc(1), &tombstone()));
         assert!(!incarnations.is_live(&namespace().with_incarnation(3)));
         assert_eq!(incarnations.next(&namespace(), || false), 4);
     }

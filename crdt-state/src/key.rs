@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn each_life_and_each_cluster_has_its_own_uid() {
+    fn each_incarnation_and_each_cluster_has_its_own_uid() {
         let (a, b) = (ClusterId([1; 16]), ClusterId([2; 16]));
         assert_eq!(web().uid(&a), web().uid(&a));
         assert_ne!(web().uid(&a), web().uid(&b));

@@ -50,7 +50,7 @@ pub(crate) fn leaves_after(
 ) -> Option<BTreeMap<LeafPath, Leaf>> {
     let mut deps = stored.deps.clone();
     deps.sort_unstable();
-    if deps != all_of(state, &stored.actor) || !is_as_automerge_writes(expanded, stored.chunk()) {
+    if deps != all_of(state, &stored.actor) || !is_canonical(expanded, stored.chunk()) {
         return None;
     }
     let mut leaves = state.leaves().clone();
@@ -95,7 +95,7 @@ fn all_of(state: &ObjectState, actor: &[u8]) -> Vec<WriteId> {
 }
 
 /// Whether the chunk is exactly Automerge's encoding of its operations.
-fn is_as_automerge_writes(expanded: &ExpandedChange, chunk: &[u8]) -> bool {
+fn is_canonical(expanded: &ExpandedChange, chunk: &[u8]) -> bool {
     expanded.extra_bytes.is_empty() && Change::from(expanded.clone()).raw_bytes() == chunk
 }
 

@@ -13,7 +13,7 @@ use crate::{ClusterId, Hlc};
 mod removal;
 mod role;
 
-pub use removal::{MAX_SEEN, SaidTag, Seen, tag_of_rotation};
+pub use removal::{MAX_SEEN, RecordTag, Seen, tag_of_rotation};
 use removal::{Removals, is_admission};
 pub use role::Role;
 use role::admitted;
@@ -21,9 +21,9 @@ use role::admitted;
 /// The most nodes that may ever be admitted to one cluster.
 pub const MAX_MEMBERS: usize = 4096;
 /// The most membership records. Beyond it admissions are rejected; departures and some removals per member are still accepted.
-pub const MAX_STATEMENTS: usize = 3 * MAX_MEMBERS;
+pub const MAX_RECORDS: usize = 3 * MAX_MEMBERS;
 /// The total size limit of all records, with the same exceptions. A typical record has about 200 bytes.
-pub const MAX_STATEMENT_BYTES: usize = 8 << 20;
+pub const MAX_RECORD_BYTES: usize = 8 << 20;
 /// The longest name of a node, in bytes: what DNS allows.
 pub const MAX_NAME_BYTES: usize = 253;
 
@@ -77,7 +77,7 @@ impl Member {
 }
 
 /// Identifies a membership record: subject, kind and author.
-pub type StatementName = (NodeId, u8, NodeId);
+pub type MemberRecordKey = (NodeId, u8, NodeId);
 
 const FOUNDING: u8 = 0;
 const ADMISSION: u8 = 1;
@@ -89,7 +89,7 @@ const OBSERVATION: u8 = 4;
 
 /// The record's key; `None` if the body is not a membership record.
 #[must_use]
-pub fn statement_name(author: NodeId, body: &Body) -> Option<StatementName> {
+pub fn member_record_key(author: NodeId, body: &Body) -> Option<MemberRecordKey> {
     match body {
         Body::Founding { .. } => Some((author, FOUNDING, author)),
         Body::Admission { node, role: Role::Observer, .. } => Some((*node, OBSERVATION, author)),
@@ -102,7 +102,7 @@ pub fn statement_name(author: NodeId, body: &Body) -> Option<StatementName> {
 
 /// Whether a record is the founding or an admission.
 #[must_use]
-pub fn lets_in(name: &StatementName) -> bool {
+pub fn grants_membership(name: &MemberRecordKey) -> bool {
     name.1 == FOUNDING || is_admission(name)
 }
 
@@ -113,8 +113,8 @@ pub fn lets_in(name: &StatementName) -> bool {
 /// trusted. Two members that remove each other concurrently are both removed.
 #[derive(Debug, Clone, Default)]
 pub struct Members {
-    envelopes: BTreeMap<StatementName, Arc<Envelope>>,
-    statements: BTreeMap<StatementName, Body>,
+    envelopes: BTreeMap<MemberRecordKey, Arc<Envelope>>,
+    records: BTreeMap<MemberRecordKey, Body>,
     members: BTreeMap<NodeId, Member>,
     active: BTreeSet<NodeId>,
     /// What the envelopes have together, in bytes.
@@ -122,7 +122,7 @@ pub struct Members {
     /// Whether new records await [`Members::settle`].
     stale: bool,
     /// Whether an admission awaits its author's, or a removal exists. A new admission may then affect other nodes.
-    entangled: bool,
+    has_dependencies: bool,
 }
 
 /// The cluster's id follows from who founded it and a nonce, so that the founding proves itself.
@@ -171,11 +171,11 @@ impl Members {
     /// How many known nodes were admitted with a token.
     #[must_use]
     pub fn admitted_with(&self, token: &[u8; 32]) -> usize {
-        let with = |(name, body): (&StatementName, &Body)| match body {
+        let with = |(name, body): (&MemberRecordKey, &Body)| match body {
             Body::Admission { token: shown, .. } => (shown == token && self.is_full(&name.2)).then_some(name.0),
             _ => None,
         };
-        self.statements.iter().filter_map(with).collect::<BTreeSet<_>>().len()
+        self.records.iter().filter_map(with).collect::<BTreeSet<_>>().len()
     }
 
     /// Whether a node was admitted as a full member, and so may admit and remove others.
@@ -185,18 +185,18 @@ impl Members {
 
     /// The timestamp of the latest record about a node. The next must be later, regardless of clock skew.
     #[must_use]
-    pub fn latest_word_on(&self, node: &NodeId) -> Hlc {
+    pub fn latest_stamp_about(&self, node: &NodeId) -> Hlc {
         self.about(node).filter_map(|(_, body)| stamp_of(body)).max().unwrap_or_default()
     }
 
     /// The signed records, for storing and sending.
-    pub fn envelopes(&self) -> impl Iterator<Item = (&StatementName, &Arc<Envelope>)> {
+    pub fn envelopes(&self) -> impl Iterator<Item = (&MemberRecordKey, &Arc<Envelope>)> {
         self.envelopes.iter()
     }
 
     /// A node's admissions.
-    pub fn admissions_of(&self, node: &NodeId) -> impl Iterator<Item = (&StatementName, &Arc<Envelope>)> {
-        let names = self.about(node).map(|(name, _)| name).filter(|name| lets_in(name));
+    pub fn admissions_of(&self, node: &NodeId) -> impl Iterator<Item = (&MemberRecordKey, &Arc<Envelope>)> {
+        let names = self.about(node).map(|(name, _)| name).filter(|name| grants_membership(name));
         names.filter_map(|name| self.envelopes.get_key_value(name))
     }
 
@@ -208,14 +208,14 @@ impl Members {
 
     /// One record.
     #[must_use]
-    pub fn envelope(&self, item: &StatementName) -> Option<&Arc<Envelope>> {
+    pub fn envelope(&self, item: &MemberRecordKey) -> Option<&Arc<Envelope>> {
         self.envelopes.get(item)
     }
 
     /// Adds a record and returns its key; `None` if it is known or invalid. Takes effect after [`Members::settle`].
-    pub fn insert(&mut self, cluster: &ClusterId, envelope: &Arc<Envelope>, body: Body) -> Option<StatementName> {
+    pub fn insert(&mut self, cluster: &ClusterId, envelope: &Arc<Envelope>, body: Body) -> Option<MemberRecordKey> {
         let author = envelope.author();
-        let item = statement_name(author, &body)?;
+        let item = member_record_key(author, &body)?;
         let is_valid = match &body {
             Body::Founding { nonce, name, .. } => {
                 cluster_id(&author, nonce) == *cluster && name.len() <= MAX_NAME_BYTES
@@ -238,7 +238,7 @@ impl Members {
         let before = self.envelopes.insert(item, envelope.clone());
         self.bytes = self.bytes + envelope.size() - before.as_ref().map_or(0, |before| before.size());
         self.stale = self.stale || before.is_some() || !self.admit_simply(author, &body);
-        self.statements.insert(item, body);
+        self.records.insert(item, body);
         Some(item)
     }
 
@@ -253,7 +253,7 @@ impl Members {
     }
 
     fn has_room(&self, envelope: &Envelope) -> bool {
-        self.envelopes.len() < MAX_STATEMENTS && self.bytes + envelope.size() <= MAX_STATEMENT_BYTES
+        self.envelopes.len() < MAX_RECORDS && self.bytes + envelope.size() <= MAX_RECORD_BYTES
     }
 
     fn is_known_by_now(&mut self, node: &NodeId) -> bool {
@@ -264,7 +264,7 @@ impl Members {
     /// The fast path for a new node's admission that affects no other. Recomputing each time would take minutes for 1000 nodes.
     fn admit_simply(&mut self, author: NodeId, body: &Body) -> bool {
         let Body::Admission { node, .. } = body else { return false };
-        if self.stale || self.entangled || !self.is_full(&author) || self.about(node).next().is_some() {
+        if self.stale || self.has_dependencies || !self.is_full(&author) || self.about(node).next().is_some() {
             return false;
         }
         if let Some(member) = admitted(*node, author, body) {
@@ -274,27 +274,27 @@ impl Members {
         true
     }
 
-    fn about(&self, node: &NodeId) -> impl Iterator<Item = (&StatementName, &Body)> {
+    fn about(&self, node: &NodeId) -> impl Iterator<Item = (&MemberRecordKey, &Body)> {
         let about = *node;
         let from = (about, FOUNDING, NodeId([0; 32]));
-        self.statements.range(from..).take_while(move |((of, _, _), _)| *of == about)
+        self.records.range(from..).take_while(move |((of, _, _), _)| *of == about)
     }
 
     /// Recomputes membership in near-linear time: any member may have written thousands of records.
     fn recompute(&mut self) {
         self.members.clear();
         let known = self.reached(|_| true);
-        let statements = std::mem::take(&mut self.statements);
-        for ((node, _, author), body) in &statements {
+        let records = std::mem::take(&mut self.records);
+        for ((node, _, author), body) in &records {
             let counts = matches!(body, Body::Founding { .. }) || known.get(author) == Some(&Role::Member);
             if let Some(member) = admitted(*node, *author, body).filter(|_| counts) {
                 self.take_in(member);
             }
         }
-        self.statements = statements;
-        let entangles =
-            |name: &StatementName| name.1 == REMOVAL || (is_admission(name) && !self.members.contains_key(&name.2));
-        self.entangled = self.statements.keys().any(entangles);
+        self.records = records;
+        let is_dependent =
+            |name: &MemberRecordKey| name.1 == REMOVAL || (is_admission(name) && !self.members.contains_key(&name.2));
+        self.has_dependencies = self.records.keys().any(is_dependent);
         let removals = self.removals();
         self.apply_departures(&removals);
         self.apply_removals(&removals);
@@ -303,7 +303,7 @@ impl Members {
 
     /// A departure holds unless the node was admitted again after it.
     fn apply_departures(&mut self, removals: &BTreeMap<NodeId, Removals>) {
-        for ((node, _, _), body) in &self.statements {
+        for ((node, _, _), body) in &self.records {
             let Body::Departure { stamp: left } = body else { continue };
             let again = self.about(node).any(|(name, body)| {
                 matches!(body, Body::Admission { stamp, .. } if stamp > left) && self.counts(name, removals)

@@ -267,7 +267,7 @@ impl ObjectState {
     /// Applies a linear change and its resulting leaves in place.
     pub(crate) fn follow(&mut self, leaves: BTreeMap<LeafPath, Leaf>, change: &Arc<StoredChange>) {
         self.note(change);
-        self.blobs = blob::mentioned(&leaves);
+        self.blobs = blob::referenced(&leaves);
         self.leaves = leaves;
         self.heads = vec![change.id];
         self.version = version_of(&self.key, &self.heads);
@@ -297,7 +297,7 @@ impl ObjectState {
     fn settled(mut self) -> Self {
         self.heads.sort_unstable();
         self.version = version_of(&self.key, &self.heads);
-        self.blobs = blob::mentioned(&self.leaves);
+        self.blobs = blob::referenced(&self.leaves);
         self
     }
 

@@ -41,57 +41,57 @@ pub fn name_of(envelope: &Envelope) -> RotationName {
 /// author. Invalid ones are dropped, so a removed node cannot crowd out others.
 #[derive(Debug, Clone, Default)]
 pub struct Rotations {
-    said: BTreeMap<RotationName, (Rotation, Arc<Envelope>)>,
+    records: BTreeMap<RotationName, (Rotation, Arc<Envelope>)>,
 }
 
 impl Rotations {
     /// All, in their order. The current epoch is the last whose key is here.
     #[must_use]
     pub fn in_order(&self) -> Vec<Rotation> {
-        let mut all: Vec<(Hlc, EpochId, RotationName)> = self.said.iter().map(place).collect();
+        let mut all: Vec<(Hlc, EpochId, RotationName)> = self.records.iter().map(place).collect();
         all.sort_unstable();
-        all.iter().filter_map(|(_, _, name)| self.said.get(name)).map(|(rotation, _)| *rotation).collect()
+        all.iter().filter_map(|(_, _, name)| self.records.get(name)).map(|(rotation, _)| *rotation).collect()
     }
 
     /// When an epoch was begun last, if it was.
     #[must_use]
     pub fn begun(&self, epoch: &EpochId) -> Option<Hlc> {
-        self.said.values().filter(|(rotation, _)| rotation.epoch == *epoch).map(|(rotation, _)| rotation.stamp).max()
+        self.records.values().filter(|(rotation, _)| rotation.epoch == *epoch).map(|(rotation, _)| rotation.stamp).max()
     }
 
     /// A rotation's envelope.
     #[must_use]
     pub fn envelope(&self, name: &RotationName) -> Option<&Arc<Envelope>> {
-        self.said.get(name).map(|(_, envelope)| envelope)
+        self.records.get(name).map(|(_, envelope)| envelope)
     }
 
     /// An author's rotations, to list in its removal.
     pub fn by<'a>(&'a self, author: &NodeId) -> impl Iterator<Item = Seen> + use<'a> {
         let author = *author;
-        let by_author = self.said.iter().filter(move |(_, (rotation, _))| rotation.by == author);
-        by_author.map(|(name, (_, envelope))| Seen { said: tag_of_rotation(name), sequence: envelope.sequence() })
+        let by_author = self.records.iter().filter(move |(_, (rotation, _))| rotation.by == author);
+        by_author.map(|(name, (_, envelope))| Seen { tag: tag_of_rotation(name), sequence: envelope.sequence() })
     }
 
     /// Adds a rotation and returns the evicted one, if any. `None` if it is known, or there are [`MAX_EPOCHS`] later ones.
     pub fn insert(&mut self, rotation: Rotation, envelope: &Arc<Envelope>) -> Option<Option<RotationName>> {
         let name = name_of(envelope);
-        if self.said.contains_key(&name) {
+        if self.records.contains_key(&name) {
             return None;
         }
-        self.said.insert(name, (rotation, envelope.clone()));
-        if self.said.len() <= MAX_EPOCHS {
+        self.records.insert(name, (rotation, envelope.clone()));
+        if self.records.len() <= MAX_EPOCHS {
             return Some(None);
         }
-        let (_, _, earliest) = self.said.iter().map(place).min()?;
-        self.said.remove(&earliest);
+        let (_, _, earliest) = self.records.iter().map(place).min()?;
+        self.records.remove(&earliest);
         (earliest != name).then_some(Some(earliest))
     }
 
     /// Drops and returns the invalid rotations.
     pub fn retain(&mut self, counts: impl Fn(&RotationName, &Rotation) -> bool) -> Vec<RotationName> {
-        let gone = self.said.iter().filter(|(name, (rotation, _))| !counts(name, rotation));
+        let gone = self.records.iter().filter(|(name, (rotation, _))| !counts(name, rotation));
         let gone: Vec<RotationName> = gone.map(|(name, _)| *name).collect();
-        gone.iter().for_each(|name| drop(self.said.remove(name)));
+        gone.iter().for_each(|name| drop(self.records.remove(name)));
         gone
     }
 }
@@ -108,7 +108,7 @@ mod tests {
     use proptest::prelude::*;
     use skein_gossip::Keypair;
 
-    fn said(stamp: u64) -> (Rotation, Arc<Envelope>) {
+    fn rotation_at(stamp: u64) -> (Rotation, Arc<Envelope>) {
         let (keys, epoch) = (Keypair::from_secret([1; 32]), EpochId([stamp as u8; 16]));
         let body = Body::Rotation { epoch, stamp: Hlc(stamp), lapse_ms: 0 };
         let sequence = Sequence { boot: 1, number: stamp };
@@ -119,12 +119,12 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(16))]
         #[test]
-        fn in_whatever_order_statements_come_the_latest_stay(
+        fn the_latest_rotations_are_kept_in_any_order(
             order in Just((0..100u64).collect::<Vec<_>>()).prop_shuffle(),
         ) {
             let mut rotations = Rotations::default();
             for stamp in order {
-                let (rotation, envelope) = said(stamp);
+                let (rotation, envelope) = rotation_at(stamp);
                 rotations.insert(rotation, &envelope);
                 prop_assert_eq!(rotations.insert(rotation, &envelope), None);
             }

@@ -31,9 +31,9 @@ mod external;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod folding;
+mod membership;
 mod receive;
 mod restore;
-mod statements;
 pub mod tables;
 mod unseen;
 
@@ -154,7 +154,7 @@ pub struct Store {
     /// How many changes were drained so far.
     drained: u64,
     unseen: Vec<Unseen>,
-    hurt: restore::Hurt,
+    lost_changes: restore::LostChanges,
     /// The time and status of the last report signed with this node's key by an unknown run.
     foreign: Option<(Hlc, Arc<[u8]>)>,
     ended: BTreeMap<ObjectKey, unseen::Last>,
@@ -189,7 +189,7 @@ impl Store {
             changed: BTreeSet::new(),
             drained: 0,
             unseen: Vec::new(),
-            hurt: restore::Hurt::default(),
+            lost_changes: restore::LostChanges::default(),
             foreign: None,
             awaited: unseen::Awaited::default(),
             ended: BTreeMap::new(),
@@ -221,7 +221,7 @@ impl Store {
 
     /// Takes the last report signed with this node's key by an unknown run: its time, and its body if it is the "node" section. It comes
     /// from a clone, or from before a backup was restored.
-    pub fn take_foreign_word(&mut self) -> Option<(Hlc, Arc<[u8]>)> {
+    pub fn take_foreign_report(&mut self) -> Option<(Hlc, Arc<[u8]>)> {
         self.foreign.take()
     }
 
@@ -406,10 +406,11 @@ impl Store {
         let stamp = as_of.unwrap_or(ticked);
         let by = Authorship { actor: self.actor.clone(), stamp, message: message.chars().take(256).collect() };
         let mut edits = Cow::Borrowed(edits);
-        let mut said = self.texts_mentioned(key, &mut edits);
+        let mut envelopes = self.referenced_blobs(key, &mut edits);
         let external = self.externalize(&state, &edits, stamp);
-        let (edits, texts) = external.map_or((edits, Vec::new()), |set| (Cow::Owned(set.edits), set.texts));
-        if let Some((_, text)) = texts.iter().find(|(_, text)| text.len() > MAX_BLOB_BYTES) {
+        let (edits, external_values) =
+            external.map_or((edits, Vec::new()), |set| (Cow::Owned(set.edits), set.external_values));
+        if let Some((_, text)) = external_values.iter().find(|(_, text)| text.len() > MAX_BLOB_BYTES) {
             return Err(EditError::ValueTooLong(text.len()));
         }
         let Some(chunk) = self.author(&state, &edits, by) else { return Ok(Vec::new()) };
@@ -419,9 +420,9 @@ impl Store {
         validation::admit_own(&self.merge_cache, &mut merged, opened.envelope(), &chunk)
             .map_err(|reason| EditError::Refused { key: key.clone(), reason })?;
         self.put_object(&merged, &opened);
-        said.extend(self.say_texts(key, texts));
-        said.push(opened.envelope().clone());
-        Ok(said)
+        envelopes.extend(self.write_blobs(key, external_values));
+        envelopes.push(opened.envelope().clone());
+        Ok(envelopes)
     }
 
     /// Authors a change of an object, or a snapshot of it if its message says so. `None`: the edits change nothing.
@@ -449,10 +450,10 @@ impl Store {
             return Ok(None);
         }
         let stamp = self.tick(now);
-        Ok(Some(self.say(now, Body::Report { section: section.into(), stamp, body: body.into() })))
+        Ok(Some(self.publish(now, Body::Report { section: section.into(), stamp, body: body.into() })))
     }
 
-    fn say(&mut self, now: Now, body: Body) -> Arc<Envelope> {
+    fn publish(&mut self, now: Now, body: Body) -> Arc<Envelope> {
         let opened = Opened::new(self.seal(&body), body);
         self.merge_cache.keep_verified(opened.envelope().digest(), &opened);
         self.take_in(now, &opened);
@@ -475,8 +476,8 @@ impl Store {
     }
 
     /// Stores an object's new state and the change that produced it.
-    fn put_object(&mut self, object: &Arc<ObjectState>, said: &Opened) {
-        let envelope = said.envelope();
+    fn put_object(&mut self, object: &Arc<ObjectState>, opened: &Opened) {
+        let envelope = opened.envelope();
         let key = object.key().clone();
         let id = object
             .heads()
@@ -487,8 +488,8 @@ impl Store {
         });
         if let Some(id) = id {
             self.compaction.applied(&key, &id);
-            let row = said.row_key(|| change_row(&key, &id));
-            self.record_change(row, said);
+            let row = opened.row_key(|| change_row(&key, &id));
+            self.record_change(row, opened);
         }
         self.forget_replaced(object);
         self.hold_object(object);
@@ -529,9 +530,9 @@ fn change_row(key: &ObjectKey, id: &WriteId) -> Vec<u8> {
 }
 
 /// The two disk copies of a membership record.
-fn member_records((node, kind, author): &members::StatementName, said: &Envelope) -> [Record; 2] {
+fn member_records((node, kind, author): &members::MemberRecordKey, envelope: &Envelope) -> [Record; 2] {
     let key: Arc<[u8]> = [&node.0[..], &[*kind], &author.0[..]].concat().into();
-    let value: Arc<[u8]> = said.encode().into();
+    let value: Arc<[u8]> = envelope.encode().into();
     [tables::MEMBERS, tables::MEMBERS_COPY].map(|table| Record { table, key: key.clone(), value: Some(value.clone()) })
 }
 

@@ -184,17 +184,17 @@ fn read(
 }
 
 /// Parses a checkpoint's change, and checks the rules that do not require its dependencies.
-pub(crate) fn read_alone(said: &Opened) -> Result<(ExpandedChange, Arc<StoredChange>), ValidationError> {
-    let Body::Change { chunk, .. } = said.body() else { return Err(ValidationError::Invalid("not a change")) };
+pub(crate) fn read_alone(opened: &Opened) -> Result<(ExpandedChange, Arc<StoredChange>), ValidationError> {
+    let Body::Change { chunk, .. } = opened.body() else { return Err(ValidationError::Invalid("not a change")) };
     let (id, change) = (check_chunk(chunk)?, parse(chunk)?);
-    check_actor(said.envelope(), &change)?;
+    check_actor(opened.envelope(), &change)?;
     let start_op = change.start_op().get();
     check_counters(&change, start_op - 1)?;
     // Each of its actor's changes before it had an operation.
     if change.seq() > start_op || snapshot::is_one(&change) {
         return Err(ValidationError::Invalid("it is no change of a history"));
     }
-    decode(id, said.envelope(), chunk, &change)
+    decode(id, opened.envelope(), chunk, &change)
 }
 
 fn parse(chunk: &[u8]) -> Result<Change, ValidationError> {

@@ -54,7 +54,7 @@ type Disk = BTreeMap<(String, Vec<u8>), Vec<u8>>;
 struct Replica {
     store: Store,
     disk: Disk,
-    said: Vec<Arc<Envelope>>,
+    authored: Vec<Arc<Envelope>>,
     starts: u64,
     wall_ms: u64,
 }
@@ -92,7 +92,7 @@ impl World {
         let replica = |r| Replica {
             store: Store::new(identity(cluster, r, 0), merge_cache.clone()),
             disk: Disk::new(),
-            said: Vec::new(),
+            authored: Vec::new(),
             starts: 0,
             // Clocks start up to ten minutes apart.
             wall_ms: 1_700_000_000_000 + 200_000 * r as u64,
@@ -165,12 +165,12 @@ impl World {
             }
             Op::Report(r, section, value) => {
                 let now = self.now(r);
-                let said = self.replicas[r].store.set_report(now, &format!("s{section}"), &[value]).unwrap();
-                self.replicas[r].said.extend(said);
+                let authored = self.replicas[r].store.set_report(now, &format!("s{section}"), &[value]).unwrap();
+                self.replicas[r].authored.extend(authored);
             }
             Op::Push(from, to, which) => {
-                let said = &self.replicas[from].said;
-                if let Some(envelope) = said.get(which % said.len().max(1)).cloned() {
+                let authored = &self.replicas[from].authored;
+                if let Some(envelope) = authored.get(which % authored.len().max(1)).cloned() {
                     let now = self.now(to);
                     let received = self.replicas[to].store.receive(now, &envelope);
                     assert!(!matches!(received, Received::Refused(_)), "{received:?}");
@@ -192,14 +192,14 @@ impl World {
         if let Some(envelope) = store.edit(now, &key, &[Edit::set(&path, Scalar::Int(value))], "t").unwrap().pop() {
             let write = store.object(&key).unwrap().leaf(&path).unwrap().write;
             self.written.push((key, path, write));
-            self.replicas[r].said.push(envelope);
+            self.replicas[r].authored.push(envelope);
         }
     }
 
     fn delete(&mut self, r: usize, key: &ObjectKey) {
         let now = self.now(r);
         let envelope = self.replicas[r].store.delete(now, key).unwrap();
-        self.replicas[r].said.push(envelope);
+        self.replicas[r].authored.push(envelope);
         self.deleted.insert(key.clone());
         assert!(!self.replicas[r].store.is_live(key));
     }

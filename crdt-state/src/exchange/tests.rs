@@ -9,15 +9,15 @@ use crate::{Body, Edit, Kind, NameKey, Scalar, Sequence};
 /// A founder and members that know each other, and their membership records.
 fn cluster(of: u8) -> (Vec<Store>, Vec<Arc<Envelope>>) {
     let mut stores: Vec<Store> = (1..=of).map(|n| store(n, 1)).collect();
-    let mut said = vec![stores[0].found(NOW, [5; 32], "n1")];
-    said.extend((2..=of).map(|n| {
+    let mut envelopes = vec![stores[0].found(NOW, [5; 32], "n1")];
+    envelopes.extend((2..=of).map(|n| {
         let name = format!("n{n}");
         stores[0].admit_as(NOW, keys(n).node_id(), &name, [1; 32], Role::Member)
     }));
     for store in &mut stores {
-        give(store, &said);
+        give(store, &envelopes);
     }
-    (stores, said)
+    (stores, envelopes)
 }
 
 fn give(to: &mut Store, envelopes: &[Arc<Envelope>]) -> Outcome {
@@ -35,24 +35,24 @@ fn edit(store: &mut Store, value: &str) -> Vec<Arc<Envelope>> {
 #[test]
 fn a_message_in_the_opposite_order_is_taken_in_whole_and_none_of_it_is_looked_at_more_than_a_few_times() {
     let (mut stores, _) = cluster(2);
-    let mut said: Vec<_> = (0..300).flat_map(|n| edit(&mut stores[0], &n.to_string())).collect();
-    said.reverse();
-    let outcome = give(&mut stores[1], &said);
-    assert_eq!((outcome.applied.len(), outcome.replies.len()), (said.len(), 0));
+    let mut envelopes: Vec<_> = (0..300).flat_map(|n| edit(&mut stores[0], &n.to_string())).collect();
+    envelopes.reverse();
+    let outcome = give(&mut stores[1], &envelopes);
+    assert_eq!((outcome.applied.len(), outcome.replies.len()), (envelopes.len(), 0));
     // In random order, the remainder is requested again.
-    let mut said: Vec<_> = (0..300).flat_map(|n| edit(&mut stores[0], &format!("b{n}"))).collect();
-    said.sort_by_key(|envelope| envelope.digest());
-    let outcome = give(&mut stores[1], &said);
-    assert!(outcome.applied.len() < said.len() && outcome.refused.is_empty());
+    let mut envelopes: Vec<_> = (0..300).flat_map(|n| edit(&mut stores[0], &format!("b{n}"))).collect();
+    envelopes.sort_by_key(|envelope| envelope.digest());
+    let outcome = give(&mut stores[1], &envelopes);
+    assert!(outcome.applied.len() < envelopes.len() && outcome.refused.is_empty());
     assert!(matches!(&outcome.replies[..], [Exchange::Want { objects, .. }] if objects.len() == 1));
 }
 
 #[test]
 fn who_says_one_thing_here_and_another_there_is_to_blame_and_not_who_passes_it_on() {
-    let (mut stores, said) = cluster(4);
+    let (mut stores, envelopes) = cluster(4);
     // The third node equivocates.
     let mut other = store(3, 1);
-    give(&mut other, &said);
+    give(&mut other, &envelopes);
     let (here, there) = (edit(&mut stores[2], "here"), edit(&mut other, "there"));
     assert_eq!(give(&mut stores[0], &here).applied.len(), 1);
     let passed_on = give(&mut stores[1], &there).applied;

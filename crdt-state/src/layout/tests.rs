@@ -67,7 +67,7 @@ fn an_element_put_between_leaves_its_neighbours_alone() {
 }
 
 #[test]
-fn an_element_whose_marker_was_removed_is_gone_though_a_field_of_it_was_written_apart() {
+fn a_removed_element_stays_removed_despite_a_concurrent_field_write() {
     let mut leaves = flat(&json!({"spec": {"containers": [{"name": "a", "image": "x"}, {"name": "b"}]}}));
     leaves.remove(r#"spec.containers[name="a"]"#);
     assert_eq!(unflatten(leaves.iter()), json!({"spec": {"containers": [{"name": "b"}]}}));
@@ -105,7 +105,7 @@ fn a_list_with_a_key_twice_comes_back_as_it_went_in_and_so_does_what_it_becomes(
 }
 
 #[test]
-fn a_whole_list_that_was_written_apart_from_its_elements_does_not_come_back_after_them() {
+fn an_atomic_list_hidden_by_concurrent_elements_does_not_reappear() {
     let pod = |ports: Value| json!({"spec": {"containers": [{"name": "a", "ports": ports}]}});
     let port = |number: u16| json!({"containerPort": number, "protocol": "TCP"});
     let mut merged = flat(&pod(json!([port(80), port(80)])));

@@ -84,15 +84,15 @@ fn assert_same(one: &ObjectState, other: &ObjectState) {
 #[derive(Debug, Clone)]
 struct Write {
     by: u8,
-    apart: bool,
+    concurrent: bool,
     edits: Vec<(usize, Option<i64>)>,
 }
 
 fn writes() -> impl Strategy<Value = Vec<Write>> {
     let edits = prop::collection::btree_map(0..PATHS.len(), prop::option::of(0..3_i64), 1..4);
-    let write = (0..3_u8, prop::bool::weighted(0.3), edits).prop_map(|(by, apart, edits)| Write {
+    let write = (0..3_u8, prop::bool::weighted(0.3), edits).prop_map(|(by, concurrent, edits)| Write {
         by,
-        apart,
+        concurrent,
         edits: edits.into_iter().collect(),
     });
     prop::collection::vec(write, 1..12)
@@ -118,7 +118,7 @@ proptest! {
         for (write, stamp) in writes.iter().zip(1..) {
             // An actor cannot branch from before its own last change: it would reuse a sequence number.
             let last = |state: &ObjectState| state.last_change(&authorship(write.by, 0).actor).map(|last| last.id);
-            let heard_of = if write.apart && last(&before) == last(&state) { &before } else { &state };
+            let heard_of = if write.concurrent && last(&before) == last(&state) { &before } else { &state };
             let (edits, by) = (edits_of(write), authorship(write.by, stamp));
             let chunk = author(heard_of, &edits, &by);
             prop_assert_eq!(&chunk, &by_automerge(heard_of, &edits, &by));
@@ -204,7 +204,7 @@ fn another_encoding_of_the_same_operations_is_left_to_the_trial() {
 }
 
 #[test]
-fn what_was_made_apart_is_left_to_the_trial() {
+fn concurrent_changes_skip_the_fast_path() {
     let state = started();
     let first = author(&state, &[Edit::set("data.a", Scalar::str("z"))], &authorship(1, 2)).unwrap();
     let disputed = validation::admit(&merge_cache(), &state, &sealed(1, &first), &first).unwrap();

@@ -29,17 +29,17 @@ impl World {
         let nonce = [9; 32];
         let cluster = cluster_id(&id(1), &nonce);
         let mut world = World { cluster, members: Members::default(), next: 0 };
-        world.say(1, Body::Founding { nonce, name: "n1".into(), stamp: Hlc(1) });
+        world.sign_record(1, Body::Founding { nonce, name: "n1".into(), stamp: Hlc(1) });
         world
     }
 
     /// Returns whether the record was accepted.
-    fn say(&mut self, by: u64, body: Body) -> bool {
+    fn sign_record(&mut self, by: u64, body: Body) -> bool {
         self.next += 1;
-        self.say_as(by, Sequence { boot: 1, number: self.next }, body)
+        self.insert_as(by, Sequence { boot: 1, number: self.next }, body)
     }
 
-    fn say_as(&mut self, by: u64, sequence: Sequence, body: Body) -> bool {
+    fn insert_as(&mut self, by: u64, sequence: Sequence, body: Body) -> bool {
         let envelope = Arc::new(Envelope::seal(&keys(by), &self.cluster, sequence, &body));
         let is_taken = self.members.insert(&self.cluster, &envelope, body).is_some();
         self.members.settle();
@@ -52,12 +52,12 @@ impl World {
 
     fn admit(&mut self, by: u64, of: u64) -> bool {
         let body = self.admission(id(of), 10 + self.next);
-        self.say(by, body)
+        self.sign_record(by, body)
     }
 
     fn remove(&mut self, by: u64, of: u64) -> bool {
         let seen = self.members.admitted_by(&id(of));
-        self.say(by, Body::Removal { node: id(of), stamp: Hlc(1_000_000), seen })
+        self.sign_record(by, Body::Removal { node: id(of), stamp: Hlc(1_000_000), seen })
     }
 }
 
@@ -75,9 +75,9 @@ fn a_removed_key_that_admits_again_whom_it_had_admitted_throws_nobody_out() {
 fn a_removed_key_brings_nobody_back_that_has_left() {
     let mut world = World::founded();
     assert!(world.admit(1, 2) && world.admit(2, 3) && world.remove(1, 2));
-    world.say(3, Body::Departure { stamp: Hlc(2_000_000) });
+    world.sign_record(3, Body::Departure { stamp: Hlc(2_000_000) });
     let again = world.admission(id(3), 3_000_000);
-    assert!(world.say(2, again));
+    assert!(world.sign_record(2, again));
     assert!(!world.members.is_active(&id(3)));
 }
 
@@ -88,9 +88,9 @@ fn a_removed_key_brings_nobody_back_under_a_number_that_it_had_left_free() {
     assert!(world.admit(1, 2) && world.admit(2, 3));
     world.next = 200;
     assert!(world.admit(2, 4) && world.remove(1, 2));
-    world.say(3, Body::Departure { stamp: Hlc(2_000_000) });
+    world.sign_record(3, Body::Departure { stamp: Hlc(2_000_000) });
     let again = world.admission(id(3), 3_000_000);
-    assert!(world.say_as(2, Sequence { boot: 1, number: 150 }, again));
+    assert!(world.insert_as(2, Sequence { boot: 1, number: 150 }, again));
     assert!(!world.members.is_active(&id(3)) && world.members.is_active(&id(4)));
 }
 
@@ -104,8 +104,8 @@ fn whoever_lets_in_made_up_nodes_by_the_thousand_takes_nobody_with_it_whom_it_le
         let body = world.admission(NodeId(node), 5);
         // Signatures are checked by the store.
         world.next += 1;
-        let said = Envelope::seal(&keys(2), &world.cluster, Sequence { boot: 1, number: world.next }, &body);
-        world.members.insert(&world.cluster, &Arc::new(said), body);
+        let envelope = Envelope::seal(&keys(2), &world.cluster, Sequence { boot: 1, number: world.next }, &body);
+        world.members.insert(&world.cluster, &Arc::new(envelope), body);
     }
     assert!(world.remove(1, 2));
     assert!([1, 3, 4].iter().all(|n| world.members.is_active(&id(*n))));
@@ -121,24 +121,24 @@ fn strangers_that_leave_and_nodes_with_long_names_fill_nobodys_disk() {
         stamp: Hlc(5),
         role: Role::Member,
     };
-    assert!(!world.say(1, long));
+    assert!(!world.sign_record(1, long));
     assert!(world.admit(1, 2));
-    assert!(world.say(77, Body::Departure { stamp: Hlc(5) }), "its admission may come later");
-    world.members.bytes = MAX_STATEMENT_BYTES;
-    assert!(!world.say(78, Body::Departure { stamp: Hlc(5) }), "there is no room for strangers");
+    assert!(world.sign_record(77, Body::Departure { stamp: Hlc(5) }), "its admission may come later");
+    world.members.bytes = MAX_RECORD_BYTES;
+    assert!(!world.sign_record(78, Body::Departure { stamp: Hlc(5) }), "there is no room for strangers");
     assert!(!world.admit(1, 3), "nor for anybody new");
-    assert!(world.say(2, Body::Departure { stamp: Hlc(500) }), "who is in may leave");
+    assert!(world.sign_record(2, Body::Departure { stamp: Hlc(500) }), "who is in may leave");
 }
 
 #[test]
-fn what_was_said_before_and_is_replayed_changes_nothing() {
+fn replayed_messages_change_nothing() {
     let mut world = World::founded();
     let early = Sequence { boot: 1, number: 1_000 };
     let admission = world.admission(id(2), 5);
-    assert!(world.say_as(1, early, admission.clone()));
-    assert!(!world.say_as(1, early, admission.clone()), "known");
+    assert!(world.insert_as(1, early, admission.clone()));
+    assert!(!world.insert_as(1, early, admission.clone()), "known");
     assert!(world.remove(1, 2));
-    assert!(!world.say_as(1, early, admission));
+    assert!(!world.insert_as(1, early, admission));
     assert!(!world.members.is_active(&id(2)));
 }
 
@@ -150,19 +150,19 @@ fn whoever_fills_up_all_statements_can_still_be_removed_and_only_by_members() {
     let flood =
         Arc::new(Envelope::seal(&keys(2), &world.cluster, Sequence { boot: 9, number: 9 }, &world.admission(id(4), 4)));
     let body = world.admission(id(4), 4);
-    for n in 0..MAX_STATEMENTS as u64 {
+    for n in 0..MAX_RECORDS as u64 {
         let mut node = [0xee; 32];
         node[..8].copy_from_slice(&n.to_be_bytes());
         let name = (NodeId(node), ADMISSION, id(2));
         world.members.envelopes.insert(name, flood.clone());
-        world.members.statements.insert(name, body.clone());
+        world.members.records.insert(name, body.clone());
     }
     assert!(!world.admit(1, 5), "there is no room for admissions");
     assert!(world.remove(1, 2), "but for its removal there is");
     assert!(!world.members.is_active(&id(2)) && world.members.is_active(&id(3)));
     assert!(!world.remove(99, 3), "of a stranger there is not");
     let body = |n: u64| Body::Removal { node: id(n), stamp: Hlc(5), seen: Vec::new() };
-    assert!(!world.say(3, body(88)), "nor of somebody whom nobody knows");
+    assert!(!world.sign_record(3, body(88)), "nor of somebody whom nobody knows");
 }
 
 /// The duration is printed, not asserted.

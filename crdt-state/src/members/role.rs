@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use skein_gossip::NodeId;
 
-use super::{Member, Members, StatementName};
+use super::{Member, MemberRecordKey, Members};
 use crate::envelope::Body;
 
 /// What a node was admitted as.
@@ -64,12 +64,14 @@ impl Members {
     }
 
     /// The nodes with a valid chain of admissions to the founder, each with its highest role.
-    pub(super) fn reached(&self, counts: impl Fn(&StatementName) -> bool) -> BTreeMap<NodeId, Role> {
-        let (mut said, mut open) = (BTreeMap::<NodeId, Vec<(NodeId, Role)>>::new(), Vec::new());
-        for (name, body) in &self.statements {
+    pub(super) fn reached(&self, counts: impl Fn(&MemberRecordKey) -> bool) -> BTreeMap<NodeId, Role> {
+        let (mut admitted_by_author, mut open) = (BTreeMap::<NodeId, Vec<(NodeId, Role)>>::new(), Vec::new());
+        for (name, body) in &self.records {
             match body {
                 Body::Founding { .. } => open.push((name.0, Role::Member)),
-                Body::Admission { role, .. } if counts(name) => said.entry(name.2).or_default().push((name.0, *role)),
+                Body::Admission { role, .. } if counts(name) => {
+                    admitted_by_author.entry(name.2).or_default().push((name.0, *role))
+                }
                 _ => {}
             }
         }
@@ -80,7 +82,7 @@ impl Members {
             }
             reached.insert(node, role);
             if role == Role::Member {
-                open.extend(said.remove(&node).into_iter().flatten());
+                open.extend(admitted_by_author.remove(&node).into_iter().flatten());
             }
         }
         reached
@@ -110,7 +112,7 @@ mod tests {
     use crate::envelope::{Envelope, Sequence};
     use crate::{ClusterId, Hlc};
 
-    type Said = (Arc<Envelope>, Body);
+    type SignedRecord = (Arc<Envelope>, Body);
 
     fn keys(n: u8) -> Keypair {
         Keypair::from_secret([n; 32])
@@ -124,25 +126,25 @@ mod tests {
         cluster_id(&id(1), &[9; 32])
     }
 
-    fn say(by: u8, number: u64, body: Body) -> Said {
+    fn sign_record(by: u8, number: u64, body: Body) -> SignedRecord {
         (Arc::new(Envelope::seal(&keys(by), &cluster(), Sequence { boot: 1, number }, &body)), body)
     }
 
-    fn founding() -> Said {
-        say(1, 1, Body::Founding { nonce: [9; 32], name: "n1".into(), stamp: Hlc(1) })
+    fn founding() -> SignedRecord {
+        sign_record(1, 1, Body::Founding { nonce: [9; 32], name: "n1".into(), stamp: Hlc(1) })
     }
 
-    fn admission(by: u8, of: u8, at: u64, role: Role) -> Said {
+    fn admission(by: u8, of: u8, at: u64, role: Role) -> SignedRecord {
         let body = Body::Admission { node: id(of), name: format!("n{of}"), token: [of; 32], stamp: Hlc(at), role };
-        say(by, at, body)
+        sign_record(by, at, body)
     }
 
     /// A removal that lists no records as seen.
-    fn removal(by: u8, at: u64, of: u8) -> Said {
-        say(by, at, Body::Removal { node: id(of), stamp: Hlc(at), seen: Vec::new() })
+    fn removal(by: u8, at: u64, of: u8) -> SignedRecord {
+        sign_record(by, at, Body::Removal { node: id(of), stamp: Hlc(at), seen: Vec::new() })
     }
 
-    fn members(all: &[Said]) -> Members {
+    fn members(all: &[SignedRecord]) -> Members {
         let mut members = Members::default();
         for (envelope, body) in all {
             members.insert(&cluster(), envelope, body.clone());
@@ -157,7 +159,7 @@ mod tests {
     }
 
     /// Two members, and an observer that tries to admit and remove nodes.
-    fn cluster_with_an_observer() -> Vec<Said> {
+    fn cluster_with_an_observer() -> Vec<SignedRecord> {
         vec![
             founding(),
             admission(1, 2, 2, Role::Member),
@@ -181,7 +183,7 @@ mod tests {
     #[test]
     fn an_observer_does_not_let_somebody_in_again_who_left() {
         let mut all = cluster_with_an_observer();
-        all.push(say(2, 30, Body::Departure { stamp: Hlc(30) }));
+        all.push(sign_record(2, 30, Body::Departure { stamp: Hlc(30) }));
         all.push(admission(3, 2, 31, Role::Member));
         assert_eq!(standing(&members(&all)), [(1, Role::Member), (3, Role::Observer)]);
         all.push(admission(1, 2, 32, Role::Member));
@@ -189,14 +191,14 @@ mod tests {
     }
 
     #[test]
-    fn an_observer_leaves_by_its_own_word() {
+    fn an_observer_can_sign_its_own_departure() {
         let mut all = cluster_with_an_observer();
-        all.push(say(3, 30, Body::Departure { stamp: Hlc(30) }));
+        all.push(sign_record(3, 30, Body::Departure { stamp: Hlc(30) }));
         assert!(!members(&all).is_active(&id(3)) && members(&all).observers().contains(&id(3)));
     }
 
     #[test]
-    fn who_is_let_in_as_a_member_later_on_is_one_and_all_that_it_said_counts() {
+    fn promoting_an_observer_validates_its_earlier_records() {
         let mut all = cluster_with_an_observer();
         all.push(admission(2, 3, 40, Role::Member));
         let members = members(&all);
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_a_member_stays_one_whoever_admits_it_as_an_observer() {
+    fn admission_as_an_observer_does_not_demote_a_member() {
         let all = [founding(), admission(1, 2, 9, Role::Member), admission(2, 3, 4, Role::Member)];
         let mut lower = all.to_vec();
         lower.push(admission(1, 3, 2, Role::Observer));
@@ -227,13 +229,13 @@ mod tests {
     fn a_removed_key_makes_no_member_of_whom_it_had_admitted_as_an_observer() {
         let mut all = vec![founding(), admission(1, 2, 2, Role::Member), admission(2, 3, 3, Role::Observer)];
         let seen = members(&all).admitted_by(&id(2));
-        all.push(say(1, 20, Body::Removal { node: id(2), stamp: Hlc(20), seen }));
+        all.push(sign_record(1, 20, Body::Removal { node: id(2), stamp: Hlc(20), seen }));
         all.push(admission(2, 3, 90, Role::Member));
         assert_eq!(standing(&members(&all)), [(1, Role::Member), (3, Role::Observer)]);
     }
 
     #[test]
-    fn who_is_a_member_by_a_word_that_a_removal_cuts_is_what_the_others_say() {
+    fn a_voided_admission_leaves_the_role_that_other_admissions_grant() {
         let mut all = vec![founding(), admission(1, 2, 2, Role::Member), admission(1, 3, 3, Role::Observer)];
         all.push(admission(2, 3, 60, Role::Member));
         assert_eq!(standing(&members(&all))[2], (3, Role::Member));
@@ -251,11 +253,11 @@ mod tests {
             all.push(admission(1, 7, 7, Role::Observer));
             all.push(admission(2, 8, 8, Role::Member));
             all.push(removal(7, 21, 8));
-            all.push(say(8, 30, Body::Departure { stamp: Hlc(30) }));
+            all.push(sign_record(8, 30, Body::Departure { stamp: Hlc(30) }));
             all.push(admission(7, 8, 31, Role::Member));
             all.push(admission(1, 3, 40, if promoted { Role::Member } else { Role::Observer }));
             let wanted = standing(&members(&all));
-            let shuffled: Vec<Said> = order.into_iter().map(|i| all[i].clone()).collect();
+            let shuffled: Vec<SignedRecord> = order.into_iter().map(|i| all[i].clone()).collect();
             let heard = members(&shuffled);
             prop_assert_eq!(standing(&heard), wanted);
             prop_assert!(promoted || !heard.is_known(&id(4)));

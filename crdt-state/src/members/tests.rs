@@ -8,7 +8,7 @@ fn keys(n: u8) -> Keypair {
     Keypair::from_secret([n; 32])
 }
 
-fn say(cluster: &ClusterId, by: u8, number: u64, body: Body) -> (Arc<Envelope>, Body) {
+fn sign_record(cluster: &ClusterId, by: u8, number: u64, body: Body) -> (Arc<Envelope>, Body) {
     (Arc::new(Envelope::seal(&keys(by), cluster, Sequence { boot: 1, number }, &body)), body)
 }
 
@@ -16,19 +16,19 @@ fn admission(cluster: &ClusterId, by: u8, of: u8) -> (Arc<Envelope>, Body) {
     let node = keys(of).node_id();
     let body =
         Body::Admission { node, name: format!("n{of}"), token: [1; 32], stamp: Hlc(u64::from(of)), role: Role::Member };
-    say(cluster, by, u64::from(of), body)
+    sign_record(cluster, by, u64::from(of), body)
 }
 
-fn statements() -> (ClusterId, Vec<(Arc<Envelope>, Body)>) {
+fn records() -> (ClusterId, Vec<(Arc<Envelope>, Body)>) {
     let nonce = [9; 32];
     let cluster = cluster_id(&keys(1).node_id(), &nonce);
     let founding = Body::Founding { nonce, name: "n1".into(), stamp: Hlc(1) };
     let all = vec![
-        say(&cluster, 1, 1, founding),
+        sign_record(&cluster, 1, 1, founding),
         admission(&cluster, 1, 2),
         admission(&cluster, 2, 3),
         admission(&cluster, 3, 4),
-        say(&cluster, 3, 9, Body::Departure { stamp: Hlc(50) }),
+        sign_record(&cluster, 3, 9, Body::Departure { stamp: Hlc(50) }),
         admission(&cluster, 77, 78),
     ];
     (cluster, all)
@@ -36,8 +36,8 @@ fn statements() -> (ClusterId, Vec<(Arc<Envelope>, Body)>) {
 
 proptest! {
     #[test]
-    fn in_whatever_order_statements_arrive_the_members_are_the_same(order in Just((0..6usize).collect::<Vec<_>>()).prop_shuffle()) {
-        let (cluster, all) = statements();
+    fn membership_is_independent_of_record_order(order in Just((0..6usize).collect::<Vec<_>>()).prop_shuffle()) {
+        let (cluster, all) = records();
         let mut members = Members::default();
         for i in order {
             members.insert(&cluster, &all[i].0, all[i].1.clone());
@@ -51,21 +51,22 @@ proptest! {
 }
 
 #[test]
-fn who_leaves_is_out_and_who_is_let_in_again_is_in() {
-    let (cluster, all) = statements();
+fn a_departed_node_can_be_readmitted() {
+    let (cluster, all) = records();
     let mut members = Members::default();
     for (envelope, body) in &all {
         members.insert(&cluster, envelope, body.clone());
         members.settle();
     }
     let node = keys(3).node_id();
-    assert_eq!(members.latest_word_on(&node), Hlc(50));
+    assert_eq!(members.latest_stamp_about(&node), Hlc(50));
     let admission = Body::Admission { node, name: "n3".into(), token: [1; 32], stamp: Hlc(51), role: Role::Member };
-    let (envelope, body) = say(&cluster, 2, 20, admission);
+    let (envelope, body) = sign_record(&cluster, 2, 20, admission);
     members.insert(&cluster, &envelope, body);
     members.settle();
     assert!(members.is_active(&node));
-    let (envelope, body) = say(&cluster, 3, 10, Body::Departure { stamp: members.latest_word_on(&node).next(0) });
+    let (envelope, body) =
+        sign_record(&cluster, 3, 10, Body::Departure { stamp: members.latest_stamp_about(&node).next(0) });
     members.insert(&cluster, &envelope, body);
     members.settle();
     assert!(!members.is_active(&node));
@@ -73,8 +74,9 @@ fn who_leaves_is_out_and_who_is_let_in_again_is_in() {
 
 #[test]
 fn nobody_founds_somebody_elses_cluster() {
-    let (cluster, _) = statements();
-    let (envelope, body) = say(&cluster, 5, 1, Body::Founding { nonce: [9; 32], name: "x".into(), stamp: Hlc(0) });
+    let (cluster, _) = records();
+    let (envelope, body) =
+        sign_record(&cluster, 5, 1, Body::Founding { nonce: [9; 32], name: "x".into(), stamp: Hlc(0) });
     let mut members = Members::default();
     assert_eq!(members.insert(&cluster, &envelope, body), None);
     assert_eq!(members.iter().count(), 0);
@@ -83,10 +85,10 @@ fn nobody_founds_somebody_elses_cluster() {
 fn removal(cluster: &ClusterId, by: u8, number: u64, of: u8, seen: &[u8]) -> (Arc<Envelope>, Body) {
     // Each was admitted under its own number.
     let seen = seen.iter().map(|n| {
-        let said = removal::tag_of_admission(&(keys(*n).node_id(), ADMISSION, keys(of).node_id()));
-        Seen { said, sequence: Sequence { boot: 1, number: u64::from(*n) } }
+        let tag = removal::tag_of_admission(&(keys(*n).node_id(), ADMISSION, keys(of).node_id()));
+        Seen { tag, sequence: Sequence { boot: 1, number: u64::from(*n) } }
     });
-    say(cluster, by, number, Body::Removal { node: keys(of).node_id(), stamp: Hlc(60), seen: seen.collect() })
+    sign_record(cluster, by, number, Body::Removal { node: keys(of).node_id(), stamp: Hlc(60), seen: seen.collect() })
 }
 
 fn actives(of: &Members) -> Vec<u8> {
@@ -95,7 +97,7 @@ fn actives(of: &Members) -> Vec<u8> {
 
 /// A chain in which each node was admitted by the one before, and one more that the second admitted.
 fn chain() -> (ClusterId, Vec<(Arc<Envelope>, Body)>) {
-    let (cluster, all) = statements();
+    let (cluster, all) = records();
     let mut all: Vec<_> = all.into_iter().take(4).collect();
     all.push(admission(&cluster, 2, 5));
     (cluster, all)
@@ -121,7 +123,7 @@ fn who_was_removed_stays_out_whatever_is_said_later_and_whom_it_admitted_before_
         stamp: Hlc(99),
         role: Role::Member,
     };
-    all.push(say(&cluster, 1, 21, again));
+    all.push(sign_record(&cluster, 1, 21, again));
     let members = members_of(&cluster, &all);
     assert_eq!(actives(&members), [1, 3, 4, 5]);
     assert!(members.is_known(&keys(2).node_id()));
@@ -142,14 +144,14 @@ fn whom_a_removed_node_admitted_unseen_is_out_with_all_below_until_somebody_else
         stamp: Hlc(99),
         role: Role::Member,
     };
-    all.push(say(&cluster, 5, 22, again));
+    all.push(sign_record(&cluster, 5, 22, again));
     assert_eq!(actives(&members_of(&cluster, &all)), [1, 3, 4, 5]);
 }
 
 #[test]
-fn who_left_and_was_admitted_again_by_a_removed_node_alone_is_out() {
+fn readmission_by_a_removed_node_is_void() {
     let (cluster, mut all) = chain();
-    all.push(say(&cluster, 5, 9, Body::Departure { stamp: Hlc(50) }));
+    all.push(sign_record(&cluster, 5, 9, Body::Departure { stamp: Hlc(50) }));
     all.push(removal(&cluster, 1, 20, 2, &[3, 5]));
     let again = Body::Admission {
         node: keys(5).node_id(),
@@ -158,12 +160,12 @@ fn who_left_and_was_admitted_again_by_a_removed_node_alone_is_out() {
         stamp: Hlc(51),
         role: Role::Member,
     };
-    all.push(say(&cluster, 2, 30, again));
+    all.push(sign_record(&cluster, 2, 30, again));
     assert_eq!(actives(&members_of(&cluster, &all)), [1, 3, 4]);
 }
 
 #[test]
-fn of_two_removals_of_one_node_each_cuts_what_it_had_not_seen() {
+fn each_removal_of_a_node_voids_what_it_had_not_seen() {
     let (cluster, mut all) = chain();
     all.push(removal(&cluster, 1, 20, 2, &[3, 5]));
     all.push(removal(&cluster, 5, 20, 2, &[5]));
@@ -202,7 +204,7 @@ proptest! {
         let (cluster, mut all) = chain();
         all.push(removal(&cluster, 4, 20, 2, &[3]));
         all.push(removal(&cluster, 5, 20, 3, &[4]));
-        all.push(say(&cluster, 3, 30, Body::Departure { stamp: Hlc(70) }));
+        all.push(sign_record(&cluster, 3, 30, Body::Departure { stamp: Hlc(70) }));
         all.push(admission(&cluster, 3, 6));
         let wanted = actives(&members_of(&cluster, &all));
         let shuffled: Vec<_> = order.into_iter().map(|i| all[i].clone()).collect();

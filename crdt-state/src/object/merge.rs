@@ -83,8 +83,8 @@ impl ObjectState {
             values.insert(path.clone(), leaf.contenders().filter(stays).collect());
         }
         for (actor, sequence, kept) in unseen() {
-            let Some(said) = signed.get(&kept.id) else { continue };
-            let (expanded, change) = validation::read_alone(said)?;
+            let Some(opened) = signed.get(&kept.id) else { continue };
+            let (expanded, change) = validation::read_alone(opened)?;
             if change.actor != actor || change.sequence != sequence {
                 return Err(ValidationError::Invalid("a checkpoint that gives a change another actor or number"));
             }

@@ -41,8 +41,8 @@ fn a_lease_that_is_renewed_for_ever_is_one_change_in_memory_and_on_disk() {
         }
     };
     for second in 0..200 {
-        let said = renew(&mut a, at(1000 * second + 1000), 3, "a");
-        assert!(said.iter().all(|said| b.receive(at(1), said) == Received::Applied));
+        let envelopes = renew(&mut a, at(1000 * second + 1000), 3, "a");
+        assert!(envelopes.iter().all(|envelope| b.receive(at(1), envelope) == Received::Applied));
         write(&mut a);
     }
     for store in [&a, &b] {
@@ -62,11 +62,11 @@ fn a_lease_that_is_renewed_for_ever_is_one_change_in_memory_and_on_disk() {
 fn the_later_decision_stands_in_whatever_order_they_come_and_the_other_is_known_to_be_over() {
     let (mut a, mut b) = fixture::pair(at(1));
     let born = renew(&mut a, at(1), 1, "nobody");
-    born.iter().for_each(|said| drop(b.receive(at(1), said)));
+    born.iter().for_each(|envelope| drop(b.receive(at(1), envelope)));
     let early = renew(&mut a, at(900_000), 4, "a");
     let late = renew(&mut b, at(2_000), 5, "b");
-    assert!(late.iter().all(|said| a.receive(at(900_000), said) == Received::Applied));
-    assert!(early.iter().all(|said| b.receive(at(900_000), said) == Received::Known));
+    assert!(late.iter().all(|envelope| a.receive(at(900_000), envelope) == Received::Applied));
+    assert!(early.iter().all(|envelope| b.receive(at(900_000), envelope) == Received::Known));
     assert_eq!((holder(&a), holder(&b)), (Some("b"), Some("b")));
     assert_eq!(a.state_hash(), b.state_hash());
     assert!(b.includes(&early), "it needs nothing of it");
@@ -84,7 +84,7 @@ fn a_history_of_an_earlier_release_ends_with_the_first_snapshot_and_changes_of_i
     let first = renew(&mut a, at(100), 2, "a");
     assert_eq!(b.receive(at(1), &first[0]), Received::Applied);
     // Their dependencies are gone and must not be requested.
-    assert!(history[1..].iter().all(|said| b.receive(at(1), said) == Received::Known));
+    assert!(history[1..].iter().all(|envelope| b.receive(at(1), envelope) == Received::Known));
     assert_eq!(a.state_hash(), b.state_hash());
     assert_eq!(b.object(&key()).unwrap().get("spec.leaseTransitions"), Some(&Scalar::Int(8)));
     // An earlier release goes on from it as from any change.
@@ -94,7 +94,7 @@ fn a_history_of_an_earlier_release_ends_with_the_first_snapshot_and_changes_of_i
 }
 
 #[test]
-fn who_wrote_a_field_is_known_though_others_repeat_it() {
+fn a_snapshot_keeps_the_writer_of_each_field() {
     let (mut a, _) = fixture::pair(at(1));
     let label = "metadata.labels.app";
     a.edit(at(5), &key(), &[Edit::set(label, Scalar::str("x"))], &message("helm", 1, false)).unwrap();
@@ -120,7 +120,7 @@ fn no_other_kind_can_be_replaced_as_a_whole() {
 }
 
 #[test]
-fn what_a_disk_has_lost_of_a_lease_counts_no_more_once_a_later_term_has_decided() {
+fn a_later_term_supersedes_lost_lease_changes() {
     let (mut a, _) = fixture::pair(at(1));
     renew(&mut a, at(1000), 3, "a");
     let mut rows: Vec<_> = a
@@ -132,7 +132,7 @@ fn what_a_disk_has_lost_of_a_lease_counts_no_more_once_a_later_term_has_decided(
     rows[last].2[40] ^= 1;
     let mut again = fixture::store(1, 2);
     assert_eq!(again.restore(at(2000), rows).len(), 1);
-    again.was_hurt_in_term(3);
+    again.set_lost_changes_term(3);
     renew(&mut again, at(3000), 3, "b");
     assert!(again.has_lost_changes(&key()), "whoever leads may not have known of it");
     renew(&mut again, at(4000), 4, "b");

@@ -18,7 +18,7 @@ impl Store {
 
     /// A timestamp after all records about a node: the later of admission and departure wins, and clocks may be skewed.
     pub(super) fn tick_on_member(&mut self, now: Now, node: &NodeId) -> Hlc {
-        self.tick(now).max(self.members.latest_word_on(node).next(0))
+        self.tick(now).max(self.members.latest_stamp_about(node).next(0))
     }
 
     pub(super) fn observe(&mut self, now: Now, stamp: Hlc) {

@@ -47,13 +47,13 @@ impl Default for Compaction {
 
 impl Compaction {
     /// Buffers a change with missing dependencies, which a checkpoint may cover.
-    pub(super) fn keep(&mut self, key: &ObjectKey, chunk: &[u8], said: &Opened) {
+    pub(super) fn keep(&mut self, key: &ObjectKey, chunk: &[u8], opened: &Opened) {
         if let (true, Ok(id)) = (checkpoint::is_allowed(key), validation::check_chunk(chunk)) {
-            self.room_for(key, said).changes.insert(id, said.clone());
+            self.room_for(key, opened).changes.insert(id, opened.clone());
         }
     }
 
-    fn room_for(&mut self, key: &ObjectKey, said: &Opened) -> &mut Waiting {
+    fn room_for(&mut self, key: &ObjectKey, opened: &Opened) -> &mut Waiting {
         if self.waiting.is_empty() || self.waiting_bytes > MAX_WAITING_BYTES {
             self.waiting_bytes = 0;
             let mut room = 0..MAX_WAITING_CHECKPOINTS;
@@ -68,7 +68,7 @@ impl Compaction {
                 waiting.changes.retain(|id, _| named.contains(id));
             }
         }
-        self.waiting_bytes += said.envelope().size();
+        self.waiting_bytes += opened.envelope().size();
         self.waiting.entry(key.clone()).or_default()
     }
 
@@ -113,7 +113,7 @@ impl Store {
 
     fn is_due(&self, object: &ObjectState) -> bool {
         // Peers reject checkpoints signed by a removed node, and this disk may come from one.
-        let is_foreign = object.checkpoint().is_some_and(|said| said.author() != self.me());
+        let is_foreign = object.checkpoint().is_some_and(|envelope| envelope.author() != self.me());
         (is_foreign || object.uncompacted() >= self.compaction.after) && checkpoint::is_allowed(object.key())
     }
 
@@ -146,23 +146,23 @@ impl Store {
         let new = after.changes().values().filter(|change| !before.changes().contains_key(&change.id));
         let new = new.map(|change| (&change.id, Some(&change.envelope))).chain([(&checkpoint::ROW, Some(&signed))]);
         let gone = before.changes().keys().filter(|id| !after.changes().contains_key(id)).map(|id| (id, None));
-        self.records.extend(new.chain(gone).map(|(id, said)| Record {
+        self.records.extend(new.chain(gone).map(|(id, incoming)| Record {
             table: tables::CHANGES,
             key: change_row(key, id).into(),
-            value: said.map(|said| said.encode().into()),
+            value: incoming.map(|incoming| incoming.encode().into()),
         }));
         self.has_format_2 = true;
         self.compaction.due.remove(key);
         Some(Arc::new(after))
     }
 
-    pub(super) fn receive_checkpoint(&mut self, now: Now, theirs: &Checkpoint, said: &Opened) -> Received {
+    pub(super) fn receive_checkpoint(&mut self, now: Now, theirs: &Checkpoint, opened: &Opened) -> Received {
         if !theirs.is_well_formed() {
             return Received::Refused("a checkpoint that no node makes".into());
         }
         let (key, state) = (&theirs.key, self.state_of(&theirs.key));
         // Checkpoints are not relayed: a node that merged one before the removal sends the result in its own.
-        let is_removed = self.members.get(&said.envelope().author()).is_some_and(|member| member.is_removed());
+        let is_removed = self.members.get(&opened.envelope().author()).is_some_and(|member| member.is_removed());
         // Of a fork both sides would count as replaced. The change itself comes along, and shows who is to blame.
         if is_removed || !self.incarnations.is_live(key) || state.is_forked_from(theirs) {
             return Received::Over;
@@ -170,11 +170,11 @@ impl Store {
         if state.covers(theirs) {
             return Received::Known;
         }
-        let waiting = self.compaction.room_for(key, said);
+        let waiting = self.compaction.room_for(key, opened);
         match state.joined(theirs, &waiting.changes) {
             Ok(joined) => self.put_with_checkpoint(now, joined),
             Err(ValidationError::Missing(missing)) => {
-                waiting.checkpoint = Some(said.clone());
+                waiting.checkpoint = Some(opened.clone());
                 Received::Missing(key.clone(), missing)
             }
             Err(error) => Received::Contradicts(format!("{key}: {error}")),
@@ -210,18 +210,18 @@ impl Store {
     /// is not among them.
     pub(super) fn restore_checkpoint<'a>(
         &mut self,
-        said: &Opened,
+        opened: &Opened,
         rows: impl Iterator<Item = &'a Opened>,
     ) -> Option<Arc<ObjectState>> {
-        let Body::Checkpoint(checkpoint) = said.body() else { return None };
+        let Body::Checkpoint(checkpoint) = opened.body() else { return None };
         self.has_format_2 = true;
-        let by_hash = |said: &Opened| match said.body() {
-            Body::Change { chunk, .. } => Some((validation::check_chunk(chunk).ok()?, said.clone())),
+        let by_hash = |opened: &Opened| match opened.body() {
+            Body::Change { chunk, .. } => Some((validation::check_chunk(chunk).ok()?, opened.clone())),
             _ => None,
         };
         let empty = ObjectState::empty(checkpoint.key.clone());
         let state = empty.joined(checkpoint, &rows.filter_map(by_hash).collect()).ok()?;
-        Some(Arc::new(state.compacted(checkpoint, said.envelope().clone(), self.compaction.after)))
+        Some(Arc::new(state.compacted(checkpoint, opened.envelope().clone(), self.compaction.after)))
     }
 }
 

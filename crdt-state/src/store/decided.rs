@@ -13,8 +13,8 @@ impl Store {
     /// The envelopes that a peer with `heads` lacks for a name: its tombstone, then the current incarnation's changes in causal order.
     #[must_use]
     pub fn all_since(&self, name: &NameKey, heads: &[WriteId]) -> Vec<Arc<Envelope>> {
-        let life = self.current_incarnation(name);
-        let object = life.as_ref().and_then(|key| self.object(key));
+        let incarnation_key = self.current_incarnation(name);
+        let object = incarnation_key.as_ref().and_then(|key| self.object(key));
         let news = object.map(|object| object.envelopes_since(heads)).unwrap_or_default();
         self.deletion(name).into_iter().chain(news).collect()
     }
@@ -29,17 +29,17 @@ impl Store {
     #[must_use]
     pub fn has_lost_changes(&self, key: &ObjectKey) -> bool {
         let is_here = |id: &WriteId| self.object(key).is_some_and(|object| object.changes().contains_key(id));
-        self.hurt.changes(key).any(|id| !is_here(id)) && !self.is_decided_since(key)
+        self.lost_changes.changes(key).any(|id| !is_here(id)) && !self.is_decided_since(key)
     }
 
     /// Sets the latest term in which a lost change can have been decided.
-    pub fn was_hurt_in_term(&mut self, term: u64) {
-        self.hurt.term = term;
+    pub fn set_lost_changes_term(&mut self, term: u64) {
+        self.lost_changes.term = term;
     }
 
     /// Whether an object was decided in a term after any lost change. That term's leader read from a majority without this node.
     fn is_decided_since(&self, key: &ObjectKey) -> bool {
-        let later = |change: &Arc<StoredChange>| change.snapshot && change.decided > Some(self.hurt.term);
+        let later = |change: &Arc<StoredChange>| change.snapshot && change.decided > Some(self.lost_changes.term);
         self.object(key).is_some_and(|object| object.changes().values().any(later))
     }
 
@@ -47,7 +47,7 @@ impl Store {
     #[must_use]
     pub fn has_lost_changes_of(&self, kind: &Kind) -> bool {
         let has_lost = |key: &ObjectKey| key.kind() == kind && self.could_live(key) && self.has_lost_changes(key);
-        self.hurt.objects().any(|key| has_lost(&key))
+        self.lost_changes.objects().any(|key| has_lost(&key))
     }
 
     /// A hash of a kind's live objects, changes and deletion numbers. A node that missed a deletion would reuse its incarnation.
@@ -62,9 +62,9 @@ impl Store {
             object.heads().iter().for_each(|head| hasher.update(head.0));
         }
         for (name, over) in self.deletions().filter(|(name, _)| name.kind() == kind) {
-            let life = name.with_incarnation(over).to_string();
-            hasher.update((life.len() as u64).to_be_bytes());
-            hasher.update(life);
+            let incarnation_key = name.with_incarnation(over).to_string();
+            hasher.update((incarnation_key.len() as u64).to_be_bytes());
+            hasher.update(incarnation_key);
         }
         hasher.finalize().into()
     }
@@ -73,8 +73,8 @@ impl Store {
     /// dependencies, but those of one term are sequential. True if dropped history leaves it open.
     #[must_use]
     pub fn is_decided_concurrently(&self, key: &ObjectKey, heads: &[WriteId], term: Option<u64>) -> bool {
-        let apart = self.object(key).map(|object| object.changes_since(heads)).unwrap_or_default();
-        apart.iter().any(|change| change.decided.is_some() && !(change.snapshot && change.decided == term))
+        let concurrent = self.object(key).map(|object| object.changes_since(heads)).unwrap_or_default();
+        concurrent.iter().any(|change| change.decided.is_some() && !(change.snapshot && change.decided == term))
     }
 }
 
@@ -104,15 +104,15 @@ mod tests {
     }
 
     #[test]
-    fn of_two_decisions_that_were_made_apart_the_later_term_holds_though_its_clock_is_behind() {
+    fn the_later_term_wins_concurrent_decisions_despite_a_slow_clock() {
         let (mut a, mut b) = fixture::pair(at(1));
         let key = lease().with_incarnation(1);
         let born = a.edit(at(1_000), &key, &holder("nobody"), &decided(1)).unwrap();
-        born.iter().for_each(|said| drop(b.receive(at(1_000), said)));
+        born.iter().for_each(|envelope| drop(b.receive(at(1_000), envelope)));
         let early = a.edit(at(900_000), &key, &holder("a"), &decided(4)).unwrap();
         let late = b.edit(at(2_000), &key, &holder("b"), &decided(5)).unwrap();
-        late.iter().for_each(|said| drop(a.receive(at(900_000), said)));
-        early.iter().for_each(|said| drop(b.receive(at(900_000), said)));
+        late.iter().for_each(|envelope| drop(a.receive(at(900_000), envelope)));
+        early.iter().for_each(|envelope| drop(b.receive(at(900_000), envelope)));
         for store in [&a, &b] {
             assert_eq!(store.object(&key).unwrap().get("spec.holderIdentity"), Some(&Scalar::str("b")));
         }
@@ -120,11 +120,11 @@ mod tests {
     }
 
     #[test]
-    fn a_decision_is_apart_from_one_that_was_made_without_it_and_not_from_one_that_was_built_on_it() {
+    fn decisions_are_concurrent_unless_one_depends_on_the_other() {
         let (mut a, mut b) = fixture::pair(at(1));
         let key = lease().with_incarnation(1);
         let born = a.edit(at(1), &key, &holder("nobody"), &decided(0)).unwrap();
-        born.iter().for_each(|said| drop(b.receive(at(1), said)));
+        born.iter().for_each(|envelope| drop(b.receive(at(1), envelope)));
         let heads = a.object(&key).unwrap().heads().to_vec();
         assert!(!b.is_decided_concurrently(&key, &heads, None), "it is the same state");
         let plain = b.edit(at(2), &key, &[Edit::set("spec.leaseTransitions", Scalar::Int(1))], "m\tu").unwrap();
@@ -134,10 +134,10 @@ mod tests {
         assert!(b.is_decided_concurrently(&key, &heads, None));
         let news = b.all_since(&lease(), &heads);
         assert_eq!(news.len(), 2);
-        news.iter().for_each(|said| drop(a.receive(at(3), said)));
+        news.iter().for_each(|envelope| drop(a.receive(at(3), envelope)));
         a.edit(at(4), &key, &holder("a"), &decided(0)).unwrap();
         assert!(!b.has_changes(&key, a.object(&key).unwrap().heads()));
-        a.all_since(&lease(), &heads).iter().for_each(|said| drop(b.receive(at(4), said)));
+        a.all_since(&lease(), &heads).iter().for_each(|envelope| drop(b.receive(at(4), envelope)));
         assert!(
             !b.is_decided_concurrently(&key, a.object(&key).unwrap().heads(), None),
             "it was built on what b decided"
@@ -154,9 +154,9 @@ mod tests {
         assert_eq!(a.hash_of(&kind), nothing, "another kind");
         let mut known = vec![nothing];
         for who in ["a", "b"] {
-            let said = a.edit(at(2), &key, &holder(who), &decided(1)).unwrap();
+            let envelopes = a.edit(at(2), &key, &holder(who), &decided(1)).unwrap();
             assert!(!known.contains(&a.hash_of(&kind)));
-            said.iter().for_each(|said| drop(b.receive(at(2), said)));
+            envelopes.iter().for_each(|envelope| drop(b.receive(at(2), envelope)));
             assert_eq!(a.hash_of(&kind), b.hash_of(&kind));
             known.push(a.hash_of(&kind));
         }
@@ -167,10 +167,10 @@ mod tests {
     }
 
     #[test]
-    fn what_this_disk_has_damaged_of_a_kind_is_lost_until_its_life_is_over() {
+    fn corrupt_changes_count_as_lost_until_their_object_is_deleted() {
         let (mut a, mut b) = fixture::pair(at(1));
         let (kind, key) = (Kind::new("Lease.coordination.k8s.io"), lease().with_incarnation(1));
-        let said = a.edit(at(1), &key, &holder("a"), &decided(1)).unwrap();
+        let envelopes = a.edit(at(1), &key, &holder("a"), &decided(1)).unwrap();
         let mut rows: Vec<_> = a.drain_records().into_iter().collect();
         let record = rows.iter_mut().rfind(|record| record.table == crate::store::tables::CHANGES).unwrap();
         let value: Vec<u8> = record.value.as_ref().unwrap().iter().rev().copied().collect();
@@ -179,20 +179,20 @@ mod tests {
         let (mut again, _) = fixture::pair(at(1));
         assert_eq!(again.restore(at(2), rows).len(), 1);
         assert!(again.has_lost_changes_of(&kind) && !again.has_lost_changes_of(&Kind::new("ConfigMap")));
-        said.iter().for_each(|said| drop(b.receive(at(2), said)));
+        envelopes.iter().for_each(|envelope| drop(b.receive(at(2), envelope)));
         let over = b.delete(at(3), &key).unwrap();
         again.receive(at(3), &over);
         assert!(!again.has_lost_changes_of(&kind));
     }
 
     #[test]
-    fn what_is_told_of_a_name_includes_that_its_earlier_life_is_over() {
+    fn the_state_of_a_name_includes_its_tombstone() {
         let (mut a, mut b) = fixture::pair(at(1));
         let first = lease().with_incarnation(1);
         let born = a.edit(at(1), &first, &holder("a"), &decided(1)).unwrap();
-        born.iter().for_each(|said| drop(b.receive(at(1), said)));
+        born.iter().for_each(|envelope| drop(b.receive(at(1), envelope)));
         a.delete(at(2), &first).unwrap();
-        a.all_since(&lease(), &[]).iter().for_each(|said| drop(b.receive(at(2), said)));
+        a.all_since(&lease(), &[]).iter().for_each(|envelope| drop(b.receive(at(2), envelope)));
         assert_eq!(b.current_incarnation(&lease()), None);
         assert_eq!(b.next_incarnation(&lease()), lease().with_incarnation(2));
     }
@@ -201,9 +201,9 @@ mod tests {
     fn a_node_knows_which_changes_its_disk_has_damaged_until_they_have_come_again() {
         let (mut a, mut b) = fixture::pair(at(1));
         let key = lease().with_incarnation(1);
-        let said: Vec<_> =
+        let envelopes: Vec<_> =
             (1..4).flat_map(|n| a.edit(at(n), &key, &holder(&n.to_string()), &decided(1)).unwrap()).collect();
-        said.iter().for_each(|said| drop(b.receive(at(4), said)));
+        envelopes.iter().for_each(|envelope| drop(b.receive(at(4), envelope)));
         let kept = b.drain_records().into_iter();
         let mut rows: Vec<_> =
             kept.filter_map(|row| Some((row.table.to_owned(), row.key.to_vec(), row.value?.to_vec()))).collect();
@@ -212,7 +212,7 @@ mod tests {
         let mut again = fixture::store(2, 2);
         assert_eq!(again.restore(at(5), rows).len(), 1);
         assert!(again.has_lost_changes(&key) && !again.has_lost_changes(&lease().with_incarnation(2)));
-        said.iter().for_each(|said| drop(again.receive(at(6), said)));
+        envelopes.iter().for_each(|envelope| drop(again.receive(at(6), envelope)));
         assert!(!again.has_lost_changes(&key));
     }
 }

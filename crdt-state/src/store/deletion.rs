@@ -18,7 +18,7 @@ impl Store {
         let seen = self.objects.get(key).map(|object| object.heads().iter().copied().chain(object.births()).collect());
         let seen = seen.unwrap_or_default();
         let body = Body::Deletion { name: key.name_key(), incarnation: key.incarnation(), stamp, seen };
-        Some(self.say(now, body))
+        Some(self.publish(now, body))
     }
 
     pub(super) fn receive_deletion(
@@ -27,9 +27,9 @@ impl Store {
         incarnation: u32,
         stamp: Hlc,
         seen: &[WriteId],
-        said: &Opened,
+        opened: &Opened,
     ) -> Received {
-        let envelope = said.envelope();
+        let envelope = opened.envelope();
         let key = name.with_incarnation(incarnation);
         if !key.check() || incarnation == u32::MAX {
             return Received::Refused("a key that no node makes".into());
@@ -46,11 +46,11 @@ impl Store {
             return Received::Known;
         }
         self.wanted.set(Item::Deletion(name.clone()), Some(u64::from(incarnation)));
-        self.records.push(deletion_record(name, Some(said.encoded())));
+        self.records.push(deletion_record(name, Some(opened.encoded())));
         self.sweep(name, Some((incarnation, envelope.author(), seen)));
         // The name's next incarnation follows from it, though the object may not be here.
         self.changed.insert(StoreChange::Object(key));
-        self.deletion_came(name, incarnation, envelope.author(), seen);
+        self.on_tombstone(name, incarnation, envelope.author(), seen);
         Received::Applied
     }
 
@@ -83,7 +83,7 @@ impl Store {
     /// Removes an object from memory and disk, and returns its last state.
     pub(super) fn remove_object(&mut self, key: &ObjectKey) -> Option<unseen::Last> {
         let object = self.objects.remove(key)?;
-        let last = unseen::Last { texts: self.let_go(key, &BTreeSet::new()), object: object.clone() };
+        let last = unseen::Last { external_values: self.let_go(key, &BTreeSet::new()), object: object.clone() };
         if let Some(kind) = self.by_kind.get_mut(key.kind()) {
             kind.remove(key);
         }

@@ -22,8 +22,8 @@ const MAX_ROTATION_AHEAD_MS: u64 = 24 * 3600 * 1000;
 pub(super) struct Locked(BTreeMap<Vec<u8>, Opened>);
 
 impl Locked {
-    pub(super) fn put(&mut self, row: Vec<u8>, said: Opened) {
-        self.0.insert(row, said);
+    pub(super) fn put(&mut self, row: Vec<u8>, opened: Opened) {
+        self.0.insert(row, opened);
     }
 }
 
@@ -64,16 +64,16 @@ impl Store {
         }
         self.identity.keyring = keyring;
         self.changed.insert(StoreChange::Epochs);
-        for (row, said) in std::mem::take(&mut self.locked.0) {
-            let outcome = self.take_in(now, &said);
-            let Body::Blob { key, sealed } = said.body() else { continue };
+        for (row, opened) in std::mem::take(&mut self.locked.0) {
+            let outcome = self.take_in(now, &opened);
+            let Body::Blob { key, sealed } = opened.body() else { continue };
             match outcome {
-                Received::NoKey(_) => self.locked.put(row, said),
+                Received::NoKey(_) => self.locked.put(row, opened),
                 // A peer's copy has replaced it, or it is unreferenced and can be deleted.
                 Received::Known => {
                     let id = sealed.open(&self.identity.keyring, self.place(key)).map(|unsealed| unsealed.id);
                     let is_held = id.is_ok_and(|id| self.blobs.get(key, &id).is_some());
-                    if !(is_held || self.hurt.holds(&row) && self.incarnations.is_live(key)) {
+                    if !(is_held || self.lost_changes.holds(&row) && self.incarnations.is_live(key)) {
                         self.records.push(Record { table: tables::BLOBS, key: row.into(), value: None });
                     }
                 }
@@ -92,7 +92,7 @@ impl Store {
         // Later than all known rotations, regardless of clock skew.
         let latest = self.rotations.in_order().last().map(|rotation| rotation.stamp.next(0)).unwrap_or_default();
         let stamp = self.tick(now).max(latest);
-        Some(self.say(now, Body::Rotation { epoch, stamp, lapse_ms }))
+        Some(self.publish(now, Body::Rotation { epoch, stamp, lapse_ms }))
     }
 
     /// Whether values are sealed under another epoch than the current one.
@@ -112,27 +112,27 @@ impl Store {
         };
         let outdated = self.blobs.not_under(&epoch).take_while(|(_, blob)| fits(blob));
         let outdated: Vec<_> = outdated.map(|((key, _), blob)| (key.clone(), blob.salt, blob.text.clone())).collect();
-        outdated.into_iter().filter_map(|(key, salt, text)| self.say_text(&key, salt, &text, epoch)).collect()
+        outdated.into_iter().filter_map(|(key, salt, text)| self.write_blob(&key, salt, &text, epoch)).collect()
     }
 
-    pub(super) fn receive_rotation(&mut self, now: Now, stamp: Hlc, said: &Opened) -> Received {
-        let is_mine = said.envelope().author() == self.me();
+    pub(super) fn receive_rotation(&mut self, now: Now, stamp: Hlc, opened: &Opened) -> Received {
+        let is_mine = opened.envelope().author() == self.me();
         if !is_mine && stamp.millis() > now.wall_ms.saturating_add(MAX_ROTATION_AHEAD_MS) {
             return Received::Known;
         }
         self.observe(now, stamp);
-        if self.put_rotation(said) { Received::Applied } else { Received::Known }
+        if self.put_rotation(opened) { Received::Applied } else { Received::Known }
     }
 
     /// Adds a valid rotation; deletes an invalid one from disk.
-    pub(super) fn put_rotation(&mut self, said: &Opened) -> bool {
-        let Body::Rotation { epoch, stamp, lapse_ms } = *said.body() else { return false };
-        let (name, by) = (rotations::name_of(said.envelope()), said.envelope().author());
+    pub(super) fn put_rotation(&mut self, opened: &Opened) -> bool {
+        let Body::Rotation { epoch, stamp, lapse_ms } = *opened.body() else { return false };
+        let (name, by) = (rotations::name_of(opened.envelope()), opened.envelope().author());
         if self.rotations.envelope(&name).is_some() {
             return false;
         }
         let inserted = if self.members.stands(&by, &tag_of_rotation(&name)) {
-            self.rotations.insert(Rotation { epoch, stamp, by, lapse_ms }, said.envelope())
+            self.rotations.insert(Rotation { epoch, stamp, by, lapse_ms }, opened.envelope())
         } else {
             None
         };
@@ -140,7 +140,7 @@ impl Store {
             self.records.push(rotation_record(&name, None));
             return false;
         };
-        self.records.push(rotation_record(&name, Some(said.encoded())));
+        self.records.push(rotation_record(&name, Some(opened.encoded())));
         self.wanted.set(Item::Rotation(name), Some(1));
         self.let_rotations_go(gone);
         self.changed.insert(StoreChange::Epochs);
@@ -175,7 +175,7 @@ impl Store {
     /// key of the peer's epoch is missing.
     pub(crate) fn compare_blob(&self, key: &ObjectKey, id: &BlobId, version: u64) -> Option<Ordering> {
         // Once both have the same changes, it is unreferenced on the peer too.
-        if !self.mentions(key, id) {
+        if !self.references(key, id) {
             return None;
         }
         let theirs = self.identity.keyring.epochs().find(|epoch| version_of(epoch) == version)?;

@@ -44,13 +44,13 @@ impl Store {
     }
 
     /// The blobs to send with edits that reference them. Edits that reference a missing blob are dropped.
-    pub(super) fn texts_mentioned(&self, key: &ObjectKey, edits: &mut Cow<'_, [Edit]>) -> Vec<Arc<Envelope>> {
-        let mention = |edit: &Edit| if let Some(Scalar::Blob(blob)) = &edit.value { Some(blob.id) } else { None };
-        let mentioned: Vec<BlobId> = edits.iter().filter_map(mention).collect();
-        if mentioned.iter().any(|id| self.blobs.get(key, id).is_none()) {
-            edits.to_mut().retain(|edit| mention(edit).is_none_or(|id| self.blobs.get(key, &id).is_some()));
+    pub(super) fn referenced_blobs(&self, key: &ObjectKey, edits: &mut Cow<'_, [Edit]>) -> Vec<Arc<Envelope>> {
+        let reference = |edit: &Edit| if let Some(Scalar::Blob(blob)) = &edit.value { Some(blob.id) } else { None };
+        let referenced: Vec<BlobId> = edits.iter().filter_map(reference).collect();
+        if referenced.iter().any(|id| self.blobs.get(key, id).is_none()) {
+            edits.to_mut().retain(|edit| reference(edit).is_none_or(|id| self.blobs.get(key, &id).is_some()));
         }
-        mentioned.iter().filter_map(|id| self.blob_envelope(key, id)).collect()
+        referenced.iter().filter_map(|id| self.blob_envelope(key, id)).collect()
     }
 
     /// A referenced external value, if it has arrived.
@@ -85,17 +85,21 @@ impl Store {
     }
 
     /// Seals, signs and stores an applied edit's external values.
-    pub(super) fn say_texts(&mut self, key: &ObjectKey, texts: Vec<([u8; 16], Arc<str>)>) -> Vec<Arc<Envelope>> {
-        let mut said = Vec::with_capacity(texts.len());
-        for (salt, text) in texts {
+    pub(super) fn write_blobs(
+        &mut self,
+        key: &ObjectKey,
+        external_values: Vec<([u8; 16], Arc<str>)>,
+    ) -> Vec<Arc<Envelope>> {
+        let mut envelopes = Vec::with_capacity(external_values.len());
+        for (salt, text) in external_values {
             let epoch = self.current_epoch();
-            said.extend(self.say_text(key, salt, &text, epoch));
+            envelopes.extend(self.write_blob(key, salt, &text, epoch));
         }
-        said
+        envelopes
     }
 
     /// Seals, signs and stores a value. `None` if the epoch's key is missing; the current one never is.
-    pub(super) fn say_text(
+    pub(super) fn write_blob(
         &mut self,
         key: &ObjectKey,
         salt: [u8; 16],
@@ -113,7 +117,7 @@ impl Store {
         Some(envelope)
     }
 
-    pub(super) fn receive_blob(&mut self, key: &ObjectKey, sealed: &Sealed, said: &Opened) -> Received {
+    pub(super) fn receive_blob(&mut self, key: &ObjectKey, sealed: &Sealed, opened: &Opened) -> Received {
         if !key.check() {
             return Received::Refused("a value beside a document of a key that no node makes".into());
         }
@@ -135,8 +139,8 @@ impl Store {
         if held.is_some_and(|held| self.rank(&epoch) <= self.rank(&held)) {
             return Received::Known;
         }
-        let blob = Blob { text, salt, epoch, envelope: said.envelope().clone() };
-        if !self.mentions(key, &id) {
+        let blob = Blob { text, salt, epoch, envelope: opened.envelope().clone() };
+        if !self.references(key, &id) {
             self.blobs.keep_early(key.clone(), id, blob);
             return Received::Known;
         }
@@ -152,14 +156,14 @@ impl Store {
     }
 
     /// Whether a stored object references a blob.
-    pub(crate) fn mentions(&self, key: &ObjectKey, id: &BlobId) -> bool {
+    pub(crate) fn references(&self, key: &ObjectKey, id: &BlobId) -> bool {
         self.objects.get(key).is_some_and(|object| object.blobs().contains(id))
     }
 
     /// Whether a blob can be acknowledged: it is stored or not needed.
     pub(super) fn includes_blob(&self, key: &ObjectKey, sealed: &Sealed) -> bool {
         let Ok(Unsealed { id, .. }) = sealed.open(&self.identity.keyring, self.place(key)) else { return false };
-        self.blobs.get(key, &id).is_some() || !self.mentions(key, &id)
+        self.blobs.get(key, &id).is_some() || !self.references(key, &id)
     }
 
     pub(crate) fn blob_envelope(&self, key: &ObjectKey, id: &BlobId) -> Option<Arc<Envelope>> {
@@ -196,8 +200,8 @@ impl Store {
     }
 
     /// Drops an object's other blobs and returns their values.
-    pub(super) fn let_go(&mut self, key: &ObjectKey, mentioned: &BTreeSet<BlobId>) -> BTreeMap<BlobId, Arc<str>> {
-        let gone = self.blobs.retain(key, mentioned);
+    pub(super) fn let_go(&mut self, key: &ObjectKey, referenced: &BTreeSet<BlobId>) -> BTreeMap<BlobId, Arc<str>> {
+        let gone = self.blobs.retain(key, referenced);
         for (id, _) in &gone {
             self.records.push(Record { table: tables::BLOBS, key: blob_row(key, id), value: None });
             self.wanted.set(Item::Blob(key.clone(), *id), None);

@@ -34,8 +34,8 @@ pub(crate) fn store(n: u8, boot: u64) -> Store {
 /// Two members that know of each other.
 pub(crate) fn pair(now: Now) -> (Store, Store) {
     let (mut a, mut b) = (store(1, 1), store(2, 1));
-    for said in [a.found(now, [5; 32], "a"), a.admit(now, b.me(), "b", [0; 32])] {
-        b.receive(now, &said);
+    for envelope in [a.found(now, [5; 32], "a"), a.admit(now, b.me(), "b", [0; 32])] {
+        b.receive(now, &envelope);
     }
     (a, b)
 }

@@ -43,7 +43,7 @@ impl Store {
         let numbered = live.filter(|key| family.number(key.name(), key.incarnation()).is_some());
         let spared = numbered.map(|key| (key.name().into(), key.incarnation())).collect();
         let floor = Floor { family: family.clone(), ended, spared, stamp: self.tick(now) };
-        floor.is_well_formed().then(|| self.say(now, Body::Floor(floor)))
+        floor.is_well_formed().then(|| self.publish(now, Body::Floor(floor)))
     }
 
     /// The highest number that a new floor would end; `None` if none is due.

@@ -48,11 +48,11 @@ impl Store {
 
     /// The membership if these admissions were added, ignoring other or forged envelopes. Does not modify the store.
     #[must_use]
-    pub fn members_with(&self, said: &[Arc<Envelope>]) -> Members {
+    pub fn members_with(&self, envelopes: &[Arc<Envelope>]) -> Members {
         let mut members = self.members.clone();
-        for opened in said.iter().filter_map(|envelope| self.open(envelope).ok()) {
-            let name = members::statement_name(opened.envelope().author(), opened.body());
-            if name.is_some_and(|name| members::lets_in(&name)) {
+        for opened in envelopes.iter().filter_map(|envelope| self.open(envelope).ok()) {
+            let name = members::member_record_key(opened.envelope().author(), opened.body());
+            if name.is_some_and(|name| members::grants_membership(&name)) {
                 members.insert(&self.identity.cluster, opened.envelope(), opened.body().clone());
             }
         }
@@ -61,27 +61,27 @@ impl Store {
     }
 
     /// Applies a verified envelope. Membership records take full effect in [`Store::settle_members`].
-    pub(crate) fn take_in(&mut self, now: Now, said: &Opened) -> Received {
-        let author = said.envelope().author();
-        let about_members = members::statement_name(author, said.body()).is_some();
+    pub(crate) fn take_in(&mut self, now: Now, opened: &Opened) -> Received {
+        let author = opened.envelope().author();
+        let about_members = members::member_record_key(author, opened.body()).is_some();
         if !about_members {
             self.settle_members();
         }
         if !about_members && !self.members.is_known(&author) && author != self.me() {
             return Received::UnknownAuthor(author);
         }
-        match (said.body(), said.report()) {
-            (Body::Change { key, chunk, .. }, _) => self.receive_change(now, key, chunk, said),
-            (Body::Checkpoint(checkpoint), _) => self.receive_checkpoint(now, checkpoint, said),
-            (Body::Floor(floor), _) => self.receive_floor(now, floor, said),
-            (Body::Blob { key, sealed }, _) => self.receive_blob(key, sealed, said),
-            (Body::Rotation { stamp, .. }, _) => self.receive_rotation(now, *stamp, said),
-            (_, Some(report)) => self.receive_report(now, report, said),
+        match (opened.body(), opened.report()) {
+            (Body::Change { key, chunk, .. }, _) => self.receive_change(now, key, chunk, opened),
+            (Body::Checkpoint(checkpoint), _) => self.receive_checkpoint(now, checkpoint, opened),
+            (Body::Floor(floor), _) => self.receive_floor(now, floor, opened),
+            (Body::Blob { key, sealed }, _) => self.receive_blob(key, sealed, opened),
+            (Body::Rotation { stamp, .. }, _) => self.receive_rotation(now, *stamp, opened),
+            (_, Some(report)) => self.receive_report(now, report, opened),
             (Body::Deletion { name, incarnation, stamp, seen }, _) => {
                 self.observe(now, *stamp);
-                self.receive_deletion(name, *incarnation, *stamp, seen, said)
+                self.receive_deletion(name, *incarnation, *stamp, seen, opened)
             }
-            (statement, _) => self.receive_statement(now, said.envelope(), statement),
+            (member_record, _) => self.receive_member_record(now, opened.envelope(), member_record),
         }
     }
 
@@ -115,8 +115,8 @@ impl Store {
                 let known = self.reports.get(&(author, section.clone()));
                 known.is_some_and(|report| report.sequence >= envelope.sequence())
             }
-            statement => {
-                let name = members::statement_name(author, statement);
+            member_record => {
+                let name = members::member_record_key(author, member_record);
                 name.is_some_and(|name| self.members.envelope(&name).is_some())
             }
         }
@@ -145,7 +145,7 @@ impl Store {
         Ok(opened)
     }
 
-    fn receive_statement(&mut self, now: Now, envelope: &Arc<Envelope>, body: &Body) -> Received {
+    fn receive_member_record(&mut self, now: Now, envelope: &Arc<Envelope>, body: &Body) -> Received {
         if let Some(stamp) = members::stamp_of(body) {
             self.observe(now, stamp);
         }
@@ -166,7 +166,7 @@ impl Store {
         }
     }
 
-    fn receive_change(&mut self, now: Now, key: &ObjectKey, chunk: &[u8], said: &Opened) -> Received {
+    fn receive_change(&mut self, now: Now, key: &ObjectKey, chunk: &[u8], opened: &Opened) -> Received {
         if !key.check() {
             return Received::Refused("a key that no node makes".into());
         }
@@ -175,17 +175,17 @@ impl Store {
             return Received::Over;
         }
         let state = self.state_of(key);
-        match validation::admit(&self.merge_cache, &state, said.envelope(), chunk) {
+        match validation::admit(&self.merge_cache, &state, opened.envelope(), chunk) {
             Ok(merged) if merged.rests_on_dropped() => self.put_with_checkpoint(now, Arc::unwrap_or_clone(merged)),
             Ok(merged) => {
                 self.observe(now, merged.newest());
-                self.put_object(&merged, said);
+                self.put_object(&merged, opened);
                 Received::Applied
             }
             Err(ValidationError::Known) => Received::Known,
             Err(ValidationError::Dropped) => Received::Over,
             Err(ValidationError::Missing(missing)) => {
-                self.compaction.keep(key, chunk, said);
+                self.compaction.keep(key, chunk, opened);
                 Received::Missing(key.clone(), missing)
             }
             Err(ValidationError::Invalid(reason)) => Received::Refused(format!("{key}: {reason}")),
@@ -193,16 +193,16 @@ impl Store {
         }
     }
 
-    fn receive_report(&mut self, now: Now, said: &Arc<Report>, opened: &Opened) -> Received {
-        let Report { node, section, sequence, stamp, body, .. } = &**said;
+    fn receive_report(&mut self, now: Now, incoming: &Arc<Report>, opened: &Opened) -> Received {
+        let Report { node, section, sequence, stamp, body, .. } = &**incoming;
         let (node, sequence, stamp) = (*node, *sequence, *stamp);
         if section.len() > super::MAX_SECTION_BYTES || body.len() > super::MAX_REPORT_BYTES {
             return Received::Refused("a report that is too long".into());
         }
-        if node == self.me() && !injected::is(Bug::TwoWriters) && self.is_from_another_past(sequence) {
+        if node == self.me() && !injected::is(Bug::TwoWriters) && self.is_from_unknown_run(sequence) {
             let of_itself = if &**section == "node" { body.clone() } else { Arc::from([]) };
             self.foreign = Some((stamp, of_itself));
-            self.be_reborn(now, sequence);
+            self.advance_boot(now, sequence);
             return Received::Known;
         }
         let name = (node, section.clone());
@@ -214,7 +214,7 @@ impl Store {
             return Received::Known;
         }
         self.observe(now, stamp);
-        self.put_report(said, opened);
+        self.put_report(incoming, opened);
         if &**section == "node" {
             self.forget_earlier_boots(node, sequence.boot);
         }
@@ -256,14 +256,14 @@ impl Store {
     }
 
     /// Whether this node's report comes from a run unknown to its disk, which means the disk was rolled back.
-    fn is_from_another_past(&self, sequence: Sequence) -> bool {
+    fn is_from_unknown_run(&self, sequence: Sequence) -> bool {
         sequence.boot > self.identity.boot
             || (sequence.boot == self.identity.boot && sequence.number >= self.next_number)
     }
 
     /// Jumps past the boot number that peers remember and republishes all reports. An earlier run on an empty disk may have done the same,
     /// unknown to any reachable peer.
-    fn be_reborn(&mut self, now: Now, beyond: Sequence) {
+    fn advance_boot(&mut self, now: Now, beyond: Sequence) {
         self.identity.boot = leap(beyond.boot, self.identity.nonce);
         self.next_number = 1;
         let me = self.me();
@@ -300,12 +300,13 @@ mod tests {
 
     /// Changing the sequence number invalidates an envelope, even if the original is known.
     #[test]
-    fn a_word_whose_number_was_changed_on_its_way_is_refused_though_it_was_known_before() {
+    fn a_known_envelope_with_an_altered_sequence_is_refused() {
         for limits in [MergeCacheLimits::DAEMON, MergeCacheLimits::SIMULATOR] {
             let (mut author, mut reader) = (store(1, limits), store(2, limits));
-            let said = [author.found(NOW, [5; 32], "a"), author.set_report(NOW, "node", b"well").unwrap().unwrap()];
-            said.iter().for_each(|said| assert_eq!(reader.receive(NOW, said), Received::Applied));
-            let mut bytes = said[1].encode();
+            let envelopes =
+                [author.found(NOW, [5; 32], "a"), author.set_report(NOW, "node", b"well").unwrap().unwrap()];
+            envelopes.iter().for_each(|envelope| assert_eq!(reader.receive(NOW, envelope), Received::Applied));
+            let mut bytes = envelopes[1].encode();
             // Behind version and author come the boot and then the number, each a byte here.
             assert_eq!(bytes[33..35], [1, 2]);
             bytes[34] = 9;

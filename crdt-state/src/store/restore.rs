@@ -31,10 +31,10 @@ impl Damaged {
 
     /// The writes that move it to the quarantine table, for inspection.
     #[must_use]
-    pub fn set_aside(&self) -> Vec<Record> {
+    pub fn quarantine(&self) -> Vec<Record> {
         let (key, value) = self.record.clone();
-        let aside = [self.table.as_bytes(), &[0], &key].concat();
-        let kept = Record { table: tables::DAMAGED, key: aside.into(), value: Some(value.into()) };
+        let quarantined = [self.table.as_bytes(), &[0], &key].concat();
+        let kept = Record { table: tables::DAMAGED, key: quarantined.into(), value: Some(value.into()) };
         let table = tables::ALL.into_iter().find(|table| *table == self.table);
         table.map(|table| Record { table, key: key.into(), value: None }).into_iter().chain([kept]).collect()
     }
@@ -52,17 +52,17 @@ pub(super) fn leap(last: u64, nonce: u64) -> u64 {
 /// A record's key and value.
 type Raw = (Vec<u8>, Vec<u8>);
 /// A record, and what it holds.
-type Said = (Raw, Opened);
+type OpenedRow = (Raw, Opened);
 
 impl Store {
     /// Loads (table, key, value) rows. Call it once, on an empty store.
     pub fn restore(&mut self, now: Now, records: impl IntoIterator<Item = (String, Vec<u8>, Vec<u8>)>) -> Vec<Damaged> {
         let mut damaged = Vec::new();
-        let mut by_table: BTreeMap<String, Vec<Said>> = BTreeMap::new();
-        let mut hurt = Hurt::default();
+        let mut by_table: BTreeMap<String, Vec<OpenedRow>> = BTreeMap::new();
+        let mut lost_changes = LostChanges::default();
         for (table, key, value) in records {
             if table == tables::DAMAGED {
-                hurt.note_external(&key);
+                lost_changes.note_quarantined(&key);
                 continue;
             }
             match Envelope::decode(&value).and_then(|envelope| self.open(&Arc::new(envelope))) {
@@ -70,16 +70,16 @@ impl Store {
                 Err(error) => damaged.push(damage(&table, (key, value), error.to_string())),
             }
         }
-        self.has_format_2 = by_table.values().flatten().any(|(_, said)| said.envelope().is_batched());
+        self.has_format_2 = by_table.values().flatten().any(|(_, opened)| opened.envelope().is_batched());
         let kept = [tables::MEMBERS, tables::MEMBERS_COPY].map(|table| by_table.get(table).map_or(0, Vec::len));
-        self.outlive_earlier_words(by_table.values().flatten().map(|(_, said)| &**said.envelope()));
+        self.skip_used_boots(by_table.values().flatten().map(|(_, opened)| &**opened.envelope()));
         // Members first, since unknown authors are rejected; then deletions, so that deleted objects stay deleted.
         for table in [tables::MEMBERS, tables::MEMBERS_COPY, tables::DELETIONS, tables::REPORTS] {
-            let mut said = by_table.remove(table).unwrap_or_default();
-            said.retain(|_| table != tables::DELETIONS || !injected::is(Bug::DeletionForgotten));
-            said.sort_by_key(|(_, said)| said.envelope().sequence());
-            for (record, said) in said {
-                if let Received::Refused(reason) | Received::Contradicts(reason) = self.take_in(now, &said) {
+            let mut signed = by_table.remove(table).unwrap_or_default();
+            signed.retain(|_| table != tables::DELETIONS || !injected::is(Bug::DeletionForgotten));
+            signed.sort_by_key(|(_, opened)| opened.envelope().sequence());
+            for (record, opened) in signed {
+                if let Received::Refused(reason) | Received::Contradicts(reason) = self.take_in(now, &opened) {
                     damaged.push(damage(table, record, reason));
                 }
             }
@@ -88,17 +88,17 @@ impl Store {
         self.restore_objects(now, by_table.remove(tables::CHANGES).unwrap_or_default(), &mut damaged);
         self.records.clear();
         self.restore_rotations(by_table.remove(tables::ROTATIONS).unwrap_or_default(), &mut damaged);
-        damaged.iter().for_each(|record| hurt.note(&record.table, &record.record.0));
-        self.restore_blobs(now, by_table.remove(tables::BLOBS).unwrap_or_default(), &hurt, &mut damaged);
-        self.hurt = hurt;
+        damaged.iter().for_each(|record| lost_changes.note(&record.table, &record.record.0));
+        self.restore_blobs(now, by_table.remove(tables::BLOBS).unwrap_or_default(), &lost_changes, &mut damaged);
+        self.lost_changes = lost_changes;
         self.keep_members_twice(kept, &damaged);
         damaged
     }
 
     /// A node readmitted with an empty disk may have used a later boot number than its clock now gives. The highest one known is only a
     /// lower bound: later runs may have written no membership record.
-    fn outlive_earlier_words<'a>(&mut self, said: impl Iterator<Item = &'a Envelope>) {
-        let own = said.filter(|envelope| envelope.author() == self.me()).map(|envelope| envelope.sequence().boot);
+    fn skip_used_boots<'a>(&mut self, envelopes: impl Iterator<Item = &'a Envelope>) {
+        let own = envelopes.filter(|envelope| envelope.author() == self.me()).map(|envelope| envelope.sequence().boot);
         if let Some(last) = own.max() {
             if self.identity.boot <= last {
                 self.identity.boot = leap(last, self.identity.nonce);
@@ -108,10 +108,10 @@ impl Store {
     }
 
     /// Drops invalid rotations. Timestamps were checked on arrival and are not checked again.
-    fn restore_rotations(&mut self, rotations: Vec<Said>, damaged: &mut Vec<Damaged>) {
-        for (record, said) in rotations {
-            if matches!(said.body(), Body::Rotation { .. }) {
-                self.put_rotation(&said);
+    fn restore_rotations(&mut self, rotations: Vec<OpenedRow>, damaged: &mut Vec<Damaged>) {
+        for (record, opened) in rotations {
+            if matches!(opened.body(), Body::Rotation { .. }) {
+                self.put_rotation(&opened);
             } else {
                 damaged.push(damage(tables::ROTATIONS, record, "it is no beginning of an epoch".into()));
             }
@@ -121,28 +121,35 @@ impl Store {
 
     /// Membership records are stored twice: without them a node cannot reach peers to refetch them. `kept` counts each table's rows.
     fn keep_members_twice(&mut self, kept: [usize; 2], damaged: &[Damaged]) {
-        let is_hurt = damaged.iter().any(|record| [tables::MEMBERS, tables::MEMBERS_COPY].contains(&&*record.table));
+        let is_corrupted =
+            damaged.iter().any(|record| [tables::MEMBERS, tables::MEMBERS_COPY].contains(&&*record.table));
         let count = self.members.envelopes().count();
-        if is_hurt || kept.iter().any(|kept| *kept < count) {
+        if is_corrupted || kept.iter().any(|kept| *kept < count) {
             let all: Vec<Record> =
-                self.members.envelopes().flat_map(|(item, said)| member_records(item, said)).collect();
+                self.members.envelopes().flat_map(|(item, envelope)| member_records(item, envelope)).collect();
             self.records.extend(all);
         }
     }
 
     /// Drops unreferenced blobs left by a power loss. Blobs of corrupt changes stay: a peer that resends the change may lack them.
-    fn restore_blobs(&mut self, now: Now, blobs: Vec<Said>, hurt: &Hurt, damaged: &mut Vec<Damaged>) {
-        for (record, said) in blobs {
-            if !matches!(said.body(), Body::Blob { .. }) {
+    fn restore_blobs(
+        &mut self,
+        now: Now,
+        blobs: Vec<OpenedRow>,
+        lost_changes: &LostChanges,
+        damaged: &mut Vec<Damaged>,
+    ) {
+        for (record, opened) in blobs {
+            if !matches!(opened.body(), Body::Blob { .. }) {
                 damaged.push(damage(tables::BLOBS, record, "it is no value beside a document".into()));
                 continue;
             }
             let key = record.0.clone();
-            match self.take_in(now, &said) {
+            match self.take_in(now, &opened) {
                 Received::Applied => drop(self.records.pop()),
                 Received::Refused(reason) => damaged.push(damage(tables::BLOBS, record, reason)),
-                Received::NoKey(_) if self.is_live_subject(said.body()) => self.locked.put(key, said),
-                _ if hurt.holds(&key) && self.is_live_subject(said.body()) => {}
+                Received::NoKey(_) if self.is_live_subject(opened.body()) => self.locked.put(key, opened),
+                _ if lost_changes.holds(&key) && self.is_live_subject(opened.body()) => {}
                 _ => self.records.push(Record { table: tables::BLOBS, key: key.into(), value: None }),
             }
         }
@@ -153,12 +160,12 @@ impl Store {
         matches!(body, Body::Blob { key, .. } if self.incarnations.is_live(key))
     }
 
-    fn restore_objects(&mut self, now: Now, changes: Vec<Said>, damaged: &mut Vec<Damaged>) {
-        let mut by_object: BTreeMap<ObjectKey, Vec<Said>> = BTreeMap::new();
-        for (record, said) in changes {
-            match said.body() {
+    fn restore_objects(&mut self, now: Now, changes: Vec<OpenedRow>, damaged: &mut Vec<Damaged>) {
+        let mut by_object: BTreeMap<ObjectKey, Vec<OpenedRow>> = BTreeMap::new();
+        for (record, opened) in changes {
+            match opened.body() {
                 Body::Change { key, .. } | Body::Checkpoint(Checkpoint { key, .. }) => {
-                    by_object.entry(key.clone()).or_default().push((record, said));
+                    by_object.entry(key.clone()).or_default().push((record, opened));
                 }
                 _ => damaged.push(damage(tables::CHANGES, record, "it is no change".into())),
             }
@@ -168,21 +175,23 @@ impl Store {
                 continue;
             }
             // Sort from hash order into causal order.
-            waiting.sort_by_cached_key(|(_, said)| match said.body() {
+            waiting.sort_by_cached_key(|(_, opened)| match opened.body() {
                 Body::Change { chunk, .. } => validation::first_operation(chunk),
                 _ => None,
             });
             let mut state = self.state_of(&key);
-            if let Some((record, said)) = waiting.iter().find(|(_, said)| matches!(said.body(), Body::Checkpoint(_))) {
+            if let Some((record, opened)) =
+                waiting.iter().find(|(_, opened)| matches!(opened.body(), Body::Checkpoint(_)))
+            {
                 // Without one of its values the state would tell peers that this value was removed.
-                match self.restore_checkpoint(said, waiting.iter().map(|(_, said)| said)) {
+                match self.restore_checkpoint(opened, waiting.iter().map(|(_, opened)| opened)) {
                     Some(restored) => state = restored,
                     None => damaged.push(damage(tables::CHANGES, record.clone(), "a change of it is not there".into())),
                 }
             }
-            for (record, said) in waiting {
-                let Body::Change { chunk, .. } = said.body() else { continue };
-                match validation::admit_own(&self.merge_cache, &mut state, said.envelope(), chunk) {
+            for (record, opened) in waiting {
+                let Body::Change { chunk, .. } = opened.body() else { continue };
+                match validation::admit_own(&self.merge_cache, &mut state, opened.envelope(), chunk) {
                     Ok(()) | Err(ValidationError::Known | ValidationError::Dropped) => {}
                     Err(_) => {
                         let reason = "what it was built on is not there".into();
@@ -200,13 +209,13 @@ impl Store {
 
 /// The changes found corrupt at this or an earlier start, by object key.
 #[derive(Debug, Default)]
-pub(super) struct Hurt {
+pub(super) struct LostChanges {
     objects: BTreeMap<Vec<u8>, BTreeSet<WriteId>>,
     /// The latest term in which any of them can have been decided.
     pub(super) term: u64,
 }
 
-impl Hurt {
+impl LostChanges {
     fn note(&mut self, table: &str, row: &[u8]) {
         let mut parts = row.splitn(2, |byte| *byte == 0);
         if let (tables::CHANGES, Some(object), id) = (table, parts.next(), parts.next()) {
@@ -227,7 +236,7 @@ impl Hurt {
     }
 
     /// Notes a quarantined row, whose key starts with its table.
-    fn note_external(&mut self, row: &[u8]) {
+    fn note_quarantined(&mut self, row: &[u8]) {
         let mut parts = row.splitn(2, |byte| *byte == 0);
         if let (Some(table), Some(row)) = (parts.next(), parts.next()) {
             self.note(std::str::from_utf8(table).unwrap_or_default(), row);
@@ -287,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_the_disk_has_changed_is_named_and_moved_aside_and_all_else_is_there() {
+    fn a_corrupt_record_is_reported_and_quarantined_and_the_rest_is_restored() {
         for row in 0..rows().len() {
             for byte in [0, 1, 40, 80] {
                 let mut rows = rows();
@@ -297,7 +306,7 @@ mod tests {
                 let damaged = store(6).1.restore(NOW, rows);
                 let found = damaged.iter().find(|found| found.table == changed.0 && found.record.0 == changed.1);
                 let found = found.unwrap_or_else(|| panic!("row {row} byte {byte}: {damaged:?}"));
-                let [gone, kept] = &found.set_aside()[..] else { panic!("{:?}", found.set_aside()) };
+                let [gone, kept] = &found.quarantine()[..] else { panic!("{:?}", found.quarantine()) };
                 assert_eq!((gone.table, &gone.key[..], &gone.value), (&*changed.0, &changed.1[..], &None));
                 assert_eq!((kept.table, kept.value.as_deref()), (tables::DAMAGED, Some(&changed.2[..])));
             }
@@ -330,18 +339,18 @@ mod tests {
     fn two_starts_that_hear_of_the_same_earlier_one_take_boots_of_their_own() {
         let (_, mut earlier) = store(9);
         earlier.found(NOW, [7; 32], "n1");
-        let said = earlier.set_report(NOW, "node", b"said by an earlier start").unwrap().unwrap();
+        let envelope = earlier.set_report(NOW, "node", b"said by an earlier start").unwrap().unwrap();
         let boots = [1, 2].map(|nonce| {
             let (_, mut store) = store(nonce);
             store.found(NOW, [7; 32], "n1");
-            store.receive(NOW, &said);
+            store.receive(NOW, &envelope);
             store.boot()
         });
         assert!(boots.iter().all(|boot| *boot > 9) && boots[0] != boots[1], "{boots:?}");
     }
 
     #[test]
-    fn a_start_outlives_what_was_said_under_a_later_boot() {
+    fn a_start_skips_boot_numbers_that_were_used() {
         let (_, mut store) = store(2);
         assert_eq!(store.restore(NOW, rows()), []);
         assert_eq!(store.boot(), 5 + LEAP + 2, "by the start's nonce");

@@ -26,7 +26,7 @@ pub(super) struct Last {
     /// Its last state.
     pub(super) object: Arc<ObjectState>,
     /// Its external values.
-    pub(super) texts: BTreeMap<BlobId, Arc<str>>,
+    pub(super) external_values: BTreeMap<BlobId, Arc<str>>,
 }
 
 /// An object created concurrently with the deletion of the same incarnation.
@@ -37,7 +37,7 @@ pub struct Unseen {
     /// Who deleted the incarnation.
     pub by: NodeId,
     /// Its external values.
-    texts: BTreeMap<BlobId, Arc<str>>,
+    external_values: BTreeMap<BlobId, Arc<str>>,
 }
 
 impl Unseen {
@@ -60,7 +60,7 @@ impl Unseen {
     /// Resolves a blob reference to `Scalar::External`.
     #[must_use]
     pub fn in_place(&self, value: &Scalar) -> Scalar {
-        let text = if let Scalar::Blob(blob) = value { self.texts.get(&blob.id) } else { None };
+        let text = if let Scalar::Blob(blob) = value { self.external_values.get(&blob.id) } else { None };
         text.map_or_else(|| value.clone(), |text| Scalar::External(text.clone()))
     }
 }
@@ -68,32 +68,32 @@ impl Unseen {
 /// External values that were missing when their objects were deleted. They may still be in flight.
 #[derive(Debug, Default)]
 pub(super) struct Awaited {
-    texts: BTreeMap<(ObjectKey, BlobId), Option<Arc<str>>>,
+    external_values: BTreeMap<(ObjectKey, BlobId), Option<Arc<str>>>,
     bytes: usize,
 }
 
 impl Awaited {
     /// Starts waiting for an object's winning external values that are not in `here`.
     fn begin(&mut self, object: &ObjectState, here: &BTreeMap<BlobId, Arc<str>>) {
-        for id in mentions_in_force(object).filter(|id| !here.contains_key(id)) {
-            if self.texts.len() < MAX_AWAITED {
-                self.texts.entry((object.key().clone(), id)).or_default();
+        for id in winning_references(object).filter(|id| !here.contains_key(id)) {
+            if self.external_values.len() < MAX_AWAITED {
+                self.external_values.entry((object.key().clone(), id)).or_default();
             }
         }
     }
 
     /// Whether any value of this object is awaited.
     pub(super) fn waits_for(&self, key: &ObjectKey) -> bool {
-        let mut of_it = self.texts.range((key.clone(), [0; 32])..=(key.clone(), [0xff; 32]));
-        !self.texts.is_empty() && of_it.any(|(_, text)| text.is_none())
+        let mut of_it = self.external_values.range((key.clone(), [0; 32])..=(key.clone(), [0xff; 32]));
+        !self.external_values.is_empty() && of_it.any(|(_, text)| text.is_none())
     }
 
     /// Keeps a value if it is awaited.
     pub(super) fn take(&mut self, key: &ObjectKey, id: &BlobId, text: &Arc<str>) {
-        if self.texts.is_empty() || self.bytes + text.len() > MAX_AWAITED_BYTES {
+        if self.external_values.is_empty() || self.bytes + text.len() > MAX_AWAITED_BYTES {
             return;
         }
-        if let Some(waiting) = self.texts.get_mut(&(key.clone(), *id))
+        if let Some(waiting) = self.external_values.get_mut(&(key.clone(), *id))
             && waiting.is_none()
         {
             self.bytes += text.len();
@@ -104,28 +104,28 @@ impl Awaited {
     /// Whether nothing is waited for.
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
-        self.texts.is_empty() && self.bytes == 0
+        self.external_values.is_empty() && self.bytes == 0
     }
 
     /// The values received for an object.
     fn of<'a>(&'a self, key: &ObjectKey) -> impl Iterator<Item = (BlobId, &'a Arc<str>)> + use<'a> {
-        let of_it = self.texts.range((key.clone(), [0; 32])..=(key.clone(), [0xff; 32]));
+        let of_it = self.external_values.range((key.clone(), [0; 32])..=(key.clone(), [0xff; 32]));
         of_it.filter_map(|((_, id), text)| Some((*id, text.as_ref()?)))
     }
 
     fn end(&mut self, key: &ObjectKey) {
-        if self.texts.is_empty() {
+        if self.external_values.is_empty() {
             return;
         }
         let came: usize = self.of(key).map(|(_, text)| text.len()).sum();
         self.bytes -= came;
-        self.texts.retain(|(other, _), _| other != key);
+        self.external_values.retain(|(other, _), _| other != key);
     }
 }
 
-fn mentions_in_force(object: &ObjectState) -> impl Iterator<Item = BlobId> {
-    let mention = |leaf: &Leaf| if let Scalar::Blob(blob) = &leaf.value { Some(blob.id) } else { None };
-    object.leaves().values().filter_map(mention)
+fn winning_references(object: &ObjectState) -> impl Iterator<Item = BlobId> {
+    let reference = |leaf: &Leaf| if let Scalar::Blob(blob) = &leaf.value { Some(blob.id) } else { None };
+    object.leaves().values().filter_map(reference)
 }
 
 impl Store {
@@ -137,8 +137,8 @@ impl Store {
     /// Adds late external values to an unseen creation; returns whether it is complete. More may arrive until [`Store::forget_unseen`].
     pub fn complete(&mut self, unseen: &mut Unseen) -> bool {
         let came = self.awaited.of(unseen.object.key()).map(|(id, text)| (id, text.clone()));
-        unseen.texts.extend(came);
-        mentions_in_force(&unseen.object).all(|id| unseen.texts.contains_key(&id))
+        unseen.external_values.extend(came);
+        winning_references(&unseen.object).all(|id| unseen.external_values.contains_key(&id))
     }
 
     /// Recreates an unseen creation under another key. Fields keep their timestamps, so that the latest user write wins over a concurrent
@@ -146,7 +146,7 @@ impl Store {
     ///
     /// # Errors
     /// Those of [`Store::edit`]; nothing is changed then.
-    pub fn make_again(
+    pub fn recreate(
         &mut self,
         now: Now,
         key: &ObjectKey,
@@ -160,7 +160,7 @@ impl Store {
         let mut in_order = by_stamp.into_iter();
         let Some((earliest, _)) = in_order.next() else { return Ok(Vec::new()) };
         // The first change holds all fields, so no partial object is visible. Later ones only raise timestamps.
-        let mut said = self.edit_as_of(now, Some(earliest), key, &unseen.edits(), message)?;
+        let mut envelopes = self.edit_as_of(now, Some(earliest), key, &unseen.edits(), message)?;
         for (stamp, paths) in in_order {
             let Some(made) = self.objects.get(key).cloned() else { break };
             let again = |path: &&LeafPath| {
@@ -170,9 +170,9 @@ impl Store {
             let edits: Vec<Edit> = paths.iter().filter_map(again).flatten().collect();
             // On failure the field keeps its value with the earlier timestamp.
             let Ok(more) = self.edit_as_of(now, Some(stamp), key, &edits, message) else { continue };
-            said.extend(more);
+            envelopes.extend(more);
         }
-        Ok(said)
+        Ok(envelopes)
     }
 
     /// Stops waiting for an unseen creation's values.
@@ -182,11 +182,11 @@ impl Store {
 
     /// An object ended by the deletion of its own incarnation.
     pub(super) fn ended_by(&mut self, last: Last, by: NodeId, seen: &[WriteId]) {
-        let Last { object, texts } = last;
+        let Last { object, external_values } = last;
         let created_concurrently = object.births().any(|birth| !seen.contains(&birth));
         if created_concurrently && self.unseen.len() < MAX_UNSEEN {
-            self.awaited.begin(&object, &texts);
-            self.unseen.push(Unseen { object, by, texts });
+            self.awaited.begin(&object, &external_values);
+            self.unseen.push(Unseen { object, by, external_values });
             return;
         }
         self.awaited.end(object.key());
@@ -197,7 +197,7 @@ impl Store {
 
     /// Keeps an object superseded by a later incarnation until its tombstone shows what the deleter saw.
     pub(super) fn ended_before_its_deletion(&mut self, last: Last) {
-        self.awaited.begin(&last.object, &last.texts);
+        self.awaited.begin(&last.object, &last.external_values);
         self.ended.insert(last.object.key().clone(), last);
         if self.ended.len() > MAX_ENDED
             && let Some((key, _)) = self.ended.pop_first()
@@ -207,7 +207,7 @@ impl Store {
     }
 
     /// Resolves the objects that were waiting for this tombstone.
-    pub(super) fn deletion_came(&mut self, name: &NameKey, incarnation: u32, by: NodeId, seen: &[WriteId]) {
+    pub(super) fn on_tombstone(&mut self, name: &NameKey, incarnation: u32, by: NodeId, seen: &[WriteId]) {
         let (first, last) = (name.with_incarnation(0), name.with_incarnation(incarnation));
         let between = self.ended.range(first..=last).map(|(key, _)| key);
         let over: Vec<ObjectKey> = between.filter(|key| key.name_key() == *name).cloned().collect();
@@ -235,9 +235,9 @@ mod tests {
         NameKey::root(&Kind::new("Namespace"), "shop")
     }
 
-    fn write(store: &mut Store, life: u32, value: i64) -> Arc<Envelope> {
+    fn write(store: &mut Store, incarnation: u32, value: i64) -> Arc<Envelope> {
         store
-            .edit(NOW, &name().with_incarnation(life), &[Edit::set("data.x", Scalar::Int(value))], "")
+            .edit(NOW, &name().with_incarnation(incarnation), &[Edit::set("data.x", Scalar::Int(value))], "")
             .unwrap()
             .pop()
             .unwrap()
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_created_apart_from_its_deleter_is_handed_out() {
+    fn a_creation_concurrent_with_a_deletion_is_handed_out() {
         let (mut a, mut b) = pair(NOW);
         write(&mut a, 1, 1);
         write(&mut b, 1, 2);
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_deleter_had_seen_is_over_and_an_edit_that_it_had_not_seen_is_reported() {
+    fn a_deletion_reports_only_unseen_edits() {
         let (mut a, mut b) = pair(NOW);
         let created = write(&mut a, 1, 1);
         b.receive(NOW, &created);
@@ -293,15 +293,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_again_does_not_win_over_what_was_written_after_it_was_written_first() {
+    fn a_recreation_does_not_override_later_writes() {
         let (mut a, mut b, unseen) = unseen_of_two_writes();
         let key = name().with_incarnation(2);
-        let made = b.make_again(later(5000), &key, &unseen, "").unwrap();
-        let apart = [Edit::set("data.x", Scalar::Int(4)), Edit::set("data.y", Scalar::Int(5))];
-        for said in a.edit(later(1000), &key, &apart, "").unwrap() {
-            b.receive(later(6000), &said);
+        let made = b.recreate(later(5000), &key, &unseen, "").unwrap();
+        let concurrent = [Edit::set("data.x", Scalar::Int(4)), Edit::set("data.y", Scalar::Int(5))];
+        for signed in a.edit(later(1000), &key, &concurrent, "").unwrap() {
+            b.receive(later(6000), &signed);
         }
-        made.iter().for_each(|said| drop(a.receive(later(6000), said)));
+        made.iter().for_each(|envelope| drop(a.receive(later(6000), envelope)));
         for store in [&a, &b] {
             let object = store.object(&key).unwrap();
             assert_eq!(object.get("data.x"), Some(&Scalar::Int(4)), "written a second after what was made again");
@@ -312,10 +312,10 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_a_part_of_what_was_made_again_has_all_its_fields() {
+    fn a_partly_received_recreation_has_all_fields() {
         let (mut a, mut b, unseen) = unseen_of_two_writes();
         let key = name().with_incarnation(2);
-        let made = b.make_again(later(5000), &key, &unseen, "").unwrap();
+        let made = b.recreate(later(5000), &key, &unseen, "").unwrap();
         assert_eq!(made.len(), 2);
         a.receive(later(6000), &made[0]);
         let object = a.object(&key).unwrap();
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_creation_that_ended_with_the_news_of_a_later_life_is_judged_when_the_deletion_comes() {
+    fn a_creation_superseded_by_a_later_incarnation_is_resolved_by_its_tombstone() {
         let (mut a, mut b) = pair(NOW);
         write(&mut a, 1, 1);
         write(&mut b, 1, 2);

@@ -66,7 +66,7 @@ fn an_honest_change_passes_and_is_known_afterwards() {
 }
 
 #[test]
-fn a_change_whose_past_is_not_here_says_what_is_missing() {
+fn a_change_reports_its_missing_dependencies() {
     let (_, state) = started();
     let chunk = state.edit(&[Edit::unset("data.a")], &authorship()).unwrap();
     assert!(matches!(refused(&chunk), ValidationError::Missing(missing) if missing == state.heads()));
@@ -88,11 +88,11 @@ fn settling_a_dispute_with_one_of_its_values_is_a_write_of_its_own() {
         let body = Body::Change { key: key(), layout: 1, chunk: chunk.to_vec() };
         Arc::new(Envelope::seal(keys, &ClusterId([1; 16]), Sequence { boot: 1, number: 1 }, &body))
     };
-    let apart: Vec<_> = [(keys(), authorship(), 5), (other, by_other, 6)]
+    let concurrent: Vec<_> = [(keys(), authorship(), 5), (other, by_other, 6)]
         .into_iter()
         .map(|(keys, by, n)| (keys, state.edit(&[Edit::set("spec.replicas", Scalar::Int(n))], &by).unwrap()))
         .collect();
-    let disputed = apart
+    let disputed = concurrent
         .iter()
         .fold(state, |state, (keys, chunk)| admit(&merge_cache, &state, &sealed(keys, chunk), chunk).unwrap());
     assert_eq!(disputed.leaf("spec.replicas").unwrap().others.len(), 1);

@@ -1,7 +1,7 @@
 //! The swarm task: tracks connections, picks each member's link and closes stale ones. Frames pass through the tasks in `lanes`.
 
+mod admission_limiter;
 mod discovery;
-mod door;
 mod inbound;
 mod peers;
 mod strangers;
@@ -21,7 +21,7 @@ use skein_gossip::{NodeId, Offence};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::compat::FuturesAsyncReadCompatExt;
 
-use self::door::Door;
+use self::admission_limiter::AdmissionLimiter;
 use self::peers::{Connection, Peer};
 use self::strangers::fail;
 pub(crate) use self::swarm::new_swarm;
@@ -84,7 +84,7 @@ pub(crate) struct Driver {
     advertise: Vec<SocketAddr>,
     /// The IP addresses that the configuration named.
     asked: BTreeSet<IpAddr>,
-    door: Door,
+    admission_limiter: AdmissionLimiter,
     /// Whether to report non-members found by mDNS.
     tells_strangers: bool,
     /// Dials to addresses with an unknown peer id, and their requesters.
@@ -108,7 +108,7 @@ impl Driver {
             listen_on_links(&mut swarm, *addr);
         }
         let (report, reports) = mpsc::channel(256);
-        let door = Door::new(shared.now());
+        let admission_limiter = AdmissionLimiter::new(shared.now());
         let neighbours = discovery::neighbours(config, &shared);
         Ok(Self {
             swarm,
@@ -120,7 +120,7 @@ impl Driver {
             peers: BTreeMap::new(),
             advertise: config.advertise.clone(),
             asked,
-            door,
+            admission_limiter,
             tells_strangers: config.tells_strangers,
             meetings: BTreeMap::new(),
             neighbours,
@@ -528,8 +528,8 @@ impl Driver {
                 doubted.push(*peer);
             }
             // One of the two closes duplicates first, so that they do not close one each.
-            let life = if me < *peer { DUPLICATE_LIFETIME } else { DUPLICATE_LIMIT };
-            surplus.extend(entry.surplus(now_ms, life).map(|id| (*peer, id)));
+            let lifetime = if me < *peer { DUPLICATE_LIFETIME } else { DUPLICATE_LIMIT };
+            surplus.extend(entry.surplus(now_ms, lifetime).map(|id| (*peer, id)));
         }
         for (peer, id) in silent {
             tracing::info!(%peer, "nothing was heard for too long, the link is given up");

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use crate::credit::CHUNK;
 use crate::shared::Shared;
 use crate::{
-    BULK_BYTES, BULK_FRAMES, BULK_IN_FLIGHT, CONTROL_BYTES, CONTROL_FRAMES, FLOOD_PATIENCE, HEARTBEAT, Lane, NetEvent,
+    BULK_BYTES, BULK_FRAMES, BULK_IN_FLIGHT, CONTROL_BYTES, CONTROL_FRAMES, FLOOD_GRACE, HEARTBEAT, Lane, NetEvent,
 };
 
 /// How much of several small frames is collected before it is flushed.
@@ -46,7 +46,7 @@ pub(crate) struct Flows {
 impl Flows {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
-            control: Flow::new(CONTROL_FRAMES, CONTROL_BYTES, Some(FLOOD_PATIENCE), now).into(),
+            control: Flow::new(CONTROL_FRAMES, CONTROL_BYTES, Some(FLOOD_GRACE), now).into(),
             // Bulk senders wait for acknowledgements, so pausing is enough.
             bulk: Flow::new(BULK_FRAMES, BULK_BYTES, None, now).into(),
         }

@@ -1,4 +1,4 @@
-//! The peer transport: libp2p (TCP, Noise, Yamux). No other crate uses libp2p.
+//! The peer transport: libp2p (TCP, Noise, Yamux). Other product crates do not depend on libp2p.
 //!
 //! A peer is identified by its key. Two members share a *link*: a control lane for small, urgent frames, a bulk lane that never delays it,
 //! and byte streams for logs and the like. Non-members can only request admission; the daemon is asked about membership each time. Frames

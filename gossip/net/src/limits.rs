@@ -52,16 +52,16 @@ pub const HANDSHAKES_OF_ADDRESS: usize = 16;
 /// The same from all addresses, members' included; more are refused.
 pub const HANDSHAKES_IN_ALL: u32 = 2048;
 /// Control frames of one peer, whatever the number of its connections. Above it reading from the peer pauses; see
-/// [`FLOOD_PATIENCE`]. Five times as many as were ever measured of an honest one.
+/// [`FLOOD_GRACE`]. Five times as many as were ever measured of an honest one.
 pub const CONTROL_FRAMES: Rate = Rate { per_second: 10_000, burst: 10_000 };
-/// Bytes of control frames of one peer. Above it reading from the peer pauses; see [`FLOOD_PATIENCE`].
+/// Bytes of control frames of one peer. Above it reading from the peer pauses; see [`FLOOD_GRACE`].
 pub const CONTROL_BYTES: Rate = Rate { per_second: 32 << 20, burst: 32 << 20 };
 /// Bulk frames of one peer. Above it reading from the peer pauses, and the peer waits.
 pub const BULK_FRAMES: Rate = Rate { per_second: 2_000, burst: 2_000 };
 /// Bytes of bulk frames of one peer. Above it reading from the peer pauses, and the peer waits.
 pub const BULK_BYTES: Rate = Rate { per_second: 64 << 20, burst: 64 << 20 };
 /// How long a peer may go on above the rate of control frames before it is cut off and refused for a while.
-pub const FLOOD_PATIENCE: Duration = Duration::from_secs(5);
+pub const FLOOD_GRACE: Duration = Duration::from_secs(5);
 /// How long a live peer may stop reading before its connection is closed and counted.
 pub const STALL_LIMIT: Duration = Duration::from_secs(20);
 /// Peers remembered from mDNS. On overflow discovery restarts empty.

@@ -116,7 +116,7 @@ pub type OffenceCounts = [u64; Offence::ALL.len()];
 pub(crate) struct Guard {
     refusals: [Counter; Refusal::ALL.len()],
     offence_counts: [Counter; Offence::ALL.len()],
-    said: Mutex<LogThrottle<(String, &'static str)>>,
+    log_throttle: Mutex<LogThrottle<(String, &'static str)>>,
     offences: Mutex<Offences>,
     /// Whether any member was ever banned: a fast path for the per-frame check.
     any: AtomicBool,
@@ -129,7 +129,7 @@ impl Guard {
         if let Some(counter) = Refusal::ALL.iter().position(|known| *known == refusal) {
             self.refusals[counter].add(1);
         }
-        if let Some(unsaid) = lock(&self.said).say(now, (source.to_string(), refusal.name())) {
+        if let Some(unsaid) = lock(&self.log_throttle).say(now, (source.to_string(), refusal.name())) {
             tracing::warn!(%source, reason = refusal.name(), unsaid, "refused");
         }
     }
@@ -139,7 +139,7 @@ impl Guard {
         if let Some(counter) = Offence::ALL.iter().position(|known| *known == offence) {
             self.offence_counts[counter].add(1);
         }
-        if let Some(unsaid) = lock(&self.said).say(now, (peer.to_string(), offence.name())) {
+        if let Some(unsaid) = lock(&self.log_throttle).say(now, (peer.to_string(), offence.name())) {
             let reason = offence.name();
             tracing::warn!(%peer, reason, what, unsaid, "a member broke the protocol, its connection was dropped");
         }

@@ -281,7 +281,7 @@ async fn nobody_there_is_an_error_that_names_the_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_at_an_address_is_found_out_and_asked() {
+async fn an_unknown_address_is_identified_and_asked_for_admission() {
     let member = Node::start(1, &[]).await;
     let (id, addr) = (member.id, member.addr);
     let _serving = member.serve();

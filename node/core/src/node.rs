@@ -105,8 +105,8 @@ pub struct Node {
     claims_by_node: BTreeMap<NodeId, BTreeSet<crate::status::Claim>>,
     status: NodeStatus,
     events: Events,
-    events_unsaid: bool,
-    said_unschedulable: BTreeMap<String, String>,
+    events_unpublished: bool,
+    reported_unschedulable: BTreeMap<String, String>,
     durable: durability::Pending,
     decisions: decision::Decisions,
     pods: pods::PodIndex,
@@ -129,7 +129,7 @@ pub struct Node {
     /// The nodes that this leader has reported as needing an upgrade.
     outdated: BTreeSet<NodeId>,
     /// When a clone of this node was last reported.
-    twin_told_at: Option<Instant>,
+    clone_reported_at: Option<Instant>,
 }
 
 impl Node {

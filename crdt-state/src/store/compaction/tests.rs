@@ -37,10 +37,10 @@ struct Cluster {
 impl Cluster {
     fn new(after: [usize; PEERS]) -> Self {
         let mut stores: Vec<Store> = (1..=3).map(|n| fixture::store(n, 1)).collect();
-        let mut said = vec![stores[0].found(NOW, [5; 32], "n1")];
-        said.extend([2, 3].map(|n| stores[0].admit(NOW, fixture::keys(n).node_id(), &format!("n{n}"), [0; 32])));
+        let mut envelopes = vec![stores[0].found(NOW, [5; 32], "n1")];
+        envelopes.extend([2, 3].map(|n| stores[0].admit(NOW, fixture::keys(n).node_id(), &format!("n{n}"), [0; 32])));
         for (store, after) in stores.iter_mut().zip(after) {
-            said.iter().for_each(|said| drop(store.receive(NOW, said)));
+            envelopes.iter().for_each(|envelope| drop(store.receive(NOW, envelope)));
             store.set_compact_after(after);
         }
         let mut cluster = Cluster { stores, disks: Default::default(), after, history: Vec::new(), seconds: 0 };
@@ -122,7 +122,7 @@ impl Cluster {
 
     fn restart(&mut self, peer: usize) -> Vec<Damaged> {
         let (mut store, damaged) = self.restored(peer);
-        store.records.extend(damaged.iter().flat_map(Damaged::set_aside));
+        store.records.extend(damaged.iter().flat_map(Damaged::quarantine));
         store.set_compact_after(self.after[peer]);
         self.stores[peer] = store;
         self.save(peer);
@@ -160,8 +160,8 @@ impl Cluster {
         let store = &self.stores[peer];
         for change in &self.history {
             assert_eq!(store.includes_one(&change.envelope), whole.knows(&change.id), "what is promised");
-            let is_apart = whole.changes_since(&[change.id]).iter().any(|other| other.decided.is_some());
-            assert!(!is_apart || store.is_decided_concurrently(&key(), &[change.id], None));
+            let is_concurrent = whole.changes_since(&[change.id]).iter().any(|other| other.decided.is_some());
+            assert!(!is_concurrent || store.is_decided_concurrently(&key(), &[change.id], None));
         }
         assert!(!store.is_decided_concurrently(&key(), object.heads(), None));
     }
@@ -230,7 +230,7 @@ proptest! {
 }
 
 #[test]
-fn who_was_away_for_more_edits_than_a_history_may_hold_finds_its_own_in_force_or_in_conflict() {
+fn an_offline_edit_survives_compaction_as_winner_or_conflict() {
     let mut cluster = Cluster::new([COMPACT_AFTER; PEERS]);
     cluster.count(0, "spec.a", 0..3);
     cluster.meet(0, 1);
@@ -297,9 +297,9 @@ fn a_damaged_row_takes_no_value_from_peers_and_is_made_good_by_them() {
 fn a_state_whose_frames_overtake_each_other_is_put_together() {
     let mut cluster = aged();
     cluster.stores[0].compact_object(&key());
-    let mut said = cluster.object(0).envelopes_since(&[]);
-    said.rotate_right(2);
-    for envelope in said {
+    let mut signed = cluster.object(0).envelopes_since(&[]);
+    signed.rotate_right(2);
+    for envelope in signed {
         cluster.tell(1, &Exchange::Give { envelopes: vec![envelope], answer: true });
         cluster.judge(1);
     }
@@ -318,7 +318,7 @@ fn a_state_that_is_longer_than_what_may_wait_gets_through() {
     assert!(cluster.object(0).checkpoint().unwrap().size() > crate::envelope::MAX_BODY_BYTES);
     assert!(cluster.exchange(1, 0, 1000));
     let waiting = cluster.stores[1].compaction.waiting[&key()].changes.values();
-    assert!(waiting.map(|said| said.envelope().size()).sum::<usize>() <= MAX_WAITING_BYTES);
+    assert!(waiting.map(|opened| opened.envelope().size()).sum::<usize>() <= MAX_WAITING_BYTES);
     assert!(cluster.exchange(1, 0, 1000));
     assert!(cluster.object(1).leaves() == cluster.object(0).leaves());
 }
@@ -356,10 +356,10 @@ fn offered(cluster: &mut Cluster, forge: &dyn Fn(&mut Checkpoint)) -> Received {
     let object = cluster.object(0);
     let mut checkpoint = object.to_checkpoint(5);
     forge(&mut checkpoint);
-    let said: Arc<Envelope> = cluster.stores[2].seal(&Body::Checkpoint(checkpoint));
+    let signed: Arc<Envelope> = cluster.stores[2].seal(&Body::Checkpoint(checkpoint));
     object.changes().values().for_each(|change| drop(cluster.stores[1].receive(NOW, &change.envelope)));
     let before = cluster.stores[1].state_hash();
-    let received = cluster.stores[1].receive(NOW, &said);
+    let received = cluster.stores[1].receive(NOW, &signed);
     assert_eq!(received == Received::Applied, before != cluster.stores[1].state_hash());
     received
 }
@@ -372,22 +372,22 @@ fn kept(checkpoint: &mut Checkpoint) -> &mut BTreeMap<u64, Kept> {
 fn a_checkpoint_is_not_believed_in_what_nobody_has_signed() {
     assert_eq!(offered(&mut aged(), &|_| ()), Received::Applied);
     let unwritten = |role| Kept { id: WriteId([7; 32]), role, live: Vec::new() };
-    let ahead = offered(&mut aged(), &|said| drop(kept(said).insert(99, unwritten(Role::Head))));
+    let ahead = offered(&mut aged(), &|forged| drop(kept(forged).insert(99, unwritten(Role::Head))));
     assert!(matches!(ahead, Received::Missing(..)));
     let forgeries: [&dyn Fn(&mut Checkpoint); 7] = [
-        &|said| drop(kept(said).insert(99, unwritten(Role::Recent))),
-        &|said| {
-            let (_, last) = kept(said).pop_last().unwrap();
-            kept(said).insert(u64::MAX, last);
+        &|forged| drop(kept(forged).insert(99, unwritten(Role::Recent))),
+        &|forged| {
+            let (_, last) = kept(forged).pop_last().unwrap();
+            kept(forged).insert(u64::MAX, last);
         },
-        &|said| kept(said).get_mut(&22).unwrap().live.push(u64::MAX),
-        &|said| {
-            kept(said).get_mut(&22).unwrap().role = Role::Needed;
-            kept(said).get_mut(&8).unwrap().role = Role::Head;
+        &|forged| kept(forged).get_mut(&22).unwrap().live.push(u64::MAX),
+        &|forged| {
+            kept(forged).get_mut(&22).unwrap().role = Role::Needed;
+            kept(forged).get_mut(&8).unwrap().role = Role::Head;
         },
-        &|said| said.actors.values_mut().for_each(|actor| actor.spec_edits = u64::MAX),
-        &|said| said.actors.clear(),
-        &|said| said.key = ObjectKey::root(&Kind::new("Token.skein.dev"), "t", 1),
+        &|forged| forged.actors.values_mut().for_each(|actor| actor.spec_edits = u64::MAX),
+        &|forged| forged.actors.clear(),
+        &|forged| forged.key = ObjectKey::root(&Kind::new("Token.skein.dev"), "t", 1),
     ];
     for (number, forge) in forgeries.into_iter().enumerate() {
         let received = offered(&mut aged(), forge);

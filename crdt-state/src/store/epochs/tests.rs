@@ -30,12 +30,12 @@ fn store(n: u8, boot: u64, keyring: Keyring) -> Store {
 /// Members that know each other, with the keys of these epochs besides the founding one.
 fn cluster<const N: usize>(epochs: &[u8]) -> [Store; N] {
     let mut stores: [Store; N] = std::array::from_fn(|n| store(n as u8 + 1, 1, keyring_with(epochs)));
-    let mut said = vec![stores[0].found(NOW, [5; 32], "n1")];
+    let mut envelopes = vec![stores[0].found(NOW, [5; 32], "n1")];
     for n in 1..N {
-        said.push(stores[0].admit(NOW, keys(n as u8 + 1).node_id(), &format!("n{}", n + 1), [n as u8; 32]));
+        envelopes.push(stores[0].admit(NOW, keys(n as u8 + 1).node_id(), &format!("n{}", n + 1), [n as u8; 32]));
     }
     for store in &mut stores[1..] {
-        said.iter().for_each(|one| drop(store.receive(NOW, one)));
+        envelopes.iter().for_each(|one| drop(store.receive(NOW, one)));
     }
     stores
 }
@@ -82,8 +82,8 @@ fn asks_for_values(store: &mut Store, other: &Store) -> bool {
     replies.iter().any(|reply| matches!(reply, Exchange::Want { items, .. } if items.iter().any(is_value)))
 }
 
-fn tell(to: &mut Store, said: &[Arc<Envelope>]) -> Vec<Received> {
-    said.iter().map(|one| to.receive(NOW, one)).collect()
+fn tell(to: &mut Store, envelopes: &[Arc<Envelope>]) -> Vec<Received> {
+    envelopes.iter().map(|one| to.receive(NOW, one)).collect()
 }
 
 fn keep(rows: &mut Rows, store: &mut Store) {
@@ -109,17 +109,17 @@ fn holds(bytes: &[u8], text: &str) -> bool {
 #[test]
 fn a_text_stands_in_clear_in_no_record_and_in_nothing_that_is_said() {
     let [mut a, mut b] = cluster(&[2]);
-    let mut said = write(&mut a, CANARY);
+    let mut envelopes = write(&mut a, CANARY);
     let long = format!("{CANARY}{}", "x".repeat(40_000));
     let config = ObjectKey::root(&Kind::new("ConfigMap"), "c", 1);
-    said.extend(a.edit(NOW, &config, &[Edit::set("data.page", Scalar::str(&long))], "t").unwrap());
-    tell(&mut b, &said);
-    said.extend(a.rotate(NOW, epoch(2), 0));
-    tell(&mut b, &said);
-    said.extend(a.reseal(usize::MAX));
-    tell(&mut b, &said);
+    envelopes.extend(a.edit(NOW, &config, &[Edit::set("data.page", Scalar::str(&long))], "t").unwrap());
+    tell(&mut b, &envelopes);
+    envelopes.extend(a.rotate(NOW, epoch(2), 0));
+    tell(&mut b, &envelopes);
+    envelopes.extend(a.reseal(usize::MAX));
+    tell(&mut b, &envelopes);
     assert_eq!(shown(&b).as_deref(), Some(CANARY));
-    assert!(said.iter().all(|envelope| !holds(&envelope.encode(), CANARY)));
+    assert!(envelopes.iter().all(|envelope| !holds(&envelope.encode(), CANARY)));
     for store in [&mut a, &mut b] {
         let records = store.drain_records();
         assert!(records.iter().filter(|record| record.table == tables::BLOBS).count() >= 4);
@@ -132,17 +132,17 @@ fn a_value_of_an_unknown_epoch_is_neither_taken_nor_promised_until_its_key_is_he
     let [mut a, mut b] = cluster(&[]);
     a.hold_keys(NOW, keyring_with(&[2]));
     let rotation = a.rotate(NOW, epoch(2), 0).unwrap();
-    let said = write(&mut a, CANARY);
+    let envelopes = write(&mut a, CANARY);
     assert_eq!(b.receive(NOW, &rotation), Received::Applied);
-    assert_eq!(tell(&mut b, &said), [Received::NoKey(epoch(2)), Received::Applied]);
-    assert!(!b.includes(&said) && shown(&b).is_none());
+    assert_eq!(tell(&mut b, &envelopes), [Received::NoKey(epoch(2)), Received::Applied]);
+    assert!(!b.includes(&envelopes) && shown(&b).is_none());
     compare(&mut a, &mut b);
     assert!(shown(&b).is_none() && !asks_for_values(&mut b, &a), "what cannot be read is not asked for");
     assert_eq!(b.current_epoch(), epoch(1));
     b.hold_keys(NOW, keyring_with(&[2]));
     assert!(b.current_epoch() == epoch(2) && asks_for_values(&mut b, &a));
     compare(&mut a, &mut b);
-    assert!(b.includes(&said) && a.state_hash() == b.state_hash());
+    assert!(b.includes(&envelopes) && a.state_hash() == b.state_hash());
     assert_eq!(shown(&b).as_deref(), Some(CANARY));
 }
 
@@ -156,21 +156,21 @@ fn what_was_sealed_with_another_key_or_for_another_object_is_refused() {
     };
     a.rotate(NOW, epoch(2), 0);
     a.hold_keys(NOW, other_key);
-    let said = write(&mut a, CANARY);
-    assert!(matches!(b.receive(NOW, &said[0]), Received::Refused(_)));
-    let Ok(Body::Blob { sealed, .. }) = said[0].open(&a.cluster()) else { panic!() };
+    let envelopes = write(&mut a, CANARY);
+    assert!(matches!(b.receive(NOW, &envelopes[0]), Received::Refused(_)));
+    let Ok(Body::Blob { sealed, .. }) = envelopes[0].open(&a.cluster()) else { panic!() };
     let moved = Body::Blob { key: ObjectKey::root(&Kind::new("Secret"), "other", 1), sealed };
     let moved = Envelope::seal(&keys(1), &a.cluster(), Sequence { boot: 1, number: 900 }, &moved);
     assert!(matches!(b.receive(NOW, &Arc::new(moved)), Received::Refused(_)));
 }
 
 #[test]
-fn what_is_sealed_again_is_the_same_value_and_takes_the_place_of_the_old_everywhere() {
+fn a_resealed_value_replaces_the_old_one_everywhere() {
     let [mut a, mut b, mut c] = cluster(&[2]);
-    let said = write(&mut a, CANARY);
-    tell(&mut b, &said);
-    tell(&mut c, &said);
-    let mention = a.object(&secret()).unwrap().get(PATH).cloned();
+    let envelopes = write(&mut a, CANARY);
+    tell(&mut b, &envelopes);
+    tell(&mut c, &envelopes);
+    let reference = a.object(&secret()).unwrap().get(PATH).cloned();
     let mut rows = Rows::new();
     keep(&mut rows, &mut b);
     // b leads; c hears of it by comparing.
@@ -186,11 +186,11 @@ fn what_is_sealed_again_is_the_same_value_and_takes_the_place_of_the_old_everywh
         assert_eq!(store.sealed_under(), BTreeMap::from([(epoch(2), 1)]));
         assert_eq!(
             (shown(store).as_deref(), store.object(&secret()).unwrap().get(PATH).cloned()),
-            (Some(CANARY), mention.clone())
+            (Some(CANARY), reference.clone())
         );
         // The old one changes nothing any more.
-        assert_eq!(store.receive(NOW, &said[0]), Received::Known);
-        assert!(store.includes(&said));
+        assert_eq!(store.receive(NOW, &envelopes[0]), Received::Known);
+        assert!(store.includes(&envelopes));
     }
     assert!(a.state_hash() == b.state_hash() && b.state_hash() == c.state_hash());
     keep(&mut rows, &mut b);
@@ -199,10 +199,10 @@ fn what_is_sealed_again_is_the_same_value_and_takes_the_place_of_the_old_everywh
 }
 
 #[test]
-fn two_that_seal_again_apart_agree_without_a_word() {
+fn concurrent_reseals_agree_without_an_exchange() {
     let [mut a, mut b] = cluster(&[2]);
-    let said = write(&mut a, CANARY);
-    tell(&mut b, &said);
+    let envelopes = write(&mut a, CANARY);
+    tell(&mut b, &envelopes);
     let rotation = a.rotate(NOW, epoch(2), 0).unwrap();
     tell(&mut b, &[rotation]);
     a.reseal(usize::MAX);
@@ -233,7 +233,7 @@ fn a_row_whose_key_is_not_here_is_no_damage_and_is_read_once_the_key_is() {
 }
 
 #[test]
-fn an_epoch_is_begun_once_and_later_ones_are_later_whatever_clocks_say() {
+fn epochs_start_once_and_are_ordered_despite_clock_skew() {
     let [mut a, mut b] = cluster(&[2, 3]);
     assert!(a.rotate(NOW, epoch(9), 0).is_none(), "its key is not here");
     assert!(a.rotate(NOW, epoch(1), 0).is_none(), "it is the founding one");
@@ -259,10 +259,10 @@ fn a_rotation_from_the_far_future_waits_and_a_strangers_does_not_count() {
         Arc::new(Envelope::seal(&keys(n), &members::cluster_id(&keys(1).node_id(), &[5; 32]), sequence, &body))
     };
     let far = Hlc::from_millis(NOW.wall_ms + MAX_ROTATION_AHEAD_MS + 1);
-    let said = seal(2, far);
-    assert_eq!((a.receive(NOW, &said), a.includes(std::slice::from_ref(&said))), (Received::Known, false));
+    let envelope = seal(2, far);
+    assert_eq!((a.receive(NOW, &envelope), a.includes(std::slice::from_ref(&envelope))), (Received::Known, false));
     let later = Now { wall_ms: NOW.wall_ms + 10, ..NOW };
-    assert_eq!(a.receive(later, &said), Received::Applied);
+    assert_eq!(a.receive(later, &envelope), Received::Applied);
     assert!(matches!(b.receive(NOW, &seal(9, Hlc(1))), Received::UnknownAuthor(_)));
     assert_eq!(b.rotations(), []);
 }
@@ -295,7 +295,7 @@ fn a_removed_nodes_rotation_counts_if_its_remover_had_seen_it_and_no_later_one_d
 }
 
 #[test]
-fn a_removed_node_cannot_say_a_rotation_that_was_seen_otherwise_than_it_was() {
+fn a_removed_node_cannot_alter_a_seen_rotation() {
     let [mut a, mut b] = cluster(&[2, 3]);
     let seen = b.rotate(NOW, epoch(2), 0).unwrap();
     tell(&mut a, &[seen]);

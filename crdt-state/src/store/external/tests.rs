@@ -58,9 +58,9 @@ fn restored(boot: u64, rows: &Rows) -> Store {
 fn a_secret_is_in_no_change_and_gone_from_disk_once_it_was_replaced() {
     let mut a = store(1, 1);
     a.found(NOW, [5; 32], "a");
-    let said = write(&mut a, "hunter2");
-    assert_eq!((said.len(), shown(&a).as_deref()), (2, Some("hunter2")));
-    let change = said.last().unwrap().encode();
+    let envelopes = write(&mut a, "hunter2");
+    assert_eq!((envelopes.len(), shown(&a).as_deref()), (2, Some("hunter2")));
+    let change = envelopes.last().unwrap().encode();
     assert!(!change.windows(7).any(|bytes| bytes == b"hunter2"));
     write(&mut a, "correct horse");
     let rows = rows(&mut a);
@@ -79,34 +79,34 @@ fn writing_what_is_there_changes_nothing() {
 }
 
 #[test]
-fn a_text_may_come_before_and_after_the_change_that_mentions_it() {
+fn a_blob_may_arrive_before_or_after_its_change() {
     for text_first in [true, false] {
         let (mut a, mut b) = pair(NOW);
-        let mut said = write(&mut a, "s");
+        let mut envelopes = write(&mut a, "s");
         if !text_first {
-            said.reverse();
+            envelopes.reverse();
         }
-        for one in &said {
+        for one in &envelopes {
             b.receive(NOW, one);
         }
         assert_eq!(shown(&b).as_deref(), Some("s"));
-        assert!(b.includes(&said) && a.state_hash() == b.state_hash());
+        assert!(b.includes(&envelopes) && a.state_hash() == b.state_hash());
     }
 }
 
 #[test]
-fn what_is_stored_without_its_text_is_not_promised_and_is_found_by_comparing() {
+fn a_missing_blob_blocks_the_acknowledgement_until_synced() {
     let (mut a, mut b) = pair(NOW);
-    let said = write(&mut a, "s");
-    b.receive(NOW, said.last().unwrap());
-    assert!(!b.includes(&said) && !b.is_complete(b.object(&secret()).unwrap()));
+    let envelopes = write(&mut a, "s");
+    b.receive(NOW, envelopes.last().unwrap());
+    assert!(!b.includes(&envelopes) && !b.is_complete(b.object(&secret()).unwrap()));
     assert_ne!(a.state_hash(), b.state_hash());
     compare(&mut a, &mut b);
     assert_eq!((shown(&b).as_deref(), a.state_hash()), (Some("s"), b.state_hash()));
 }
 
 #[test]
-fn who_was_away_gets_the_last_text_and_none_before() {
+fn a_returning_node_gets_only_the_latest_blob() {
     let (mut a, mut b) = pair(NOW);
     for n in 0..5 {
         write(&mut a, &format!("text {n}"));
@@ -118,7 +118,7 @@ fn who_was_away_gets_the_last_text_and_none_before() {
 }
 
 #[test]
-fn of_two_texts_written_apart_both_are_kept_until_somebody_settles_it() {
+fn concurrent_blobs_are_kept_until_the_conflict_is_resolved() {
     let (mut a, mut b) = pair(NOW);
     write(&mut a, "first");
     compare(&mut a, &mut b);
@@ -132,20 +132,20 @@ fn of_two_texts_written_apart_both_are_kept_until_somebody_settles_it() {
         Scalar::External(text) => text.to_string(),
         other => panic!("{other:?}"),
     };
-    let mut texts: Vec<String> =
+    let mut external_values: Vec<String> =
         std::iter::once(&leaf.value).chain(leaf.others.iter().map(|other| &other.value)).map(text).collect();
-    texts.sort();
-    assert_eq!(texts, ["of a", "of b"]);
+    external_values.sort();
+    assert_eq!(external_values, ["of a", "of b"]);
     write(&mut a, "settled");
     compare(&mut a, &mut b);
     assert_eq!((shown(&b).as_deref(), a.state_hash()), (Some("settled"), b.state_hash()));
 }
 
 #[test]
-fn what_an_object_kept_goes_with_it() {
+fn blobs_are_deleted_with_their_object() {
     let (mut a, mut b) = pair(NOW);
-    let said = write(&mut a, "s");
-    said.iter().for_each(|one| drop(b.receive(NOW, one)));
+    let envelopes = write(&mut a, "s");
+    envelopes.iter().for_each(|one| drop(b.receive(NOW, one)));
     a.delete(NOW, &secret());
     compare(&mut a, &mut b);
     assert_eq!(a.state_hash(), b.state_hash());
@@ -153,7 +153,7 @@ fn what_an_object_kept_goes_with_it() {
         assert!(!rows(store).keys().any(|(table, _)| *table == tables::BLOBS));
     }
     // It arrives after the object was deleted.
-    assert_eq!(b.receive(NOW, &said[0]), Received::Over);
+    assert_eq!(b.receive(NOW, &envelopes[0]), Received::Over);
     assert_eq!(a.state_hash(), b.state_hash());
 }
 
@@ -167,7 +167,7 @@ fn a_creation_that_a_deleter_had_not_seen_is_made_again_with_its_text() {
     b.receive(NOW, &deletion);
     let unseen = b.drain_unseen().pop().unwrap();
     let again = secret().name_key().with_incarnation(2);
-    b.make_again(NOW, &again, &unseen, "again").unwrap();
+    b.recreate(NOW, &again, &unseen, "again").unwrap();
     let object = b.object(&again).unwrap().clone();
     assert_eq!(b.json_of(&object)["data"]["password"], "of b, written later than its type");
     compare(&mut a, &mut b);
@@ -181,8 +181,8 @@ fn long_values_leave_the_change_small() {
     a.found(NOW, [5; 32], "a");
     let long = "x".repeat(900_000);
     let key = ObjectKey::root(&Kind::new("ConfigMap"), "c", 1);
-    let said = a.edit(NOW, &key, &[Edit::set("data.page", Scalar::str(&long))], "t").unwrap();
-    assert!(said.last().unwrap().size() < 2000);
+    let envelopes = a.edit(NOW, &key, &[Edit::set("data.page", Scalar::str(&long))], "t").unwrap();
+    assert!(envelopes.last().unwrap().size() < 2000);
     let object = a.object(&key).unwrap().clone();
     assert_eq!(a.json_of(&object)["data"]["page"].as_str().map(str::len), Some(900_000));
     let too_long = "x".repeat(MAX_BLOB_BYTES + 1);
@@ -191,7 +191,7 @@ fn long_values_leave_the_change_small() {
 }
 
 #[test]
-fn a_row_that_nobody_mentions_goes_at_the_next_start() {
+fn an_unreferenced_row_is_deleted_at_the_next_start() {
     let mut a = store(1, 1);
     a.found(NOW, [5; 32], "a");
     write(&mut a, "old");
@@ -209,7 +209,7 @@ fn a_row_that_nobody_mentions_goes_at_the_next_start() {
 }
 
 #[test]
-fn an_exchange_asks_for_no_text_that_nothing_here_mentions() {
+fn an_exchange_requests_no_unreferenced_blob() {
     let (mut a, mut b) = pair(NOW);
     write(&mut a, "s");
     let buckets = b.exchange(NOW, a.exchange_root()).replies;
@@ -223,20 +223,20 @@ fn an_exchange_asks_for_no_text_that_nothing_here_mentions() {
 }
 
 #[test]
-fn confirming_a_value_says_its_text_too_and_nobody_brings_back_a_text_that_is_gone() {
+fn confirming_a_value_resends_its_blob_but_cannot_restore_a_dropped_one() {
     let (mut a, mut b) = pair(NOW);
     let first = write(&mut a, "first");
-    let mention = a.object(&secret()).unwrap().get(PATH).unwrap().clone();
+    let reference = a.object(&secret()).unwrap().get(PATH).unwrap().clone();
     first.iter().for_each(|one| drop(b.receive(NOW, one)));
     // Writes the same reference again, as resolving a conflict does.
     a.edit(NOW, &secret(), &[Edit::unset(PATH)], "t").unwrap();
-    assert!(a.edit(NOW, &secret(), &[Edit::set(PATH, mention.clone())], "t").unwrap().is_empty());
+    assert!(a.edit(NOW, &secret(), &[Edit::set(PATH, reference.clone())], "t").unwrap().is_empty());
     write(&mut b, "of b");
-    let gone = b.edit(NOW, &secret(), &[Edit::set(PATH, mention)], "t").unwrap();
+    let gone = b.edit(NOW, &secret(), &[Edit::set(PATH, reference)], "t").unwrap();
     assert!(gone.is_empty() && shown(&b).as_deref() == Some("of b"));
     let held = b.object(&secret()).unwrap().get(PATH).unwrap().clone();
-    let said = b.edit(NOW, &secret(), &[Edit::set("data.copy", held)], "t").unwrap();
-    assert_eq!(said.len(), 2, "the text is said with the change");
+    let envelopes = b.edit(NOW, &secret(), &[Edit::set("data.copy", held)], "t").unwrap();
+    assert_eq!(envelopes.len(), 2, "the text is said with the change");
 }
 
 #[test]
@@ -244,45 +244,46 @@ fn a_text_of_a_value_that_lost_keeps_nobody_waiting() {
     let (mut a, mut b) = pair(NOW);
     let both = write(&mut a, "first");
     both.iter().for_each(|one| drop(b.receive(NOW, one)));
-    let apart = write(&mut a, "of a");
+    let concurrent = write(&mut a, "of a");
     let later = Now { wall_ms: NOW.wall_ms + 1000, ..NOW };
     b.edit(later, &secret(), &[Edit::set(PATH, Scalar::External("of b".into()))], "t").unwrap();
     // The change arrives without its external value.
-    b.receive(later, apart.last().unwrap());
+    b.receive(later, concurrent.last().unwrap());
     let object = b.object(&secret()).unwrap().clone();
     assert_eq!((object.blobs().len(), object.leaf(PATH).unwrap().others.len()), (2, 1));
     assert!(b.is_complete(&object) && shown(&b).as_deref() == Some("of b"));
 }
 
 /// Delivers a change without its external value, and returns that value's envelope.
-fn without_text(to: &mut Store, said: Vec<Arc<Envelope>>) -> Arc<Envelope> {
-    let [text, change] = <[Arc<Envelope>; 2]>::try_from(said).unwrap();
+fn without_text(to: &mut Store, envelopes: Vec<Arc<Envelope>>) -> Arc<Envelope> {
+    let [text, change] = <[Arc<Envelope>; 2]>::try_from(envelopes).unwrap();
     assert_eq!(to.receive(NOW, &change), Received::Applied);
     text
 }
 
 #[test]
 fn a_text_that_comes_after_the_end_of_what_nobody_had_seen_is_waited_for() {
-    for is_told_of_a_later_life_first in [false, true] {
+    for sees_later_incarnation_first in [false, true] {
         let (mut a, mut b) = pair(NOW);
         let mut c = store(3, 1);
-        for said in [a.found(NOW, [5; 32], "a"), a.admit(NOW, b.me(), "b", [0; 32]), a.admit(NOW, c.me(), "c", [1; 32])]
+        for envelope in
+            [a.found(NOW, [5; 32], "a"), a.admit(NOW, b.me(), "b", [0; 32]), a.admit(NOW, c.me(), "c", [1; 32])]
         {
-            c.receive(NOW, &said);
+            c.receive(NOW, &envelope);
         }
         write(&mut a, "of a");
         let text = without_text(&mut c, write(&mut b, "of b"));
         let deletion = a.delete(NOW, &secret()).unwrap();
-        if is_told_of_a_later_life_first {
+        if sees_later_incarnation_first {
             let next = secret().name_key().with_incarnation(2);
-            let said = a.edit(NOW, &next, &[Edit::set("data.x", Scalar::Int(1))], "t").unwrap();
-            said.iter().for_each(|one| drop(c.receive(NOW, one)));
+            let envelopes = a.edit(NOW, &next, &[Edit::set("data.x", Scalar::Int(1))], "t").unwrap();
+            envelopes.iter().for_each(|one| drop(c.receive(NOW, one)));
         }
-        let (early, late) = if is_told_of_a_later_life_first { (Some(&text), None) } else { (None, Some(&text)) };
+        let (early, late) = if sees_later_incarnation_first { (Some(&text), None) } else { (None, Some(&text)) };
         early.into_iter().for_each(|text| drop(c.receive(NOW, text)));
         c.receive(NOW, &deletion);
         let mut unseen = c.drain_unseen().pop().unwrap();
-        assert_eq!(c.complete(&mut unseen), is_told_of_a_later_life_first);
+        assert_eq!(c.complete(&mut unseen), sees_later_incarnation_first);
         late.into_iter().for_each(|text| assert_eq!(c.receive(NOW, text), Received::Known));
         assert!(c.complete(&mut unseen));
         assert!(unseen.edits().contains(&Edit::set(PATH, Scalar::External("of b".into()))));
@@ -295,21 +296,21 @@ fn a_text_that_comes_after_the_end_of_what_nobody_had_seen_is_waited_for() {
 #[test]
 fn a_text_whose_change_was_damaged_is_kept_until_a_peer_gives_the_change_again() {
     let (mut a, mut b) = pair(NOW);
-    let said = write(&mut a, "s");
-    without_text(&mut b, said);
+    let envelopes = write(&mut a, "s");
+    without_text(&mut b, envelopes);
     let mut all = rows(&mut a);
-    let is_hurt = |(table, key): &(&str, Arc<[u8]>)| *table == tables::CHANGES && key.starts_with(b"Secret");
-    let hurt: Vec<_> = all.keys().filter(|row| is_hurt(row)).cloned().collect();
-    assert_eq!(hurt.len(), 1, "{:?}", all.keys());
-    let value: Vec<u8> = all[&hurt[0]].iter().rev().copied().collect();
-    all.insert(hurt[0].clone(), value.into());
+    let is_corrupted = |(table, key): &(&str, Arc<[u8]>)| *table == tables::CHANGES && key.starts_with(b"Secret");
+    let lost_changes: Vec<_> = all.keys().filter(|row| is_corrupted(row)).cloned().collect();
+    assert_eq!(lost_changes.len(), 1, "{:?}", all.keys());
+    let value: Vec<u8> = all[&lost_changes[0]].iter().rev().copied().collect();
+    all.insert(lost_changes[0].clone(), value.into());
     // The second start finds the change quarantined by the first.
     for boot in 2..4 {
         let mut again = store(1, boot);
         let found =
             again.restore(NOW, all.iter().map(|((t, key), value)| ((*t).to_owned(), key.to_vec(), value.to_vec())));
-        let aside = found.iter().flat_map(crate::store::restore::Damaged::set_aside);
-        for record in aside.chain(again.drain_records()) {
+        let quarantined = found.iter().flat_map(crate::store::restore::Damaged::quarantine);
+        for record in quarantined.chain(again.drain_records()) {
             match record.value {
                 Some(value) => drop(all.insert((record.table, record.key), value)),
                 None => drop(all.remove(&(record.table, record.key))),

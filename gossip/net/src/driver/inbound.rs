@@ -38,7 +38,7 @@ impl Driver {
     pub(super) fn admission_from(&mut self, peer: NodeId, id: ConnectionId, stream: libp2p::Stream) {
         let Some(addr) = self.peers.get(&peer).and_then(|entry| entry.find(id)).map(|it| it.addr) else { return };
         let address = addr.ip().to_canonical();
-        let permits = match self.door.enter(self.shared.now(), address) {
+        let permits = match self.admission_limiter.enter(self.shared.now(), address) {
             Ok(permits) => permits,
             Err(refusal) => return self.shared.refuse(address, refusal),
         };

@@ -95,11 +95,11 @@ impl Peer {
     }
 
     /// The connections that a newer link has replaced for long enough.
-    pub(super) fn surplus(&self, now_ms: u64, life: Duration) -> impl Iterator<Item = ConnectionId> {
-        let link = self.link().filter(|link| link.age(now_ms) > life && !link.is_doubted(now_ms));
+    pub(super) fn surplus(&self, now_ms: u64, lifetime: Duration) -> impl Iterator<Item = ConnectionId> {
+        let link = self.link().filter(|link| link.age(now_ms) > lifetime && !link.is_doubted(now_ms));
         let keep = link.map(|link| link.id);
         let older = move |connection: &&Connection| keep.is_some_and(|keep| connection.id != keep);
-        let old = move |connection: &&Connection| connection.age(now_ms) > life;
+        let old = move |connection: &&Connection| connection.age(now_ms) > lifetime;
         self.connections.iter().filter(older).filter(old).map(|connection| connection.id)
     }
 

@@ -7,7 +7,7 @@ use skein_crdt_state::{Kind, NameKey};
 use skein_gossip::{NodeId, Now};
 
 use super::credentials::{credentials, removals_of, why_out};
-use super::durability::{ReplyTo, statement_write};
+use super::durability::{ReplyTo, placeholder_write};
 use super::{Effect, Frame, Node, Wait};
 use crate::request::{AdmissionError, AdmissionRequest, RequestId, WriteError, WriteOp, WriteReply};
 
@@ -15,13 +15,14 @@ use crate::request::{AdmissionError, AdmissionRequest, RequestId, WriteError, Wr
 const MAX_NODE_NAME: usize = 63;
 
 /// How long the connection to a node stays that was just removed.
-pub(super) const FAREWELL: Duration = Duration::from_millis(100);
+pub(super) const REMOVAL_LINGER: Duration = Duration::from_millis(100);
 
 impl Node {
     /// Admits a node. The reply grants the cluster keys, so it waits for this disk and, if one answers in time, a peer's: a power loss must
     /// not leave an unknown node with the keys.
     pub(super) fn admit(&mut self, now: Now, id: RequestId, request: &AdmissionRequest) {
-        let role = match self.check_admission(now, request).and_then(|role| self.may_say_more().map(|()| role)) {
+        let role = match self.check_admission(now, request).and_then(|role| self.check_write_capacity().map(|()| role))
+        {
             Ok(role) => role,
             Err(error) => return self.effects.push_back(Effect::Admitted(id, Err(error))),
         };
@@ -29,12 +30,12 @@ impl Node {
         let envelope = self.store.admit_as(now, request.node, &request.name, request.token, role);
         self.members_changed(now);
         let key = NameKey::root(&Kind::new("Node"), &request.name).with_incarnation(1);
-        let write = statement_write(WriteOp::Edit { key: key.clone(), edits: Vec::new(), if_heads: None });
+        let write = placeholder_write(WriteOp::Edit { key: key.clone(), edits: Vec::new(), if_heads: None });
         self.await_durable(now, ReplyTo::Admission(id, request.node), &write, key, &[envelope]);
     }
 
     /// Converts a write's outcome to an admission reply.
-    pub(super) fn tell_admitted(&mut self, id: RequestId, node: NodeId, outcome: Result<WriteReply, WriteError>) {
+    pub(super) fn reply_admitted(&mut self, id: RequestId, node: NodeId, outcome: Result<WriteReply, WriteError>) {
         let members = self.store.members();
         let answer = match outcome {
             Err(error) => Err(AdmissionError::Unavailable(format!("{error}; try again"))),
@@ -45,7 +46,7 @@ impl Node {
     }
 
     /// Checks that the disk is writable and another write may be queued.
-    fn may_say_more(&self) -> Result<(), AdmissionError> {
+    fn check_write_capacity(&self) -> Result<(), AdmissionError> {
         let error = match self.outbox.refusal() {
             Some(reason) => WriteError::Disk(reason.to_owned()),
             None if self.durable.is_full() => WriteError::Busy,
@@ -103,7 +104,7 @@ impl Node {
         let text = self.why_out(why);
         self.effects.push_back(Effect::Notice(text));
         let linked: Vec<NodeId> = self.peers.linked.iter().copied().collect();
-        linked.into_iter().for_each(|peer| self.tell_why_out(peer));
+        linked.into_iter().for_each(|peer| self.send_removal_proof(peer));
         self.shut_down(now);
         if let Some(id) = self.departure.end_retiring(&mut self.timers) {
             self.leave_again(now, id);
@@ -111,7 +112,7 @@ impl Node {
     }
 
     /// Notifies connected peers that another node removed them. Returns true if there were any; their connections then linger briefly.
-    pub(super) fn tell_removed(&mut self, now: Now) -> bool {
+    pub(super) fn notify_removed(&mut self, now: Now) -> bool {
         let members = self.store.members();
         let is_removed = |node: &NodeId| members.get(node).is_some_and(Member::is_removed);
         let linked = self.known_members.iter().filter(|node| self.peers.linked.contains(*node) && is_removed(node));
@@ -121,14 +122,14 @@ impl Node {
             self.send(*node, &Frame::Push { envelopes, token: None, pass_to: Vec::new() }, None);
         }
         if !told.is_empty() {
-            self.timers.set(Wait::Members, now.mono + FAREWELL);
+            self.timers.set(Wait::Members, now.mono + REMOVAL_LINGER);
         }
         !told.is_empty()
     }
 
     /// A removed or unvouched node forwards the evidence to each peer. The remover may be unknown to them, or have been removed before the
     /// record spread, and they would keep waiting for this node.
-    pub(super) fn tell_why_out(&mut self, peer: NodeId) {
+    pub(super) fn send_removal_proof(&mut self, peer: NodeId) {
         let envelopes = why_out(self.store.members(), &self.me);
         if !envelopes.is_empty() {
             self.send(peer, &Frame::Push { envelopes, token: None, pass_to: Vec::new() }, None);

@@ -18,7 +18,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(10);
 /// The most new items between retries that count as ordinary traffic rather than missing state.
 const NEWS: usize = 200;
 /// The disk error reported during a resync, which keeps writes and pods away from this node.
-pub(super) const HEARS_AGAIN: &str = "it was lost, and this node still hears again what was on it";
+pub(super) const RESYNCING: &str = "it was lost, and this node still hears again what was on it";
 /// The most comparisons: under constant writes two replicas never match exactly.
 const MAX_COMPARISONS: u32 = 16;
 /// How long to wait for one peer before asking another, in a large cluster. Parallel syncs would overload the network and peers if a third
@@ -91,12 +91,12 @@ impl Node {
         if std::mem::take(&mut self.catch_up.lacks_state) {
             self.outbox.add([meta::lost_row(false)]);
             self.status.disk = self.outbox.refusal().unwrap_or_default().to_owned();
-            self.say_status(now);
+            self.publish_status(now);
             // It now takes part in elections.
             self.members_changed(now);
         }
         self.ensure_node_object(now);
-        self.look_at_network(now);
+        self.update_network(now);
         self.run_daemons(now);
         self.agent.handle(now, agent::Input::CaughtUp);
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use skein_crdt_state::Envelope;
-use skein_crdt_state::members::{Ended, Members, REMOVAL, StatementName, lets_in};
+use skein_crdt_state::members::{Ended, MemberRecordKey, Members, REMOVAL, grants_membership};
 use skein_gossip::NodeId;
 
 /// The most that a newcomer is given, in bytes. All records that honest members can make fit: a cluster keeps 12 288, of up to 260 bytes
@@ -25,14 +25,14 @@ pub fn credentials(members: &Members, newcomer: &NodeId) -> Vec<Arc<Envelope>> {
 }
 
 fn credentials_within(members: &Members, newcomer: &NodeId, limit: usize) -> Vec<Arc<Envelope>> {
-    let let_in_by = let_in_by(members);
-    let vouchers = closure(&let_in_by, [*newcomer].into());
+    let sponsors = sponsors(members);
+    let vouchers = closure(&sponsors, [*newcomer].into());
     // A removal counts once its author is known as a member.
-    let judges = closure(&let_in_by, removers(members, |_| true));
-    let need = |name: &StatementName| match name {
-        (node, _, _) if lets_in(name) && vouchers.contains(node) => Some(0),
+    let judges = closure(&sponsors, removers(members, |_| true));
+    let need = |name: &MemberRecordKey| match name {
+        (node, _, _) if grants_membership(name) && vouchers.contains(node) => Some(0),
         (_, REMOVAL, _) => Some(1),
-        (node, _, _) if lets_in(name) && judges.contains(node) => Some(1),
+        (node, _, _) if grants_membership(name) && judges.contains(node) => Some(1),
         _ => Some(2),
     };
     chosen(members, need, limit)
@@ -46,10 +46,10 @@ pub fn removals(members: &Members) -> Vec<Arc<Envelope>> {
 
 /// The removals of these nodes, with their authors' admission chains, which the receiver may lack.
 pub(super) fn removals_of(members: &Members, whom: impl Fn(&NodeId) -> bool) -> Vec<Arc<Envelope>> {
-    let judges = closure(&let_in_by(members), removers(members, &whom));
-    let need = |name: &StatementName| match name {
+    let judges = closure(&sponsors(members), removers(members, &whom));
+    let need = |name: &MemberRecordKey| match name {
         (node, REMOVAL, _) if whom(node) => Some(0),
-        (node, _, _) if lets_in(name) && judges.contains(node) => Some(0),
+        (node, _, _) if grants_membership(name) && judges.contains(node) => Some(0),
         _ => None,
     };
     chosen(members, need, MAX_REMOVALS_BYTES)
@@ -60,7 +60,7 @@ pub(super) fn why_out(members: &Members, node: &NodeId) -> Vec<Arc<Envelope>> {
     match members.get(node).and_then(|member| member.ended) {
         Some(Ended::Removed { .. }) => removals_of(members, |removed| removed == node),
         Some(Ended::Unvouched) => {
-            let vouchers = closure(&let_in_by(members), [*node].into());
+            let vouchers = closure(&sponsors(members), [*node].into());
             removals_of(members, |removed| vouchers.contains(removed))
         }
         Some(Ended::Left(_)) | None => Vec::new(),
@@ -69,29 +69,29 @@ pub(super) fn why_out(members: &Members, node: &NodeId) -> Vec<Arc<Envelope>> {
 
 /// A node's admission chain, nearest first, as far as it fits. The receiver needs to reach a known member or the founder.
 pub(super) fn introduction(members: &Members, node: &NodeId) -> Vec<Arc<Envelope>> {
-    let (mut said, mut bytes) = (Vec::new(), 0);
+    let (mut envelopes, mut bytes) = (Vec::new(), 0);
     let (mut known, mut open) = (BTreeSet::from([*node]), VecDeque::from([*node]));
     while let Some(one) = open.pop_front() {
         for ((_, _, author), envelope) in members.admissions_of(&one) {
             bytes += envelope.size();
-            if said.len() == MAX_INTRODUCTION || bytes > MAX_INTRODUCTION_BYTES {
-                return said;
+            if envelopes.len() == MAX_INTRODUCTION || bytes > MAX_INTRODUCTION_BYTES {
+                return envelopes;
             }
-            said.push(envelope.clone());
+            envelopes.push(envelope.clone());
             if known.insert(*author) {
                 open.push_back(*author);
             }
         }
     }
-    said
+    envelopes
 }
 
-fn let_in_by(members: &Members) -> BTreeMap<NodeId, Vec<NodeId>> {
-    let mut let_in_by: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
-    for ((node, _, author), _) in members.envelopes().filter(|(name, _)| lets_in(name)) {
-        let_in_by.entry(*node).or_default().push(*author);
+fn sponsors(members: &Members) -> BTreeMap<NodeId, Vec<NodeId>> {
+    let mut sponsors: BTreeMap<NodeId, Vec<NodeId>> = BTreeMap::new();
+    for ((node, _, author), _) in members.envelopes().filter(|(name, _)| grants_membership(name)) {
+        sponsors.entry(*node).or_default().push(*author);
     }
-    let_in_by
+    sponsors
 }
 
 fn removers(members: &Members, whom: impl Fn(&NodeId) -> bool) -> BTreeSet<NodeId> {
@@ -100,8 +100,8 @@ fn removers(members: &Members, whom: impl Fn(&NodeId) -> bool) -> BTreeSet<NodeI
 }
 
 /// As many records as fit, by priority and then size, so that oversized records crowd out only each other.
-fn chosen(members: &Members, need: impl Fn(&StatementName) -> Option<u8>, limit: usize) -> Vec<Arc<Envelope>> {
-    let needed = members.envelopes().filter_map(|(name, said)| Some((need(name)?, said.size(), said)));
+fn chosen(members: &Members, need: impl Fn(&MemberRecordKey) -> Option<u8>, limit: usize) -> Vec<Arc<Envelope>> {
+    let needed = members.envelopes().filter_map(|(name, envelope)| Some((need(name)?, envelope.size(), envelope)));
     let mut all: Vec<(u8, usize, &Arc<Envelope>)> = needed.collect();
     all.sort_by_key(|(need, bytes, _)| (*need, *bytes));
     let mut left = limit;
@@ -112,14 +112,14 @@ fn chosen(members: &Members, need: impl Fn(&StatementName) -> Option<u8>, limit:
         }
         None => false,
     });
-    all.into_iter().map(|(_, _, said)| said.clone()).collect()
+    all.into_iter().map(|(_, _, signed)| signed.clone()).collect()
 }
 
 /// These nodes and, transitively, their sponsors.
-fn closure(let_in_by: &BTreeMap<NodeId, Vec<NodeId>>, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+fn closure(sponsors: &BTreeMap<NodeId, Vec<NodeId>>, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let (mut found, mut open) = (nodes.clone(), Vec::from_iter(nodes));
     while let Some(node) = open.pop() {
-        for author in let_in_by.get(&node).into_iter().flatten() {
+        for author in sponsors.get(&node).into_iter().flatten() {
             if found.insert(*author) {
                 open.push(*author);
             }
@@ -150,53 +150,53 @@ mod tests {
         cluster_id(&id(0), &[9; 32])
     }
 
-    fn say(members: &mut Members, by: u16, body: &Body) {
+    fn publish(members: &mut Members, by: u16, body: &Body) {
         let number = members.envelopes().count() as u64;
-        let said = Arc::new(Envelope::seal(&keys(by), &cluster(), Sequence { boot: 1, number }, body));
-        assert!(members.insert(&cluster(), &said, body.clone()).is_some());
+        let envelope = Arc::new(Envelope::seal(&keys(by), &cluster(), Sequence { boot: 1, number }, body));
+        assert!(members.insert(&cluster(), &envelope, body.clone()).is_some());
         members.settle();
     }
 
     fn admit(members: &mut Members, by: u16, of: u16, name: &str) {
         let (node, name, stamp) = (id(of), name.to_owned(), Hlc(u64::from(of)));
-        say(members, by, &Body::Admission { node, name, token: [1; 32], stamp, role: Role::Member });
+        publish(members, by, &Body::Admission { node, name, token: [1; 32], stamp, role: Role::Member });
     }
 
     /// A founder and a chain of admissions.
     fn chain(count: u16) -> Members {
         let mut members = Members::default();
-        say(&mut members, 0, &Body::Founding { nonce: [9; 32], name: "n0".into(), stamp: Hlc(0) });
+        publish(&mut members, 0, &Body::Founding { nonce: [9; 32], name: "n0".into(), stamp: Hlc(0) });
         (1..=count).for_each(|of| admit(&mut members, of - 1, of, &format!("{of:063}")));
         members
     }
 
-    fn members_of(said: &[Arc<Envelope>]) -> Members {
+    fn members_of(envelopes: &[Arc<Envelope>]) -> Members {
         let mut members = Members::default();
-        for said in said {
-            members.insert(&cluster(), said, said.open(&cluster()).expect("it was sealed for this cluster"));
+        for envelope in envelopes {
+            members.insert(&cluster(), envelope, envelope.open(&cluster()).expect("it was sealed for this cluster"));
         }
         members.settle();
         members
     }
 
     #[test]
-    fn all_that_honest_members_say_is_given_to_a_newcomer() {
+    fn a_newcomer_gets_all_records_of_honest_members() {
         let mut members = chain(40);
         (41..400).for_each(|of| admit(&mut members, 0, of, &format!("{of:063}")));
         let given = credentials(&members, &id(399));
         assert_eq!(given.len(), members.envelopes().count());
-        let longest = members.envelopes().map(|(_, said)| said.encode().len()).max();
+        let longest = members.envelopes().map(|(_, envelope)| envelope.encode().len()).max();
         assert!(longest.is_some_and(|longest| 12_288 * longest <= MAX_CREDENTIALS_BYTES), "{longest:?}");
-        assert!(members.envelopes().all(|(_, said)| said.encode().len() <= said.size()));
+        assert!(members.envelopes().all(|(_, envelope)| envelope.encode().len() <= envelope.size()));
     }
 
     #[test]
-    fn who_is_given_little_finds_itself_in_and_those_who_were_removed_out() {
+    fn truncated_credentials_keep_the_own_chain_and_removals() {
         let mut members = chain(9);
         (20..60).for_each(|of| admit(&mut members, 0, of, &format!("{of:063}")));
-        // The ninth was let in by the eighth, which is removed by somebody on another branch who had seen it.
+        // Node 8 admitted node 9, and is removed by a node on another branch that had seen this.
         let seen = members.admitted_by(&id(8));
-        say(&mut members, 20, &Body::Removal { node: id(8), stamp: Hlc(99), seen });
+        publish(&mut members, 20, &Body::Removal { node: id(8), stamp: Hlc(99), seen });
         let given = members_of(&credentials_within(&members, &id(9), 12 * 300));
         assert!(given.iter().count() < 20, "the others had no room");
         assert!(given.is_active(&id(9)) && given.is_active(&id(20)) && !given.is_active(&id(8)));
@@ -208,7 +208,7 @@ mod tests {
         assert_eq!(removals(&members), []);
         for of in [3, 77] {
             let seen = members.admitted_by(&id(of));
-            say(&mut members, 2, &Body::Removal { node: id(of), stamp: Hlc(99), seen });
+            publish(&mut members, 2, &Body::Removal { node: id(of), stamp: Hlc(99), seen });
         }
         // The receiver knows the removed nodes but not their removers.
         let told = removals(&members);
@@ -221,15 +221,15 @@ mod tests {
     fn a_member_that_makes_long_statements_keeps_nobody_out() {
         let mut members = chain(3);
         (100..140).for_each(|of| admit(&mut members, 3, of, &"long".repeat(63)));
-        let seen = vec![Seen { said: [7; 20], sequence: Sequence { boot: 1, number: 1 } }; 8000];
+        let seen = vec![Seen { tag: [7; 20], sequence: Sequence { boot: 1, number: 1 } }; 8000];
         for of in 200..240 {
-            say(&mut members, 3, &Body::Removal { node: id(of), stamp: Hlc(1), seen: seen.clone() });
+            publish(&mut members, 3, &Body::Removal { node: id(of), stamp: Hlc(1), seen: seen.clone() });
         }
         admit(&mut members, 2, 300, "newcomer");
         // The hostile one admits the newcomer as well, and its admitter.
         admit(&mut members, 3, 2, &"long".repeat(63));
         let given = credentials(&members, &id(300));
-        assert!(given.iter().map(|said| said.encode().len()).sum::<usize>() <= MAX_CREDENTIALS_BYTES);
+        assert!(given.iter().map(|envelope| envelope.encode().len()).sum::<usize>() <= MAX_CREDENTIALS_BYTES);
         assert!(members_of(&given).is_active(&id(300)));
     }
 }

@@ -63,8 +63,8 @@ impl Node {
         const MESSAGE: &str = "agent\tsystem:node";
         // An error means the state changed; the next pass handles it.
         let edit = |node: &mut Node, key: &ObjectKey, edits: &[_]| {
-            let said = node.store.edit(now, key, edits, MESSAGE).unwrap_or_default();
-            node.push(&said);
+            let envelopes = node.store.edit(now, key, edits, MESSAGE).unwrap_or_default();
+            node.push(&envelopes);
         };
         match step {
             Step::Create { name, edits } => {
@@ -73,8 +73,8 @@ impl Node {
             }
             Step::Edit { key, edits } => edit(self, &key, &edits),
             Step::Delete { key } => {
-                let said: Vec<_> = self.store.delete(now, &key).into_iter().collect();
-                self.push(&said);
+                let envelopes: Vec<_> = self.store.delete(now, &key).into_iter().collect();
+                self.push(&envelopes);
             }
             Step::Event(_) | Step::Unschedulable { .. } => {}
         }

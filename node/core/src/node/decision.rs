@@ -67,13 +67,13 @@ impl Ask {
         request: &[u8],
         known: Vec<WriteId>,
     ) -> Option<Self> {
-        let request = Sealed::seal_bytes(keyring, epoch, &about_question(cluster, author, token), request)?;
+        let request = Sealed::seal_bytes(keyring, epoch, &request_associated_data(cluster, author, token), request)?;
         Some(Ask { token, request, known })
     }
 }
 
 /// The associated data of a sealed request.
-fn about_question(cluster: &ClusterId, author: &NodeId, token: u64) -> Vec<u8> {
+fn request_associated_data(cluster: &ClusterId, author: &NodeId, token: u64) -> Vec<u8> {
     [&b"decide\0"[..], &cluster.0, &author.0, &token.to_be_bytes()].concat()
 }
 
@@ -165,7 +165,7 @@ impl Decisions {
     pub(super) fn consult(&mut self, cx: &mut Context<'_>, now: Now, token: u64) {
         let Some(asked) = self.asked.get(&token) else { return };
         if asked.until <= now.mono {
-            return self.give_question_up(cx, token);
+            return self.abandon_request(cx, token);
         }
         cx.timers.set(Wait::Decision(token), (now.mono + ASK_AGAIN).min(asked.until));
         let (by, before) = (asked.by, asked.at);
@@ -271,7 +271,7 @@ impl Decisions {
         }
     }
 
-    fn give_question_up(&mut self, cx: &mut Context<'_>, token: u64) {
+    fn abandon_request(&mut self, cx: &mut Context<'_>, token: u64) {
         let Some(asked) = self.asked.get(&token) else { return };
         let what = asked.request.op.name().map(|name| name.with_incarnation(1).to_string()).unwrap_or_default();
         let error = if asked.may_be_done || asked.at.is_some() {
@@ -294,7 +294,7 @@ impl Decisions {
 
     /// Replies to clients. Call it after the projection is refreshed: a verdict may arrive together with the change,
     /// and a client must be able to read its write.
-    pub(super) fn tell_conclusions(&mut self, effects: &mut VecDeque<Effect>) {
+    pub(super) fn send_replies(&mut self, effects: &mut VecDeque<Effect>) {
         let concluded = self.concluded.drain(..);
         effects.extend(concluded.map(|(id, outcome)| Effect::Written(id, outcome)));
     }

@@ -18,13 +18,13 @@ use crate::election::Election;
 use crate::request::{LeaveError, RequestId};
 
 /// How long a leaving node waits for its removal from the voters and for the hand-off.
-const RETIRE_PATIENCE: Duration = Duration::from_secs(5);
+const RETIRE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leaving node waits for an unresponsive container engine; no other node can stop its containers.
-const ENGINE_PATIENCE: Duration = Duration::from_secs(30);
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most pods listed in the warning about leftover containers.
 const MAX_NAMED: usize = 20;
 /// How often an unacknowledged departure is sent again.
-const TELL_DEPARTURE: u32 = 20;
+const DEPARTURE_RETRIES: u32 = 20;
 
 /// The search for a peer that holds all of a leaving node's data. Peers with the same state are asked to acknowledge
 /// once it is on their disks, since a copy in memory would not survive a power loss.
@@ -133,13 +133,13 @@ impl Departure {
         }
         self.retiring = Some(id);
         self.hand_off.begin_again();
-        self.engine_awaited_until = now.mono + ENGINE_PATIENCE;
-        cx.timers.set(Wait::Depart, now.mono + RETIRE_PATIENCE);
+        self.engine_awaited_until = now.mono + ENGINE_TIMEOUT;
+        cx.timers.set(Wait::Depart, now.mono + RETIRE_TIMEOUT);
         cx.election.handle(now, crate::election::Input::Retire);
     }
 
     /// A peer has the same state. While preparing to leave, asks it to acknowledge once that is on its disk.
-    pub(super) fn knows_as_much(&mut self, cx: &mut Context<'_>, peer: NodeId) {
+    pub(super) fn on_peer_in_sync(&mut self, cx: &mut Context<'_>, peer: NodeId) {
         if self.retiring.is_none() || self.has_handed_off(cx) || !self.may_take_over(cx, &peer) {
             return;
         }
@@ -190,7 +190,7 @@ impl Departure {
     /// The preparation timed out. Leaves without the voters' consent, but never without a hand-off.
     pub(super) fn depart_or_stay(&mut self, cx: &mut Context<'_>, now: Now) -> Option<Announcement> {
         if self.retiring.is_some() && self.waits_for_engine(cx, now) {
-            cx.timers.set(Wait::Depart, now.mono + RETIRE_PATIENCE);
+            cx.timers.set(Wait::Depart, now.mono + RETIRE_TIMEOUT);
             return None;
         }
         if self.has_hand_off_target(cx) {
@@ -243,10 +243,10 @@ impl Departure {
     }
 
     /// Sends the unacknowledged departure to all connected peers again. Returns false when it gives up.
-    pub(super) fn tell_departure_again(&mut self, cx: &mut Context<'_>, token: u64) -> bool {
+    pub(super) fn resend_departure(&mut self, cx: &mut Context<'_>, token: u64) -> bool {
         let peers: Vec<NodeId> = cx.peers.linked.iter().copied().collect();
         self.retries += 1;
-        if self.retries > TELL_DEPARTURE {
+        if self.retries > DEPARTURE_RETRIES {
             let text = "no peer has said that it knows of this node's departure; those that do not know wait for it to come back";
             cx.sender.emit(Effect::Notice(text.into()));
             return false;

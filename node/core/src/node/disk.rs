@@ -9,7 +9,7 @@ use skein_crdt_state::{Record, Store};
 use skein_gossip::Now;
 use skein_gossip::injected::{self, Bug};
 
-use super::catch_up::HEARS_AGAIN;
+use super::catch_up::RESYNCING;
 use super::durability::Pending;
 use super::{Effect, Node, Wait, meta};
 use crate::status::Event;
@@ -198,8 +198,8 @@ impl Node {
 
     pub(super) fn persisted(&mut self, now: Now, batch: u64) {
         if self.outbox.written(batch) {
-            self.status.disk = if self.has_state() { String::new() } else { HEARS_AGAIN.to_owned() };
-            self.say_status(now);
+            self.status.disk = if self.has_state() { String::new() } else { RESYNCING.to_owned() };
+            self.publish_status(now);
             self.election.handle(now, crate::election::Input::DiskRefuses(false));
             self.disk_event(now, false, "DiskTakesWrites", "the disk takes writes again; nothing was lost".into());
         }
@@ -224,19 +224,19 @@ impl Node {
         self.with_durability(now, |pending, cx| pending.refuse_writes_since(cx, batch, reason));
         if is_new {
             reason.clone_into(&mut self.status.disk);
-            self.say_status(now);
+            self.publish_status(now);
             self.election.handle(now, crate::election::Input::DiskRefuses(true));
             self.disk_event(now, true, "DiskRefusesWrites", format!("{reason}; running pods stay, writes are refused"));
         }
     }
 
     /// Quarantines corrupt records for inspection.
-    pub(super) fn set_aside(&mut self, damaged: &[Damaged]) {
-        self.outbox.add(damaged.iter().flat_map(Damaged::set_aside));
+    pub(super) fn quarantine(&mut self, damaged: &[Damaged]) {
+        self.outbox.add(damaged.iter().flat_map(Damaged::quarantine));
     }
 
     /// Reports corrupt records.
-    pub(super) fn name_damage(&mut self, now: Now, damaged: &[Damaged]) {
+    pub(super) fn report_damage(&mut self, now: Now, damaged: &[Damaged]) {
         for record in damaged {
             let message =
                 format!("{}: {}; it is set aside and taken from the peers again", record.name(), record.reason);
@@ -273,13 +273,13 @@ mod tests {
     fn batch(effect: Option<Effect>) -> Option<(u64, Vec<String>, bool)> {
         let Some(Effect::Persist { batch, records, again }) = effect else { return None };
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let said =
+        let summarize =
             |record: &Record| format!("{}={}", text(&record.key), text(record.value.as_deref().unwrap_or_default()));
-        Some((batch, records.iter().map(said).collect(), again))
+        Some((batch, records.iter().map(summarize).collect(), again))
     }
 
     #[test]
-    fn what_was_refused_is_written_again_with_all_that_came_since() {
+    fn failed_records_are_retried_with_later_ones() {
         let mut outbox = Outbox::default();
         for (key, value) in [("a", "1"), ("b", "1"), ("c", "1")] {
             outbox.add([record(key, value)]);

@@ -381,7 +381,7 @@ pub(super) fn acknowledge(cx: &mut Context<'_>, to: NodeId, token: u64, envelope
 }
 
 /// A stand-in request that lets a signed message about members or keys wait for disks like any write.
-pub(super) fn statement_write(op: WriteOp) -> WriteRequest {
+pub(super) fn placeholder_write(op: WriteOp) -> WriteRequest {
     WriteRequest {
         op,
         durability: Durability::One,

@@ -105,7 +105,7 @@ pub(crate) enum Frame {
 
 impl Frame {
     /// Whether it may carry this node's envelopes, which depend on its boot number.
-    pub(super) fn holds_words(&self) -> bool {
+    pub(super) fn may_carry_own_envelopes(&self) -> bool {
         match self {
             Frame::Push { .. }
             | Frame::Exchange(_)

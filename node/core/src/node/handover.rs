@@ -26,14 +26,14 @@ impl Node {
         }
         // Any peer may run a serving pod.
         for peer in self.peers.alive.clone() {
-            self.want_word_of(peer);
+            self.request_reports_of(peer);
         }
         self.timers.set(Wait::Handover, self.handovers.values().copied().min().unwrap_or(until));
         false
     }
 
     /// Re-evaluates pending handovers.
-    pub(super) fn look_at_handovers(&mut self, now: Now) {
+    pub(super) fn check_handovers(&mut self, now: Now) {
         let slots: BTreeSet<ObjectKey> = self.handovers.keys().cloned().collect();
         self.refresh_slots(now, &slots);
     }

@@ -64,31 +64,31 @@ impl Node {
         }
         self.introductions.refused.retain(|peer, _| members.is_active(peer));
         if self.introductions.is_due(now.mono, peer) {
-            let said = introduction(members, &self.me);
-            self.effects.push_back(Effect::Introduce { to: peer, said });
+            let proof = introduction(members, &self.me);
+            self.effects.push_back(Effect::Introduce { to: peer, said: proof });
         }
     }
 
     /// Stores a peer's proof of membership if valid, or tells a former member why it is out. Stores nothing else, so that a removed node
     /// cannot fill the record table.
-    pub(super) fn introduced(&mut self, now: Now, id: RequestId, stranger: NodeId, said: &[Arc<Envelope>]) {
-        let answer = self.look_at_introduction(now, stranger, said);
+    pub(super) fn introduced(&mut self, now: Now, id: RequestId, stranger: NodeId, proof: &[Arc<Envelope>]) {
+        let answer = self.check_introduction(now, stranger, proof);
         self.effects.push_back(Effect::Acquainted(id, answer));
     }
 
-    fn look_at_introduction(
+    fn check_introduction(
         &mut self,
         now: Now,
         stranger: NodeId,
-        said: &[Arc<Envelope>],
+        proof: &[Arc<Envelope>],
     ) -> Result<Vec<Arc<Envelope>>, AdmissionError> {
         if self.store.members().is_active(&stranger) {
             return Ok(Vec::new());
         }
-        if said.len() > MAX_INTRODUCTION {
+        if proof.len() > MAX_INTRODUCTION {
             return Err(AdmissionError::Unproved);
         }
-        let members = self.store.members_with(said);
+        let members = self.store.members_with(proof);
         let member = members.get(&stranger).ok_or(AdmissionError::Unproved)?;
         match member.ended {
             None => {
@@ -104,9 +104,9 @@ impl Node {
     }
 
     /// Handles the reply to an introduction.
-    pub(super) fn acquainted(&mut self, now: Now, peer: NodeId, said: &[Arc<Envelope>]) {
+    pub(super) fn acquainted(&mut self, now: Now, peer: NodeId, proof: &[Arc<Envelope>]) {
         if self.store.members().is_active(&peer) {
-            self.pushed(now, peer, &said[..said.len().min(MAX_ANSWER)], None, &[]);
+            self.pushed(now, peer, &proof[..proof.len().min(MAX_ANSWER)], None, &[]);
         }
     }
 }

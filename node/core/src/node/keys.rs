@@ -8,7 +8,7 @@ use skein_crdt_state::{Kind, NameKey};
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now};
 
-use super::durability::{ReplyTo, statement_write};
+use super::durability::{ReplyTo, placeholder_write};
 use super::spread::{DIRECT, batches};
 use super::{Effect, Node, Wait};
 use crate::request::{RequestId, RotateError, WriteError, WriteOp};
@@ -36,14 +36,14 @@ impl Node {
         if let Err(error) = self.may_rotate(&epoch) {
             return self.effects.push_back(Effect::Rotated(id, Err(error)));
         }
-        let Some(said) = self.store.rotate(now, epoch, lapse_ms) else {
+        let Some(envelope) = self.store.rotate(now, epoch, lapse_ms) else {
             // Already current: a retry gets the same reply.
             return self.effects.push_back(Effect::Rotated(id, Ok(Vec::new())));
         };
         self.departure.hand_off().begin_again();
         let node = NameKey::root(&Kind::new("Node"), &self.config.name).with_incarnation(1);
-        let request = statement_write(WriteOp::Delete { key: node.clone(), if_heads: None });
-        self.await_durable(now, ReplyTo::Rotation(id), &request, node, &[said]);
+        let request = placeholder_write(WriteOp::Delete { key: node.clone(), if_heads: None });
+        self.await_durable(now, ReplyTo::Rotation(id), &request, node, &[envelope]);
     }
 
     fn may_rotate(&self, epoch: &EpochId) -> Result<(), RotateError> {
@@ -62,7 +62,7 @@ impl Node {
     }
 
     /// Converts a write's outcome to a rotation reply.
-    pub(super) fn tell_rotated(&mut self, id: RequestId, outcome: Result<Vec<String>, WriteError>) {
+    pub(super) fn reply_rotated(&mut self, id: RequestId, outcome: Result<Vec<String>, WriteError>) {
         let outcome = outcome.map_err(|error| match error {
             WriteError::Left => RotateError::Left,
             WriteError::Busy => RotateError::Busy,
@@ -94,8 +94,8 @@ impl Node {
         if !self.leadership().mine || self.departure.has_left() || self.outbox.refusal().is_some() {
             return;
         }
-        let said = self.store.reseal(RESEAL_BYTES);
-        for batch in batches(said) {
+        let envelopes = self.store.reseal(RESEAL_BYTES);
+        for batch in batches(envelopes) {
             self.push(&batch);
         }
         self.want_reseal(now);

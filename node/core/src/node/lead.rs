@@ -73,12 +73,12 @@ impl Node {
         self.reconcile_wanted = false;
         self.notes = Notes::default();
         self.timers.clear(&Wait::Reconcile);
-        if !self.said_unschedulable.is_empty() {
-            self.said_unschedulable.clear();
-            self.say(now, SCHEDULING, &[]);
+        if !self.reported_unschedulable.is_empty() {
+            self.reported_unschedulable.clear();
+            self.publish(now, SCHEDULING, &[]);
         }
         // A no-op if the section is absent.
-        self.say(now, AUTOSCALING, &[]);
+        self.publish(now, AUTOSCALING, &[]);
     }
 
     /// The nodes whose pod metrics [`Node::autoscale`] needs; `None` if it has nothing to decide.
@@ -88,7 +88,7 @@ impl Node {
         }
         if self.store.count(&Kind::new(AUTOSCALER_KIND)) == 0 {
             // Retract the status of deleted autoscalers.
-            self.say(now, AUTOSCALING, &[]);
+            self.publish(now, AUTOSCALING, &[]);
             return None;
         }
         let view = self.view(now);
@@ -102,18 +102,18 @@ impl Node {
         }
         let view = self.view(now);
         let scaled = autoscale(&view, &self.store, uses, &mut self.notes);
-        let mut said: Vec<Arc<Envelope>> = Vec::new();
+        let mut envelopes: Vec<Arc<Envelope>> = Vec::new();
         for (key, edit) in scaled.edits {
             let message = "horizontal-pod-autoscaler\tsystem:leader";
-            said.extend(self.store.edit(now, &key, &[edit], message).unwrap_or_default());
+            envelopes.extend(self.store.edit(now, &key, &[edit], message).unwrap_or_default());
         }
-        for batch in batches(said) {
+        for batch in batches(envelopes) {
             self.push(&batch);
         }
         scaled.events.into_iter().for_each(|event| self.event(event));
         let is_empty = scaled.statuses.is_empty();
         let body = if is_empty { Vec::new() } else { postcard::to_stdvec(&scaled.statuses).unwrap_or_default() };
-        self.say(now, AUTOSCALING, &body);
+        self.publish(now, AUTOSCALING, &body);
         self.settle(now);
     }
 
@@ -141,7 +141,7 @@ impl Node {
     }
 
     fn carry_out(&mut self, now: Now, plan: Plan) {
-        let mut said: Vec<Arc<Envelope>> = Vec::new();
+        let mut envelopes: Vec<Arc<Envelope>> = Vec::new();
         let mut unschedulable = BTreeMap::new();
         let mut placed = Vec::new();
         for step in plan.items.into_iter().take(MAX_STEPS) {
@@ -150,39 +150,39 @@ impl Node {
                 Step::Create { name, edits } if self.store.current_incarnation(&name).is_none() => {
                     let key = self.store.next_incarnation(&name);
                     // An error means the plan is stale; the next pass handles it.
-                    said.extend(self.store.edit(now, &key, &edits, message).unwrap_or_default());
+                    envelopes.extend(self.store.edit(now, &key, &edits, message).unwrap_or_default());
                     placed.push((key, edits));
                 }
                 Step::Create { .. } => {}
                 Step::Edit { key, edits } => {
-                    said.extend(self.store.edit(now, &key, &edits, message).unwrap_or_default());
+                    envelopes.extend(self.store.edit(now, &key, &edits, message).unwrap_or_default());
                     placed.push((key, edits));
                 }
-                Step::Delete { key } => said.extend(self.store.delete(now, &key)),
+                Step::Delete { key } => envelopes.extend(self.store.delete(now, &key)),
                 Step::Event(event) => self.event(event),
                 Step::Unschedulable { slot, message } => {
                     unschedulable.insert(slot.to_string(), message);
                 }
             }
         }
-        for batch in batches(said) {
+        for batch in batches(envelopes) {
             self.push(&batch);
         }
         for (key, edits) in placed {
             if edits.iter().any(|edit| &*edit.path == PLACEMENT_LEAF) {
-                self.say_scheduled(now, &key);
+                self.emit_scheduled(now, &key);
             }
         }
-        if unschedulable != self.said_unschedulable {
+        if unschedulable != self.reported_unschedulable {
             let entries: Vec<(&String, &String)> = unschedulable.iter().collect();
             let body = if entries.is_empty() { Vec::new() } else { postcard::to_stdvec(&entries).unwrap_or_default() };
-            self.say(now, SCHEDULING, &body);
-            self.said_unschedulable = unschedulable;
+            self.publish(now, SCHEDULING, &body);
+            self.reported_unschedulable = unschedulable;
         }
     }
 
     /// Emits an event for a pod's placement.
-    fn say_scheduled(&mut self, now: Now, slot: &ObjectKey) {
+    fn emit_scheduled(&mut self, now: Now, slot: &ObjectKey) {
         let Some(object) = self.store.object(slot) else { return };
         let placed = slot::values(object).into_iter().find_map(|value| Some((value.placement.node?, value.write)));
         let Some((node, write)) = placed else { return };

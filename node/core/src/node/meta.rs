@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn two_starts_on_new_disks_at_one_instant_are_told_apart_and_later_ones_count_on() {
+    fn simultaneous_starts_on_new_disks_get_distinct_increasing_boot_numbers() {
         let at = |wall_ms| Now { mono: Instant::ZERO, wall_ms };
         let new = Meta::read(Vec::new());
         let before = new.next_boot(at(1_750_000_000_000), 1).unwrap();

@@ -40,7 +40,7 @@ const MAX_NETWORKS: usize = 64;
 /// The most unreachable tunnel peers reported; more suggests a local fault.
 const MAX_BLOCKED: usize = 8;
 /// The most Services that a leader repairs at once.
-const MAX_MENDED: usize = 100;
+const MAX_REPAIRED: usize = 100;
 /// The port of the Service that leads to the API.
 const API_PORT: u16 = 443;
 
@@ -61,13 +61,13 @@ pub(crate) struct Network {
     mode: NetworkMode,
     plan: Option<Arc<Plan>>,
     /// Until when the first plan waits for others.
-    patient_until: Option<Instant>,
+    wait_until: Option<Instant>,
     names: Option<Arc<Zone>>,
     refused: BTreeSet<PortRefusal>,
     /// See [`NetworkStatus::blocked`].
     blocked: Vec<String>,
     /// Whether the last plan and the last names were not handed over yet.
-    unsaid: (bool, bool),
+    unsent: (bool, bool),
     /// The pods' networks that are to be made; no more than there are pods.
     pods: VecDeque<Box<PodNetwork>>,
 }
@@ -76,10 +76,10 @@ impl Node {
     /// The next thing that this node asks of its host's pod network. A host without one is asked for nothing.
     pub fn poll_network(&mut self) -> Option<Action> {
         let network = &mut self.network;
-        if std::mem::take(&mut network.unsaid.0) {
+        if std::mem::take(&mut network.unsent.0) {
             return network.plan.clone().map(Action::Plan);
         }
-        if std::mem::take(&mut network.unsaid.1) {
+        if std::mem::take(&mut network.unsent.1) {
             return network.names.clone().map(Action::Names);
         }
         network.pods.pop_front().map(Action::Pod)
@@ -104,7 +104,7 @@ impl Node {
             Ok(host) => (Some(host), String::new()),
             Err(why) => (None, why),
         };
-        self.look_at_network(now);
+        self.update_network(now);
     }
 
     /// Records unreachable tunnel addresses, ignoring nodes that are down anyway.
@@ -122,7 +122,7 @@ impl Node {
         for message in blocked.into_iter().filter(|message| !before.contains(message)) {
             own.iter().for_each(|node| self.network_event(now, node, "TunnelBlocked", message.clone()));
         }
-        self.look_at_network(now);
+        self.update_network(now);
     }
 
     /// Initializes from the restored state.
@@ -130,11 +130,11 @@ impl Node {
         let kind = Kind::new(SERVICE_KIND);
         let services: Vec<ObjectKey> = self.store.live(&kind).map(|service| service.key().clone()).collect();
         services.iter().for_each(|key| self.note_service(key));
-        self.look_at_network(now);
+        self.update_network(now);
     }
 
     /// Handles store changes that may affect the network.
-    pub(super) fn network_heard(&mut self, now: Now, changes: &BTreeSet<StoreChange>) {
+    pub(super) fn network_store_changed(&mut self, now: Now, changes: &BTreeSet<StoreChange>) {
         let mut is_concerned = false;
         for change in changes {
             match change {
@@ -148,7 +148,7 @@ impl Node {
             }
         }
         if is_concerned {
-            self.look_at_network(now);
+            self.update_network(now);
         }
     }
 
@@ -160,27 +160,27 @@ impl Node {
 
     /// A member's status changed.
     pub(super) fn note_member(&mut self, now: Now, node: NodeId, status: Option<&NodeStatus>) {
-        let said = status.map(|status| NodeStatus {
+        let reported = status.map(|status| NodeStatus {
             address: status.address.clone(),
             peer_addresses: status.peer_addresses.clone(),
             network: status.network.clone(),
             ..NodeStatus::default()
         });
-        if self.network.members.get(&node) == said.as_ref() {
+        if self.network.members.get(&node) == reported.as_ref() {
             return;
         }
-        match said {
-            Some(said) => drop(self.network.members.insert(node, said)),
+        match reported {
+            Some(reported) => drop(self.network.members.insert(node, reported)),
             None => drop(self.network.members.remove(&node)),
         }
         self.want_plan(now);
     }
 
     /// Reports network status, takes a subnet if it needs one, and tells the agent.
-    pub(super) fn look_at_network(&mut self, now: Now) {
+    pub(super) fn update_network(&mut self, now: Now) {
         let range = range_of(&self.store);
         let own = range.and_then(|range| self.own_subnet(now, &range));
-        self.say_network(now, own.as_ref());
+        self.publish_network(now, own.as_ref());
         let mode = match (range, own) {
             _ if self.network.host.is_none() => NetworkMode::Off,
             (None, _) => NetworkMode::Off,
@@ -217,8 +217,8 @@ impl Node {
         in_use.extend(others.flat_map(|(_, status)| status.network.networks.iter().copied()));
         let subnet = all.choose(range, &self.me, &in_use)?;
         let before = self.network.plan.as_ref().map(|plan| plan.node.subnet);
-        let said = self.store.edit(now, &key, &subnet_edits(&subnet), "agent\tsystem:node").unwrap_or_default();
-        self.push(&said);
+        let envelopes = self.store.edit(now, &key, &subnet_edits(&subnet), "agent\tsystem:node").unwrap_or_default();
+        self.push(&envelopes);
         if let Some(before) = before.filter(|before| *before != subnet) {
             let why =
                 format!("another node has had {before} for longer; pods here have addresses in {subnet} from now on");
@@ -240,11 +240,11 @@ impl Node {
     }
 
     /// Reports network status, once all members support it.
-    fn say_network(&mut self, now: Now, subnet: Option<&Ipv4Net>) {
+    fn publish_network(&mut self, now: Now, subnet: Option<&Ipv4Net>) {
         if self.config.speaks < SHARED || self.release() < SHARED {
             return;
         }
-        let said = match &self.network.host {
+        let reported = match &self.network.host {
             None => NetworkStatus { lacks: self.network.lacks.clone(), ..NetworkStatus::default() },
             Some(host) => NetworkStatus {
                 key: Some(host.key),
@@ -255,18 +255,18 @@ impl Node {
                 blocked: self.network.blocked.clone(),
             },
         };
-        if self.status.network != said {
-            self.status.network = said;
-            self.say_status(now);
+        if self.status.network != reported {
+            self.status.network = reported;
+            self.publish_status(now);
         }
     }
 
     /// On the leader: picks the cluster range once a node has a pod network, and repairs Service allocations.
     pub(super) fn lead_network(&mut self, now: Now) {
         let Some(range) = range_of(&self.store) else { return self.give_range(now) };
-        let to_mend: Vec<ObjectKey> = self.network.book.to_mend(&range).take(MAX_MENDED).cloned().collect();
+        let to_mend: Vec<ObjectKey> = self.network.book.to_mend(&range).take(MAX_REPAIRED).cloned().collect();
         for key in to_mend {
-            self.mend_service(now, &range, &key);
+            self.repair_service(now, &range, &key);
         }
     }
 
@@ -281,11 +281,11 @@ impl Node {
         let key = self.store.next_incarnation(&range_name());
         // An error means another write came first; the next pass sees it.
         let edits = [range_edit(&range)];
-        let said = self.store.edit(now, &key, &edits, "controller\tsystem:leader").unwrap_or_default();
-        self.push(&said);
+        let envelopes = self.store.edit(now, &key, &edits, "controller\tsystem:leader").unwrap_or_default();
+        self.push(&envelopes);
     }
 
-    fn mend_service(&mut self, now: Now, range: &ClusterRange, key: &ObjectKey) {
+    fn repair_service(&mut self, now: Now, range: &ClusterRange, key: &ObjectKey) {
         let Some(object) = self.store.object(key).cloned() else { return };
         let before = self.store.json_of(&object);
         let mut after = before.clone();
@@ -296,10 +296,10 @@ impl Node {
         if edits.is_empty() {
             return;
         }
-        let said = self.store.edit(now, key, &edits, "controller\tsystem:leader").unwrap_or_default();
+        let envelopes = self.store.edit(now, key, &edits, "controller\tsystem:leader").unwrap_or_default();
         // Reserve it before repairing the next Service.
         self.network.book.note(key, Some((object.born(), &after)));
-        self.push(&said);
+        self.push(&envelopes);
         for moved in moved {
             self.network_event(now, key, moved.reason, moved.message);
         }
@@ -314,7 +314,7 @@ impl Node {
     }
 
     /// Passes a runtime event to the agent. The plan depends on which containers exist.
-    pub(super) fn runtime_said(&mut self, now: Now, event: RuntimeEvent) {
+    pub(super) fn on_runtime_event(&mut self, now: Now, event: RuntimeEvent) {
         let is_list = matches!(event, RuntimeEvent::Listed(_));
         self.agent.handle(now, agent::Input::Runtime(event));
         if is_list {
@@ -328,7 +328,7 @@ impl Node {
         if self.network.plan.is_some() {
             return true;
         }
-        let until = *self.network.patient_until.get_or_insert(now.mono + PATIENCE);
+        let until = *self.network.wait_until.get_or_insert(now.mono + PATIENCE);
         let mut others = self.store.members().active().iter().filter(|member| **member != self.me);
         if now.mono < until && !others.all(|member| self.network.members.contains_key(member)) {
             self.timers.set(Wait::Network, until);
@@ -376,10 +376,10 @@ impl Node {
         };
         let Some((plan, refused)) = self.network.hold.plan(&from, &self.network.order) else { return };
         if let Some(zone) = zone.filter(|zone| self.network.names.as_deref() != Some(zone)) {
-            (self.network.names, self.network.unsaid.1) = (Some(Arc::new(zone)), true);
+            (self.network.names, self.network.unsent.1) = (Some(Arc::new(zone)), true);
         }
         if self.network.plan.as_deref() != Some(&plan) {
-            (self.network.plan, self.network.unsaid.0) = (Some(Arc::new(plan)), true);
+            (self.network.plan, self.network.unsent.0) = (Some(Arc::new(plan)), true);
         }
         let news: Vec<PortRefusal> = refused.difference(&self.network.refused).cloned().collect();
         self.network.refused = refused;

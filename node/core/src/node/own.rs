@@ -9,19 +9,19 @@ use crate::status::{Event, MAX_EVENTS, NodeStatus, STORAGE};
 use crate::view::SECOND_RELEASE;
 
 impl Node {
-    pub(super) fn say_status(&mut self, now: Now) {
+    pub(super) fn publish_status(&mut self, now: Now) {
         let body = postcard::to_stdvec(&self.status).unwrap_or_default();
-        self.say(now, "node", &body);
+        self.publish(now, "node", &body);
     }
 
     /// Reports this node's ephemeral storage. `false`: it is too early, as while not all members understand that.
     pub fn report_storage(&mut self, now: Now, bytes: u64) -> bool {
-        let may_say = self.catch_up.done && !self.departure.has_left() && self.release() >= SECOND_RELEASE;
-        if may_say {
-            self.say(now, STORAGE, &postcard::to_stdvec(&bytes).unwrap_or_default());
+        let may_publish = self.catch_up.done && !self.departure.has_left() && self.release() >= SECOND_RELEASE;
+        if may_publish {
+            self.publish(now, STORAGE, &postcard::to_stdvec(&bytes).unwrap_or_default());
             self.settle(now);
         }
-        may_say
+        may_publish
     }
 
     /// The machine has other addresses: peers, users and the pods that start from now on are told.
@@ -31,7 +31,7 @@ impl Node {
         self.status.address.clone_from(&self.config.address);
         self.status.peer_addresses.clone_from(&self.config.peer_addresses);
         self.status.api_address.clone_from(&self.config.api_address);
-        self.say_status(now);
+        self.publish_status(now);
     }
 
     /// Adds an event to the ring, or increments a duplicate's count.
@@ -46,12 +46,12 @@ impl Node {
         }
         let surplus = self.events.ring.len().saturating_sub(MAX_EVENTS);
         self.events.ring.drain(..surplus);
-        self.events_unsaid = true;
+        self.events_unpublished = true;
     }
 
     /// Publishes events in one batch, since each report holds the whole ring.
-    pub(super) fn say_events(&mut self, now: Now) {
-        self.events_unsaid = false;
+    pub(super) fn publish_events(&mut self, now: Now) {
+        self.events_unpublished = false;
         let mut body = postcard::to_stdvec(&self.events).unwrap_or_default();
         // Long messages may make the ring too long for a section; then the oldest half goes.
         while body.len() > skein_crdt_state::store::MAX_REPORT_BYTES && !self.events.ring.is_empty() {
@@ -59,7 +59,7 @@ impl Node {
             self.events.ring.drain(..half);
             body = postcard::to_stdvec(&self.events).unwrap_or_default();
         }
-        self.say(now, "events", &body);
+        self.publish(now, "events", &body);
     }
 
     /// Reports an edit lost to a concurrent deletion.
@@ -87,7 +87,7 @@ impl Node {
         let report = self.store.report(&node, "node").filter(|_| self.store.members().is_active(&node));
         let status = report.and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok());
         if let Some(status) = &status {
-            self.look_at_release_of(now, node, status);
+            self.check_release_of(now, node, status);
         }
         self.note_member(now, node, status.as_ref());
         let claims = status.map(|status| status.claims).unwrap_or_default();
@@ -114,8 +114,8 @@ impl Node {
         let key = self.store.next_incarnation(&name);
         let provider = format!("skein://{}", self.me);
         let edits = [Edit::set("spec.providerID", Scalar::str(&provider))];
-        if let Ok(said) = self.store.edit(now, &key, &edits, "agent\tsystem:node") {
-            self.push(&said);
+        if let Ok(envelopes) = self.store.edit(now, &key, &edits, "agent\tsystem:node") {
+            self.push(&envelopes);
         }
     }
 }
@@ -132,15 +132,16 @@ mod tests {
     #[test]
     fn a_machine_with_the_name_of_one_that_left_loses_no_edit_by_that() {
         let mut founder = Host::founder(9, "member");
-        let statements = founder.answer(1, "n1", TOKEN).unwrap();
+        let member_records = founder.answer(1, "n1", TOKEN).unwrap();
         let name = NameKey::root(&Kind::new("Node"), "n1");
-        let deletions = [1, 2].map(|life| {
+        let deletions = [1, 2].map(|incarnation| {
             let edit = Edit::set("spec.providerID", Scalar::str("skein://another"));
-            founder.node.store.edit(now(0), &name.with_incarnation(life), &[edit], "m").unwrap();
-            founder.node.store.delete(now(0), &name.with_incarnation(life)).unwrap()
+            founder.node.store.edit(now(0), &name.with_incarnation(incarnation), &[edit], "m").unwrap();
+            founder.node.store.delete(now(0), &name.with_incarnation(incarnation)).unwrap()
         });
         let [_, deletion] = deletions;
-        let rows = statements.iter().map(|said| ("members".to_owned(), said.digest().to_vec(), said.encode()));
+        let rows =
+            member_records.iter().map(|envelope| ("members".to_owned(), envelope.digest().to_vec(), envelope.encode()));
         let mut host = Host::start(1, rows.collect());
         host.node.store.exchange(now(1), Exchange::Give { envelopes: vec![deletion], answer: true });
         host.node.settle(now(1));
@@ -155,7 +156,7 @@ mod tests {
         let [address, peer, api] = ["10.9.0.7", "/ip4/10.9.0.7/tcp/7500", "10.9.0.7:7443"].map(str::to_owned);
         host.input(Input::Addresses { address: address.clone(), peers: vec![peer.clone()], api: api.clone() });
         let report = host.node.store.report(&host.node.me, "node").unwrap();
-        let said: NodeStatus = postcard::from_bytes(&report.body).unwrap();
-        assert_eq!((said.address, said.peer_addresses, said.api_address), (address, vec![peer], api));
+        let reported: NodeStatus = postcard::from_bytes(&report.body).unwrap();
+        assert_eq!((reported.address, reported.peer_addresses, reported.api_address), (address, vec![peer], api));
     }
 }

@@ -37,7 +37,7 @@ type Template = Result<Arc<PodTemplateSpec>, PodSpecError>;
 #[derive(Debug, Clone)]
 struct Parsed {
     account: SourceName,
-    said: Option<Arc<SourceData>>,
+    account_data: Option<Arc<SourceData>>,
     template: Template,
 }
 
@@ -139,10 +139,10 @@ impl Node {
         let kinds = [SLOT_KIND, "Pod"].map(Kind::new);
         let slots = kinds.iter().flat_map(|kind| self.store.live(kind)).map(|slot| slot.key().clone()).collect();
         self.refresh_slots(now, &slots);
-        let pods = self.said_of_pods();
+        let pods = self.own_pod_reports();
         // This boot's first status report invalidates earlier pod reports, so republish them. The agent corrects stale ones.
         for (uid, body, _) in &pods {
-            self.say(now, &format!("pod/{uid}"), body);
+            self.publish(now, &format!("pod/{uid}"), body);
         }
         let pods = pods.into_iter().map(|(uid, _, status)| (uid, status)).collect();
         let synced = agent::Input::Synced { claims: self.status.claims.clone(), pods };
@@ -150,7 +150,7 @@ impl Node {
     }
 
     /// This node's pod reports from before the restart.
-    fn said_of_pods(&self) -> Vec<(String, Arc<[u8]>, PodStatus)> {
+    fn own_pod_reports(&self) -> Vec<(String, Arc<[u8]>, PodStatus)> {
         let own = self.store.reports().filter(|(node, _, _)| **node == self.me);
         own.filter_map(|(_, section, report)| {
             let status = postcard::from_bytes::<PodStatus>(&report.body).ok()?;
@@ -184,7 +184,7 @@ impl Node {
             if self.serves(&node, &uid) {
                 ready.insert(write);
             } else {
-                self.want_word_of(node);
+                self.request_reports_of(node);
             }
             uids.insert(uid);
         }
@@ -323,7 +323,7 @@ impl Node {
         let differs = WorkloadKind::owning(slot.key()).is_some_and(|kind| kind.given.is_some());
         let name = (if differs { slot.key().clone() } else { maker.key().clone() }, maker.version());
         if let Some(parsed) = self.pods.templates.get(&name).cloned()
-            && parsed.said == self.said_by(namespace, &parsed.account)
+            && parsed.account_data == self.account_data_of(namespace, &parsed.account)
         {
             return parsed.template;
         }
@@ -336,20 +336,20 @@ impl Node {
             SourceKind::Account,
             account::name_of(json.get("spec").unwrap_or(&serde_json::Value::Null)),
         );
-        let said = self.said_by(namespace, &account);
-        let template = self.admitted(json, maker.key(), &account, said.as_deref());
+        let account_data = self.account_data_of(namespace, &account);
+        let template = self.admitted(json, maker.key(), &account, account_data.as_deref());
         // A pod of its own is parsed once for each version of it, and there are many.
         if is_owned {
             if self.pods.templates.len() >= MAX_TEMPLATES {
                 self.pods.templates.clear();
             }
-            self.pods.templates.insert(name, Parsed { account, said, template: template.clone() });
+            self.pods.templates.insert(name, Parsed { account, account_data, template: template.clone() });
         }
         template
     }
 
     /// A service account's data, if pods can reach an API.
-    fn said_by(&mut self, namespace: &str, account: &SourceName) -> Option<Arc<SourceData>> {
+    fn account_data_of(&mut self, namespace: &str, account: &SourceName) -> Option<Arc<SourceData>> {
         if has_api(&self.config) { self.source(namespace, account) } else { None }
     }
 
@@ -358,11 +358,11 @@ impl Node {
         mut json: serde_json::Value,
         maker: &ObjectKey,
         account: &SourceName,
-        said: Option<&SourceData>,
+        account_data: Option<&SourceData>,
     ) -> Template {
         let has_api = has_api(&self.config);
         if let Some(spec) = json.get_mut("spec") {
-            account::admit(spec, maker, said.and_then(|said| said.account.as_ref()), has_api);
+            account::admit(spec, maker, account_data.and_then(|account_data| account_data.account.as_ref()), has_api);
         }
         let mut template = PodTemplateSpec::of(&json)?;
         if has_api {

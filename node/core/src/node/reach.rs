@@ -29,7 +29,7 @@ impl Node {
     }
 
     /// Requests a node's reports if they may be stale.
-    pub(super) fn want_word_of(&mut self, node: NodeId) {
+    pub(super) fn request_reports_of(&mut self, node: NodeId) {
         let known = node == self.me || self.reach.confirmed.contains(&node);
         if !known && self.reach.wanted.insert(node) && self.peers.linked.contains(&node) {
             self.send(node, &Frame::AskReports, None);
@@ -58,7 +58,7 @@ impl Node {
     }
 
     /// Sends all this node's reports to a peer.
-    pub(super) fn tell_reports(&mut self, to: NodeId) {
+    pub(super) fn send_reports(&mut self, to: NodeId) {
         let me = self.me;
         let own = self.store.reports().filter(|(node, _, _)| **node == me);
         let envelopes: Vec<Arc<Envelope>> = own.map(|(_, _, report)| report.envelope.clone()).collect();
@@ -70,13 +70,13 @@ impl Node {
     }
 
     /// Handles a peer's requested reports.
-    pub(super) fn told_reports(&mut self, now: Now, from: NodeId, envelopes: Vec<Arc<Envelope>>, last: bool) {
+    pub(super) fn on_reports(&mut self, now: Now, from: NodeId, envelopes: Vec<Arc<Envelope>>, last: bool) {
         self.exchange(now, from, Exchange::Give { envelopes, answer: true });
         if last && self.peers.linked.contains(&from) && self.reach.confirmed.insert(from) {
             self.reach.wanted.remove(&from);
             // Pods whose readiness was known and did not count until now.
             self.refresh_pods_of(now, &[from].into());
-            self.look_at_handovers(now);
+            self.check_handovers(now);
         }
     }
 }

@@ -22,7 +22,7 @@ const TURN: Duration = Duration::from_millis(500);
 const MESSAGE: &str = "skein\tsystem:merge";
 
 /// How long to wait for missing external values. They may arrive, or a node that has them may recreate the object.
-const TEXTS_WAIT: Duration = Duration::from_secs(10);
+const EXTERNAL_VALUES_WAIT: Duration = Duration::from_secs(10);
 
 /// The pending recreations.
 pub(crate) type Recreations = BTreeMap<ObjectKey, Recreation>;
@@ -39,7 +39,7 @@ pub(crate) struct Recreation {
 
 impl Node {
     /// Queues the store's unseen creations.
-    pub(super) fn take_up_unseen(&mut self, now: Now) {
+    pub(super) fn queue_recreations(&mut self, now: Now) {
         for unseen in self.store.drain_unseen() {
             // Controllers recreate their own objects if needed; a finished, deleted Job must stay deleted.
             let owners = unseen.object.key().owner().into_iter().flat_map(|owner| owner.lineage().collect::<Vec<_>>());
@@ -54,7 +54,7 @@ impl Node {
                 && owners.into_iter().all(|owner| *owner.kind() == Kind::new("Namespace"))
             {
                 let turn = now.mono + TURN * self.place_for(unseen.object.key());
-                let until = now.mono + TEXTS_WAIT;
+                let until = now.mono + EXTERNAL_VALUES_WAIT;
                 self.recreations.insert(unseen.object.key().clone(), Recreation { turn, until, unseen });
             } else {
                 self.store.forget_unseen(unseen.object.key());
@@ -77,12 +77,12 @@ impl Node {
                 continue;
             }
             self.store.forget_unseen(&key);
-            self.make_again(now, &recreation.unseen, is_complete);
+            self.recreate(now, &recreation.unseen, is_complete);
         }
         self.set_recreation_timer();
     }
 
-    fn make_again(&mut self, now: Now, unseen: &Unseen, is_complete: bool) {
+    fn recreate(&mut self, now: Now, unseen: &Unseen, is_complete: bool) {
         let name = unseen.object.key().name_key();
         if let Some(living) = self.store.current_incarnation(&name).and_then(|key| self.store.object(&key)) {
             // Either an earlier peer recreated it, or a user reused the name and this creation is lost.
@@ -98,14 +98,14 @@ impl Node {
         }
         let key = self.store.next_incarnation(&name);
         // Its owner may have been deleted meanwhile.
-        let Ok(mut said) = self.store.make_again(now, &key, unseen, MESSAGE) else { return };
+        let Ok(mut envelopes) = self.store.recreate(now, &key, unseen, MESSAGE) else { return };
         // A Job's results went with its slots, and may have been those of the one that was deleted.
         if let Some(edit) = JobEnd::clear(&unseen.object) {
-            said.extend(self.store.edit(now, &key, &[edit], MESSAGE).unwrap_or_default());
+            envelopes.extend(self.store.edit(now, &key, &[edit], MESSAGE).unwrap_or_default());
         }
         // The hand-off target lacks this write.
         self.departure.hand_off().begin_again();
-        self.push(&said);
+        self.push(&envelopes);
         if !is_complete {
             // No reachable node has the missing values, so it is recreated without them.
             self.edit_lost(now, unseen.object.key(), &unseen.by);

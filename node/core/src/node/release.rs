@@ -58,8 +58,8 @@ impl Node {
         }
         let key = self.store.next_incarnation(&name());
         // An error means another write came first; the next pass sees it.
-        let said = self.store.edit(now, &key, &[edit(least)], "controller\tsystem:leader").unwrap_or_default();
-        self.push(&said);
+        let envelopes = self.store.edit(now, &key, &[edit(least)], "controller\tsystem:leader").unwrap_or_default();
+        self.push(&envelopes);
     }
 
     /// Whether a member was seen lately. One that was not seen since this node started may have been, just before.
@@ -78,7 +78,7 @@ impl Node {
     }
 
     /// Reports a node that must be upgraded to the agreed release.
-    pub(super) fn look_at_release_of(&mut self, now: Now, node: NodeId, status: &NodeStatus) {
+    pub(super) fn check_release_of(&mut self, now: Now, node: NodeId, status: &NodeStatus) {
         let is_behind = status.speaks.max(FIRST) < self.release();
         if !is_behind {
             self.outdated.remove(&node);

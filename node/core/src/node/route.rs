@@ -19,18 +19,18 @@ use crate::project::Sources;
 use crate::request::WriteError;
 
 /// How long arrivals are batched in a large cluster.
-const COMINGS_TOGETHER: Duration = Duration::from_millis(100);
+const ARRIVAL_BATCH_DELAY: Duration = Duration::from_millis(100);
 /// The minimum interval between timer-driven projections.
 const PROJECT_AGAIN: Duration = Duration::from_millis(50);
 /// The most routing rounds per input; the rest waits for the next deadline. Only a bug that loops reaches it.
 const MAX_ROUNDS: usize = 64;
 
 /// The error returned after leaving or removal.
-const NOT_IN_ANY_MORE: &str = "this node does not belong to the cluster any more; ask another member";
+const NO_LONGER_MEMBER: &str = "this node does not belong to the cluster any more; ask another member";
 
 impl Node {
     pub(super) fn route(&mut self, now: Now, input: Input) {
-        if self.departure.has_left() && !self.is_heard_after_leaving(&input) {
+        if self.departure.has_left() && !self.is_handled_after_leaving(&input) {
             return self.refuse_after_leaving(now, &input);
         }
         match input {
@@ -54,12 +54,12 @@ impl Node {
             Input::Writes(writes) => self.write_together(now, writes),
             Input::Admit(id, request) => self.admit(now, id, &request),
             Input::Unwelcome(peer) => self.unwelcome(now, peer),
-            Input::Introduced { id, stranger, said } => self.introduced(now, id, stranger, &said),
-            Input::Acquainted { peer, said } => self.acquainted(now, peer, &said),
+            Input::Introduced { id, stranger, said: proof } => self.introduced(now, id, stranger, &proof),
+            Input::Acquainted { peer, said: proof } => self.acquainted(now, peer, &proof),
             Input::Leave(id) => self.leave(now, id),
             Input::Keys { keyring, ca_certificate } => self.hold_keys(now, keyring, ca_certificate),
             Input::Rotate(id, epoch, lapse_ms) => self.rotate(now, id, epoch, lapse_ms),
-            Input::Runtime(event) => self.runtime_said(now, event),
+            Input::Runtime(event) => self.on_runtime_event(now, event),
             Input::Addresses { address, peers, api } => self.moved(now, address, peers, api),
             Input::Network(host) => self.host_network(now, host),
             Input::TunnelsBlocked(addresses) => self.tunnels_blocked(now, &addresses),
@@ -102,8 +102,8 @@ impl Node {
                 self.hear_store(now, &changes);
                 quiet = false;
             }
-            if self.events_unsaid {
-                self.say_events(now);
+            if self.events_unpublished {
+                self.publish_events(now);
                 quiet = false;
             }
             quiet &= !self.grant_leases(now);
@@ -112,7 +112,7 @@ impl Node {
                 break;
             }
         }
-        self.decisions.tell_conclusions(&mut self.effects);
+        self.decisions.send_replies(&mut self.effects);
         self.persist(now);
     }
 
@@ -157,8 +157,8 @@ impl Node {
             Frame::Alike { at, whole } => self.election.handle(now, ToElection::Alike { peer: from, at, whole }),
             Frame::LeaseRequest(request) => self.leases_requested(now, from, &request),
             Frame::LeaseGrant(grant) => self.agent.handle(now, agent::Input::Granted(grant)),
-            Frame::AskReports => self.tell_reports(from),
-            Frame::Reports { envelopes, last } => self.told_reports(now, from, envelopes, last),
+            Frame::AskReports => self.send_reports(from),
+            Frame::Reports { envelopes, last } => self.on_reports(now, from, envelopes, last),
         }
     }
 
@@ -201,7 +201,7 @@ impl Node {
                 Wait::QuorumRead(token) => self.with_decisions(|decisions, cx| decisions.quorum_read(cx, now, token)),
                 Wait::Project => self.project(now, &BTreeSet::new()),
                 Wait::Recreation => self.recreations_due(now),
-                Wait::Handover => self.look_at_handovers(now),
+                Wait::Handover => self.check_handovers(now),
                 Wait::CatchUp => self.waited_to_catch_up(now),
                 Wait::Reseal => self.reseal(now),
                 Wait::Depart => self.depart_or_stay(now),
@@ -234,19 +234,19 @@ impl Node {
             return self.aliveness_changed(now);
         }
         if self.timers.get(&Wait::Aliveness).is_none() {
-            self.timers.set(Wait::Aliveness, now.mono + COMINGS_TOGETHER);
+            self.timers.set(Wait::Aliveness, now.mono + ARRIVAL_BATCH_DELAY);
         }
     }
 
     fn members_changed_soon(&mut self, now: Now) {
-        if self.timers.get(&Wait::Members).is_some() || self.tell_removed(now) || self.answers_leavers(now) {
+        if self.timers.get(&Wait::Members).is_some() || self.notify_removed(now) || self.answers_leavers(now) {
             return;
         }
         let active = self.store.members().active();
         if active.len() <= DIRECT || !active.contains(&self.me) || !self.known_members.is_subset(active) {
             return self.members_changed(now);
         }
-        self.timers.set(Wait::Members, now.mono + COMINGS_TOGETHER);
+        self.timers.set(Wait::Members, now.mono + ARRIVAL_BATCH_DELAY);
     }
 
     fn aliveness_changed(&mut self, now: Now) {
@@ -262,7 +262,7 @@ impl Node {
         self.project(now, &BTreeSet::new());
         self.want_reconcile(now);
         self.refresh_pods_of(now, &changed);
-        self.look_at_handovers(now);
+        self.check_handovers(now);
         self.with_durability(now, Pending::acceptors_changed);
         self.with_decisions(|decisions, cx| decisions.deciders_changed(cx, now));
     }
@@ -296,18 +296,18 @@ impl Node {
             agent::Output::Network(network) => self.pod_network(now, network),
             agent::Output::PodReport { uid, status } => {
                 let body = status.map(|status| postcard::to_stdvec(&status).unwrap_or_default()).unwrap_or_default();
-                self.say(now, &format!("pod/{uid}"), &body);
+                self.publish(now, &format!("pod/{uid}"), &body);
             }
             agent::Output::LeaseRequest(request) => self.request_leases(now, request),
             agent::Output::Fences(fences) => self.effects.push_back(Effect::Fences(fences)),
             agent::Output::Claims(claims) => {
                 self.status.claims = claims;
-                self.say_status(now);
+                self.publish_status(now);
             }
             agent::Output::Event(event) => self.event(event),
             agent::Output::Capacity(capacity) => {
                 self.status.capacity = capacity;
-                self.say_status(now);
+                self.publish_status(now);
             }
         }
     }
@@ -323,17 +323,17 @@ impl Node {
                 StoreChange::Report(..) | StoreChange::Object(_) => {}
             }
         }
-        self.look_for_twin(now);
-        self.take_up_unseen(now);
+        self.detect_clone(now);
+        self.queue_recreations(now);
         self.refresh_pods(now, changes);
         if self.concerns_daemons(changes) {
             self.run_daemons(now);
         }
         if self.concerns_handovers(changes) {
-            self.look_at_handovers(now);
+            self.check_handovers(now);
         }
         self.project(now, changes);
-        self.network_heard(now, changes);
+        self.network_store_changed(now, changes);
         self.want_reconcile(now);
         self.want_reseal(now);
         self.fold_tombstones(now, changes);
@@ -394,7 +394,7 @@ impl Node {
     }
 
     /// After leaving, a node handles only inputs needed to persist its departure and stop its pods.
-    fn is_heard_after_leaving(&self, input: &Input) -> bool {
+    fn is_handled_after_leaving(&self, input: &Input) -> bool {
         matches!(
             input,
             Input::Persisted(_)
@@ -413,11 +413,11 @@ impl Node {
                 self.effects.extend(writes.iter().map(|(id, _)| Effect::Written(*id, Err(WriteError::Left))));
             }
             Input::Admit(id, _) => {
-                let reason = crate::request::AdmissionError::Unavailable(NOT_IN_ANY_MORE.into());
+                let reason = crate::request::AdmissionError::Unavailable(NO_LONGER_MEMBER.into());
                 self.effects.push_back(Effect::Admitted(id, Err(reason)));
             }
             Input::Introduced { id, .. } => {
-                let reason = crate::request::AdmissionError::Unavailable(NOT_IN_ANY_MORE.into());
+                let reason = crate::request::AdmissionError::Unavailable(NO_LONGER_MEMBER.into());
                 self.effects.push_back(Effect::Acquainted(id, Err(reason)));
             }
             Input::Rotate(id, ..) => {
@@ -427,7 +427,7 @@ impl Node {
             // Track the link only to send the departure.
             Input::LinkUp(peer) => {
                 self.peers.linked.insert(peer);
-                self.tell_why_out(peer);
+                self.send_removal_proof(peer);
             }
             Input::LinkDown(peer) => drop(self.peers.linked.remove(&peer)),
             _ => {}

@@ -65,7 +65,11 @@ impl<'a> Sender<'a> {
     pub(super) fn send(&mut self, to: NodeId, frame: &Frame, after: Option<u64>) {
         // Serializing to memory cannot fail.
         let bytes: Arc<[u8]> = postcard::to_stdvec(frame).unwrap_or_default().into();
-        self.send_bytes(to, bytes, after.or_else(|| self.outbox.unnumbered().filter(|_| frame.holds_words())));
+        self.send_bytes(
+            to,
+            bytes,
+            after.or_else(|| self.outbox.unnumbered().filter(|_| frame.may_carry_own_envelopes())),
+        );
     }
 
     fn send_bytes(&mut self, to: NodeId, bytes: Arc<[u8]>, after: Option<u64>) {

@@ -65,7 +65,7 @@ impl Node {
     pub(super) fn exchange(&mut self, now: Now, from: NodeId, message: Exchange) {
         let heard = self.heard(&message);
         if matches!(&message, Exchange::Root { wanted, .. } if *wanted == self.store.state_hash()) {
-            self.knows_as_much(from);
+            self.on_peer_in_sync(from);
             let members = self.store.members().active().iter().filter(|member| **member != from);
             self.departure.note_known_elsewhere(members.copied());
         }
@@ -110,7 +110,7 @@ impl Node {
     }
 
     /// Sets and broadcasts a section of this node's report.
-    pub(super) fn say(&mut self, now: Now, section: &str, body: &[u8]) {
+    pub(super) fn publish(&mut self, now: Now, section: &str, body: &[u8]) {
         match self.store.set_report(now, section, body) {
             Ok(Some(envelope)) => {
                 self.reports.waiting.insert(section.to_owned(), envelope);
@@ -132,8 +132,8 @@ impl Node {
     pub(super) fn push_reports(&mut self, now: Now) {
         self.reports.pushed_at = Some(now.mono);
         self.timers.clear(&Wait::Reports);
-        let said = std::mem::take(&mut self.reports.waiting).into_values().collect();
-        for batch in batches(said) {
+        let envelopes = std::mem::take(&mut self.reports.waiting).into_values().collect();
+        for batch in batches(envelopes) {
             sender!(self).push_reports(&self.store, &batch);
         }
     }

@@ -10,7 +10,7 @@ use skein_gossip::membership::{Membership, MembershipConfig};
 use skein_gossip::{Now, Timers};
 
 use super::admission::check_name;
-use super::catch_up::HEARS_AGAIN;
+use super::catch_up::RESYNCING;
 use super::meta::{self, META, Meta};
 use super::{Effect, Node, NodeConfig, Peers, durability, rng_for};
 use crate::agent::{Agent, AgentConfig};
@@ -52,7 +52,7 @@ pub(super) type Row = (String, Vec<u8>, Vec<u8>);
 
 pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(Node, Vec<Damaged>), StartError> {
     check_name(&config.name).map_err(|error| StartError::Name(error.to_string()))?;
-    let (meta, said): (Vec<Row>, Vec<Row>) = records.into_iter().partition(|(table, _, _)| table == META);
+    let (meta, state_rows): (Vec<Row>, Vec<Row>) = records.into_iter().partition(|(table, _, _)| table == META);
     let meta = Meta::read(meta);
     meta.check_cluster(config.cluster)?;
     let identity = Identity {
@@ -64,9 +64,9 @@ pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(
         keyring: config.keyring.clone(),
     };
     let mut store = Store::new(identity, config.merge_cache.clone());
-    let mut damaged = store.restore(now, said);
+    let mut damaged = store.restore(now, state_rows);
     let mut vote = meta.vote()?;
-    store.was_hurt_in_term(vote.term);
+    store.set_lost_changes_term(vote.term);
     // No other node can have seen a sole member's vote. A founder that knows no members has lost its disk.
     let me = config.keys.node_id();
     let founds = meta.is_founders_first() || (injected::is(Bug::FoundsAgain) && store.members().active().is_empty());
@@ -81,13 +81,13 @@ pub(super) fn start(config: NodeConfig, now: Now, records: Vec<Row>) -> Result<(
     let mut node = assemble(config, store, vote, boot);
     node.catch_up.lacks_state = lacks_state;
     if lacks_state {
-        node.status.disk = HEARS_AGAIN.to_owned();
+        node.status.disk = RESYNCING.to_owned();
     }
     node.first_records(boot);
     // Quarantine first, before repairs overwrite the rows.
-    node.set_aside(&damaged);
-    node.first_words(now);
-    node.name_damage(now, &damaged);
+    node.quarantine(&damaged);
+    node.initialize(now);
+    node.report_damage(now, &damaged);
     node.settle(now);
     Ok((node, damaged))
 }
@@ -135,8 +135,8 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         claims_by_node: BTreeMap::new(),
         status,
         events: Events::default(),
-        events_unsaid: false,
-        said_unschedulable: BTreeMap::new(),
+        events_unpublished: false,
+        reported_unschedulable: BTreeMap::new(),
         durable: durability::Pending::new(rng_for(seed ^ boot, 9).random()),
         decisions: super::decision::Decisions::new(rng_for(seed ^ boot, 5).random()),
         pods: super::pods::PodIndex::default(),
@@ -155,7 +155,7 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         link_exchanges: 0,
         introductions: super::introduction::Introductions::default(),
         outdated: BTreeSet::new(),
-        twin_told_at: None,
+        clone_reported_at: None,
         store,
         config,
     }
@@ -171,7 +171,7 @@ impl Node {
     }
 
     /// Runs before the first input: founds the cluster if needed, and loads the restored state.
-    fn first_words(&mut self, now: Now) {
+    fn initialize(&mut self, now: Now) {
         let has_none = !self.store.members().is_known(&self.me) && self.has_state();
         let founds = has_none && !self.election.record().vote_lost;
         if let Some(nonce) = self.config.found.filter(|_| founds) {
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_damaged_statement_both_copies_are_on_disk_again_after_the_start() {
+    fn a_start_restores_both_copies_of_a_corrupt_membership_record() {
         for table in [tables::MEMBERS, tables::MEMBERS_COPY] {
             let mut disk = founders_disk();
             start_on(&mut disk);
@@ -314,7 +314,7 @@ mod tests {
         }
         let (mut node, _) = start(&mut empty);
         let op = WriteOp::Create { name: NameKey::root(&Kind::new("Namespace"), "shop"), edits: Vec::new() };
-        let request = durability::statement_write(op);
+        let request = durability::placeholder_write(op);
         node.handle(now(1), crate::node::Input::Write(1, Box::new(request)));
         let mut answers = std::iter::from_fn(|| node.poll_effect());
         assert!(answers.any(|effect| matches!(effect, Effect::Written(1, Err(WriteError::Lost)))));
@@ -330,20 +330,20 @@ mod tests {
         assert!(!node.has_lost_vote() && node.voters().eq([&node.me()]));
     }
     /// A peer reports identical state.
-    fn hears_that_all_is_alike(node: &mut Node) {
+    fn receive_matching_digest(node: &mut Node) {
         let alike = Exchange::Items { table: Table::Wanted, buckets: Vec::new(), items: Vec::new() };
         let heard = node.heard(&alike);
         node.catch_up_by(now(1), keys(1).node_id(), heard, &Outcome::default());
     }
 
     #[test]
-    fn who_lost_its_disk_lacks_its_state_until_all_was_heard_also_after_another_start() {
+    fn lost_state_is_remembered_across_restarts_until_resynced() {
         let mut founder = Host::founder(9, "member");
-        let statements = founder.answer(1, "n1", TOKEN).unwrap();
+        let member_records = founder.answer(1, "n1", TOKEN).unwrap();
         let mut disk = Disk::new();
         let (mut node, _) = start(&mut disk);
         assert!(!node.has_state());
-        node.store.exchange(now(1), Exchange::Give { envelopes: statements, answer: true });
+        node.store.exchange(now(1), Exchange::Give { envelopes: member_records, answer: true });
         node.members_changed(now(1));
         for _ in 0..2 {
             node.settle(now(1));
@@ -351,7 +351,7 @@ mod tests {
             let knows_itself = node.store().members().is_active(&node.me());
             assert!(knows_itself && !node.has_state(), "it knows who there is, and no more");
             assert!(node.has_lost_vote(), "it founds nothing");
-            hears_that_all_is_alike(&mut node);
+            receive_matching_digest(&mut node);
             assert!(!node.has_state(), "who knows nothing either is no proof");
             (node, _) = start(&mut disk);
         }
@@ -361,7 +361,7 @@ mod tests {
         for given in founder.node.store.exchange(now(1), want).replies {
             node.store.exchange(now(1), given);
         }
-        hears_that_all_is_alike(&mut node);
+        receive_matching_digest(&mut node);
         assert!(node.has_state());
         node.settle(now(1));
         write(&mut node, &mut disk);

@@ -107,7 +107,7 @@ impl Node {
         let token = token.ok_or(AdmissionError::UnknownToken)?;
         let late_ms = i64::try_from(now.wall_ms).unwrap_or(i64::MAX).saturating_sub(token.spec.expires_ms);
         if late_ms >= 0 {
-            return Err(AdmissionError::Expired(duration_words(late_ms.unsigned_abs() / 1000)));
+            return Err(AdmissionError::Expired(format_duration(late_ms.unsigned_abs() / 1000)));
         }
         Ok(token)
     }
@@ -148,21 +148,21 @@ pub(super) fn gives_uses_back(store: &Store, op: &WriteOp) -> bool {
     let token = store.object(key).filter(|_| *key.kind() == Kind::new(TOKEN_KIND));
     let Some(token) = token.filter(|token| if_heads.as_deref() == Some(token.heads())) else { return false };
     let known = token.get("spec.clients").and_then(count).unwrap_or(0);
-    uses_said(op).is_some_and(|said| said <= known)
+    written_uses(op).is_some_and(|new_uses| new_uses <= known)
 }
 
 /// Whether a peer may request this decision. On a join token it may only set the use count: the decider signs the write, which would give
 /// it a member's authority.
 pub(super) fn is_fit_to_decide(op: &WriteOp) -> bool {
-    op.name().is_none_or(|name| *name.kind() != Kind::new(TOKEN_KIND)) || uses_said(op).is_some()
+    op.name().is_none_or(|name| *name.kind() != Kind::new(TOKEN_KIND)) || written_uses(op).is_some()
 }
 
 /// The new use count, if the write sets nothing else.
-fn uses_said(op: &WriteOp) -> Option<i64> {
+fn written_uses(op: &WriteOp) -> Option<i64> {
     let WriteOp::Edit { edits, .. } = op else { return None };
     let [edit] = &edits[..] else { return None };
-    let said = edit.value.as_ref().and_then(count)?;
-    (*edit.path == *"spec.clients").then_some(said)
+    let new_uses = edit.value.as_ref().and_then(count)?;
+    (*edit.path == *"spec.clients").then_some(new_uses)
 }
 
 fn count(value: &Scalar) -> Option<i64> {
@@ -184,7 +184,7 @@ fn unhex(text: &str) -> Option<[u8; 32]> {
     Some(bytes)
 }
 
-fn duration_words(seconds: u64) -> String {
+fn format_duration(seconds: u64) -> String {
     match seconds {
         0..=119 => format!("{seconds} s"),
         120..=7199 => format!("{} min", seconds / 60),

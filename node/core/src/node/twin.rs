@@ -16,15 +16,15 @@ const AGAIN_AFTER: Duration = Duration::from_secs(3600);
 
 impl Node {
     /// Warns if another machine signs with this node's key.
-    pub(super) fn look_for_twin(&mut self, now: Now) {
-        let Some((stamp, of_itself)) = self.store.take_foreign_word() else { return };
-        let is_told = self.twin_told_at.is_some_and(|at| now.mono.since(at) < AGAIN_AFTER);
+    pub(super) fn detect_clone(&mut self, now: Now) {
+        let Some((stamp, of_itself)) = self.store.take_foreign_report() else { return };
+        let is_told = self.clone_reported_at.is_some_and(|at| now.mono.since(at) < AGAIN_AFTER);
         if is_told || stamp.millis() < self.status.started_at_ms + LATER_MS {
             return;
         }
         let other = postcard::from_bytes::<NodeStatus>(&of_itself).unwrap_or_default();
         let at = other.peer_addresses.first().map_or_else(String::new, |address| format!(" at {address}"));
-        self.twin_told_at = Some(now.mono);
+        self.clone_reported_at = Some(now.mono);
         self.tell_of_twin(now, &at);
     }
 
@@ -62,18 +62,18 @@ mod tests {
     use super::super::{Input, Node};
 
     #[test]
-    fn two_machines_with_one_key_are_named_and_what_an_earlier_start_said_is_not_another_machine() {
+    fn a_clone_is_reported_and_an_earlier_run_is_not() {
         let mut founder = Host::founder(9, "member");
-        let statements = founder.answer(1, "n1", TOKEN).unwrap();
+        let member_records = founder.answer(1, "n1", TOKEN).unwrap();
         let told = |host: &Host| host.node.events.ring.iter().any(|event| event.reason == "SameIdentity");
         for (other_starts_after_ms, is_other_machine) in [(5_000, true), (0, false)] {
             let mut host = Host::start(1, Vec::new());
-            let give = Exchange::Give { envelopes: statements.clone(), answer: true };
+            let give = Exchange::Give { envelopes: member_records.clone(), answer: true };
             host.node.store.exchange(now(0), give);
             let (mut other, _) = Node::start(config(1), now(other_starts_after_ms), Vec::new()).unwrap();
-            other.say_status(now(other_starts_after_ms));
-            let said = other.store.report(&other.me, "node").unwrap().envelope.clone();
-            host.node.store.receive(now(9_000), &said);
+            other.publish_status(now(other_starts_after_ms));
+            let signed = other.store.report(&other.me, "node").unwrap().envelope.clone();
+            host.node.store.receive(now(9_000), &signed);
             host.node.handle(now(9_000), Input::Timeout);
             assert_eq!(told(&host), is_other_machine);
         }

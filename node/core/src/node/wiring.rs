@@ -10,7 +10,7 @@ use skein_gossip::{NodeId, Now};
 
 use super::decision::{self, Decisions};
 use super::departure::{self, Announcement, Departure};
-use super::durability::{self, Completed, PEER_TIMEOUT, Pending, ReplyTo, Rule, Write, statement_write};
+use super::durability::{self, Completed, PEER_TIMEOUT, Pending, ReplyTo, Rule, Write, placeholder_write};
 use super::writer::Writer;
 use super::{Effect, Frame, Node, Wait};
 use crate::election::SetVersion;
@@ -126,8 +126,8 @@ impl Node {
                 self.effects.push_back(Effect::Left(id, Ok(())));
             }
             ReplyTo::Client(id) => self.effects.push_back(Effect::Written(id, outcome)),
-            ReplyTo::Rotation(id) => self.tell_rotated(id, outcome.map(|reply| reply.warnings)),
-            ReplyTo::Admission(id, node) => self.tell_admitted(id, node, outcome),
+            ReplyTo::Rotation(id) => self.reply_rotated(id, outcome.map(|reply| reply.warnings)),
+            ReplyTo::Admission(id, node) => self.reply_admitted(id, node, outcome),
             ReplyTo::Decision(origin) => {
                 self.with_decisions(|decisions, cx| decisions.write_completed(cx, now, origin, outcome));
             }
@@ -159,7 +159,7 @@ impl Node {
             return;
         }
         if self.durable.is_departure(token, self.departure.leave_request())
-            && self.with_departure(|departure, cx| departure.tell_departure_again(cx, token))
+            && self.with_departure(|departure, cx| departure.resend_departure(cx, token))
         {
             return self.timers.set(Wait::Durable(token), now.mono + PEER_TIMEOUT);
         }
@@ -187,8 +187,8 @@ impl Node {
         self.with_departure(|departure, cx| departure.leave(cx, now, id));
     }
 
-    pub(super) fn knows_as_much(&mut self, peer: NodeId) {
-        self.with_departure(|departure, cx| departure.knows_as_much(cx, peer));
+    pub(super) fn on_peer_in_sync(&mut self, peer: NodeId) {
+        self.with_departure(|departure, cx| departure.on_peer_in_sync(cx, peer));
     }
 
     pub(super) fn depart_or_stay(&mut self, now: Now) {
@@ -215,7 +215,7 @@ impl Node {
 
     fn announce_departure(&mut self, now: Now, announcement: &Announcement) {
         let key = NameKey::root(&Kind::new("Node"), &self.config.name).with_incarnation(1);
-        let request = statement_write(WriteOp::Delete { key: key.clone(), if_heads: None });
+        let request = placeholder_write(WriteOp::Delete { key: key.clone(), if_heads: None });
         self.await_durable(now, ReplyTo::Client(announcement.id), &request, key, &announcement.envelopes);
     }
 

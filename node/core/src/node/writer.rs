@@ -6,7 +6,7 @@ use skein_crdt_state::snapshot::KIND as LEASE_KIND;
 use skein_crdt_state::{Edit, Envelope, Kind, Message, NameKey, ObjectKey, Store, WriteId};
 use skein_gossip::{NodeId, Now, Timers};
 
-use super::admission::FAREWELL;
+use super::admission::REMOVAL_LINGER;
 use super::departure::HandOff;
 use super::disk::Outbox;
 use super::durability::Pending;
@@ -114,7 +114,7 @@ impl Writer<'_> {
         let removal = self.store.remove(now, node);
         if let Some(removal) = &removal {
             // Its messages are ignored from now on, but the connection stays long enough for it to learn why.
-            self.timers.set(Wait::Members, now.mono + FAREWELL);
+            self.timers.set(Wait::Members, now.mono + REMOVAL_LINGER);
             self.sender.send(
                 node,
                 &Frame::Push { envelopes: vec![removal.clone()], token: None, pass_to: Vec::new() },

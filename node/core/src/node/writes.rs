@@ -64,7 +64,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use skein_crdt_state::{Edit, Kind, NameKey, Scalar};
 
-    use super::super::durability::statement_write;
+    use super::super::durability::placeholder_write;
     use super::super::fixture::{Host, keys, now};
     use super::super::{Frame, Input, Lane};
     use super::*;
@@ -98,7 +98,7 @@ mod tests {
         let write = |id: RequestId| {
             let name = NameKey::root(&Kind::new("Thing"), &format!("t{id}"));
             let edits = vec![Edit::set("data.a", Scalar::str(&"x".repeat(2048)))];
-            (id, statement_write(WriteOp::Create { name, edits }))
+            (id, placeholder_write(WriteOp::Create { name, edits }))
         };
         let (pushes, answered) = step(&mut node, Input::Writes((0..10).map(write).collect()));
         assert_eq!((pushes.len(), answered), (2, 0));

@@ -37,8 +37,9 @@ fn a_node_whose_disk_refuses_admits_nobody_and_a_refused_admission_is_told() {
 #[test]
 fn an_admission_waits_for_a_peer_that_answers_and_not_for_long_for_one_that_does_not() {
     let mut host = Host::founder(9, "member");
-    let statements = host.answer(1, "n1", TOKEN).unwrap();
-    let rows = statements.iter().map(|said| ("members".to_owned(), said.digest().to_vec(), said.encode()));
+    let member_records = host.answer(1, "n1", TOKEN).unwrap();
+    let rows =
+        member_records.iter().map(|envelope| ("members".to_owned(), envelope.digest().to_vec(), envelope.encode()));
     let mut peer = Host::start(1, rows.collect());
     peer.write_down();
     for _ in 0..20 {
@@ -59,7 +60,7 @@ fn who_shows_no_token_that_counts_learns_nothing_of_who_is_here() {
     let mut host = Host::founder(1, "member");
     host.answer(1, "n1", TOKEN).unwrap();
     let node = keys(1).node_id();
-    let remove = WriteRequest { op: WriteOp::Remove { node }, ..statement_write(WriteOp::Remove { node }) };
+    let remove = WriteRequest { op: WriteOp::Remove { node }, ..placeholder_write(WriteOp::Remove { node }) };
     host.answer(2, "n2", TOKEN).expect_err("it is used up");
     // A taken name, an invalid name and a free name.
     for name in ["n0", "No Name", "free"] {
@@ -73,8 +74,9 @@ fn who_shows_no_token_that_counts_learns_nothing_of_who_is_here() {
 #[test]
 fn an_observer_says_that_it_is_one_to_those_alone_who_show_a_token() {
     let mut host = Host::founder(9, "observer");
-    let statements = host.answer(1, "n1", TOKEN).unwrap();
-    let rows = statements.iter().map(|said| ("members".to_owned(), said.digest().to_vec(), said.encode()));
+    let member_records = host.answer(1, "n1", TOKEN).unwrap();
+    let rows =
+        member_records.iter().map(|envelope| ("members".to_owned(), envelope.digest().to_vec(), envelope.encode()));
     let mut observer = Host::start(1, rows.collect());
     assert_eq!(observer.answer(2, "n2", [8; 32]), Err(AdmissionError::UnknownToken));
     assert_eq!(observer.node.client_token(now(0), &[8; 32]), Err(AdmissionError::UnknownToken));
@@ -85,11 +87,12 @@ fn the_thousandth_that_is_admitted_starts_as_a_member_that_knows_all_the_others(
     let mut host = Host::founder(1000, "member");
     let name = |of: u16| format!("{of:063}");
     (1..1000).for_each(|of| drop(host.answer(of, &name(of), TOKEN).unwrap()));
-    let statements = host.answer(1000, &name(1000), TOKEN).unwrap();
-    let bytes = postcard::to_stdvec(&statements).unwrap();
+    let member_records = host.answer(1000, &name(1000), TOKEN).unwrap();
+    let bytes = postcard::to_stdvec(&member_records).unwrap();
     assert!((64 << 10..1 << 20).contains(&bytes.len()), "{}", bytes.len());
-    let statements: Vec<Arc<Envelope>> = postcard::from_bytes(&bytes).unwrap();
-    let rows = statements.iter().map(|said| ("members".to_owned(), said.digest().to_vec(), said.encode()));
+    let member_records: Vec<Arc<Envelope>> = postcard::from_bytes(&bytes).unwrap();
+    let rows =
+        member_records.iter().map(|envelope| ("members".to_owned(), envelope.digest().to_vec(), envelope.encode()));
     let newcomer = Host::start(1000, rows.collect());
     let members = newcomer.node.store().members();
     assert!(members.is_active(&newcomer.node.me()));
@@ -105,7 +108,7 @@ fn minted_by(host: &mut Host, name: [u8; 32], role: &str) -> Vec<Arc<Envelope>> 
         Edit::set("spec.role", Scalar::str(role)),
     ];
     let op = WriteOp::Create { name: name.clone(), edits };
-    host.input(Input::Write(7, Box::new(WriteRequest { op: op.clone(), ..statement_write(op) })));
+    host.input(Input::Write(7, Box::new(WriteRequest { op: op.clone(), ..placeholder_write(op) })));
     host.write_down();
     let key = host.node.store().current_incarnation(&name).unwrap();
     let object = host.node.store().object(&key).unwrap();
@@ -114,8 +117,9 @@ fn minted_by(host: &mut Host, name: [u8; 32], role: &str) -> Vec<Arc<Envelope>> 
 
 /// Starts a newly admitted host.
 fn let_in(founder: &mut Host, n: u16) -> Host {
-    let statements = founder.answer(n, &format!("n{n}"), TOKEN).unwrap();
-    let rows = statements.iter().map(|said| ("members".to_owned(), said.digest().to_vec(), said.encode()));
+    let member_records = founder.answer(n, &format!("n{n}"), TOKEN).unwrap();
+    let rows =
+        member_records.iter().map(|envelope| ("members".to_owned(), envelope.digest().to_vec(), envelope.encode()));
     let mut host = Host::start(n, rows.collect());
     host.write_down();
     host
@@ -134,11 +138,11 @@ fn a_token_ends_with_the_removal_of_who_made_it() {
     let mut founder = Host::founder(9, "member");
     let mut thief = let_in(&mut founder, 1);
     let token = [5; 32];
-    let said = minted_by(&mut thief, token, "member");
-    hear_from(&mut founder, &thief, said);
+    let envelopes = minted_by(&mut thief, token, "member");
+    hear_from(&mut founder, &thief, envelopes);
     founder.answer(2, "n2", token).expect("a member's token counts at every member");
     let node = thief.node.me();
-    founder.input(Input::Write(8, Box::new(statement_write(WriteOp::Remove { node }))));
+    founder.input(Input::Write(8, Box::new(placeholder_write(WriteOp::Remove { node }))));
     let refused = founder.answer(3, "n3", token).unwrap_err();
     assert!(matches!(refused, AdmissionError::UnknownToken), "{refused}");
     assert_eq!(founder.node.tokens().len(), 1, "the founder's is there still");
@@ -151,8 +155,8 @@ fn a_token_that_an_observer_has_made_lets_nobody_in() {
     let mut observer = let_in(&mut founder, 1);
     let token = [5; 32];
     // Simulates a modified binary; an honest observer refuses.
-    let said = minted_by(&mut observer, token, "member");
-    hear_from(&mut founder, &observer, said);
+    let envelopes = minted_by(&mut observer, token, "member");
+    hear_from(&mut founder, &observer, envelopes);
     assert!(matches!(founder.answer(1, "n1", token), Err(AdmissionError::UnknownToken)));
     assert!(matches!(founder.answer(2, "n2", token), Err(AdmissionError::UnknownToken)));
 }
@@ -173,7 +177,7 @@ fn of_a_token_peers_have_nothing_decided_but_that_it_was_used() {
     assert!(!is_fit_to_decide(&WriteOp::Delete { key: key.clone(), if_heads: Some(heads.clone()) }));
     // A retried request gets its original verdict, although its write is already applied.
     let verdict = |founder: &mut Host, op: &WriteOp| {
-        let request = WriteRequest { op: op.clone(), ..statement_write(op.clone()) };
+        let request = WriteRequest { op: op.clone(), ..placeholder_write(op.clone()) };
         founder.input(Input::Write(9, Box::new(request)));
         founder.write_down();
         let clients = |token: &KnownToken| token.spec.clients;

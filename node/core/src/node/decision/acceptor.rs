@@ -63,8 +63,8 @@ pub(in super::super) fn on_quorum_read(
     name: &NameKey,
     heads: &[WriteId],
 ) {
-    let is_hurt = cx.store.has_lost_changes(&cx.store.next_incarnation(name));
-    if takes_part_in(cx, term) != Part::Now || cx.outbox.refusal().is_some() || is_hurt {
+    let is_corrupted = cx.store.has_lost_changes(&cx.store.next_incarnation(name));
+    if takes_part_in(cx, term) != Part::Now || cx.outbox.refusal().is_some() || is_corrupted {
         return;
     }
     let mut news = batches(cx.store.all_since(name, heads));

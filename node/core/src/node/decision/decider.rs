@@ -17,7 +17,7 @@ use super::super::spread::batches;
 use super::super::token::{gives_uses_back, is_fit_to_decide};
 use super::super::writer::{heads_of, unchanged};
 use super::super::{Effect, Frame, Wait};
-use super::{ASK_AGAIN, Ask, By, Context, Decisions, Origin, PATIENCE, Verdict, about_question, decided_by};
+use super::{ASK_AGAIN, Ask, By, Context, Decisions, Origin, PATIENCE, Verdict, decided_by, request_associated_data};
 use crate::request::{WriteError, WriteOp, WriteReply, WriteRequest};
 
 /// The most requests remembered, so that a retry gets the original verdict.
@@ -56,11 +56,11 @@ impl Decisions {
     pub(in super::super) fn asked_to_decide(&mut self, cx: &mut Context<'_>, now: Now, from: NodeId, ask: Ask) {
         let Ask { token, request, known } = ask;
         let origin = Origin::Peer(from, token, known);
-        let about = about_question(&cx.cluster, &from, token);
+        let about = request_associated_data(&cx.cluster, &from, token);
         let request = match request.open_bytes(cx.store.keyring(), &about) {
             Ok(bytes) => postcard::from_bytes::<WriteRequest>(&bytes).ok(),
             // The key may still arrive, and the requester retries.
-            Err(SealError::NoKey(_)) => return self.tell_verdict(cx, now, origin, None, Verdict::NotMine),
+            Err(SealError::NoKey(_)) => return self.send_verdict(cx, now, origin, None, Verdict::NotMine),
             Err(_) => None,
         };
         let Some(request) = request else {
@@ -69,12 +69,12 @@ impl Decisions {
         };
         if !is_fit_to_decide(&request.op) {
             let error = WriteError::Refused("of a join token peers decide that it was used, and nothing else".into());
-            return self.tell_verdict(cx, now, origin, request.op.name(), Verdict::Failed(error));
+            return self.send_verdict(cx, now, origin, request.op.name(), Verdict::Failed(error));
         }
         match self.decider.answers.get(&(from, token)) {
             Some(Some(verdict)) => {
                 let verdict = verdict.clone();
-                return self.tell_verdict(cx, now, origin, request.op.name(), verdict);
+                return self.send_verdict(cx, now, origin, request.op.name(), verdict);
             }
             Some(None) => return,
             None => {}
@@ -98,7 +98,7 @@ impl Decisions {
             (Some(By::Leader), Some(name)) => self.decide_as_leader(cx, now, origin, request, name),
             (_, name) => {
                 let error = WriteError::Refused("a write that needs no decision was sent to be decided".into());
-                self.tell_verdict(cx, now, origin, name, Verdict::Failed(error));
+                self.send_verdict(cx, now, origin, name, Verdict::Failed(error));
             }
         }
     }
@@ -116,7 +116,7 @@ impl Decisions {
         drop(coordinators);
         let is_mine = first == Some(cx.me);
         if !is_mine {
-            return self.tell_verdict(cx, now, origin, Some(name), Verdict::NotMine);
+            return self.send_verdict(cx, now, origin, Some(name), Verdict::NotMine);
         }
         let depends = |key: &ObjectKey, heads: &Option<Vec<WriteId>>| {
             let heads = heads.as_deref().unwrap_or_default();
@@ -127,11 +127,11 @@ impl Decisions {
             WriteOp::Create { .. } | WriteOp::Remove { .. } => None,
         };
         if let Some(heads) = lacks {
-            return self.tell_verdict(cx, now, origin, Some(name), Verdict::Behind(heads));
+            return self.send_verdict(cx, now, origin, Some(name), Verdict::Behind(heads));
         }
         if gives_uses_back(cx.store, &request.op) {
             let error = WriteError::Refused("a join token was used more often than this says".into());
-            return self.tell_verdict(cx, now, origin, Some(name), Verdict::Failed(error));
+            return self.send_verdict(cx, now, origin, Some(name), Verdict::Failed(error));
         }
         self.decide_now(cx, now, origin, request, name, (Rule::Next(next), 0));
     }
@@ -150,7 +150,7 @@ impl Decisions {
             return self.decide_now(cx, now, origin, &request, name, (Rule::Disks, term));
         }
         if !mine {
-            return self.tell_verdict(cx, now, origin, Some(name), Verdict::NotMine);
+            return self.send_verdict(cx, now, origin, Some(name), Verdict::NotMine);
         }
         if self.decider.term != term {
             self.forget_quorum_reads(cx, now);
@@ -164,10 +164,10 @@ impl Decisions {
             if quorum_read.waiting.len() < MAX_WAITING {
                 return quorum_read.waiting.push((origin, request));
             }
-            return self.tell_verdict(cx, now, origin, Some(name), Verdict::Failed(WriteError::Busy));
+            return self.send_verdict(cx, now, origin, Some(name), Verdict::Failed(WriteError::Busy));
         }
         if self.decider.quorum_reads.len() >= MAX_QUORUM_READS {
-            return self.tell_verdict(cx, now, origin, Some(name), Verdict::Failed(WriteError::Busy));
+            return self.send_verdict(cx, now, origin, Some(name), Verdict::Failed(WriteError::Busy));
         }
         let token = self.token();
         let (told, waiting, until) = (BTreeSet::new(), vec![(origin, request)], now.mono + PATIENCE);
@@ -211,8 +211,8 @@ impl Decisions {
         }
         let Some(quorum_read) = self.decider.quorum_reads.get_mut(&token) else { return };
         quorum_read.told.insert(from);
-        let (told, life) = (quorum_read.told.clone(), cx.store.next_incarnation(&quorum_read.name));
-        if !cx.quorum().is_backed_by(&told, &life) {
+        let (told, incarnation_key) = (quorum_read.told.clone(), cx.store.next_incarnation(&quorum_read.name));
+        if !cx.quorum().is_backed_by(&told, &incarnation_key) {
             return;
         }
         cx.timers.clear(&Wait::QuorumRead(token));
@@ -232,7 +232,7 @@ impl Decisions {
         for (token, quorum_read) in std::mem::take(&mut self.decider.quorum_reads) {
             cx.timers.clear(&Wait::QuorumRead(token));
             for (origin, request) in quorum_read.waiting {
-                self.tell_verdict(cx, now, origin, request.op.name(), Verdict::NotMine);
+                self.send_verdict(cx, now, origin, request.op.name(), Verdict::NotMine);
             }
         }
     }
@@ -250,7 +250,7 @@ impl Decisions {
         match outcome {
             Ok((key, envelopes)) if envelopes.is_empty() => {
                 let reply = unchanged(cx.store, key);
-                self.tell_verdict(cx, now, origin, Some(name), Verdict::Done(reply));
+                self.send_verdict(cx, now, origin, Some(name), Verdict::Done(reply));
             }
             Ok((key, envelopes)) => {
                 let write = Write { to: ReplyTo::Decision(origin), request, key, envelopes: &envelopes, rule };
@@ -258,7 +258,7 @@ impl Decisions {
                     self.write_completed(cx, now, origin, outcome);
                 }
             }
-            Err(error) => self.tell_verdict(cx, now, origin, Some(name), Verdict::Failed(error)),
+            Err(error) => self.send_verdict(cx, now, origin, Some(name), Verdict::Failed(error)),
         }
     }
 
@@ -271,11 +271,11 @@ impl Decisions {
         outcome: Result<WriteReply, WriteError>,
     ) {
         let name = outcome.as_ref().ok().map(|reply| reply.key.name_key());
-        self.tell_verdict(cx, now, origin, name, outcome.map_or_else(Verdict::Failed, Verdict::Done));
+        self.send_verdict(cx, now, origin, name, outcome.map_or_else(Verdict::Failed, Verdict::Done));
     }
 
     /// Sends the verdict to the requester, with the changes to the object that it lacks.
-    fn tell_verdict(
+    fn send_verdict(
         &mut self,
         cx: &mut Context<'_>,
         now: Now,

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::node::Input;
-use crate::node::durability::statement_write;
+use crate::node::durability::placeholder_write;
 use crate::node::fixture::*;
 use crate::request::{WriteOp, WriteRequest};
 
@@ -22,14 +22,14 @@ fn retiring() -> (Host, [NodeId; 2]) {
 fn writes(host: &mut Host) {
     let name = NameKey::root(&Kind::new("Namespace"), "late");
     let op = WriteOp::Create { name, edits: Vec::new() };
-    let request = WriteRequest { op: op.clone(), ..statement_write(op) };
+    let request = WriteRequest { op: op.clone(), ..placeholder_write(op) };
     host.input(Input::Write(2, Box::new(request)));
 }
 
 #[test]
 fn a_peer_is_the_hand_off_target_once_its_disk_has_what_it_knows() {
     let (mut host, [peer, other]) = retiring();
-    host.node.knows_as_much(peer);
+    host.node.on_peer_in_sync(peer);
     assert_eq!(host.node.hand_off_target(), None, "it may have it in memory alone");
     let token = host.node.departure.hand_off.token;
     host.node.departure.may_be_hand_off_target(other, token);
@@ -42,12 +42,12 @@ fn a_peer_is_the_hand_off_target_once_its_disk_has_what_it_knows() {
 #[test]
 fn an_answer_to_what_was_asked_before_a_write_does_not_count() {
     let (mut host, [peer, _]) = retiring();
-    host.node.knows_as_much(peer);
+    host.node.on_peer_in_sync(peer);
     let before = host.node.departure.hand_off.token;
     writes(&mut host);
     host.node.departure.may_be_hand_off_target(peer, before);
     assert_eq!(host.node.hand_off_target(), None, "what was written no peer has said to have");
-    host.node.knows_as_much(peer);
+    host.node.on_peer_in_sync(peer);
     host.node.departure.may_be_hand_off_target(peer, before);
     assert_eq!(host.node.hand_off_target(), None, "the earlier answer came late");
     host.node.departure.may_be_hand_off_target(peer, host.node.departure.hand_off.token);
@@ -57,19 +57,19 @@ fn an_answer_to_what_was_asked_before_a_write_does_not_count() {
 #[test]
 fn a_peer_whose_link_was_lost_must_be_asked_again() {
     let (mut host, [peer, _]) = retiring();
-    host.node.knows_as_much(peer);
+    host.node.on_peer_in_sync(peer);
     host.input(Input::LinkDown(peer));
     host.node.departure.may_be_hand_off_target(peer, host.node.departure.hand_off.token);
     assert_eq!(host.node.hand_off_target(), None, "it may have been started anew, without what it was asked about");
 }
 
 #[test]
-fn who_leaves_again_leaves_later_than_somebody_can_have_let_it_in_meanwhile() {
+fn a_repeated_departure_supersedes_a_readmission() {
     let mut host = Host::founder(9, "member");
     let me = host.node.me();
     host.node.leave(now(0), 1);
     host.node.depart_or_stay(now(30_000));
-    let stamp = |host: &Host| host.node.store.members().latest_word_on(&me);
+    let stamp = |host: &Host| host.node.store.members().latest_stamp_about(&me);
     let first = stamp(&host);
     host.write_down();
     host.node.handle(now(60_000), Input::Leave(2));
@@ -78,14 +78,14 @@ fn who_leaves_again_leaves_later_than_somebody_can_have_let_it_in_meanwhile() {
 }
 
 #[test]
-fn who_is_about_to_leave_is_nobodys_hand_off_target() {
+fn a_leaving_node_is_no_hand_off_target() {
     let (mut host, [peer, _]) = retiring();
     let stored = |host: &mut Host, envelopes: &[Arc<Envelope>]| {
         host.hear();
         host.node.owe_stored(peer, 5, envelopes);
         matches!(host.node.poll_effect(), Some(Effect::Send { to, .. }) if to == peer)
     };
-    let known: Vec<_> = host.node.store.members().envelopes().map(|(_, said)| said.clone()).collect();
+    let known: Vec<_> = host.node.store.members().envelopes().map(|(_, envelope)| envelope.clone()).collect();
     assert!(!stored(&mut host, &[]), "of two that leave at one time each would leave all to the other");
     assert!(stored(&mut host, &known), "what it was sent it has");
 }
@@ -96,10 +96,11 @@ fn told(host: &mut Host) -> Vec<(RequestId, Result<(), LeaveError>)> {
 }
 
 #[test]
-fn whoever_leaves_hears_at_once_that_a_peer_knows() {
+fn a_departure_is_acknowledged_at_once() {
     let mut host = Host::founder(9, "member");
-    let statements = host.answer(1, "n1", TOKEN).unwrap();
-    let rows = statements.iter().map(|said| ("members".to_owned(), said.digest().to_vec(), said.encode()));
+    let member_records = host.answer(1, "n1", TOKEN).unwrap();
+    let rows =
+        member_records.iter().map(|envelope| ("members".to_owned(), envelope.digest().to_vec(), envelope.encode()));
     let mut leaver = Host::start(1, rows.collect());
     let (me, peer) = (leaver.node.me(), host.node.me());
     host.input(Input::LinkUp(me));
@@ -115,10 +116,11 @@ fn whoever_leaves_hears_at_once_that_a_peer_knows() {
 }
 
 #[test]
-fn whoever_has_left_is_connected_until_it_can_have_heard_that_a_peer_knows() {
+fn a_departed_node_stays_connected_for_its_acknowledgement() {
     let mut host = Host::founder(9, "member");
-    let statements = host.answer(1, "n1", TOKEN).unwrap();
-    let rows = statements.iter().map(|said| ("members".to_owned(), said.digest().to_vec(), said.encode()));
+    let member_records = host.answer(1, "n1", TOKEN).unwrap();
+    let rows =
+        member_records.iter().map(|envelope| ("members".to_owned(), envelope.digest().to_vec(), envelope.encode()));
     let mut leaver = Host::start(1, rows.collect());
     let peer = leaver.node.me();
     host.input(Input::LinkUp(peer));
@@ -138,10 +140,11 @@ fn whoever_has_left_is_connected_until_it_can_have_heard_that_a_peer_knows() {
 }
 
 #[test]
-fn who_is_removed_while_it_makes_ready_to_leave_has_left() {
+fn removal_completes_a_pending_departure() {
     let mut host = Host::founder(9, "member");
-    let statements = host.answer(1, "n1", TOKEN).unwrap();
-    let rows = statements.iter().map(|said| ("members".to_owned(), said.digest().to_vec(), said.encode()));
+    let member_records = host.answer(1, "n1", TOKEN).unwrap();
+    let rows =
+        member_records.iter().map(|envelope| ("members".to_owned(), envelope.digest().to_vec(), envelope.encode()));
     let mut remover = Host::start(1, rows.collect());
     host.node.leave(now(0), 9);
     assert_eq!(told(&mut host), []);
@@ -155,7 +158,7 @@ fn who_is_removed_while_it_makes_ready_to_leave_has_left() {
 }
 
 #[test]
-fn who_makes_ready_to_leave_is_not_asked_to_twice() {
+fn a_pending_departure_is_not_started_twice() {
     let (mut host, _) = retiring();
     host.hear();
     host.node.handle(now(0), Input::Leave(10));
@@ -163,14 +166,14 @@ fn who_makes_ready_to_leave_is_not_asked_to_twice() {
 }
 
 #[test]
-fn who_has_lost_its_disk_does_not_leave_behind_the_backs_of_all_others() {
+fn a_node_that_lost_its_disk_does_not_leave_unnoticed() {
     let mut host = Host::start(1, Vec::new());
     host.node.handle(now(1), Input::Leave(1));
     assert_eq!(told(&mut host), [(1, Err(LeaveError::Lost))]);
 }
 
 #[test]
-fn who_leaves_waits_for_a_silent_engine_and_says_what_runs_on_if_that_stays_so() {
+fn a_leaving_node_waits_for_a_silent_engine_then_reports_leftover_pods() {
     for comes_back in [true, false] {
         let mut host = Host::founder(9, "member");
         host.runs_a_pod();
@@ -183,16 +186,17 @@ fn who_leaves_waits_for_a_silent_engine_and_says_what_runs_on_if_that_stays_so()
         }
         host.node.depart_or_stay(now(if comes_back { 10_000 } else { 30_000 }));
         assert!(host.node.departure.left);
-        let said = host.node.left_running();
-        assert_eq!(said.is_none(), comes_back, "{said:?}");
+        let warning = host.node.left_running();
+        assert_eq!(warning.is_none(), comes_back, "{warning:?}");
         let stops = host.node.stopping_pods();
         assert_eq!(
             stops,
             if comes_back { vec!["default/solo"] } else { vec![] },
             "the daemon waits for what it can stop"
         );
-        let names = |said: &String| said.contains("default/solo") && said.contains(&host.node.me().to_string());
-        assert!(said.iter().all(names), "{said:?}");
+        let names =
+            |warning: &String| warning.contains("default/solo") && warning.contains(&host.node.me().to_string());
+        assert!(warning.iter().all(names), "{warning:?}");
     }
 }
 
@@ -204,5 +208,5 @@ fn a_node_without_pods_warns_when_its_engine_cannot_confirm_that_nothing_runs() 
     host.engine_answers(false);
     host.node.leave(now(0), 1);
     host.node.depart_or_stay(now(5_000));
-    assert!(host.node.left_running().is_some_and(|said| said.contains("may run on")));
+    assert!(host.node.left_running().is_some_and(|warning| warning.contains("may run on")));
 }

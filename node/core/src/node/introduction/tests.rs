@@ -24,17 +24,17 @@ fn two() -> (Host, Host) {
 }
 
 fn admit(by: &mut Host, of: u16) -> Host {
-    let said = by.answer(of, &format!("n{of}"), TOKEN).unwrap();
-    let row = |said: &Arc<Envelope>| (tables::MEMBERS.to_owned(), said.digest().to_vec(), said.encode());
-    Host::start(of, said.iter().map(row).collect())
+    let proof = by.answer(of, &format!("n{of}"), TOKEN).unwrap();
+    let row = |envelope: &Arc<Envelope>| (tables::MEMBERS.to_owned(), envelope.digest().to_vec(), envelope.encode());
+    Host::start(of, proof.iter().map(row).collect())
 }
 
 /// A member admitted directly, without a token.
 fn let_in(by: &mut Host, of: u16) -> Host {
     by.node.store.admit_as(now(0), id(of), &format!("n{of}"), TOKEN, Role::Member);
-    let said = crate::node::credentials::credentials(by.node.store.members(), &id(of));
-    let row = |said: &Arc<Envelope>| (tables::MEMBERS.to_owned(), said.digest().to_vec(), said.encode());
-    Host::start(of, said.iter().map(row).collect())
+    let proof = crate::node::credentials::credentials(by.node.store.members(), &id(of));
+    let row = |envelope: &Arc<Envelope>| (tables::MEMBERS.to_owned(), envelope.digest().to_vec(), envelope.encode());
+    Host::start(of, proof.iter().map(row).collect())
 }
 
 fn remove(at: &mut Host, of: u16) {
@@ -57,21 +57,21 @@ fn shown(host: &mut Host, to: NodeId, at_ms: &[u64]) -> Vec<Vec<Arc<Envelope>>> 
     for ms in at_ms {
         host.node.handle(now(*ms), Input::Unwelcome(to));
         while let Some(effect) = host.node.poll_effect() {
-            if let Effect::Introduce { to: peer, said } = effect {
+            if let Effect::Introduce { to: peer, said: proof } = effect {
                 assert_eq!(peer, to);
-                shown.push(said);
+                shown.push(proof);
             }
         }
     }
     shown
 }
 
-fn asked(host: &mut Host, stranger: u16, said: &[Arc<Envelope>]) -> Answer {
-    host.node.handle(now(0), Input::Introduced { id: 7, stranger: id(stranger), said: said.to_vec() });
+fn asked(host: &mut Host, stranger: u16, proof: &[Arc<Envelope>]) -> Answer {
+    host.node.handle(now(0), Input::Introduced { id: 7, stranger: id(stranger), said: proof.to_vec() });
     let mut answer = None;
     while let Some(effect) = host.node.poll_effect() {
-        if let Effect::Acquainted(7, said) = effect {
-            answer = Some(said);
+        if let Effect::Acquainted(7, proof) = effect {
+            answer = Some(proof);
         }
     }
     answer.unwrap()
@@ -79,10 +79,10 @@ fn asked(host: &mut Host, stranger: u16, said: &[Arc<Envelope>]) -> Answer {
 
 /// A non-member introduces itself and receives the reply.
 fn meet(stranger: &mut Host, n: u16, peer: &mut Host) -> Answer {
-    let said = shown(stranger, peer.node.me(), &[0, 3_000]).pop().unwrap();
-    let answer = asked(peer, n, &said);
-    if let Ok(said) = &answer {
-        stranger.input(Input::Acquainted { peer: peer.node.me(), said: said.clone() });
+    let proof = shown(stranger, peer.node.me(), &[0, 3_000]).pop().unwrap();
+    let answer = asked(peer, n, &proof);
+    if let Ok(proof) = &answer {
+        stranger.input(Input::Acquainted { peer: peer.node.me(), said: proof.clone() });
     }
     answer
 }
@@ -104,7 +104,7 @@ fn a_node_introduces_itself_once_it_was_refused_for_a_while_and_not_all_the_time
 }
 
 #[test]
-fn whom_only_a_lost_member_knew_is_known_after_it_introduced_itself() {
+fn a_node_whose_sponsor_was_lost_introduces_itself() {
     let (mut founder, mut first) = two();
     let mut second = let_in(&mut first, 2);
     assert!(!founder.node.store.members().is_known(&id(2)));
@@ -123,7 +123,7 @@ fn who_was_removed_while_it_was_away_hears_it_from_whoever_refuses_it() {
 }
 
 #[test]
-fn whom_a_removed_node_alone_had_let_in_hears_that_it_is_out() {
+fn an_unvouched_node_learns_that_it_is_out() {
     let (mut founder, mut first) = two();
     let mut second = let_in(&mut first, 2);
     remove(&mut founder, 1);
@@ -133,13 +133,13 @@ fn whom_a_removed_node_alone_had_let_in_hears_that_it_is_out() {
 }
 
 #[test]
-fn who_left_and_whose_disk_went_back_hears_that_it_left() {
+fn a_rolled_back_node_learns_that_it_left() {
     let (mut founder, mut first) = two();
     let rows = crate::node::credentials::credentials(first.node.store.members(), &id(1));
     let departure = first.node.store.depart(now(5));
     let give = Exchange::Give { envelopes: vec![departure], answer: false };
     founder.node.store.exchange(now(6), give);
-    let row = |said: &Arc<Envelope>| (tables::MEMBERS.to_owned(), said.digest().to_vec(), said.encode());
+    let row = |envelope: &Arc<Envelope>| (tables::MEMBERS.to_owned(), envelope.digest().to_vec(), envelope.encode());
     let mut back = Host::start(1, rows.iter().map(row).collect());
     assert!(meet(&mut back, 1, &mut founder).is_ok());
     assert!(matches!(ended(&back), Some(Ended::Left(_))));
@@ -160,7 +160,7 @@ fn a_removed_key_brings_in_nobody_and_fills_up_nothing() {
         })
         .collect();
     let answer = asked(&mut founder, 100, &made_up);
-    assert!(answer.is_ok_and(|said| !said.is_empty()), "it is told whose removal makes it nobody");
+    assert!(answer.is_ok_and(|proof| !proof.is_empty()), "it is told whose removal makes it nobody");
     assert_eq!(asked(&mut founder, 300, &made_up), Err(AdmissionError::Unproved), "none of it is about this one");
     let too_many: Vec<_> = made_up.iter().cycle().take(MAX_INTRODUCTION + 1).cloned().collect();
     assert_eq!(asked(&mut founder, 100, &too_many), Err(AdmissionError::Unproved));

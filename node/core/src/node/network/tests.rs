@@ -59,8 +59,8 @@ fn a_founder_gives_the_cluster_a_range_and_takes_a_subnet_of_it() {
     let mut fixture = founder(0);
     let plan = plan(&mut fixture).unwrap();
     assert_eq!(plan.node.cluster.to_string(), "10.192.0.0/11", "the first one is in the way");
-    let said = &fixture.node.status.network;
-    assert_eq!((said.address, said.port), (Some(plan.node.address), 7311));
+    let reported = &fixture.node.status.network;
+    assert_eq!((reported.address, reported.port), (Some(plan.node.address), 7311));
     let object = fixture.node.own_node_object().and_then(|key| fixture.node.store.object(&key).cloned()).unwrap();
     assert_eq!(object.get("spec.podCIDR").and_then(Scalar::as_str), Some(plan.node.subnet.to_string().as_str()));
     assert_eq!(fixture.node.poll_network(), None, "nothing has changed");
@@ -78,7 +78,7 @@ fn nothing_is_planned_before_it_is_known_what_runs_here_and_others_were_waited_f
         fixture.node.handle(now(0), Input::Network(Ok(machine(&[]))));
         pass(&mut fixture, 0);
         assert_eq!(plan(&mut fixture), None);
-        fixture.node.network.patient_until = None;
+        fixture.node.network.wait_until = None;
         fixture.node.handle(now(6000), Input::Runtime(RuntimeEvent::Listed(Vec::new())));
         fixture.node.handle(now(7000), Input::Timeout);
         assert_eq!(plan(&mut fixture).is_some(), members == 0);
@@ -100,7 +100,7 @@ fn where_no_machine_has_a_pod_network_there_is_no_range_and_nothing_is_asked_for
 }
 
 #[test]
-fn who_has_lost_its_subnet_to_another_takes_one_that_nobody_has() {
+fn a_node_that_lost_its_subnet_takes_a_free_one() {
     let mut fixture = founder(1);
     let other = keys(1).node_id();
     let range = range_of(&fixture.node.store).unwrap();

@@ -43,18 +43,19 @@ impl Node {
 
     /// The claim of this name and uid, live or not.
     fn claim(&self, namespace: &str, name: &str, uid: &str) -> Option<ObjectKey> {
-        let namespaces = lives(&self.store, NameKey::root(&Kind::new(NAMESPACE_KIND), namespace));
+        let namespaces = recent_incarnations(&self.store, NameKey::root(&Kind::new(NAMESPACE_KIND), namespace));
         let mut claims = namespaces.flat_map(|namespace| {
-            lives(&self.store, namespace.name_of_child(&Kind::new(VOLUME_CLAIM_KIND), name)).collect::<Vec<_>>()
+            recent_incarnations(&self.store, namespace.name_of_child(&Kind::new(VOLUME_CLAIM_KIND), name))
+                .collect::<Vec<_>>()
         });
         claims.find(|claim| claim.uid(&self.store.cluster()).to_string() == uid)
     }
 }
 
 /// A name's recent incarnations, including the current one.
-fn lives(store: &Store, name: NameKey) -> impl Iterator<Item = ObjectKey> {
+fn recent_incarnations(store: &Store, name: NameKey) -> impl Iterator<Item = ObjectKey> {
     let last = store.next_incarnation(&name).incarnation();
-    (last.saturating_sub(PAST_INCARNATIONS).max(1)..=last).map(move |life| name.with_incarnation(life))
+    (last.saturating_sub(PAST_INCARNATIONS).max(1)..=last).map(move |incarnation| name.with_incarnation(incarnation))
 }
 
 #[cfg(test)]

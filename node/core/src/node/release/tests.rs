@@ -14,13 +14,13 @@ fn founder_of_the_first_release() -> Node {
     node
 }
 
-fn says(node: &mut Node, speaks: u32) {
+fn report_release(node: &mut Node, speaks: u32) {
     let status = NodeStatus { name: "n1".into(), speaks, ..NodeStatus::default() };
-    node.look_at_release_of(now(0), keys(1).node_id(), &status);
+    node.check_release_of(now(0), keys(1).node_id(), &status);
 }
 
 #[test]
-fn what_an_earlier_release_says_of_itself_is_read_and_says_that_it_understands_nothing_new() {
+fn the_status_of_an_earlier_release_parses_as_supporting_nothing_new() {
     let status = NodeStatus { name: "n".into(), speaks: 7, ..NodeStatus::default() };
     let body = postcard::to_stdvec(&status).unwrap();
     assert_eq!(postcard::from_bytes::<NodeStatus>(&body).unwrap(), status);
@@ -49,7 +49,7 @@ fn a_member_that_was_not_seen_for_a_week_holds_nobody_up_and_one_that_was_does()
 }
 
 #[test]
-fn who_understands_less_than_was_agreed_on_is_told_to_upgrade_once() {
+fn an_outdated_node_is_reported_once() {
     let rows = vec![founding_row(config(0).cluster)];
     let mut node = Node::start(config(0), now(0), rows).unwrap().0;
     for tenth in 1..100 {
@@ -63,10 +63,10 @@ fn who_understands_less_than_was_agreed_on_is_told_to_upgrade_once() {
     }
     assert!(node.leadership().mine);
     let told = |node: &Node| node.events.ring.iter().filter(|event| event.reason == "Outdated").count();
-    says(&mut node, SPEAKS);
+    report_release(&mut node, SPEAKS);
     assert_eq!(told(&node), 0);
-    says(&mut node, 0);
-    says(&mut node, 0);
+    report_release(&mut node, 0);
+    report_release(&mut node, 0);
     assert_eq!((told(&node), node.events.ring.last().unwrap().count), (1, 1));
 }
 

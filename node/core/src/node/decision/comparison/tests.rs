@@ -47,7 +47,7 @@ fn writes_lease(host: &mut Host) {
 }
 
 #[test]
-fn a_voter_that_knows_the_same_says_so_and_one_that_does_not_compares_notes() {
+fn a_voter_confirms_matching_leases_and_otherwise_syncs() {
     let (mut voter, mut other) = (Host::founder(1, "member"), Host::start(1, Vec::new()));
     other.write_down();
     let (at, same) = (set_of(&voter), hash(&other));

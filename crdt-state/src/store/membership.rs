@@ -12,7 +12,7 @@ impl Store {
     /// Founds a cluster: the identity's cluster must be [`crate::members::cluster_id`] of this node and `nonce`.
     pub fn found(&mut self, now: Now, nonce: [u8; 32], name: &str) -> Arc<Envelope> {
         let stamp = self.tick(now);
-        self.say(now, Body::Founding { nonce, name: name.to_owned(), stamp })
+        self.publish(now, Body::Founding { nonce, name: name.to_owned(), stamp })
     }
 
     /// Admits a node as a member.
@@ -23,13 +23,13 @@ impl Store {
     /// Admits a node.
     pub fn admit_as(&mut self, now: Now, node: NodeId, name: &str, token: [u8; 32], role: Role) -> Arc<Envelope> {
         let stamp = self.tick_on_member(now, &node);
-        self.say(now, Body::Admission { node, name: name.to_owned(), token, stamp, role })
+        self.publish(now, Body::Admission { node, name: name.to_owned(), token, stamp, role })
     }
 
     /// Leaves the cluster for good.
     pub fn depart(&mut self, now: Now) -> Arc<Envelope> {
         let stamp = self.tick_on_member(now, &self.me());
-        self.say(now, Body::Departure { stamp })
+        self.publish(now, Body::Departure { stamp })
     }
 
     /// Removes a node for good. `None`: it was never admitted, was removed already, or is this node.
@@ -41,6 +41,6 @@ impl Store {
         let stamp = self.tick_on_member(now, &node);
         let mut seen = self.members.admitted_by(&node);
         seen.extend(self.rotations.by(&node));
-        Some(self.say(now, Body::Removal { node, stamp, seen }))
+        Some(self.publish(now, Body::Removal { node, stamp, seen }))
     }
 }

@@ -18,14 +18,14 @@ const ADDRESSES: usize = 1024;
 pub(super) type Permits = (OwnedSemaphorePermit, OwnedSemaphorePermit);
 
 #[derive(Debug)]
-pub(super) struct Door {
+pub(super) struct AdmissionLimiter {
     rate: Bucket,
     rates: Buckets<IpAddr>,
     room: Arc<Semaphore>,
     rooms: BTreeMap<IpAddr, Arc<Semaphore>>,
 }
 
-impl Door {
+impl AdmissionLimiter {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             rate: Bucket::new(ADMISSION_RATE, now),
@@ -63,30 +63,30 @@ mod tests {
 
     #[test]
     fn one_address_that_asks_all_the_time_does_not_keep_another_out() {
-        let mut door = Door::new(Instant::ZERO);
+        let mut admission_limiter = AdmissionLimiter::new(Instant::ZERO);
         for ms in 0..60_000 {
             let now = Instant::from_millis(ms);
-            let greedy = door.enter(now, address(1)).map(drop);
+            let greedy = admission_limiter.enter(now, address(1)).map(drop);
             assert!(greedy.is_ok() || greedy == Err(Refusal::AdmissionsOfAddress));
             if ms % 5_000 == 0 {
-                assert!(door.enter(now, address(2)).is_ok(), "after {ms} ms");
+                assert!(admission_limiter.enter(now, address(2)).is_ok(), "after {ms} ms");
             }
         }
     }
 
     #[test]
     fn one_address_that_never_ends_its_requests_does_not_keep_another_out() {
-        let mut door = Door::new(Instant::ZERO);
+        let mut admission_limiter = AdmissionLimiter::new(Instant::ZERO);
         let held: Vec<_> =
-            (0..100).filter_map(|s| door.enter(Instant::from_millis(s * 1000), address(1)).ok()).collect();
+            (0..100).filter_map(|s| admission_limiter.enter(Instant::from_millis(s * 1000), address(1)).ok()).collect();
         assert_eq!(held.len(), ADMISSIONS_AT_ONCE_OF_ADDRESS);
-        assert!(door.enter(Instant::from_millis(100_000), address(2)).is_ok());
+        assert!(admission_limiter.enter(Instant::from_millis(100_000), address(2)).is_ok());
     }
 
     #[test]
     fn all_addresses_together_have_a_limit_too() {
-        let mut door = Door::new(Instant::ZERO);
-        let entered = (0..100).filter(|n| door.enter(Instant::ZERO, address(*n)).is_ok()).count();
+        let mut admission_limiter = AdmissionLimiter::new(Instant::ZERO);
+        let entered = (0..100).filter(|n| admission_limiter.enter(Instant::ZERO, address(*n)).is_ok()).count();
         assert_eq!(entered, ADMISSION_RATE.burst as usize);
     }
 }
