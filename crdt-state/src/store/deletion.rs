@@ -83,7 +83,7 @@ impl Store {
     /// Removes an object from memory and disk, and returns its last state.
     pub(super) fn remove_object(&mut self, key: &ObjectKey) -> Option<unseen::Last> {
         let object = self.objects.remove(key)?;
-        let last = unseen::Last { external_values: self.let_go(key, &BTreeSet::new()), object: object.clone() };
+        let last = unseen::Last { external_values: self.drop_blobs(key, &BTreeSet::new()), object: object.clone() };
         if let Some(kind) = self.by_kind.get_mut(key.kind()) {
             kind.remove(key);
         }

@@ -196,11 +196,11 @@ impl Store {
                 self.hold(key, *id, blob);
             }
         }
-        self.let_go(key, object.blobs());
+        self.drop_blobs(key, object.blobs());
     }
 
     /// Drops an object's other blobs and returns their values.
-    pub(super) fn let_go(&mut self, key: &ObjectKey, referenced: &BTreeSet<BlobId>) -> BTreeMap<BlobId, Arc<str>> {
+    pub(super) fn drop_blobs(&mut self, key: &ObjectKey, referenced: &BTreeSet<BlobId>) -> BTreeMap<BlobId, Arc<str>> {
         let gone = self.blobs.retain(key, referenced);
         for (id, _) in &gone {
             self.records.push(Record { table: tables::BLOBS, key: blob_row(key, id), value: None });
