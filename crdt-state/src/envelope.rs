@@ -29,19 +29,19 @@ const BATCH_CONTEXT: &[u8] = b"skein batch\0";
 pub const MAX_BODY_BYTES: usize = 72 * 1024;
 /// The longest body of a blob.
 pub const MAX_BLOB_BODY_BYTES: usize = crate::blob::MAX_BLOB_BYTES + 8 * 1024;
-/// The longest body of a removal, which names all that was seen of the removed node.
+/// The longest body of a removal, which lists all known records by the removed node.
 pub const MAX_REMOVAL_BODY_BYTES: usize = 512 * 1024;
-/// How the body of a removal begins: its place in [`Body`].
+/// The first byte of a removal: its variant index in [`Body`].
 const REMOVAL_TAG: u8 = 6;
-/// How the body of a blob begins: its place in [`Body`].
+/// The first byte of a blob: its variant index in [`Body`].
 const BLOB_TAG: u8 = 7;
-/// How the body of a checkpoint begins: its place in [`Body`].
+/// The first byte of a checkpoint: its variant index in [`Body`].
 const CHECKPOINT_TAG: u8 = 9;
 
-/// An author's place in its own sequence: which start of the daemon, then a number that rises by one.
+/// A position in an author's sequence: boot number, then a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Sequence {
-    /// The boot incarnation: greater for each start on a data directory.
+    /// The boot number: greater for each start on a data directory.
     pub boot: u64,
     /// Rises by one with each envelope of this boot.
     pub number: u64,
@@ -65,7 +65,7 @@ struct Proof {
     path: Box<[merkle::Hash]>,
 }
 
-/// What is said.
+/// An envelope's payload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
     /// An Automerge change of one object.
@@ -78,79 +78,77 @@ pub enum Body {
         #[serde(with = "wire::block")]
         chunk: Vec<u8>,
     },
-    /// One section of what the author says of itself.
+    /// One section of the author's report.
     Report {
-        /// Which section.
+        /// The section.
         section: Arc<str>,
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
         /// Opaque here; empty retracts the section.
         #[serde(with = "wire::block")]
         body: Arc<[u8]>,
     },
-    /// All lives of a name up to this one are over.
+    /// A tombstone for all incarnations of a name up to this one.
     Deletion {
         /// The name.
         name: NameKey,
-        /// The highest incarnation that is over.
+        /// The highest deleted incarnation.
         incarnation: u32,
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
-        /// The heads and the births that the deleter saw, so that an edit that it had not seen can be reported, and a
-        /// creation made again.
+        /// The heads and creating changes that the deleter saw, so that concurrent edits can be reported and creations redone.
         seen: Vec<WriteId>,
     },
     /// The founding of a cluster; its id is the hash of founder and nonce.
     Founding {
-        /// Drawn once.
+        /// A random nonce.
         nonce: [u8; 32],
-        /// What the founder is called.
+        /// The founder's name.
         name: String,
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
     },
     /// The author admits a node.
     Admission {
-        /// Who.
+        /// The admitted node.
         node: NodeId,
-        /// What it is called.
+        /// Its name.
         name: String,
         /// The hash of the token that it showed.
         token: [u8; 32],
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
-        /// As what.
+        /// Its role.
         role: crate::members::Role,
     },
     /// The author leaves the cluster for good.
     Departure {
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
     },
     /// The author removes a node for good.
     Removal {
-        /// Whom.
+        /// The removed node.
         node: NodeId,
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
-        /// What the removed node had said as far as the author had seen, so that it stays: whom it has admitted, and which epochs it
-        /// has begun.
+        /// The removed node's admissions and rotations that the author had seen. They stay valid.
         seen: Vec<crate::members::Seen>,
     },
-    /// A text that is kept beside an object's document.
+    /// An external value.
     Blob {
         /// The object.
         key: ObjectKey,
-        /// The text, and the salt that makes its id hard to guess from a short one.
+        /// The encrypted value and the salt that protects its id from guessing.
         sealed: Sealed,
     },
-    /// The cluster's secrets are those of this epoch from now on.
+    /// Starts a new key epoch.
     Rotation {
-        /// Which.
+        /// The new epoch.
         epoch: EpochId,
-        /// When.
+        /// The timestamp.
         stamp: Hlc,
-        /// What earlier epochs gave out counts until then, milliseconds since the Unix epoch by the wall clock.
+        /// When credentials of earlier epochs expire, in Unix milliseconds.
         lapse_ms: u64,
     },
     /// A state of an object, in place of history that the author has dropped.
@@ -162,7 +160,7 @@ pub enum Body {
 /// Why an envelope was not opened; nothing of it was used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EnvelopeError {
-    /// The bytes are no envelope.
+    /// The bytes are not an envelope.
     #[error("not an envelope")]
     Malformed,
     /// A format that this daemon does not read.
@@ -189,7 +187,7 @@ impl Envelope {
     }
 
     pub(crate) fn unsigned(author: NodeId, sequence: Sequence, body: &Body) -> Self {
-        // Serialising into memory fails for no value of `Body`: it has no maps of unknown length.
+        // Cannot fail: `Body` has no maps of unknown length.
         let body = postcard::to_stdvec(body).unwrap_or_default().into();
         Envelope { author, sequence, body, proof: OnceLock::new() }
     }
@@ -288,7 +286,7 @@ impl Envelope {
     /// Reads an envelope; its signature is checked by [`Envelope::open`].
     ///
     /// # Errors
-    /// When the bytes are no envelope.
+    /// When the bytes are not an envelope.
     pub fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         match postcard::take_from_bytes(bytes) {
             Ok((envelope, [])) => Ok(envelope),
@@ -296,7 +294,7 @@ impl Envelope {
         }
     }
 
-    /// Who says it.
+    /// The signer.
     #[must_use]
     pub fn author(&self) -> NodeId {
         self.author
@@ -314,7 +312,7 @@ impl Envelope {
         self.body.len() + 128 + self.proof.get().map_or(0, |proof| size_of_val(&*proof.path))
     }
 
-    /// The last bytes of its body: of a change the chunk, which comes last in it.
+    /// The last bytes of the body. A change's body ends with its chunk.
     pub(crate) fn end_of_body(&self, bytes: usize) -> &[u8] {
         &self.body[self.body.len().saturating_sub(bytes)..]
     }
@@ -374,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_version_says_so() {
+    fn an_unknown_version_is_reported() {
         let (cluster, envelope, _) = sealed();
         let newer = Envelope::decode(&[&[9], &envelope.encode()[1..]].concat()).unwrap();
         assert_eq!(newer.open(&cluster), Err(EnvelopeError::Version(9)));
@@ -392,7 +390,7 @@ mod tests {
         let blob = Body::Blob { key, sealed };
         assert_eq!(seal(&blob).open(&cluster), Ok(blob));
         let sequence = Sequence { boot: u64::MAX, number: u64::from(u32::MAX) };
-        let seen = vec![Seen { said: [7; 20], sequence }; crate::members::MAX_SEEN];
+        let seen = vec![Seen { tag: [7; 20], sequence }; crate::members::MAX_SEEN];
         let removal = Body::Removal { node: keys.node_id(), stamp: Hlc(u64::MAX), seen };
         assert_eq!(seal(&removal).open(&cluster), Ok(removal));
         let report = Body::Report { section: "node".into(), stamp: Hlc(5), body: vec![0; MAX_BODY_BYTES].into() };

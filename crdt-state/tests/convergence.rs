@@ -1,5 +1,4 @@
-//! Whatever is written where, in any order, with any loss, doubling and partition: all replicas end in the same state, what
-//! was written is kept or reported, and what was deleted stays deleted.
+//! Under any reordering, loss, duplication and partition, replicas converge, writes are kept or reported, and deletions are final.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +54,7 @@ type Disk = BTreeMap<(String, Vec<u8>), Vec<u8>>;
 struct Replica {
     store: Store,
     disk: Disk,
-    said: Vec<Arc<Envelope>>,
+    authored: Vec<Arc<Envelope>>,
     starts: u64,
     wall_ms: u64,
 }
@@ -93,7 +92,7 @@ impl World {
         let replica = |r| Replica {
             store: Store::new(identity(cluster, r, 0), merge_cache.clone()),
             disk: Disk::new(),
-            said: Vec::new(),
+            authored: Vec::new(),
             starts: 0,
             // Clocks start up to ten minutes apart.
             wall_ms: 1_700_000_000_000 + 200_000 * r as u64,
@@ -166,12 +165,12 @@ impl World {
             }
             Op::Report(r, section, value) => {
                 let now = self.now(r);
-                let said = self.replicas[r].store.set_report(now, &format!("s{section}"), &[value]).unwrap();
-                self.replicas[r].said.extend(said);
+                let authored = self.replicas[r].store.set_report(now, &format!("s{section}"), &[value]).unwrap();
+                self.replicas[r].authored.extend(authored);
             }
             Op::Push(from, to, which) => {
-                let said = &self.replicas[from].said;
-                if let Some(envelope) = said.get(which % said.len().max(1)).cloned() {
+                let authored = &self.replicas[from].authored;
+                if let Some(envelope) = authored.get(which % authored.len().max(1)).cloned() {
                     let now = self.now(to);
                     let received = self.replicas[to].store.receive(now, &envelope);
                     assert!(!matches!(received, Received::Refused(_)), "{received:?}");
@@ -193,14 +192,14 @@ impl World {
         if let Some(envelope) = store.edit(now, &key, &[Edit::set(&path, Scalar::Int(value))], "t").unwrap().pop() {
             let write = store.object(&key).unwrap().leaf(&path).unwrap().write;
             self.written.push((key, path, write));
-            self.replicas[r].said.push(envelope);
+            self.replicas[r].authored.push(envelope);
         }
     }
 
     fn delete(&mut self, r: usize, key: &ObjectKey) {
         let now = self.now(r);
         let envelope = self.replicas[r].store.delete(now, key).unwrap();
-        self.replicas[r].said.push(envelope);
+        self.replicas[r].authored.push(envelope);
         self.deleted.insert(key.clone());
         assert!(!self.replicas[r].store.is_live(key));
     }
@@ -250,7 +249,7 @@ fn visible_or_kept(store: &Store, key: &ObjectKey, path: &str, write: &WriteId) 
     let Some(change) = object.changes().get(write) else { return false };
     let Some(leaf) = object.leaf(path) else { return false };
     let shown = leaf.write == *write || leaf.others.iter().any(|other| other.write == *write);
-    // Superseded: the value that is shown was written by somebody who had seen this one.
+    // Superseded: the visible value's writer had seen this one.
     let since: BTreeSet<WriteId> = object.changes_since(&[change.id]).iter().map(|change| change.id).collect();
     let after = |id: &WriteId| {
         let mut open = vec![*id];
@@ -294,7 +293,7 @@ proptest! {
             if first.is_live(key) {
                 prop_assert!(visible_or_kept(first, key, path, write), "{} {} was lost", key, path);
             } else {
-                // Only what somebody deleted, or an owner of it, is gone.
+                // An object is gone only if it or an owner was deleted.
                 let over = key.lineage().any(|link| (1..=u32::MAX).take(64).any(|k| {
                     k >= link.incarnation() && world.deleted.contains(&link.name_key().with_incarnation(k))
                 }));

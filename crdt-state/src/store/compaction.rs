@@ -1,5 +1,5 @@
-//! When objects are compacted, what that writes to disk, and how a peer's checkpoint is taken in. Whether the cluster understands
-//! checkpoints is for the caller of [`Store::compact`] to know.
+//! When objects are compacted, what that writes to disk, and how a peer's checkpoint is merged. Whether the cluster understands checkpoints
+//! is for the caller of [`Store::compact`] to know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use crate::checkpoint::{self, COMPACT_AFTER, Checkpoint};
 
 /// The most objects that one call compacts, so that a store of long histories holds nothing up; the rest waits for the next.
 const MAX_AT_ONCE: usize = 16;
-/// The most bytes that wait for the rest of a state. Beyond it all is let go but what the checkpoint names of the object that is
-/// arriving, so that a longer state gets through at its second exchange.
+/// The most bytes buffered for incomplete states. On overflow only the changes in the arriving object's checkpoint are kept, so a larger
+/// state completes on its second exchange.
 const MAX_WAITING_BYTES: usize = 16 << 20;
 /// How many checkpoints of other objects stay then, without their changes: long states must not push each other out for ever.
 const MAX_WAITING_CHECKPOINTS: usize = 8;
@@ -31,7 +31,7 @@ pub(super) struct Compaction {
     waiting_bytes: usize,
 }
 
-/// The parts of an object's state that have come: it may take several frames, which overtake each other.
+/// The received parts of an object's state, whose frames may arrive out of order.
 #[derive(Debug, Default)]
 struct Waiting {
     checkpoint: Option<Opened>,
@@ -46,14 +46,14 @@ impl Default for Compaction {
 }
 
 impl Compaction {
-    /// Keeps a change whose past is not here: a checkpoint may stand for that.
-    pub(super) fn keep(&mut self, key: &ObjectKey, chunk: &[u8], said: &Opened) {
+    /// Buffers a change with missing dependencies, which a checkpoint may cover.
+    pub(super) fn keep(&mut self, key: &ObjectKey, chunk: &[u8], opened: &Opened) {
         if let (true, Ok(id)) = (checkpoint::is_allowed(key), validation::check_chunk(chunk)) {
-            self.room_for(key, said).changes.insert(id, said.clone());
+            self.room_for(key, opened).changes.insert(id, opened.clone());
         }
     }
 
-    fn room_for(&mut self, key: &ObjectKey, said: &Opened) -> &mut Waiting {
+    fn room_for(&mut self, key: &ObjectKey, opened: &Opened) -> &mut Waiting {
         if self.waiting.is_empty() || self.waiting_bytes > MAX_WAITING_BYTES {
             self.waiting_bytes = 0;
             let mut room = 0..MAX_WAITING_CHECKPOINTS;
@@ -68,7 +68,7 @@ impl Compaction {
                 waiting.changes.retain(|id, _| named.contains(id));
             }
         }
-        self.waiting_bytes += said.envelope().size();
+        self.waiting_bytes += opened.envelope().size();
         self.waiting.entry(key.clone()).or_default()
     }
 
@@ -81,7 +81,7 @@ impl Compaction {
         }
     }
 
-    /// An object is over.
+    /// Forgets a deleted object.
     pub(super) fn forget(&mut self, key: &ObjectKey) {
         self.due.remove(key);
         self.waiting.remove(key);
@@ -89,7 +89,7 @@ impl Compaction {
 }
 
 impl Store {
-    /// Objects are compacted after so many changes, at least one, in place of [`COMPACT_AFTER`]. Peers need not agree on it.
+    /// Overrides [`COMPACT_AFTER`] with `changes`, at least one. Peers need not agree on it.
     pub fn set_compact_after(&mut self, changes: usize) {
         self.compaction.after = changes.max(1);
         let due = self.objects.values().filter(|object| self.is_due(object));
@@ -112,8 +112,8 @@ impl Store {
     }
 
     fn is_due(&self, object: &ObjectState) -> bool {
-        // Peers take no checkpoint that a removed node has signed, and this disk may have been one's.
-        let is_foreign = object.checkpoint().is_some_and(|said| said.author() != self.me());
+        // Peers reject checkpoints signed by a removed node, and this disk may come from one.
+        let is_foreign = object.checkpoint().is_some_and(|envelope| envelope.author() != self.me());
         (is_foreign || object.uncompacted() >= self.compaction.after) && checkpoint::is_allowed(object.key())
     }
 
@@ -131,7 +131,7 @@ impl Store {
         }
         let Some(compacted) = self.write_checkpoint(ObjectState::clone(&object)) else { return };
         self.objects.insert(key.clone(), compacted);
-        // Whoever shares the state of before would keep a long history in memory until the next edit.
+        // Holders of the previous state would keep its long history in memory until the next edit.
         if object.uncompacted() > self.compaction.after.saturating_mul(2) {
             self.changed.insert(StoreChange::Object(key.clone()));
         }
@@ -146,23 +146,23 @@ impl Store {
         let new = after.changes().values().filter(|change| !before.changes().contains_key(&change.id));
         let new = new.map(|change| (&change.id, Some(&change.envelope))).chain([(&checkpoint::ROW, Some(&signed))]);
         let gone = before.changes().keys().filter(|id| !after.changes().contains_key(id)).map(|id| (id, None));
-        self.records.extend(new.chain(gone).map(|(id, said)| Record {
+        self.records.extend(new.chain(gone).map(|(id, incoming)| Record {
             table: tables::CHANGES,
             key: change_row(key, id).into(),
-            value: said.map(|said| said.encode().into()),
+            value: incoming.map(|incoming| incoming.encode().into()),
         }));
         self.has_format_2 = true;
         self.compaction.due.remove(key);
         Some(Arc::new(after))
     }
 
-    pub(super) fn receive_checkpoint(&mut self, now: Now, theirs: &Checkpoint, said: &Opened) -> Received {
+    pub(super) fn receive_checkpoint(&mut self, now: Now, theirs: &Checkpoint, opened: &Opened) -> Received {
         if !theirs.is_well_formed() {
             return Received::Refused("a checkpoint that no node makes".into());
         }
         let (key, state) = (&theirs.key, self.state_of(&theirs.key));
-        // Nobody passes checkpoints on: who took one in before the removal tells of the result in its own.
-        let is_removed = self.members.get(&said.envelope().author()).is_some_and(|member| member.is_removed());
+        // Checkpoints are not relayed: a node that merged one before the removal sends the result in its own.
+        let is_removed = self.members.get(&opened.envelope().author()).is_some_and(|member| member.is_removed());
         // Of a fork both sides would count as replaced. The change itself comes along, and shows who is to blame.
         if is_removed || !self.incarnations.is_live(key) || state.is_forked_from(theirs) {
             return Received::Over;
@@ -170,18 +170,18 @@ impl Store {
         if state.covers(theirs) {
             return Received::Known;
         }
-        let waiting = self.compaction.room_for(key, said);
+        let waiting = self.compaction.room_for(key, opened);
         match state.joined(theirs, &waiting.changes) {
             Ok(joined) => self.put_with_checkpoint(now, joined),
             Err(ValidationError::Missing(missing)) => {
-                waiting.checkpoint = Some(said.clone());
+                waiting.checkpoint = Some(opened.clone());
                 Received::Missing(key.clone(), missing)
             }
             Err(error) => Received::Contradicts(format!("{key}: {error}")),
         }
     }
 
-    /// Puts a state in its object's place that a start could not reach change by change from what the disk has.
+    /// Stores a state with a checkpoint, because a restart could not rebuild it by replaying changes.
     pub(super) fn put_with_checkpoint(&mut self, now: Now, state: ObjectState) -> Received {
         let Some(object) = self.write_checkpoint(state) else { return Received::Over };
         self.compaction.waiting.remove(object.key());
@@ -210,18 +210,18 @@ impl Store {
     /// is not among them.
     pub(super) fn restore_checkpoint<'a>(
         &mut self,
-        said: &Opened,
+        opened: &Opened,
         rows: impl Iterator<Item = &'a Opened>,
     ) -> Option<Arc<ObjectState>> {
-        let Body::Checkpoint(checkpoint) = said.body() else { return None };
+        let Body::Checkpoint(checkpoint) = opened.body() else { return None };
         self.has_format_2 = true;
-        let by_hash = |said: &Opened| match said.body() {
-            Body::Change { chunk, .. } => Some((validation::check_chunk(chunk).ok()?, said.clone())),
+        let by_hash = |opened: &Opened| match opened.body() {
+            Body::Change { chunk, .. } => Some((validation::check_chunk(chunk).ok()?, opened.clone())),
             _ => None,
         };
         let empty = ObjectState::empty(checkpoint.key.clone());
         let state = empty.joined(checkpoint, &rows.filter_map(by_hash).collect()).ok()?;
-        Some(Arc::new(state.compacted(checkpoint, said.envelope().clone(), self.compaction.after)))
+        Some(Arc::new(state.compacted(checkpoint, opened.envelope().clone(), self.compaction.after)))
     }
 }
 

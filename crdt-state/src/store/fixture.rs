@@ -7,7 +7,7 @@ use crate::keyring::{Keyring, founding};
 use crate::merge_cache::{MergeCache, MergeCacheLimits};
 use crate::{ClusterId, members};
 
-/// A moment, where it does not matter which.
+/// An arbitrary time.
 pub(crate) const NOW: Now = Now { mono: Instant(0), wall_ms: 1_700_000_000_000 };
 
 /// A node's key.
@@ -20,7 +20,7 @@ pub(crate) fn cluster_id() -> ClusterId {
     members::cluster_id(&keys(1).node_id(), &[5; 32])
 }
 
-/// Who a node is at one of its starts, with these keys.
+/// A node's identity for one boot.
 pub(crate) fn identity(n: u8, boot: u64, keyring: Keyring) -> Identity {
     let nonce = u64::from(n) << 32 | boot;
     Identity { keys: keys(n), cluster: cluster_id(), boot, nonce, layout_version: 1, keyring }
@@ -34,8 +34,8 @@ pub(crate) fn store(n: u8, boot: u64) -> Store {
 /// Two members that know of each other.
 pub(crate) fn pair(now: Now) -> (Store, Store) {
     let (mut a, mut b) = (store(1, 1), store(2, 1));
-    for said in [a.found(now, [5; 32], "a"), a.admit(now, b.me(), "b", [0; 32])] {
-        b.receive(now, &said);
+    for envelope in [a.found(now, [5; 32], "a"), a.admit(now, b.me(), "b", [0; 32])] {
+        b.receive(now, &envelope);
     }
     (a, b)
 }

@@ -1,4 +1,4 @@
-//! What the store does with something that was said, by a peer or by this node itself.
+//! Applies signed messages, remote or local, to the store.
 
 use super::restore::leap;
 use super::{
@@ -12,29 +12,29 @@ use skein_gossip::injected::{self, Bug};
 /// The most retracted sections that are kept of one node; beyond that it starts a new boot, which forgets them.
 const MAX_SECTIONS: usize = 4096;
 
-/// What became of something that was received.
+/// The result of receiving an envelope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Received {
-    /// It was news and is part of the state now.
+    /// It was new and was applied.
     Applied,
     /// It was known.
     Known,
-    /// It is about something that is over, or is of no use here any more; whether it keeps the rules was not looked at.
+    /// It is obsolete or concerns a deleted object, and was not validated.
     Over,
-    /// It is built on changes of this object that are not here yet.
+    /// It depends on changes that have not arrived.
     Missing(ObjectKey, Vec<WriteId>),
     /// Its author is not known to be a member; it may be offered again when its admission has arrived.
     UnknownAuthor(NodeId),
     /// It is sealed under an epoch whose key is not here; it may be offered again when the key is.
     NoKey(EpochId),
-    /// It breaks a rule; nothing of it was used.
+    /// It is invalid and had no effect.
     Refused(String),
-    /// It does not go with something else that its author has said; nothing of it was used. Whoever passed it on need not have known.
+    /// It contradicts another message by its author and had no effect. A relay may not have known.
     Contradicts(String),
 }
 
 impl Store {
-    /// Takes in what somebody said. Total: nothing that a peer sends does harm.
+    /// Verifies and applies an envelope. Safe for any input.
     pub fn receive(&mut self, now: Now, envelope: &Arc<Envelope>) -> Received {
         match self.open(envelope) {
             Ok(opened) => {
@@ -46,14 +46,13 @@ impl Store {
         }
     }
 
-    /// Who would belong to the cluster if these admissions were known here as well. Whatever else is among them is left out, and so
-    /// is what its author has not said; nothing is taken in.
+    /// The membership if these admissions were added, ignoring other or forged envelopes. Does not modify the store.
     #[must_use]
-    pub fn members_with(&self, said: &[Arc<Envelope>]) -> Members {
+    pub fn members_with(&self, envelopes: &[Arc<Envelope>]) -> Members {
         let mut members = self.members.clone();
-        for opened in said.iter().filter_map(|envelope| self.open(envelope).ok()) {
-            let name = members::statement_name(opened.envelope().author(), opened.body());
-            if name.is_some_and(|name| members::lets_in(&name)) {
+        for opened in envelopes.iter().filter_map(|envelope| self.open(envelope).ok()) {
+            let name = members::member_record_key(opened.envelope().author(), opened.body());
+            if name.is_some_and(|name| members::grants_membership(&name)) {
                 members.insert(&self.identity.cluster, opened.envelope(), opened.body().clone());
             }
         }
@@ -61,33 +60,32 @@ impl Store {
         members
     }
 
-    /// Takes in what was said by somebody who proved it. Of statements about members nothing follows yet for what is said of members
-    /// elsewhere, see [`Store::settle_members`].
-    pub(crate) fn take_in(&mut self, now: Now, said: &Opened) -> Received {
-        let author = said.envelope().author();
-        let about_members = members::statement_name(author, said.body()).is_some();
+    /// Applies a verified envelope. Membership records take full effect in [`Store::settle_members`].
+    pub(crate) fn take_in(&mut self, now: Now, opened: &Opened) -> Received {
+        let author = opened.envelope().author();
+        let about_members = members::member_record_key(author, opened.body()).is_some();
         if !about_members {
             self.settle_members();
         }
         if !about_members && !self.members.is_known(&author) && author != self.me() {
             return Received::UnknownAuthor(author);
         }
-        match (said.body(), said.report()) {
-            (Body::Change { key, chunk, .. }, _) => self.receive_change(now, key, chunk, said),
-            (Body::Checkpoint(checkpoint), _) => self.receive_checkpoint(now, checkpoint, said),
-            (Body::Floor(floor), _) => self.receive_floor(now, floor, said),
-            (Body::Blob { key, sealed }, _) => self.receive_blob(key, sealed, said),
-            (Body::Rotation { stamp, .. }, _) => self.receive_rotation(now, *stamp, said),
-            (_, Some(report)) => self.receive_report(now, report, said),
+        match (opened.body(), opened.report()) {
+            (Body::Change { key, chunk, .. }, _) => self.receive_change(now, key, chunk, opened),
+            (Body::Checkpoint(checkpoint), _) => self.receive_checkpoint(now, checkpoint, opened),
+            (Body::Floor(floor), _) => self.receive_floor(now, floor, opened),
+            (Body::Blob { key, sealed }, _) => self.receive_blob(key, sealed, opened),
+            (Body::Rotation { stamp, .. }, _) => self.receive_rotation(now, *stamp, opened),
+            (_, Some(report)) => self.receive_report(now, report, opened),
             (Body::Deletion { name, incarnation, stamp, seen }, _) => {
                 self.observe(now, *stamp);
-                self.receive_deletion(name, *incarnation, *stamp, seen, said)
+                self.receive_deletion(name, *incarnation, *stamp, seen, opened)
             }
-            (statement, _) => self.receive_statement(now, said.envelope(), statement),
+            (member_record, _) => self.receive_member_record(now, opened.envelope(), member_record),
         }
     }
 
-    /// Whether what was said is part of the state here, or is about something that is over.
+    /// Whether an envelope is applied or obsolete.
     pub(crate) fn includes_one(&self, envelope: &Arc<Envelope>) -> bool {
         let Ok(opened) = self.open(envelope) else { return false };
         let author = envelope.author();
@@ -117,14 +115,14 @@ impl Store {
                 let known = self.reports.get(&(author, section.clone()));
                 known.is_some_and(|report| report.sequence >= envelope.sequence())
             }
-            statement => {
-                let name = members::statement_name(author, statement);
+            member_record => {
+                let name = members::member_record_key(author, member_record);
                 name.is_some_and(|name| self.members.envelope(&name).is_some())
             }
         }
     }
 
-    /// What somebody did who sent words that nobody can be held to.
+    /// The offence of sending this unverifiable envelope.
     pub(crate) fn offence_in(&self, envelope: &Envelope) -> Offence {
         match envelope.open(&self.identity.cluster) {
             Err(EnvelopeError::Signature(_)) => match envelope.open_verified() {
@@ -147,7 +145,7 @@ impl Store {
         Ok(opened)
     }
 
-    fn receive_statement(&mut self, now: Now, envelope: &Arc<Envelope>, body: &Body) -> Received {
+    fn receive_member_record(&mut self, now: Now, envelope: &Arc<Envelope>, body: &Body) -> Received {
         if let Some(stamp) = members::stamp_of(body) {
             self.observe(now, stamp);
         }
@@ -161,33 +159,33 @@ impl Store {
         Received::Applied
     }
 
-    /// Finds out what follows from the statements about members that came since the last time.
+    /// Processes the membership records received since the last call.
     pub(crate) fn settle_members(&mut self) {
         if self.members.settle() {
             self.recount_rotations();
         }
     }
 
-    fn receive_change(&mut self, now: Now, key: &ObjectKey, chunk: &[u8], said: &Opened) -> Received {
+    fn receive_change(&mut self, now: Now, key: &ObjectKey, chunk: &[u8], opened: &Opened) -> Received {
         if !key.check() {
             return Received::Refused("a key that no node makes".into());
         }
-        // A change of a later incarnation says that the earlier ones are over, even if the change itself must wait.
+        // A later incarnation implies that earlier ones are deleted, even if this change must wait.
         if !self.incarnations.is_live(key) {
             return Received::Over;
         }
         let state = self.state_of(key);
-        match validation::admit(&self.merge_cache, &state, said.envelope(), chunk) {
+        match validation::admit(&self.merge_cache, &state, opened.envelope(), chunk) {
             Ok(merged) if merged.rests_on_dropped() => self.put_with_checkpoint(now, Arc::unwrap_or_clone(merged)),
             Ok(merged) => {
                 self.observe(now, merged.newest());
-                self.put_object(&merged, said);
+                self.put_object(&merged, opened);
                 Received::Applied
             }
             Err(ValidationError::Known) => Received::Known,
             Err(ValidationError::Dropped) => Received::Over,
             Err(ValidationError::Missing(missing)) => {
-                self.compaction.keep(key, chunk, said);
+                self.compaction.keep(key, chunk, opened);
                 Received::Missing(key.clone(), missing)
             }
             Err(ValidationError::Invalid(reason)) => Received::Refused(format!("{key}: {reason}")),
@@ -195,16 +193,16 @@ impl Store {
         }
     }
 
-    fn receive_report(&mut self, now: Now, said: &Arc<Report>, opened: &Opened) -> Received {
-        let Report { node, section, sequence, stamp, body, .. } = &**said;
+    fn receive_report(&mut self, now: Now, incoming: &Arc<Report>, opened: &Opened) -> Received {
+        let Report { node, section, sequence, stamp, body, .. } = &**incoming;
         let (node, sequence, stamp) = (*node, *sequence, *stamp);
         if section.len() > super::MAX_SECTION_BYTES || body.len() > super::MAX_REPORT_BYTES {
             return Received::Refused("a report that is too long".into());
         }
-        if node == self.me() && !injected::is(Bug::TwoWriters) && self.is_from_another_past(sequence) {
+        if node == self.me() && !injected::is(Bug::TwoWriters) && self.is_from_unknown_run(sequence) {
             let of_itself = if &**section == "node" { body.clone() } else { Arc::from([]) };
             self.foreign = Some((stamp, of_itself));
-            self.be_reborn(now, sequence);
+            self.advance_boot(now, sequence);
             return Received::Known;
         }
         let name = (node, section.clone());
@@ -216,7 +214,7 @@ impl Store {
             return Received::Known;
         }
         self.observe(now, stamp);
-        self.put_report(said, opened);
+        self.put_report(incoming, opened);
         if &**section == "node" {
             self.forget_earlier_boots(node, sequence.boot);
         }
@@ -234,7 +232,7 @@ impl Store {
         self.changed.insert(StoreChange::Report(node, section));
     }
 
-    /// The boot that a node's own section names; what it said in earlier ones counts no more.
+    /// The boot number of a node's "node" section. Reports of earlier boots are obsolete.
     fn boot_of(&self, node: &NodeId) -> u64 {
         self.reports.get(&(*node, Arc::from("node"))).map_or(0, |report| report.sequence.boot)
     }
@@ -257,23 +255,22 @@ impl Store {
         }
     }
 
-    /// Whether a report of this node's own was not made by this start nor by one that this disk remembers: the disk went
-    /// back in time.
-    fn is_from_another_past(&self, sequence: Sequence) -> bool {
+    /// Whether this node's report comes from a run unknown to its disk, which means the disk was rolled back.
+    fn is_from_unknown_run(&self, sequence: Sequence) -> bool {
         sequence.boot > self.identity.boot
             || (sequence.boot == self.identity.boot && sequence.number >= self.next_number)
     }
 
-    /// Takes a boot number beyond what peers remember, and says everything again under it. An earlier start with an empty disk may
-    /// have done so before, and of its words nobody who is heard need know.
-    fn be_reborn(&mut self, now: Now, beyond: Sequence) {
+    /// Jumps past the boot number that peers remember and republishes all reports. An earlier run on an empty disk may have done the same,
+    /// unknown to any reachable peer.
+    fn advance_boot(&mut self, now: Now, beyond: Sequence) {
         self.identity.boot = leap(beyond.boot, self.identity.nonce);
         self.next_number = 1;
         let me = self.me();
         let sections = self.reports.range((me, Arc::from(""))..).take_while(|((of, _), _)| *of == me);
         let mut own: Vec<(Arc<str>, Arc<[u8]>)> =
             sections.map(|((_, section), report)| (section.clone(), report.body.clone())).collect();
-        // The node's own section comes last, since its arrival ends what was said under the earlier boot.
+        // The "node" section goes last, since it invalidates the earlier boot's reports.
         own.sort_by_key(|(section, _)| &**section == "node");
         for (section, body) in own.into_iter().filter(|(_, body)| !body.is_empty()) {
             // It was short enough before.
@@ -301,14 +298,15 @@ mod tests {
         Store::new(identity(n, 1, crate::keyring::founding()), MergeCache::new(limits))
     }
 
-    /// What a member says again under another number is not its word, however well its first is known.
+    /// Changing the sequence number invalidates an envelope, even if the original is known.
     #[test]
-    fn a_word_whose_number_was_changed_on_its_way_is_refused_though_it_was_known_before() {
+    fn a_known_envelope_with_an_altered_sequence_is_refused() {
         for limits in [MergeCacheLimits::DAEMON, MergeCacheLimits::SIMULATOR] {
             let (mut author, mut reader) = (store(1, limits), store(2, limits));
-            let said = [author.found(NOW, [5; 32], "a"), author.set_report(NOW, "node", b"well").unwrap().unwrap()];
-            said.iter().for_each(|said| assert_eq!(reader.receive(NOW, said), Received::Applied));
-            let mut bytes = said[1].encode();
+            let envelopes =
+                [author.found(NOW, [5; 32], "a"), author.set_report(NOW, "node", b"well").unwrap().unwrap()];
+            envelopes.iter().for_each(|envelope| assert_eq!(reader.receive(NOW, envelope), Received::Applied));
+            let mut bytes = envelopes[1].encode();
             // Behind version and author come the boot and then the number, each a byte here.
             assert_eq!(bytes[33..35], [1, 2]);
             bytes[34] = 9;
@@ -318,7 +316,7 @@ mod tests {
         }
     }
 
-    /// A member that signs with its own key what it says in another's name.
+    /// A member signs an envelope that names another author.
     #[test]
     fn words_in_the_name_of_another_are_told_apart_from_words_that_break_a_rule() {
         let (mut author, mut reader) = (store(1, MergeCacheLimits::DAEMON), store(2, MergeCacheLimits::DAEMON));

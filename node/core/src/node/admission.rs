@@ -7,7 +7,7 @@ use skein_crdt_state::{Kind, NameKey};
 use skein_gossip::{NodeId, Now};
 
 use super::credentials::{credentials, removals_of, why_out};
-use super::durability::{ReplyTo, statement_write};
+use super::durability::{ReplyTo, placeholder_write};
 use super::{Effect, Frame, Node, Wait};
 use crate::request::{AdmissionError, AdmissionRequest, RequestId, WriteError, WriteOp, WriteReply};
 
@@ -15,27 +15,27 @@ use crate::request::{AdmissionError, AdmissionRequest, RequestId, WriteError, Wr
 const MAX_NODE_NAME: usize = 63;
 
 /// How long the connection to a node stays that was just removed.
-pub(super) const FAREWELL: Duration = Duration::from_millis(100);
+pub(super) const REMOVAL_LINGER: Duration = Duration::from_millis(100);
 
 impl Node {
-    /// Lets a stranger in. Whoever is let in takes the cluster's keys with it, so it is told once the admission is on this disk, and
-    /// on a peer's if one answers in time: a power loss must not leave a node with the keys that nobody knows.
+    /// Admits a node. The reply grants the cluster keys, so it waits for this disk and, if one answers in time, a peer's: a power loss must
+    /// not leave an unknown node with the keys.
     pub(super) fn admit(&mut self, now: Now, id: RequestId, request: &AdmissionRequest) {
-        let role = match self.check_admission(now, request).and_then(|role| self.may_say_more().map(|()| role)) {
+        let role = match self.check_admission(now, request).and_then(|role| self.check_write_capacity().map(|()| role))
+        {
             Ok(role) => role,
             Err(error) => return self.effects.push_back(Effect::Admitted(id, Err(error))),
         };
-        // Who asks again after its answer got lost is admitted again, without another use of the token: it may also have left
-        // and this node not have heard of it.
+        // A retry is admitted again without spending a token use: the node may have left, unknown to this one.
         let envelope = self.store.admit_as(now, request.node, &request.name, request.token, role);
         self.members_changed(now);
         let key = NameKey::root(&Kind::new("Node"), &request.name).with_incarnation(1);
-        let write = statement_write(WriteOp::Edit { key: key.clone(), edits: Vec::new(), if_heads: None });
+        let write = placeholder_write(WriteOp::Edit { key: key.clone(), edits: Vec::new(), if_heads: None });
         self.await_durable(now, ReplyTo::Admission(id, request.node), &write, key, &[envelope]);
     }
 
-    /// What became of an admission, in its own words.
-    pub(super) fn tell_admitted(&mut self, id: RequestId, node: NodeId, outcome: Result<WriteReply, WriteError>) {
+    /// Converts a write's outcome to an admission reply.
+    pub(super) fn reply_admitted(&mut self, id: RequestId, node: NodeId, outcome: Result<WriteReply, WriteError>) {
         let members = self.store.members();
         let answer = match outcome {
             Err(error) => Err(AdmissionError::Unavailable(format!("{error}; try again"))),
@@ -45,8 +45,8 @@ impl Node {
         self.effects.push_back(Effect::Admitted(id, answer));
     }
 
-    /// Whether the disk takes another admission, and there is room for another that waits for it.
-    fn may_say_more(&self) -> Result<(), AdmissionError> {
+    /// Checks that the disk is writable and another write may be queued.
+    fn check_write_capacity(&self) -> Result<(), AdmissionError> {
         let error = match self.outbox.refusal() {
             Some(reason) => WriteError::Disk(reason.to_owned()),
             None if self.durable.is_full() => WriteError::Busy,
@@ -55,7 +55,7 @@ impl Node {
         Err(AdmissionError::Unavailable(format!("{error}; ask another member")))
     }
 
-    /// As what a stranger may come in. Whoever shows no token that counts learns that, and nothing of who is here.
+    /// The role to admit a node with. Without a valid token it learns nothing about the members.
     fn check_admission(&self, now: Now, request: &AdmissionRequest) -> Result<Role, AdmissionError> {
         let token = self.valid_token(now, &request.token)?;
         let members = self.store.members();
@@ -86,10 +86,10 @@ impl Node {
         Ok(role)
     }
 
-    /// Whether this node may let anybody in.
+    /// Checks that this node may admit others.
     ///
     /// # Errors
-    /// When it is an observer: what it says of others would not count.
+    /// When it is an observer.
     pub fn check_that_it_admits(&self) -> Result<(), AdmissionError> {
         if self.store.members().is_observer(&self.me) {
             let text =
@@ -99,21 +99,20 @@ impl Node {
         Ok(())
     }
 
-    /// Others say that this node does not belong to the cluster any more: it runs nothing from now on.
+    /// Handles this node's removal: it runs nothing from now on.
     pub(super) fn expelled(&mut self, now: Now, why: &Ended) {
         let text = self.why_out(why);
         self.effects.push_back(Effect::Notice(text));
         let linked: Vec<NodeId> = self.peers.linked.iter().copied().collect();
-        linked.into_iter().for_each(|peer| self.tell_why_out(peer));
+        linked.into_iter().for_each(|peer| self.send_removal_proof(peer));
         self.shut_down(now);
         if let Some(id) = self.departure.end_retiring(&mut self.timers) {
             self.leave_again(now, id);
         }
     }
 
-    /// Somebody else has removed nodes that this one has connections to: they are told why these end. Whether there were any; then
-    /// the connections stay for a moment.
-    pub(super) fn tell_removed(&mut self, now: Now) -> bool {
+    /// Notifies connected peers that another node removed them. Returns true if there were any; their connections then linger briefly.
+    pub(super) fn notify_removed(&mut self, now: Now) -> bool {
         let members = self.store.members();
         let is_removed = |node: &NodeId| members.get(node).is_some_and(Member::is_removed);
         let linked = self.known_members.iter().filter(|node| self.peers.linked.contains(*node) && is_removed(node));
@@ -123,22 +122,21 @@ impl Node {
             self.send(*node, &Frame::Push { envelopes, token: None, pass_to: Vec::new() }, None);
         }
         if !told.is_empty() {
-            self.timers.set(Wait::Members, now.mono + FAREWELL);
+            self.timers.set(Wait::Members, now.mono + REMOVAL_LINGER);
         }
         !told.is_empty()
     }
 
-    /// A node that was removed, or whom only removed nodes have admitted, tells whoever it meets: the remover may have been removed
-    /// itself before anybody else had heard, and then all others would wait for this one to come back. It may also be one that
-    /// nobody else knows yet.
-    pub(super) fn tell_why_out(&mut self, peer: NodeId) {
+    /// A removed or unvouched node forwards the evidence to each peer. The remover may be unknown to them, or have been removed before the
+    /// record spread, and they would keep waiting for this node.
+    pub(super) fn send_removal_proof(&mut self, peer: NodeId) {
         let envelopes = why_out(self.store.members(), &self.me);
         if !envelopes.is_empty() {
             self.send(peer, &Frame::Push { envelopes, token: None, pass_to: Vec::new() }, None);
         }
     }
 
-    /// What a node that is out tells whoever reads its log, and what to do about it.
+    /// The log message explaining why this node is no longer a member, and what to do.
     pub(super) fn why_out(&self, why: &Ended) -> String {
         match why {
             Ended::Removed { by, .. } => {

@@ -1,8 +1,7 @@
-//! Introductions: a node that a peer does not take for a member shows it what makes it one, and hears why it is none any more.
+//! Introductions: a node rejected by a peer presents proof of membership, or learns why it is no longer a member.
 //!
-//! The admission of a node is passed on by who let it in. If that one is gone before it could, nobody else knows the node; and
-//! a node that was away when it was removed, or whose disk went back, hears it from nobody, since nobody talks to it. Both are
-//! refused wherever they knock, which is when they introduce themselves. How that travels does not live here.
+//! They cover a sponsor that vanished before spreading the admission, and a node that missed its removal by being offline or rolled back.
+//! All peers reject such nodes. The transport is handled elsewhere.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,9 +18,9 @@ use crate::request::{AdmissionError, RequestId};
 
 /// How long a peer must have refused this node before it introduces itself: an admission spreads within a second or two.
 const AFTER: Duration = Duration::from_secs(3);
-/// How often it does to one peer.
+/// The interval between introductions to one peer.
 const EVERY: Duration = Duration::from_secs(10);
-/// The most statements that are looked at in an answer.
+/// The most records read from a reply.
 const MAX_ANSWER: usize = 2048;
 
 /// Which members refuse this node: at most all of them.
@@ -37,12 +36,12 @@ struct Refused {
 }
 
 impl Introductions {
-    /// A peer takes this node for a member.
+    /// A peer accepts this node as a member.
     pub(super) fn welcome(&mut self, peer: &NodeId) {
         self.refused.remove(peer);
     }
 
-    /// A peer does not; whether it is time to introduce oneself.
+    /// Records a rejection; returns whether an introduction is due.
     fn is_due(&mut self, now: Instant, peer: NodeId) -> bool {
         let refused = self.refused.entry(peer).or_insert(Refused { since: now, introduced: None });
         let is_due = match refused.introduced {
@@ -65,31 +64,31 @@ impl Node {
         }
         self.introductions.refused.retain(|peer, _| members.is_active(peer));
         if self.introductions.is_due(now.mono, peer) {
-            let said = introduction(members, &self.me);
-            self.effects.push_back(Effect::Introduce { to: peer, said });
+            let proof = introduction(members, &self.me);
+            self.effects.push_back(Effect::Introduce { to: peer, said: proof });
         }
     }
 
-    /// A stranger shows what makes it a member. If it does, that is taken in, and the stranger is one here. If it did once, the
-    /// stranger is told why not any more. Nothing else is taken in: whoever was removed must not fill up the statements.
-    pub(super) fn introduced(&mut self, now: Now, id: RequestId, stranger: NodeId, said: &[Arc<Envelope>]) {
-        let answer = self.look_at_introduction(now, stranger, said);
+    /// Stores a peer's proof of membership if valid, or tells a former member why it is out. Stores nothing else, so that a removed node
+    /// cannot fill the record table.
+    pub(super) fn introduced(&mut self, now: Now, id: RequestId, stranger: NodeId, proof: &[Arc<Envelope>]) {
+        let answer = self.check_introduction(now, stranger, proof);
         self.effects.push_back(Effect::Acquainted(id, answer));
     }
 
-    fn look_at_introduction(
+    fn check_introduction(
         &mut self,
         now: Now,
         stranger: NodeId,
-        said: &[Arc<Envelope>],
+        proof: &[Arc<Envelope>],
     ) -> Result<Vec<Arc<Envelope>>, AdmissionError> {
         if self.store.members().is_active(&stranger) {
             return Ok(Vec::new());
         }
-        if said.len() > MAX_INTRODUCTION {
+        if proof.len() > MAX_INTRODUCTION {
             return Err(AdmissionError::Unproved);
         }
-        let members = self.store.members_with(said);
+        let members = self.store.members_with(proof);
         let member = members.get(&stranger).ok_or(AdmissionError::Unproved)?;
         match member.ended {
             None => {
@@ -104,10 +103,10 @@ impl Node {
         }
     }
 
-    /// A member has answered why it does not take this node for one.
-    pub(super) fn acquainted(&mut self, now: Now, peer: NodeId, said: &[Arc<Envelope>]) {
+    /// Handles the reply to an introduction.
+    pub(super) fn acquainted(&mut self, now: Now, peer: NodeId, proof: &[Arc<Envelope>]) {
         if self.store.members().is_active(&peer) {
-            self.pushed(now, peer, &said[..said.len().min(MAX_ANSWER)], None, &[]);
+            self.pushed(now, peer, &proof[..proof.len().min(MAX_ANSWER)], None, &[]);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster's secrets: which keys are here, which epoch holds, beginning one, and sealing again what is under an earlier one.
+//! Keyring updates, key rotation and resealing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use skein_crdt_state::{Kind, NameKey};
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{NodeId, Now};
 
-use super::durability::{ReplyTo, statement_write};
+use super::durability::{ReplyTo, placeholder_write};
 use super::spread::{DIRECT, batches};
 use super::{Effect, Node, Wait};
 use crate::request::{RequestId, RotateError, WriteError, WriteOp};
@@ -19,7 +19,7 @@ const RESEAL_BYTES: usize = 256 * 1024;
 const RESEAL_EVERY: Duration = Duration::from_millis(250);
 
 impl Node {
-    /// The shell holds other keys now. Values that could not be read for want of them are asked for at once.
+    /// The daemon has new keys. Requests the values that could not be decrypted before.
     pub(super) fn hold_keys(&mut self, now: Now, keyring: Keyring, ca_certificate: String) {
         self.config.keyring = keyring.clone();
         self.store.hold_keys(now, keyring);
@@ -31,19 +31,19 @@ impl Node {
         }
     }
 
-    /// Begins an epoch: as with any write, it is told once this disk has it, and a peer's if one answers in time.
+    /// Starts an epoch. Like any write, it waits for this disk and, if one answers in time, a peer's.
     pub(super) fn rotate(&mut self, now: Now, id: RequestId, epoch: EpochId, lapse_ms: u64) {
         if let Err(error) = self.may_rotate(&epoch) {
             return self.effects.push_back(Effect::Rotated(id, Err(error)));
         }
-        let Some(said) = self.store.rotate(now, epoch, lapse_ms) else {
-            // It holds already: whoever asks again after its answer got lost is not told anything else.
+        let Some(envelope) = self.store.rotate(now, epoch, lapse_ms) else {
+            // Already current: a retry gets the same reply.
             return self.effects.push_back(Effect::Rotated(id, Ok(Vec::new())));
         };
         self.departure.hand_off().begin_again();
         let node = NameKey::root(&Kind::new("Node"), &self.config.name).with_incarnation(1);
-        let request = statement_write(WriteOp::Delete { key: node.clone(), if_heads: None });
-        self.await_durable(now, ReplyTo::Rotation(id), &request, node, &[said]);
+        let request = placeholder_write(WriteOp::Delete { key: node.clone(), if_heads: None });
+        self.await_durable(now, ReplyTo::Rotation(id), &request, node, &[envelope]);
     }
 
     fn may_rotate(&self, epoch: &EpochId) -> Result<(), RotateError> {
@@ -61,8 +61,8 @@ impl Node {
         if was_begun && *epoch != self.store.current_epoch() { Err(RotateError::Over(*epoch)) } else { Ok(()) }
     }
 
-    /// What became of a rotation, in its own words.
-    pub(super) fn tell_rotated(&mut self, id: RequestId, outcome: Result<Vec<String>, WriteError>) {
+    /// Converts a write's outcome to a rotation reply.
+    pub(super) fn reply_rotated(&mut self, id: RequestId, outcome: Result<Vec<String>, WriteError>) {
         let outcome = outcome.map_err(|error| match error {
             WriteError::Left => RotateError::Left,
             WriteError::Busy => RotateError::Busy,
@@ -72,13 +72,13 @@ impl Node {
         self.effects.push_back(Effect::Rotated(id, outcome));
     }
 
-    /// Other epochs were begun, or other keys are here.
+    /// The rotations or the keyring changed.
     pub(super) fn epochs_changed(&mut self, now: Now) {
         self.effects.push_back(Effect::Rotations(self.store.rotations()));
         self.want_reseal(now);
     }
 
-    /// The leader looks whether anything is sealed under an earlier epoch.
+    /// On the leader: schedules resealing if any value is under an earlier epoch.
     pub(super) fn want_reseal(&mut self, now: Now) {
         if self.leadership().mine && self.timers.get(&Wait::Reseal).is_none() && self.has_outdated_seals() {
             self.timers.set(Wait::Reseal, now.mono + RESEAL_EVERY);
@@ -89,13 +89,13 @@ impl Node {
         self.store.has_outdated_seals() && !injected::is(Bug::SealsStay)
     }
 
-    /// Seals again a part of what is under earlier epochs. Two that lead apart do it both; what they say is alike to everybody.
+    /// Reseals one batch. Concurrent leaders may both do so, with equivalent results.
     pub(super) fn reseal(&mut self, now: Now) {
         if !self.leadership().mine || self.departure.has_left() || self.outbox.refusal().is_some() {
             return;
         }
-        let said = self.store.reseal(RESEAL_BYTES);
-        for batch in batches(said) {
+        let envelopes = self.store.reseal(RESEAL_BYTES);
+        for batch in batches(envelopes) {
             self.push(&batch);
         }
         self.want_reseal(now);

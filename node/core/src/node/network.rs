@@ -1,5 +1,5 @@
-//! This node's place in the pod network: it says what it has, takes a subnet, and keeps the plan of its host up to date. The leader
-//! gives the cluster its range, and Services that lost their address to an older one another.
+//! The pod network: this node reports its capabilities, takes a subnet and updates its host's plan. The leader picks the cluster range and
+//! reassigns Service addresses lost to older Services.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -33,41 +33,41 @@ use crate::status::{Event, NetworkStatus, NodeStatus};
 const SHARED: u32 = 2;
 /// How soon after a change the plan is made, so that changes that come together make one.
 const PLAN_AFTER: Duration = Duration::from_millis(20);
-/// How long a node that starts waits for others to say how they are, before it plans without them.
+/// How long a starting node waits for peers' status before planning without it.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// The most networks of its machine that a node tells others of.
+/// The most host networks that a node reports.
 const MAX_NETWORKS: usize = 64;
-/// The most nodes that a node says its tunnel does not reach: beyond them it is its own network that is wrong.
+/// The most unreachable tunnel peers reported; more suggests a local fault.
 const MAX_BLOCKED: usize = 8;
-/// The most Services that a leader mends at once.
-const MAX_MENDED: usize = 100;
+/// The most Services that a leader repairs at once.
+const MAX_REPAIRED: usize = 100;
 /// The port of the Service that leads to the API.
 const API_PORT: u16 = 443;
 
-/// What a node knows of its pod network.
+/// A node's pod network state.
 #[derive(Debug, Default)]
 pub(crate) struct Network {
-    /// What the machine has; `None`: nothing, or nobody has said yet.
+    /// The host's pod network; `None` if absent or not yet known.
     host: Option<Box<Host>>,
-    /// Why it has nothing.
+    /// Why it is absent.
     lacks: String,
-    /// What all Services have.
+    /// The addresses and ports allocated to Services.
     book: ServiceAllocator,
     hold: NetworkPlanner,
     /// Which Services go first.
     order: Vec<NameIn>,
-    /// What members say of themselves, as far as it matters here.
+    /// The network-related parts of members' status.
     members: BTreeMap<NodeId, NodeStatus>,
     mode: NetworkMode,
     plan: Option<Arc<Plan>>,
     /// Until when the first plan waits for others.
-    patient_until: Option<Instant>,
+    wait_until: Option<Instant>,
     names: Option<Arc<Zone>>,
     refused: BTreeSet<PortRefusal>,
     /// See [`NetworkStatus::blocked`].
     blocked: Vec<String>,
     /// Whether the last plan and the last names were not handed over yet.
-    unsaid: (bool, bool),
+    unsent: (bool, bool),
     /// The pods' networks that are to be made; no more than there are pods.
     pods: VecDeque<Box<PodNetwork>>,
 }
@@ -76,24 +76,23 @@ impl Node {
     /// The next thing that this node asks of its host's pod network. A host without one is asked for nothing.
     pub fn poll_network(&mut self) -> Option<Action> {
         let network = &mut self.network;
-        if std::mem::take(&mut network.unsaid.0) {
+        if std::mem::take(&mut network.unsent.0) {
             return network.plan.clone().map(Action::Plan);
         }
-        if std::mem::take(&mut network.unsaid.1) {
+        if std::mem::take(&mut network.unsent.1) {
             return network.names.clone().map(Action::Names);
         }
         network.pods.pop_front().map(Action::Pod)
     }
 
-    /// Gives a Service that is created or changed its address and its ports on the nodes, and checks those that its user asks for; in a
-    /// cluster without a pod network neither. What cannot be is said, and then nothing of it may be stored.
+    /// Allocates or validates a Service's address and node ports; a no-op without a pod network. After an error it must not be stored.
     #[must_use]
     pub fn give_address(&self, name: (&str, &str), before: Option<&Value>, service: &mut Value) -> Vec<Refusal> {
         let range = range_of(&self.store);
         range.map(|range| self.network.book.give(&range, name, before, service)).unwrap_or_default()
     }
 
-    /// Why this node has no pod network, for a person; empty: it has one, or nobody has said yet.
+    /// Why this node has no pod network; empty if it has one or does not know yet.
     #[must_use]
     pub fn lacks_network(&self) -> &str {
         &self.network.lacks
@@ -105,10 +104,10 @@ impl Node {
             Ok(host) => (Some(host), String::new()),
             Err(why) => (None, why),
         };
-        self.look_at_network(now);
+        self.update_network(now);
     }
 
-    /// The tunnel has no answer from the nodes at these addresses of the pod network. Of those that are not heard either it is no news.
+    /// Records unreachable tunnel addresses, ignoring nodes that are down anyway.
     pub(super) fn tunnels_blocked(&mut self, now: Now, addresses: &BTreeSet<Ipv4Addr>) {
         let is_silent = |status: &NodeStatus| status.network.address.is_some_and(|at| addresses.contains(&at));
         let members = self.network.members.iter();
@@ -123,24 +122,24 @@ impl Node {
         for message in blocked.into_iter().filter(|message| !before.contains(message)) {
             own.iter().for_each(|node| self.network_event(now, node, "TunnelBlocked", message.clone()));
         }
-        self.look_at_network(now);
+        self.update_network(now);
     }
 
-    /// Takes up what the disk holds.
+    /// Initializes from the restored state.
     pub(super) fn restore_network(&mut self, now: Now) {
         let kind = Kind::new(SERVICE_KIND);
         let services: Vec<ObjectKey> = self.store.live(&kind).map(|service| service.key().clone()).collect();
         services.iter().for_each(|key| self.note_service(key));
-        self.look_at_network(now);
+        self.update_network(now);
     }
 
-    /// Something was said that may concern the network.
-    pub(super) fn network_heard(&mut self, now: Now, changes: &BTreeSet<StoreChange>) {
+    /// Handles store changes that may affect the network.
+    pub(super) fn network_store_changed(&mut self, now: Now, changes: &BTreeSet<StoreChange>) {
         let mut is_concerned = false;
         for change in changes {
             match change {
                 StoreChange::Object(key) if key.kind().as_str() == SERVICE_KIND => self.note_service(key),
-                // The object that says what all understand is one of them.
+                // This includes the Release object.
                 StoreChange::Object(key) => {
                     is_concerned |= [NODE_KIND, RANGE_KIND, super::release::KIND].contains(&key.kind().as_str());
                 }
@@ -149,7 +148,7 @@ impl Node {
             }
         }
         if is_concerned {
-            self.look_at_network(now);
+            self.update_network(now);
         }
     }
 
@@ -159,29 +158,29 @@ impl Node {
         self.network.book.note(key, json.as_ref().map(|(born, json)| (*born, json)));
     }
 
-    /// A member says something else of itself.
+    /// A member's status changed.
     pub(super) fn note_member(&mut self, now: Now, node: NodeId, status: Option<&NodeStatus>) {
-        let said = status.map(|status| NodeStatus {
+        let reported = status.map(|status| NodeStatus {
             address: status.address.clone(),
             peer_addresses: status.peer_addresses.clone(),
             network: status.network.clone(),
             ..NodeStatus::default()
         });
-        if self.network.members.get(&node) == said.as_ref() {
+        if self.network.members.get(&node) == reported.as_ref() {
             return;
         }
-        match said {
-            Some(said) => drop(self.network.members.insert(node, said)),
+        match reported {
+            Some(reported) => drop(self.network.members.insert(node, reported)),
             None => drop(self.network.members.remove(&node)),
         }
         self.want_plan(now);
     }
 
-    /// Says what this node has, takes a subnet if it needs one, and tells the agent.
-    pub(super) fn look_at_network(&mut self, now: Now) {
+    /// Reports network status, takes a subnet if it needs one, and tells the agent.
+    pub(super) fn update_network(&mut self, now: Now) {
         let range = range_of(&self.store);
         let own = range.and_then(|range| self.own_subnet(now, &range));
-        self.say_network(now, own.as_ref());
+        self.publish_network(now, own.as_ref());
         let mode = match (range, own) {
             _ if self.network.host.is_none() => NetworkMode::Off,
             (None, _) => NetworkMode::Off,
@@ -218,8 +217,8 @@ impl Node {
         in_use.extend(others.flat_map(|(_, status)| status.network.networks.iter().copied()));
         let subnet = all.choose(range, &self.me, &in_use)?;
         let before = self.network.plan.as_ref().map(|plan| plan.node.subnet);
-        let said = self.store.edit(now, &key, &subnet_edits(&subnet), "agent\tsystem:node").unwrap_or_default();
-        self.push(&said);
+        let envelopes = self.store.edit(now, &key, &subnet_edits(&subnet), "agent\tsystem:node").unwrap_or_default();
+        self.push(&envelopes);
         if let Some(before) = before.filter(|before| *before != subnet) {
             let why =
                 format!("another node has had {before} for longer; pods here have addresses in {subnet} from now on");
@@ -240,12 +239,12 @@ impl Node {
         named.filter(is_own).or_else(all)
     }
 
-    /// What others must know, once all of them understand it.
-    fn say_network(&mut self, now: Now, subnet: Option<&Ipv4Net>) {
+    /// Reports network status, once all members support it.
+    fn publish_network(&mut self, now: Now, subnet: Option<&Ipv4Net>) {
         if self.config.speaks < SHARED || self.release() < SHARED {
             return;
         }
-        let said = match &self.network.host {
+        let reported = match &self.network.host {
             None => NetworkStatus { lacks: self.network.lacks.clone(), ..NetworkStatus::default() },
             Some(host) => NetworkStatus {
                 key: Some(host.key),
@@ -256,18 +255,18 @@ impl Node {
                 blocked: self.network.blocked.clone(),
             },
         };
-        if self.status.network != said {
-            self.status.network = said;
-            self.say_status(now);
+        if self.status.network != reported {
+            self.status.network = reported;
+            self.publish_status(now);
         }
     }
 
-    /// This node leads: it gives the cluster its range once there is a node with a pod network, and mends what Services have.
+    /// On the leader: picks the cluster range once a node has a pod network, and repairs Service allocations.
     pub(super) fn lead_network(&mut self, now: Now) {
         let Some(range) = range_of(&self.store) else { return self.give_range(now) };
-        let to_mend: Vec<ObjectKey> = self.network.book.to_mend(&range).take(MAX_MENDED).cloned().collect();
+        let to_mend: Vec<ObjectKey> = self.network.book.to_mend(&range).take(MAX_REPAIRED).cloned().collect();
         for key in to_mend {
-            self.mend_service(now, &range, &key);
+            self.repair_service(now, &range, &key);
         }
     }
 
@@ -280,33 +279,33 @@ impl Node {
         let wish = self.network.host.as_ref().and_then(|host| host.range).and_then(ClusterRange::new);
         let range = wish.unwrap_or_else(|| ClusterRange::propose(&in_use));
         let key = self.store.next_incarnation(&range_name());
-        // A refusal means that somebody is faster; the next look sees what was written.
+        // An error means another write came first; the next pass sees it.
         let edits = [range_edit(&range)];
-        let said = self.store.edit(now, &key, &edits, "controller\tsystem:leader").unwrap_or_default();
-        self.push(&said);
+        let envelopes = self.store.edit(now, &key, &edits, "controller\tsystem:leader").unwrap_or_default();
+        self.push(&envelopes);
     }
 
-    fn mend_service(&mut self, now: Now, range: &ClusterRange, key: &ObjectKey) {
+    fn repair_service(&mut self, now: Now, range: &ClusterRange, key: &ObjectKey) {
         let Some(object) = self.store.object(key).cloned() else { return };
         let before = self.store.json_of(&object);
         let mut after = before.clone();
         let moved = self.network.book.mend(range, key, &mut after);
         let flat = |json: &Value| self.config.layout.flatten(key.kind(), json, object.leaves()).unwrap_or_default();
         let edits = layout::changes(&flat(&before), &flat(&after));
-        // There is nothing left to give it, and it has given up already what was not its own.
+        // Nothing is free, and its conflicting allocations are already released.
         if edits.is_empty() {
             return;
         }
-        let said = self.store.edit(now, key, &edits, "controller\tsystem:leader").unwrap_or_default();
-        // What is mended next must not get the same.
+        let envelopes = self.store.edit(now, key, &edits, "controller\tsystem:leader").unwrap_or_default();
+        // Reserve it before repairing the next Service.
         self.network.book.note(key, Some((object.born(), &after)));
-        self.push(&said);
+        self.push(&envelopes);
         for moved in moved {
             self.network_event(now, key, moved.reason, moved.message);
         }
     }
 
-    /// Something may be different for the host. Cheap to ask again.
+    /// Schedules a new host plan. Cheap to repeat.
     pub(super) fn want_plan(&mut self, now: Now) {
         let at = now.mono + PLAN_AFTER;
         if self.network.host.is_some() && self.timers.get(&Wait::Network).is_none_or(|due| due > at) {
@@ -314,8 +313,8 @@ impl Node {
         }
     }
 
-    /// The runtime says something to the agent. A plan has to do with which containers there are.
-    pub(super) fn runtime_said(&mut self, now: Now, event: RuntimeEvent) {
+    /// Passes a runtime event to the agent. The plan depends on which containers exist.
+    pub(super) fn on_runtime_event(&mut self, now: Now, event: RuntimeEvent) {
         let is_list = matches!(event, RuntimeEvent::Listed(_));
         self.agent.handle(now, agent::Input::Runtime(event));
         if is_list {
@@ -323,13 +322,13 @@ impl Node {
         }
     }
 
-    /// Whether enough is known for a plan. It takes away what is not in it, also what an earlier life of this node has left in use: the
-    /// networks of pods that the engine has not told of yet, and the ways to nodes that have not said yet how they are.
+    /// Whether enough is known to plan. A plan removes whatever it omits, including an earlier run's networks of pods not yet listed by the
+    /// engine, and routes to nodes that have not reported.
     fn can_plan(&mut self, now: Now) -> bool {
         if self.network.plan.is_some() {
             return true;
         }
-        let until = *self.network.patient_until.get_or_insert(now.mono + PATIENCE);
+        let until = *self.network.wait_until.get_or_insert(now.mono + PATIENCE);
         let mut others = self.store.members().active().iter().filter(|member| **member != self.me);
         if now.mono < until && !others.all(|member| self.network.members.contains_key(member)) {
             self.timers.set(Wait::Network, until);
@@ -377,10 +376,10 @@ impl Node {
         };
         let Some((plan, refused)) = self.network.hold.plan(&from, &self.network.order) else { return };
         if let Some(zone) = zone.filter(|zone| self.network.names.as_deref() != Some(zone)) {
-            (self.network.names, self.network.unsaid.1) = (Some(Arc::new(zone)), true);
+            (self.network.names, self.network.unsent.1) = (Some(Arc::new(zone)), true);
         }
         if self.network.plan.as_deref() != Some(&plan) {
-            (self.network.plan, self.network.unsaid.0) = (Some(Arc::new(plan)), true);
+            (self.network.plan, self.network.unsent.0) = (Some(Arc::new(plan)), true);
         }
         let news: Vec<PortRefusal> = refused.difference(&self.network.refused).cloned().collect();
         self.network.refused = refused;
@@ -398,7 +397,7 @@ impl Node {
         self.tell_of_service(now, service, "PortInUse", message);
     }
 
-    /// Tells an event about a Service, for `kubectl describe`.
+    /// Emits an event about a Service, for `kubectl describe`.
     pub fn tell_of_service(&mut self, now: Now, (namespace, name): &NameIn, reason: &str, message: String) {
         let namespace = NameKey::root(&Kind::new(crate::model::NAMESPACE_KIND), namespace);
         let service = self.store.next_incarnation(&namespace).name_of_child(&Kind::new(SERVICE_KIND), name);

@@ -1,4 +1,4 @@
-//! From state to agent: what the slots that concern this node say, whenever that becomes different.
+//! Passes changes in this node's slots from the store to the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,10 +25,10 @@ use crate::status::PodStatus;
 
 mod volumes;
 
-/// The most parsed templates that are remembered; then all are forgotten and parsed again as needed.
+/// The template cache's limit; it is cleared when full.
 const MAX_TEMPLATES: usize = 1024;
 
-/// The most ConfigMaps and Secrets that are remembered as they are read; then all are forgotten and read again as needed.
+/// The ConfigMap and Secret cache's limit; it is cleared when full.
 const MAX_SOURCES: usize = 256;
 
 type Template = Result<Arc<PodTemplateSpec>, PodSpecError>;
@@ -37,11 +37,11 @@ type Template = Result<Arc<PodTemplateSpec>, PodSpecError>;
 #[derive(Debug, Clone)]
 struct Parsed {
     account: SourceName,
-    said: Option<Arc<SourceData>>,
+    account_data: Option<Arc<SourceData>>,
     template: Template,
 }
 
-/// What the glue between state and agent remembers.
+/// Indexes and caches for this node's pods.
 #[derive(Debug, Default)]
 pub(crate) struct PodIndex {
     /// Of which slot a pod is, for all pods of slots that concern this node now, and the other way round.
@@ -56,7 +56,7 @@ pub(crate) struct PodIndex {
 }
 
 impl PodIndex {
-    /// These are the pods of a slot now, and no others.
+    /// Replaces a slot's set of pods.
     fn note(&mut self, slot: &ObjectKey, uids: BTreeSet<String>) {
         let before = self.pods_of.remove(slot).unwrap_or_default();
         before.difference(&uids).for_each(|uid| drop(self.slot_of.remove(uid)));
@@ -93,7 +93,7 @@ impl Node {
         self.refresh_slots(now, &slots);
     }
 
-    /// Somebody wants a pod to end sooner of which no document is left.
+    /// Shortens the grace period of a pod whose object is already deleted.
     fn end_sooner(&mut self, now: Now, note: &ObjectKey) {
         if let Some((uid, seconds)) = grace::read_sooner(note).filter(|_| self.store.is_live(note)) {
             let grace = Duration::from_secs(seconds.into());
@@ -139,19 +139,18 @@ impl Node {
         let kinds = [SLOT_KIND, "Pod"].map(Kind::new);
         let slots = kinds.iter().flat_map(|kind| self.store.live(kind)).map(|slot| slot.key().clone()).collect();
         self.refresh_slots(now, &slots);
-        let pods = self.said_of_pods();
-        // What was said in an earlier boot ends when this one's first word of the node itself arrives, so it is said again.
-        // The agent corrects what is not so any more.
+        let pods = self.own_pod_reports();
+        // This boot's first status report invalidates earlier pod reports, so republish them. The agent corrects stale ones.
         for (uid, body, _) in &pods {
-            self.say(now, &format!("pod/{uid}"), body);
+            self.publish(now, &format!("pod/{uid}"), body);
         }
         let pods = pods.into_iter().map(|(uid, _, status)| (uid, status)).collect();
         let synced = agent::Input::Synced { claims: self.status.claims.clone(), pods };
         self.agent.handle(now, synced);
     }
 
-    /// What this node said of its pods before it was restarted.
-    fn said_of_pods(&self) -> Vec<(String, Arc<[u8]>, PodStatus)> {
+    /// This node's pod reports from before the restart.
+    fn own_pod_reports(&self) -> Vec<(String, Arc<[u8]>, PodStatus)> {
         let own = self.store.reports().filter(|(node, _, _)| **node == self.me);
         own.filter_map(|(_, section, report)| {
             let status = postcard::from_bytes::<PodStatus>(&report.body).ok()?;
@@ -160,7 +159,7 @@ impl Node {
         .collect()
     }
 
-    /// What the state says of a slot, if it is live and concerns this node.
+    /// The agent's input for a slot, if it is live and concerns this node.
     fn facts(&mut self, slot: &ObjectKey) -> Option<SlotFacts> {
         // An observer runs nothing, whatever leaders write.
         if !self.store.is_live(slot) || self.store.members().is_observer(&self.me) {
@@ -185,7 +184,7 @@ impl Node {
             if self.serves(&node, &uid) {
                 ready.insert(write);
             } else {
-                self.want_word_of(node);
+                self.request_reports_of(node);
             }
             uids.insert(uid);
         }
@@ -278,7 +277,7 @@ impl Node {
         let namespace = self.store.current_incarnation(&NameKey::root(&Kind::new(NAMESPACE_KIND), namespace))?;
         let key = self.store.current_incarnation(&namespace.name_of_child(&Kind::new(name.kind.as_str()), &name.name));
         let Some(key) = key else { return self.given(&namespace, name) };
-        // What has not arrived as a whole is not there yet; its arrival is a change.
+        // An incomplete object counts as absent; its completion triggers a change.
         let object = self.store.object(&key).filter(|object| self.store.is_complete(object))?;
         if name.kind == SourceKind::VolumeClaim {
             return Some(Arc::new(SourceData { volume: self.claimed_volume(object), ..SourceData::default() }));
@@ -298,7 +297,7 @@ impl Node {
         Some(read)
     }
 
-    /// What every namespace is given without its being stored.
+    /// The implicit, unstored sources of every namespace.
     fn given(&self, namespace: &ObjectKey, name: &SourceName) -> Option<Arc<SourceData>> {
         if *name == SourceName::new(SourceKind::Account, DEFAULT_ACCOUNT) {
             let uid = given_uid(namespace, account::ACCOUNT_KIND, DEFAULT_ACCOUNT, &self.config.cluster);
@@ -311,8 +310,7 @@ impl Node {
         is_root.then(|| Arc::new(data()))
     }
 
-    /// What a slot's pods are made from: the template of what it belongs to, such as its ReplicaSet, or for a pod without an owner the pod itself; with what pods
-    /// get by their account.
+    /// A slot's pod template, from its owner or the bare pod itself, with the service account's additions.
     fn template_of(&mut self, slot: &Arc<ObjectState>) -> Template {
         let missing = || PodSpecError("its ReplicaSet is not here yet".into());
         let is_owned = slot.key().kind().as_str() == SLOT_KIND;
@@ -325,7 +323,7 @@ impl Node {
         let differs = WorkloadKind::owning(slot.key()).is_some_and(|kind| kind.given.is_some());
         let name = (if differs { slot.key().clone() } else { maker.key().clone() }, maker.version());
         if let Some(parsed) = self.pods.templates.get(&name).cloned()
-            && parsed.said == self.said_by(namespace, &parsed.account)
+            && parsed.account_data == self.account_data_of(namespace, &parsed.account)
         {
             return parsed.template;
         }
@@ -338,20 +336,20 @@ impl Node {
             SourceKind::Account,
             account::name_of(json.get("spec").unwrap_or(&serde_json::Value::Null)),
         );
-        let said = self.said_by(namespace, &account);
-        let template = self.admitted(json, maker.key(), &account, said.as_deref());
+        let account_data = self.account_data_of(namespace, &account);
+        let template = self.admitted(json, maker.key(), &account, account_data.as_deref());
         // A pod of its own is parsed once for each version of it, and there are many.
         if is_owned {
             if self.pods.templates.len() >= MAX_TEMPLATES {
                 self.pods.templates.clear();
             }
-            self.pods.templates.insert(name, Parsed { account, said, template: template.clone() });
+            self.pods.templates.insert(name, Parsed { account, account_data, template: template.clone() });
         }
         template
     }
 
-    /// What an account says, if there is an API for its pods to speak to.
-    fn said_by(&mut self, namespace: &str, account: &SourceName) -> Option<Arc<SourceData>> {
+    /// A service account's data, if pods can reach an API.
+    fn account_data_of(&mut self, namespace: &str, account: &SourceName) -> Option<Arc<SourceData>> {
         if has_api(&self.config) { self.source(namespace, account) } else { None }
     }
 
@@ -360,15 +358,15 @@ impl Node {
         mut json: serde_json::Value,
         maker: &ObjectKey,
         account: &SourceName,
-        said: Option<&SourceData>,
+        account_data: Option<&SourceData>,
     ) -> Template {
         let has_api = has_api(&self.config);
         if let Some(spec) = json.get_mut("spec") {
-            account::admit(spec, maker, said.and_then(|said| said.account.as_ref()), has_api);
+            account::admit(spec, maker, account_data.and_then(|account_data| account_data.account.as_ref()), has_api);
         }
         let mut template = PodTemplateSpec::of(&json)?;
         if has_api {
-            // Also where the template names them no more: a pod keeps what it began with.
+            // Even if the template no longer names them: a pod keeps its initial sources.
             let root = SourceName::new(SourceKind::ConfigMap, ROOT_CA_NAME);
             template.sources.extend([account.clone(), root]);
         }
@@ -390,7 +388,7 @@ mod tests {
     use crate::request::WriteOp;
     use crate::runtime::RuntimeAction;
 
-    /// For how long containers are asked to end, in seconds.
+    /// The grace periods of requested stops, in seconds.
     fn stops(host: &mut Host) -> Vec<u64> {
         host.node.settle(now(0));
         let effects = std::iter::from_fn(|| host.node.poll_effect());

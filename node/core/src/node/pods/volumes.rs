@@ -1,4 +1,4 @@
-//! The folders of claims on this node's disk: where the data of a claim is, and which folders may go.
+//! Locates local PersistentVolumeClaim directories and decides which can be removed.
 
 use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, Store};
 
@@ -9,11 +9,11 @@ use crate::model::pod::volume::HostPath;
 use crate::model::source::{SourceKind, SourceName};
 use crate::model::volume_claim::{self, VOLUME_CLAIM_KIND, VolumeClaim, claim_of};
 
-/// How many past lives of a name are looked at; what is of an older one stays.
+/// How many past incarnations are checked; older directories are kept.
 const PAST_INCARNATIONS: u32 = 64;
 
 impl Node {
-    /// Where a claim's data is; `None`: this node cannot reach it.
+    /// A PersistentVolumeClaim's location; `None` if this node cannot reach it.
     pub(super) fn claimed_volume(&self, object: &ObjectState) -> Option<VolumeSource> {
         let claim = VolumeClaim::of(object);
         if claim.node == Some(self.me) && claim.refusal.is_empty() {
@@ -30,13 +30,12 @@ impl Node {
         claims_of(&self.store, volume).iter().flat_map(|claim| self.users_of(claim)).collect()
     }
 
-    /// Whether a folder of a claim, by the folder's own name, may be removed: its claim was deleted, and no pod here uses it. What is not
-    /// known here was not deleted: it may be on its way.
+    /// Whether a volume directory may be removed: its claim was deleted and no local pod uses it. An unknown claim may still arrive.
     #[must_use]
     pub fn may_remove_volume(&self, folder: &str) -> bool {
         let Some((namespace, name, uid)) = claim_of(folder) else { return false };
         let source = SourceName::new(SourceKind::VolumeClaim, name);
-        // Of pods whose slots are not known here nobody can say what they use.
+        // Pods of unknown slots might use any volume.
         let is_used =
             !self.agent.has_listed() || self.agent.strays().next().is_some() || self.agent.may_use(namespace, &source);
         !is_used && self.claim(namespace, name, uid).is_some_and(|claim| self.store.is_over(&claim))
@@ -44,18 +43,19 @@ impl Node {
 
     /// The claim of this name and uid, live or not.
     fn claim(&self, namespace: &str, name: &str, uid: &str) -> Option<ObjectKey> {
-        let namespaces = lives(&self.store, NameKey::root(&Kind::new(NAMESPACE_KIND), namespace));
+        let namespaces = recent_incarnations(&self.store, NameKey::root(&Kind::new(NAMESPACE_KIND), namespace));
         let mut claims = namespaces.flat_map(|namespace| {
-            lives(&self.store, namespace.name_of_child(&Kind::new(VOLUME_CLAIM_KIND), name)).collect::<Vec<_>>()
+            recent_incarnations(&self.store, namespace.name_of_child(&Kind::new(VOLUME_CLAIM_KIND), name))
+                .collect::<Vec<_>>()
         });
         claims.find(|claim| claim.uid(&self.store.cluster()).to_string() == uid)
     }
 }
 
-/// The lives that a name had lately, the present one included.
-fn lives(store: &Store, name: NameKey) -> impl Iterator<Item = ObjectKey> {
+/// A name's recent incarnations, including the current one.
+fn recent_incarnations(store: &Store, name: NameKey) -> impl Iterator<Item = ObjectKey> {
     let last = store.next_incarnation(&name).incarnation();
-    (last.saturating_sub(PAST_INCARNATIONS).max(1)..=last).map(move |life| name.with_incarnation(life))
+    (last.saturating_sub(PAST_INCARNATIONS).max(1)..=last).map(move |incarnation| name.with_incarnation(incarnation))
 }
 
 #[cfg(test)]

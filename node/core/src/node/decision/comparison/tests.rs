@@ -1,4 +1,4 @@
-//! Who says that it knows the same, and when.
+//! Tests of the comparison before a voter change.
 #![allow(clippy::unwrap_used)]
 
 use skein_crdt_state::{Edit, NameKey, Scalar};
@@ -31,7 +31,7 @@ fn answers(voter: &mut Host, at: SetVersion, known: &[u8; 32]) -> Vec<Frame> {
     answers
 }
 
-/// Somebody writes a Lease here, with a majority or without.
+/// Writes a Lease locally, with or without a majority.
 fn writes_lease(host: &mut Host) {
     let name = NameKey::root(&Kind::new(LEASE_KIND), "lock");
     let op = WriteOp::Create { name, edits: vec![Edit::set("spec.holderIdentity", Scalar::str("a"))] };
@@ -47,7 +47,7 @@ fn writes_lease(host: &mut Host) {
 }
 
 #[test]
-fn a_voter_that_knows_the_same_says_so_and_one_that_does_not_compares_notes() {
+fn a_voter_confirms_matching_leases_and_otherwise_syncs() {
     let (mut voter, mut other) = (Host::founder(1, "member"), Host::start(1, Vec::new()));
     other.write_down();
     let (at, same) = (set_of(&voter), hash(&other));

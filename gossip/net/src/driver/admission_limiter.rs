@@ -1,5 +1,4 @@
-//! Who may ask for admission now: so many in a second and at a time, from one address and in all. What is asked does not live
-//! here.
+//! Rate and concurrency limits for admission requests, per address and in total.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,21 +11,21 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::refusal::Refusal;
 use crate::{ADMISSION_RATE, ADMISSION_RATE_OF_ADDRESS, ADMISSIONS_AT_ONCE, ADMISSIONS_AT_ONCE_OF_ADDRESS};
 
-/// How many addresses are told apart; beyond it those that asked for the longest time ago are not.
+/// The most addresses tracked; the least recently used are evicted.
 const ADDRESSES: usize = 1024;
 
 /// What is held while a request is served.
 pub(super) type Permits = (OwnedSemaphorePermit, OwnedSemaphorePermit);
 
 #[derive(Debug)]
-pub(super) struct Door {
+pub(super) struct AdmissionLimiter {
     rate: Bucket,
     rates: Buckets<IpAddr>,
     room: Arc<Semaphore>,
     rooms: BTreeMap<IpAddr, Arc<Semaphore>>,
 }
 
-impl Door {
+impl AdmissionLimiter {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             rate: Bucket::new(ADMISSION_RATE, now),
@@ -36,7 +35,7 @@ impl Door {
         }
     }
 
-    /// Lets one request in. What its address may not have costs the others nothing.
+    /// Admits one request. One rejected by its address's limit does not consume the shared quota.
     pub(super) fn enter(&mut self, now: Instant, address: IpAddr) -> Result<Permits, Refusal> {
         if !self.rates.take(now, &address) {
             return Err(Refusal::AdmissionsOfAddress);
@@ -64,30 +63,30 @@ mod tests {
 
     #[test]
     fn one_address_that_asks_all_the_time_does_not_keep_another_out() {
-        let mut door = Door::new(Instant::ZERO);
+        let mut admission_limiter = AdmissionLimiter::new(Instant::ZERO);
         for ms in 0..60_000 {
             let now = Instant::from_millis(ms);
-            let greedy = door.enter(now, address(1)).map(drop);
+            let greedy = admission_limiter.enter(now, address(1)).map(drop);
             assert!(greedy.is_ok() || greedy == Err(Refusal::AdmissionsOfAddress));
             if ms % 5_000 == 0 {
-                assert!(door.enter(now, address(2)).is_ok(), "after {ms} ms");
+                assert!(admission_limiter.enter(now, address(2)).is_ok(), "after {ms} ms");
             }
         }
     }
 
     #[test]
     fn one_address_that_never_ends_its_requests_does_not_keep_another_out() {
-        let mut door = Door::new(Instant::ZERO);
+        let mut admission_limiter = AdmissionLimiter::new(Instant::ZERO);
         let held: Vec<_> =
-            (0..100).filter_map(|s| door.enter(Instant::from_millis(s * 1000), address(1)).ok()).collect();
+            (0..100).filter_map(|s| admission_limiter.enter(Instant::from_millis(s * 1000), address(1)).ok()).collect();
         assert_eq!(held.len(), ADMISSIONS_AT_ONCE_OF_ADDRESS);
-        assert!(door.enter(Instant::from_millis(100_000), address(2)).is_ok());
+        assert!(admission_limiter.enter(Instant::from_millis(100_000), address(2)).is_ok());
     }
 
     #[test]
     fn all_addresses_together_have_a_limit_too() {
-        let mut door = Door::new(Instant::ZERO);
-        let entered = (0..100).filter(|n| door.enter(Instant::ZERO, address(*n)).is_ok()).count();
+        let mut admission_limiter = AdmissionLimiter::new(Instant::ZERO);
+        let entered = (0..100).filter(|n| admission_limiter.enter(Instant::ZERO, address(*n)).is_ok()).count();
         assert_eq!(entered, ADMISSION_RATE.burst as usize);
     }
 }
