@@ -1,7 +1,7 @@
-//! The controllers: pure functions from what is to what must be written, level-triggered and idempotent.
+//! The controllers: pure functions from the current state to the writes it needs, level-triggered and idempotent.
 //!
-//! [`reconcile`] is run by the leader of a component. What it writes merges whatever another leader writes; nothing here
-//! is needed for correctness of a single pod, that is the agents' word.
+//! The leader of a component runs [`reconcile`]. Its writes merge with those of any other leader. The correctness of a single pod depends
+//! only on the agents.
 
 use skein_crdt_state::{Edit, NameKey, ObjectKey};
 use skein_gossip::Instant;
@@ -46,24 +46,23 @@ use rebalance::Rebalancer;
 pub(crate) use replica_set::status as replica_set_status;
 use unchanged::Unchanged;
 
-/// The most objects that one plan writes; the rest comes with the next, at once.
+/// Maximum writes per plan. The next plan follows immediately with the rest.
 pub const MAX_WRITES: usize = 500;
-/// How long the messages about pods that cannot be placed may be in one plan, in bytes: they go into one report. Pods
-/// beyond that wait silently until these have found a node.
+/// Maximum bytes of unschedulable messages per plan, since they share one report. Further pods get no message until these are scheduled.
 pub const MAX_UNSCHEDULABLE_BYTES: usize = 48 * 1024;
 
-/// What must be written, in this order.
+/// An ordered list of writes.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
-    /// The steps. They need not all succeed: the next plan starts from what is there then.
+    /// The steps. Some may fail: the next plan starts from the resulting state.
     pub items: Vec<Step>,
-    /// When to look again although nothing changes.
+    /// When to reconcile again even if nothing changes.
     pub next: Option<Instant>,
-    /// Whether there is more to write than a plan may hold: the rest comes with the next, at once.
+    /// Whether the plan was truncated. The next one follows immediately.
     pub is_cut: bool,
 }
 
-/// What the leader keeps from plan to plan. A node that starts to lead has nothing.
+/// State kept between plans. A new leader starts empty.
 #[derive(Debug, Default)]
 pub struct Notes {
     announced: Announced,
@@ -84,19 +83,19 @@ pub enum Step {
     },
     /// Edit an object.
     Edit {
-        /// Which.
+        /// The object.
         key: ObjectKey,
         /// The fields to set or unset.
         edits: Vec<Edit>,
     },
     /// End an object's incarnation.
     Delete {
-        /// Which.
+        /// The object.
         key: ObjectKey,
     },
     /// Something worth a Kubernetes event.
     Event(Event),
-    /// A pod that cannot be placed. Each plan names all of them: one that is not named any more can be placed or is gone.
+    /// An unschedulable pod. Each plan lists all of them, so an unlisted pod is schedulable or gone.
     Unschedulable {
         /// The slot's or ownerless pod's key.
         slot: ObjectKey,
@@ -105,11 +104,10 @@ pub enum Step {
     },
 }
 
-/// What must be written so that what is becomes what is wanted.
+/// Computes the writes that bring the current state to the desired state.
 ///
-/// `notes` are what this leader said already, which changes which events a plan has, and what need not be looked at again,
-/// which changes nothing. Carrying a plan out and reconciling again ends, while nothing else changes, with a plan that
-/// [writes nothing](Plan::writes_nothing).
+/// `notes` deduplicates events and skips unchanged workloads; it never affects the writes. Without other changes, repeatedly applying and
+/// reconciling converges on a plan that [writes nothing](Plan::writes_nothing).
 #[must_use]
 pub fn reconcile(view: &View, notes: &mut Notes) -> Plan {
     let mut builder = PlanBuilder::new(view);
@@ -162,13 +160,13 @@ fn workloads(builder: &mut PlanBuilder<'_>, notes: &mut Notes) {
 pub(crate) mod tests;
 
 impl Plan {
-    /// Whether carrying it out changes no object.
+    /// Whether the plan changes no object.
     #[must_use]
     pub fn writes_nothing(&self) -> bool {
         !self.items.iter().any(|step| matches!(step, Step::Create { .. } | Step::Edit { .. } | Step::Delete { .. }))
     }
 
-    /// Looks again at `at` or before.
+    /// Requeues no later than `at`.
     pub(crate) fn look_again(&mut self, at: Instant) {
         self.next = Some(self.next.map_or(at, |next| next.min(at)));
     }

@@ -1,4 +1,4 @@
-//! What was said already: a plan names conditions as they are, and an event is for when one becomes another.
+//! Event deduplication: a plan lists current conditions, and an event is emitted only on a transition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +12,10 @@ use crate::slot;
 use crate::status::Event;
 use crate::view::View;
 
-/// The most pods of which one plan says again that they cannot be placed; their conditions say it of all.
+/// Maximum scheduling failure events per plan. Every unschedulable pod still gets its condition.
 const MAX_NEWS: usize = 50;
 
-/// What was said already. A node that starts to lead has said nothing, and says once again what is wrong.
+/// The conditions already reported. A new leader starts empty and reports each problem once more.
 #[derive(Debug, Default)]
 pub(super) struct Announced {
     nodes: BTreeMap<NodeId, bool>,
@@ -24,7 +24,7 @@ pub(super) struct Announced {
 }
 
 impl Announced {
-    /// Says that nodes became ready or not.
+    /// Emits events for changes in node readiness.
     pub(super) fn nodes(&mut self, builder: &mut PlanBuilder<'_>) {
         let view = builder.view;
         for node in view.nodes.values() {
@@ -40,7 +40,7 @@ impl Announced {
         self.nodes.retain(|id, _| view.nodes.contains_key(id));
     }
 
-    /// Says what is wrong with an object, once. An empty message: nothing any more.
+    /// Emits a warning about an object once. An empty message clears it.
     pub(super) fn complain(
         &mut self,
         builder: &mut PlanBuilder<'_>,
@@ -57,7 +57,7 @@ impl Announced {
         }
     }
 
-    /// Says which pods cannot be placed, as the steps of a plan name them.
+    /// Emits events for the plan's unschedulable pods.
     pub(super) fn unschedulable(&mut self, view: &View, plan: &mut Plan) {
         if plan.is_cut {
             self.repeat(plan);
@@ -79,7 +79,7 @@ impl Announced {
         plan.items.extend(events);
     }
 
-    /// A plan that was cut off has not tried all: what was said of the others stands, as far as one report may be long.
+    /// Repeats the previous messages for pods that a truncated plan did not try, up to the report size limit.
     fn repeat(&self, plan: &mut Plan) {
         let mut tried: BTreeSet<&ObjectKey> = BTreeSet::new();
         let mut bytes = 0;
@@ -101,18 +101,18 @@ impl Announced {
         let again: Vec<Step> = fitting
             .map(|(slot, message)| Step::Unschedulable { slot: slot.clone(), message: message.clone() })
             .collect();
-        // Before the events: of these some may be left out when a plan is carried out.
+        // Insert before the events, some of which may be dropped when the plan is applied.
         let events = plan.items.iter().position(|step| matches!(step, Step::Event(_))).unwrap_or(plan.items.len());
         plan.items.splice(events..events, again);
     }
 
-    /// Lets go of what is about objects that are gone.
+    /// Drops entries of deleted objects.
     pub(super) fn sweep(&mut self, view: &View) {
         self.complaints.retain(|key, _| view.workload(key).is_some());
     }
 }
 
-/// How long a message about a pod that cannot be placed is in a report, in bytes.
+/// The size of an unschedulable message in a report, in bytes.
 pub(super) fn unschedulable_bytes(slot: &ObjectKey, message: &str) -> usize {
     slot.to_string().len() + message.len() + 16
 }

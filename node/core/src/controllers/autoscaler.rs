@@ -1,8 +1,7 @@
-//! HorizontalPodAutoscalers: how many pods a workload should have by what those that it has use. Who measures that, and writes the number
-//! down, does not live here.
+//! HorizontalPodAutoscalers: computes a replica count from pod usage. Collecting metrics and writing the count happen elsewhere.
 //!
-//! The rules are Kubernetes': a use near its goal changes nothing; what is not measured is taken for what speaks against a change; and a
-//! smaller number counts once no greater one was asked for in five minutes.
+//! As in Kubernetes, usage near the target changes nothing, missing metrics count against a change, and a scale-down waits until no higher
+//! count has been recommended for five minutes.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +15,7 @@ mod plan;
 pub(super) use plan::Scalers;
 pub(crate) use plan::{autoscale, nodes_to_measure};
 
-/// What a container uses.
+/// A container's resource usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Use {
     /// Billionths of a core.
@@ -25,10 +24,10 @@ pub struct Use {
     pub memory_bytes: u64,
 }
 
-/// What the containers of a pod use, by their names.
+/// Usage by container name.
 pub type Uses = BTreeMap<String, Use>;
 
-/// What the containers of a pod ask for, by their names and the names of resources.
+/// Requests by container name and resource name.
 pub(super) type Asks = BTreeMap<String, BTreeMap<String, u64>>;
 
 /// A pod of the workload that is scaled.
@@ -40,42 +39,42 @@ pub(super) struct Pod<'a> {
     pub(super) serves: bool,
 }
 
-/// What happened to a workload lately. Times are in milliseconds since the Unix epoch.
+/// A workload's recent scaling history. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Default)]
 pub(super) struct Past {
-    /// How many pods were asked for.
+    /// Recommended replica counts.
     asked: Vec<(u64, u32)>,
-    /// How many more there were, or fewer.
+    /// Changes to the replica count.
     changes: Vec<(u64, i64)>,
-    /// What it was last said to lack; empty: nothing.
+    /// The last warning; empty if none.
     pub(super) complaint: String,
 }
 
-/// How long anything of the past is looked at, in milliseconds: as long as a rule may say.
+/// How long history is kept, in milliseconds: the longest window a rule may have.
 const REMEMBERED_MS: u64 = 3_600_000;
 
 /// How many pods a workload should have, and why.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Decision {
     pub(super) replicas: u32,
-    /// What asks for it, for a person.
+    /// The human-readable reason.
     pub(super) why: String,
-    /// Why nothing can be said: Kubernetes' reason, and a text.
+    /// Why there is no recommendation: Kubernetes' reason and a message.
     pub(super) lacks: Option<(&'static str, String)>,
-    /// What holds the number: Kubernetes' reason, and a text.
+    /// Why the count was limited: Kubernetes' reason and a message.
     limit: Option<(&'static str, &'static str)>,
-    /// What was measured, as Kubernetes shows it.
+    /// The current metrics in Kubernetes' status format.
     metrics: Vec<Value>,
 }
 
-/// What one metric asks for.
+/// One metric's recommendation.
 struct Proposal {
     replicas: u32,
     why: String,
     shown: Value,
 }
 
-/// Decides by what the pods use now.
+/// Computes the replica count from current usage.
 pub(super) fn decide(scaler: &Autoscaler, replicas: u32, pods: &[Pod<'_>], now_ms: u64, past: &mut Past) -> Decision {
     past.begin(replicas, now_ms);
     let stays = |lacks| Decision { replicas, why: String::new(), lacks: Some(lacks), limit: None, metrics: Vec::new() };
@@ -99,7 +98,7 @@ pub(super) fn decide(scaler: &Autoscaler, replicas: u32, pods: &[Pod<'_>], now_m
         let none = || ("InvalidMetricSourceType", "it names no metric".to_owned());
         return stays(failed.unwrap_or_else(none));
     };
-    // What cannot be measured may need more than what can.
+    // A failed metric might need more replicas than the others.
     let asked = if failed.is_some() { most.replicas.max(replicas) } else { most.replicas };
     let steady = past.steady(scaler, replicas, asked, now_ms);
     let reached = past.reach(scaler, replicas, steady, now_ms);
@@ -122,7 +121,7 @@ pub(super) fn decide(scaler: &Autoscaler, replicas: u32, pods: &[Pod<'_>], now_m
 }
 
 impl Decision {
-    /// What clients see of the autoscaler. `scaled_ms`: when it last changed the number, in milliseconds since the Unix epoch; 0: it never did.
+    /// The autoscaler's status. `scaled_ms`: the last scale time in milliseconds since the Unix epoch, or 0 if never.
     pub(super) fn status(&self, current: u32, scaled_ms: u64) -> Value {
         let condition = |kind: &str, holds: bool, reason: &str, message: &str| json!({"type": kind, "status": if holds { "True" } else { "False" }, "reason": reason, "message": message});
         let active = match &self.lacks {
@@ -147,7 +146,7 @@ impl Decision {
     }
 }
 
-/// What one metric asks for; why nothing can be said by it, if nothing can.
+/// One metric's recommendation, or why it has none.
 fn propose(
     scaler: &Autoscaler,
     metric: &Metric,
@@ -166,7 +165,7 @@ fn propose(
     for pod in pods {
         let asks = asked(pod.asks, resource, container, goal).map_err(failed)?;
         match used(pod, resource, container) {
-            // A pod that starts uses more of the processor than later, or less.
+            // The CPU usage of a starting pod is not representative.
             Some(used) if pod.serves || resource == Resource::Memory => measured.add(used, asks, goal),
             None if pod.serves => missing.add(0, asks, goal),
             _ => unready.add(0, asks, goal),
@@ -185,7 +184,7 @@ fn propose(
         all.join(unready);
         all.join(missing);
     } else {
-        // Taken for pods that use all that they may.
+        // Assume that pods without metrics use their full allowance.
         all.join(Sum { used: missing.asked.max(missing.goal), ..missing });
     }
     let has_turned = (all.used > all.goal) != is_up;
@@ -194,7 +193,7 @@ fn propose(
     } else if is_up {
         all.replicas().max(replicas)
     } else if missing.count == 0 {
-        // Of pods that do not serve yet nothing is said, so they are not counted either.
+        // Unready pods contribute no metrics, so they are not counted.
         all.replicas()
     } else {
         all.replicas().min(replicas)
@@ -204,7 +203,7 @@ fn propose(
     Ok(Proposal { replicas: wanted, why, shown: shown(measured, resource, container, goal) })
 }
 
-/// What was measured, as Kubernetes shows it.
+/// The current metrics in Kubernetes' status format.
 fn shown(measured: Sum, resource: Resource, container: Option<&str>, goal: Goal) -> Value {
     let (name, average) = (resource.as_str(), measured.used / u128::from(measured.count.max(1)));
     let average = match resource {
@@ -223,7 +222,7 @@ fn shown(measured: Sum, resource: Resource, container: Option<&str>, goal: Goal)
     }
 }
 
-/// What some pods use together, and should.
+/// Total usage and target of a group of pods.
 #[derive(Debug, Clone, Copy, Default)]
 struct Sum {
     count: u32,
@@ -254,13 +253,13 @@ impl Sum {
         self.used.abs_diff(self.goal) * 1000 <= self.goal * u128::from(tolerance_permille)
     }
 
-    /// How many pods would use as much as they should.
+    /// The replica count that would meet the target.
     fn replicas(&self) -> u32 {
         u32::try_from((self.used * u128::from(self.count)).div_ceil(self.goal.max(1))).unwrap_or(u32::MAX)
     }
 }
 
-/// What the containers that count ask for.
+/// The requests of the selected containers.
 fn asked(asks: &Asks, resource: Resource, container: Option<&str>, goal: Goal) -> Result<u64, String> {
     let mut sum = 0_u64;
     for (name, asks) in asks.iter().filter(|(name, _)| container.is_none_or(|container| container == *name)) {
@@ -274,7 +273,7 @@ fn asked(asks: &Asks, resource: Resource, container: Option<&str>, goal: Goal) -
     Ok(sum)
 }
 
-/// What the containers that count use; `None`: one of them was not measured.
+/// The usage of the selected containers; `None` if any lacks metrics.
 fn used(pod: &Pod<'_>, resource: Resource, container: Option<&str>) -> Option<u64> {
     let uses = pod.uses?;
     let names = pod.asks.keys().filter(|name| container.is_none_or(|container| container == name.as_str()));
@@ -293,17 +292,17 @@ impl Past {
         self.asked.retain(|(at_ms, _)| is_known(*at_ms));
         self.changes.retain(|(at_ms, _)| is_known(*at_ms));
         if self.asked.is_empty() {
-            // Who begins to look does not know what was asked for before, and takes it for what there is.
+            // Earlier recommendations are unknown at first, so assume the current count.
             self.asked.push((now_ms, replicas));
         }
     }
 
-    /// The workload has another number of pods from now on.
+    /// Records a scale event.
     pub(super) fn scaled(&mut self, from: u32, to: u32, now_ms: u64) {
         self.changes.push((now_ms, i64::from(to) - i64::from(from)));
     }
 
-    /// The number that was asked for without fail for as long as the rules say.
+    /// The recommendation after applying the stabilization windows.
     fn steady(&mut self, scaler: &Autoscaler, replicas: u32, asked: u32, now_ms: u64) -> u32 {
         self.asked.push((now_ms, asked));
         let lately = |rules: &Rules| {
@@ -315,7 +314,7 @@ impl Past {
         if replicas < up { up } else { replicas.min(down) }
     }
 
-    /// How far the number gets now.
+    /// The count after applying the scaling policies' rate limits.
     fn reach(&self, scaler: &Autoscaler, replicas: u32, wanted: u32, now_ms: u64) -> u32 {
         let is_up = wanted > replicas;
         let rules = if is_up { &scaler.up } else { &scaler.down };

@@ -1,7 +1,7 @@
-//! A plan in the making: what the controllers ask for, before the scheduler has found nodes for it.
+//! The plan builder: collects the controllers' requests, then schedules pods.
 //!
-//! A plan holds [`MAX_WRITES`] writes. Once that many are certain, no further workload is looked at: what would be found there
-//! comes with the next plan, and to look for it in each would make a plan cost what all of them together do.
+//! A plan holds at most [`MAX_WRITES`] writes. Once it is full, the remaining workloads wait for the next plan. Otherwise each plan would
+//! cost as much as the whole backlog.
 
 use std::cell::OnceCell;
 use std::cmp::Reverse;
@@ -27,12 +27,12 @@ use crate::view::{PodSetView, SlotView, View, place};
 /// The most pods for which one plan preempts, since each may try all nodes; the rest comes with the next plan, at once.
 const MAX_PREEMPTIONS: usize = 64;
 
-/// What a pod that needs a node fills.
+/// The object that receives a pending pod's placement.
 #[derive(Debug, Clone)]
 pub(super) enum Target {
     /// A slot that is made with its placement, in one change.
     NewSlot(NameKey),
-    /// A slot, or a pod that nothing owns.
+    /// An existing slot or ownerless pod.
     There(ObjectKey),
 }
 
@@ -47,33 +47,33 @@ pub(super) struct PendingPod<'v> {
     pub(super) displaces: Option<Displaced>,
     /// The slot's one value.
     pub(super) sole: Option<Value>,
-    /// Whether the pod there must go even if no node will do for its successor.
+    /// Whether the current pod must stop even if its replacement is unschedulable.
     pub(super) evicted: bool,
     /// The nodes that have its data; `None`: it can run anywhere.
     pub(super) data_nodes: Option<&'v BTreeSet<NodeId>>,
 }
 
-/// A plan in the making.
+/// A plan under construction.
 #[derive(Debug)]
 pub(super) struct PlanBuilder<'v> {
     pub(super) view: &'v View,
-    /// Objects to make before any slot, and edits of objects.
+    /// Creations that precede any slot, and edits.
     pub(super) objects: Vec<Step>,
-    /// Objects whose incarnation ends.
+    /// Objects to delete.
     pub(super) ending: BTreeSet<ObjectKey>,
     /// Pods to place, the most important first.
     pub(super) pending_pods: Vec<PendingPod<'v>>,
-    /// Pods whose slots end or are filled again.
+    /// Pods whose slots are deleted or refilled.
     leaving: Vec<Leaving<'v>>,
-    /// How many of the wants make a slot: whether a node is found or not, each is a write.
+    /// How many pending pods create a slot. Each is a write, even if unschedulable.
     new_slots: usize,
-    /// Whether there is more to do than was looked at.
+    /// Whether work was left for the next plan.
     is_cut: bool,
-    /// Whether all nodes that are here have reported, once a workload has asked.
+    /// Whether all reachable nodes have reported; computed lazily.
     pub(super) are_all_heard: OnceCell<bool>,
     /// Events.
     pub(super) events: Vec<Event>,
-    /// When to look again.
+    /// When to reconcile again.
     pub(super) next: Option<Instant>,
 }
 
@@ -93,7 +93,7 @@ impl<'v> PlanBuilder<'v> {
         }
     }
 
-    /// Whether as many writes are certain as a plan may have.
+    /// Whether the write limit is reached.
     pub(super) fn is_full(&self) -> bool {
         self.objects.len() + self.ending.len() + self.new_slots >= MAX_WRITES
     }
@@ -103,7 +103,7 @@ impl<'v> PlanBuilder<'v> {
         self.is_cut = true;
     }
 
-    /// How many of so many new slots this plan may make.
+    /// Reserves up to `count` new slots and returns how many fit.
     pub(super) fn claim_new_slots(&mut self, count: usize) -> usize {
         let certain = self.objects.len() + self.ending.len() + self.new_slots;
         let allowed = count.min(MAX_WRITES.saturating_sub(certain));
@@ -112,12 +112,12 @@ impl<'v> PlanBuilder<'v> {
         allowed
     }
 
-    /// How much was asked for so far: more after each thing that is.
+    /// Counters that grow with every request to the builder.
     pub(super) fn size(&self) -> (usize, usize, usize, usize, bool) {
         (self.objects.len(), self.ending.len(), self.pending_pods.len(), self.events.len(), self.is_cut)
     }
 
-    /// Ends a slot; whether it was not to end already.
+    /// Deletes a slot. Returns false if its deletion was already planned.
     pub(super) fn end_slot(&mut self, slot: &'v SlotView, set: &'v PodSetView, workload: &'v ObjectKey) -> bool {
         let is_new = self.ending.insert(slot.key.clone());
         if is_new {
@@ -126,34 +126,34 @@ impl<'v> PlanBuilder<'v> {
         is_new
     }
 
-    /// Says that a pod's room is free for others.
+    /// Releases a pod's resources for other pods.
     pub(super) fn leaves(&mut self, slot: &'v SlotView, set: &'v PodSetView, workload: &'v ObjectKey) {
         self.leaving.extend(Leaving::of(slot, set, workload));
     }
 
-    /// Looks again at `at` or before.
+    /// Requeues no later than `at`.
     pub(super) fn look_again(&mut self, at: Instant) {
         self.next = Some(self.next.map_or(at, |next| next.min(at)));
     }
 
-    /// Looks again at a moment of the wall clock, in milliseconds since the Unix epoch, or before.
+    /// Requeues no later than a wall-clock time, in milliseconds since the Unix epoch.
     pub(super) fn look_again_at(&mut self, wall_ms: u64) {
         let now = self.view.now;
         self.look_again(now.mono + Duration::from_millis(wall_ms.saturating_sub(now.wall_ms)));
     }
 
-    /// Takes a slot's pod away, or what it waits for, and leaves it so for now.
+    /// Removes a slot's running or pending pod and suspends the slot.
     pub(super) fn rest(&mut self, slot: &SlotView) {
         let edits = vec![place(&Placement { rests: true, ..Placement::default() })];
         self.objects.push(Step::Edit { key: slot.key.clone(), edits });
     }
 
-    /// Takes a slot's pod away; it is filled again once that one has ended.
+    /// Removes a slot's pod. The slot is refilled once the pod has terminated.
     pub(super) fn empty(&mut self, slot: &SlotView) {
         self.objects.push(Step::Edit { key: slot.key.clone(), edits: vec![place(&Placement::default())] });
     }
 
-    /// Says of a workload that begins to run whether it was stored before the cluster could run its kind.
+    /// Emits an event if a starting workload was stored before the cluster supported its kind.
     pub(super) fn begins(&mut self, workload: &ObjectKey, born: Hlc) {
         if born.millis() < self.view.release.since_ms {
             let message = "it was stored before this cluster could run its kind, and is run from now on".to_owned();
@@ -161,7 +161,7 @@ impl<'v> PlanBuilder<'v> {
         }
     }
 
-    /// Says something about an object.
+    /// Emits an event about an object.
     pub(super) fn event(&mut self, about: &ObjectKey, warning: bool, reason: &str, message: String, source: &str) {
         let event = Event {
             kind: about.kind().to_string(),
@@ -179,7 +179,7 @@ impl<'v> PlanBuilder<'v> {
         self.events.push(event);
     }
 
-    /// Finds nodes, and puts the steps in order: what owns before what is owned, what is made before what ends.
+    /// Schedules pods and orders the steps: owners before dependents, creations before deletions.
     pub(super) fn finish(mut self) -> Plan {
         let mut plan = Plan { items: self.objects, next: self.next, is_cut: self.is_cut };
         let mut unschedulable = Vec::new();
@@ -192,7 +192,7 @@ impl<'v> PlanBuilder<'v> {
             let room = Room::new(self.view, self.leaving);
             unschedulable = place_all(&mut plan, self.view, room, volumes, &self.pending_pods, &mut self.events);
         }
-        // The children of what ends are over with it, but they are named all the same: each is one write and no more.
+        // Children are deleted with their owner anyway, but listing them costs only one write each.
         plan.items.extend(self.ending.into_iter().map(|key| Step::Delete { key }));
         if plan.items.len() > MAX_WRITES {
             plan.items.truncate(MAX_WRITES);
@@ -207,7 +207,7 @@ impl<'v> PlanBuilder<'v> {
     }
 }
 
-/// Places pods while the plan has room for their writes; says of those that no node will do for why not.
+/// Schedules pods until the plan is full, recording a reason for each unschedulable one.
 fn place_all(
     plan: &mut Plan,
     view: &View,
@@ -242,7 +242,7 @@ fn place_all(
             && node.is_none()
             && let Some((freed, victims)) = room.preempt(&ask)
         {
-            // No pod goes in a plan that has no room to place the one that it goes for.
+            // Preempt only if the plan also has room to place the preemptor.
             if !plan.items.is_empty() && plan.items.len() + victims.len() + notes >= MAX_WRITES {
                 plan.is_cut = true;
                 break;
@@ -272,14 +272,14 @@ fn place_all(
 }
 
 impl PendingPod<'_> {
-    /// What the scheduler is asked, its volumes aside. `place`: the name of its slot.
+    /// The scheduling request, without volumes. `place` is the slot's name.
     fn ask<'a>(&'a self, name: &'a str, place: &str) -> Ask<'a> {
         let PendingPod { needs, workload, avoid, data_nodes, .. } = *self;
         let index = place.parse().unwrap_or(0);
         Ask { name, index, needs, group: &self.group, workload, avoid, only: None, data_nodes }
     }
 
-    /// What to write when this node was found, or none.
+    /// The write for a scheduling result.
     fn step(&self, node: Option<NodeId>) -> Option<Step> {
         match &self.target {
             Target::NewSlot(name) => {
@@ -287,8 +287,8 @@ impl PendingPod<'_> {
                 Some(Step::Create { name: name.clone(), edits })
             }
             Target::There(key) if node.is_some() => {
-                // A pod is a value, so the same again would be the same pod. Whom it displaces is still said, so that this
-                // one may claim, and the pod that is there goes on until another serves.
+                // A placement value identifies a pod, so an equal value would be the same pod. The displaced pod is still recorded so that
+                // its node can claim the slot, and the current pod runs until another is ready.
                 let same = |sole: &Value| (sole.placement.node, sole.placement.displaces) == (node, self.displaces);
                 let again = self.sole.filter(same).is_some_and(|sole| !sole.placement.again);
                 let placement = Placement { node, displaces: self.displaces, again, ..Placement::default() };
@@ -302,13 +302,13 @@ impl PendingPod<'_> {
     }
 }
 
-/// The edit by which an object says which workload made it and looks after it.
+/// The edit that sets a workload as an object's controller.
 pub(super) fn made_by(workload: &ObjectKey, cluster: &ClusterId) -> Edit {
     let owners = serde_json::Value::from(vec![controller(workload, cluster)]).to_string();
     Edit::set(OWNERS_LEAF, skein_crdt_state::Scalar::Json(owners.into()))
 }
 
-/// The edit of one text field.
+/// The edit that sets a string field.
 pub(super) fn set_text(path: &str, text: &str) -> Edit {
     Edit::set(path, skein_crdt_state::Scalar::str(text))
 }

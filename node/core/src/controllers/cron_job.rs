@@ -1,5 +1,5 @@
-//! CronJobs: a Job for each time of the schedule, called by that time. Two leaders apart make the same one, and none makes it again
-//! once it is gone.
+//! CronJobs: one Job per scheduled time, named after that time. Concurrent leaders create the same Job, and a deleted one is never
+//! recreated.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ mod explain;
 mod status;
 
 const SOURCE: &str = "cronjob-controller";
-/// The annotation of a Job that says for which time it was made.
+/// The annotation with a Job's scheduled time.
 const SCHEDULED_ANNOTATION: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 /// CronJobs. They have no pods, their Jobs do.
@@ -43,17 +43,17 @@ pub(super) static KIND: WorkloadKind = WorkloadKind {
     status: status::status,
 };
 
-/// A CronJob as it is planned.
+/// A CronJob being reconciled.
 #[derive(Debug, Clone, Copy)]
 struct CronJob<'v> {
     key: &'v ObjectKey,
     spec: &'v CronJobSpec,
-    /// Its Jobs, also those that people made from it.
+    /// Its Jobs, including manually created ones.
     jobs: &'v [Arc<WorkloadView>],
 }
 
 impl<'v> CronJob<'v> {
-    /// `None`: it is none.
+    /// `None` for other kinds.
     fn of(view: &'v View, workload: &'v WorkloadView) -> Option<Self> {
         let spec = workload.spec.of_kind::<CronJobSpec>()?;
         Some(CronJob { key: &workload.key, spec, jobs: view.made_by(&workload.key) })
@@ -68,7 +68,7 @@ impl<'v> CronJob<'v> {
         self.jobs().filter(|(_, job)| job.end.is_none()).map(|(key, _)| key)
     }
 
-    /// What it did, as was noted and as its Jobs show.
+    /// Its run history, from its note and its Jobs.
     fn runs(self, now_ms: u64) -> Runs {
         let of_job = |(key, job): (&ObjectKey, &JobSpec)| Runs {
             scheduled_ms: scheduled_ms(self.key, key).filter(|at| *at <= now_ms).unwrap_or(0),
@@ -82,7 +82,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     let Some(cron_job) = CronJob::of(builder.view, workload) else { return };
     let spec = cron_job.spec;
     if spec.terminating {
-        // It goes after its Jobs; `garbage` sees to that.
+        // `garbage` deletes it once its Jobs are gone.
         return;
     }
     let_old_jobs_go(builder, cron_job);
@@ -96,7 +96,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     }
 }
 
-/// Keeps as many Jobs that have ended as were asked for, the latest.
+/// Deletes the oldest finished Jobs beyond the history limits.
 fn let_old_jobs_go(builder: &mut PlanBuilder<'_>, cron_job: CronJob<'_>) {
     for (is_complete, kept) in [(true, cron_job.spec.keeps_complete), (false, cron_job.spec.keeps_failed)] {
         let has_ended_so = |job: &JobSpec| job.end.as_ref().is_some_and(|end| end.is_complete == is_complete);
@@ -108,8 +108,8 @@ fn let_old_jobs_go(builder: &mut PlanBuilder<'_>, cron_job: CronJob<'_>) {
     }
 }
 
-/// The time for which a Job is to be made now, if there is one: the latest that has come. Those before it are not made up for, nor is any
-/// from before the CronJob had this schedule or the cluster could run it.
+/// The latest scheduled time that is due, if any. Earlier ones are skipped, as are times before the schedule was set or the cluster
+/// supported CronJobs.
 fn due(builder: &mut PlanBuilder<'_>, announced: &mut Announced, cron_job: CronJob<'_>, runs: Runs) -> Option<u64> {
     let (spec, view) = (cron_job.spec, builder.view);
     let now_ms = view.now.wall_ms;
@@ -146,7 +146,7 @@ fn due(builder: &mut PlanBuilder<'_>, announced: &mut Announced, cron_job: CronJ
     due_ms
 }
 
-/// Kubernetes' reason for an event about a schedule that says nothing.
+/// Kubernetes' event reason for an invalid schedule.
 fn reason_of(error: &ScheduleError) -> &'static str {
     match error {
         ScheduleError::NoSchedule(_) => "UnparseableSchedule",
@@ -158,7 +158,7 @@ fn make_job(builder: &mut PlanBuilder<'_>, cron_job: CronJob<'_>, due_ms: u64) {
     let (key, spec, view) = (cron_job.key, cron_job.spec, builder.view);
     let by_chance = if injected::is(Bug::JobsForAnyTime) { view.now.wall_ms % 97 } else { 0 };
     let Some(name) = job_name(key, due_ms + by_chance * MINUTE_MS) else { return };
-    // A name has a Job for its time once: whoever makes it in the first incarnation does not make it again.
+    // Only the first incarnation is ever created, so each scheduled time runs once.
     let job = name.with_incarnation(1);
     if view.workload(&job).is_some() {
         let message = format!("there is another Job {} already, so there is none for {}", job.name(), rfc3339(due_ms));

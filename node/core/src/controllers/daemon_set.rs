@@ -1,5 +1,5 @@
-//! DaemonSets. Each node runs its own pod and needs nobody for that: it writes its slot, which has the node's id for a name, under the
-//! newest template that it knows. The leader keeps the templates and moves slots on to a new one, a few at a time.
+//! DaemonSets. Each node starts its own pod without coordination: it writes a slot named by its id under the newest revision it knows. The
+//! leader maintains revisions and rolls slots to a new one, a few at a time.
 
 use std::collections::BTreeMap;
 
@@ -45,16 +45,16 @@ pub(super) static KIND: WorkloadKind = WorkloadKind {
 /// The slots of one node.
 #[derive(Default)]
 struct OnNode<'v> {
-    /// With the template in force.
+    /// In the current revision.
     new: Option<&'v SlotView>,
-    /// With those before.
+    /// In older revisions.
     old: Vec<(&'v PodSetView, &'v SlotView)>,
 }
 
 fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
     let Some(spec) = workload.spec.of_kind::<DaemonSetSpec>() else { return };
     if spec.common.terminating {
-        // It goes after its pods; `garbage` sees to that.
+        // `garbage` deletes it once its pods are gone.
         builder.ending.extend(workload.sets.iter().map(|set| set.key.clone()));
         return;
     }
@@ -83,7 +83,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     new_slots(builder, &workload.key, latest.key, None, latest.needs, None, count);
 }
 
-/// Moves nodes on to the template in force. Those that are lost follow once they are back, and hold nobody up.
+/// Rolls nodes to the current revision. Lost nodes do not block the rollout and follow when they return.
 fn update<'v>(
     builder: &mut PlanBuilder<'v>,
     workload: &'v WorkloadView,
@@ -129,7 +129,7 @@ fn update<'v>(
     }
 }
 
-/// How many nodes are here that are to run a pod and have not begun.
+/// How many reachable nodes should run a pod but have no slot yet.
 fn without_slot(view: &View, spec: &DaemonSetSpec, nodes: &BTreeMap<NodeId, OnNode<'_>>) -> u32 {
     let begins = |node: &&NodeView| {
         let taints = node.taints.iter().map(|(taint, _)| taint);
@@ -139,7 +139,7 @@ fn without_slot(view: &View, spec: &DaemonSetSpec, nodes: &BTreeMap<NodeId, OnNo
     u32::try_from(view.nodes.values().filter(begins).count()).unwrap_or(u32::MAX)
 }
 
-/// Looks again when a pod that is ready will have been for long enough.
+/// Requeues for when a ready pod reaches `minReadySeconds`.
 fn wait_for_min_ready(builder: &mut PlanBuilder<'_>, spec: &DaemonSetSpec, nodes: &[(&NodeId, &OnNode<'_>)]) {
     for slot in nodes.iter().flat_map(|(_, on)| on.new.iter().chain(on.old.iter().map(|(_, slot)| slot))) {
         if let Availability::From(at) = builder.view.availability(slot.pod.as_ref(), spec.common.min_ready_seconds) {

@@ -47,25 +47,25 @@ pub(super) static KIND: WorkloadKind = WorkloadKind {
     status: status::status,
 };
 
-/// A Deployment as it is planned.
+/// A Deployment being reconciled.
 #[derive(Debug, Clone, Copy)]
 struct Deployment<'v> {
     key: &'v ObjectKey,
     spec: &'v DeploymentSpec,
-    /// The key that the ReplicaSet of its template has or takes.
+    /// The key of the current template's ReplicaSet, which may not exist yet.
     current: &'v ObjectKey,
     replica_sets: &'v [PodSetView],
 }
 
 impl<'v> Deployment<'v> {
-    /// `None`: it is none.
+    /// `None` for other kinds.
     fn of(workload: &'v WorkloadView) -> Option<Self> {
         let spec = workload.spec.of_kind::<DeploymentSpec>()?;
         Some(Deployment { key: &workload.key, spec, current: &workload.current, replica_sets: &workload.sets })
     }
 }
 
-/// All old pods are to end before the first new one starts.
+/// Whether all old pods must terminate before a new one starts.
 fn awaits_ends(workload: &WorkloadView) -> bool {
     let Some(deployment) = Deployment::of(workload) else { return false };
     let current = deployment.replica_sets.iter().find(|set| set.key == *deployment.current);
@@ -77,7 +77,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     let Some(deployment) = Deployment::of(workload) else { return };
     let spec = deployment.spec;
     if spec.terminating {
-        // It goes after its ReplicaSets and their pods; `garbage` sees to that.
+        // `garbage` deletes it once its ReplicaSets and their pods are gone.
         builder.ending.extend(deployment.replica_sets.iter().map(|set| set.key.clone()));
         return;
     }
@@ -102,7 +102,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
         grow = rollout::roll(builder, deployment, current, &mut tally);
     }
     rollout::wait_for_min_ready(builder, deployment);
-    // What is still on its way may turn back, so a paused one lets nothing go.
+    // An unfinished rollout may be rolled back, so a paused Deployment prunes nothing.
     let limit = (!spec.paused).then_some(spec.revision_history_limit);
     let history = History { sets: deployment.replica_sets, change_cause: &spec.change_cause, limit };
     history::reconcile(builder, history, current);
@@ -119,7 +119,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     new_slots(builder, deployment.key, key, holder, needs, data_nodes, count);
 }
 
-/// Makes slots with the lowest numbers that are free, as far as the plan has room for them.
+/// Creates slots with the lowest free numbers, until the plan is full.
 pub(super) fn new_slots<'v>(
     builder: &mut PlanBuilder<'v>,
     workload: &'v ObjectKey,
@@ -137,7 +137,7 @@ pub(super) fn new_slots<'v>(
     }
 }
 
-/// A slot that is made of this number; the builder must have been asked whether there is room for it.
+/// Creates the slot with this number. The caller must have reserved room in the builder.
 pub(super) fn new_slot<'v>(
     workload: &'v ObjectKey,
     set: &ObjectKey,
@@ -158,7 +158,7 @@ pub(super) fn new_slot<'v>(
     }
 }
 
-/// Says how ReplicaSets were scaled.
+/// Emits ReplicaSet scaling events.
 fn events(builder: &mut PlanBuilder<'_>, deployment: Deployment<'_>, tally: &Tally) {
     for (name, from, to) in tally.scaled() {
         let direction = if to > from { "up" } else { "down" };

@@ -1,4 +1,4 @@
-//! Why a pod is where it is, or why it is nowhere: the controllers' reasons in sentences for people.
+//! Human-readable explanations of why a pod runs on its node or is pending.
 
 use std::time::Duration;
 
@@ -17,11 +17,11 @@ use crate::slot::{PodName, pod_name};
 use crate::status::{Phase, PodStatus};
 use crate::view::{PodSetView, PodView, SlotView, View, WorkloadView};
 
-/// The most pods of a workload of which is said what is wrong with them.
+/// Maximum number of pods explained per workload.
 const MAX_PODS_EXPLAINED: usize = 5;
 
-/// Why the pod of a slot, or an ownerless pod, is where it is; for each node why not, if it is nowhere. At least one
-/// sentence. Of a claim or a PersistentVolume: why it is bound as it is.
+/// Explains the placement of a slot's pod or an ownerless pod in at least one sentence, with a reason per node if it is pending. For a
+/// claim or PersistentVolume, explains the binding.
 #[must_use]
 pub fn explain(view: &View, key: &ObjectKey) -> Vec<String> {
     let of_storage = Volumes::new(view).explain(key);
@@ -154,7 +154,7 @@ fn of_status(name: &str, status: &PodStatus) -> String {
     [phase.to_owned()].into_iter().chain(detail).chain(containers).collect::<Vec<_>>().join(", ")
 }
 
-/// What keeps a workload from being as it was asked for. Nothing: this is the key of none, or it is not here.
+/// Explains what keeps a workload from its desired state. Empty if the key names no known workload.
 #[must_use]
 pub fn explain_workload(view: &View, key: &ObjectKey) -> Vec<String> {
     let Some(workload) = view.workload(key) else { return Vec::new() };
@@ -176,13 +176,13 @@ pub fn explain_workload(view: &View, key: &ObjectKey) -> Vec<String> {
     said
 }
 
-/// Whether there is nothing to say of a slot: its pod serves or has ended well, or it is not to have one.
+/// Whether a slot needs no explanation: its pod is ready, has succeeded, or is not wanted.
 fn is_fine(view: &View, slot: &SlotView) -> bool {
     let ended_well = |pod: &PodView| pod.status.as_ref().is_some_and(|status| status.phase == Phase::Succeeded);
     slot.pod.as_ref().map_or(slot.rests, |pod| view.is_ready(pod) || ended_well(pod))
 }
 
-/// How many pods of a workload serve.
+/// How many of a workload's pods are ready.
 pub(super) fn readiness(view: &View, workload: &WorkloadView) -> String {
     let pods = workload.sets.iter().flat_map(|set| &set.slots).filter_map(|slot| slot.pod.as_ref());
     let ready = pods.filter(|pod| view.is_ready(pod)).count();
@@ -207,7 +207,7 @@ fn of_condition(view: &View, policy: PartitionPolicy, condition: &Condition) -> 
     }
 }
 
-/// What a partition policy makes of a lost node, in this component.
+/// Explains how a partition policy treats a lost node in this component.
 fn of_policy(view: &View, policy: PartitionPolicy) -> String {
     let (name, here, seen) = (policy.as_str(), view.here, view.seen);
     let many = if view.has_half() { "half or more" } else { "fewer than half" };
@@ -229,7 +229,7 @@ fn of_policy(view: &View, policy: PartitionPolicy) -> String {
     }
 }
 
-/// Why a pod has no node: for each node why not.
+/// Explains why a pod is pending, node by node.
 fn waits(view: &View, needs: &PodNeeds, index: u32, home: &Home) -> Vec<String> {
     let room = Room::new(view, Vec::new());
     let mut said = vec!["It waits for a node.".to_owned()];
@@ -259,7 +259,7 @@ fn waits(view: &View, needs: &PodNeeds, index: u32, home: &Home) -> Vec<String> 
     said
 }
 
-/// What its priority means for a pod that waits. `None`: nobody gave it one.
+/// Explains a pending pod's priority, if it has one.
 fn of_priority(view: &View, needs: &PodNeeds) -> Option<String> {
     let (classes, name) = (&view.policies.priorities, &needs.priority_class);
     let Priority { value, preempts } = classes.of_pod(needs);

@@ -1,4 +1,4 @@
-//! Objects whose owners, which people wrote into them, are gone; and nodes' objects and pods that nothing owns.
+//! Garbage collection by owner references, Node objects, and scheduling of ownerless pods.
 
 use skein_crdt_state::ObjectKey;
 
@@ -8,7 +8,7 @@ use crate::model::terminating::set_finalizers;
 use crate::model::{PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
 use crate::view::{SoloView, View};
 
-/// Ends what lost its owners.
+/// Deletes objects whose owners are gone.
 pub(super) fn collect(builder: &mut PlanBuilder<'_>) {
     builder.ending.extend(builder.view.orphans.iter().cloned());
     if let Some(at) = builder.view.next_orphan {
@@ -23,7 +23,7 @@ pub(super) fn collect(builder: &mut PlanBuilder<'_>) {
     }
 }
 
-/// Whether a workload still has ReplicaSets or the like, or pods, or pods of its that are being stopped where that can be seen.
+/// Whether a workload still has pod sets, pods, or pods known to be terminating.
 fn has_pods(view: &View, key: &ObjectKey) -> bool {
     let prefix = format!("{key}/");
     let sets = view.sets_of(key).unwrap_or_default();
@@ -31,7 +31,7 @@ fn has_pods(view: &View, key: &ObjectKey) -> bool {
         || view.lingering.iter().any(|slot| slot.starts_with(&prefix))
 }
 
-/// Keeps one object for each node that is here and says what it is, and none for those that left.
+/// Keeps a Node object for each reachable node that has reported, and deletes those of nodes that left.
 pub(super) fn node_objects(builder: &mut PlanBuilder<'_>) {
     builder.ending.extend(builder.view.stale_nodes.iter().cloned());
     for node in builder.view.nodes.values().filter(|node| !node.lost) {

@@ -12,12 +12,11 @@ use skein_gossip::NodeId;
 use super::kind::{LINKS, WorkloadKind};
 use crate::slot::{self, Claims, SLOT_KIND};
 
-/// How long a pod runs on at most when nothing else of its workload serves: what it holds, such as a port of the host, may
-/// be what the others wait for.
+/// How long a pod keeps running while no other pod of its workload is ready. Bounded because the others may need its resources, such as a
+/// host port.
 pub const HANDOVER_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Whether the pod of a slot that is over may stop now. `serves` says whether the pod with this uid on this node is ready,
-/// as far as is known here.
+/// Whether the pod of a deleted slot may stop. `serves` tests whether the pod with a given uid and node is known to be ready.
 #[must_use]
 pub fn may_stop(store: &Store, claims: &Claims, slot: &ObjectKey, serves: impl Fn(&NodeId, &str) -> bool) -> bool {
     let Some(kind) = WorkloadKind::owning(slot) else { return true };
@@ -25,7 +24,7 @@ pub fn may_stop(store: &Store, claims: &Claims, slot: &ObjectKey, serves: impl F
     let Some(workload) = slot.outermost(LINKS).filter(|key| store.is_live(key)) else { return true };
     let Some(object) = store.object(&workload) else { return true };
     let spec = (kind.read)(object);
-    // One that goes after its pods needs none of them.
+    // A terminating workload needs no pods.
     if spec.is_terminating() || !spec.must_serve() {
         return true;
     }

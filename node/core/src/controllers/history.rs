@@ -1,4 +1,4 @@
-//! A workload's past templates: their numbers, and how many are kept.
+//! Revision history: numbering and pruning.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +9,17 @@ use super::builder::{PlanBuilder, set_text};
 use crate::model::workload::{CHANGE_CAUSE_ANNOTATION, REVISION_ANNOTATION};
 use crate::view::PodSetView;
 
-/// The templates that a workload had, each with its slots.
+/// A workload's revisions, each with its slots.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct History<'v> {
     pub(super) sets: &'v [PodSetView],
-    /// Why the last one came, as its users say.
+    /// The user-supplied change cause.
     pub(super) change_cause: &'v str,
     /// How many old ones are kept; `None`: all, for now.
     pub(super) limit: Option<usize>,
 }
 
-/// Numbers them and lets the oldest go that have no slots. `current`: that of the template in force, if there is one.
+/// Numbers revisions and prunes the oldest without slots. `current`: the current revision, if any.
 pub(super) fn reconcile(builder: &mut PlanBuilder<'_>, history: History<'_>, current: Option<&PodSetView>) {
     let revisions = revisions(history.sets, current);
     for set in history.sets {
@@ -36,7 +36,7 @@ pub(super) fn reconcile(builder: &mut PlanBuilder<'_>, history: History<'_>, cur
             builder.objects.push(Step::Edit { key: set.key.clone(), edits });
         }
     }
-    // What is still on its way may turn back, so the past is only let go when all is done.
+    // An unfinished rollout may be rolled back, so prune only once it is complete.
     let (Some(current), Some(limit)) = (current, history.limit) else { return };
     let mut old: Vec<&PodSetView> = history.sets.iter().filter(|set| set.key != current.key).collect();
     if old.iter().any(|set| !set.slots.is_empty()) {
@@ -47,7 +47,7 @@ pub(super) fn reconcile(builder: &mut PlanBuilder<'_>, history: History<'_>, cur
     builder.ending.extend(old.iter().take(surplus).map(|set| set.key.clone()));
 }
 
-/// The number that a new one takes.
+/// The next revision number.
 pub(super) fn next_revision(sets: &[PodSetView]) -> u64 {
     revisions(sets, None).values().max().copied().unwrap_or(0) + 1
 }
@@ -59,8 +59,8 @@ pub(super) fn annotation(name: &str) -> String {
     path
 }
 
-/// The number of each: as it is where that is unique, by birth where two sides of a partition gave the same one;
-/// that of the template in force is the greatest, also after a rollback.
+/// Assigns revision numbers. Unique ones are kept, and duplicates from a partition are ordered by creation time. The current revision has
+/// the highest, even after a rollback.
 fn revisions(sets: &[PodSetView], current: Option<&PodSetView>) -> BTreeMap<ObjectKey, u64> {
     let mut sets: Vec<&PodSetView> = sets.iter().collect();
     let is_current = |set: &PodSetView| current.is_some_and(|current| current.key == set.key);

@@ -42,7 +42,7 @@ pub(super) static KIND: WorkloadKind = WorkloadKind {
     status: status::status,
 };
 
-/// A Job as it is planned.
+/// A Job being reconciled.
 #[derive(Debug, Clone, Copy)]
 struct Job<'v> {
     key: &'v ObjectKey,
@@ -51,24 +51,24 @@ struct Job<'v> {
 }
 
 impl<'v> Job<'v> {
-    /// `None`: it is none.
+    /// `None` for other kinds.
     fn of(workload: &'v WorkloadView) -> Option<Self> {
         Some(Job { key: &workload.key, spec: workload.spec.of_kind::<JobSpec>()?, set: workload.sets.first()? })
     }
 }
 
-/// What became of a Job's indexes so far.
+/// The results of a Job's indexes so far.
 #[derive(Debug, Default)]
 struct Tally {
     /// Those that have succeeded.
     done: BTreeSet<u32>,
-    /// Those of which no other pod is tried.
+    /// Indexes that are no longer retried.
     given_up: BTreeSet<u32>,
     /// How many pods have failed.
     failures: u64,
-    /// How often containers were started again in pods that are there.
+    /// Container restarts in existing pods.
     restarts: u64,
-    /// Why the Job has failed, if a pod's end means that.
+    /// The reason, if a pod failure fails the whole Job.
     fatal: Option<Arc<str>>,
 }
 
@@ -95,7 +95,7 @@ impl Tally {
 fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
     let Some(job) = Job::of(workload) else { return };
     if job.spec.terminating {
-        // It goes after its pods; `garbage` sees to that.
+        // `garbage` deletes it once its pods are gone.
         for slot in &job.set.slots {
             builder.end_slot(slot, job.set, job.key);
         }
@@ -129,12 +129,12 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     run(builder, job, &tally);
 }
 
-/// Kubernetes' reason for the event, which is not that of the condition where all went well.
+/// Kubernetes' event reason, which on success differs from the condition's.
 fn event_reason(end: &JobEnd) -> &str {
     if end.is_complete { "Completed" } else { &end.reason }
 }
 
-/// Nothing of it runs any more, and it goes when its time is over.
+/// Stops a finished Job's pods and deletes it after its TTL.
 fn after_its_end(builder: &mut PlanBuilder<'_>, job: Job<'_>, end: &JobEnd) {
     put_to_rest(builder, job, |_| true);
     let Some(ttl_ms) = job.spec.ttl_ms else { return };
@@ -146,8 +146,7 @@ fn after_its_end(builder: &mut PlanBuilder<'_>, job: Job<'_>, end: &JobEnd) {
     }
 }
 
-/// Ends the pods of slots that have not ended, and fills these slots no more for now. What has ended stays for its logs, as long as its
-/// node is a member.
+/// Stops unfinished pods and suspends their slots. Finished pods are kept for their logs while their node is a member.
 fn put_to_rest(builder: &mut PlanBuilder<'_>, job: Job<'_>, of: impl Fn(&SlotView) -> bool) {
     let left = &builder.view.left;
     let stays = |slot: &SlotView| slot.has_ended() && slot.pod.as_ref().is_some_and(|pod| !left.contains(&pod.node));
@@ -167,7 +166,7 @@ fn run<'v>(builder: &mut PlanBuilder<'v>, job: Job<'v>, tally: &Tally) {
     if let Some(completions) = spec.completions {
         seats = seats.min((completions as usize).saturating_sub(over));
     } else if !tally.done.is_empty() {
-        // One has succeeded: what runs goes on, and nothing else begins.
+        // After the first success, running pods continue but no new ones start.
         holding.iter().filter(|slot| slot.pod.is_none()).for_each(|slot| builder.rest(slot));
         holding.retain(|slot| slot.pod.is_some() && !slot.has_ended());
         seats = holding.len().min(seats);
@@ -190,7 +189,7 @@ fn run<'v>(builder: &mut PlanBuilder<'v>, job: Job<'v>, tally: &Tally) {
     new_slots(builder, job.key, &set.key, Some(set), &set.spec.template.needs, data_nodes, missing);
 }
 
-/// Both sides of a partition may have run an index. One success counts, and people are told of the other.
+/// Both sides of a partition may have run an index. One success counts; the other is reported in an event.
 fn tell_of_second_runs(builder: &mut PlanBuilder<'_>, announced: &mut Announced, job: Job<'_>) {
     let twice = job.set.slots.iter().filter(|slot| slot.past.as_ref().is_some_and(|past| past.done_twice));
     let twice: BTreeSet<u32> = twice.map(|slot| slot.number).collect();

@@ -1,5 +1,4 @@
-//! The kinds of workloads. What is special about one is in its row and the file that the row is in; all else looks at workloads of any
-//! kind, and asks the row.
+//! The table of workload kinds. Kind-specific behaviour is in each entry and its module; all other code is generic.
 
 use std::fmt;
 
@@ -16,7 +15,7 @@ use crate::project::{Standing, Status};
 use crate::slot::PodName;
 use crate::view::{View, WorkloadView};
 
-/// How many links the key of a workload has: its namespace and itself.
+/// The number of segments in a workload's key: namespace and workload.
 pub(crate) const LINKS: usize = 2;
 
 /// All kinds, in the order in which their workloads are planned.
@@ -27,27 +26,27 @@ static KINDS: &[&WorkloadKind] =
 pub struct WorkloadKind {
     /// Its name with its group, such as `Deployment.apps`.
     pub name: &'static str,
-    /// The kind of what its slots belong to, such as one for each of its templates; `None`: they belong to the workload itself.
+    /// The kind that owns its slots, such as one object per template; `None` if the workload owns them.
     pub set_kind: Option<&'static str>,
-    /// From which release on it is run, see [`SPEAKS`](crate::node::SPEAKS): whoever leads must know it, whatever its release.
+    /// The first release that runs it, see [`SPEAKS`](crate::node::SPEAKS). Every possible leader must support it.
     pub since: u32,
-    /// Who tells events about it.
+    /// The source component of its events.
     pub controller: &'static str,
-    /// What its pods are called.
+    /// How its pods are named.
     pub pod_name: PodName,
-    /// Whether a pod may start only once the one before it in its place has ended.
+    /// Whether a pod must wait for its predecessor to terminate.
     pub is_one_at_a_time: bool,
-    /// Reads what one wants.
+    /// Parses the spec.
     pub(crate) read: fn(&ObjectState) -> Spec,
-    /// Whether one has to know which of its pods still run though nothing wants them any more.
+    /// Whether the workload needs to track its terminating pods.
     pub(crate) awaits_ends: fn(&WorkloadView) -> bool,
-    /// Adds to a pod's template what follows from the pod's slot; `None`: nothing does.
+    /// Adds slot-specific fields to a pod's template, if the kind has any.
     pub(crate) given: Option<fn(&Origin<'_>, &mut Value)>,
-    /// Asks for what must be written.
+    /// Plans the writes.
     pub(super) reconcile: for<'v> fn(&mut PlanBuilder<'v>, &mut Announced, &'v WorkloadView),
-    /// How one does, and what keeps it from being as it was asked for beside what is wrong with its pods.
+    /// Explains its state and what blocks it, other than pod failures.
     pub(super) explain: fn(&View, &WorkloadView) -> Vec<String>,
-    /// How one does, as Kubernetes shows it.
+    /// Computes its Kubernetes status.
     pub(crate) status: fn(&mut Standing<'_>) -> Status,
 }
 
@@ -56,18 +55,18 @@ pub(crate) struct Origin<'a> {
     pub(crate) cluster: ClusterId,
     /// Its workload.
     pub(crate) workload: &'a ObjectState,
-    /// What it fills.
+    /// Its slot.
     pub(crate) slot: &'a ObjectKey,
 }
 
-/// Adds to the template of a slot's pod what follows from the slot, if anything does.
+/// Adds any slot-specific fields to a pod's template.
 pub(crate) fn complete_template(store: &Store, slot: &ObjectKey, template: &mut Value) {
     let Some(given) = WorkloadKind::owning(slot).and_then(|kind| kind.given) else { return };
     let Some(workload) = slot.outermost(LINKS).and_then(|key| store.object(&key)) else { return };
     given(&Origin { cluster: store.cluster(), workload, slot }, template);
 }
 
-/// The map at a path. What is missing on the way is made, and what is no map gives way to one.
+/// The map at a path. Missing or non-map values along the path become maps.
 pub(super) fn map_at<'a>(mut value: &'a mut Value, path: &[&str]) -> Option<&'a mut Map<String, Value>> {
     for field in path {
         value = as_map(value)?.entry(*field).or_insert_with(|| json!({}));
@@ -83,13 +82,13 @@ fn as_map(value: &mut Value) -> Option<&mut Map<String, Value>> {
 }
 
 impl WorkloadKind {
-    /// The kind of the workload that this key names; `None`: it names none, or a part of one.
+    /// The kind of the workload with this key; `None` for any other object.
     #[must_use]
     pub fn of(key: &ObjectKey) -> Option<&'static WorkloadKind> {
         if key.segments().len() == LINKS { Self::owning(key) } else { None }
     }
 
-    /// The kind of the workload that this key names or that owns what it names; `None`: there is none.
+    /// The kind of the workload that has this key or owns the object, if any.
     #[must_use]
     pub fn owning(key: &ObjectKey) -> Option<&'static WorkloadKind> {
         let workload = key.segments().get(LINKS - 1)?;
@@ -102,30 +101,30 @@ impl WorkloadKind {
         KINDS.iter().any(|row| row.set_kind.unwrap_or(row.name) == kind.as_str())
     }
 
-    /// What clients take for the owner of a slot's pod: what the slot belongs to, unless that is only a template of the workload.
+    /// A pod's owner as shown to clients: the slot's owner, or the workload if that owner is only a revision.
     #[must_use]
     pub fn owner_of_pod(slot: &ObjectKey) -> Option<ObjectKey> {
         let owner = slot.owner()?;
         if owner.kind().as_str() == REVISION_KIND { slot.outermost(LINKS) } else { Some(owner) }
     }
 
-    /// Who made an object and looks after it, if that is a workload: as CronJobs do after their Jobs.
+    /// An object's controller, if it is a workload, such as a Job's CronJob.
     #[must_use]
     pub fn maker(object: &ObjectState) -> Option<OwnerReference> {
         OwnerReference::controller(object).filter(|maker| KINDS.iter().any(|kind| kind.name == maker.kind.as_str()))
     }
 
-    /// All of them.
+    /// All workload kinds.
     pub fn all() -> impl Iterator<Item = &'static WorkloadKind> {
         KINDS.iter().copied()
     }
 
-    /// Its place among all.
+    /// Its position in planning order.
     pub(crate) fn order(&self) -> usize {
         KINDS.iter().position(|kind| kind.name == self.name).unwrap_or(KINDS.len())
     }
 
-    /// Its name without its group, as people say it.
+    /// Its name without the API group.
     #[must_use]
     pub fn short_name(&self) -> &'static str {
         short_name(self.name)
@@ -144,7 +143,7 @@ impl PartialEq for WorkloadKind {
     }
 }
 
-/// A kind without its group, as people say it.
+/// A kind without its API group.
 pub(crate) fn short_name(kind: &str) -> &str {
     kind.split('.').next().unwrap_or(kind)
 }

@@ -1,4 +1,4 @@
-//! What is written and told of a pod that is preempted. Which pods are is decided by the scheduler.
+//! Writes and events for preempted pods. The scheduler selects the victims.
 
 use skein_crdt_state::ObjectKey;
 
@@ -24,7 +24,7 @@ pub(super) fn step(view: &View, victim: &Victim<'_>) -> Step {
     }
 }
 
-/// The event that says for which workload it goes: the pod that comes has no name yet.
+/// The preemption event. It names the workload, since the preempting pod has no name yet.
 pub(super) fn event(view: &View, victim: &Victim<'_>, by: &ObjectKey) -> Event {
     let (kind, namespace) = (short_name(by.kind().as_str()), by.namespace().unwrap_or_default());
     Event {

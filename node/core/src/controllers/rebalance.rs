@@ -85,7 +85,7 @@ struct Crowded<'v> {
 }
 
 impl<'v> Crowded<'v> {
-    /// One of the node that has most. `None` also while the workload is not at rest, and after a move of it has failed.
+    /// Picks a pod on the most crowded node. `None` also while the workload is changing, and after a failed move.
     fn of(view: &View, workload: &'v WorkloadView) -> Option<Self> {
         let set = workload.sets.iter().find(|set| set.key == workload.current)?;
         let (spec, needs) = (&workload.spec, &set.spec.template.needs);

@@ -19,15 +19,15 @@ use crate::slot::Displaced;
 use crate::status::Phase;
 use crate::view::{LOST_AFTER, NodeView, PodSetView, PodView, SlotView, View};
 
-/// How long an engine may be silent, on a node that is there, before its pods are replaced.
+/// How long a reachable node's engine may be unresponsive before its pods are replaced.
 pub(super) const ENGINE_GRACE: Duration = Duration::from_secs(30);
 
-/// How a slot is, as far as filling it goes.
+/// Whether and why a slot needs refilling.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Condition {
     /// It has a pod that stays.
     Held,
-    /// It has a pod that is replaced at this instant, if nothing gets better.
+    /// Its pod is replaced at this instant unless the cause clears.
     HeldUntil(Instant),
     /// No pod is there.
     Vacant,
@@ -43,7 +43,7 @@ pub(super) enum Condition {
     EvictedByTaint(Taint),
 }
 
-/// How a slot is.
+/// Evaluates a slot.
 pub(super) fn condition(view: &View, slot: &SlotView, needs: &PodNeeds) -> Condition {
     let Some(pod) = &slot.pod else { return Condition::Vacant };
     if view.left.contains(&pod.node) {
@@ -51,8 +51,7 @@ pub(super) fn condition(view: &View, slot: &SlotView, needs: &PodNeeds) -> Condi
     }
     let Some(node) = view.nodes.get(&pod.node) else { return Condition::Held };
     if node.lost {
-        // A node that others reach and this one does not has shown by its claim that the pod serves. Taking the slot from
-        // it again would go on for ever.
+        // The claim of a node that is reachable only through others proves that its pod is ready. Taking the slot again would loop forever.
         return if node.alive && pod.claimed { Condition::Held } else { lost(view, node, needs) };
     }
     if pod.has_ended() {
@@ -67,7 +66,7 @@ pub(super) fn condition(view: &View, slot: &SlotView, needs: &PodNeeds) -> Condi
 }
 
 fn lost(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition {
-    // Somebody who deletes the object of a node that is not there says that it will not come back.
+    // Deleting an unreachable node's object declares that it will not return.
     if node.given_up && !node.alive {
         return Condition::Gone;
     }
@@ -87,7 +86,7 @@ fn evicted_by_taint(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition
     result
 }
 
-/// How long a pod tolerates one of the taints that nodes get by themselves; `None`: for ever.
+/// How long a pod tolerates an automatic node taint; `None`: forever.
 fn grace(needs: &PodNeeds, taint: &str, default: Duration) -> Option<Duration> {
     match tolerance(&needs.tolerations, taint, "") {
         Tolerance::No => Some(default),
@@ -108,7 +107,7 @@ fn when(view: &View, at: Option<Instant>, condition: Condition) -> Condition {
     }
 }
 
-/// The one that comes first: a reason before a deadline before none.
+/// The more urgent condition: replace now, then a deadline, then neither.
 fn sooner(a: Condition, b: Condition) -> Condition {
     match (a, b) {
         (Condition::Held, b) => b,
@@ -119,7 +118,7 @@ fn sooner(a: Condition, b: Condition) -> Condition {
     }
 }
 
-/// What a policy says to replacing the pods of lost nodes.
+/// How many pods of lost nodes a policy allows to be replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Allowed {
     /// All are replaced.
@@ -130,7 +129,7 @@ pub(super) enum Allowed {
     None,
 }
 
-/// What a policy says to replacing the pods of lost nodes, in this component.
+/// Evaluates a partition policy in this component.
 pub(super) fn allowed(view: &View, policy: PartitionPolicy) -> Allowed {
     match policy {
         _ if injected::is(Bug::PolicyIgnored) => Allowed::All,
@@ -143,8 +142,7 @@ pub(super) fn allowed(view: &View, policy: PartitionPolicy) -> Allowed {
     }
 }
 
-/// Fills the slots of one workload that stay and need it. `sets`: the one whose pods matter most first; `growing`: new slots are made
-/// in the same plan.
+/// Refills a workload's remaining slots as needed. `sets`: most important first; `growing`: the same plan creates new slots.
 pub(super) fn workload<'v>(
     builder: &mut PlanBuilder<'v>,
     key: &'v ObjectKey,
@@ -203,7 +201,7 @@ pub(super) fn slots<'v>(
     }
 }
 
-/// Notes where a workload has data by now: where its pods have run. What was on a node that left is gone with it.
+/// Records the nodes where a workload's pods have run and so have data. Nodes that left are dropped.
 pub(super) fn note_data(
     builder: &mut PlanBuilder<'_>,
     key: &ObjectKey,
@@ -226,7 +224,7 @@ fn pod_is_here(view: &View, slot: &SlotView) -> bool {
     slot.pod.as_ref().is_some_and(|pod| !view.is_lost(&pod.node) && !pod.has_ended())
 }
 
-/// Asks for a pod in a slot. `displaced`: its node was lost, and may claim it back.
+/// Requests a pod for a slot. `displaced`: its node was lost and may claim it back.
 pub(super) fn fill<'v>(
     builder: &mut PlanBuilder<'v>,
     workload: &'v ObjectKey,

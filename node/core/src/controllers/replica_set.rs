@@ -1,4 +1,4 @@
-//! ReplicaSets that people made: as many slots as they ask for.
+//! Standalone ReplicaSets: one slot per replica.
 
 use super::announced::Announced;
 use super::builder::PlanBuilder;
@@ -34,7 +34,7 @@ pub(super) static KIND: WorkloadKind = WorkloadKind {
 fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
     let Some(set) = workload.sets.first() else { return };
     if set.spec.terminating {
-        // It goes after its pods; `garbage` sees to that.
+        // `garbage` deletes it once its pods are gone.
         for slot in &set.slots {
             builder.end_slot(slot, set, &set.key);
         }
@@ -54,7 +54,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     new_slots(builder, &set.key, &set.key, Some(set), &set.spec.template.needs, data_nodes, missing);
 }
 
-/// Its status, also of one that a Deployment owns.
+/// The status of a ReplicaSet, standalone or owned by a Deployment.
 pub(crate) fn status(standing: &mut Standing<'_>) -> Status {
     let object = standing.object;
     let count = standing.count(object.key(), PodSetSpec::of(object).min_ready_seconds);

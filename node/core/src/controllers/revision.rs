@@ -1,4 +1,4 @@
-//! Templates of workloads that keep each in a ControllerRevision, with the slots whose pods are made from it.
+//! ControllerRevisions: each stores one template of a workload and owns the slots created from it.
 
 use skein_crdt_state::{Edit, ObjectKey, Scalar, path};
 
@@ -16,19 +16,18 @@ use crate::view::{PodSetView, WorkloadView};
 pub(super) struct Revision<'v> {
     /// Its ControllerRevision, which may be made in this plan.
     pub(super) key: &'v ObjectKey,
-    /// What its pods ask of a node.
+    /// Its pods' scheduling requirements.
     pub(super) needs: &'v PodNeeds,
 }
 
 impl<'v> Revision<'v> {
-    /// That of slots which are there.
+    /// The revision of an existing pod set.
     pub(super) fn of(set: &'v PodSetView) -> Self {
         Revision { key: &set.key, needs: &set.spec.template.needs }
     }
 }
 
-/// The template in force. Keeps the past ones, and says so if the newest makes no sense; then the one before stays in force, and
-/// `None` means that there is none.
+/// The current revision; also maintains the history. If the newest template is invalid, warns and returns the previous revision, if any.
 pub(super) fn in_force<'v>(
     builder: &mut PlanBuilder<'v>,
     announced: &mut Announced,
@@ -55,7 +54,7 @@ pub(super) fn in_force<'v>(
     }
 }
 
-/// The newest template that is not the one in force, of those whose slots are there; else the newest of all.
+/// The newest non-current revision that has slots, else the newest of all.
 pub(super) fn before(workload: &WorkloadView) -> Option<&PodSetView> {
     let others = workload.sets.iter().filter(|set| set.key != workload.current);
     others.max_by_key(|set| (!set.slots.is_empty(), set.spec.revision, set.spec.born, &set.key))

@@ -1,7 +1,6 @@
-//! StatefulSets: a place for each number, whose pod keeps its name. A pod starts only once the one before it in its place has ended.
+//! StatefulSets: one pod with a stable name per ordinal. A pod starts only after its predecessor has terminated.
 //!
-//! The slots of a template belong to its ControllerRevision, so a place moves on to the next template by ending its slot there and
-//! making one here.
+//! Slots belong to a ControllerRevision, so an ordinal is updated by deleting its slot in the old revision and creating one in the new.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,25 +42,25 @@ pub(super) static KIND: WorkloadKind = WorkloadKind {
     status: status::status,
 };
 
-/// A slot with what it belongs to.
+/// A slot and its pod set.
 type SlotInSet<'v> = (&'v PodSetView, &'v SlotView);
 
-/// A StatefulSet as it is planned.
+/// A StatefulSet being reconciled.
 struct StatefulSet<'v> {
     key: &'v ObjectKey,
     spec: &'v StatefulSetSpec,
-    /// The template in force, and the one that pods have which are not updated yet.
+    /// The latest revision, and that of pods not yet updated.
     latest: Revision<'v>,
     before: Option<Revision<'v>>,
-    /// The slots that are there, by number.
+    /// Existing slots by ordinal.
     places: BTreeMap<u32, SlotInSet<'v>>,
-    /// The numbers of pods that still run though nothing wants them any more.
+    /// The ordinals of terminating pods.
     lingering: BTreeSet<u32>,
-    /// Whether all nodes that are here have reported what they run.
+    /// Whether all reachable nodes have reported their pods.
     are_all_heard: bool,
 }
 
-/// Whether a pod is to be started or is one too many: then it matters what is left of others.
+/// Whether a pod is missing or surplus, in which case terminating pods matter.
 fn awaits_ends(workload: &WorkloadView) -> bool {
     let Some(spec) = workload.spec.of_kind::<StatefulSetSpec>() else { return false };
     let slots = || workload.sets.iter().flat_map(|set| &set.slots);
@@ -72,7 +71,7 @@ fn awaits_ends(workload: &WorkloadView) -> bool {
 fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
     let Some(spec) = workload.spec.of_kind::<StatefulSetSpec>() else { return };
     if spec.common.terminating {
-        // It goes after its pods; `garbage` sees to that.
+        // `garbage` deletes it once its pods are gone.
         builder.ending.extend(workload.sets.iter().map(|set| set.key.clone()));
         return;
     }
@@ -95,7 +94,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     all.let_claims_go(builder);
 }
 
-/// The slots by number. Two sides of a partition may have made one of two templates each: the pod that serves stays, else the older.
+/// Slots by ordinal. A partition may leave two for one ordinal: the ready pod wins, else the older.
 fn places<'v>(builder: &mut PlanBuilder<'v>, workload: &'v WorkloadView) -> BTreeMap<u32, SlotInSet<'v>> {
     let mut all: Vec<SlotInSet<'v>> =
         workload.sets.iter().flat_map(|set| set.slots.iter().map(move |slot| (set, slot))).collect();
@@ -115,7 +114,7 @@ fn places<'v>(builder: &mut PlanBuilder<'v>, workload: &'v WorkloadView) -> BTre
     places
 }
 
-/// The numbers of a workload's pods that still run though nothing wants them any more.
+/// The ordinals of a workload's terminating pods.
 fn lingering(view: &View, workload: &ObjectKey) -> BTreeSet<u32> {
     let prefix = format!("{workload}/");
     let number = |slot: &String| slot.rsplit_once(':')?.1.split('@').next()?.parse().ok();
@@ -123,7 +122,7 @@ fn lingering(view: &View, workload: &ObjectKey) -> BTreeSet<u32> {
 }
 
 impl<'v> StatefulSet<'v> {
-    /// Sees to the pods that are wanted, the lowest first; where they come in order, until one does not serve yet. Whether all do.
+    /// Starts the desired pods, lowest first; if ordered, stops at the first unready one. Returns whether all are ready.
     fn fill(&self, builder: &mut PlanBuilder<'v>) -> bool {
         let mut all_serve = true;
         let wanted = self.spec.ordinals();
@@ -138,7 +137,7 @@ impl<'v> StatefulSet<'v> {
         all_serve
     }
 
-    /// Whether the pod of a number serves. If not, what can be done about it is asked for.
+    /// Whether an ordinal's pod is ready. If not, plans any step towards that.
     fn serves_or_starts(&self, builder: &mut PlanBuilder<'v>, ordinal: u32) -> bool {
         let template = self.before.filter(|_| !self.spec.is_updated(ordinal)).unwrap_or(self.latest);
         let may_start = !self.lingering.contains(&ordinal) && self.are_all_heard;
@@ -162,7 +161,7 @@ impl<'v> StatefulSet<'v> {
         }
         match condition {
             Condition::Vacant if !may_start => {}
-            // Its node is there, so it ends before the next one starts elsewhere.
+            // The node is reachable, so the pod terminates before its replacement starts.
             Condition::EvictedByTaint(_) => builder.empty(slot),
             _ => refill::slots(builder, self.key, self.spec.common.partition, data_nodes, [(set, slot)], false),
         }
@@ -180,13 +179,13 @@ impl<'v> StatefulSet<'v> {
         }
     }
 
-    /// Whether the pod of a slot may run where nobody can be told to stop it: then its name is not free.
+    /// Whether a slot's pod may still run on an unreachable node, so that its name is not free.
     fn is_out_of_reach(&self, view: &View, slot: &SlotView) -> bool {
         self.spec.common.partition == PartitionPolicy::Hold
             && slot.pod.as_ref().is_some_and(|pod| view.is_lost(&pod.node) && !view.is_gone(&pod.node))
     }
 
-    /// Lets go of pods beyond those that are wanted, the highest first; where they go in order, one after the other.
+    /// Deletes surplus pods, highest first; one at a time if ordered.
     fn shrink(&self, builder: &mut PlanBuilder<'v>) {
         let wanted = self.spec.ordinals();
         if self.spec.is_ordered && self.lingering.iter().any(|ordinal| !wanted.contains(ordinal)) {
@@ -203,7 +202,7 @@ impl<'v> StatefulSet<'v> {
         }
     }
 
-    /// Takes pods with an older template away, the highest first, as long as enough others serve.
+    /// Deletes outdated pods, highest first, while enough others are ready.
     fn update(&self, builder: &mut PlanBuilder<'v>) {
         if self.spec.common.is_on_delete {
             return;

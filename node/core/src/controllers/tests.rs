@@ -1,4 +1,4 @@
-//! What the controllers promise, as stories on the real store.
+//! Scenario tests of the controllers on the real store.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -1,8 +1,6 @@
-//! Workloads that had nothing to do when they were last looked at. While neither they nor what they can see of the nodes became
-//! different, and no time has come that was waited for, they have nothing to do still, and are not looked at.
+//! Skips workloads whose last reconcile was a no-op, until they or the relevant node state change or their requeue time arrives.
 //!
-//! In a large cluster that is nearly all of them nearly always. What a workload may depend on beyond itself is listed here;
-//! whoever lets a controller look at more must add it.
+//! In a large cluster this covers almost all workloads. Every external input of a controller must be listed here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +13,7 @@ use crate::model::quota::Quota;
 use crate::model::taint::Taint;
 use crate::view::{NodeView, Release, View, VolumeClaims, WorkloadView};
 
-/// The workloads that had nothing to do, and how all else was then.
+/// The idle workloads, and the cluster state in which they were idle.
 #[derive(Debug, Default)]
 pub(super) struct Unchanged {
     nodes: Vec<NodeFacts>,
@@ -29,7 +27,7 @@ pub(super) struct Unchanged {
     pub(super) workloads: Resting,
 }
 
-/// What decides about pods that a node has.
+/// The node state that affects scheduled pods.
 #[derive(Debug, PartialEq)]
 struct NodeFacts {
     id: NodeId,
@@ -41,7 +39,7 @@ struct NodeFacts {
     name: Arc<str>,
     labels: Arc<BTreeMap<String, String>>,
     engine_down_since: Option<Instant>,
-    /// Of a node that is lost: since when its grace runs.
+    /// For a lost node, the start of its grace period.
     silent_since: Option<Instant>,
     taints: Arc<[(Taint, Instant)]>,
 }
@@ -65,7 +63,7 @@ impl NodeFacts {
 }
 
 impl Unchanged {
-    /// A plan is made: what was noted counts if what all workloads depend on is as it was.
+    /// Starts a plan. Invalidates the cache if any shared input changed.
     pub(super) fn begin(&mut self, view: &View) {
         let facts = || view.nodes.values().map(NodeFacts::of);
         let same = (self.has_half, self.quorate) == (view.has_half(), view.quorate)
@@ -93,16 +91,16 @@ impl Unchanged {
     }
 }
 
-/// Workloads that had nothing to do.
+/// Workloads whose last reconcile was a no-op.
 #[derive(Debug, Default)]
 pub(super) struct Resting(BTreeMap<ObjectKey, Rested>);
 
-/// A workload that had nothing to do.
+/// A workload whose last reconcile was a no-op.
 #[derive(Debug)]
 struct Rested {
-    /// As it was.
+    /// Its state at that time.
     workload: Arc<WorkloadView>,
-    /// Those that it made, as they were.
+    /// The workloads it controlled at that time.
     made: Vec<Arc<WorkloadView>>,
     until: Option<Instant>,
 }
@@ -116,7 +114,7 @@ impl Rested {
 }
 
 impl Resting {
-    /// Plans a workload, unless it is known that nothing comes of it but when to look again.
+    /// Reconciles a workload unless the result is known to be only a requeue.
     pub(super) fn unless_unchanged<'v>(
         &mut self,
         builder: &mut PlanBuilder<'v>,
@@ -143,7 +141,7 @@ impl Resting {
         }
     }
 
-    /// Forgets all once there are fewer workloads than are noted: some are gone.
+    /// Clears the cache when it has more entries than there are workloads.
     fn sweep(&mut self, workloads: usize) {
         if self.0.len() > workloads {
             self.0.clear();

@@ -1,5 +1,5 @@
-//! Where pods can run by the volumes that they claim: a volume is a folder of one machine, that on which the first pod that uses it is
-//! placed, or a directory of a server. Which claim gets which PersistentVolume lives in `binding`.
+//! Volume constraints on scheduling. A volume is a directory on the node of its first pod, or on a server. See `binding` for how claims get
+//! PersistentVolumes.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,16 +21,16 @@ mod binding;
 /// The most writes for each claim of a pod that is placed: the two notes of a binding, and the node.
 pub(super) const WRITES_PER_CLAIM: usize = 3;
 
-/// Where a pod can run by its claims, and whether its quotas let it.
+/// Where a pod's claims and quotas allow it to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Home {
     /// Anywhere: it has none, or they have no data yet.
     Anywhere,
-    /// On the node that has its data alone.
+    /// Only on the node that has its data.
     On(NodeId),
     /// On these nodes, which can reach its PersistentVolumes.
     Among(BTreeSet<NodeId>),
-    /// Nowhere for now; why, in words for a person.
+    /// Nowhere for now, with a human-readable reason.
     Nowhere(String),
 }
 
@@ -44,7 +44,7 @@ impl Home {
         }
     }
 
-    /// Why a pod has no node; `None`: its volumes have no part in that.
+    /// Why a pod is unschedulable; `None` if volumes are not the cause.
     pub(super) fn why_not(&self, room: &Room<'_>, needs: &PodNeeds, index: u32) -> Option<String> {
         match self {
             Home::Anywhere => None,
@@ -55,7 +55,7 @@ impl Home {
     }
 }
 
-/// Which nodes have the data of claims, with what a plan adds to that.
+/// The locations of claims' data, including this plan's bindings.
 #[derive(Debug)]
 pub(super) struct Volumes<'v> {
     view: &'v View,
@@ -66,7 +66,7 @@ pub(super) struct Volumes<'v> {
     taken: BTreeSet<&'v ObjectKey>,
     /// The claims of the pods that this plan places.
     used: BTreeSet<NameKey>,
-    /// The slots and ownerless pods that use each claim; found once a claim is for one pod.
+    /// The slots and ownerless pods that use each claim; computed lazily for single-pod claims.
     users: OnceCell<BTreeMap<NameKey, Vec<&'v ObjectKey>>>,
 }
 
@@ -99,7 +99,7 @@ impl<'v> Volumes<'v> {
         }
     }
 
-    /// The names of what the pod in a place of a workload claims.
+    /// The claims of the pod in a workload's slot.
     pub(super) fn claimed(&self, workload: &ObjectKey, place: &str, needs: &PodNeeds) -> Vec<NameKey> {
         // Without quotas no pod of a StatefulSet comes before its claims.
         if needs.volume_claims.is_empty() && self.view.volume_claims.is_empty() && self.view.policies.quotas.is_empty()
@@ -113,7 +113,7 @@ impl<'v> Volumes<'v> {
         needs.volume_claims.iter().chain(own).map(|name| namespace.name_of_child(&kind, name)).collect()
     }
 
-    /// Where a pod can run that claims these. `slot`: what it fills, if that is there yet.
+    /// Where a pod with these claims can run. `slot`: its slot, if that exists yet.
     pub(super) fn home(&self, workload: &ObjectKey, claimed: &[NameKey], slot: Option<&ObjectKey>) -> Home {
         let (mut nodes, mut choices) = (BTreeSet::new(), Vec::new());
         for name in claimed {
@@ -176,7 +176,7 @@ impl<'v> Volumes<'v> {
             && self.node_of(&volume.key, volume.node).is_none_or(|home| home == node.id)
     }
 
-    /// What was on a node that left is gone with it.
+    /// Data on a node that left is lost.
     fn node_of(&self, key: &ObjectKey, noted: Option<NodeId>) -> Option<NodeId> {
         self.bound.get(key).copied().or(noted).filter(|node| !self.view.left.contains(node))
     }
@@ -214,7 +214,7 @@ impl<'v> Volumes<'v> {
         found
     }
 
-    /// A pod that claims these was placed: what has no data yet has it there from now on.
+    /// Binds a scheduled pod's unbound claims to its node.
     pub(super) fn bind(&mut self, claimed: &[NameKey], node: NodeId) -> Vec<Step> {
         let (view, mut steps) = (self.view, Vec::new());
         self.used.extend(claimed.iter().cloned());

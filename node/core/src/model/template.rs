@@ -23,7 +23,7 @@ pub struct PodTemplate {
     pub labels: BTreeMap<String, String>,
     /// Annotations of its pods.
     pub annotations: BTreeMap<String, String>,
-    /// What its pods ask of a node.
+    /// Its pods' scheduling requirements.
     pub needs: PodNeeds,
 }
 

@@ -178,7 +178,7 @@ impl ViewCache {
         taints.iter().map(|taint| (taint.clone(), *memory.taints.entry(taint.clone()).or_insert(now))).collect()
     }
 
-    /// Lets go of what is about objects that are gone.
+    /// Drops entries of deleted objects.
     pub(super) fn sweep(&mut self, changes: &Changes, live: impl Fn(&ObjectKey) -> bool) {
         if changes.everything {
             self.uids.retain(|key, _| live(key));

@@ -1,4 +1,4 @@
-//! What the autoscalers of a cluster scale: whose use must be known for that, and what is written and said once it is.
+//! Runs a cluster's autoscalers: finds the metrics they need, then produces edits, events and statuses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,37 +15,37 @@ use crate::model::{DEPLOYMENT_KIND, REPLICA_SET_KIND, STATEFUL_SET_KIND};
 use crate::status::Event;
 use crate::view::{PodView, View, WorkloadView};
 
-/// What can be scaled.
+/// The scalable kinds.
 const SCALED: [&str; 3] = [DEPLOYMENT_KIND, REPLICA_SET_KIND, STATEFUL_SET_KIND];
-/// From which release on all members know that a leader scales.
+/// The first release that supports autoscaling.
 const SINCE: u32 = 2;
-/// How long what is said of all autoscalers may be, in bytes: it goes into one report. Those beyond that scale and show nothing.
+/// Maximum bytes of all autoscaler statuses, since they share one report. Further autoscalers work but show no status.
 const MAX_STATUS_BYTES: usize = 48 * 1024;
 const SOURCE: &str = "horizontal-pod-autoscaler";
 
-/// What the autoscalers ask for.
+/// The result of an autoscaling pass.
 #[derive(Debug, Default)]
 pub(crate) struct Scaled {
-    /// The workloads that get another number of pods.
+    /// Changes to replica counts.
     pub(crate) edits: Vec<(ObjectKey, Edit)>,
     /// Events.
     pub(crate) events: Vec<Event>,
-    /// How each autoscaler does: its key, and its status as JSON.
+    /// Each autoscaler's key and JSON status.
     pub(crate) statuses: Vec<(String, String)>,
 }
 
-/// What a leader remembers of the autoscalers. One that has just begun scales nothing down for a while.
+/// The leader's autoscaler state. A new leader does not scale down for a while.
 #[derive(Debug, Default)]
 pub(in crate::controllers) struct Scalers(BTreeMap<ObjectKey, Known>);
 
 #[derive(Debug, Default)]
 struct Known {
     past: Past,
-    /// When it last changed a number, in milliseconds since the Unix epoch; 0: never since this node leads.
+    /// The last scale time in milliseconds since the Unix epoch; 0 if never under this leader.
     scaled_ms: u64,
 }
 
-/// The nodes that run what autoscalers look at. `None`: there is no autoscaler, or this part of the cluster is not to scale.
+/// The nodes that run autoscaled pods. `None` if there is no autoscaler or this partition must not scale.
 pub(crate) fn nodes_to_measure(view: &View, store: &Store) -> Option<BTreeSet<NodeId>> {
     let mut nodes = None;
     for object in all(view, store) {
@@ -56,7 +56,7 @@ pub(crate) fn nodes_to_measure(view: &View, store: &Store) -> Option<BTreeSet<No
     nodes
 }
 
-/// Decides how many pods each workload has that an autoscaler looks after. `uses` has what pods use, by their uids.
+/// Computes the replica count of each autoscaled workload. `uses` is keyed by pod uid.
 pub(crate) fn autoscale(view: &View, store: &Store, uses: &BTreeMap<String, Uses>, notes: &mut Notes) -> Scaled {
     let Scalers(known) = &mut notes.scalers;
     known.retain(|key, _| store.is_live(key));
@@ -112,7 +112,7 @@ fn one(
     decision.status(replicas, known.scaled_ms)
 }
 
-/// Says what keeps an autoscaler from its work, once.
+/// Emits a warning about a failing autoscaler once.
 fn complain(view: &View, key: &ObjectKey, known: &mut Known, reason: &str, message: &str, scaled: &mut Scaled) {
     if known.past.complaint != message {
         message.clone_into(&mut known.past.complaint);
@@ -120,14 +120,14 @@ fn complain(view: &View, key: &ObjectKey, known: &mut Known, reason: &str, messa
     }
 }
 
-/// The autoscalers that are to decide here.
+/// The autoscalers that are active in this partition.
 fn all<'a>(view: &View, store: &'a Store) -> Vec<&'a Arc<ObjectState>> {
-    // Where fewer than half of the nodes are, others may scale the same workloads.
+    // A minority partition does not scale, since another may scale the same workloads.
     let scales = view.has_half() && view.release.number >= SINCE;
     if scales { store.live(&Kind::new(AUTOSCALER_KIND)).collect() } else { Vec::new() }
 }
 
-/// What an autoscaler scales; `None`: there is no such workload.
+/// An autoscaler's target, if it exists.
 fn target<'v>(view: &'v View, key: &ObjectKey, scaler: &Autoscaler) -> Option<&'v WorkloadView> {
     let (kind, name) = &scaler.target;
     let is_meant = |workload: &&Arc<WorkloadView>| {
@@ -139,13 +139,13 @@ fn target<'v>(view: &'v View, key: &ObjectKey, scaler: &Autoscaler) -> Option<&'
     view.workloads.iter().find(is_meant).map(|workload| &**workload)
 }
 
-/// The pods of a workload that have a node and did not end, each with what its template belongs to.
+/// A workload's scheduled, non-terminated pods, each with the owner of its template.
 fn pods(workload: &WorkloadView) -> impl Iterator<Item = (&ObjectKey, &PodView)> {
     let slots = workload.sets.iter().flat_map(|set| set.slots.iter().map(move |slot| (&set.key, slot)));
     slots.filter_map(|(set, slot)| Some((set, slot.pod.as_ref()?))).filter(|(_, pod)| !pod.has_ended())
 }
 
-/// What the containers of a template ask for.
+/// The requests of a template's containers.
 fn asks_of(store: &Store, set: &ObjectKey) -> Asks {
     let json = store.object(set).map(|object| object.to_json()).unwrap_or_default();
     let containers = json.pointer("/spec/template/spec/containers").and_then(Value::as_array).into_iter().flatten();

@@ -1,4 +1,4 @@
-//! How many pods a workload gets, use by use.
+//! Tests of replica counts for given usage.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,7 +11,7 @@ use crate::model::autoscaler::AUTOSCALER_KIND;
 
 const MINUTE: u64 = 60_000;
 
-/// An autoscaler of 1 to 10 pods, with these fields more.
+/// An autoscaler of 1 to 10 pods, with extra fields.
 fn scaler(more: &Value) -> Autoscaler {
     let mut spec =
         json!({"minReplicas": 1, "maxReplicas": 10, "scaleTargetRef": {"kind": "Deployment", "name": "web"}});
@@ -26,7 +26,7 @@ fn metric(name: &str, target: &Value) -> Value {
     json!({"type": "Resource", "resource": {"name": name, "target": target}})
 }
 
-/// Millicores that each pod uses, of 1000 that it asks for; `None`: it was not measured.
+/// `uses`: each pod's millicores, out of 1000 requested; `None` if not measured.
 fn decide_by(scaler: &Autoscaler, uses: &[Option<u64>], now_ms: u64, past: &mut Past) -> Decision {
     let asks: Asks = [("web".to_owned(), [("cpu".to_owned(), 1000), ("memory".to_owned(), 100)].into())].into();
     let used = |millis: &u64| -> Uses {

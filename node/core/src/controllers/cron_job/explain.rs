@@ -1,4 +1,4 @@
-//! When a CronJob makes its next Job, and why it made none.
+//! Explains when a CronJob runs next, or why it did not run.
 
 use super::CronJob;
 use crate::model::cron_job::Concurrency;

@@ -1,4 +1,4 @@
-//! How a CronJob does, as Kubernetes shows it.
+//! The status of a CronJob.
 
 use serde_json::{Map, Value, json};
 

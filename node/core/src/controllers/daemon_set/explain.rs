@@ -3,7 +3,7 @@
 use crate::model::daemon::{DaemonSetSpec, runs_on};
 use crate::view::{NodeView, View, WorkloadView};
 
-/// The most nodes that are named.
+/// Maximum number of nodes listed.
 const MAX_NAMED: usize = 8;
 
 pub(super) fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! What the pods of a DaemonSet get beside their template.
+//! Fields added to the template of a DaemonSet's pods.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! What a node does about its own pod of a DaemonSet, whoever leads and whether anybody does.
+//! Node-local management of DaemonSet pods, which works without a leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use crate::slot::{self, Placement, SLOT_KIND, pod_uid};
 use crate::status::{Phase, PodStatus};
 use crate::view::place;
 
-/// How long a pod that its node refused, or that failed, is left before another is tried, in milliseconds.
+/// The delay before replacing a rejected or failed pod, in milliseconds.
 const RETRY_AFTER_MS: u64 = 30_000;
 
-/// A node that looks after its own pods.
+/// The node that manages its own DaemonSet pods.
 pub(crate) struct Host<'a> {
     pub(crate) id: NodeId,
     pub(crate) name: &'a str,
@@ -28,8 +28,8 @@ pub(crate) struct Host<'a> {
     pub(crate) wall_ms: u64,
 }
 
-/// What a node writes so that it runs its own pod of a DaemonSet if it is to have one, and when to look again although nothing
-/// happens, in milliseconds since the Unix epoch. `is_busy`: a pod of the DaemonSet is there; another waits for its end.
+/// The writes that reconcile this node's pod of a DaemonSet, and the requeue time in milliseconds since the Unix epoch. `is_busy`: a pod of
+/// the DaemonSet still exists, and a new one must wait for it.
 pub(crate) fn own_pod(
     store: &Store,
     workload: &ObjectState,
@@ -51,7 +51,7 @@ pub(crate) fn own_pod(
     let rank = |revision: &&&Arc<ObjectState>| {
         (revision.key().name() == in_force, PodSetSpec::of(revision).revision, revision.born())
     };
-    // The leader makes the one in force, and who is alone leads itself; of a template that makes no sense none is made.
+    // The leader creates the current revision, and an isolated node leads itself. An invalid template gets no revision.
     let is_valid = spec.common.selector.matches(&spec.common.template.labels);
     let known = revisions.iter().filter(|revision| !is_valid || revision.key().name() == in_force);
     let Some(newest) = known.max_by_key(rank).map(|revision| revision.key()) else {
@@ -64,7 +64,7 @@ pub(crate) fn own_pod(
     let (mut steps, mut next) = (Vec::new(), None);
     for slot in slots {
         match state_of(store, &slot, host) {
-            // Somebody has deleted its pod: the next one has the newest template.
+            // The pod was deleted: its replacement uses the newest template.
             State::Vacant if !slot.is_within(newest) => steps.push(Step::Delete { key: slot }),
             State::Vacant if is_busy => {}
             State::Vacant => steps.push(fill(slot, host, false)),
@@ -81,12 +81,12 @@ fn fill(slot: ObjectKey, host: &Host<'_>, again: bool) -> Step {
     Step::Edit { key: slot, edits: vec![place(&placement)] }
 }
 
-/// How a node's own slot is.
+/// The state of a node's own slot.
 enum State {
     Held,
     Vacant,
     Failed {
-        /// Until when no other pod is tried.
+        /// The end of the retry delay.
         until_ms: u64,
         again: bool,
     },

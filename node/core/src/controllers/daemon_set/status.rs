@@ -1,4 +1,4 @@
-//! How a DaemonSet does, as Kubernetes shows it.
+//! The status of a DaemonSet.
 
 use serde_json::Map;
 

@@ -1,4 +1,4 @@
-//! How a Deployment does, and what keeps it from being as it was asked for beside what is wrong with its pods.
+//! Explains a Deployment's state and what blocks it, other than pod failures.
 
 use super::Deployment;
 use crate::cause;
@@ -18,8 +18,7 @@ pub(super) fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {
     said
 }
 
-/// Whether a rolling update waits for ever: its new pods want ports of the host that its old ones have, and it may take none of
-/// these away before a new one serves.
+/// Whether a rolling update is deadlocked: new pods need the old pods' host ports, and no old pod may stop before a new one is ready.
 fn is_held_by_ports(room: &Room<'_>, deployment: Deployment<'_>) -> bool {
     let is_new = |set: &&PodSetView| set.key == *deployment.current;
     let lacks_ports = |set: &PodSetView| {

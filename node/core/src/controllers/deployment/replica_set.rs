@@ -9,7 +9,7 @@ use super::{Deployment, SOURCE};
 use crate::model::template::TEMPLATE_HASH_LABEL;
 use crate::model::workload::{CHANGE_CAUSE_ANNOTATION, REVISION_ANNOTATION};
 
-/// The most fields that are named when a merge made a template that nobody wrote.
+/// Maximum number of fields listed when a template results from merging concurrent edits.
 const MAX_FIELDS_NAMED: usize = 5;
 
 /// Makes the ReplicaSet of the Deployment's template. Its slots come in the same plan.
@@ -24,7 +24,7 @@ pub(super) fn create(builder: &mut PlanBuilder<'_>, deployment: Deployment<'_>) 
         builder.event(deployment.key, true, "TemplateMerged", message, SOURCE);
     }
     let mut leaves = spec.copied.clone();
-    // An empty map is one leaf, which must not stay beside the label that comes into it.
+    // An empty map is a leaf of its own, which must be removed when a label is added.
     leaves.remove("spec.selector.matchLabels");
     let mut set = |map: &str, name: &str, value: &str| {
         let mut path = map.to_owned();

@@ -16,15 +16,15 @@ use super::Deployment;
 use crate::model::workload::DeploymentSpec;
 use crate::view::{Availability, PodSetView, PodView, SlotView, View};
 
-/// How long a slot that goes anyway waits for one that stays to become available, from when that one was placed.
+/// How long a surplus slot waits for a remaining one to become available, counted from the latter's placement.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What a Deployment's ReplicaSets have, and what they will have.
+/// Slot counts of a Deployment's ReplicaSets, before and after the plan.
 #[derive(Debug)]
 pub(super) struct Tally {
     /// Live slots by ReplicaSet, before and after.
     slots: BTreeMap<ObjectKey, (usize, usize)>,
-    /// Slots that are available, of those that stay.
+    /// Available slots among those that remain.
     available: BTreeMap<ObjectKey, usize>,
 }
 
@@ -101,8 +101,8 @@ pub(super) fn roll<'v>(
     let total = tally.total();
     let missing = replicas.saturating_sub(tally.slots_of(key));
     let grow = missing.min((replicas + surge).saturating_sub(total));
-    // What the rollout may take away now: as in Kubernetes, new pods that are not available yet are not counted upon, so
-    // that a template whose pods never get ready takes no more than maxUnavailable of the old ones along.
+    // The scale-down budget. As in Kubernetes, unavailable new pods do not count, so a template that never gets ready removes at most
+    // maxUnavailable old pods.
     let mut budget = total.saturating_sub(floor + tally.unavailable_of(key));
     let mut old: Vec<&PodSetView> = deployment.replica_sets.iter().filter(|set| set.key != *key).collect();
     old.sort_by_key(|set| (set.spec.revision, set.spec.born, &set.key));
@@ -166,14 +166,14 @@ pub(super) fn hold<'v>(builder: &mut PlanBuilder<'v>, deployment: Deployment<'v>
     tally.grow(&newest.key, missing)
 }
 
-/// The ReplicaSet that holds the place of the current one while there is none: the newest with slots, else the newest.
+/// The fallback when there is no current ReplicaSet: the newest with slots, else the newest.
 pub(super) fn newest(deployment: Deployment<'_>) -> Option<&PodSetView> {
     let order = |set: &&PodSetView| (!set.slots.is_empty(), set.spec.revision, set.spec.born, set.key.clone());
     deployment.replica_sets.iter().max_by_key(order)
 }
 
-/// Takes a ReplicaSet's slots from the highest down until `keep` are left. One that is available waits while those that
-/// stay have not become available, unless there is no hope for them.
+/// Deletes slots, highest first, until `keep` remain. An available slot waits for the remaining ones while they can still be expected to
+/// become available.
 fn shrink<'v>(
     builder: &mut PlanBuilder<'v>,
     deployment: Deployment<'v>,
@@ -198,7 +198,7 @@ fn shrink<'v>(
     }
 }
 
-/// Replicas, how many more there may be, and how many must be available.
+/// Replicas, maximum surge and minimum available.
 fn bounds(spec: &DeploymentSpec) -> (usize, usize, usize) {
     let (surge, unavailable) = spec.strategy.bounds(spec.replicas);
     let replicas = spec.replicas as usize + usize::from(injected::is(Bug::OneTooMany));
@@ -209,13 +209,13 @@ fn is_available(builder: &PlanBuilder<'_>, deployment: Deployment<'_>, slot: &Sl
     builder.view.availability(slot.pod.as_ref(), deployment.spec.min_ready_seconds) == Availability::Yes
 }
 
-/// Until when a pod that is not available may be expected to become it.
+/// Until when an unavailable pod is expected to become available.
 fn hope(view: &View, pod: &PodView) -> Option<Instant> {
     let until = pod.first_seen + PATIENCE;
     (until > view.now.mono && !view.is_lost(&pod.node) && !pod.has_ended() && !pod.is_failing()).then_some(until)
 }
 
-/// Looks again when a pod that is ready will have been for long enough.
+/// Requeues for when a ready pod reaches `minReadySeconds`.
 pub(super) fn wait_for_min_ready(builder: &mut PlanBuilder<'_>, deployment: Deployment<'_>) {
     for slot in deployment.replica_sets.iter().flat_map(|set| &set.slots) {
         if let Availability::From(at) = builder.view.availability(slot.pod.as_ref(), deployment.spec.min_ready_seconds)

@@ -1,4 +1,4 @@
-//! How a Deployment does: counted from the pods of its ReplicaSets, with the conditions that Kubernetes has.
+//! The status and conditions of a Deployment, computed from the pods of its ReplicaSets.
 
 use serde_json::{Map, Value, json};
 use skein_crdt_state::{ObjectState, Scalar};
@@ -21,7 +21,7 @@ pub(super) fn status(standing: &mut Standing<'_>) -> Status {
             (updated, current) = (count, store.object(set));
         }
     }
-    // It may take no old pod away before a new one serves.
+    // No old pod may stop before a new one is ready.
     let are_ports_held = spec.strategy.bounds(spec.replicas).1 == 0
         && all.replicas > updated.replicas
         && current.is_some_and(|set| standing.troubles.lack_ports(set.key()));
@@ -58,16 +58,16 @@ fn deadline_s(object: &ObjectState) -> u64 {
     seconds.and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or(DEFAULT_DEADLINE_S)
 }
 
-/// How far a Deployment has got.
+/// A Deployment's rollout progress.
 struct Rollout<'a> {
     wanted: u64,
     max_unavailable: u64,
     paused: bool,
     /// The ReplicaSet of the newest template, if there is one.
     current: Option<&'a str>,
-    /// What keeps the newest pods from being as they were asked for; empty: nothing that is known.
+    /// What blocks the newest pods; empty if unknown.
     why: String,
-    /// When it last got further.
+    /// The time of the last progress.
     progress_ms: u64,
     deadline_ms: u64,
     wall_ms: u64,
@@ -80,7 +80,7 @@ impl Rollout<'_> {
         self.updated.replicas == self.wanted && self.all.replicas == self.wanted && self.all.available == self.wanted
     }
 
-    /// When it will have made no progress for too long.
+    /// The progress deadline.
     fn due_ms(&self) -> Option<u64> {
         let ends_ms = self.progress_ms.saturating_add(self.deadline_ms);
         (!self.is_complete() && !self.paused && ends_ms > self.wall_ms).then_some(ends_ms)

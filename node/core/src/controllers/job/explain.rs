@@ -1,4 +1,4 @@
-//! What keeps a Job from ending.
+//! Explains why a Job has not finished.
 
 use super::Job;
 use crate::model::job::write_indexes;

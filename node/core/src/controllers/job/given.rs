@@ -1,4 +1,4 @@
-//! What the pods of a Job get beside their template: labels by which they are found, and in an indexed Job their index.
+//! Fields added to the template of a Job's pods: selector labels and, if indexed, the completion index.
 
 use serde_json::{Value, json};
 use skein_crdt_state::Scalar;
@@ -40,7 +40,7 @@ pub(super) fn give(of: &Origin<'_>, template: &mut Value) {
     }
 }
 
-/// A variable of that name that its author wrote stays.
+/// Adds the index variable unless the user defined it.
 fn tell_index(container: &mut Value, index: &str) {
     let Some(fields) = container.as_object_mut() else { return };
     let Some(variables) = fields.entry("env").or_insert_with(|| json!([])).as_array_mut() else { return };

@@ -1,4 +1,4 @@
-//! What the end of a Job's pod means, and when the Job itself has ended.
+//! Evaluates pod outcomes and decides when a Job has finished.
 
 use super::{Job, Tally};
 use crate::controllers::builder::PlanBuilder;
@@ -8,7 +8,7 @@ use crate::slot::pod_name;
 use crate::status::{ContainerPhase, ContainerStatus, Phase, PodStatus};
 use crate::view::{SlotView, View};
 
-/// What the end of a slot's pod means, if it has ended and nobody has written that down.
+/// The outcome of a slot's pod, if it has terminated and is not recorded yet.
 pub(super) fn news(view: &View, spec: &JobSpec, slot: &SlotView) -> Option<Ended> {
     let pod = slot.pod.as_ref().filter(|pod| pod.has_ended())?;
     let status = pod.status.as_deref()?;
@@ -44,9 +44,9 @@ fn ended_ms(status: &PodStatus) -> u64 {
     ends.max().unwrap_or(0).max(status.started_at_ms).max(status.ready_changed_ms)
 }
 
-/// What follows from the failure of a pod, by the first rule that is about it, and why in Kubernetes' words.
+/// The action of the first failure rule that matches, with Kubernetes' message.
 fn action(rules: &[FailureRule], status: &PodStatus, name: impl Fn() -> String) -> (FailureAction, String) {
-    // What its node never began has not failed: it is tried elsewhere.
+    // A pod that its node never started has not failed; it is retried elsewhere.
     let disrupted = is_disrupted(status);
     for (n, rule) in rules.iter().enumerate() {
         let matching = match &rule.on {
@@ -82,7 +82,7 @@ fn is_disrupted(status: &PodStatus) -> bool {
     !status.reason.is_empty() && status.containers.iter().all(|container| exit_code(container).is_none())
 }
 
-/// How a Job ends now, if it does; if not, it is looked at again when its time is up.
+/// The Job's result if it finishes now. Otherwise requeues for its deadline.
 pub(super) fn end(builder: &mut PlanBuilder<'_>, job: Job<'_>, tally: &Tally) -> Option<JobEnd> {
     let (spec, now_ms) = (job.spec, builder.view.now.wall_ms);
     let failed = |reason: &str, message: &str| {

@@ -1,4 +1,4 @@
-//! How a Job does, as Kubernetes shows it: counted from its slots.
+//! The status of a Job, computed from its slots.
 
 use serde_json::{Map, Value, json};
 

@@ -1,4 +1,4 @@
-//! The volumes that each pod of a StatefulSet claims for itself. They stay when their pods go, unless it was asked otherwise.
+//! Per-pod volume claims of a StatefulSet. By default they outlive their pods.
 
 use skein_crdt_state::Kind;
 
@@ -9,8 +9,8 @@ use crate::model::volume_claim::VOLUME_CLAIM_KIND;
 use crate::scheduler::quotas::claim_refusal;
 
 impl StatefulSet<'_> {
-    /// Whether all is there that the pod of a number claims. What is missing is made. What a quota refuses counts as there, so
-    /// that there is a pod which waits for it and says why.
+    /// Whether all claims of an ordinal exist; creates missing ones. A claim rejected by a quota counts as existing, so that a pending pod
+    /// shows the reason.
     pub(super) fn has_claims(&self, builder: &mut PlanBuilder<'_>, ordinal: u32) -> bool {
         let Some(namespace) = self.key.owner() else { return false };
         let mut has_all = true;
@@ -39,7 +39,7 @@ impl StatefulSet<'_> {
         has_all
     }
 
-    /// Lets go of the claims of pods that are not wanted any more and are gone, if that was asked for.
+    /// Deletes the claims of scaled-down, terminated pods if the retention policy requires it.
     pub(super) fn let_claims_go(&self, builder: &mut PlanBuilder<'_>) {
         if !self.spec.claims_go_with_pods {
             return;

@@ -1,4 +1,4 @@
-//! How a StatefulSet does, and which of its pods the others wait for.
+//! Explains a StatefulSet's state and which pod blocks the others.
 
 use super::{StatefulSetSpec, lingering};
 use crate::controllers::explain::readiness;

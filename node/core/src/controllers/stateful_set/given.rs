@@ -1,5 +1,4 @@
-//! What the pods of a StatefulSet get beside their template: a host name that stays, below the name of its headless Service, and the
-//! volumes that each claims for itself.
+//! Fields added to the template of a StatefulSet's pods: a stable hostname under the headless Service, and per-pod volume claims.
 
 use serde_json::{Value, json};
 use skein_crdt_state::Scalar;
@@ -22,7 +21,7 @@ pub(super) fn give(of: &Origin<'_>, template: &mut Value) {
     spec.insert("hostname".into(), name.into());
     for claim in ClaimTemplate::list(of.workload) {
         let Some(volumes) = spec.entry("volumes").or_insert_with(|| json!([])).as_array_mut() else { continue };
-        // What a pod claims for itself goes before a volume of that name in the template.
+        // A per-pod claim overrides a template volume of the same name.
         volumes.retain(|volume| volume["name"] != claim.name.as_str());
         let claimed = claim.claim(of.workload.key().name(), number);
         volumes.push(json!({"name": claim.name, "persistentVolumeClaim": {"claimName": claimed}}));

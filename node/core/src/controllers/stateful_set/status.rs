@@ -1,4 +1,4 @@
-//! How a StatefulSet does, as Kubernetes shows it.
+//! The status of a StatefulSet.
 
 use serde_json::{Map, Value};
 

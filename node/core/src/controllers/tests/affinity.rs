@@ -77,7 +77,7 @@ fn lose(world: &mut World, nodes: &[usize]) {
     world.live(|_| true);
 }
 
-/// A pod waits, and its condition or `skein why` says this.
+/// Asserts that a pod is pending with this reason in its condition or `skein why`.
 #[track_caller]
 pub(super) fn waits_for(world: &mut World, reason: &str) {
     let (slot, message) = world.unschedulable.clone().pop_first().expect("a pod waits");

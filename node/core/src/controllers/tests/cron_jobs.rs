@@ -1,4 +1,4 @@
-//! CronJobs: one Job for each time, whoever leads.
+//! CronJobs: one Job per scheduled time, across leader changes.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The first full minute after worlds begin, in minutes since the Unix epoch.
 const FIRST: u64 = 28_333_334;
 
-/// A CronJob that is due each minute unless it says otherwise.
+/// A CronJob that runs every minute by default.
 fn cron_job(world: &mut World, more: &Value) -> ObjectKey {
     let template =
         json!({"metadata": {"labels": {"app": "sum"}}, "spec": {"containers": [{"name": "sum", "image": "sum:1"}]}});

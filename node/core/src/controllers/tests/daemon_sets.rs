@@ -41,7 +41,7 @@ fn each_node_that_matches_runs_one_and_needs_no_leader_once_it_has_the_template(
     assert!(!world.run_daemons(), "it is there");
     let name = world.names().remove(0);
     assert!(name.starts_with("agent-") && name.len() <= "agent-".len() + 8, "{name}");
-    // Whoever does not match any more ends its own.
+    // A node that no longer matches stops its own pod.
     world.apply(&key, &agent("agent:1", json!({"spec": {"template": {"spec": {"nodeSelector": {"number": "2"}}}}})));
     world.run_daemons();
     assert_eq!(world.spread(), [0, 0, 0]);

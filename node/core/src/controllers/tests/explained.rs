@@ -1,4 +1,4 @@
-//! What people are told when they ask why a pod is where it is.
+//! Tests of placement explanations.
 
 use std::time::Duration;
 

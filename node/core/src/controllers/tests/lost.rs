@@ -1,4 +1,4 @@
-//! What happens to the pods of nodes that are lost, by partition policy, and of nodes that repel them.
+//! Pods on lost nodes under each partition policy, and eviction by taints.
 
 use std::time::Duration;
 
@@ -231,7 +231,7 @@ fn a_taint_moves_pods_away_and_keeps_new_ones_out() {
     world.settle();
     assert_eq!(world.spread()[1], 0);
     assert_eq!(world.pods().len(), 3);
-    // Where nothing else will do the pods go all the same, and wait.
+    // The pods are evicted even if no other node fits, and stay pending.
     for n in ["n0", "n2"] {
         let node = world.store.current_incarnation(&NameKey::root(&Kind::new("Node"), n)).unwrap();
         world.edit(&node, &[taint("NoExecute")]);

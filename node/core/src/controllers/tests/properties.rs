@@ -1,4 +1,4 @@
-//! What holds for all clusters, rollouts and partitions.
+//! Property tests over clusters, rollouts and partitions.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::world::{World, deployment};
 use crate::controllers::Step;
 use crate::status::Phase;
 
-/// A Deployment of `image` that asks for so much of a core.
+/// A Deployment of `image` with a CPU request.
 fn web(replicas: u32, image: &str, surge: &Value, unavailable: &Value, cpu_millis: u64) -> Value {
     let more = json!({"spec": {
         "strategy": {"rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}},
@@ -23,7 +23,7 @@ fn bound() -> impl Strategy<Value = Value> {
     prop_oneof![(0..4_u32).prop_map(|n| json!(n)), (0..101_u32).prop_map(|n| json!(format!("{n}%")))]
 }
 
-/// How many more there may be and how many must serve, by Kubernetes' rounding.
+/// Maximum surge and minimum available, with Kubernetes' rounding.
 fn limits(replicas: u32, surge: &Value, unavailable: &Value) -> (usize, usize) {
     let part = |value: &Value, up: bool| match value {
         Value::String(text) => {

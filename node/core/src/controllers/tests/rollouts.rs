@@ -287,7 +287,7 @@ fn objects_whose_owners_are_gone_are_collected_and_others_are_not() {
     world.delete(&owner);
     world.settle();
     assert!(!world.store.is_live(&ours) && world.store.is_live(&unknown));
-    // An owner that nobody knows may be on its way from a peer; after half a minute it is not.
+    // An unknown owner may still be replicating; the grace period is half a minute.
     for _ in 0..4 {
         world.pass(Duration::from_secs(10));
         world.settle();
@@ -295,8 +295,7 @@ fn objects_whose_owners_are_gone_are_collected_and_others_are_not() {
     assert!(!world.store.is_live(&unknown) && world.store.is_live(&free));
 }
 
-/// The only disk that had the ReplicaSet was damaged. What makes it again may be on its way for a moment; then its slot counts for
-/// nobody and is ended, however often the leader changes.
+/// The only disk with the ReplicaSet was damaged. After a short grace period its slot is deleted, however often the leader changes.
 #[test]
 fn a_slot_whose_replica_set_is_missing_is_collected() {
     let mut world = World::new(2);

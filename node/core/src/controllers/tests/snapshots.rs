@@ -1,5 +1,5 @@
-//! What is taken over from the snapshot before is what a look at everything shows, and what is not looked at since it was quiet
-//! changes no plan. The world checks both at every step; here it is driven through anything.
+//! Incremental snapshots equal full ones, and skipping unchanged workloads changes no plan. The fixture checks both at every step; these
+//! tests drive it with random events.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::view::View;
 
 const NODES: usize = 4;
 
-/// Something that happens.
+/// A random test step.
 #[derive(Debug, Clone)]
 enum Event {
     Apply { name: usize, kind: usize, replicas: u32, image: u32 },
@@ -119,7 +119,7 @@ fn happens(world: &mut World, event: &Event) {
     }
 }
 
-/// Somebody writes an owner into an object: one of the objects that are there, or one that nobody knows.
+/// Adds an owner reference to an existing or unknown object.
 fn own(world: &mut World, name: usize, owner: &Index) {
     let keys: Vec<ObjectKey> = world.store.objects().map(|object| object.key().clone()).collect();
     let owner = owner.get(&keys);
@@ -158,7 +158,7 @@ fn some_pod(world: &mut World, which: &Index, act: impl FnOnce(&mut World, &Obje
     }
 }
 
-/// What a snapshot says of nodes and slots, without the times at which this node first saw something.
+/// A snapshot's nodes and slots, without local first-seen times.
 fn said(view: &View) -> impl PartialEq + std::fmt::Debug + use<> {
     let nodes = view.nodes.values().map(|node| (node.name.clone(), node.used.clone(), node.taints.len(), node.lost));
     let pod = |pod: &crate::view::PodView| (pod.node, pod.write, pod.status.clone(), pod.claimed);
@@ -180,7 +180,7 @@ proptest! {
             world.plan();
         }
         let view = world.view();
-        // Since when an owner is not known is this leader's own sighting.
+        // The time since an owner has been unknown is local to this leader.
         let mut first = world.first_view();
         first.orphans.clone_from(&view.orphans);
         for (node, known) in first.nodes.values_mut().zip(view.nodes.values()) {

@@ -1,4 +1,4 @@
-//! Objects that go after what depends on them.
+//! Foreground deletion.
 
 use std::time::Duration;
 
@@ -106,7 +106,7 @@ fn an_owner_goes_after_what_blocks_it_and_keeps_its_other_finalizers() {
     assert!(!world.store.is_live(&blocking) && world.store.is_live(&shared), "another owner holds it");
     let finalizers = world.store.object(&owner).unwrap().get("metadata.finalizers").cloned();
     assert_eq!(finalizers, Some(Scalar::Json(r#"["example.org/mine"]"#.into())));
-    // Without any other it goes itself, and what does not block goes with it.
+    // Without other finalizers it is deleted, along with non-blocking dependents.
     let free = owned_by(&world, &other, false);
     let free = world.create_in("ConfigMap", "free", &free);
     close(&mut world, &other, &[]);

@@ -1,4 +1,4 @@
-//! A small cluster for tests: the real store, the real view, and agents that do what they are told.
+//! A small test cluster: the real store and view, with fake agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -102,7 +102,7 @@ impl World {
         world
     }
 
-    /// The same cluster as another node knows it, from now on apart.
+    /// A copy of the cluster on another node, partitioned from this one.
     pub(crate) fn fork(&self, me: usize) -> Self {
         let mut store = new_store(&self.keys, me, 200);
         for envelope in &self.log {
@@ -124,7 +124,7 @@ impl World {
         }
     }
 
-    /// Learns all that the other side wrote and said.
+    /// Merges the other side's writes and reports.
     pub(crate) fn learn(&mut self, other: &World) {
         for envelope in &other.log {
             if !self.log.contains(envelope) {
@@ -138,7 +138,7 @@ impl World {
         self.keys[n].node_id()
     }
 
-    /// A node says what it has.
+    /// Reports a node's capacity.
     pub(crate) fn say_node(&mut self, n: usize, change: impl FnOnce(&mut Capacity)) {
         let mut capacity =
             Capacity { ready: true, max_pods: 110, cpu_millis: 4000, memory_bytes: 4 << 30, ..Capacity::default() };
@@ -202,7 +202,7 @@ impl World {
         self.create(&Self::namespace().name_of_child(&Kind::new(kind), name), object)
     }
 
-    /// Makes an object what it should be.
+    /// Updates an object to this value.
     pub(crate) fn apply(&mut self, key: &ObjectKey, object: &Value) {
         let old = self.store.object(key).unwrap().leaves().clone();
         let new = layout().flatten(key.kind(), object, &old).unwrap();
@@ -219,7 +219,7 @@ impl World {
         self.log.extend(envelope);
     }
 
-    /// Time passes; those who are here stay in touch.
+    /// Advances time; reachable nodes stay in contact.
     pub(crate) fn pass(&mut self, time: Duration) {
         self.now.mono += time;
         self.now.wall_ms += u64::try_from(time.as_millis()).unwrap();
@@ -260,7 +260,7 @@ impl World {
         }
     }
 
-    /// What the leader sees. It is the same whether all is looked at or only what became different.
+    /// The leader's view. Asserts that incremental and full builds agree.
     pub(crate) fn view(&mut self) -> View {
         let changes = self.store.drain_changes();
         self.cache.note(&changes);
@@ -276,20 +276,19 @@ impl World {
         view
     }
 
-    /// What a leader sees that has never looked before: it has its own times for when something was first seen.
+    /// The view of a new leader, which has its own first-seen times.
     pub(crate) fn first_view(&self) -> View {
         View::build(&self.store, &self.component(), self.now, &mut ViewCache::default())
     }
 
-    /// The plan that the leader makes now, not carried out. It is the same whether the leader knows what need not be looked
-    /// at or not.
+    /// The current plan, not applied. Asserts that skipping unchanged workloads does not affect it.
     pub(crate) fn plan(&mut self) -> Plan {
         let view = self.view();
         let mut again = reconcile(&view, &mut Notes::default());
         let plan = reconcile(&view, &mut self.notes);
         again.items.retain(|step| !matches!(step, Step::Event(_)));
         let said = plan.items.iter().filter(|step| !matches!(step, Step::Event(_)));
-        // What a plan that was cut off repeats, only who said it before can.
+        // A truncated plan repeats earlier messages, which a new leader lacks.
         assert!(
             plan.is_cut || said.eq(&again.items),
             "not looking at what is quiet changes a plan:\n{plan:#?}\n{again:#?}"
@@ -347,7 +346,7 @@ impl World {
         self.run_pods(|_| true);
     }
 
-    /// A pod's node says how it is.
+    /// Reports a pod's status.
     pub(crate) fn say_pod(&mut self, slot: &ObjectKey, pod: &PodView, phase: Phase, ready: bool) {
         let n = self.keys.iter().position(|keys| keys.node_id() == pod.node).unwrap();
         let same = pod.status.as_ref().is_some_and(|status| (status.phase, status.ready) == (phase, ready));
@@ -365,7 +364,7 @@ impl World {
         self.say(n, &format!("pod/{}", pod.uid), &postcard::to_stdvec(&status).unwrap());
     }
 
-    /// A pod's node says what its only container does, which has not run yet.
+    /// Reports the state of a pod's only container, which has not run yet.
     pub(crate) fn say_container(&mut self, slot: &ObjectKey, pod: &PodView, container: ContainerStatus) {
         let n = self.keys.iter().position(|keys| keys.node_id() == pod.node).unwrap();
         let (slot, write) = (slot.to_string(), pod.write.to_string());
@@ -373,7 +372,7 @@ impl World {
         self.say(n, &format!("pod/{}", pod.uid), &postcard::to_stdvec(&status).unwrap());
     }
 
-    /// A node says nothing more of a pod.
+    /// Retracts a pod's report.
     pub(crate) fn retract_pod(&mut self, pod: &PodView) {
         let n = self.keys.iter().position(|keys| keys.node_id() == pod.node).unwrap();
         self.say(n, &format!("pod/{}", pod.uid), &[]);
@@ -392,7 +391,7 @@ impl World {
         panic!("it does not settle");
     }
 
-    /// The nodes that are here see to their own pods of DaemonSets; whether one of them wrote anything.
+    /// Reachable nodes reconcile their DaemonSet pods. Returns whether any wrote.
     pub(crate) fn run_daemons(&mut self) -> bool {
         let kind = Kind::new("DaemonSet.apps");
         let workloads: Vec<Arc<ObjectState>> = self.store.live(&kind).cloned().collect();
@@ -429,7 +428,7 @@ impl World {
         panic!("it does not settle");
     }
 
-    /// What the pods on nodes that are here are called, in the order of their names.
+    /// The sorted names of pods on reachable nodes.
     pub(crate) fn names(&mut self) -> Vec<String> {
         let cluster = self.store.cluster();
         let mut names: Vec<String> =
@@ -455,7 +454,7 @@ impl World {
     }
 }
 
-/// A Deployment as people write it.
+/// A Deployment manifest.
 pub(crate) fn deployment(replicas: u32, image: &str, more: Value) -> Value {
     let mut object = json!({
         "spec": {

@@ -10,11 +10,11 @@ use crate::model::persistent_volume::{PersistentVolume, UNSUPPORTED};
 use crate::model::volume_claim::{VolumeClaim, note_network_claims};
 use crate::view::{SECOND_RELEASE, VolumeClaimView, WorkloadView};
 
-/// The most volumes of which is said why they do not match a claim.
+/// Maximum number of mismatching volumes explained per claim.
 const MAX_EXPLAINED: usize = 8;
 
 impl<'v> Volumes<'v> {
-    /// Binds the claims that wait for no pod, deletes the volumes that go with their claims, and notes which workloads can move.
+    /// Binds immediate claims, deletes volumes reclaimed with their claims, and records which workloads can move.
     pub(in crate::controllers) fn reconcile(&mut self) -> Vec<Step> {
         let view = self.view;
         let volumes = &view.policies.volumes;
@@ -75,7 +75,7 @@ impl<'v> Volumes<'v> {
         Ok(matching)
     }
 
-    /// Writes what is missing of a binding.
+    /// Completes a binding.
     pub(super) fn give(&mut self, known: &VolumeClaimView, volume: &'v PersistentVolume) -> Vec<Step> {
         let mut steps = Vec::new();
         if !self.taken.insert(&volume.key) {
@@ -91,11 +91,11 @@ impl<'v> Volumes<'v> {
         steps
     }
 
-    /// Notes whether all claims of a workload are on the network, if that is news. Those that have no volume say nothing.
+    /// Records whether all of a workload's claims are network volumes, if that changed. Unbound claims are ignored.
     fn note_network(&self, workload: &'v WorkloadView) -> Option<Step> {
         let names = self.claims_of(workload).into_iter().flat_map(|(_, claims)| claims);
         let is_on_network = |known: &VolumeClaimView| match self.volume_of(known) {
-            // Under `alive` two pods may run at once, which a claim for one writer must be spared.
+            // Under `alive` two pods may run at once, which is unsafe for a single-writer claim.
             Ok(Some(volume)) => Some(
                 volume.is_on_network() && (workload.kind.is_one_at_a_time || known.claim.request.is_for_many_nodes()),
             ),
@@ -106,7 +106,7 @@ impl<'v> Volumes<'v> {
             .then(|| Step::Edit { key: workload.key.clone(), edits: vec![note_network_claims(are_all)] })
     }
 
-    /// How a claim or a PersistentVolume stands, and why. Nothing: the key is of neither.
+    /// Explains the state of a claim or PersistentVolume. Empty for other keys.
     pub(in crate::controllers) fn explain(&self, key: &ObjectKey) -> Vec<String> {
         if let Some(known) = self.view.volume_claims.get(&key.name_key()) {
             return self.explain_claim(known);
