@@ -1,7 +1,7 @@
-//! The HTTP shell of the daemon: Kubernetes' REST over TLS and over a Unix socket, and skein's own verbs on the socket.
+//! The daemon's HTTP layer: Kubernetes' REST API over TLS and a Unix socket, and skein's own verbs on the socket.
 //!
-//! What Kubernetes' API means (routes, patches, defaults, tables, messages) lives in `skein-kube`; what is true lives
-//! behind [`backend::Backend`]. Here is how bytes become calls and answers.
+//! API semantics (routes, patches, defaults, tables, messages) are in `skein-kube`, and state is behind [`backend::Backend`]. This module
+//! handles requests and responses.
 
 pub mod access;
 pub mod admin;

@@ -59,38 +59,38 @@ use token::{JoinToken, ParseTokenError};
 /// The most addresses that are remembered of one peer.
 pub(crate) const MAX_ADDRESSES: usize = 16;
 
-/// What `skein up` and `skein join` ask for.
+/// The options of `skein up` and `skein join`.
 #[derive(Debug, Clone)]
 pub struct DaemonConfig {
-    /// Where everything is kept.
+    /// The data directory.
     pub data_dir: PathBuf,
-    /// Where peers connect to.
+    /// The listen address for peers.
     pub listen: SocketAddr,
-    /// Where clients connect to.
+    /// The listen address for clients.
     pub api: SocketAddr,
-    /// What peers are told to connect to, if that is not what is listened on.
+    /// The addresses advertised to peers, if not the listen address.
     pub advertise: Vec<SocketAddr>,
-    /// What runs containers.
+    /// The container runtime.
     pub runtime: RuntimeKind,
-    /// Where Docker's engine is, if not where it usually is.
+    /// Overrides the Docker endpoint.
     pub docker_host: Option<String>,
-    /// What a new cluster takes the addresses of pods and Services from, if not what is free.
+    /// A new cluster's address range for pods and Services; by default a free one.
     pub pod_range: Option<PodRange>,
     /// The node's name; the machine's if there is none.
     pub name: Option<String>,
-    /// The token to join with; without one a cluster is founded, or gone on with.
+    /// The join token. Without one, a cluster is created or resumed.
     pub join: Option<String>,
     /// Give up the cluster that the data directory belongs to, if it is another one.
     pub discard: bool,
-    /// What opens the data directory; the key file beside it if nothing is said.
+    /// Unseals the data directory; by default the key file beside it.
     pub opener: Option<Opener>,
     /// The daemon's version.
     pub version: String,
-    /// Which rule it breaks, in builds with the feature `injected-bugs`; all others break none.
+    /// The bug to inject. Has no effect without the feature `injected-bugs`.
     pub injected: Option<injected::Bug>,
 }
 
-/// Why the daemon did not start, or stopped. The text is for whoever started it.
+/// Why the daemon failed to start or stopped. Messages are user-facing.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
     /// The data directory.
@@ -102,7 +102,7 @@ pub enum DaemonError {
     /// The token.
     #[error(transparent)]
     Token(#[from] ParseTokenError),
-    /// Nobody let it in.
+    /// Joining failed.
     #[error("this machine was not admitted: {0}")]
     Join(#[from] JoinError),
     /// The network.
@@ -120,7 +120,7 @@ pub enum DaemonError {
     /// The container runtime.
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
-    /// The state on disk does not fit.
+    /// The state on disk is unusable.
     #[error(transparent)]
     Start(#[from] StartError),
     /// It belongs to another cluster.
@@ -138,15 +138,15 @@ pub enum DaemonError {
     /// The machine's own name cannot be used and none was given.
     #[error("this machine's name cannot be read; give the node one with --name")]
     Name,
-    /// Something that the operating system refused.
+    /// An operating system error.
     #[error("{0}")]
     System(#[from] std::io::Error),
 }
 
-/// Runs until it is told to stop (SIGINT, SIGTERM) or has left its cluster.
+/// Runs until SIGINT or SIGTERM, or until the node leaves its cluster.
 ///
 /// # Errors
-/// When it cannot start. What it wrote until then is what the next start goes on with.
+/// When it cannot start. The next start resumes from what was written.
 pub async fn run(config: DaemonConfig) -> Result<(), DaemonError> {
     open_files::raise();
     identity::create_directory(&config.data_dir)?;
@@ -182,11 +182,11 @@ pub async fn run(config: DaemonConfig) -> Result<(), DaemonError> {
     assemble(config, Startup { keys, seal, entry, database, rows, access, net, stop }, events).await
 }
 
-/// What a data directory has of a cluster.
+/// A data directory's existing cluster membership.
 struct Known {
-    /// The cluster that it goes on with.
+    /// The cluster to resume.
     goes_on: Option<ClusterFile>,
-    /// The one that it gives up once another has let this node in.
+    /// The cluster to discard once another has admitted this node.
     given_up: Option<String>,
 }
 
@@ -197,7 +197,7 @@ fn known_cluster(config: &DaemonConfig, token: Option<&JoinToken>) -> Result<Kno
     if config.discard {
         return Ok(Known { goes_on: None, given_up: Some(file.cluster.clone()) });
     }
-    // A token of its own cluster says nothing new: it goes on.
+    // A token for the current cluster just resumes it.
     if token.cluster.to_string() == file.cluster {
         return Ok(Known { goes_on: Some(file.clone()), given_up: None });
     }

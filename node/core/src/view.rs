@@ -1,7 +1,6 @@
-//! What the controllers look at: a typed snapshot of the store and of who is here.
+//! The controllers' input: a typed snapshot of the store and of node liveness.
 //!
-//! How it is taken lives in `build`; what is the same as in the snapshot before is shared with it, through [`ViewCache`].
-//! Nothing here decides anything.
+//! `build` takes it, sharing unchanged parts with the previous snapshot through [`ViewCache`]. This module makes no decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,13 +38,13 @@ pub use cache::ViewCache;
 pub use policies::Policies;
 pub use volumes::{VolumeClaimView, VolumeClaims};
 
-/// A node that was not heard of for this long is lost, if the pod does not say otherwise.
+/// A node is lost after this long without contact, unless a pod's toleration overrides it.
 pub const LOST_AFTER: Duration = Duration::from_millis(1500);
 
 /// The release that brought sidecars, readiness gates, persistent volumes and ephemeral storage.
 pub(crate) const SECOND_RELEASE: u32 = 2;
 
-/// Who is here, as this node's failure detector says.
+/// The reachable part of the cluster, according to this node's failure detector.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Component {
     /// This node.
@@ -56,13 +55,13 @@ pub struct Component {
     pub last_contact: BTreeMap<NodeId, Instant>,
     /// The members that were seen within 24 hours and did not leave.
     pub seen_24h: BTreeSet<NodeId>,
-    /// Whether more than half of the voters are behind this leader.
+    /// Whether a majority of voters supports this leader.
     pub quorate: bool,
-    /// What all members understand.
+    /// The release that all members support.
     pub release: Release,
 }
 
-/// What all members understand, since they agreed on it.
+/// The release that all members have agreed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Release {
     /// See [`SPEAKS`](crate::node::SPEAKS).
@@ -80,11 +79,11 @@ pub struct View {
     pub cluster: ClusterId,
     /// This node.
     pub me: NodeId,
-    /// Whether more than half of the voters are behind this leader.
+    /// Whether a majority of voters supports this leader.
     pub quorate: bool,
-    /// What all members understand.
+    /// The release that all members support.
     pub release: Release,
-    /// How many of the nodes seen within 24 hours are here.
+    /// How many of the nodes seen within 24 hours are reachable.
     pub here: usize,
     /// How many nodes were seen within 24 hours and did not leave.
     pub seen: usize,
@@ -92,26 +91,24 @@ pub struct View {
     pub nodes: BTreeMap<NodeId, NodeView>,
     /// Those that left for good.
     pub left: BTreeSet<NodeId>,
-    /// Objects of kind Node that stand for no member any more.
+    /// Node objects that no longer represent a member.
     pub stale_nodes: Vec<ObjectKey>,
     /// The workloads, by the order of their kinds, then of their keys.
     pub workloads: Vec<Arc<WorkloadView>>,
-    /// The workloads that other workloads made and look after, by the keys of these.
+    /// Workloads controlled by other workloads, by controller key.
     pub made: BTreeMap<ObjectKey, Vec<Arc<WorkloadView>>>,
-    /// The claims of volumes.
+    /// The PersistentVolumeClaims.
     pub volume_claims: VolumeClaims,
-    /// What the scheduler reads beside nodes and pods.
+    /// Scheduler inputs other than nodes and pods.
     pub policies: Policies,
     /// The pods that nothing owns, in the order of their keys.
     pub pods: Vec<Arc<SoloView>>,
-    /// Slots (as text) of pods that still run though nothing wants them any more. Known only of workloads that go after their
-    /// pods, and of those whose kind says that they have to know it. Where pods run one at a time, those of nodes that are lost are
-    /// among them, and those of slots that have another pod by now.
+    /// Slot keys of terminating pods. Tracked only for workloads in foreground deletion and those whose kind requires it. For one-at-a-time
+    /// kinds, includes pods on lost nodes and pods whose slot has been refilled.
     pub lingering: BTreeSet<String>,
     /// Objects all of whose owners, named in `metadata.ownerReferences`, are gone.
     pub orphans: Vec<ObjectKey>,
-    /// Objects that go once their pods are gone, and that nothing else holds which names them as its owner; each with the
-    /// finalizers that it keeps.
+    /// Objects in foreground deletion that no dependent blocks, each with its remaining finalizers. They wait only for their pods.
     pub terminating: Vec<(ObjectKey, Arc<[String]>)>,
     /// When an object whose owner is not known yet counts as an orphan.
     pub next_orphan: Option<Instant>,
@@ -120,39 +117,39 @@ pub struct View {
 /// A node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeView {
-    /// Who.
+    /// Its id.
     pub id: NodeId,
-    /// Its name: that of its object, else what it calls itself.
+    /// The name of its Node object, else its reported name.
     pub name: Arc<str>,
     /// Its object, if there is one.
     pub object: Option<ObjectKey>,
     /// The incarnation that an object of this name would take, if it has none and the name is free.
     pub free_name: Option<NameKey>,
-    /// Whether its object was deleted, and there is no other. One that is merely not here, such as a damaged one, was not.
+    /// Whether its object was deleted and not replaced. A missing or damaged object does not count.
     pub given_up: bool,
-    /// Whether it reports what it is.
+    /// Whether it has reported its status.
     pub reported: bool,
-    /// The labels it gives itself, under those that people give it.
+    /// Its own labels, overridden by user-set ones.
     pub labels: Arc<BTreeMap<String, String>>,
     /// Its taints, each with when this node first saw it.
     pub taints: Arc<[(Taint, Instant)]>,
-    /// Whether people want no new pods there.
+    /// Whether it is cordoned.
     pub unschedulable: bool,
-    /// Whether it only observes: it runs nothing, whatever people want of it.
+    /// Whether it is an observer, which never runs pods.
     pub observes: bool,
     /// Whether it runs the first release, which lacks some features of pods.
     pub is_first_release: bool,
-    /// What its engine offers.
+    /// Its engine's capacity.
     pub capacity: Arc<Capacity>,
-    /// Its ephemeral storage; `None`: it does not say, and any request fits.
+    /// Its ephemeral storage; `None` if unreported, in which case any request fits.
     pub storage_bytes: Option<u64>,
-    /// The images that it has, once more, for asking all nodes for one.
+    /// Its images, indexed for fast lookup.
     pub images: Images,
-    /// What the pods that are placed there take together, those that have ended left out.
+    /// The total requests of its non-terminated pods.
     pub used: Used,
-    /// Since when this node has seen its engine not answer.
+    /// When its engine was first seen to be down.
     pub engine_down_since: Option<Instant>,
-    /// Whether the failure detector says that it is alive.
+    /// Whether the failure detector considers it alive.
     pub alive: bool,
     /// When it was last in contact.
     pub last_contact: Instant,
@@ -161,7 +158,7 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    /// Whether it is here and its engine answers.
+    /// Whether it is reachable and its engine responds.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         !self.lost && self.reported && self.capacity.ready
@@ -175,9 +172,9 @@ pub struct WorkloadView {
     pub key: ObjectKey,
     /// Its kind.
     pub kind: &'static WorkloadKind,
-    /// What it wants.
+    /// Its spec.
     pub spec: Spec,
-    /// The key that the set of its template has or takes; its own, if its slots belong to itself.
+    /// The key of the current template's pod set, which may not exist yet; its own key if it owns its slots.
     pub current: ObjectKey,
     /// Its sets, in the order of their keys: the ReplicaSets of a Deployment, or one that is the workload itself.
     pub sets: Vec<PodSetView>,
@@ -188,9 +185,9 @@ pub struct WorkloadView {
 /// Slots whose pods are made from one template, such as those of a ReplicaSet.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PodSetView {
-    /// The key of what they belong to.
+    /// The key of the slots' owner.
     pub key: ObjectKey,
-    /// What it wants.
+    /// Its spec.
     pub spec: Arc<PodSetSpec>,
     /// Its live slots, by number.
     pub slots: Vec<SlotView>,
@@ -203,17 +200,17 @@ pub struct SlotView {
     pub key: ObjectKey,
     /// Its number; 0 where it has a node's id instead.
     pub number: u32,
-    /// The pod that is wanted of those that its values name; `None`: it waits to be filled.
+    /// The winning pod among its values; `None` if vacant.
     pub pod: Option<PodView>,
-    /// The value that names the pod that is wanted, or the one that waits for a node; `None`: there is no value at all.
+    /// The winning or pending placement value, if any.
     pub value: Option<WriteId>,
     /// Its one value; `None`: there are several, or none.
     pub sole: Option<Value>,
-    /// Before this, a pod that failed is not replaced: set when pods of this slot fail again and again.
+    /// The end of the back-off after repeated pod failures.
     pub not_before: Option<Instant>,
-    /// Whether it is not to be filled for now.
+    /// Whether it is suspended.
     pub rests: bool,
-    /// What became of its earlier pods, where that matters.
+    /// The outcomes of its earlier pods, where tracked.
     pub past: Option<Arc<Past>>,
 }
 
@@ -222,9 +219,9 @@ pub struct SlotView {
 pub struct SoloView {
     /// Its key.
     pub key: ObjectKey,
-    /// What it asks of a node.
+    /// Its scheduling requirements.
     pub needs: Arc<PodNeeds>,
-    /// Whether its object is to stay for finalizers once it is deleted.
+    /// Whether it has finalizers.
     pub has_finalizers: bool,
     /// Where it was placed.
     pub pod: Option<PodView>,
@@ -233,15 +230,15 @@ pub struct SoloView {
 /// A pod that was placed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PodView {
-    /// Where.
+    /// Its node.
     pub node: NodeId,
     /// The value that placed it.
     pub write: WriteId,
     /// Its uid.
     pub uid: Arc<str>,
-    /// Whether a claim of its node decided.
+    /// Whether it won through its node's claim.
     pub claimed: bool,
-    /// What its node says of it.
+    /// Its reported status.
     pub status: Option<Arc<PodStatus>>,
     /// When this node first saw the value.
     pub first_seen: Instant,
@@ -250,7 +247,7 @@ pub struct PodView {
 }
 
 impl SlotView {
-    /// Whether its pod ended and stays so, as the node says or as was written down: what a node said is not known again at once.
+    /// Whether its pod has terminated, as reported or as recorded in the slot. Reports are not always available immediately.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         let is_noted = |pod: &PodView| self.past.as_ref().is_some_and(|past| past.ended.uid == pod.uid);
@@ -259,13 +256,13 @@ impl SlotView {
 }
 
 impl PodView {
-    /// Whether it ended and stays so, or was refused by its node.
+    /// Whether it has terminated or was rejected by its node.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.status.as_ref().is_some_and(|status| status.has_ended())
     }
 
-    /// Whether one of its containers was started again, or waits for something that went wrong.
+    /// Whether a container has restarted or is waiting because of an error.
     #[must_use]
     pub fn is_failing(&self) -> bool {
         let fails = |status: &ContainerStatus| {
@@ -278,7 +275,7 @@ impl PodView {
 }
 
 impl View {
-    /// Whether half or more of the nodes that were seen within 24 hours are here.
+    /// Whether at least half of the nodes seen within 24 hours are reachable.
     #[must_use]
     pub fn has_half(&self) -> bool {
         self.here * 2 >= self.seen
@@ -287,7 +284,7 @@ impl View {
     /// Whether a pod's node is lost or left.
     #[must_use]
     pub fn is_lost(&self, node: &NodeId) -> bool {
-        // Of a node whose admission has not arrived yet nothing is known, so nothing is taken from it.
+        // A node whose admission has not replicated yet is unknown, and keeps its pods.
         self.nodes.get(node).map_or_else(|| self.left.contains(node), |node| node.lost)
     }
 
@@ -297,13 +294,13 @@ impl View {
         self.left.contains(node) || self.nodes.get(node).is_some_and(|node| node.given_up && !node.alive)
     }
 
-    /// Whether a pod serves now, as far as this node can tell.
+    /// Whether a pod is known to be ready.
     #[must_use]
     pub fn is_ready(&self, pod: &PodView) -> bool {
         pod.ready_since.is_some() && !self.is_lost(&pod.node)
     }
 
-    /// Whether a pod has been ready for long enough, and if it is only ready: when it will have been.
+    /// Whether a pod is available, or when it will be.
     #[must_use]
     pub fn availability(&self, pod: Option<&PodView>, min_ready_seconds: u32) -> Availability {
         let Some(pod) = pod.filter(|pod| self.is_ready(pod)) else { return Availability::No };
@@ -317,13 +314,13 @@ impl View {
         self.nodes.get(node).map_or_else(|| node.short(), |node| node.name.to_string())
     }
 
-    /// All slots with what they ask of a node.
+    /// All slots with their pod sets.
     pub fn slots(&self) -> impl Iterator<Item = (&PodSetView, &SlotView)> {
         let sets = self.workloads.iter().flat_map(|workload| workload.sets.iter());
         sets.flat_map(|set| set.slots.iter().map(move |slot| (set, slot)))
     }
 
-    /// A workload. `None`: there is none of this key.
+    /// Looks up a workload.
     #[must_use]
     pub fn workload(&self, key: &ObjectKey) -> Option<&WorkloadView> {
         let place = (WorkloadKind::of(key)?.order(), key);
@@ -331,13 +328,13 @@ impl View {
         Some(&self.workloads[found])
     }
 
-    /// The workloads that a workload made and looks after, such as the Jobs of a CronJob.
+    /// The workloads that a workload controls, such as a CronJob's Jobs.
     #[must_use]
     pub fn made_by(&self, workload: &ObjectKey) -> &[Arc<WorkloadView>] {
         self.made.get(workload).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// What the slots of a workload belong to. `None`: there is no such workload.
+    /// A workload's pod sets, if it exists.
     #[must_use]
     pub fn sets_of(&self, workload: &ObjectKey) -> Option<&[PodSetView]> {
         Some(&self.workload(workload)?.sets)
@@ -366,12 +363,12 @@ pub enum Availability {
 /// The edit that places a pod.
 #[must_use]
 pub fn place(placement: &Placement) -> Edit {
-    // Two options of byte arrays: serde has nothing to refuse.
+    // Serializing two optional byte arrays cannot fail.
     let text = serde_json::to_string(placement).unwrap_or_default();
     Edit::set(PLACEMENT_LEAF, Scalar::Json(text.into()))
 }
 
-/// Whether a pod that was placed takes room: one that has ended does not.
+/// Whether a scheduled pod uses node resources; a terminated one does not.
 #[must_use]
 pub fn takes_room(pod: &PodView) -> bool {
     !pod.has_ended()

@@ -1,7 +1,7 @@
-//! Create, replace and patch: what a client wants, checked, turned into the leaves that change, and written.
+//! Create, replace and patch: validates a request and writes the changed leaves.
 //!
-//! Edits of leaves merge, so most writes need no retry: two clients that patch different fields both win. Only a client
-//! that names a resourceVersion, or whose patch tests what it replaces, is held to what it saw.
+//! Leaf edits merge, so most writes need no retry: concurrent patches of different fields both succeed. Only a resourceVersion or a patch
+//! with tests makes a write conditional.
 
 use skein_crdt_state::{Edit, Operation, WriteId};
 
@@ -20,13 +20,13 @@ pub use update::{After, update};
 pub use version::lock;
 pub(super) use version::{until_shown_again, wait_to_see};
 
-/// How often a patch that tests what it replaces is applied again when somebody else was faster.
+/// Retry limit for a conditional patch that loses a race.
 pub(super) const RACES_LIMIT: usize = 5;
 
 /// The parts of a write other than the new object.
 #[derive(Debug, Default)]
 pub struct Change {
-    /// Only if these are the object's heads still.
+    /// Precondition: the object's heads must equal these.
     pub if_heads: Option<Vec<WriteId>>,
     /// Edits of hidden leaves, and confirmations of unchanged fields.
     pub notes: Vec<Edit>,

@@ -1,5 +1,5 @@
-//! Signs the tokens of accounts that this node's pods are given. Every member has the key, so a pod gets its token whatever its
-//! node can reach. Tokens that clients ask for are made by the API.
+//! Signs service account tokens for this node's pods. Every member has the key, so this works during a partition. The API issues the tokens
+//! that clients request.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::pki::ServerIdentity;
 use crate::pki::token::{API_AUDIENCE, AccountClaims, BoundObject, Claims};
 use crate::runtime::TokenSigner;
 
-/// What signs them: the key that is the cluster's at that time.
+/// Signs tokens with the current cluster key.
 #[derive(Debug)]
 pub(crate) struct AccountTokens {
     identity: Arc<ServerIdentity>,
@@ -72,7 +72,7 @@ mod tests {
         let claims = TokenKey::of(&secrets).verify(&signed, now_ms() / 1000).unwrap();
         assert_eq!((claims.sub.as_str(), claims.exp - claims.iat), ("system:serviceaccount:shop:robot", 3607));
         assert_eq!(claims.aud, [API_AUDIENCE]);
-        // After a rotation the next one is of the new key.
+        // After a rotation, tokens use the new key.
         let new = ClusterSecrets::found("home").unwrap();
         let turn = KeyRotation { epoch: new.epoch(), lapse_ms: 0 };
         identity

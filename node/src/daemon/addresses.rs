@@ -6,7 +6,7 @@ use skein_net::is_container_bridge;
 
 use super::{DaemonConfig, MAX_ADDRESSES};
 
-/// Where this node is reached, as its machine's addresses are at the moment: a laptop changes networks while it runs.
+/// This node's addresses, resolved on each call because a laptop can change networks.
 #[derive(Debug, Clone)]
 pub(crate) struct Own {
     listen: SocketAddr,
@@ -19,20 +19,20 @@ impl Own {
         Own { listen: config.listen, api: config.api, advertise: config.advertise.clone() }
     }
 
-    /// Of a node that listens for peers at one address alone.
+    /// For a node with a single peer address.
     #[cfg(test)]
     pub(crate) fn at(listen: SocketAddr) -> Self {
         Own { listen, api: listen, advertise: Vec::new() }
     }
 
-    /// Where peers connect to, the one to prefer first; at most [`MAX_ADDRESSES`].
+    /// Peer addresses, preferred first; at most [`MAX_ADDRESSES`].
     pub(crate) fn peers(&self) -> Vec<SocketAddr> {
         let mut all = if self.advertise.is_empty() { with_links(self.listen) } else { self.advertise.clone() };
         all.truncate(MAX_ADDRESSES);
         all
     }
 
-    /// Where clients connect to, the one to prefer first.
+    /// API addresses, preferred first.
     pub(crate) fn api(&self) -> Vec<SocketAddr> {
         reachable(self.api)
     }
@@ -47,7 +47,7 @@ pub fn reachable(listen: SocketAddr) -> Vec<SocketAddr> {
         return vec![listen];
     }
     let mut addresses = of_interfaces(|address| is_global_enough(address) && (listen.is_ipv6() || address.is_ipv4()));
-    // What a machine gave itself where nobody else did comes last: others may not be on that link.
+    // Link-local addresses come last, since others may not be on that link.
     addresses.sort_by_key(|address| (matches!(address, IpAddr::V4(v4) if v4.is_link_local()), *address));
     addresses.dedup();
     if addresses.is_empty() {
@@ -57,7 +57,7 @@ pub fn reachable(listen: SocketAddr) -> Vec<SocketAddr> {
     addresses.into_iter().map(|address| SocketAddr::new(address, listen.port())).collect()
 }
 
-/// The same for peers, who also find a machine that nobody gave an address: by its IPv6 link-local one, on whichever link they share.
+/// The same for peers, which can also reach an unconfigured machine by its IPv6 link-local address on any shared link.
 fn with_links(listen: SocketAddr) -> Vec<SocketAddr> {
     let mut all = reachable(listen);
     let given = |ip| matches!(ip, IpAddr::V4(v4) if !v4.is_link_local() && !v4.is_loopback());

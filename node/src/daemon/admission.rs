@@ -1,4 +1,4 @@
-//! Both sides of admission on the wire: what a machine with a token asks, and what a member answers.
+//! The admission protocol: the joining machine's request and the member's response.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -28,21 +28,21 @@ use crate::joining::wire::{self, JoinRequest};
 use crate::metrics::Metrics;
 use crate::pki::epochs::Epochs;
 
-/// How often and how long the members of a token are asked before giving up: a member may just be restarting.
+/// Retry limits for contacting a token's members, which may be restarting.
 const ROUNDS: usize = 5;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
-/// What the transport says when a connection leads to another node than the one that was meant.
+/// The transport's error when a connection reaches the wrong node.
 const WRONG_PEER: &str = "Unexpected peer ID";
-/// What is answered to what is no question.
+/// The response to a malformed request.
 const UNREADABLE: &str = "the question cannot be read; run the same version of skein on both machines";
-/// How often a client's use of a token is tried to be counted while others use it as well.
+/// Attempts to count a client token's use under contention.
 const CLIENT_TRIES: usize = 8;
-/// The role that clients have if their token grants no other: they see all but Secrets.
+/// The default client role: read access to everything except Secrets.
 const DEFAULT_GRANT: &str = "view";
-/// The most peers that an answer names.
+/// Maximum number of peers in a response.
 const MAX_PEERS: usize = 64;
 
-/// What the member answers.
+/// The member's response.
 #[derive(Serialize, Deserialize)]
 struct Answer {
     members: Vec<Arc<Envelope>>,
@@ -50,17 +50,17 @@ struct Answer {
     peers: Vec<(NodeId, Vec<SocketAddr>)>,
 }
 
-/// What a machine has when it is let in.
+/// The result of a successful join.
 pub(crate) struct Admitted {
     pub(crate) members: Vec<Arc<Envelope>>,
     pub(crate) epochs: Epochs,
     pub(crate) peers: AddressBook,
 }
 
-/// Why a machine did not get in.
+/// Why joining failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
-    /// A member said no.
+    /// A member rejected the request.
     #[error("{0}")]
     Refused(#[from] AdmissionError),
     /// Nobody answered.
@@ -70,19 +70,19 @@ pub enum JoinError {
     Unreachable {
         /// How many were asked.
         asked: usize,
-        /// What went wrong with the last.
+        /// The last error.
         why: String,
     },
-    /// Where the token's member should be is another node.
+    /// A different node answered at the member's address.
     #[error("at {} another node answers than the one that made the token: the token is for another cluster, or for one that was given up; ask for a token of the cluster that runs there now", .addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
     AnotherNode {
-        /// Where it was asked.
+        /// The addresses tried.
         addresses: Vec<SocketAddr>,
     },
-    /// The code was not taken.
+    /// The code was rejected.
     #[error("{0}")]
     Code(String),
-    /// No member was found that has invited anybody under that number.
+    /// No member with an invitation of that number was found.
     #[error("{0}")]
     NotFound(String),
     /// A member answered with something that this version does not read.
@@ -138,7 +138,7 @@ fn read_answer(bytes: &[u8], token: &JoinToken, peer: NodeId) -> Result<Admitted
     Ok(Admitted { members: answer.members, epochs, peers })
 }
 
-/// How metrics name why a machine was not admitted.
+/// The metric label for a rejection.
 fn reason(error: &AdmissionError) -> &'static str {
     match error {
         AdmissionError::UnknownToken => "unknown-token",
@@ -154,7 +154,7 @@ fn reason(error: &AdmissionError) -> &'static str {
     }
 }
 
-/// A member's side.
+/// The server side of admission.
 #[derive(Clone)]
 pub(crate) struct AdmissionService {
     pub(crate) cluster: ClusterId,
@@ -171,7 +171,7 @@ pub(crate) struct AdmissionService {
 }
 
 impl AdmissionService {
-    /// Answers a stranger.
+    /// Handles a non-member's request.
     pub(crate) async fn answer(&self, stranger: NodeId, from: SocketAddr, question: &[u8]) -> Bytes {
         match JoinRequest::decode(question) {
             Some(JoinRequest::Admit { cluster, secret, name }) => {
@@ -193,7 +193,7 @@ impl AdmissionService {
         }
     }
 
-    /// The answer as it is sent; a refusal is counted.
+    /// Encodes the response and counts a rejection.
     fn tell<T: Serialize>(&self, stranger: NodeId, from: SocketAddr, answer: &Result<T, AdmissionError>) -> Bytes {
         if let Err(error) = answer {
             self.refused(stranger, from, error);
@@ -201,11 +201,11 @@ impl AdmissionService {
         encode(answer)
     }
 
-    /// Counts a refusal, and says it unless the same was said of that address lately.
+    /// Counts a rejection and logs it, throttled by address and reason.
     fn refused(&self, stranger: NodeId, from: SocketAddr, error: &AdmissionError) {
         let reason = reason(error);
         self.metrics.admissions_refused.increment(reason);
-        // By its address: a stranger has as many names as it likes.
+        // Keyed by address, since a non-member can generate any number of ids.
         let key = (from.ip().to_canonical(), reason);
         let said = self.said.lock().unwrap_or_else(PoisonError::into_inner).say(self.clock.now().mono, key);
         if let Some(unsaid) = said {
@@ -241,7 +241,7 @@ impl AdmissionService {
         })
     }
 
-    /// Looks at what a stranger shows that says it is a member.
+    /// Verifies an unknown peer's proof of membership.
     async fn check_introduction(
         &self,
         stranger: NodeId,
@@ -256,7 +256,7 @@ impl AdmissionService {
         Ok(answer)
     }
 
-    /// Lets somebody in who runs no node: uses the token, and makes a kubeconfig.
+    /// Admits a client: consumes a token use and issues a kubeconfig.
     async fn client(
         &self,
         stranger: NodeId,
@@ -265,7 +265,7 @@ impl AdmissionService {
         user: &str,
     ) -> Result<String, AdmissionError> {
         let hash = self.token_hash(cluster, secret)?;
-        // Whoever shows no token that counts learns nothing of who is here.
+        // Without a valid token, a caller learns nothing about the members.
         self.client_token(hash).await?;
         let failed = |why: String| AdmissionError::Unavailable(why);
         let api = self.api.get().ok_or_else(|| failed("this member is just starting; try again".into()))?;
@@ -278,12 +278,12 @@ impl AdmissionService {
         Ok(made)
     }
 
-    /// A token for clients that counts now.
+    /// Looks up a currently valid client token.
     async fn client_token(&self, hash: [u8; 32]) -> Result<KnownToken, AdmissionError> {
         self.core.query(move |node, now| node.client_token(now, &hash)).await.map_err(stopping)?
     }
 
-    /// Counts one use of a token for clients, which is decided by one peer for all; the role that it grants.
+    /// Counts one use of a client token, serialized through one peer. Returns the granted role.
     async fn use_client_token(&self, hash: [u8; 32]) -> Result<String, AdmissionError> {
         for _ in 0..CLIENT_TRIES {
             let token = self.client_token(hash).await?;
@@ -301,7 +301,7 @@ impl AdmissionService {
             };
             match self.core.write(request).await.map_err(stopping)? {
                 Ok(_) => return Ok(token.spec.grant.unwrap_or_else(|| DEFAULT_GRANT.to_owned())),
-                // Somebody else has used it meanwhile: there may be no use left.
+                // A concurrent use may have exhausted it.
                 Err(WriteError::Conflict(_)) => {}
                 Err(error) => return Err(AdmissionError::Unavailable(error.to_string())),
             }
@@ -310,7 +310,7 @@ impl AdmissionService {
     }
 }
 
-/// What is answered by a daemon that stops.
+/// The error returned during shutdown.
 fn stopping(_: Stopped) -> AdmissionError {
     AdmissionError::Unavailable("this member is stopping; ask another".into())
 }

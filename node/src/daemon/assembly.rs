@@ -240,7 +240,7 @@ async fn shut_down(running: Running, mut tasks: JoinSet<()>) {
     }
     tasks.abort_all();
     handle.stop().await;
-    // The core's task drops the disk, which writes what is on its way first.
+    // The core's task drops the disk, which flushes pending writes.
     let _ = core_task.await;
     runtime.shutdown().await;
     runtime_task.abort();

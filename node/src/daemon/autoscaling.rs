@@ -1,4 +1,4 @@
-//! Autoscalers: whoever leads asks the nodes what pods use, and the core decides by that.
+//! The autoscaling loop: the leader collects pod usage from the nodes and passes it to the core.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::backend::Daemon;
 use crate::api::usage;
 
-/// How often it is looked what pods use, as in Kubernetes.
+/// The metrics polling interval, as in Kubernetes.
 const LOOK_EVERY: Duration = Duration::from_secs(15);
 
-/// Runs until the daemon stops. Without an autoscaler nobody is asked.
+/// Runs until the daemon stops. Polls only if there is an autoscaler.
 pub(super) async fn run(daemon: Arc<Daemon>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;

@@ -1,4 +1,4 @@
-//! What the API needs of the node, answered by the daemon's core, network and runtime.
+//! The API's backend, implemented on the daemon's core, network and runtime.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,7 +45,7 @@ pub(super) use membership::{Called, member_called};
 use peers::{leader, peers};
 pub(super) use peers::{reported_addresses, status_of, token_peers};
 
-/// How much of a session with a pod of this node is under way in each direction.
+/// The buffer size per direction of a session with a local pod.
 const SESSION_PIPE_BYTES: usize = 16 << 10;
 
 /// The daemon, as the API sees it.
@@ -61,9 +61,9 @@ pub(crate) struct Daemon {
     pub(crate) addresses: Own,
     pub(crate) stop: CancellationToken,
     pub(crate) host: Arc<Host>,
-    /// What is open to peers.
+    /// Open streams to peers.
     pub(crate) outbound: Outbound,
-    /// Whether it was seen to know its cluster, which it does not forget.
+    /// Whether the node has its cluster's state. Never reset.
     pub(crate) has_state: AtomicBool,
 }
 
@@ -112,7 +112,7 @@ impl Backend for Daemon {
                 let stored = rendered.key.as_ref().and_then(|key| node.store().object(key)).cloned();
                 Some((rendered, stored))
             });
-            // The stored object does not change any more, so what follows is no work of the core's.
+            // The stored object is immutable, so the rest runs outside the core's task.
             Ok(found.await?.map(|(rendered, stored)| (rendered, stored.as_ref().map(authored).unwrap_or_default())))
         }
         .boxed()
@@ -259,7 +259,7 @@ impl Backend for Daemon {
 }
 
 impl Daemon {
-    /// What a peer would open: sessions with this node's own pods go the same way as all others.
+    /// Opens a loopback stream, so that local and remote pod sessions share one code path.
     fn open_here(&self, header: &[u8]) -> PeerStream {
         let (ours, theirs) = tokio::io::duplex(SESSION_PIPE_BYTES);
         if SessionServer::takes(header) {

@@ -1,5 +1,4 @@
-//! The folders of claims in the data directory: those of claims that were deleted go. Which may go is the core's word.
-//! The size of that directory's disk is reported from here too.
+//! Removes the directories of deleted volume claims when the core allows it, and reports the size of the data directory's disk.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -10,13 +9,13 @@ use tracing::{info, warn};
 
 use crate::core_handle::CoreHandle;
 
-/// How often it is looked for folders whose claims were deleted.
+/// How often to scan for directories of deleted claims.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
-/// How soon the size of the disk is offered again while the node may not report it yet.
+/// The retry delay while the node cannot report its disk size yet.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(2);
 
-/// Looks after the storage of pods until the node stops.
+/// Manages pod storage until the node stops.
 pub(super) async fn run(data_dir: PathBuf, core: CoreHandle) {
     tokio::join!(report_capacity(data_dir.clone(), core.clone()), remove_deleted(data_dir, core));
 }
@@ -33,7 +32,7 @@ async fn report_capacity(data_dir: PathBuf, core: CoreHandle) {
 /// Removes the folders of claims that were deleted, once no pod uses them.
 async fn remove_deleted(data_dir: PathBuf, core: CoreHandle) {
     let dir = data_dir.join(VOLUMES_FOLDER);
-    // What cannot be removed is said once.
+    // Each failed removal is logged once.
     let mut stays: BTreeSet<String> = BTreeSet::new();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;

@@ -1,5 +1,4 @@
-//! The clocks, read in one place and handed to the core as numbers. The one that timers go by goes on while the machine sleeps: a node
-//! that wakes must not go on with a lease or a leadership of before.
+//! Reads the clocks for the core. The timer clock advances during suspend, so a resumed node cannot keep an expired lease or leadership.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -8,7 +7,7 @@ use skein_gossip::{Instant, Now};
 
 use crate::runtime::since_boot;
 
-/// How long is waited at most before the clock is asked again: what the runtime waits by stands still in sleep.
+/// The longest sleep before rereading the clock, since the async runtime's clock stops during suspend.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// The daemon's clocks.
@@ -24,23 +23,23 @@ impl Clock {
         Clock { origin: since_boot() }
     }
 
-    /// What the clocks say.
+    /// The current time.
     pub(crate) fn now(&self) -> Now {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Now { mono: self.mono(), wall_ms: u64::try_from(wall.as_millis()).unwrap_or(u64::MAX) }
     }
 
-    /// Until when to wait for one of our instants, or to look how far away it is by then.
+    /// When to wake up, either for `at` or to reread the clock.
     pub(crate) fn deadline(&self, at: Instant) -> tokio::time::Instant {
         tokio::time::Instant::now() + at.since(self.mono()).min(LOOK_AGAIN)
     }
 
-    /// Fences by this clock, counted from the machine's boot instead.
+    /// Converts fences from this clock to time since boot.
     pub(crate) fn export(&self, fences: Vec<Fence>) -> Vec<Fence> {
         fences.into_iter().map(|fence| Fence { until: fence.until + self.origin, ..fence }).collect()
     }
 
-    /// The other way round. What ended before this clock's zero ends at zero.
+    /// The inverse conversion. Times before this clock's origin become zero.
     pub(crate) fn import(&self, fences: Vec<Fence>) -> Vec<Fence> {
         fences.into_iter().map(|fence| Fence { until: fence.until - self.origin, ..fence }).collect()
     }

@@ -1,5 +1,5 @@
-//! How long the daemon of a node goes on that has left its cluster: its pods are stopped first, each in the time that it has for it.
-//! And of one that only stops: the voters go on without it first.
+//! Graceful shutdown. A node that has left its cluster first stops its pods within their grace periods. A node that only stops first
+//! resigns as a voter.
 
 use std::time::Duration;
 
@@ -9,14 +9,13 @@ use tracing::warn;
 
 use crate::core_handle::CoreHandle;
 
-/// How long whoever asked the node to leave waits for its pods: a little longer than they have to stop if nobody says otherwise. With all
-/// that comes before, it is less than a request may take.
+/// How long a leave request waits for pods: slightly over the default grace period, and in total below the request timeout.
 pub(super) const USUAL: Duration = Duration::from_secs(35);
-/// How long pods may take that were given more time.
+/// The limit for pods with longer grace periods.
 const LONGEST: Duration = Duration::from_secs(600);
-/// How often it is looked what still runs.
+/// How often to poll for running pods.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long a daemon that stops waits to be out of the voters; then it stays one.
+/// The timeout for resigning; after it the node remains a voter.
 const RESIGN_LIMIT: Duration = Duration::from_secs(3);
 
 /// Leaves the voters until the next start, so that machines which are switched off cost the others no majority.
@@ -25,18 +24,18 @@ pub(super) async fn resign_vote(core: &CoreHandle) {
         return;
     }
     let begun = Instant::now();
-    // A core that has ended is no voter to wait for.
+    // If the core has stopped, there is nothing to wait for.
     let _ = core.input(Input::Stopping).await;
     while begun.elapsed() < RESIGN_LIMIT && core.query(|node, _| node.is_spare_voter()).await.unwrap_or(false) {
         sleep(LOOK_EVERY / 4).await;
     }
 }
 
-/// Waits until the pods of a node that has left are stopped; those that are not by then.
+/// Waits for a departed node's pods to stop. Returns those still running at the timeout.
 pub(super) async fn pods_stop(core: &CoreHandle, limit: Duration) -> Vec<String> {
     let left = || {
         let core = core.clone();
-        // A core that has ended stops nothing any more.
+        // A stopped core cannot stop any more pods.
         async move { core.query(|node, _| node.stopping_pods()).await.unwrap_or_default() }
     };
     until_none(left, limit).await

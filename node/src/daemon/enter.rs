@@ -1,6 +1,5 @@
-//! How a data directory comes to belong to a cluster: it goes on with the one that it has, joins one, or founds one. Each way ends
-//! with the file that names the cluster: what is on disk before it counts for nothing without it, so that a start which is cut short
-//! at any moment is followed by one that begins again or by one that has all.
+//! Resumes, joins or creates the data directory's cluster. The cluster file is written last and is the commit point, so after an
+//! interrupted start the next one either starts over or finds complete state.
 
 use std::path::Path;
 
@@ -19,7 +18,7 @@ use crate::pki::epochs::Epochs;
 use crate::pki::seal::Seal;
 use crate::pki::{ClusterSecrets, file};
 
-/// What a node has once it belongs to a cluster.
+/// A node's state once it belongs to a cluster.
 pub(super) struct Entry {
     pub(super) file: ClusterFile,
     pub(super) cluster: ClusterId,
@@ -27,15 +26,14 @@ pub(super) struct Entry {
     pub(super) book: AddressBook,
 }
 
-/// Where a node keeps what it has.
+/// A node's persistent storage.
 pub(super) struct NodeStorage<'a> {
     pub(super) dir: &'a Path,
     pub(super) seal: &'a Seal,
     pub(super) database: &'a mut Database,
 }
 
-/// Goes on with a known cluster, with the one that has let this node in, or founds one. `rows` is what the disk holds, before and
-/// after.
+/// Resumes a known cluster, completes a join, or creates a cluster. `rows` mirrors the disk before and after.
 pub(super) fn enter(
     config: &DaemonConfig,
     place: NodeStorage<'_>,
@@ -72,13 +70,13 @@ pub(super) fn enter(
     Ok(Entry { file: cluster_file, cluster, epochs, book: AddressBook::new() })
 }
 
-/// What this node is to be called.
+/// The name for this node.
 pub(super) fn node_name(config: &DaemonConfig) -> Result<String, DaemonError> {
     config.name.clone().or_else(machine::name).ok_or(DaemonError::Name)
 }
 
-/// Keeps what a member has given. The statements by which this node knows the others, and itself as one of them, are on disk before
-/// the directory belongs to the cluster: without them it would be a node that knows nobody.
+/// Persists a join response. The signed membership messages are written before the cluster file, since without them the node would know no
+/// members.
 fn begin_as_admitted(
     place: NodeStorage<'_>,
     rows: &mut Rows,
@@ -166,7 +164,7 @@ mod tests {
         let founded = start("n1");
         ClusterFile { name: "rpi_node1".to_owned(), ..founded.clone() }.store(&dir).unwrap();
         assert_eq!(start("rpi-node1"), ClusterFile { name: "rpi-node1".to_owned(), ..founded });
-        // From then on it keeps it.
+        // The name is kept from then on.
         assert_eq!(start("other").name, "rpi-node1");
     }
 }

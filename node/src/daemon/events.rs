@@ -1,4 +1,4 @@
-//! Carries what the network says to whom it concerns: the core, admission, and those who serve streams.
+//! Dispatches network events to the core, admission and stream handlers.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::api::streams::node_side::SessionServer;
 use crate::api::usage;
 use crate::core_handle::CoreHandle;
 
-/// Who serves the streams that peers open.
+/// The handlers of incoming streams.
 #[derive(Clone)]
 pub(super) struct Streams {
     pub(super) logs: Arc<LogServer>,
@@ -45,7 +45,7 @@ impl Streams {
     }
 }
 
-/// Carries what the network says to whom it concerns.
+/// Dispatches network events.
 pub(super) async fn forward(
     mut events: mpsc::Receiver<NetEvent>,
     core: CoreHandle,
@@ -72,14 +72,14 @@ pub(super) async fn forward(
             NetEvent::Admission { peer, addr, request, reply } => {
                 let door = door.clone();
                 tokio::spawn(async move {
-                    // The stranger may have gone away.
+                    // The caller may have disconnected.
                     let _ = reply.send(door.answer(peer, addr, &request).await);
                 });
                 continue;
             }
             NetEvent::Found { peer, addr } => {
                 let mut book = book.lock().unwrap_or_else(PoisonError::into_inner);
-                // Only members are looked for; where somebody else is does not matter here.
+                // Only members' addresses are tracked.
                 if let Some(known) = book.get_mut(&peer).filter(|known| !known.contains(&addr)) {
                     known.insert(0, addr);
                     known.truncate(MAX_ADDRESSES);
@@ -94,7 +94,7 @@ pub(super) async fn forward(
                 tokio::spawn(name_offender(core.clone(), peer, offence, length));
                 continue;
             }
-            // A node that belongs to a cluster looks for nobody else.
+            // A cluster member ignores discovered non-members.
             NetEvent::Stranger { .. } => continue,
             // The network has logged and counted it.
             NetEvent::Violation { .. } => continue,
@@ -105,7 +105,7 @@ pub(super) async fn forward(
     }
 }
 
-/// Says who is not heard for a while, by its name. `skein peers` shows it as long as it lasts.
+/// Logs the name of a temporarily blocked peer. `skein peers` shows the block while it lasts.
 async fn name_offender(core: CoreHandle, peer: NodeId, offence: Offence, length: Duration) {
     let name = core.query(move |node, _| node.store().members().get(&peer).map(|member| member.name.clone())).await;
     let name = name.ok().flatten().unwrap_or_else(|| peer.short());

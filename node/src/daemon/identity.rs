@@ -1,4 +1,4 @@
-//! Who this node is, on disk: its key, its cluster, and where its peers were last seen.
+//! The node's identity on disk: its key, its cluster and its peers' last addresses.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ use crate::pki::seal::{self, Opener, Seal, SealError};
 const KEY_FILE: &str = "node.key";
 const CLUSTER_FILE: &str = "cluster.json";
 const PEERS_FILE: &str = "peers.json";
-/// What the folders are called in which data of earlier clusters is kept; the time follows.
+/// The prefix of directories that archive earlier clusters' data; a timestamp follows.
 const ASIDE_PREFIX: &str = "given-up-";
 /// The layout of the data directory that this version writes and reads.
 const DIRECTORY_VERSION: u32 = 1;
@@ -30,10 +30,10 @@ pub struct ClusterFile {
     pub cluster: String,
     /// The node's name in it.
     pub name: String,
-    /// What the cluster's id was derived from, in hexadecimal, on the node that founded it.
+    /// The hexadecimal nonce from which the cluster id was derived; only on the founder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founding: Option<String>,
-    /// What runs its containers: `docker` or `process`. Nothing: it was never noted.
+    /// The container runtime, `docker` or `process`, if recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime: Option<String>,
 }
@@ -47,27 +47,27 @@ pub enum IdentityError {
     /// A file cannot be read or written.
     #[error("{path} cannot be used: {source}")]
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// A file does not hold what it should.
+    /// A file is corrupt.
     #[error("{path} is damaged: {reason}; restore it from a backup, or start with another --data-dir")]
     Damaged {
-        /// Which.
+        /// The file.
         path: PathBuf,
         /// What is wrong.
         reason: String,
     },
-    /// Others could read what is written there, or change it.
+    /// Other users could read or modify the directory.
     #[error("{path} cannot be a data directory: {why}; {remedy} it, or use another --data-dir")]
     Unsafe {
         /// The directory.
         path: PathBuf,
         /// Why.
         why: &'static str,
-        /// What would help.
+        /// The suggested fix.
         remedy: &'static str,
     },
     /// It is sealed, and cannot be opened.
@@ -78,15 +78,15 @@ pub enum IdentityError {
         "{path} was written by a newer skein (directory version {found}, this one reads {DIRECTORY_VERSION}); upgrade skein"
     )]
     Version {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// What it says.
+        /// Its version.
         found: u32,
     },
 }
 
 impl ClusterFile {
-    /// A new directory's.
+    /// The cluster file for a new directory.
     #[must_use]
     pub fn new(cluster: &ClusterId, name: &str, founding: Option<[u8; 32]>) -> Self {
         let hex = |bytes: [u8; 32]| bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -99,7 +99,7 @@ impl ClusterFile {
         }
     }
 
-    /// Reads a directory's; `None`: it belongs to no cluster yet.
+    /// Reads the cluster file; `None` if the directory has no cluster yet.
     ///
     /// # Errors
     /// When the file is there and cannot be read.
@@ -115,10 +115,10 @@ impl ClusterFile {
         Ok(Some(file))
     }
 
-    /// Writes it.
+    /// Writes the cluster file.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// When the write fails.
     pub fn store(&self, dir: &Path) -> Result<(), IdentityError> {
         write(&dir.join(CLUSTER_FILE), &serde_json::to_vec_pretty(self).unwrap_or_default(), 0o644)
     }
@@ -128,7 +128,7 @@ impl ClusterFile {
         self.cluster.parse().map_err(|_| "its cluster id cannot be read")
     }
 
-    /// What the id was derived from, if this node founded the cluster.
+    /// The nonce behind the cluster id, if this node is the founder.
     #[must_use]
     pub fn founding_nonce(&self) -> Option<[u8; 32]> {
         let text = self.founding.as_deref()?;
@@ -200,10 +200,10 @@ pub fn adopt(dir: &Path, opener: &Opener, keys: &Keypair) -> Result<(), Identity
     write(&path, &seal.seal(KEY_FILE, &keys.secret())?, 0o600)
 }
 
-/// Bytes from the operating system; `path` is what they are for.
+/// Random bytes from the operating system, for the file at `path`.
 ///
 /// # Errors
-/// When it has none to give.
+/// When randomness is unavailable.
 pub fn random_bytes<const N: usize>(path: &Path) -> Result<[u8; N], IdentityError> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| IdentityError::File {
@@ -221,17 +221,16 @@ pub fn load_addresses(dir: &Path) -> AddressBook {
     texts.into_iter().filter_map(|(id, addresses)| Some((id.parse().ok()?, addresses))).collect()
 }
 
-/// Remembers where peers are, for the next start.
+/// Saves peer addresses for the next start.
 ///
 /// # Errors
-/// When the disk refuses; what was remembered before stays.
+/// When the write fails; the previous file is kept.
 pub fn store_addresses(dir: &Path, book: &AddressBook) -> Result<(), IdentityError> {
     let texts: BTreeMap<String, &Vec<SocketAddr>> = book.iter().map(|(id, at)| (id.to_string(), at)).collect();
     write(&dir.join(PEERS_FILE), &serde_json::to_vec_pretty(&texts).unwrap_or_default(), 0o600)
 }
 
-/// Sets aside what a data directory holds of the cluster that it belonged to, in a folder of its own inside it, which is returned. The
-/// node's key stays. `when` is part of the folder's name.
+/// Archives the previous cluster's data in a subdirectory and returns its path. The node's key stays. `when` is part of the name.
 ///
 /// # Errors
 /// When a file cannot be moved; those before it are in the folder.
@@ -256,10 +255,10 @@ pub fn set_aside(dir: &Path, when: &str) -> Result<PathBuf, IdentityError> {
     Ok(folder)
 }
 
-/// Creates the data directory for its owner alone, or makes one that is there already the owner's alone.
+/// Creates the data directory with owner-only permissions, or restricts an existing one.
 ///
 /// # Errors
-/// When it cannot be created or changed, is somebody else's, or holds what is not skein's and is open to others.
+/// When it cannot be created or changed, has another owner, or holds unrelated files and is accessible to others.
 pub fn create_directory(dir: &Path) -> Result<(), IdentityError> {
     let failed = |source| IdentityError::File { path: dir.to_owned(), source };
     let private = fs::Permissions::from_mode(0o700);
@@ -274,7 +273,7 @@ pub fn create_directory(dir: &Path) -> Result<(), IdentityError> {
     if found.uid() != nix::unistd::geteuid().as_raw() {
         return Err(IdentityError::Unsafe { path: dir.to_owned(), why: "it belongs to another user", remedy: "chown" });
     }
-    // A directory that is used for other things as well is not closed to those.
+    // Do not restrict a directory that has other uses.
     if open_to_others && !is_skeins(dir).map_err(failed)? {
         let why = "others may open it, and it holds what is not skein's";
         return Err(IdentityError::Unsafe { path: dir.to_owned(), why, remedy: "chmod 0700" });
@@ -286,7 +285,7 @@ pub fn create_directory(dir: &Path) -> Result<(), IdentityError> {
 fn is_skeins(dir: &Path) -> io::Result<bool> {
     let names: Vec<_> = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()?;
     let is_own = |name: &std::ffi::OsString| [KEY_FILE, CLUSTER_FILE, seal::SEAL_FILE].iter().any(|own| name == own);
-    // A file system of its own has that from its beginning, and the settings may be there before the first start.
+    // A fresh file system has `lost+found`, and the settings may exist before the first start.
     let is_prepared = |name: &std::ffi::OsString| name == "lost+found" || name == "skein.toml";
     Ok(names.iter().all(is_prepared) || names.iter().any(is_own))
 }
@@ -299,7 +298,7 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, IdentityError> {
     }
 }
 
-/// Writes a file whole or not at all.
+/// Writes a file atomically.
 fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IdentityError> {
     let failed = |source| IdentityError::File { path: path.to_owned(), source };
     let beside = path.with_extension("new");

@@ -1,4 +1,4 @@
-//! How a node that a member does not take for one introduces itself. What it shows, and what the answer means, is the core's.
+//! Introduces this node to a peer that does not know it as a member. The core supplies the proof and interprets the response.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tracing::{debug, warn};
 use crate::core_handle::CoreHandle;
 use crate::joining::wire::{self, JoinRequest};
 
-/// Shows a peer at these addresses what makes this node a member, and gives the core the answer.
+/// Sends proof of membership to a peer and passes the response to the core.
 pub(super) async fn make(
     net: NetHandle,
     core: CoreHandle,
@@ -28,7 +28,7 @@ pub(super) async fn make(
         Err(error) => return debug!(%peer, %error, "not introduced"),
     };
     match wire::read::<Result<Vec<Arc<Envelope>>, AdmissionError>>(&answer) {
-        // Without a core nobody needs it.
+        // Not needed if the core has stopped.
         Some(Ok(said)) => drop(core.input(Input::Acquainted { peer, said }).await),
         Some(Err(error)) => debug!(%peer, %error, "not introduced"),
         None => {

@@ -1,9 +1,8 @@
-//! The cluster's common secrets while the daemon runs: keeping them on disk, making new ones, asking linked members for
-//! those that are missing, and giving them to members. Which sets count is decided in `pki::epochs`, which rotations there
-//! are by the core.
+//! Manages the cluster's shared secrets: persists, rotates, fetches and serves key sets. `pki::epochs` decides which sets are valid, and
+//! the core tracks rotations.
 //!
-//! A set is asked for over a stream whose header is `{"keys":{"wanted":[ID, ..]}}`; the answer is one document of JSON until
-//! the end of the stream. An id is a hash of the set, so that nobody can give another set for it.
+//! A request is a stream with the header `{"keys":{"wanted":[ID, ..]}}`; the response is one JSON document up to the end of the stream. An
+//! id is the set's hash, so a peer cannot substitute another set.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -32,7 +31,7 @@ use crate::pki::epochs::{Epochs, KeyRotation, MAX_SETS_BYTES};
 use crate::pki::seal::Seal;
 use crate::pki::{ClusterSecrets, PkiError, ServerIdentity, file};
 
-/// What the header of a stream begins with that asks for sets.
+/// The header prefix of a key request.
 const HEADER_START: &[u8] = br#"{"keys":"#;
 /// The longest header, in bytes: all ids that can be asked for at once.
 const HEADER_LIMIT: usize = 64 + MAX_EPOCHS * 80;
@@ -40,17 +39,17 @@ const HEADER_LIMIT: usize = 64 + MAX_EPOCHS * 80;
 const ANSWERS_AT_ONCE: usize = 16;
 /// How long a peer may take to answer, and to read an answer.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// How long to wait after all linked members were asked in vain: at first, and at most.
+/// The initial and maximum back-off after all connected members were tried.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LAST_PAUSE: Duration = Duration::from_secs(10);
-/// The longest answer that is read, in bytes. Statements are a third longer in it than they are.
+/// Maximum response size in bytes. Base64 makes signed messages a third longer.
 const MAX_ANSWER_BYTES: usize = MAX_SETS_BYTES + 2 * MAX_REMOVALS_BYTES;
-/// How long rotations that were told with the sets count though the core has not heard of them: it hears of them from a
-/// peer. After that they never were, or their author was removed.
+/// How long rotations received with key sets stay valid until the core learns of them from a peer. After that they are assumed to be bogus
+/// or from a removed author.
 const HEARSAY_LIMIT: Duration = Duration::from_secs(60);
-/// How often it is looked at the longest whether what was issued has ended.
+/// The longest interval between checks for expired credentials.
 const LAPSE_LOOK: Duration = Duration::from_secs(60);
-/// How long a rotation may take to be shown by this node after it is written.
+/// How long a written rotation may take to become visible locally.
 const SHOWN_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
@@ -68,12 +67,12 @@ struct Wanted {
 #[derive(Default, Serialize, Deserialize)]
 struct Answer {
     sets: Vec<ClusterSecrets>,
-    /// The removals that the answering member knows of, as their authors have signed them, in base64: whoever hears of a rotation
-    /// before it hears of the removal that it was made for must not pass its secrets on to that node.
+    /// The signed removals known to the responder, in base64. A node that learns of a rotation before the removal that caused it must not
+    /// pass the new secrets to the removed node.
     removals: Vec<String>,
 }
 
-/// Keeps the common secrets of this node.
+/// Holds this node's copy of the shared secrets.
 pub(crate) struct Keeper {
     dir: PathBuf,
     seal: Seal,
@@ -85,16 +84,16 @@ pub(crate) struct Keeper {
     access: Access,
     /// Held while sets change, so that the file has all of them.
     changing: tokio::sync::Mutex<()>,
-    /// Whom this node has removed: they get nothing, whatever the core says.
+    /// Peers that this node removed. They get no keys, regardless of the core's state.
     removed: Mutex<BTreeSet<NodeId>>,
     answering: Semaphore,
     /// The current set.
     current: watch::Sender<EpochId>,
-    /// What the core was told last.
+    /// The last value sent to the core.
     said: Mutex<Option<(Keyring, String)>>,
 }
 
-/// Whether a stream that begins like this asks for sets.
+/// Whether a stream header is a key request.
 pub(crate) fn takes(header: &[u8]) -> bool {
     header.starts_with(HEADER_START)
 }
@@ -129,7 +128,7 @@ impl Keeper {
         }
     }
 
-    /// What this node shows to clients.
+    /// The server identity presented to clients.
     pub(crate) fn identity(&self) -> Arc<ServerIdentity> {
         self.identity.clone()
     }
@@ -139,8 +138,7 @@ impl Keeper {
         self.identity.epochs()
     }
 
-    /// Follows the rotations that the core knows of until the daemon stops: asks for sets that are missing, and says when
-    /// something ends.
+    /// Follows the core's rotations until shutdown: fetches missing sets and signals expiry.
     pub(crate) async fn run(self: Arc<Self>, mut turns: watch::Receiver<Option<Vec<KeyRotation>>>) {
         let hearsay_until = Instant::now() + HEARSAY_LIMIT;
         let (mut pause, mut ask_at) = (FIRST_PAUSE, None);
@@ -154,7 +152,7 @@ impl Keeper {
             if ask_at.is_none() && !self.identity.epochs().lacking().is_empty() {
                 ask_at = Some(Instant::now());
             }
-            // News of rotations end what is under way: they may be of what ends at once.
+            // A new rotation cancels the current fetch, since it may expire keys immediately.
             let at = ask_at;
             let pull = async {
                 until(at).await;
@@ -175,7 +173,7 @@ impl Keeper {
         }
     }
 
-    /// Serves a stream that asks for sets. Whoever is no active member, or is known to be removed, gets nothing.
+    /// Serves a key request, only to active members not known to be removed.
     pub(crate) async fn serve(&self, peer: NodeId, header: &[u8], mut stream: PeerStream) {
         let Ok(_permit) = self.answering.try_acquire() else { return };
         let header = if header.len() > HEADER_LIMIT { None } else { serde_json::from_slice::<Header>(header).ok() };
@@ -194,7 +192,7 @@ impl Keeper {
         let sets = wanted.iter().take(MAX_EPOCHS).filter_map(|id| epochs.get(id)).map(|set| (**set).clone()).collect();
         let removals = removals.iter().map(|said| BASE64.encode(said.encode())).collect();
         let answer = serde_json::to_vec(&Answer { sets, removals }).unwrap_or_default();
-        // An error means that whoever asked is gone.
+        // An error means that the requester disconnected.
         let _ = timeout(ANSWER_WAIT, async {
             let _ = stream.write_all(&answer).await;
             let _ = stream.shutdown().await;
@@ -207,12 +205,12 @@ impl Keeper {
         self.removed.lock().unwrap_or_else(PoisonError::into_inner).insert(peer);
     }
 
-    /// Makes a new set and has the cluster turn to it.
+    /// Generates a new set and rotates the cluster to it.
     pub(crate) async fn rotate(&self, grace: Duration) -> Result<Rotated, AdminError> {
         let failed = |error: PkiError| AdminError(format!("the keys were not rotated: {error}"));
         let set = ClusterSecrets::found(&self.cluster.to_string()).map_err(failed)?;
         let epoch = set.epoch();
-        // It must be on this disk before anybody hears of it.
+        // Persist the set before announcing it.
         self.take(vec![set]).await.map_err(failed)?;
         let lapse_ms = lapse_of(now_ms(), grace);
         let stopped = |error: crate::core_handle::Stopped| AdminError(error.to_string());
@@ -229,7 +227,7 @@ impl Keeper {
         Ok(Rotated { epoch: epoch.to_string(), lapse_ms, warnings })
     }
 
-    /// Takes sets in: to disk first, then to use, and neither if they cannot be used.
+    /// Persists sets, then activates them. Unusable sets are rejected first.
     async fn take(&self, sets: Vec<ClusterSecrets>) -> Result<(), PkiError> {
         let _alone = self.changing.lock().await;
         let insert = |epochs: &mut Epochs| {
@@ -237,7 +235,7 @@ impl Keeper {
                 epochs.insert(set.clone());
             }
         };
-        // What is on disk is what the next start has to go by.
+        // The next start depends on what is stored.
         self.identity.try_change(insert)?;
         let mut epochs = self.identity.epochs();
         insert(&mut epochs);
@@ -247,7 +245,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Takes over what rotations there are.
+    /// Applies the known rotations.
     async fn follow(&self, turns: Vec<KeyRotation>) {
         let _alone = self.changing.lock().await;
         let mut epochs = self.identity.epochs();
@@ -263,11 +261,11 @@ impl Keeper {
         }
     }
 
-    /// Asks linked members for what is missing, until nothing is. Whether something is missing still.
+    /// Fetches missing sets from connected members. Returns whether any are still missing.
     async fn pull(&self) -> bool {
         let members: Vec<NodeId> = {
             let access = self.access.read().unwrap_or_else(PoisonError::into_inner);
-            // Not all begin with the same one.
+            // Spread the load: nodes start with different peers.
             let (before, after): (Vec<NodeId>, Vec<NodeId>) = access.iter().partition(|id| **id < self.me);
             after.into_iter().chain(before).filter(|id| *id != self.me).collect()
         };
@@ -300,8 +298,7 @@ impl Keeper {
         self.hear(peer, &text, lacking).await
     }
 
-    /// What a member has answered. The core judges what it says of removals, as it judges whatever a member says, before anybody is
-    /// given the sets that came with it.
+    /// Handles a member's response. The core validates its removals like any other message before the sets are served to other peers.
     async fn hear(
         &self,
         peer: NodeId,
@@ -317,12 +314,12 @@ impl Keeper {
         Ok(sets)
     }
 
-    /// Tells the core which keys are here and what clients are to trust, if that is not what it was told last.
+    /// Sends the keyring and CA bundle to the core if they changed.
     async fn tell_core(&self) {
         let epochs = self.identity.epochs();
         let current = epochs.current();
         if self.current.send_if_modified(|shown| std::mem::replace(shown, current) != current) {
-            // What pods hold ends with the grace.
+            // Pods' tokens expire with the grace period.
             let _ = self.core.input(Input::SignAgain).await;
         }
         let said = (epochs.keyring(), epochs.authorities(now_ms()));
@@ -343,7 +340,7 @@ impl Keeper {
         })
     }
 
-    /// When to look whether something has ended. Seldom too late, since the wall clock may be set.
+    /// The next expiry check. The wait is capped because the wall clock may jump.
     fn next_lapse(&self) -> Option<Instant> {
         let now = now_ms();
         let lapse_ms = self.identity.epochs().next_lapse_ms(now)?;
@@ -351,7 +348,7 @@ impl Keeper {
         Some(Instant::now() + left.min(LAPSE_LOOK))
     }
 
-    /// Whether all rotations that this node was told of are among those that the core knows.
+    /// Whether the core knows all of these rotations.
     fn knows_all(&self, told: &[KeyRotation]) -> bool {
         self.identity.epochs().turns().iter().all(|turn| told.contains(turn))
     }
@@ -375,7 +372,7 @@ fn read_answer(text: &[u8], wanted: &BTreeSet<EpochId>) -> Result<(Vec<ClusterSe
 }
 
 async fn shown_to(mut shown: watch::Receiver<EpochId>, epoch: EpochId) {
-    // An end of the channel is an end of the daemon.
+    // The channel closes only on shutdown.
     let _ = shown.wait_for(|current| *current == epoch).await;
 }
 
@@ -386,7 +383,7 @@ async fn until(at: Option<Instant>) {
     }
 }
 
-/// When what was issued before ends. At once is at no time: other peers' clocks may be behind.
+/// When earlier credentials expire. Immediate expiry is time zero, since peers' clocks may be behind.
 fn lapse_of(now_ms: u64, grace: Duration) -> u64 {
     if grace.is_zero() { 0 } else { now_ms.saturating_add(u64::try_from(grace.as_millis()).unwrap_or(u64::MAX)) }
 }
@@ -421,7 +418,7 @@ mod tests {
         assert!(world.keeper.epochs().get(&set.epoch()).is_some(), "another one is taken");
     }
 
-    /// What a node is given that asks for the current set.
+    /// The response to a node that requests the current set.
     async fn given(world: &World, asks: u8) -> String {
         let wanted = vec![world.keeper.epochs().current()];
         let header = serde_json::to_vec(&Header { keys: Wanted { wanted } }).unwrap();
@@ -441,7 +438,7 @@ mod tests {
         let hear = async |answer: serde_json::Value| {
             world.keeper.hear(id(3), answer.to_string().as_bytes(), &BTreeSet::new()).await
         };
-        // A bare word counts for nothing, nor does what a stranger has signed.
+        // Removals that are unsigned or signed by a non-member are ignored.
         let word: Vec<String> = [2, 4].iter().map(|of| id(*of).to_string()).collect();
         hear(serde_json::json!({"sets": [], "removals": [], "removed": word})).await.unwrap();
         let removal = |by: u8| BASE64.encode(world.removal(by, 2).encode());

@@ -1,5 +1,5 @@
-//! Announces the names that Services have on the LAN, by multicast DNS: each node leads them to its own addresses, so that a name goes on with
-//! the nodes that live. Which names are announced is decided in [`crate::lan_names`].
+//! Announces Services' LAN names by multicast DNS. Each node resolves them to its own addresses, so a name survives node failures.
+//! [`crate::lan_names`] selects the names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -17,20 +17,20 @@ use super::identity::AddressBook;
 use crate::core_handle::CoreHandle;
 use crate::lan_names::{self, Names};
 
-/// A host's name is announced with a service. This one is looked for by nobody: what counts is the name.
+/// A placeholder service type, needed to announce a host name.
 const SERVICE: &str = "_skein-name._tcp.local.";
-/// How often it is looked which names there are.
+/// How often to poll for names.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
-/// For how long others remember what a node answered, in seconds: a lost one cannot take it back.
+/// The record TTL in seconds. Short, because a lost node cannot withdraw its records.
 const REMEMBERED_S: u32 = ServiceInfo::MIN_TTL;
-/// How long it is listened for another machine that has a name, in milliseconds.
+/// How long to probe for a name conflict, in milliseconds.
 const LISTEN_MS: u64 = 1500;
-/// How long a name is left to a machine that has it, before that is asked again.
+/// The delay before probing a conflicting name again.
 const LEFT_FOR: Duration = Duration::from_secs(60);
-/// The reason of an event about a Service that does not have its name.
+/// The event reason for a name conflict.
 const TAKEN: &str = "LanNameTaken";
 
-/// Announces names for as long as the core runs. `book` says where members were found.
+/// Announces names while the core runs. `book` holds members' discovered addresses.
 pub(super) async fn run(core: CoreHandle, book: Arc<Mutex<AddressBook>>) {
     let mut announcer = Announcer { core, book, responder: None, announced: BTreeSet::new(), left: BTreeMap::new() };
     let mut told = BTreeMap::new();
@@ -62,10 +62,10 @@ pub(super) async fn run(core: CoreHandle, book: Arc<Mutex<AddressBook>>) {
 struct Announcer {
     core: CoreHandle,
     book: Arc<Mutex<AddressBook>>,
-    /// Only there once there is a name to announce.
+    /// Started when there is a name to announce.
     responder: Option<ServiceDaemon>,
     announced: BTreeSet<String>,
-    /// The names that other machines have, and when those are asked again.
+    /// Names held by other machines, with the next probe time.
     left: BTreeMap<String, Instant>,
 }
 
@@ -87,7 +87,7 @@ impl Announcer {
         let gone: Vec<String> =
             self.announced.iter().filter(|name| !names.announced.contains_key(*name)).cloned().collect();
         for name in gone {
-            // Who remembers it is told, which nobody has to wait for.
+            // No need to wait for the goodbye packet.
             drop(responder.unregister(&format!("{name}.{SERVICE}"))?);
             self.announced.remove(&name);
         }
@@ -107,18 +107,18 @@ impl Announcer {
         Ok(())
     }
 
-    /// Something did not work. One that was only busy goes on.
+    /// Resets the responder after an error, unless it was only busy.
     fn begin_again(&mut self, error: &mdns_sd::Error) {
         if *error != mdns_sd::Error::Again {
             if let Some(responder) = self.responder.take() {
-                // Its thread ends by this, or has ended.
+                // Stops its thread, if still running.
                 let _ = responder.shutdown();
             }
             self.announced.clear();
         }
     }
 
-    /// Leaves a name to the machine that has it, and says so once.
+    /// Yields a name to the machine that holds it, and reports that once.
     async fn leave(&mut self, name: &str, address: IpAddr, names: &Names) {
         if self.left.insert(name.to_owned(), Instant::now() + LEFT_FOR).is_some() {
             return;
@@ -129,18 +129,18 @@ impl Announcer {
         self.tell(service.map(|service| (service, why)).into_iter().collect()).await;
     }
 
-    /// Tells events about Services.
+    /// Emits events about Services.
     async fn tell(&self, news: Vec<(NameIn, String)>) {
         let told = self.core.query(move |node, now| {
             for (service, why) in news {
                 node.tell_of_service(now, &service, TAKEN, why);
             }
         });
-        // A core that has ended tells nothing any more.
+        // A stopped core emits no events.
         let _ = told.await;
     }
 
-    /// Where members are: as they say themselves, and where they were found.
+    /// Members' reported and discovered addresses.
     async fn members(&self) -> BTreeSet<IpAddr> {
         let reported = self.core.query(|node, _| {
             let own: Vec<SocketAddr> =
@@ -154,7 +154,7 @@ impl Announcer {
     }
 }
 
-/// Answers at the links that lead out of this machine.
+/// Starts the responder on the external interfaces.
 fn begin() -> mdns_sd::Result<ServiceDaemon> {
     let responder = ServiceDaemon::new()?;
     let not_ours = IfPredicate::new(|interface| interface.is_loopback() || is_container_bridge(&interface.name));

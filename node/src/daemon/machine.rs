@@ -1,4 +1,4 @@
-//! What a node takes over from its machine: its name and what runs its containers, which it keeps, and its labels.
+//! Node properties derived from the host: name and container runtime, which are persisted, and labels.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use crate::runtime::RuntimeKind;
 /// The longest name of a node, in characters.
 const MAX_NAME: usize = 63;
 
-/// The machine's name as a node can have it; `None`: nothing is left of it.
+/// The hostname as a valid node name; `None` if nothing remains of it.
 pub(super) fn name() -> Option<String> {
     node_name(&nix::unistd::gethostname().ok()?.to_string_lossy())
 }
 
-/// People call machines `rpi_node1` or `Büro-PC`. What a node's name cannot hold becomes a dash.
+/// Replaces invalid characters, as in `rpi_node1` or `Büro-PC`, with dashes.
 fn node_name(host: &str) -> Option<String> {
     let host = host.split('.').next()?.to_lowercase();
     let fitting = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
@@ -48,8 +48,8 @@ fn kubernetes_arch() -> &'static str {
     }
 }
 
-/// What runs a node's containers: what its user says, else what ran them before. A node with Docker waits for Docker: as plain
-/// processes its containers' commands would run on the bare machine.
+/// Selects the configured runtime, else the previous one. A Docker node waits for Docker, since the process runtime would run container
+/// commands directly on the host.
 pub(super) fn runtime(asked: RuntimeKind, known: Option<&str>, rows: &Rows) -> RuntimeKind {
     match (asked, known.or_else(|| ran_on(rows))) {
         (RuntimeKind::Auto, Some("docker")) => RuntimeKind::Docker,
@@ -58,7 +58,7 @@ pub(super) fn runtime(asked: RuntimeKind, known: Option<&str>, rows: &Rows) -> R
     }
 }
 
-/// What this node's last report says that it ran on, for directories that do not say it themselves.
+/// The runtime in this node's last report, for directories that do not record it.
 fn ran_on(rows: &Rows) -> Option<&'static str> {
     let (_, _, value) = rows.iter().find(|(table, key, _)| table == tables::REPORTS && key == b"node")?;
     let Ok(Body::Report { body, .. }) = Envelope::decode(value).ok()?.open_verified() else { return None };

@@ -1,8 +1,7 @@
-//! This machine's part of the pod network: it is found out what the machine has for one, the core is told, and what the core plans is made so in
-//! the kernel and in the network's process. What the network shall be is decided in skein-core; how the kernel is spoken with lives in
-//! skein-network.
+//! This machine's part of the pod network: inspects the host, reports to the core, and applies the core's plan to the kernel and the
+//! network process. Planning is in skein-core, kernel access in skein-network.
 //!
-//! All of it outlives the daemon, and goes when the node leaves its cluster.
+//! The network outlives the daemon and is removed when the node leaves its cluster.
 
 mod machine;
 mod place;
@@ -49,34 +48,34 @@ use crate::runtime::{LinkRequest, RuntimeHandle};
 
 /// The hidden command that serves the network of a directory, see [`run_process`].
 pub const PROCESS_COMMAND: &str = "run-network";
-/// The program that it is a command of: this one, also after an upgrade has replaced its file.
+/// This executable, even after an upgrade has replaced its file.
 const OWN_PROGRAM: &str = "/proc/self/exe";
-/// What the tunnel's key is derived for.
+/// The derivation context of the tunnel key.
 const KEY_PURPOSE: &[u8] = b"skein pod network 1\0";
-/// How often it is looked whether all is still as it was made, and whether the machine has changed.
+/// How often to check for drift and host changes.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// How long the engine may take to say what it is, and which ports it has.
+/// The timeout for querying the engine's information and ports.
 const ENGINE_LIMIT: Duration = Duration::from_secs(1);
-/// How many looks may fail from the beginning on, until pods have the container engine's network instead.
+/// How many initial attempts may fail before pods fall back to the engine's network.
 const FIRST_TRIES: u32 = 3;
-/// How many links may be asked for that nobody has looked at yet; who asks for one more waits.
+/// The capacity of the link request queue; further senders wait.
 pub(super) const LINKS_WAITING: usize = 64;
 
-/// Serves the network of a directory, as the daemon's files there say. Returns only if that cannot begin: why, for a person.
+/// Runs the network process from the daemon's files in a directory. Returns only if startup fails, with the reason.
 #[must_use]
 pub fn run_process(directory: &Path) -> String {
     let Err(error) = process::run(directory);
     error.to_string()
 }
 
-/// What the core wants of the pod network. Only the last counts.
+/// The desired state of the pod network. Only the latest value matters.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Wanted {
     plan: Option<Arc<Plan>>,
     names: Option<Arc<Zone>>,
 }
 
-/// Carries on what a node asks of its host's pod network.
+/// Forwards a network action from the core.
 pub(super) fn carry_out(action: Action, wanted: &watch::Sender<Wanted>, runtime: &RuntimeHandle) {
     match action {
         Action::Plan(plan) => wanted.send_modify(|wanted| wanted.plan = Some(plan)),
@@ -85,7 +84,7 @@ pub(super) fn carry_out(action: Action, wanted: &watch::Sender<Wanted>, runtime:
     }
 }
 
-/// What the pod network is connected with.
+/// The pod network's dependencies.
 pub(super) struct Parts {
     pub(super) core: CoreHandle,
     pub(super) runtime: RuntimeHandle,
@@ -101,26 +100,26 @@ pub(super) struct Network {
     secret: SecretKey,
     /// Where the tunnel listens.
     port: u16,
-    /// Which port peers are told.
+    /// The port advertised to peers.
     told_port: u16,
-    /// What a new cluster takes addresses from, if its user has said so.
+    /// The configured address range for a new cluster.
     range: Option<PodRange>,
-    /// What the core was told last.
+    /// The host state last sent to the core.
     machine: Machine,
     /// See [`Host::names_port`].
     names_port: u16,
     firewall: Firewall,
-    /// What the network's process was told last.
+    /// The configuration last sent to the network process.
     told: Told,
     /// Pods whose links are to be made; no more than the runtime starts at once.
     waiting: Vec<LinkRequest>,
-    /// How many looks have failed; `None`: it has worked.
+    /// Failed attempts so far; `None` after the first success.
     tries: Option<u32>,
     complaint: String,
 }
 
 impl Network {
-    /// Finds out whether this machine can have a pod network. The input is for the core, which must hear it before all else.
+    /// Detects whether this machine supports a pod network. The core must receive the returned input first.
     pub(super) async fn begin(
         config: &DaemonConfig,
         keys: &Keypair,
@@ -188,7 +187,7 @@ impl Network {
         }
     }
 
-    /// Keeps it as the core wants it, until the daemon stops or the node has left its cluster.
+    /// Reconciles the network until the daemon stops or the node leaves its cluster.
     pub(super) async fn run(self) {
         let reach = reach::watch(self.parts.core.clone(), self.parts.wanted.clone());
         tokio::select! {
@@ -215,7 +214,7 @@ impl Network {
                     }
                     true
                 }
-                // Until the network has worked once, looks count as tries and keep their pace.
+                // Until the first success, checks count as attempts and keep their interval.
                 Some(()) = damaged, if self.tries.is_none() => true,
                 Some(request) = self.parts.links.recv() => {
                     self.waiting.push(request);
@@ -240,11 +239,11 @@ impl Network {
             let me = node.store().members().get(&node.me());
             me.is_some_and(|member| member.ended.is_some())
         });
-        // A core that has ended has not said so.
+        // A stopped core does not mean that the node left.
         ended.await.unwrap_or(false)
     }
 
-    /// Tells the core what has changed of the machine. Ends the network when there can be none any more.
+    /// Reports host changes to the core. Shuts the network down if it is no longer supported.
     async fn look_around(&mut self) -> ControlFlow<()> {
         if self.is_empty() {
             if let Some(why) = self.parts.runtime.lacks_network() {
@@ -259,7 +258,7 @@ impl Network {
             && machine != self.machine
         {
             self.machine = machine;
-            // A core that has ended needs nothing.
+            // Not needed if the core has stopped.
             let _ = self.parts.core.input(Input::Network(Ok(Box::new(self.host())))).await;
         }
         ControlFlow::Continue(())
@@ -280,7 +279,7 @@ impl Network {
         ControlFlow::Break(())
     }
 
-    /// Makes all as the last plan says, and answers who waits for a pod's link. `is_look`: what is thought to be there may be gone.
+    /// Applies the latest plan and answers pending link requests. `is_look`: also check for drift.
     async fn make(&mut self, is_look: bool) -> ControlFlow<()> {
         let wanted = self.parts.wanted.borrow_and_update().clone();
         let Some(plan) = wanted.plan else { return ControlFlow::Continue(()) };
@@ -292,7 +291,7 @@ impl Network {
         let served = self.serve(&whole, wanted.names, is_look).await;
         let outcome = linked.clone().map(drop).and(served);
         match (self.tries, &outcome) {
-            // Whoever waits may yet get what the machine cannot have.
+            // Waiting pods may still succeed, even if this machine cannot have a pod network.
             (Some(tries), Err(why)) => {
                 let tries = tries + u32::from(is_look);
                 self.tries = Some(tries);
@@ -304,7 +303,7 @@ impl Network {
                 self.tries = None;
                 for request in std::mem::take(&mut self.waiting) {
                     let said = linked.clone().and_then(|failed| answer(&request.uid, &plan, &whole, &failed));
-                    // Whoever waited may have given up.
+                    // The requester may have given up.
                     let _ = request.done.send(said);
                 }
             }
@@ -313,10 +312,10 @@ impl Network {
         ControlFlow::Continue(())
     }
 
-    /// Makes the packet filter, and sees to the network's process.
+    /// Configures the packet filter and the network process.
     async fn serve(&mut self, plan: &Plan, names: Option<Arc<Zone>>, is_look: bool) -> Result<(), String> {
         self.firewall.apply(plan).await.map_err(|error| error.to_string())?;
-        // The first look lets pods through the rules of others.
+        // The first check lets pod traffic through other programs' rules.
         let (is_first, is_look) = (self.tries.is_some(), is_look || self.tries.is_some());
         if is_look && self.firewall.restore_rules().await.map_err(|error| error.to_string())? && !is_first {
             info!("somebody had taken the pod network's rules out of the packet filter; they are there again");
@@ -344,16 +343,16 @@ impl Network {
         Ok(())
     }
 
-    /// Another program may have taken the port for names since it was found to be free.
+    /// Another program may have taken the DNS port since it was found free.
     async fn look_for_port(&mut self) {
         let port = names::free_port();
         if std::mem::replace(&mut self.names_port, port) != port {
-            // A core that has ended needs nothing.
+            // Not needed if the core has stopped.
             let _ = self.parts.core.input(Input::Network(Ok(Box::new(self.host())))).await;
         }
     }
 
-    /// Says what is wrong once.
+    /// Logs a problem once.
     fn complain(&mut self, why: String) {
         if why != self.complaint && !why.is_empty() {
             warn!("the pod network is not as it should be; it is tried again: {why}");
@@ -362,7 +361,7 @@ impl Network {
     }
 }
 
-/// Takes all away that was made here, as far as that goes.
+/// Removes the pod network, best effort.
 async fn take_away(directory: &Path, firewall: &mut Firewall) {
     let directory = directory.to_owned();
     let ended =
@@ -377,7 +376,7 @@ async fn take_away(directory: &Path, firewall: &mut Firewall) {
     }
 }
 
-/// The tunnel's key: the node's own as long as it is in this cluster, and no way back from it to the key of the node.
+/// The tunnel key, derived one-way from the node key and stable within a cluster.
 fn secret(keys: &Keypair, cluster: &ClusterId) -> SecretKey {
     let (seed, mut key) = (Zeroizing::new(keys.secret()), Zeroizing::new([0_u8; 32]));
     let purpose = [KEY_PURPOSE, &cluster.0].concat();
@@ -386,7 +385,7 @@ fn secret(keys: &Keypair, cluster: &ClusterId) -> SecretKey {
     SecretKey::from(*key)
 }
 
-/// What the machine has now.
+/// Inspects the host.
 async fn look(runtime: &RuntimeHandle) -> Result<Machine, String> {
     let published = timeout(ENGINE_LIMIT, runtime.published_ports()).await.map_err(|error| error.to_string())??;
     let mut machine = spawn_blocking(Machine::look).await.map_err(|error| error.to_string())?;
@@ -394,8 +393,7 @@ async fn look(runtime: &RuntimeHandle) -> Result<Machine, String> {
     Ok(machine)
 }
 
-/// The plan with what this machine alone knows: where its pods' networks are, and by which interfaces neighbours are reached. Pods that
-/// nothing holds, yet or any more, are left out.
+/// Adds local details to the plan: pods' network namespaces and the interfaces to neighbours. Omits pods without a namespace.
 fn complete(plan: &Plan, links: &BTreeSet<String>, namespace: impl Fn(&str) -> Option<PathBuf>) -> Plan {
     let mut whole = plan.clone();
     whole.pods.retain_mut(|pod| match namespace(&pod.netns.to_string_lossy()) {
@@ -412,7 +410,7 @@ fn complete(plan: &Plan, links: &BTreeSet<String>, namespace: impl Fn(&str) -> O
     whole
 }
 
-/// An IPv6 link-local address means nothing without an interface, and which one it is nobody says: it is tried on all of them.
+/// An IPv6 link-local address needs an interface. The right one is unknown, so all are tried.
 fn by_links(endpoint: Endpoint, links: &BTreeSet<String>) -> Vec<Endpoint> {
     match endpoint.address {
         IpAddr::V6(address) if address.is_unicast_link_local() => {
@@ -422,7 +420,7 @@ fn by_links(endpoint: Endpoint, links: &BTreeSet<String>) -> Vec<Endpoint> {
     }
 }
 
-/// Whether a pod has its link now. `whole` is what was made of the plan, `failed` has those that got none.
+/// Whether a pod has its link. `whole` is the completed plan; `failed` lists the pods whose link failed.
 fn answer(uid: &str, plan: &Plan, whole: &Plan, failed: &[(Name, String)]) -> Result<(), String> {
     let pod = plan.pods.iter().find(|pod| pod.netns == Path::new(uid)).ok_or("the pod is not wanted here any more")?;
     if let Some((_, why)) = failed.iter().find(|(name, _)| *name == pod.name) {

@@ -1,14 +1,12 @@
-//! How many files the daemon may open: each connection is one, and a system's usual limit (1 024) is less than the API alone may
-//! have of them.
+//! Raises the open file limit. The usual 1024 is below the API's connection limit alone.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tracing::{debug, warn};
 
-/// As many as may be open at once when all limits are reached: connections of known clients, of strangers and of the socket, those
-/// of peers, and what the disk and containers need.
+/// The descriptors needed at full load: authenticated, unauthenticated and Unix socket clients, peers, disk and containers.
 pub(crate) const NEEDED: u64 = 8192;
 
-/// Raises the limit as far as this process may, and says when that is not enough. Processes that the daemon starts have it as well.
+/// Raises the limit as far as allowed and warns if that is too low. Child processes inherit it.
 pub(crate) fn raise() {
     match raised() {
         Ok(limit) if limit < NEEDED => {

@@ -1,5 +1,5 @@
-//! How many streams this node opens to one peer for its API. A peer serves so many for each node and closes further ones at once,
-//! and too many on a connection end it: logs that clients follow must leave room for commands, and both for the cluster's keys.
+//! Limits API streams per peer. A peer closes streams beyond its per-node limit, and too many end the connection. Log streams must leave
+//! room for commands, and both for key requests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,15 +20,15 @@ use crate::api::remote_logs;
 pub(crate) const STREAMS_TO_PEER: usize = STREAMS_PER_PEER - 32;
 /// How many of them may be logs.
 pub(crate) const LOGS_TO_PEER: usize = STREAMS_TO_PEER / 2;
-/// Of how many peers it is remembered that nothing is open to them.
+/// Maximum number of idle peer entries kept.
 const MAX_IDLE: usize = 64;
 
-/// There is no room for one more stream to a peer.
+/// The peer's stream limit is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("too many streams are open from here to that node; try again, or ask another peer")]
 pub(crate) struct Crowded;
 
-/// What is open to each peer.
+/// Open streams per peer.
 #[derive(Debug, Default)]
 pub(crate) struct Outbound(Mutex<BTreeMap<NodeId, ToPeer>>);
 
@@ -38,7 +38,7 @@ struct ToPeer {
     logs: Arc<Semaphore>,
 }
 
-/// Room for one stream.
+/// A permit for one stream.
 #[derive(Debug)]
 pub(crate) struct Room {
     _one: OwnedSemaphorePermit,
@@ -46,10 +46,10 @@ pub(crate) struct Room {
 }
 
 impl Outbound {
-    /// Room for a stream to a peer that begins like this.
+    /// Acquires a permit for a stream with this header.
     ///
     /// # Errors
-    /// When there is none.
+    /// When the limit is reached.
     pub(crate) fn room(&self, peer: NodeId, header: &[u8]) -> Result<Room, Crowded> {
         let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if peers.len() > MAX_IDLE {
@@ -66,7 +66,7 @@ impl Outbound {
     }
 }
 
-/// A stream that holds its room until it is dropped.
+/// A stream that holds its permit until dropped.
 pub(crate) struct Held {
     stream: PeerStream,
     _room: Room,

@@ -1,4 +1,4 @@
-//! A founder's daemon without a disk, a runtime and an API: what is behind the door that strangers and members knock at.
+//! Tests of admission and membership on a founder's daemon without disk, runtime or API.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -69,7 +69,7 @@ fn config(keys: Keypair, name: &str, epochs: &Epochs) -> NodeConfig {
     }
 }
 
-/// The core of one that has just founded its cluster.
+/// The core of a node that has just founded its cluster.
 pub(super) fn founder() -> (Node, Clock) {
     let (epochs, clock) = (Epochs::founded(ClusterSecrets::found("home").unwrap()), Clock::start());
     let config = config(keys(FOUNDER), "n1", &epochs);
@@ -162,7 +162,7 @@ impl World {
         self.core.admit(AdmissionRequest { node: id(of), name: name.into(), token }).await.unwrap()
     }
 
-    /// A removal as somebody signs it.
+    /// A signed removal.
     pub(super) fn removal(&self, by: u8, of: u8) -> Envelope {
         let stamp = Hlc(u64::MAX / 2);
         let body = Body::Removal { node: id(of), stamp, seen: Vec::new() };
@@ -170,7 +170,7 @@ impl World {
     }
 }
 
-/// A core whose disk takes all at once.
+/// Runs a core whose disk writes complete immediately.
 async fn serve(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, handle: CoreHandle, clock: Clock) {
     loop {
         while let Some(effect) = node.poll_effect() {
@@ -253,7 +253,7 @@ async fn a_node_that_was_removed_is_known_by_its_name_and_so_is_whether_it_knows
     assert_eq!(called("n2").await, Ok(Called { id: id(2), name: name(), removed: Some(true) }));
     world.keeper.rotate(Duration::ZERO).await.unwrap();
     assert_eq!(called("n2").await, Ok(Called { id: id(2), name: name(), removed: Some(false) }));
-    // A new node of the name is meant before the one that is out.
+    // A new node takes precedence over a removed one of the same name.
     world.admit(4, "n2").await.unwrap();
     assert_eq!(called("n2").await, Ok(Called { id: id(4), name: name(), removed: None }));
     assert!(called("n9").await.is_err());

@@ -1,4 +1,4 @@
-//! Join tokens: what a person carries from a member to a machine that wants in.
+//! Join tokens, which a user copies from a member to a joining machine.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,27 +10,27 @@ use skein_core::node::TokenRole;
 use skein_crdt_state::ClusterId;
 use skein_gossip::NodeId;
 
-/// What every token begins with: the product and the format's version.
+/// The token prefix: product and format version.
 const PREFIX: &str = "skein1-";
 /// The longest token that is read, in characters.
 const MAX_TOKEN: usize = 4096;
 /// The most peers that a token names.
 pub const MAX_TOKEN_PEERS: usize = 4;
 
-/// A join token: the cluster, a secret, and where members are. Whoever has it may join until it ends.
+/// A bearer token for joining, valid until it expires: the cluster, a secret and member addresses.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinToken {
     /// The cluster.
     pub cluster: ClusterId,
     /// The secret; members know its hash.
     pub secret: [u8; 16],
-    /// What it is for, as far as whoever carries it knows: members look at what they know of it.
+    /// The role, as a hint for the holder. Members use their own record.
     pub role: TokenRole,
     /// Members to ask, with their addresses.
     pub peers: Vec<(NodeId, Vec<SocketAddr>)>,
 }
 
-/// A text that is no token.
+/// The string is not a token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("this is not a join token ({0}); a token begins with {PREFIX} and comes from `skein token create`")]
 pub struct ParseTokenError(&'static str);
@@ -46,14 +46,14 @@ impl JoinToken {
         hash.finalize().into()
     }
 
-    /// The name by which people speak of the token: it tells nothing of the secret.
+    /// The token's public id, which reveals nothing of the secret.
     #[must_use]
     pub fn id(&self) -> String {
         short_id(&self.hash())
     }
 }
 
-/// How many hexadecimal digits of a token's hash people are shown.
+/// The length of a token id, in hexadecimal digits of its hash.
 pub const ID_DIGITS: usize = 8;
 
 /// The name of a token with this hash.
@@ -62,7 +62,7 @@ pub fn short_id(hash: &[u8; 32]) -> String {
     hash.iter().take(ID_DIGITS / 2).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The token as a person carries it: this is the secret itself.
+/// The encoded token, including its secret.
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = postcard::to_stdvec(self).unwrap_or_default();

@@ -1,5 +1,4 @@
-//! Tokens and invitations as people make, list and revoke them. How a token looks lives in `token`, what happens with a code in
-//! `joining`.
+//! Creates, lists and revokes tokens and invitations. See `token` for the format and `joining` for codes.
 
 use std::time::Duration;
 
@@ -54,7 +53,7 @@ impl Daemon {
         Ok(tokens.iter().map(|token| info(token, now_ms)).collect())
     }
 
-    /// Deletes the one token whose id begins like this.
+    /// Deletes the only token with this id prefix.
     pub(super) async fn revoke(&self, id: &str) -> Result<String, AdminError> {
         let tokens = self.ask(|node, _| node.tokens()).await.map_err(stopped)?;
         let is_id = !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -62,7 +61,7 @@ impl Daemon {
         let found: Vec<&KnownToken> =
             tokens.iter().filter(|token| is_id && token.key.name().starts_with(&id)).collect();
         match found[..] {
-            // What was given may be the token itself, which belongs in no message.
+            // The argument may be the secret token, so do not echo it.
             [] => Err(AdminError("there is no token of this id; skein token list shows all, each with its id".into())),
             [token] => {
                 delete(&self.core, token.key.clone()).await?;

@@ -1,5 +1,4 @@
-//! What `skein why` says of an object: of a pod why it is where it is, of everything what was set concurrently on two sides and who
-//! wrote last. The reasons are the core's.
+//! `skein why`: explains a pod's placement, and any object's concurrent edits and last writer. The core supplies the reasons.
 
 use std::sync::Arc;
 
@@ -58,8 +57,8 @@ pub(super) fn why(node: &mut Node, now: Now, namespace: &str, named: &str) -> Re
     Ok(said)
 }
 
-/// Whether the node that it is, or is on, has no part of the pod network or a blocked tunnel; of a Service, which ports of this node do not
-/// lead to it, and whether another one has its name on the LAN.
+/// Network problems. For a node or pod: no pod network, or a blocked tunnel. For a Service: unavailable ports on this node, and LAN name
+/// conflicts.
 fn of_network(node: &Node, object: &ApiRef) -> Vec<String> {
     if object.kind.as_str() == SERVICE_KIND {
         let is_its = |service: &(Arc<str>, Arc<str>)| (&service.0, &service.1) == (&object.namespace, &object.name);
@@ -75,7 +74,7 @@ fn of_network(node: &Node, object: &ApiRef) -> Vec<String> {
         let mut members = node.store().members().iter().filter(|member| member.is_active());
         members.find(|member| *member.name == *object.name).map(|member| member.id)
     } else {
-        // Where no node has one it is no pod's trouble.
+        // Not specific to this pod if no node has a pod network.
         node.projection().where_is(object).filter(|_| node.projection().network().is_some()).map(|at| at.node)
     };
     let lacks = at.map(|at| match at == node.me() {
@@ -121,7 +120,7 @@ fn name_of(node: &Node, id: &NodeId) -> String {
     node.store().members().get(id).map_or_else(|| id.short(), |member| member.name.clone())
 }
 
-/// The resource that people call so: by its plural, singular, short name or kind.
+/// Finds a resource by plural, singular, short name or kind.
 fn called(text: &str) -> Option<&'static Resource> {
     let text = text.to_ascii_lowercase();
     let is_called = |resource: &&Resource| {

@@ -108,7 +108,7 @@ impl Condition {
     }
 }
 
-/// As a query writes it: what Scale and `kubectl get -l` need.
+/// The query string form, used by Scale and `kubectl get -l`.
 impl std::fmt::Display for LabelSelector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         for (i, Condition { key, test }) in self.conditions.iter().enumerate() {
@@ -129,7 +129,7 @@ impl std::fmt::Display for LabelSelector {
     }
 }
 
-/// The first condition and what follows its comma; commas within parentheses do not part.
+/// Splits at the first comma outside parentheses.
 fn split_condition(text: &str) -> Result<(&str, &str), SelectorError> {
     let mut inside = false;
     for (at, c) in text.char_indices() {

@@ -1,5 +1,4 @@
-//! Times as Kubernetes writes them (RFC 3339 in UTC), and spans as kubectl shows them. No clock is read here: all times
-//! are milliseconds since the Unix epoch that somebody else read.
+//! Kubernetes timestamps (RFC 3339 in UTC) and kubectl durations. No clock is read here: callers pass milliseconds since the Unix epoch.
 
 /// Days from 0000-03-01 to the Unix epoch.
 const EPOCH_DAYS: i64 = 719_468;

@@ -1,5 +1,5 @@
-//! How a snapshot is taken: nodes first, since claims come from their reports, then workloads with their slots and pods. What
-//! did not become different is taken over from the snapshot before.
+//! Builds a snapshot: nodes first, since claims come from their reports, then workloads with their slots and pods. Unchanged parts are
+//! reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ impl View {
         let nodes = nodes::views(store, component, now, cache);
         let mut seen = component.seen_24h.clone();
         seen.insert(component.me);
-        // Observers run nothing, so where they are decides nothing.
+        // Observers run no pods, so they do not count.
         seen.retain(|id| !store.members().is_observer(id));
         let here = seen.iter().filter(|id| nodes.get(*id).is_some_and(|node| !node.lost)).count();
         volumes::refresh(store, cache, &changes);
@@ -56,7 +56,7 @@ impl View {
     }
 }
 
-/// The workloads that other workloads made and look after.
+/// The workloads controlled by other workloads.
 fn made(
     store: &Store,
     cache: &mut ViewCache,

@@ -1,6 +1,6 @@
-//! What is kept between snapshots: the parts that did not become different, parsed objects, decoded reports, and when this
-//! node first saw something. It never changes what a snapshot says of the store, only how long taking it lasts; the sightings
-//! are what graces and back-offs count from, since another node's clock cannot be trusted for that.
+//! State cached between snapshots: unchanged parts, parsed objects, decoded reports and first-seen times. Caching affects only speed, never
+//! the stored state that a snapshot shows. Grace periods and back-offs count from first-seen times, since other nodes' clocks cannot be
+//! trusted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,21 +26,21 @@ use crate::slot::{Claims, Value};
 use crate::status::{Claim, NodeStatus, PodStatus};
 use crate::view::used::Used;
 
-/// After a longer pause between two snapshots sightings count for nothing: a node that leads takes them every few seconds,
-/// and what happened while it did not lead it has not seen.
+/// A longer gap between snapshots resets first-seen times. A leader takes one every few seconds, so this node was not leading and may have
+/// missed changes.
 const LONGEST_PAUSE: Duration = Duration::from_secs(15);
 
-/// What is kept between snapshots.
+/// State cached between snapshots.
 #[derive(Debug, Clone, Default)]
 pub struct ViewCache {
     last: Instant,
     /// Whether a snapshot was taken, and all that changed since is known.
     is_warm: bool,
     changes: Changes,
-    /// How many changes it was told of, or had no need to be told of.
+    /// How many store changes are accounted for.
     noted: u64,
     pub(super) nodes: BTreeMap<NodeId, NodeMemory>,
-    /// Objects that stand for nodes as they were parsed, with their versions.
+    /// Parsed Node objects with their versions.
     pub(super) node_specs: BTreeMap<ObjectKey, (u64, Arc<NodeSpec>)>,
     pub(super) node_objects: BTreeMap<NodeId, (ObjectKey, Arc<NodeSpec>)>,
     pub(super) stale_nodes: Vec<ObjectKey>,
@@ -49,9 +49,9 @@ pub struct ViewCache {
     pub(super) pods: Kept<SoloView>,
     pub(super) volume_claims: VolumeClaims,
     pub(super) policies: Policies,
-    /// What the pods on each node take together, whether it is known as a member or not.
+    /// Total pod requests per node, including nodes not known as members.
     pub(super) used: BTreeMap<NodeId, Used>,
-    /// Sections in which nodes speak of pods, with the pod's workload.
+    /// The workload of each pod report section.
     pub(super) sections: BTreeMap<Arc<str>, ObjectKey>,
     pub(super) pod_reports: Option<ReportIndex>,
     pub(super) failures: Failures,
@@ -59,11 +59,11 @@ pub struct ViewCache {
     uids: BTreeMap<ObjectKey, Arc<str>>,
 }
 
-/// Workloads, or pods that nothing owns, as they were when they were last looked at: by the order of their kinds, then of their keys.
+/// Cached views of workloads or ownerless pods, ordered by kind, then key.
 #[derive(Debug, Clone)]
 pub(super) struct Kept<T>(BTreeMap<(usize, ObjectKey), (Arc<T>, Memories)>);
 
-/// What is kept of the objects of one workload.
+/// The cached objects of one workload.
 pub(super) type Memories = BTreeMap<ObjectKey, ObjectMemory>;
 
 /// An object as it was parsed.
@@ -76,20 +76,20 @@ pub(super) enum Parsed {
     Pod(Arc<PodNeeds>, Arc<[Value]>),
 }
 
-/// What is kept of a node.
+/// Cached state of a node.
 #[derive(Debug, Clone, Default)]
 pub(super) struct NodeMemory {
     status: Option<(Sequence, Arc<NodeStatus>)>,
     missed_since: Option<Instant>,
     engine_down_since: Option<Instant>,
     taints: BTreeMap<Taint, Instant>,
-    /// What follows from its report and its object.
+    /// The view derived from its report and object.
     pub(super) view: Option<NodeView>,
-    /// What it claims.
+    /// Its slot claims.
     pub(super) claims: BTreeSet<Claim>,
 }
 
-/// What is kept of an object.
+/// Cached state of an object.
 #[derive(Debug, Clone)]
 pub(super) struct ObjectMemory {
     version: u64,
@@ -98,7 +98,7 @@ pub(super) struct ObjectMemory {
     pub(super) pod: Option<PodMemory>,
 }
 
-/// What is kept of a pod.
+/// Cached state of a pod.
 #[derive(Debug, Clone)]
 pub(super) struct PodMemory {
     pub(super) write: WriteId,
@@ -110,8 +110,7 @@ pub(super) struct PodMemory {
 }
 
 impl ViewCache {
-    /// The store has changed: all that it drains must be told here. A cache that was not told of something looks at everything
-    /// the next time.
+    /// Records changes drained from the store. If any are missed, the next snapshot is a full rebuild.
     pub fn note(&mut self, changes: &BTreeSet<StoreChange>) {
         self.noted += changes.len() as u64;
         if !self.is_warm {
@@ -124,13 +123,13 @@ impl ViewCache {
         }
     }
 
-    /// Looks at everything the next time.
+    /// Forces a full rebuild.
     #[cfg(test)]
     pub(crate) fn distrust(&mut self) {
         self.is_warm = false;
     }
 
-    /// A snapshot is taken now: what has to be looked at again.
+    /// Starts a snapshot and returns the changes to process.
     pub(super) fn begin(&mut self, store: &Store, now: Instant) -> Changes {
         let paused = now.since(self.last) > LONGEST_PAUSE;
         if paused {
@@ -158,7 +157,7 @@ impl ViewCache {
         self.uids.entry(key.clone()).or_insert_with(|| key.uid(cluster).to_string().into()).clone()
     }
 
-    /// What a node says of itself; `None`: it says nothing that can be read.
+    /// A node's reported status; `None` if unreadable.
     pub(super) fn node_status(&mut self, report: &Report) -> Option<Arc<NodeStatus>> {
         let memory = self.nodes.entry(report.node).or_default();
         decoded(&mut memory.status, report)
@@ -229,7 +228,7 @@ fn place_of(key: &ObjectKey) -> (usize, ObjectKey) {
 }
 
 impl NodeMemory {
-    /// When it was last in contact: as it is told, else when it was first missed.
+    /// The last contact time if known, else when the node was first missed.
     pub(super) fn last_contact(&mut self, told: Option<Instant>, now: Instant) -> Instant {
         match told {
             Some(contact) => {
@@ -242,7 +241,7 @@ impl NodeMemory {
 }
 
 impl ObjectMemory {
-    /// What is kept of an object, parsed as it is now.
+    /// The object's cache entry, parsed again if it changed.
     pub(super) fn refreshed(
         known: Option<ObjectMemory>,
         object: &ObjectState,
@@ -258,13 +257,13 @@ impl ObjectMemory {
 }
 
 impl PodMemory {
-    /// Of a pod that is seen for the first time.
+    /// An entry for a newly seen pod.
     pub(super) fn new(write: WriteId, now: Instant, uid: String) -> Self {
         let section = format!("pod/{uid}").into();
         PodMemory { write, first_seen: now, uid: uid.into(), section, status: None, ready: None }
     }
 
-    /// What its node says of it.
+    /// Its reported status.
     pub(super) fn status(&mut self, report: Option<&Arc<Report>>) -> Option<Arc<PodStatus>> {
         let Some(report) = report else {
             self.status = None;
@@ -285,7 +284,7 @@ impl PodMemory {
     }
 }
 
-/// A report's body, decoded once. One that cannot be read is passed over: its author may be newer than this node.
+/// A report's body, decoded once. An unreadable one is ignored, since its author may run a newer release.
 fn decoded<T: DeserializeOwned>(known: &mut Option<(Sequence, Arc<T>)>, report: &Report) -> Option<Arc<T>> {
     if let Some((_, status)) = known.as_ref().filter(|(sequence, _)| *sequence == report.sequence) {
         return Some(status.clone());

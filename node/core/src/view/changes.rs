@@ -1,4 +1,4 @@
-//! What became different since the last snapshot: what is to be looked at again. All else is as it was.
+//! Tracks changes since the last snapshot.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,33 +9,33 @@ use skein_gossip::NodeId;
 use crate::model::NODE_KIND;
 use crate::status::STORAGE;
 
-/// The most changes that are noted one by one; with more, all is looked at.
+/// Maximum number of tracked changes; more force a full rebuild.
 const MAX_NOTED: usize = 100_000;
 
-/// What is to be looked at again.
+/// The parts to refresh.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Changes {
-    /// Whether all is to be looked at, since what changed is not known.
+    /// Whether the changes are unknown, so that a full rebuild is needed.
     pub(super) everything: bool,
     /// Objects, live or not.
     pub(super) objects: BTreeSet<ObjectKey>,
-    /// Whether an object that stands for a node is among them: names, and whose object stands for which node, depend on all.
+    /// Whether any Node object changed. Names and the object-to-node mapping depend on all of them.
     pub(super) node_objects: bool,
-    /// Whether somebody was admitted or left.
+    /// Whether membership changed.
     pub(super) members: bool,
-    /// Nodes whose word on themselves is new.
+    /// Nodes whose status report changed.
     pub(super) nodes: BTreeSet<NodeId>,
-    /// Sections in which nodes speak of pods.
+    /// Changed pod report sections.
     pub(super) pods: BTreeSet<(NodeId, Arc<str>)>,
 }
 
 impl Changes {
-    /// All is to be looked at.
+    /// Requests a full rebuild.
     pub(super) fn everything() -> Self {
         Changes { everything: true, node_objects: true, members: true, ..Changes::default() }
     }
 
-    /// Takes in what the store says.
+    /// Records store changes.
     pub(super) fn add(&mut self, changes: &BTreeSet<StoreChange>) {
         for change in changes {
             match change {
@@ -55,7 +55,7 @@ impl Changes {
         }
     }
 
-    /// Whether it is more than is worth noting.
+    /// Whether there are too many to track.
     pub(super) fn are_too_many(&self) -> bool {
         self.objects.len() + self.pods.len() > MAX_NOTED
     }

@@ -1,4 +1,4 @@
-//! How the pods of slots failed one after the other, and how long the next is waited with.
+//! Back-off for slots whose pods fail repeatedly.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const LONGEST_BACK_OFF: Duration = Duration::from_secs(300);
 #[derive(Debug, Clone, Default)]
 pub(super) struct Failures(BTreeMap<ObjectKey, InARow>);
 
-/// How a slot's pods failed, one after the other.
+/// A slot's consecutive pod failures.
 #[derive(Debug, Clone)]
 struct InARow {
     write: WriteId,
@@ -26,7 +26,7 @@ struct InARow {
 }
 
 impl Failures {
-    /// Counts how often a slot's pods failed in a row, and says until when the last of them is not replaced.
+    /// Counts a slot's consecutive failures and returns the end of its back-off.
     pub(super) fn back_off(
         &mut self,
         slot: &ObjectKey,
@@ -46,7 +46,7 @@ impl Failures {
         }
         let failures = self.0.entry(slot.clone()).or_insert(InARow { write, count: 1, at: now });
         if failures.write != write {
-            // One that held for long after the last failure starts the count again.
+            // A long run since the last failure resets the count.
             let count =
                 if now.since(failures.at) > LONGEST_BACK_OFF * 2 { 1 } else { failures.count.saturating_add(1) };
             *failures = InARow { write, count, at: now };

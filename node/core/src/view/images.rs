@@ -1,17 +1,16 @@
-//! The images that a node has, kept so that asking every node for one is cheap. For preferences alone.
+//! An index of a node's images for fast lookup. Used only for scoring.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::hash::seed;
 
-/// The images of a node: their names as numbers, in order, each with its size in bytes. Two names that come to the same
-/// number, which nobody sees happen, make a node a little more or less preferred.
+/// A node's images as sorted name hashes with sizes in bytes. An unlikely collision only shifts the node's score slightly.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Images(Arc<[(u64, u64)]>);
 
 impl Images {
-    /// Of what a node says that it has.
+    /// Indexes a node's reported images.
     #[must_use]
     pub fn of(images: &BTreeMap<String, u64>) -> Self {
         let mut numbered: Vec<(u64, u64)> =
@@ -31,7 +30,7 @@ impl Images {
 pub(crate) struct Wanted(Vec<(u64, Option<u64>)>);
 
 impl Wanted {
-    /// Of these names. One without a tag is also known by the tag that engines fill in.
+    /// An image without a tag also matches the engine's default tag.
     pub(crate) fn of<'a>(images: impl IntoIterator<Item = &'a String>) -> Self {
         let names = |image: &String| {
             let tagged = image.rsplit('/').next().is_some_and(|last| last.contains(':') || last.contains('@'));

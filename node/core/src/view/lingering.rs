@@ -1,4 +1,4 @@
-//! The pods that still run though nothing wants them any more, for the workloads that wait for their end.
+//! Finds terminating pods for the workloads that wait for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::status::PodStatus;
 /// A node, and the section in which it reports a pod.
 type ReportKey = (NodeId, Arc<str>);
 
-/// The reports of pods by their workload, so that one which waits costs what its own pods do and not what all do.
+/// Pod reports by workload, so that a lookup reads only that workload's pods.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ReportIndex {
     by_workload: BTreeMap<Arc<str>, BTreeSet<ReportKey>>,
@@ -49,7 +49,7 @@ fn read(store: &Store, (node, section): &ReportKey) -> Option<PodStatus> {
     postcard::from_bytes(&store.report(node, section)?.body).ok()
 }
 
-/// Their slots. The index is made when a workload first waits, and kept up from then on.
+/// The slots of terminating pods. The index is built on first use, then maintained.
 pub(super) fn slots(
     store: &Store,
     view: &View,

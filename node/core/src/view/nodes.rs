@@ -1,5 +1,4 @@
-//! The nodes of a snapshot: what follows from their reports and their objects, which is kept while these stay as they are, and
-//! whether they are here, which is asked again each time.
+//! The nodes of a snapshot. State from reports and objects is cached; liveness is evaluated each time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use crate::status::{Claim, storage_of};
 use crate::view::images::Images;
 use crate::view::used::Used;
 
-/// What people want of a node.
+/// The user-set fields of a Node.
 #[derive(Debug, Clone, Default)]
 pub(super) struct NodeSpec {
     id: Option<NodeId>,
@@ -39,7 +38,7 @@ impl NodeSpec {
     }
 }
 
-/// Looks again at nodes of which something became different; the slots that are claimed, or not any more, since.
+/// Refreshes changed nodes. Returns the slots whose claims changed.
 pub(super) fn refresh(
     store: &Store,
     component: &Component,
@@ -102,7 +101,7 @@ pub(super) fn views(
     active.iter().filter_map(view).collect()
 }
 
-/// Which object stands for which node, and which stand for none any more.
+/// Maps Node objects to members and finds stale ones.
 fn objects(store: &Store, cache: &mut ViewCache, left: &BTreeSet<NodeId>) {
     let mut specs = BTreeMap::new();
     cache.node_objects.clear();
@@ -113,7 +112,7 @@ fn objects(store: &Store, cache: &mut ViewCache, left: &BTreeSet<NodeId>) {
         let (_, spec) = known.unwrap_or_else(|| (object.version(), Arc::new(NodeSpec::of(object))));
         match spec.id {
             Some(id) if left.contains(&id) => cache.stale_nodes.push(key.clone()),
-            // Of two objects for one node the first in order stands.
+            // If a node has two objects, the first wins.
             Some(id) => drop(cache.node_objects.entry(id).or_insert((key.clone(), spec.clone()))),
             None => {}
         }
@@ -122,7 +121,7 @@ fn objects(store: &Store, cache: &mut ViewCache, left: &BTreeSet<NodeId>) {
     cache.node_specs = specs;
 }
 
-/// Looks at what a node's report and object say; what it claims.
+/// Reads a node's report and object. Returns its claims.
 fn look(store: &Store, component: &Component, now: Now, cache: &mut ViewCache, id: NodeId) -> BTreeSet<Claim> {
     let status = store.report(&id, "node").cloned().and_then(|report| cache.node_status(&report));
     let capacity = status.as_ref().map(|status| status.capacity.clone()).unwrap_or_default();

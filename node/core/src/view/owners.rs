@@ -1,7 +1,7 @@
-//! Owner references that people wrote (`metadata.ownerReferences`), and which objects they leave without an owner.
+//! Finds orphans by `metadata.ownerReferences`.
 //!
-//! Objects whose key names their owner need none of this: they die with it. But a slot's ReplicaSet may be missing though nobody
-//! has ended it, where the only disk that had it was damaged: such a slot counts for no workload and is collected here.
+//! Objects whose key contains their owner are deleted with it and need none of this. But a slot's ReplicaSet can be missing without a
+//! deletion, if its only copy was on a damaged disk. Such slots belong to no workload and are collected here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const MISSING_SET_GRACE: Duration = Duration::from_secs(5);
 /// How many past incarnations of an owner's name are compared.
 const PAST_INCARNATIONS: u32 = 64;
 
-/// Whether an owner is an incarnation that is known to be over: of an object directly below the namespace.
+/// Whether an owner is a deleted incarnation of an object directly below the namespace.
 fn is_known_dead(owner: &OwnerReference, store: &Store, namespace: &ObjectKey) -> bool {
     let Some(name) = owner.name_in(namespace) else { return false };
     let next = store.next_incarnation(&name);
@@ -36,17 +36,17 @@ fn is_known_dead(owner: &OwnerReference, store: &Store, namespace: &ObjectKey) -
     past.filter(|life| *life > 0).any(|life| name.with_incarnation(life).uid(&store.cluster()).to_string() == owner.uid)
 }
 
-/// The objects in which people wrote owners.
+/// The objects that have owner references.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Dependents {
     owners: BTreeMap<ObjectKey, Arc<[OwnerReference]>>,
-    /// What goes after its dependents, each with the finalizers that it keeps.
+    /// Objects in foreground deletion, each with its remaining finalizers.
     terminating: BTreeMap<ObjectKey, Arc<[String]>>,
     /// Since when none of an object's owners is known.
     unknown_since: BTreeMap<ObjectKey, Instant>,
     /// The slots whose ReplicaSet is missing, and since when it is.
     strays: BTreeMap<ObjectKey, Option<Instant>>,
-    /// Notes about pods that are to end sooner than they were told to.
+    /// Notes that shorten a pod's grace period.
     sooner: BTreeSet<ObjectKey>,
 }
 
@@ -57,7 +57,7 @@ impl Dependents {
         self.strays.values_mut().for_each(|since| *since = None);
     }
 
-    /// Looks again at what became different.
+    /// Refreshes changed objects.
     fn refresh(&mut self, store: &Store, changes: &Changes) {
         self.refresh_strays(store, changes);
         let is_note = |key: &&ObjectKey| key.kind().as_str() == SOONER_KIND;
@@ -107,7 +107,7 @@ impl Dependents {
         for key in came.into_iter().filter(|key| is_stray(store, key)) {
             self.strays.entry(key.clone()).or_default();
         }
-        // There are none but after damage.
+        // Empty unless a disk was damaged.
         self.strays.retain(|key, _| is_stray(store, key));
     }
 
@@ -115,7 +115,7 @@ impl Dependents {
     fn collectable(&mut self, now: Instant, view: &View) -> (Vec<ObjectKey>, Option<Instant>) {
         let (mut orphans, mut next) = (Vec::new(), None);
         for (key, since) in &mut self.strays {
-            // The slots of a Job hold its results, and the Job may be on the other side of a cut.
+            // A Job's slots hold its results, and the Job may be on the other side of a partition.
             let is_of_job = key.owner().is_some_and(|owner| owner.kind().as_str() == crate::model::JOB_KIND);
             if is_of_job && view.here < view.seen {
                 *since = None;
@@ -132,30 +132,30 @@ impl Dependents {
     }
 }
 
-/// Whether a slot is there and what it belongs to, such as its ReplicaSet, is not.
+/// Whether a slot exists without its owner, such as its ReplicaSet.
 fn is_stray(store: &Store, key: &ObjectKey) -> bool {
     let lacks_set = |set: ObjectKey| WorkloadKind::has_slots(set.kind()) && store.object(&set).is_none();
     store.is_live(key) && store.object(key).is_some() && key.owner().is_some_and(lacks_set)
 }
 
-/// Whether a node still speaks of the pod that a note is about.
+/// Whether a node still reports the note's pod.
 fn is_spoken_of(store: &Store, note: &ObjectKey) -> bool {
     let uid = grace::read_sooner(note).map(|(uid, _)| uid);
     uid.is_some() && store.reports().any(|(_, section, _)| section.strip_prefix("pod/") == uid)
 }
 
-/// What owners leave behind, or go after.
+/// The result of an orphan search.
 #[derive(Debug, Default)]
 pub(super) struct Found {
-    /// The objects all of whose owners are gone, or go after them.
+    /// Objects whose owners are all gone or in foreground deletion.
     pub(super) orphans: Vec<ObjectKey>,
     /// When to look again for those whose owners are not known yet.
     pub(super) next: Option<Instant>,
-    /// The objects that go after others, once there are none of these.
+    /// Objects in foreground deletion that no dependent blocks.
     pub(super) terminating: Vec<(ObjectKey, Arc<[String]>)>,
 }
 
-/// Finds the objects whose owners are all gone or going, and the owners that nothing holds any more.
+/// Finds objects whose owners are all gone or terminating, and owners that are no longer blocked.
 pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &Changes, view: &View) -> Found {
     cache.dependents.refresh(store, changes);
     let mut terminating = cache.dependents.terminating.clone();
@@ -195,7 +195,7 @@ pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &
     Found { orphans, next, terminating: terminating.into_iter().collect() }
 }
 
-/// The uids of all that is there: objects, and the pods of slots.
+/// The uids of all live objects and slot pods.
 fn live_uids(store: &Store, cache: &mut ViewCache, view: &View) -> BTreeSet<Arc<str>> {
     let cluster = store.cluster();
     let mut uids = BTreeSet::new();

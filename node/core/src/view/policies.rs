@@ -1,4 +1,4 @@
-//! What the scheduler reads beside nodes and pods: the labels of namespaces, PriorityClasses, disruption budgets, PersistentVolumes and quotas.
+//! Scheduler inputs other than nodes and pods: namespace labels, PriorityClasses, disruption budgets, PersistentVolumes and quotas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::model::priority::{PRIORITY_CLASS_KIND, PriorityClasses};
 use crate::model::quota::{QUOTA_KIND, Quota};
 use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 
-/// What the scheduler reads beside nodes and pods.
+/// Scheduler inputs other than nodes and pods.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Policies {
     /// The labels of each namespace.
@@ -26,7 +26,7 @@ pub struct Policies {
     pub budgets: Arc<[(String, Budget)]>,
     /// The quotas by namespace, with nothing counted.
     pub quotas: Arc<BTreeMap<String, Vec<Quota>>>,
-    /// The PersistentVolumes that people wrote, by their names.
+    /// User-created PersistentVolumes by name.
     pub volumes: Arc<BTreeMap<String, PersistentVolume>>,
     /// The storage classes whose claims are bound only when their first pod is placed.
     pub waiting_classes: Arc<BTreeSet<String>>,
@@ -56,7 +56,7 @@ impl Policies {
                 |object: &Arc<ObjectState>| (object.key().name().to_owned(), PersistentVolume::of(store, object));
             self.volumes = Arc::new(store.live(&Kind::new(VOLUME_KIND)).map(read).collect());
         }
-        // With a namespace all that is in it ends.
+        // Deleting a namespace deletes its contents.
         if namespaces_changed || changed(QUOTA_KIND) {
             let mut quotas: BTreeMap<String, Vec<Quota>> = BTreeMap::new();
             for object in store.live(&Kind::new(QUOTA_KIND)) {

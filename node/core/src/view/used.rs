@@ -1,28 +1,27 @@
-//! What the pods of a node take together. Sums are exact, so that what was added can be taken off again; whether there is
-//! room for more is decided by the filters.
+//! Total pod requests per node. Sums are exact, so pods can be subtracted again. The scheduler's filters decide what fits.
 
 use std::collections::BTreeMap;
 
 use crate::model::needs::{HostPort, PodNeeds};
 
-/// What a pod that asks for no processor time counts as, in thousandths of a core (as in Kubernetes).
+/// The assumed CPU request of a pod without one, in millicores, as in Kubernetes.
 const ASSUMED_CPU_MILLIS: u64 = 100;
-/// What a pod that asks for no memory counts as.
+/// The assumed memory request of a pod without one.
 const ASSUMED_MEMORY_BYTES: u64 = 200 << 20;
 
-/// What the pods of a node take together.
+/// The total requests of a node's pods.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Used {
     pods: u32,
     asked: Sums,
     storage_bytes: u128,
-    /// With Kubernetes' assumptions for pods that ask for nothing: for preferences alone.
+    /// Including assumed requests; used only for scoring.
     assumed: Sums,
     /// Host ports, each with how many pods want it: more than one only after a merge.
     ports: BTreeMap<HostPort, u32>,
 }
 
-/// Sums that no number of pods makes too great.
+/// Sums wide enough never to overflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Sums {
     cpu_millis: u128,
@@ -41,7 +40,7 @@ impl Used {
         }
     }
 
-    /// Takes off a pod that was counted.
+    /// Subtracts a pod.
     pub fn remove(&mut self, needs: &PodNeeds) {
         self.pods = self.pods.saturating_sub(1);
         self.storage_bytes = self.storage_bytes.saturating_sub(needs.storage_bytes.into());
@@ -62,29 +61,29 @@ impl Used {
         self.pods
     }
 
-    /// What they ask for, in thousandths of a core.
+    /// Requested CPU, in millicores.
     #[must_use]
     pub fn cpu_millis(&self) -> u64 {
         u64::try_from(self.asked.cpu_millis).unwrap_or(u64::MAX)
     }
 
-    /// What they ask for, in bytes.
+    /// Requested memory, in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         u64::try_from(self.asked.memory_bytes).unwrap_or(u64::MAX)
     }
 
-    /// What they leave of so many bytes of ephemeral storage.
+    /// The ephemeral storage left out of `bytes`.
     pub(crate) fn storage_left(&self, bytes: u64) -> u64 {
         bytes.saturating_sub(u64::try_from(self.storage_bytes).unwrap_or(u64::MAX))
     }
 
-    /// The ports of the host that they have.
+    /// The host ports in use.
     pub fn ports(&self) -> impl Iterator<Item = &HostPort> {
         self.ports.keys()
     }
 
-    /// How much of a node with so much would be left after one more pod, of 100.
+    /// The percentage of this capacity left after adding a pod.
     pub(crate) fn left_with(&self, needs: &PodNeeds, cpu_millis: u64, memory_bytes: u64) -> u64 {
         let mut sums = self.assumed;
         sums.add(Sums::assumed(needs));
@@ -116,12 +115,12 @@ impl Sums {
     }
 }
 
-/// How much is left of `all`, of 100.
+/// The percentage of `all` that is left.
 fn part_left(used: u128, all: u64) -> u64 {
     let left = all.saturating_sub(u64::try_from(used).unwrap_or(u64::MAX));
     match left.checked_mul(100) {
         _ if all == 0 => 0,
-        // Nearly always: dividing twice as many bits takes ten times as long.
+        // Fast path: 128-bit division is ten times slower.
         Some(hundredfold) => hundredfold / all,
         None => u64::try_from(u128::from(left) * 100 / u128::from(all)).unwrap_or(0),
     }

@@ -1,4 +1,4 @@
-//! The claims of volumes in a snapshot.
+//! The PersistentVolumeClaims of a snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VolumeClaim};
 /// All claims, by their names.
 pub type VolumeClaims = Arc<BTreeMap<NameKey, VolumeClaimView>>;
 
-/// A claim of a volume.
+/// A PersistentVolumeClaim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeClaimView {
     /// Its key.
     pub key: ObjectKey,
-    /// What it says.
+    /// The parsed claim.
     pub claim: VolumeClaim,
 }
 
@@ -28,7 +28,7 @@ impl VolumeClaimView {
     }
 }
 
-/// Looks again at the claims that became different.
+/// Refreshes changed claims.
 pub(super) fn refresh(store: &Store, cache: &mut ViewCache, changes: &Changes) {
     let claims = &mut cache.volume_claims;
     if changes.everything {
@@ -37,7 +37,7 @@ pub(super) fn refresh(store: &Store, cache: &mut ViewCache, changes: &Changes) {
         *claims = Arc::new(there.collect());
         return;
     }
-    // With a namespace all that is in it ends.
+    // Deleting a namespace deletes its contents.
     if claims.values().any(|known| !store.is_live(&known.key)) {
         Arc::make_mut(claims).retain(|_, known| store.is_live(&known.key));
     }

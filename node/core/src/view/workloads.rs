@@ -1,5 +1,4 @@
-//! The workloads of a snapshot, and pods that nothing owns, each with its slots and pods. A workload is looked at as a whole when
-//! something of it became different.
+//! The workloads and ownerless pods of a snapshot. A workload is rebuilt as a whole when any part of it changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ use crate::view::takes_room;
 
 /// A workload in a snapshot, or a pod that nothing owns.
 pub(super) trait Workload {
-    /// Its pods that were placed, each with what it asks of its node.
+    /// Its scheduled pods with their requirements.
     fn pods(&self) -> impl Iterator<Item = (&PodView, &PodNeeds)>;
 }
 
@@ -43,7 +42,7 @@ impl Workload for SoloView {
     }
 }
 
-/// The workloads that have to be looked at again.
+/// The workloads to refresh.
 pub(super) fn to_refresh(
     store: &Store,
     cache: &ViewCache,
@@ -55,7 +54,7 @@ pub(super) fn to_refresh(
         let kinds: Vec<Kind> = names.map(Kind::new).collect();
         let there = kinds.iter().flat_map(|kind| store.live(kind)).map(|object| object.key());
         let known = cache.workloads.keys().chain(cache.pods.keys());
-        // A ReplicaSet that a Deployment owns has more links.
+        // The key of a Deployment's ReplicaSet has more segments.
         return there.chain(known).filter(|key| key.segments().len() == LINKS).cloned().collect();
     }
     let of_objects = changes.objects.iter().chain(claimed).filter_map(|key| key.outermost(LINKS));
@@ -63,7 +62,7 @@ pub(super) fn to_refresh(
     of_objects.chain(of_pods).collect()
 }
 
-/// Looks at a workload again.
+/// Refreshes a workload.
 pub(super) fn refresh(store: &Store, now: Now, cache: &mut ViewCache, root: &ObjectKey) {
     if let Some(kind) = WorkloadKind::of(root) {
         one(store, now, cache, root, |cache| &mut cache.workloads, |look, object| look.workload(kind, object));
@@ -95,7 +94,7 @@ fn one<T: Workload>(
     let object = store.object(root).filter(|_| store.is_live(root));
     let view = object.and_then(|object| look(&mut looking, object)).map(Arc::new);
     let Look { before, after, mut pods_gone, pods_seen, .. } = looking;
-    // What was not looked at again is gone; with the workload itself all is.
+    // Unvisited objects are gone; if the workload is gone, all are.
     let gone = before.values().chain(after.values().filter(|_| view.is_none()));
     pods_gone.extend(gone.filter_map(|memory| Some(memory.pod.as_ref()?.section.clone())));
     cache.sections.extend(pods_seen.into_iter().map(|section| (section, root.clone())));
@@ -106,7 +105,7 @@ fn one<T: Workload>(
     }
 }
 
-/// Counts what pods take of their nodes: no more as they were, but as they are.
+/// Updates node usage: subtracts the old pods and adds the new.
 fn account<T: Workload>(cache: &mut ViewCache, old: Option<&T>, new: Option<&T>) {
     for (pod, needs) in old.into_iter().flat_map(Workload::pods).filter(|(pod, _)| takes_room(pod)) {
         let Some(used) = cache.used.get_mut(&pod.node) else { continue };
@@ -120,7 +119,7 @@ fn account<T: Workload>(cache: &mut ViewCache, old: Option<&T>, new: Option<&T>)
     }
 }
 
-/// What a workload wants whose slots are its own, with the labels that its kind gives to pods.
+/// The pod set spec of a workload that owns its slots, with its kind's pod labels.
 fn own_set(store: &Store, workload: &ObjectState) -> PodSetSpec {
     let (mut spec, mut given) = (PodSetSpec::of(workload), serde_json::Value::Null);
     complete_template(store, &workload.key().child(&Kind::new(SLOT_KIND), INDEX_MARK, 1), &mut given);
@@ -130,16 +129,16 @@ fn own_set(store: &Store, workload: &ObjectState) -> PodSetSpec {
     spec
 }
 
-/// One workload being looked at.
+/// The state of one workload's refresh.
 struct Look<'a> {
     store: &'a Store,
     now: Now,
     claims: &'a Claims,
     failures: &'a mut Failures,
-    /// What is kept of its objects: what was not looked at again yet, and what was.
+    /// Its cached objects: not yet visited, and visited.
     before: Memories,
     after: Memories,
-    /// The sections of pods that are not wanted any more, and of those that are seen for the first time.
+    /// The report sections of removed pods and of new pods.
     pods_gone: Vec<Arc<str>>,
     pods_seen: Vec<Arc<str>>,
 }
@@ -182,7 +181,7 @@ impl Look<'_> {
     fn slot(&mut self, set: &ObjectKey, object: &ObjectState) -> Option<SlotView> {
         let key = object.key();
         let of_set = key.kind().as_str() == SLOT_KIND && key.is_within(set);
-        // Those of single nodes have none.
+        // Per-node slots have no number.
         let of_node = || key.name().parse::<NodeId>().ok().map(|_| 0);
         let number = key.name().parse().ok().or_else(of_node).filter(|_| of_set)?;
         let parse = |state: &ObjectState| Parsed::Slot(slot::values(state).into(), Past::of(state).map(Arc::new));
@@ -207,7 +206,7 @@ impl Look<'_> {
         Some(SoloView { key: object.key().clone(), needs, has_finalizers: has_finalizers(object), pod })
     }
 
-    /// What an object parses to.
+    /// The parsed object.
     fn parsed(&mut self, object: &ObjectState, parse: impl Fn(&ObjectState) -> Parsed) -> Parsed {
         let memory = ObjectMemory::refreshed(self.before.remove(object.key()), object, parse);
         let parsed = memory.parsed.clone();
@@ -215,7 +214,7 @@ impl Look<'_> {
         parsed
     }
 
-    /// The pod that is wanted of those that a slot's values name.
+    /// The winning pod among a slot's values.
     fn pod(&mut self, slot: &ObjectKey, values: &[Value]) -> Option<PodView> {
         let memory = self.after.get_mut(slot)?;
         let won = slot::winner(values, self.claims.on(slot))?;

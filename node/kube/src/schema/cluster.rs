@@ -29,7 +29,7 @@ pub static NODE: TypeSchema = TypeSchema {
     ],
 };
 
-/// What people want of a node.
+/// The user-set fields of a Node.
 pub static NODE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.NodeSpec",
     fields: &[

@@ -166,7 +166,7 @@ fn random_letters() -> Result<String, Status> {
     Ok(bytes.iter().map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()])).collect())
 }
 
-/// What a create would have made.
+/// The result of a dry-run create.
 fn dry_create(target: &Target, prepared: Prepared) -> Answer {
     let mut object = prepared.object;
     let stored = resource::of_kind(&target.resource.kind()).unwrap_or(target.resource);

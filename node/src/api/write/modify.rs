@@ -54,7 +54,7 @@ pub async fn patch(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
     }
     only_for_apply(asked.query.iter())?;
     let (body, options) = (&asked.call.body, asked.write_options()?);
-    // Its tests and positions hold for what was read and for nothing else.
+    // Its tests and list indexes are valid only for the version that was read.
     let (patch, _) = Patch::read_with(asked.content_type(), body, options.field_validation)?;
     let (is_json_patch, named_fields) = (matches!(patch, Patch::Json(_)), patch.named_fields(target.resource));
     for race in 1.. {

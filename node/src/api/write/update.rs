@@ -41,10 +41,10 @@ impl After {
     }
 }
 
-/// Writes a new form of an object, as far as it differs from what the client saw.
+/// Writes the fields that differ from the version the client saw.
 ///
 /// # Errors
-/// When somebody else was faster and the client named what it saw, or the write was rejected.
+/// When a precondition fails or the write is rejected.
 pub async fn update(
     shell: &Arc<Shell>,
     asked: &ApiRequest<'_>,
@@ -134,7 +134,7 @@ fn drop_derived(key: &ObjectKey, edits: &mut Vec<Edit>, warnings: &mut Vec<Strin
     }
 }
 
-/// What an update would have made: the new form with what the system keeps of the old one.
+/// The result of a dry-run update: the new object with the old one's system fields.
 pub(in crate::api) fn dry_update(current: &Rendered, mut object: Value) -> Rendered {
     let fields = current.value.as_object().into_iter().flatten();
     for (field, value) in fields.filter(|(field, _)| matches!(field.as_str(), "apiVersion" | "kind" | "status")) {

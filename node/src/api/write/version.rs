@@ -30,7 +30,7 @@ pub fn lock(
     let Some(text) = version.filter(|text| !text.is_empty() && *text != "0") else { return Ok(None) };
     let wrong = |_| Status::bad_request(format!("metadata.resourceVersion: \"{text}\" is not a whole number"));
     let stamp = stamp_of(text.parse().map_err(wrong)?);
-    // A status that changed since does not break the lock: what counts is whether anybody wrote.
+    // Only writes conflict; a change of status does not.
     let same =
         stamp == current.stamp || shell.hub.heads_at(&target.object, stamp).is_some_and(|heads| heads == current.heads);
     if same { Ok(Some(current.heads.clone())) } else { Err(Status::conflict(target.resource, target.name())) }

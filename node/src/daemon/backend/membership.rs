@@ -1,4 +1,4 @@
-//! The `leave` and `remove` commands. The core makes the change; this waits for it and words the result.
+//! The `leave` and `remove` commands. The core makes the change; this waits for it and formats the result.
 
 use std::time::Duration;
 

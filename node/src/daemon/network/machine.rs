@@ -1,6 +1,4 @@
-//! What this machine has for a pod network, as the kernel says it: the networks in its routes, the ports on which somebody listens, the
-//! largest packet that leaves it, and the interfaces by which neighbours are reached; and whom it asks for names. All of it is read in the network namespace of the
-//! daemon.
+//! Inspects host networking in the daemon's network namespace: routed networks, listening ports, MTU, interfaces and DNS servers.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,15 +13,14 @@ use skein_net::is_container_bridge;
 
 use super::upstream;
 
-/// The largest packet that is taken for possible, whatever the interfaces say: what is between two machines is not known. And the
-/// smallest, which all that speaks IPv6 takes.
+/// MTU bounds: the IPv6 minimum, and a cap because the path MTU is unknown.
 const PACKET_BYTES: (u32, u32) = (1280, 1500);
-/// A route that leads to more than a network of this size leads everywhere, as some VPNs have it.
+/// A shorter prefix counts as a default route, as some VPNs install.
 const WIDEST_PREFIX: u8 = 8;
-/// Where the kernel begins to give out ports by itself, if it does not say so.
+/// The default start of the ephemeral port range.
 const FIRST_TEMPORARY_PORT: u16 = 32768;
 
-/// What was seen.
+/// The host's network state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Machine {
     /// See [`skein_core::network::hold::Host::networks`].
@@ -32,12 +29,12 @@ pub(super) struct Machine {
     pub(super) ports_in_use: BTreeSet<(Protocol, u16)>,
     /// See [`skein_core::network::hold::Host::mtu`].
     pub(super) mtu: u32,
-    /// Whom it asks for names.
+    /// Its DNS servers.
     pub(super) upstream: Vec<SocketAddr>,
 }
 
 impl Machine {
-    /// Looks at it. What cannot be read says nothing.
+    /// Inspects the host, ignoring unreadable sources.
     pub(super) fn look() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let [tcp, udp] = [["tcp", "tcp6"], ["udp", "udp6"]]
@@ -54,12 +51,12 @@ impl Machine {
     }
 }
 
-/// The networks that the main table leads to, other than by the pod network's own links.
+/// The networks in the main routing table, except the pod network's own.
 fn networks(routes: &str) -> Vec<Ipv4Net> {
     /// `RTF_REJECT`: nobody has these addresses.
     const REJECT: u32 = 0x200;
     let number = |text: &str| u32::from_str_radix(text, 16).ok();
-    // An address stands there as the number that it is to this processor.
+    // Addresses are in native byte order.
     let address = |text: &str| Some(Ipv4Addr::from(number(text)?.to_ne_bytes()));
     let network = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -73,7 +70,7 @@ fn networks(routes: &str) -> Vec<Ipv4Net> {
     found.into_iter().collect()
 }
 
-/// Who listens, by the kernel's tables of sockets: the address as it stands there, and the port. `state` is that of sockets that do.
+/// The raw address and port of each socket in the listening `state`, from the kernel's socket tables.
 fn listeners(tables: &str, state: &str) -> Vec<(String, u16)> {
     let listener = |line: &str| {
         let mut fields = line.split_ascii_whitespace().skip(1);
@@ -84,10 +81,10 @@ fn listeners(tables: &str, state: &str) -> Vec<(String, u16)> {
     tables.lines().filter_map(listener).collect()
 }
 
-/// The ports that Services may not take. At one that the kernel gives out by itself somebody waits for an answer by UDP, and not for long.
+/// The ports that Services may not take. Ephemeral UDP ports are ignored, since they belong to short-lived clients.
 fn in_use(tcp: &[(String, u16)], udp: &[(String, u16)], temporary: u16) -> BTreeSet<(Protocol, u16)> {
     let gateway = format!("{:08X}", u32::from_ne_bytes(GATEWAY.octets()));
-    // What answers there is the pod network's own.
+    // That listener belongs to the pod network.
     let others = |listeners: &[(String, u16)], protocol| {
         let others = listeners.iter().filter(|(address, _)| *address != gateway);
         others.map(|(_, port)| (protocol, *port)).collect::<Vec<_>>()
@@ -96,7 +93,7 @@ fn in_use(tcp: &[(String, u16)], udp: &[(String, u16)], temporary: u16) -> BTree
     others(tcp, Protocol::Tcp).into_iter().chain(udp).collect()
 }
 
-/// The largest packet that all interfaces take by which this machine may reach others.
+/// The smallest MTU of the external interfaces.
 fn packet_bytes() -> u32 {
     let (least, most) = PACKET_BYTES;
     let of =

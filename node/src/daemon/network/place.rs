@@ -1,5 +1,5 @@
-//! The place of this machine's pod network, which one daemon has at a time: routes, packet filter and tunnel belong to a network namespace, not
-//! to a node. It is a directory in memory, since the tunnel's key is in it, and what is there outlives the daemon.
+//! The pod network's runtime directory, locked by one daemon at a time: routes, packet filter and tunnel belong to a network namespace, not
+//! to a node. It is in memory because it holds the tunnel key, and it outlives the daemon.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, Write as _};
@@ -9,26 +9,26 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{Flock, FlockArg};
 use skein_crdt_state::ClusterId;
 
-/// Where directories of the running system are, which nobody but root can make.
+/// The parent of runtime directories, writable only by root.
 const RUN: &str = "/run";
-/// The file that whoever has the place has locked. It says whose it is.
+/// The lock file, which also names its holder.
 const OWNER: &str = "daemon.lock";
 
-/// The place, for as long as this lives.
+/// The directory, locked until this is dropped.
 #[derive(Debug)]
 pub(super) struct NetworkDirectory {
     /// Where the network's process finds its files.
     pub(super) directory: PathBuf,
-    /// Whether what is there was left by a node of another cluster.
+    /// Whether a node of another cluster left its contents.
     pub(super) was_others: bool,
     _lock: Flock<File>,
 }
 
 impl NetworkDirectory {
-    /// Takes the place in this network namespace.
+    /// Locks the directory for this network namespace.
     ///
     /// # Errors
-    /// When another daemon has it, or the directory cannot be used; as part of a sentence for a person.
+    /// When another daemon holds it or it is unusable. The error is a user-facing sentence fragment.
     pub(super) fn take(cluster: &ClusterId, data_dir: &Path) -> Result<Self, String> {
         let namespace = fs::metadata("/proc/self/ns/net").map(|found| found.ino());
         let namespace = namespace.map_err(|error| format!("its network namespace cannot be seen: {error}"))?;

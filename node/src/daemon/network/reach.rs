@@ -1,5 +1,4 @@
-//! Whether the tunnel leads to the other nodes. Each is asked for a connection at its address in the pod network; whoever refuses it has
-//! answered as well.
+//! Probes tunnel connectivity by connecting to each node's pod network address. A refused connection counts as reachable.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -15,16 +14,16 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::Wanted;
 use crate::core_handle::CoreHandle;
 
-/// How often some nodes are asked.
+/// The probe interval.
 const ASK_EVERY: Duration = Duration::from_secs(10);
-/// How many nodes are asked at once; the next ones have their turn after them.
+/// Nodes probed per round, in rotation.
 const AT_ONCE: usize = 16;
-/// How long an answer may take. A node that is gone is known to be by then, and four packets have been sent.
+/// The probe timeout: long enough to detect a failed node and to send four packets.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
-/// Where they are asked: mostly the API listens there, so the port is open.
+/// The probed port. The API usually listens there, so it is open.
 const PORT: u16 = 7443;
 
-/// Asks the nodes of the plan in turn, for ever, and tells the core which of them do not answer.
+/// Probes the plan's nodes in rotation forever and reports unreachable ones to the core.
 pub(super) async fn watch(core: CoreHandle, wanted: watch::Receiver<Wanted>) {
     let mut tick = interval(ASK_EVERY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -45,21 +44,21 @@ pub(super) async fn watch(core: CoreHandle, wanted: watch::Receiver<Wanted>) {
                 silent.insert(address);
             }
         }
-        // Again each time: one that was taken for gone may be heard by now.
+        // Report every round, since a node considered down may be back.
         if was_silent || !silent.is_empty() {
-            // A core that has ended needs nothing.
+            // Not needed if the core has stopped.
             let _ = core.input(Input::TunnelsBlocked(silent.clone())).await;
         }
     }
 }
 
-/// Who is asked after `last`.
+/// The nodes to probe after `last`.
 fn turn_after(peers: &BTreeSet<Ipv4Addr>, last: Ipv4Addr) -> Vec<Ipv4Addr> {
     let (before, after): (Vec<Ipv4Addr>, Vec<Ipv4Addr>) = peers.iter().partition(|address| **address <= last);
     after.into_iter().chain(before).take(AT_ONCE).collect()
 }
 
-/// Whether anything comes back. That this machine itself has no way there counts as well: no open port would mend it.
+/// Whether the probe gets any response. A local routing error counts too, since opening a port would not fix it.
 async fn answers(address: SocketAddr) -> bool {
     let tried = timeout(ANSWER_LIMIT, TcpStream::connect(address)).await;
     tried.is_ok_and(|tried| tried.err().is_none_or(|error| error.kind() != ErrorKind::TimedOut))

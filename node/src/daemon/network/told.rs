@@ -1,4 +1,4 @@
-//! What the network's process is told: the tunnel, names, and where the API is. It follows from the plan; the process knows no more of the
+//! The network process's configuration: tunnel, DNS and API endpoints. It is derived from the plan and is all that the process knows of the
 //! cluster.
 
 use std::io;
@@ -13,10 +13,10 @@ use skein_network::names::Names;
 use skein_network::process::{self, Api};
 use skein_network::tunnel::Mesh;
 
-/// How many other nodes may take the place of this one's API. The process takes the first ones that answer.
+/// Maximum number of fallback API endpoints. The process uses the first that respond.
 const OTHERS_LIMIT: usize = 8;
 
-/// What the process is told. What is missing it goes on with.
+/// The process's configuration. Absent parts keep their previous value.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Told {
     pub(super) mesh: Option<Mesh>,
@@ -25,7 +25,7 @@ pub(super) struct Told {
 }
 
 impl Told {
-    /// Writes what is different from what was told before.
+    /// Writes the parts that differ from `before`.
     pub(super) fn write(&self, before: &Told, directory: &Path) -> io::Result<()> {
         if let Some(mesh) = self.mesh.as_ref().filter(|_| self.mesh != before.mesh) {
             process::write_mesh(directory, mesh)?;
@@ -40,7 +40,7 @@ impl Told {
     }
 }
 
-/// The names, and what the pods here append to them. `upstream` are those who know all others.
+/// The DNS zone and local pods' search domains. `upstream` resolves all other names.
 pub(super) fn names(plan: &Plan, zone: Arc<Zone>, upstream: Vec<SocketAddr>) -> Names {
     let who_appends = plan.pods.iter().filter(|pod| !pod.search.is_empty());
     Names {
@@ -52,8 +52,8 @@ pub(super) fn names(plan: &Plan, zone: Arc<Zone>, upstream: Vec<SocketAddr>) -> 
     }
 }
 
-/// Where pods find the API: at their own node and, while that is silent, at others, through the tunnel if they listen there. `None`: the
-/// plan does not lead to it yet.
+/// API endpoints for pods: the local node, then fallbacks, through the tunnel if they listen there. `None` if the plan has no route to the
+/// API yet.
 pub(super) fn api(plan: &Plan) -> Option<Api> {
     let name = format!("{}/{}", API_SERVICE.0, API_SERVICE.1);
     let mut service = plan.services.iter().find(|service| service.name.as_str() == name)?.clone();
@@ -66,7 +66,7 @@ pub(super) fn api(plan: &Plan) -> Option<Api> {
     };
     let mut tunnels: Vec<SocketAddrV4> =
         others.iter().filter_map(|other| Some(SocketAddrV4::new(tunnel_of(other)?, other.port))).collect();
-    // Each node has others before it, so that not all of them turn to the same ones.
+    // Each node uses a different order, to spread the load.
     tunnels.sort_by_key(|at| (*at.ip() < plan.node.address, *at));
     tunnels.truncate(OTHERS_LIMIT);
     let direct = others.iter().map(|other| SocketAddrV4::new(other.address, other.port)).take(OTHERS_LIMIT);

@@ -1,4 +1,4 @@
-//! The servers that this machine asks for names. They are asked for those that are none of the cluster's.
+//! The host's DNS servers, which resolve names outside the cluster.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -6,16 +6,16 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use nix::net::if_::if_nametoindex;
 use skein_core::network::plan::GATEWAY;
 
-/// Where a machine says whom it asks.
+/// The host's resolver configuration.
 const OWN: &str = "/etc/resolv.conf";
-/// The address at which systemd-resolved answers the machine itself, and where it says whom it asks in turn.
+/// systemd-resolved's stub address, and the file that lists its upstream servers.
 const RESOLVED: (IpAddr, &str) = (IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53)), "/run/systemd/resolve/resolv.conf");
 /// How many servers count, as in the C library.
 const SERVERS_LIMIT: usize = 3;
-/// The port for names.
+/// The DNS port.
 const PORT: u16 = 53;
 
-/// Looks whom this machine asks.
+/// Reads the host's DNS servers.
 pub(super) fn servers() -> Vec<SocketAddr> {
     servers_in(|path| fs::read_to_string(path).unwrap_or_default())
 }
@@ -25,7 +25,7 @@ fn servers_in(read: impl Fn(&str) -> String) -> Vec<SocketAddr> {
     let (stub, path) = RESOLVED;
     let behind = if own.iter().any(|server| server.ip() == stub) { listed(&read(path)) } else { Vec::new() };
     let servers = if behind.is_empty() { own } else { behind };
-    // A machine may ask the cluster's own server for its names, which would then ask itself.
+    // Skip the cluster's own DNS server, which would cause a loop.
     servers.into_iter().filter(|server| server.ip() != GATEWAY).take(SERVERS_LIMIT).collect()
 }
 
@@ -37,7 +37,7 @@ fn listed(text: &str) -> Vec<SocketAddr> {
     text.lines().filter_map(server).collect()
 }
 
-/// An address, with the interface that a link-local one of IPv6 belongs to.
+/// Parses an address, with the interface of an IPv6 link-local one.
 fn server(text: &str) -> Option<SocketAddr> {
     let Some((address, interface)) = text.split_once('%') else {
         return Some(SocketAddr::new(text.parse().ok()?, PORT));

@@ -24,7 +24,7 @@ impl LabelSelector {
         }
     }
 
-    /// Whether it selects what has these labels.
+    /// Whether it matches these labels.
     #[must_use]
     pub fn holds(&self, labels: &BTreeMap<String, String>) -> bool {
         self.holds_by(|key| labels.get(key).map(Cow::from))
