@@ -1,7 +1,7 @@
-//! Kubernetes' objects as the brain reads them: typed, parsed once for each version of an object.
+//! Typed Kubernetes objects for the core, parsed once per object version.
 //!
-//! What clients may write is checked elsewhere (`skein-kube`); parsing here is total and falls back to Kubernetes' defaults,
-//! since a merge may have made what nobody wrote.
+//! `skein-kube` validates client writes. Parsing here never fails and falls back to Kubernetes' defaults, since a merge can produce an
+//! invalid object.
 
 pub mod account;
 pub mod affinity;
@@ -43,5 +43,5 @@ pub const ROOT_CA_NAME: &str = "kube-root-ca.crt";
 pub const ROOT_CA_KEY: &str = "ca.crt";
 /// The leaf of a node's object that ties it to the node.
 pub const PROVIDER_ID_LEAF: &str = "spec.providerID";
-/// What the leaf [`PROVIDER_ID_LEAF`] starts with; the node's id follows.
+/// The prefix of [`PROVIDER_ID_LEAF`], followed by the node id.
 pub const PROVIDER_ID_PREFIX: &str = "skein://";

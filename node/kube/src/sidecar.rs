@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-/// Whether an init container goes on beside the pod's containers.
+/// Whether an init container is a sidecar.
 pub(crate) fn is_sidecar(container: &Value) -> bool {
     container["restartPolicy"] == "Always"
 }

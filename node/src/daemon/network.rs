@@ -291,7 +291,7 @@ impl Network {
         let served = self.serve(&whole, wanted.names, is_look).await;
         let outcome = linked.clone().map(drop).and(served);
         match (self.tries, &outcome) {
-            // Waiting pods may still succeed, even if this machine cannot have a pod network.
+            // Keep requests waiting: their pods may still fall back to the engine's network.
             (Some(tries), Err(why)) => {
                 let tries = tries + u32::from(is_look);
                 self.tries = Some(tries);

@@ -1,8 +1,8 @@
-//! Accounts as pods have them: which one a pod is, and what a pod gets by it without asking: a volume with a token, the
-//! cluster's certificate and the namespace, where clients of the API look for them, and the account's logins at registries.
+//! Service account admission. A pod implicitly gets its account's image pull secrets and a volume, at the standard path, with a token, the
+//! cluster certificate and the namespace.
 //!
-//! Kubernetes writes that into each pod when it is made. Here it follows from the template and the account, the same at all
-//! peers, so templates stay as they were written. Signing tokens does not live here, nor does when that is due.
+//! Kubernetes writes these into each pod on creation. Here every peer derives them from the template and the account, so templates stay
+//! unmodified. Token signing and renewal happen elsewhere.
 
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
@@ -11,30 +11,30 @@ pub use skein_values::kind::ACCOUNT_KIND;
 
 use super::{ROOT_CA_KEY, ROOT_CA_NAME};
 
-/// The account that pods have in their namespace unless they name another.
+/// The default service account of a namespace.
 pub const DEFAULT_ACCOUNT: &str = "default";
 /// Where clients in pods look for their token.
 pub const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// How the name of the volume begins that pods get.
+/// The name prefix of the injected volume.
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// How long its token is valid, in seconds: Kubernetes' number, by which this volume is told from others.
+/// The token lifetime in seconds. Kubernetes uses this value to recognize the injected volume.
 const TOKEN_SECONDS: u64 = 3607;
-/// How many letters tell the volumes of different workloads apart.
+/// The length of the volume name's per-workload suffix.
 const SUFFIX_LETTERS: usize = 5;
 
-/// What an account says of its pods.
+/// The parts of a ServiceAccount that affect pods.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Account {
-    /// Its uid: which life of its name it is.
+    /// Its uid, which identifies the incarnation.
     pub uid: String,
-    /// Whether its pods get a token, if it says so.
+    /// `automountServiceAccountToken`, if set.
     pub automount: Option<bool>,
-    /// The Secrets with logins that its pods get.
+    /// Its image pull secrets.
     pub pull_secrets: Vec<String>,
 }
 
 impl Account {
-    /// Reads an account. What is not of the right form counts as not there, as only a merge could have made it.
+    /// Parses an account. Malformed fields, possible only after a merge, are ignored.
     #[must_use]
     pub fn of(json: &Value) -> Self {
         let named = json.get("imagePullSecrets").and_then(Value::as_array).into_iter().flatten();
@@ -47,21 +47,21 @@ impl Account {
     }
 }
 
-/// The name of the account that a pod has by its spec.
+/// The service account name in a pod spec.
 #[must_use]
 pub fn name_of(spec: &Value) -> &str {
     let named = ["serviceAccountName", "serviceAccount"].into_iter().filter_map(|field| spec.get(field)?.as_str());
     named.into_iter().find(|name| !name.is_empty()).unwrap_or(DEFAULT_ACCOUNT)
 }
 
-/// Whether a volume is one that pods get without asking, by its name. Where nothing can be mounted they do without it.
+/// Whether this is the name of the injected volume. Runtimes that cannot mount skip it.
 #[must_use]
 pub fn is_given(volume: &str) -> bool {
     volume.starts_with(VOLUME_PREFIX)
 }
 
-/// Adds to a pod's spec what Kubernetes adds to it when it is made. `maker` is what the pod is made from; `account` is the one
-/// that it has, as far as it is known; `has_api` says whether there is an API to speak to. Doing it again changes nothing.
+/// Applies service account admission to a pod spec; idempotent. `maker` owns the pod's template, `account` is the pod's account if known,
+/// and `has_api` is whether pods can reach an API.
 pub fn admit(spec: &mut Value, maker: &ObjectKey, account: Option<&Account>, has_api: bool) {
     let name = name_of(spec).to_owned();
     let Some(fields) = spec.as_object_mut() else { return };
@@ -79,7 +79,7 @@ pub fn admit(spec: &mut Value, maker: &ObjectKey, account: Option<&Account>, has
     }
 }
 
-/// Mounts the volume in each container that has nothing in its place.
+/// Mounts the volume in each container that has no mount at that path.
 fn mount_token(fields: &mut Map<String, Value>, maker: &ObjectKey) {
     let volumes = fields.get("volumes").and_then(Value::as_array).into_iter().flatten();
     let known = volumes.filter_map(|volume| volume.get("name")?.as_str()).find(|name| is_given(name));
@@ -128,7 +128,7 @@ fn token_volume(name: &str) -> Value {
     })
 }
 
-/// Letters that follow from what a pod is made from, so that all peers name the volume alike.
+/// A suffix derived from the template's owner, so that all peers name the volume alike.
 fn suffix(maker: &ObjectKey) -> String {
     // Kubernetes' alphabet for suffixes: no vowels, so that no words come out.
     const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";

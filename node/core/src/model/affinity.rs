@@ -1,16 +1,16 @@
-//! Which nodes a pod must be on, and which it would rather be on, by their labels and names.
+//! Required and preferred node affinity, by node labels and names.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 use skein_values::selector::lenient::Condition;
 
-/// What a pod says about nodes; by default nothing.
+/// A pod's node affinity; empty by default.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeAffinity {
-    /// One of these must hold. `None`: any node will do.
+    /// One of these must match. `None` matches any node.
     required: Option<Vec<Term>>,
-    /// These would be good, each by its weight.
+    /// Preferred terms with their weights.
     preferred: Vec<(u32, Term)>,
 }
 
@@ -18,12 +18,12 @@ pub struct NodeAffinity {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Term {
     labels: Vec<Condition>,
-    /// On the name.
+    /// Conditions on the node name.
     fields: Vec<Condition>,
 }
 
 impl NodeAffinity {
-    /// Reads `spec.affinity` of a pod. A condition that makes no sense holds nowhere.
+    /// Parses a pod's `spec.affinity`. An invalid condition matches no node.
     #[must_use]
     pub fn of(affinity: &Value) -> Self {
         let nodes = &affinity["nodeAffinity"];
@@ -43,13 +43,13 @@ impl NodeAffinity {
         NodeAffinity { required, preferred: Vec::new() }
     }
 
-    /// Whether a node with that name and those labels will do.
+    /// Whether a node satisfies the required terms.
     #[must_use]
     pub fn admits(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         self.required.as_ref().is_none_or(|terms| terms.iter().any(|term| term.holds(name, labels)))
     }
 
-    /// How much the pod would rather be on a node with that name and those labels than elsewhere.
+    /// A node's score under the preferred terms.
     #[must_use]
     pub fn preference(&self, name: &str, labels: &BTreeMap<String, String>) -> u32 {
         let holding = self.preferred.iter().filter(|(_, term)| term.holds(name, labels));
@@ -63,7 +63,7 @@ impl Term {
         Term { labels: conditions("matchExpressions"), fields: conditions("matchFields") }
     }
 
-    /// One without conditions holds nowhere, as in Kubernetes.
+    /// An empty term matches no node, as in Kubernetes.
     fn holds(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         let of_field = |key: &str| (key == "metadata.name").then_some(name);
         !(self.labels.is_empty() && self.fields.is_empty())

@@ -1,4 +1,4 @@
-//! HorizontalPodAutoscalers as the leader reads them: what is scaled, how far, by which use of processor and memory, and how fast.
+//! Parsed HorizontalPodAutoscalers: target, replica bounds, CPU and memory metrics, and scaling behaviour.
 
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -7,47 +7,47 @@ pub use skein_values::kind::AUTOSCALER_KIND;
 
 use super::quantity::Quantity;
 
-/// The section of a leader's report that says how all autoscalers do.
+/// The section of the leader's report with autoscaler statuses.
 pub(crate) const AUTOSCALING: &str = "autoscaling";
-/// How far from its goal a use may be before anything is scaled, in thousandths, as in Kubernetes.
+/// The default tolerance around the target, in thousandths, as in Kubernetes.
 const TOLERANCE_PERMILLE: u64 = 100;
-/// The longest time that a rule may look back, in seconds, as in Kubernetes; a greater number, which only a merge can make, counts as this.
+/// The longest window or period in seconds, as in Kubernetes. Larger values, possible only after a merge, are clamped.
 const MAX_SECONDS: u64 = 3600;
 
-/// What an autoscaler wants.
+/// An autoscaler's spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Autoscaler {
-    /// Kind and name of what is scaled, the kind without its group.
+    /// The scale target's kind, without its group, and name.
     pub target: (String, String),
-    /// The fewest pods.
+    /// `minReplicas`.
     pub least: u32,
-    /// The most.
+    /// `maxReplicas`.
     pub most: u32,
-    /// What their number follows from: the greatest that any of these asks for.
+    /// The metrics. The highest recommendation wins.
     pub metrics: Vec<Metric>,
-    /// How fast pods come.
+    /// The scale-up rules.
     pub up: Rules,
-    /// How fast they go.
+    /// The scale-down rules.
     pub down: Rules,
 }
 
-/// What the number of pods follows from.
+/// A metric to scale by.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Metric {
-    /// What they use.
+    /// Resource usage.
     Use {
-        /// Of what.
+        /// The resource.
         resource: Resource,
-        /// By which of their containers; `None`: by all.
+        /// The container; `None` for all.
         container: Option<String>,
-        /// How much that should be.
+        /// The target.
         goal: Goal,
     },
-    /// Something else, of this type, of which nothing is known here.
+    /// An unsupported metric type.
     Foreign(String),
 }
 
-/// What a pod uses.
+/// A measured resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Resource {
     /// Processor time, in billionths of a core.
@@ -56,52 +56,52 @@ pub enum Resource {
     Memory,
 }
 
-/// How much the pods should use, on average.
+/// The target for average usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
-    /// So many hundredths of what they ask for.
+    /// A percentage of the requests.
     Percent(u64),
-    /// So much, each.
+    /// An absolute value per pod.
     Average(u64),
 }
 
-/// How fast pods come, or go.
+/// The scaling rules for one direction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rules {
-    /// For how long the most careful number counts, in milliseconds.
+    /// The stabilization window, in milliseconds.
     pub window_ms: u64,
-    /// Which of the policies counts.
+    /// `selectPolicy`.
     pub takes: Takes,
-    /// How many pods may come or go.
+    /// The rate limits.
     pub policies: Vec<Policy>,
-    /// How far from its goal a use may be before anything is scaled, in thousandths.
+    /// The tolerance around the target, in thousandths.
     pub tolerance_permille: u64,
 }
 
-/// Which of several policies counts.
+/// Selects among several scaling policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Takes {
-    /// The one that allows the most.
+    /// The policy that allows the largest change.
     Most,
-    /// The one that allows the least.
+    /// The policy that allows the smallest change.
     Least,
-    /// None: nothing is scaled in this direction.
+    /// Scaling in this direction is disabled.
     Nothing,
 }
 
-/// How many pods may come or go in a time.
+/// A limit on replica changes per period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
-    /// So many, or hundredths of those that there were.
+    /// A number of pods, or a percentage of the previous count.
     pub value: u32,
-    /// Which of both.
+    /// Whether `value` is a percentage.
     pub is_percent: bool,
-    /// In which time, in milliseconds.
+    /// The period, in milliseconds.
     pub period_ms: u64,
 }
 
 impl Resource {
-    /// What Kubernetes calls it.
+    /// The Kubernetes resource name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -110,7 +110,7 @@ impl Resource {
         }
     }
 
-    /// An amount as a manifest writes it, in the unit of this resource; `None`: it is none.
+    /// Parses a quantity into this resource's unit; `None` if invalid.
     fn amount(self, value: &Value) -> Option<u64> {
         let quantity = Quantity::deserialize(value).ok()?;
         Some(match self {
@@ -121,19 +121,19 @@ impl Resource {
 }
 
 impl Autoscaler {
-    /// Reads one. What makes no sense, which only a merge can make, asks for nothing.
+    /// Parses an autoscaler. Invalid parts, possible only after a merge, have no effect.
     #[must_use]
     pub fn of(state: &ObjectState) -> Self {
         Self::read(&state.to_json())
     }
 
-    /// Reads one as it is shown.
+    /// Parses an autoscaler from JSON.
     pub(crate) fn read(object: &Value) -> Self {
         let spec = &object["spec"];
         let count = |value: &Value| value.as_u64().and_then(|count| u32::try_from(count).ok());
         let text = |field: &str| spec["scaleTargetRef"][field].as_str().unwrap_or_default().to_owned();
         let least = count(&spec["minReplicas"]).unwrap_or(1).max(1);
-        // As in Kubernetes: four more every 15 s or twice as many, and all may go.
+        // Kubernetes' defaults: every 15 s add four pods or double, and remove up to all.
         let policy = |value, is_percent| Policy { value, is_percent, period_ms: 15_000 };
         let (four, all) = (policy(4, false), policy(100, true));
         Autoscaler {

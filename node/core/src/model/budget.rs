@@ -1,5 +1,5 @@
-//! PodDisruptionBudgets: how many of some pods must serve while people take machines out of use. Whoever evicts a pod asks them, and
-//! preemption keeps them where it can, as in Kubernetes.
+//! PodDisruptionBudgets: how many pods must stay healthy during voluntary disruptions. As in Kubernetes, evictions enforce them and
+//! preemption respects them where possible.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +12,12 @@ use super::inter_pod::{INDEX_LABELS, InterPod, Replica};
 use super::selector::LabelSelector;
 use super::workload::IntOrPercent;
 
-/// How long a pod counts as gone that was evicted and is still there, in milliseconds, as in Kubernetes.
+/// How long an evicted pod that still exists counts as disrupted, in milliseconds, as in Kubernetes.
 pub const GONE_FOR_MS: u64 = 120_000;
 /// The name of the notes, without [`NOTE_PREFIX`]: one for each pod that was evicted lately, by its uid.
 const NOTE: &str = "evicted";
 
-/// What a budget is about.
+/// A PodDisruptionBudget's spec.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Budget {
     /// `None`: it selects nothing.
@@ -26,30 +26,30 @@ pub struct Budget {
     max_unavailable: Option<IntOrPercent>,
 }
 
-/// How the pods of a budget do.
+/// The counts of a budget's pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counted {
-    /// How many there are.
+    /// Existing pods.
     pub all: u32,
-    /// How many their workloads want.
+    /// Pods desired by their workloads.
     pub wanted: u32,
-    /// How many serve, those not counted that were evicted a moment ago.
+    /// Healthy pods, excluding recently evicted ones.
     pub serving: u32,
 }
 
-/// What a budget allows.
+/// The disruptions that a budget allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Allowance {
     /// How many pods are expected.
     pub expected: u32,
-    /// How many of them must serve.
+    /// How many must be healthy.
     pub desired: u32,
     /// How many may be evicted now.
     pub evictions: u32,
 }
 
 impl Budget {
-    /// Reads one.
+    /// Parses a budget.
     #[must_use]
     pub fn of(state: &ObjectState) -> Self {
         let json = state.to_json();
@@ -62,31 +62,31 @@ impl Budget {
         }
     }
 
-    /// Whether it is about pods with these labels.
+    /// Whether it selects pods with these labels.
     #[must_use]
     pub fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
         self.selector.as_ref().is_some_and(|selector| selector.holds(labels))
     }
 
-    /// Whether it is about a pod of its namespace.
+    /// Whether it selects a pod of its namespace.
     pub(crate) fn selects_pod(&self, pod: Replica<'_>) -> bool {
         self.selector.as_ref().is_some_and(|selector| selector.holds_by(|key| pod.label(key)))
     }
 
-    /// Whether it may be about any pod of a template in its namespace.
+    /// Whether it may select any pod of a template in its namespace.
     pub(crate) fn may_select(&self, template: &InterPod) -> bool {
         let uses_index = |selector: &LabelSelector| INDEX_LABELS.iter().any(|key| selector.mentions(key));
         self.selects_pod(template.replica(0)) || self.selector.as_ref().is_some_and(uses_index)
     }
 
-    /// What it allows when its pods do so.
+    /// The allowance for these pod counts.
     #[must_use]
     pub fn allows(&self, pods: Counted) -> Allowance {
         let (expected, desired) = match (self.max_unavailable, self.min_available) {
             (Some(bound), _) => (pods.wanted, pods.wanted.saturating_sub(bound.rounded_up(pods.wanted))),
             (None, Some(IntOrPercent::Int(least))) => (pods.all, least),
             (None, Some(bound)) => (pods.wanted, bound.rounded_up(pods.wanted)),
-            // As in Kubernetes: one that says nothing allows nothing.
+            // As in Kubernetes, a budget without bounds allows no eviction.
             (None, None) => (0, 0),
         };
         let evictions = if expected == 0 { 0 } else { pods.serving.saturating_sub(desired) };
@@ -94,7 +94,7 @@ impl Budget {
     }
 }
 
-/// The edits that note in a budget that a pod is evicted. What is too old to count goes. `wall_ms`: now, in milliseconds since the Unix epoch.
+/// The edits that record an eviction in a budget and drop expired ones. `wall_ms`: now, in milliseconds since the Unix epoch.
 #[must_use]
 pub fn evict(budget: &BTreeMap<LeafPath, Leaf>, uid: &str, wall_ms: u64) -> Vec<Edit> {
     let notes = budget.iter().filter_map(|(path, leaf)| Some((path, uid_of(path)?, at_ms(&leaf.value))));
@@ -107,14 +107,14 @@ pub fn evict(budget: &BTreeMap<LeafPath, Leaf>, uid: &str, wall_ms: u64) -> Vec<
     edits
 }
 
-/// The uids of the pods that were evicted and count as gone, each with until when, in milliseconds since the Unix epoch.
+/// The uids of recently evicted pods, with expiry times in milliseconds since the Unix epoch.
 #[must_use]
 pub fn evicted(budget: &ObjectState, wall_ms: u64) -> BTreeMap<String, u64> {
     let notes = budget.leaves().iter().filter_map(|(path, leaf)| Some((uid_of(path)?, at_ms(&leaf.value))));
     notes.filter(|(_, at_ms)| counts(*at_ms, wall_ms)).map(|(uid, at_ms)| (uid, at_ms + GONE_FOR_MS)).collect()
 }
 
-/// A clock that went back makes no eviction count for longer than that.
+/// Whether an eviction still counts. A clock set backwards does not extend it.
 fn counts(at_ms: u64, wall_ms: u64) -> bool {
     at_ms.abs_diff(wall_ms) < GONE_FOR_MS
 }

@@ -1,4 +1,4 @@
-//! CronJobs as their controller reads them.
+//! Parsed CronJobs.
 
 use std::collections::BTreeMap;
 
@@ -12,56 +12,56 @@ use super::spec::WorkloadSpec;
 use super::terminating::terminating;
 use super::workload::number;
 
-/// How many Jobs that have succeeded are kept unless it says otherwise, as in Kubernetes; and how many that have failed.
+/// The default history limits for successful and failed Jobs, as in Kubernetes.
 const KEPT: (usize, usize) = (3, 1);
-/// Where the Job begins among its fields.
+/// The path prefix of the Job template.
 const TEMPLATE: &str = "spec.jobTemplate.";
 const LABELS: &str = "metadata.labels";
 const ANNOTATIONS: &str = "metadata.annotations";
 /// The name of the note about its runs, without [`NOTE_PREFIX`].
 const RUNS_NOTE: &str = "runs";
-/// Its Jobs are called by the minute.
+/// Job names have a resolution of one minute.
 pub const MINUTE_MS: u64 = 60_000;
 
 /// A CronJob.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CronJobSpec {
-    /// When it makes a Job.
+    /// The schedule.
     pub schedule: Result<Schedule, ScheduleError>,
     /// Since when it has this schedule, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// What becomes of a Job whose time comes while another one runs.
+    /// The policy for a Job that is due while another runs.
     pub concurrency: Concurrency,
     /// How late a Job may still be made, in milliseconds; `None`: at any time.
     pub starting_deadline_ms: Option<u64>,
-    /// Whether it makes none for now.
+    /// Whether it is suspended.
     pub is_suspended: bool,
     /// How many Jobs that have succeeded are kept.
     pub keeps_complete: usize,
     /// How many Jobs that have failed are kept.
     pub keeps_failed: usize,
-    /// What it did so far.
+    /// Its run history.
     pub runs: Runs,
     /// The fields of its Jobs.
     pub job: BTreeMap<LeafPath, Scalar>,
-    /// Whether it goes once its Jobs are gone.
+    /// Whether it is in foreground deletion.
     pub terminating: bool,
-    /// When it was made.
+    /// Its creation time.
     pub born: Hlc,
 }
 
-/// What becomes of a Job whose time comes while another one runs.
+/// The policy for a Job that is due while another runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Concurrency {
     /// Both run.
     Allow,
     /// It waits until the other has ended.
     Forbid,
-    /// The other one goes.
+    /// It replaces the running Job.
     Replace,
 }
 
-/// What a CronJob did so far: noted beside its fields, since its Jobs do not stay.
+/// A CronJob's run history, stored in a note because its Jobs get deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Runs {
     /// The latest time for which there was a Job, in milliseconds since the Unix epoch; 0: none yet.
@@ -71,7 +71,7 @@ pub struct Runs {
 }
 
 impl Runs {
-    /// Of what was noted on two sides apart the latest counts.
+    /// Of concurrent values, the latest wins.
     fn of(state: &ObjectState) -> Self {
         let Some(leaf) = state.leaf(&note()) else { return Runs::default() };
         let values = std::iter::once(&leaf.value).chain(leaf.others.iter().map(|other| &other.value));
@@ -91,10 +91,10 @@ impl Runs {
         }
     }
 
-    /// The edit that notes it.
+    /// The edit that stores it.
     #[must_use]
     pub fn edit(&self) -> Edit {
-        // Two numbers: serde has nothing to refuse.
+        // Serializing two numbers cannot fail.
         Edit::set(&note(), Scalar::Json(serde_json::to_string(self).unwrap_or_default().into()))
     }
 }
@@ -134,14 +134,14 @@ impl CronJobSpec {
     }
 }
 
-/// For which time a CronJob made a Job, in milliseconds since the Unix epoch; `None`: somebody else made it by hand.
+/// A Job's scheduled time in milliseconds since the Unix epoch; `None` if it was created manually.
 #[must_use]
 pub fn scheduled_ms(cron_job: &ObjectKey, job: &ObjectKey) -> Option<u64> {
     let minutes: u64 = job.name().strip_prefix(cron_job.name())?.strip_prefix('-')?.parse().ok()?;
     minutes.checked_mul(MINUTE_MS)
 }
 
-/// The fields of a Job as they stand in the CronJob, with what a Job has by itself that somebody writes.
+/// The Job template's leaves, with the defaults of a user-created Job.
 fn job_leaves(state: &ObjectState) -> BTreeMap<LeafPath, Scalar> {
     let is_within = |path: &str, field: &str| {
         path.strip_prefix(field).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
@@ -152,7 +152,7 @@ fn job_leaves(state: &ObjectState) -> BTreeMap<LeafPath, Scalar> {
         Some((LeafPath::from(path), leaf.value.clone()))
     });
     let mut leaves: BTreeMap<LeafPath, Scalar> = copied.collect();
-    // An empty map is one leaf, which must not stay beside what comes into it.
+    // An empty map is a leaf of its own, which must be removed when entries are added.
     leaves.remove(ANNOTATIONS);
     let has = |field: &str| leaves.keys().any(|path| is_within(path, field));
     let mut own = vec![

@@ -1,4 +1,4 @@
-//! DaemonSets as their controller and the nodes read them.
+//! Parsed DaemonSets, for the controller and the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use super::workload::IntOrPercent;
 /// A DaemonSet.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DaemonSetSpec {
-    /// What it shares with others.
+    /// The fields shared with StatefulSets.
     pub common: Templated,
     /// On how many nodes its pod may be missing during an update.
     pub max_unavailable: IntOrPercent,
@@ -28,14 +28,14 @@ impl DaemonSetSpec {
     #[must_use]
     pub fn of(state: &ObjectState) -> Self {
         DaemonSetSpec {
-            // Its pods go nowhere else, so there is nothing to hold back.
+            // Its pods never move, so there is nothing to hold back.
             common: Templated::of(state, PartitionPolicy::Alive),
             max_unavailable: bound(state, "maxUnavailable").unwrap_or(IntOrPercent::Int(1)),
             max_surge: bound(state, "maxSurge").unwrap_or(IntOrPercent::Int(0)),
         }
     }
 
-    /// How many pods may be missing, and how many too many, on so many nodes. Not both are zero unless there are no nodes.
+    /// `maxUnavailable` and `maxSurge` for this many nodes. Both are zero only if there are no nodes.
     #[must_use]
     pub fn bounds(&self, nodes: u32) -> (u32, u32) {
         let (missing, surge) = (self.max_unavailable.rounded_up(nodes), self.max_surge.rounded_up(nodes));
@@ -65,8 +65,7 @@ impl WorkloadSpec for DaemonSetSpec {
     }
 }
 
-/// Whether a node runs a pod of its own that asks for `needs`; cordoned or not. `is_there`: it does already, so that only what moves pods
-/// away counts.
+/// Whether a node, cordoned or not, should run a daemon pod with `needs`. `is_there`: it already does, so only causes of eviction count.
 #[must_use]
 pub fn runs_on<'a>(
     needs: &PodNeeds,

@@ -1,7 +1,7 @@
-//! Data that is on one machine and nowhere else: which pods keep some, and on which nodes a workload's is.
+//! Node-local data: which pods keep any, and which nodes hold a workload's.
 //!
-//! A pod that was started on another machine would find an empty folder and write a second history into it. So a workload remembers
-//! the nodes of its data, in notes beside its fields, and its pods go to these.
+//! On another machine a pod would find an empty directory and its data would diverge. So a workload records its data nodes in notes, and
+//! its pods are scheduled there.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -16,10 +16,10 @@ use super::partition::PARTITION_ANNOTATION;
 
 /// The name of the notes, without [`NOTE_PREFIX`]: one for each node.
 const NOTE: &str = "data";
-/// Folders of the host in which nobody keeps data.
+/// Host directories that hold no persistent data.
 const NO_DATA_BELOW: [&str; 4] = ["/dev", "/proc", "/sys", "/run"];
 
-/// Whether a pod writes to a folder of its machine.
+/// Whether a pod writes to a host directory.
 #[must_use]
 pub fn keeps_data(spec: &Value) -> bool {
     let list = |of: &Value, field: &str| of.get(field).and_then(Value::as_array).cloned().unwrap_or_default();
@@ -47,7 +47,7 @@ fn holds_data(host_path: &Value) -> bool {
         && !NO_DATA_BELOW.iter().any(is_below)
 }
 
-/// What whoever creates a workload should know if its pods keep data on their machine and it names no policy.
+/// The warning for a workload that keeps node-local data and sets no partition policy.
 #[must_use]
 pub fn warning(kind: &str, workload: &Value) -> Option<&'static str> {
     let names_policy = |metadata: &str| {

@@ -1,5 +1,5 @@
-//! What ties a pod's placement to other pods: its affinity and anti-affinity terms, its topology spread constraints, and the
-//! labels by which those of others select it. Which nodes follow from them is found in the scheduler.
+//! Inter-pod constraints: affinity and anti-affinity terms, topology spread constraints, and the labels they select. The scheduler
+//! evaluates them.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use super::selector::LabelSelector;
 
 /// The most terms or constraints of one list that count; clients are warned of the rest. Each costs a pass over all nodes.
 pub const MAX_TERMS: usize = 64;
-/// At the end of a label's value it stands for the pod's index. No label that a client writes has it.
+/// A placeholder for the pod's index at the end of a label value. It cannot occur in client-written labels.
 pub(crate) const INDEX_MARK: &str = "#";
 /// The label with the name of a StatefulSet's pod.
 pub(crate) const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
@@ -29,11 +29,11 @@ const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 /// Labels, by their keys.
 pub type Labels = BTreeMap<String, String>;
 
-/// What the pods of one template say of other pods, and are to them.
+/// A template's inter-pod constraints and labels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct InterPod {
     pub(crate) namespace: String,
-    /// With those that controllers add.
+    /// Including labels added by controllers.
     pub(crate) labels: Labels,
     /// Required affinity.
     pub(crate) affinity: Vec<Term>,
@@ -42,7 +42,7 @@ pub struct InterPod {
     /// Preferred terms with their weights, those of anti-affinity below zero.
     pub(crate) preferred: Vec<(i64, Term)>,
     pub(crate) spread: Vec<SpreadConstraint>,
-    /// Whether any of these is about a label in which the pods of one template differ.
+    /// Whether any term uses a label that differs between the template's pods.
     pub(crate) uses_index: bool,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Replica<'a> {
     pub(crate) index: u32,
 }
 
-/// Some pods, and the label of nodes that says which nodes count as one domain.
+/// A pod selector and a topology key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Term {
     pub(crate) topology_key: String,
@@ -66,7 +66,7 @@ pub(crate) struct Term {
     namespace_selector: Option<LabelSelector>,
 }
 
-/// How evenly some pods are to be spread over domains.
+/// A topology spread constraint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SpreadConstraint {
     pub(crate) term: Term,
@@ -101,7 +101,7 @@ impl InterPod {
         InterPod { uses_index, ..read }
     }
 
-    /// The terms of affinity and anti-affinity: these bear on the pods that they select too.
+    /// The affinity and anti-affinity terms, which also constrain the pods they select.
     pub(crate) fn affinity_terms(&self) -> impl Iterator<Item = &Term> {
         self.affinity.iter().chain(&self.anti_affinity).chain(self.preferred.iter().map(|(_, term)| term))
     }
@@ -111,7 +111,7 @@ impl InterPod {
         self.affinity_terms().chain(self.spread.iter().map(|constraint| &constraint.term))
     }
 
-    /// Whether the pods of the template have labels that tell them apart.
+    /// Whether the template's pods have per-index labels.
     pub(crate) fn differs_by_index(&self) -> bool {
         INDEX_LABELS.iter().any(|key| self.labels.contains_key(*key))
     }
@@ -161,7 +161,7 @@ impl Term {
             None => false,
             Some(selector) => selector.holds(namespaces.get(namespace).unwrap_or(&Labels::new())),
         };
-        // A key that the owner has no label for says nothing.
+        // Keys missing from the owner's labels are ignored.
         let agree = |key: &String| owner.label(key).map(|own| other.label(key) == Some(own));
         is_within
             && self.selector.as_ref().is_some_and(|selector| selector.holds_by(|key| other.label(key)))

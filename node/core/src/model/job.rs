@@ -1,4 +1,4 @@
-//! Jobs as their controller reads them.
+//! Parsed Jobs.
 
 use std::collections::BTreeSet;
 
@@ -16,13 +16,13 @@ use super::template::PodTemplate;
 use super::terminating::terminating;
 use super::workload::{MAX_REPLICAS, data_nodes, number, policy};
 
-/// The most indexes that a Job may have, as in Kubernetes; a greater number, which only a merge can make, counts as this.
+/// The maximum completions, as in Kubernetes. Larger values, possible only after a merge, are clamped.
 pub const MAX_COMPLETIONS: u32 = 100_000;
 /// Kubernetes' default for `backoffLimit`.
 const DEFAULT_BACKOFF_LIMIT: u32 = 6;
-/// Who runs a Job that names nobody.
+/// The default `managedBy`.
 const OWN_CONTROLLER: &str = "kubernetes.io/job-controller";
-/// The name of the note that says how a Job ended, without [`NOTE_PREFIX`].
+/// The name of the note with a Job's result, without [`NOTE_PREFIX`].
 const END_NOTE: &str = "end";
 
 /// A Job.
@@ -32,52 +32,52 @@ pub struct JobSpec {
     pub parallelism: u32,
     /// How many must succeed; `None`: one is enough, and then no other is started.
     pub completions: Option<u32>,
-    /// Whether each pod is told its index.
+    /// Whether the completion mode is `Indexed`.
     pub is_indexed: bool,
     /// How many pods may fail.
     pub backoff_limit: u32,
-    /// How many pods of one index may fail; `None`: they are not counted apart.
+    /// How many pods of one index may fail; `None`: no per-index limit.
     pub backoff_limit_per_index: Option<u32>,
     /// How many indexes may fail.
     pub max_failed_indexes: Option<u32>,
-    /// How long it may take, in milliseconds.
+    /// The active deadline, in milliseconds.
     pub deadline_ms: Option<u64>,
     /// How long it is kept once it has ended, in milliseconds; `None`: for ever.
     pub ttl_ms: Option<u64>,
-    /// Whether it waits.
+    /// Whether it is suspended.
     pub is_suspended: bool,
-    /// Since when it waits or may run, in milliseconds since the Unix epoch.
+    /// When it was last suspended or started, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// What the ends of its pods mean, the first that fits.
+    /// The pod failure policy. The first matching rule applies.
     pub failure_rules: Vec<FailureRule>,
-    /// When enough has succeeded before all has; one of them is enough.
+    /// The success policy. Any one rule suffices.
     pub success_rules: Vec<SuccessRule>,
     /// Whether containers that fail start again in their pod.
     pub restarts_in_place: bool,
-    /// Whether somebody else runs it.
+    /// Whether another controller manages it.
     pub is_foreign: bool,
-    /// How it ended; `None`: it has not.
+    /// Its result; `None` if unfinished.
     pub end: Option<JobEnd>,
-    /// What it wants when nodes are lost.
+    /// Its partition policy.
     pub partition: PartitionPolicy,
     /// The nodes that have its data; `None`: its pods can run anywhere.
     pub data_nodes: Option<BTreeSet<NodeId>>,
-    /// Who made it and looks after it, such as a CronJob.
+    /// Its controller, such as a CronJob.
     pub maker: Option<OwnerReference>,
-    /// Whether it goes once its pods are gone.
+    /// Whether it is in foreground deletion.
     pub terminating: bool,
 }
 
-/// What one kind of end of a pod means.
+/// A rule of the pod failure policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailureRule {
-    /// What follows.
+    /// The action.
     pub action: FailureAction,
-    /// Which ends it is about.
+    /// The failures it matches.
     pub on: FailureMatch,
 }
 
-/// What follows from the end of a pod.
+/// The action for a pod failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureAction {
     /// It counts as a failure.
@@ -90,7 +90,7 @@ pub enum FailureAction {
     FailJob,
 }
 
-/// Which ends of a pod a rule is about.
+/// The pod failures that a rule matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FailureMatch {
     /// A container ended with one of these codes, or with none of them.
@@ -102,50 +102,50 @@ pub enum FailureMatch {
         /// Whether it must be one of them.
         is_in: bool,
     },
-    /// The pod was ended by its node and not by what ran in it.
+    /// The node terminated the pod.
     Disrupted,
-    /// None that there is here.
+    /// Only conditions that skein never sets.
     Nothing,
 }
 
-/// When enough of an indexed Job has succeeded.
+/// A rule of an indexed Job's success policy.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SuccessRule {
-    /// Of these indexes, as ranges with both ends; `None`: of all.
+    /// Inclusive index ranges; `None`: all indexes.
     pub indexes: Option<Vec<(u32, u32)>>,
-    /// So many; `None`: all of them.
+    /// How many must succeed; `None`: all of them.
     pub count: Option<u32>,
 }
 
-/// How a Job ended.
+/// A Job's result.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct JobEnd {
     /// Whether it succeeded.
     pub is_complete: bool,
     /// Kubernetes' reason.
     pub reason: String,
-    /// For a person.
+    /// A human-readable message.
     pub message: String,
     /// When, in milliseconds since the Unix epoch.
     pub at_ms: u64,
 }
 
 impl JobEnd {
-    /// The edit that takes it off an object, if that has one.
+    /// The edit that removes an object's recorded result, if any.
     #[must_use]
     pub fn clear(state: &ObjectState) -> Option<Edit> {
         let path = note();
         state.get(&path).map(|_| Edit::unset(&path))
     }
 
-    /// The edit that notes it beside the Job's fields: nothing that its pods or its limits become later undoes it.
+    /// The edit that records the result. Later changes to pods or limits do not undo it.
     #[must_use]
     pub fn edit(&self) -> Edit {
-        // Texts and numbers: serde has nothing to refuse.
+        // Serializing strings and numbers cannot fail.
         Edit::set(&note(), Scalar::Json(serde_json::to_string(self).unwrap_or_default().into()))
     }
 
-    /// Of ends that were noted on two sides apart a success counts, then the earlier one.
+    /// Of concurrent results, a success wins, then the earlier one.
     fn of(state: &ObjectState) -> Option<Self> {
         let leaf = state.leaf(&note())?;
         let values = std::iter::once(&leaf.value).chain(leaf.others.iter().map(|other| &other.value));
@@ -241,7 +241,7 @@ impl WorkloadSpec for JobSpec {
 }
 
 impl FailureRule {
-    /// Reads one; of what makes no sense nothing follows but that it counts.
+    /// Parses a rule. An invalid one just counts the failure.
     #[must_use]
     pub fn of(rule: &Value) -> Self {
         let action = match rule["action"].as_str().unwrap_or_default() {
@@ -252,7 +252,7 @@ impl FailureRule {
         };
         let codes = &rule["onExitCodes"];
         let conditions = rule["onPodConditions"].as_array().into_iter().flatten();
-        // Of the conditions that Kubernetes lets one name, a node here gives its pods this one.
+        // The only matchable pod condition that skein sets.
         let mut disrupted = conditions.filter(|condition| {
             condition["type"] == "DisruptionTarget"
                 && condition["status"].as_str().is_none_or(|status| status == "True")
@@ -278,7 +278,7 @@ impl SuccessRule {
         SuccessRule { indexes: rule["succeededIndexes"].as_str().map(read_indexes), count }
     }
 
-    /// Whether these successes are enough, of so many indexes.
+    /// Whether the succeeded indexes satisfy the rule.
     #[must_use]
     pub fn is_met(&self, done: &BTreeSet<u32>, completions: u32) -> bool {
         let all = [(0, completions.saturating_sub(1))];
@@ -289,7 +289,7 @@ impl SuccessRule {
     }
 }
 
-/// Reads indexes such as `1,3-5`. What makes no sense is passed over; a range never runs backwards.
+/// Parses indexes such as `1,3-5`, skipping invalid parts. Ranges are never reversed.
 fn read_indexes(text: &str) -> Vec<(u32, u32)> {
     let read = |part: &str| {
         let (from, to) = part.split_once('-').unwrap_or((part, part));

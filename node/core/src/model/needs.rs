@@ -1,4 +1,4 @@
-//! What a pod asks of a node: the part of its spec that placing it looks at.
+//! A pod's scheduling requirements, parsed from its spec.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::volume_claim;
 /// The resource that stands for a node's disk: writable layers and `emptyDir` volumes.
 pub const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 
-/// A port of the host that a container wants for itself.
+/// A host port that a container reserves.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
     /// `TCP`, `UDP` or `SCTP`.
@@ -29,7 +29,7 @@ pub struct HostPort {
 }
 
 impl HostPort {
-    /// Whether both cannot be had on one host.
+    /// Whether the two conflict on one host.
     #[must_use]
     pub fn collides(&self, other: &HostPort) -> bool {
         let all = |ip: &str| matches!(ip, "" | "0.0.0.0" | "::");
@@ -38,7 +38,7 @@ impl HostPort {
     }
 }
 
-/// What a pod asks of a node.
+/// A pod's scheduling requirements.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PodNeeds {
     /// Thousandths of a core.
@@ -47,17 +47,17 @@ pub struct PodNeeds {
     pub memory_bytes: u64,
     /// Bytes of ephemeral storage.
     pub storage_bytes: u64,
-    /// What it may use at most, by resource; of `cpu` in thousandths.
+    /// Limits by resource; `cpu` in millicores.
     pub limits: BTreeMap<String, u64>,
-    /// What else quotas ask about.
+    /// Other properties that quotas use.
     pub traits: PodTraits,
-    /// Other resources by name. No node of ours offers any, so a pod that asks for one waits and says so.
+    /// Extended resources by name. No node offers any, so a pod that requests one stays pending with that reason.
     pub other: BTreeMap<String, u64>,
     /// Ports of the host.
     pub host_ports: BTreeSet<HostPort>,
     /// Labels that the node must have.
     pub node_selector: BTreeMap<String, String>,
-    /// What else is said about the node by its labels and its name.
+    /// Node affinity.
     pub node_affinity: NodeAffinity,
     /// The one node to run on, by name; empty: any.
     pub node_name: String,
@@ -65,19 +65,19 @@ pub struct PodNeeds {
     pub tolerations: Vec<Toleration>,
     /// The images of its containers.
     pub images: BTreeSet<String>,
-    /// Whether it writes to a folder of its machine.
+    /// Whether it writes to a host directory.
     pub keeps_data: bool,
     /// Whether it has an `emptyDir`, whose data a move would lose.
     pub has_empty_dir: bool,
     /// The claims whose volumes it uses.
     pub volume_claims: Vec<String>,
-    /// What it says of other pods, and is to them. Only [`PodNeeds::of_pod`] reads it.
+    /// Inter-pod constraints and labels. Only [`PodNeeds::of_pod`] fills this in.
     pub inter_pod: Arc<InterPod>,
     /// The name of its PriorityClass; empty: the default.
     pub priority_class: String,
-    /// Whether no pod is evicted for it, whatever its class says.
+    /// Whether it never preempts, regardless of its class.
     pub never_preempts: bool,
-    /// What it has that nodes of the first release cannot run, in words.
+    /// The name of a feature it uses that first-release nodes lack.
     pub newer_feature: Option<&'static str>,
 }
 
@@ -86,7 +86,7 @@ impl PodNeeds {
     #[must_use]
     pub fn of_pod(pod: &Value, namespace: &str) -> Self {
         let mut needs = PodNeeds { inter_pod: InterPod::of(pod, namespace).into(), ..PodNeeds::of(&pod["spec"]) };
-        // One that only waits for its finalizers will never run.
+        // A deleted pod that only waits for finalizers will never run.
         needs.never_preempts |= pod["metadata"]["deletionTimestamp"].is_string();
         needs
     }
@@ -96,7 +96,7 @@ impl PodNeeds {
         Arc::make_mut(&mut self.inter_pod).labels.insert(key.to_owned(), value.to_owned());
     }
 
-    /// Reads a pod's spec. What is missing or makes no sense asks for nothing.
+    /// Parses a pod spec. Missing or invalid fields require nothing.
     #[must_use]
     pub fn of(spec: &Value) -> Self {
         let list = |field: &str| spec.get(field).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
@@ -137,7 +137,7 @@ impl PodNeeds {
     }
 }
 
-/// The first release passes over fields that it does not know: it would wait for a sidecar to end, and mount empty folders.
+/// The first release ignores unknown fields: it would wait for a sidecar to exit, and mount empty directories.
 fn newer_feature(spec: &Value) -> Option<&'static str> {
     let has_volume = |kind: &str| affinity::list(&spec["volumes"]).any(|volume| volume[kind].is_object());
     let features = [
@@ -149,14 +149,13 @@ fn newer_feature(spec: &Value) -> Option<&'static str> {
     features.into_iter().find_map(|(feature, is_used)| is_used.then_some(feature))
 }
 
-/// Whether an init container goes on beside the pod's containers.
+/// Whether an init container is a sidecar.
 #[must_use]
 pub fn is_sidecar(init_container: &Value) -> bool {
     init_container["restartPolicy"] == "Always"
 }
 
-/// The most that a pod asks for at any time. Init containers run one after the other, each beside the sidecars before it; the
-/// containers run beside all sidecars.
+/// A pod's peak request. Init containers run in sequence, each alongside earlier sidecars; regular containers run alongside all sidecars.
 fn pod_total(containers: &[Value], init: &[Value], of: fn(&Value) -> BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     let (mut running, mut most) = (BTreeMap::<String, u64>::new(), BTreeMap::<String, u64>::new());
     let in_order = init.iter().map(|one| (one, is_sidecar(one))).chain(containers.iter().map(|one| (one, true)));
@@ -173,7 +172,7 @@ fn pod_total(containers: &[Value], init: &[Value], of: fn(&Value) -> BTreeMap<St
     most
 }
 
-/// A map of texts; what is no text is passed over.
+/// A string map; other values are skipped.
 #[must_use]
 pub(crate) fn text_map(value: Option<&Value>) -> BTreeMap<String, String> {
     let entries = value.and_then(Value::as_object).into_iter().flatten();
@@ -197,7 +196,7 @@ fn host_ports(container: &Value, host_network: bool) -> Vec<HostPort> {
     ports.iter().filter_map(read).collect()
 }
 
-/// A container's requests, of `cpu` in thousandths; what has a limit and no request asks for its limit.
+/// A container's requests, `cpu` in millicores. A missing request defaults to the limit.
 pub(crate) fn requests(container: &Value) -> BTreeMap<String, u64> {
     let mut asks = limits(container);
     asks.extend(amounts(&container["resources"]["requests"]));

@@ -1,4 +1,4 @@
-//! What an object says of its owners in `metadata.ownerReferences`.
+//! Parsed `metadata.ownerReferences`.
 
 use std::ops::Bound;
 
@@ -17,14 +17,14 @@ pub struct OwnerReference {
     pub kind: Kind,
     /// Its name.
     pub name: String,
-    /// Whether it goes after the object, if it goes in the foreground.
+    /// `blockOwnerDeletion`.
     pub blocks: bool,
-    /// Whether it made the object and looks after it.
+    /// Whether it is the object's controller.
     pub is_controller: bool,
 }
 
 impl OwnerReference {
-    /// Whether an object names any: most do not, and making JSON of them would cost more than all the rest.
+    /// Whether an object has owner references. Most have none, so this avoids a costly JSON conversion.
     #[must_use]
     pub fn any(object: &ObjectState) -> bool {
         let first = object.leaves().range::<str, _>((Bound::Included(OWNERS_LEAF), Bound::Unbounded)).next();
@@ -39,14 +39,14 @@ impl OwnerReference {
         entries.into_iter().flatten().map(OwnerReference::read).collect()
     }
 
-    /// Who made an object and looks after it, as far as it says so.
+    /// An object's controller reference, if any.
     #[must_use]
     pub fn controller(object: &ObjectState) -> Option<Self> {
         let owners = if Self::any(object) { Self::list(object) } else { Vec::new() };
         owners.into_iter().find(|owner| owner.is_controller)
     }
 
-    /// The owner's name in a namespace. `None`: nothing can be called so.
+    /// The owner's name in a namespace; `None` if invalid.
     #[must_use]
     pub fn name_in(&self, namespace: &ObjectKey) -> Option<NameKey> {
         let is_sane = namespace.child(&self.kind, &self.name, 1).check();

@@ -1,4 +1,4 @@
-//! What a workload wants when nodes are lost: its partition policy.
+//! Partition policies: how a workload reacts to lost nodes.
 
 /// The annotation of a workload, or of its pod template, that names the policy.
 pub const PARTITION_ANNOTATION: &str = "skein.dev/partition";
@@ -11,9 +11,9 @@ pub enum PartitionPolicy {
     Alive,
     /// All are replaced in every component.
     Full,
-    /// At most one pod of a slot runs at any time, where most voters are; see [`crate::lease`].
+    /// At most one pod per slot runs at any time, on the side with a majority of voters; see [`crate::lease`].
     Quorum,
-    /// Nothing moves. Also what an unknown word means: it may have been meant to hold something back.
+    /// Nothing moves. Also the safe fallback for an unknown value.
     Hold,
 }
 
@@ -29,7 +29,7 @@ impl PartitionPolicy {
         }
     }
 
-    /// The word for it.
+    /// The annotation value.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

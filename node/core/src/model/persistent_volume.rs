@@ -1,7 +1,7 @@
-//! PersistentVolumes that people write, and which claims they match. Who binds them does not live here.
+//! User-created PersistentVolumes and how they match claims. The controllers bind them.
 //!
-//! A volume and a claim are bound when each has a note that names the other. Of notes that were written concurrently the earlier counts, so
-//! all peers agree after a partition, and a claim that loses its volume is never given another behind its pods' backs.
+//! A volume and a claim are bound when each has a note naming the other. Of concurrent notes the earlier wins, so all peers agree after a
+//! partition. A claim that loses its volume is never silently rebound.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,14 +32,14 @@ pub enum VolumeSource {
     Nfs(NfsExport),
 }
 
-/// What a claim asks of a volume.
+/// A claim's requirements for a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VolumeRequest {
     /// `None`: the default class.
     pub class: Option<String>,
-    /// The least size.
+    /// The minimum size.
     pub bytes: u64,
-    /// The one volume that will do.
+    /// The required volume, if any.
     pub volume_name: Option<String>,
     modes: BTreeSet<String>,
     selector: Option<LabelSelector>,
@@ -73,7 +73,7 @@ impl VolumeRequest {
     }
 }
 
-/// A volume that somebody wrote.
+/// A user-created PersistentVolume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PersistentVolume {
     /// Its key.
@@ -86,9 +86,9 @@ pub struct PersistentVolume {
     pub claim: Option<ObjectKey>,
     /// Whether that claim was deleted, or has another volume.
     pub is_released: bool,
-    /// Whether the object is deleted then. Its data never is.
+    /// Whether the object is deleted on release. Its data never is.
     pub goes_with_claim: bool,
-    /// Of a folder: the node on which it was first used.
+    /// For a local directory, the node of its first use.
     pub node: Option<NodeId>,
     class: String,
     bytes: u64,
@@ -127,7 +127,7 @@ impl PersistentVolume {
         }
     }
 
-    /// The volume that a claim says it is bound to.
+    /// The volume that a claim's binding names.
     #[must_use]
     pub fn named_by(store: &Store, claim: &VolumeClaim) -> Option<Self> {
         let key = store.current_incarnation(&NameKey::root(&Kind::new(VOLUME_KIND), claim.volume.as_ref()?))?;
@@ -166,13 +166,13 @@ impl PersistentVolume {
         reasons.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
     }
 
-    /// Whether it is meant for one claim already.
+    /// Whether it is reserved for a claim.
     #[must_use]
     pub fn is_reserved(&self) -> bool {
         self.claim.is_some() || self.reserved_for.is_some()
     }
 
-    /// Of the volumes that match a claim the least is taken: the one that is meant for it, else the one that wastes least.
+    /// The sort key among matching volumes, lowest first: a reserved one, else the closest fit.
     #[must_use]
     pub fn rank(&self) -> (bool, bool, usize, u64) {
         (self.claim.is_none(), self.reserved_for.is_none(), self.modes.len(), self.bytes)
@@ -200,12 +200,12 @@ pub(crate) fn waits_for_consumer(class: &ObjectState) -> bool {
     class.get("volumeBindingMode").and_then(Scalar::as_str) == Some("WaitForFirstConsumer")
 }
 
-/// The claim that a volume says it is bound to.
+/// The claim that a volume's binding names.
 pub(crate) fn claim_of(volume: &ObjectState) -> Option<ObjectKey> {
     volume_claim::earliest(volume, CLAIM_NOTE)?.parse().ok()
 }
 
-/// The claims that say they are bound to a volume.
+/// The claims whose binding names a volume.
 pub(crate) fn claims_of(store: &Store, volume: &ObjectKey) -> Vec<ObjectKey> {
     let kind = Kind::new(VOLUME_CLAIM_KIND);
     let bound = store.live(&kind).filter(|claim| volume_claim::volume_of(claim) == Some(volume.name()));
@@ -220,7 +220,7 @@ fn source(spec: &Value) -> Option<VolumeSource> {
         return Some(VolumeSource::Nfs(NfsExport { options: texts(&spec["mountOptions"]).collect(), ..export }));
     }
     let folder = match spec["local"]["path"].as_str() {
-        // It must be there: a disk that is not mounted is no empty volume.
+        // The path must exist, so that an unmounted disk is not mistaken for an empty volume.
         Some(path) => HostPath { path: path.to_owned(), kind: "Directory".to_owned() },
         None => HostPath::deserialize(&spec["hostPath"]).ok()?,
     };

@@ -1,7 +1,6 @@
-//! A pod's spec, typed: what the agent needs to run it. Which fields clients may write is checked elsewhere
-//! (`skein-kube`), how a pod is placed looks at the same JSON with eyes of its own.
+//! The typed pod spec that the agent runs. `skein-kube` validates client writes, and the scheduler parses the same JSON separately.
 //!
-//! Reading is strict in types and lenient in absence: `null` is the same as not there, unknown fields are passed over.
+//! Types are strict, but `null` counts as absent and unknown fields are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,22 +28,22 @@ use volume::{Volume, VolumeMount};
 
 pub use probe::{ExecAction, HttpGetAction, HttpHeader, PortRef, Probe, TcpSocketAction};
 
-/// A spec that cannot be read, with the reason for a person. Only a merge of edits made concurrently can leave one.
+/// An unparsable spec, with a human-readable reason. Only a merge of concurrent edits can produce one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the pod's spec cannot be read: {0}; edit the workload to mend it")]
 pub struct PodSpecError(pub String);
 
-/// What a pod is made from: a workload's `spec.template`, or a pod itself.
+/// A workload's `spec.template`, or a standalone pod.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodTemplateSpec {
     /// Labels and annotations.
     #[serde(deserialize_with = "or_default")]
     pub metadata: PodMetadata,
-    /// What to run.
+    /// The pod spec.
     #[serde(deserialize_with = "or_default")]
     pub spec: PodSpec,
-    /// What it asks of its node, read from the same spec as the scheduler reads it.
+    /// Its scheduling requirements, as the scheduler parses them.
     #[serde(skip)]
     pub needs: PodNeeds,
     /// The ConfigMaps and Secrets that it names.
@@ -53,10 +52,10 @@ pub struct PodTemplateSpec {
 }
 
 impl PodTemplateSpec {
-    /// Reads a template, or a whole pod.
+    /// Parses a template or a whole pod.
     ///
     /// # Errors
-    /// When a field has a type that it cannot have, or when there is no container.
+    /// When a field has the wrong type or there is no container.
     pub fn of(template: &Value) -> Result<Self, PodSpecError> {
         let mut read = PodTemplateSpec::deserialize(template).map_err(|error| PodSpecError(error.to_string()))?;
         read.needs = template.get("spec").map(PodNeeds::of).unwrap_or_default();
@@ -67,7 +66,7 @@ impl PodTemplateSpec {
         }
     }
 
-    /// With labels and annotations laid over it: what a slot's own document says of its pod.
+    /// Overlays the labels and annotations stored in a slot.
     #[must_use]
     pub fn with(mut self, labels: BTreeMap<String, String>, annotations: BTreeMap<String, String>) -> Self {
         self.metadata.labels.extend(labels);
@@ -92,7 +91,7 @@ pub struct PodMetadata {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodSpec {
-    /// What runs to its end, one after the other, before the others start; and the sidecars, which go on beside them.
+    /// Init containers, which run to completion in order before the others, and sidecars, which keep running.
     #[serde(deserialize_with = "or_default")]
     pub init_containers: Vec<Container>,
     /// Its volumes.
@@ -101,10 +100,10 @@ pub struct PodSpec {
     /// Its containers; they share a network.
     #[serde(deserialize_with = "or_default")]
     pub containers: Vec<Container>,
-    /// What to do when one ends.
+    /// The restart policy.
     #[serde(deserialize_with = "or_default")]
     pub restart_policy: RestartPolicy,
-    /// What must be true beside its containers' readiness for it to be ready.
+    /// Extra conditions required for readiness.
     #[serde(deserialize_with = "or_default")]
     pub readiness_gates: Vec<ReadinessGate>,
     /// Whether it uses the host's network.
@@ -118,38 +117,38 @@ pub struct PodSpec {
     /// Whether its containers see each other's processes.
     #[serde(deserialize_with = "or_default")]
     pub share_process_namespace: bool,
-    /// Whether it shares the host's memory segments and queues.
+    /// Whether it shares the host's IPC namespace.
     #[serde(rename = "hostIPC", deserialize_with = "or_default")]
     pub host_ipc: bool,
-    /// What it calls itself; empty: by its name.
+    /// Its hostname; empty: the pod name.
     #[serde(deserialize_with = "or_default")]
     pub hostname: String,
-    /// The headless Service below whose name its own is; empty: none.
+    /// The headless Service that is its subdomain; empty: none.
     #[serde(deserialize_with = "or_default")]
     pub subdomain: String,
-    /// Whether it calls itself by its whole name.
+    /// Whether its hostname is the FQDN.
     #[serde(rename = "setHostnameAsFQDN", deserialize_with = "or_default")]
     pub hostname_as_fqdn: bool,
-    /// Whom it asks for names; empty: the cluster first.
+    /// The DNS policy; empty: `ClusterFirst`.
     #[serde(deserialize_with = "or_default")]
     pub dns_policy: String,
-    /// What it wants beside that.
+    /// Additional DNS settings.
     #[serde(deserialize_with = "or_default")]
     pub dns_config: DnsConfig,
     /// Lines of its file `/etc/hosts`.
     #[serde(deserialize_with = "or_default")]
     pub host_aliases: Vec<HostAlias>,
-    /// Secrets with logins at the registries of its images.
+    /// Secrets with registry credentials.
     #[serde(deserialize_with = "or_default")]
     pub image_pull_secrets: Vec<ObjectRef>,
-    /// What its containers may do on their node.
+    /// The pod-level security context.
     pub security_context: Option<PodSecurityContext>,
-    /// How long to wait after asking it to end; `None`: Kubernetes' 30 seconds.
+    /// The termination grace period; `None`: Kubernetes' 30 seconds.
     pub termination_grace_period_seconds: Option<u32>,
-    /// Who its containers are at the API; empty: the account `default`.
+    /// Its service account; empty: `default`.
     #[serde(deserialize_with = "or_default")]
     pub service_account_name: String,
-    /// Whether its containers are told of Services by variables; `None`: they are.
+    /// Whether Services are injected as environment variables; true by default.
     pub enable_service_links: Option<bool>,
 }
 
@@ -171,7 +170,7 @@ impl PodSpec {
         self.all_containers().find(|container| container.name == name)
     }
 
-    /// The names of the Secrets with logins for its images.
+    /// The names of its image pull secrets.
     #[must_use]
     pub fn pull_secrets(&self) -> Vec<String> {
         self.image_pull_secrets.iter().map(|of| of.name.clone()).filter(|name| !name.is_empty()).collect()
@@ -221,13 +220,13 @@ impl Default for PodSpec {
     }
 }
 
-/// What to do when a container ends.
+/// The restart policy for exited containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 pub enum RestartPolicy {
     /// Start it again.
     #[default]
     Always,
-    /// Start it again unless it ended well.
+    /// Restart it unless it succeeded.
     OnFailure,
     /// Leave it.
     Never,
@@ -255,7 +254,7 @@ pub struct Container {
     /// Replaces the image's arguments.
     #[serde(deserialize_with = "or_default")]
     pub args: Vec<String>,
-    /// Where it starts.
+    /// The working directory.
     #[serde(deserialize_with = "or_default")]
     pub working_dir: String,
     /// Ports it listens on.
@@ -264,13 +263,13 @@ pub struct Container {
     /// Environment.
     #[serde(deserialize_with = "or_default")]
     pub env: Vec<EnvVar>,
-    /// Objects all of whose keys are variables; what [`Container::env`] says counts more.
+    /// Objects whose keys become variables; [`Container::env`] takes precedence.
     #[serde(deserialize_with = "or_default")]
     pub env_from: Vec<EnvFromSource>,
-    /// Which volumes it sees where.
+    /// Volume mounts.
     #[serde(deserialize_with = "or_default")]
     pub volume_mounts: Vec<VolumeMount>,
-    /// What it asks for and may take at most.
+    /// Requests and limits.
     #[serde(deserialize_with = "or_default")]
     pub resources: ResourceRequirements,
     /// Whether it is ready to serve.
@@ -279,9 +278,9 @@ pub struct Container {
     pub liveness_probe: Option<Probe>,
     /// Whether it has started up; the other probes wait for that.
     pub startup_probe: Option<Probe>,
-    /// What is run when it has started and before it is stopped.
+    /// The post-start and pre-stop hooks.
     pub lifecycle: Option<Lifecycle>,
-    /// What it may do on its node.
+    /// Its security context.
     pub security_context: Option<SecurityContext>,
     /// Whether it gets a terminal.
     #[serde(deserialize_with = "or_default")]
@@ -295,13 +294,13 @@ pub struct Container {
 }
 
 impl Container {
-    /// Whether this init container goes on beside the pod's containers.
+    /// Whether this init container is a sidecar.
     #[must_use]
     pub fn is_sidecar(&self) -> bool {
         self.restart_policy == "Always"
     }
 
-    /// A request by resource name; what has a limit and no request asks for its limit.
+    /// A request by resource name, defaulting to the limit.
     #[must_use]
     pub fn request(&self, resource: &str) -> Option<Quantity> {
         self.resources.requests.get(resource).or_else(|| self.resources.limits.get(resource)).copied()
@@ -311,14 +310,14 @@ impl Container {
 /// A container that is added to a pod while it runs.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct EphemeralContainer {
-    /// What it is.
+    /// The container spec.
     pub container: Container,
-    /// The container whose processes it sees; empty: nobody's but its own.
+    /// The container whose process namespace it shares; empty: none.
     pub target: String,
 }
 
 impl EphemeralContainer {
-    /// Reads one; `None` when it is none.
+    /// Parses an ephemeral container; `None` if invalid.
     #[must_use]
     pub fn of(json: &Value) -> Option<Self> {
         let container = Container::deserialize(json).ok()?;
@@ -380,7 +379,7 @@ pub struct EnvVar {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EnvFromSource {
-    /// What comes before each name.
+    /// A prefix for each variable name.
     #[serde(deserialize_with = "or_default")]
     pub prefix: String,
     /// A ConfigMap.
@@ -434,7 +433,7 @@ pub struct ResourceFieldSelector {
     /// Such as `limits.memory`.
     #[serde(deserialize_with = "or_default")]
     pub resource: String,
-    /// What to divide by, rounding up.
+    /// The divisor; the result is rounded up.
     pub divisor: Option<Quantity>,
 }
 
@@ -453,19 +452,19 @@ pub struct KeySelector {
     pub optional: bool,
 }
 
-/// What a container asks for and may take at most, by resource name.
+/// A container's requests and limits, by resource name.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ResourceRequirements {
-    /// At most this.
+    /// The limits.
     #[serde(deserialize_with = "or_default")]
     pub limits: BTreeMap<String, Quantity>,
-    /// At least this.
+    /// The requests.
     #[serde(deserialize_with = "or_default")]
     pub requests: BTreeMap<String, Quantity>,
 }
 
-/// `null` is the same as not there.
+/// Treats `null` as absent.
 pub(crate) fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,

@@ -38,7 +38,7 @@ impl PriorityClasses {
                 preempts: class.get("preemptionPolicy").and_then(Scalar::as_str) != Some("Never"),
             };
             read.by_name.insert(class.key().name().to_owned(), priority);
-            // Two peers may each take a default. The lowest counts, as in Kubernetes.
+            // Two peers may each accept a default class. The lowest wins, as in Kubernetes.
             let is_default = matches!(class.get("globalDefault"), Some(Scalar::Bool(true)));
             if is_default && read.global_default.is_none_or(|known| priority.value < known.value) {
                 read.global_default = Some(priority);
@@ -54,7 +54,7 @@ impl PriorityClasses {
         self.by_name.get(name).copied().or_else(|| system().map(|(_, value)| Priority { value, preempts: true }))
     }
 
-    /// A pod's priority. One whose class is missing is as one that names none.
+    /// A pod's priority. A missing class counts as none.
     #[must_use]
     pub fn of_pod(&self, needs: &PodNeeds) -> Priority {
         let class = self.named(&needs.priority_class).or(self.global_default);

@@ -1,5 +1,5 @@
-//! ResourceQuotas: what objects are charged, and whether a charge fits. The words are Kubernetes'. The API asks here for what clients
-//! write, the leader for the pods of workloads, and the projection for a quota's status; who adds up what does not live here.
+//! ResourceQuotas: the charge of each object and whether it fits, with Kubernetes' messages. The API uses this for client writes, the
+//! leader for workload pods, and the projection for quota status. Callers sum the usage.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +16,14 @@ use super::quantity::{Quantity, format_bytes};
 use super::volume_claim::{LOCAL_CLASS, VOLUME_CLAIM_KIND};
 use crate::network::service::SERVICE_KIND;
 
-/// What every container must specify if a quota limits it.
+/// Resources that every container must specify if a quota limits them.
 const MANDATORY: [(&str, &str); 4] =
     [("limits", "cpu"), ("limits", "memory"), ("requests", "cpu"), ("requests", "memory")];
-/// What is counted without `count/` before it, too.
+/// Object counts that also work without the `count/` prefix.
 const COUNTED: [&str; 7] =
     ["configmaps", "persistentvolumeclaims", "pods", "replicationcontrollers", "resourcequotas", "secrets", "services"];
 
-/// What quotas ask of a pod beside amounts.
+/// The pod properties that quotas use besides amounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PodTraits {
     /// For each of [`MANDATORY`], whether all containers specify it.
@@ -52,19 +52,19 @@ impl PodTraits {
     }
 }
 
-/// What one object takes of the quotas of its namespace.
+/// One object's quota usage.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Charge {
-    /// By the long names of resources; processor time in thousandths.
+    /// By full resource name; CPU in millicores.
     amounts: BTreeMap<String, u64>,
     /// Of a pod: the scopes that it is in, each with its value.
     scopes: Option<BTreeMap<&'static str, String>>,
-    /// What it would have to specify.
+    /// Mandatory resources that it leaves unspecified.
     unspecified: Vec<String>,
 }
 
 impl Charge {
-    /// That of an object of a stored kind, such as `Job.batch`.
+    /// The charge of an object of a stored kind, such as `Job.batch`.
     #[must_use]
     pub fn of(kind: &str, object: &Value) -> Self {
         let spec = &object["spec"];
@@ -82,7 +82,7 @@ impl Charge {
         Charge { amounts, ..Charge::default() }
     }
 
-    /// That of a pod which has not ended.
+    /// The charge of a non-terminated pod.
     #[must_use]
     pub fn of_pod(needs: &PodNeeds) -> Self {
         let usual =
@@ -108,7 +108,7 @@ impl Charge {
         Charge { amounts, scopes: Some(scopes), unspecified: unspecified.collect() }
     }
 
-    /// That of a claim. `class`: `None` for the default one.
+    /// The charge of a claim. `class`: `None` for the default.
     #[must_use]
     pub fn of_claim(class: Option<&str>, bytes: u64) -> Self {
         let of_class = |name: &str| format!("{}.storageclass.storage.k8s.io/{name}", class.unwrap_or(LOCAL_CLASS));
@@ -121,7 +121,7 @@ impl Charge {
         Charge { amounts, ..Charge::default() }
     }
 
-    /// What it takes more than it did.
+    /// The increase over `before`.
     #[must_use]
     pub fn beyond(mut self, before: &Charge) -> Self {
         for (name, amount) in &mut self.amounts {
@@ -131,7 +131,7 @@ impl Charge {
         self
     }
 
-    /// Whether it takes nothing.
+    /// Whether the charge is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.amounts.values().all(|amount| *amount == 0)
@@ -154,7 +154,7 @@ fn of_service(spec: &Value) -> BTreeMap<String, u64> {
     ])
 }
 
-/// What counts the objects of a stored kind: `count/jobs.batch`.
+/// The object count resource of a stored kind: `count/jobs.batch`.
 #[must_use]
 pub fn count_name(kind: &str) -> String {
     let kind = kind.to_ascii_lowercase();
@@ -166,22 +166,22 @@ pub fn count_name(kind: &str) -> String {
     }
 }
 
-/// A quota, with what has been counted against it.
+/// A quota and its usage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Quota {
     name: String,
     limits: Vec<Limit>,
-    /// What must hold of a pod's scopes. With any, nothing but pods counts.
+    /// Scope conditions. If there are any, only pods count.
     scopes: Vec<Condition>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Limit {
-    /// As it was written, and as charges have it.
+    /// The name as written, and as used in charges.
     name: String,
     resource: String,
     hard: u128,
-    /// Exact, so that what was added can be taken off again.
+    /// Exact, so that charges can be subtracted again.
     used: u128,
 }
 
@@ -231,7 +231,7 @@ impl Quota {
         }
     }
 
-    /// Reads a quota as clients see it, with what its status says is used.
+    /// Parses a rendered quota, including `status.used`.
     #[must_use]
     pub fn shown(object: &Value) -> Self {
         let mut quota = Quota::of(object["metadata"]["name"].as_str().unwrap_or_default(), &object["spec"]);
@@ -252,7 +252,7 @@ impl Quota {
         self.scopes.iter().all(is_in) && self.limits.iter().any(is_charged)
     }
 
-    /// Counts so many objects more, or fewer.
+    /// Adds the charge `objects` times; a negative count subtracts.
     pub fn count(&mut self, charge: &Charge, objects: i64) {
         if !self.covers(charge) {
             return;

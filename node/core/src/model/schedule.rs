@@ -1,16 +1,16 @@
-//! Schedules of CronJobs as Kubernetes reads them: five fields, a word that stands for five, or a fixed distance.
+//! CronJob schedules as in Kubernetes: five fields, a macro, or a fixed interval.
 //!
-//! Of `*/2` as the day of the month together with a weekday cron makes the days that are both, Kubernetes those that are either. So the
-//! fields are read here, and only the time zones are a library's.
+//! Given `*/2` as the day of the month and a weekday, cron requires both to match and Kubernetes either. So fields are parsed here, and
+//! only time zones come from a library.
 
 use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{SignedDuration, Timestamp};
 
 const MINUTE_MS: u64 = 60_000;
-/// How far a time is looked for: from one February 29 to the next it is eight years at most.
+/// The search horizon: leap days are at most eight years apart.
 const FARTHEST_MS: u64 = 9 * 366 * 24 * 60 * MINUTE_MS;
-/// What the words stand for.
+/// The macros and their expansions.
 const WORDS: [(&str, &str); 7] = [
     ("@yearly", "0 0 1 1 *"),
     ("@annually", "0 0 1 1 *"),
@@ -23,20 +23,20 @@ const WORDS: [(&str, &str); 7] = [
 const MONTHS: &[&str] = &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const WEEKDAYS: &[&str] = &["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
-/// When something is to be done.
+/// A parsed schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
     times: Times,
     zone: TimeZone,
 }
 
-/// Why a schedule says nothing.
+/// Why a schedule is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScheduleError {
-    /// It is none.
+    /// A syntax error.
     #[error("the schedule {0:?} is neither five fields nor a word such as @daily")]
     NoSchedule(String),
-    /// Nobody knows its time zone.
+    /// An unknown time zone.
     #[error("there is no time zone {0:?}; one is called as in Europe/Zurich")]
     NoZone(String),
 }
@@ -47,7 +47,7 @@ enum Times {
     Every { first_ms: u64, step_ms: u64 },
 }
 
-/// A bit for each value that fits.
+/// Bit sets of matching values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Fields {
     minutes: u64,
@@ -55,11 +55,11 @@ struct Fields {
     days: u64,
     months: u64,
     weekdays: u64,
-    /// Whether a day must fit both as one of the month and as one of the week; else one of them is enough.
+    /// Whether both the day of the month and the weekday must match, rather than either.
     must_fit_both: bool,
 }
 
-/// What of a moment does not fit, the greatest first.
+/// The largest unit of a time that does not match.
 #[derive(Debug, Clone, Copy)]
 enum Misfit {
     Month,
@@ -69,11 +69,10 @@ enum Misfit {
 }
 
 impl Schedule {
-    /// Reads a schedule. Without a zone its times are those of UTC: the machines of a cluster need not stand in one. A fixed distance
-    /// counts from `born_ms`.
+    /// Parses a schedule. The default zone is UTC, since nodes may be in different zones. A fixed interval counts from `born_ms`.
     ///
     /// # Errors
-    /// When it makes no sense.
+    /// When it is invalid.
     pub fn read(text: &str, zone: Option<&str>, born_ms: u64) -> Result<Self, ScheduleError> {
         let zone = match zone.filter(|zone| !zone.is_empty()) {
             None => TimeZone::UTC,
@@ -83,7 +82,7 @@ impl Schedule {
         Ok(Schedule { times, zone })
     }
 
-    /// The latest of its times that is later than one moment and not later than another, in milliseconds since the Unix epoch.
+    /// The latest scheduled time in `(after_ms, until_ms]`, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn latest(&self, after_ms: u64, until_ms: u64) -> Option<u64> {
         let fields = match &self.times {
@@ -101,7 +100,7 @@ impl Schedule {
                 None => return Some(at),
                 Some(Misfit::Month) => self.midnight(local.first_of_month()).unwrap_or(0),
                 Some(Misfit::Day) => self.midnight(local).unwrap_or(0),
-                // Clocks are changed at quarters of an hour, so none is passed over.
+                // Zone transitions fall on quarter hours, so none is skipped.
                 Some(Misfit::Hour) => at.saturating_sub(minute(local) % 15 * MINUTE_MS),
                 Some(Misfit::Minute) => at,
             };
@@ -137,13 +136,13 @@ impl Schedule {
         None
     }
 
-    /// What clocks in its zone show.
+    /// The local time in its zone.
     fn local(&self, at_ms: u64) -> DateTime {
         let at = i64::try_from(at_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
         self.zone.to_datetime(at.unwrap_or(Timestamp::MAX))
     }
 
-    /// When a day begins. `None`: beyond all calendars.
+    /// The start of a day; `None` if out of range.
     fn midnight(&self, day: DateTime) -> Option<u64> {
         let begins = self.zone.to_timestamp(day.date().at(0, 0, 0, 0)).ok()?;
         u64::try_from(begins.as_millisecond()).ok()
@@ -159,7 +158,7 @@ impl Times {
         if let Some(distance) = text.strip_prefix("@every ") {
             let distance: SignedDuration = distance.trim().parse().ok()?;
             let distance_ms = u64::try_from(distance.as_millis()).ok()?;
-            // Jobs are called by the minute, so there is one a minute at most.
+            // Jobs are named by minute, so at most one runs per minute.
             let step_ms = distance_ms.div_ceil(MINUTE_MS).checked_mul(MINUTE_MS)?.max(MINUTE_MS);
             return Some(Times::Every { first_ms: born_ms - born_ms % MINUTE_MS, step_ms });
         }

@@ -1,5 +1,5 @@
-//! ConfigMaps, Secrets, accounts and claims of volumes as pods use them: which objects a pod names, and what these hold. Where the
-//! objects are kept, and what becomes of a pod whose source is missing, does not live here.
+//! The ConfigMaps, Secrets, service accounts and volume claims that a pod references, and their contents. Storage and missing sources are
+//! handled elsewhere.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use super::volume_claim::VOLUME_CLAIM_KIND;
 /// Which kind of object a pod's values come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SourceKind {
-    /// Open to all.
+    /// Non-secret data.
     ConfigMap,
-    /// Kept from disks where that can be.
+    /// Kept off disk where possible.
     Secret,
-    /// Who the pod is at the API.
+    /// The pod's service account.
     Account,
-    /// A folder of the node.
+    /// A PersistentVolumeClaim.
     VolumeClaim,
 }
 
@@ -62,28 +62,28 @@ impl SourceName {
         SourceName { kind, name: name.to_owned() }
     }
 
-    /// In the words of the kubelet.
+    /// The kubelet's not-found message.
     #[must_use]
     pub fn not_found(&self) -> String {
         format!("{} \"{}\" not found", self.kind.as_str().to_lowercase(), self.name)
     }
 }
 
-/// What an object holds.
+/// A source's contents.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SourceData {
-    /// What variables and files can be made of.
+    /// Data for variables and files.
     pub data: BTreeMap<String, Vec<u8>>,
-    /// What only files can be made of: a ConfigMap's `binaryData`.
+    /// Data for files only: a ConfigMap's `binaryData`.
     pub binary: BTreeMap<String, Vec<u8>>,
-    /// What an account says; nothing of other kinds.
+    /// Set only for a service account.
     pub account: Option<Account>,
     /// Where a claim's data is; `None`: this node cannot reach it.
     pub volume: Option<VolumeSource>,
 }
 
 impl SourceData {
-    /// Reads an object. What is not of the right form is left out, as only a merge could have made it.
+    /// Parses an object. Malformed fields, possible only after a merge, are skipped.
     #[must_use]
     pub fn of(kind: SourceKind, object: &Value) -> Self {
         let entries = |field: &str, read: fn(&str) -> Option<Vec<u8>>| {
@@ -100,7 +100,7 @@ impl SourceData {
             },
             SourceKind::Secret => SourceData { data: entries("data", base64), ..SourceData::default() },
             SourceKind::Account => SourceData { account: Some(Account::of(object)), ..SourceData::default() },
-            // Where its data is stands beside its fields, see `volume_claim`.
+            // Its location is stored in notes, see `volume_claim`.
             SourceKind::VolumeClaim => SourceData::default(),
         }
     }
@@ -117,7 +117,7 @@ impl SourceData {
     }
 }
 
-/// What there is of the objects that a pod names. One that is missing is not among them. The empty one costs nothing.
+/// The existing objects among those a pod references. The empty set does not allocate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Sources(Option<Arc<BTreeMap<SourceName, Arc<SourceData>>>>);
 

@@ -1,4 +1,4 @@
-//! What a workload wants, as whatever looks at workloads of any kind reads it.
+//! The kind-independent interface to workload specs.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -12,12 +12,12 @@ use skein_gossip::NodeId;
 use super::owner::OwnerReference;
 use super::partition::PartitionPolicy;
 
-/// What workloads of one kind want.
+/// The spec of one workload kind.
 pub trait WorkloadSpec: Comparable + fmt::Debug + Send + Sync {
-    /// How many pods it wants at a time.
+    /// The desired number of concurrent pods.
     fn pods(&self) -> u32;
 
-    /// Whether one of its pods is to serve at any time: then the last that does runs on until another one does.
+    /// Whether some pod must always be ready. If so, the last ready pod keeps running until another is ready.
     fn must_serve(&self) -> bool {
         false
     }
@@ -27,7 +27,7 @@ pub trait WorkloadSpec: Comparable + fmt::Debug + Send + Sync {
         false
     }
 
-    /// What it wants when nodes are lost.
+    /// Its partition policy.
     fn partition(&self) -> PartitionPolicy;
 
     /// The policy by which the pods of lost nodes are replaced.
@@ -40,26 +40,26 @@ pub trait WorkloadSpec: Comparable + fmt::Debug + Send + Sync {
         None
     }
 
-    /// The volume claims that the pod in one of its places has to itself, beside those that its template names.
+    /// The per-pod volume claims of a slot, in addition to the template's.
     fn own_claims(&self, _workload: &ObjectKey, _place: &str) -> Vec<String> {
         Vec::new()
     }
 
-    /// Whether it goes once its pods are gone.
+    /// Whether it is in foreground deletion.
     fn is_terminating(&self) -> bool;
 
-    /// Who made it and looks after it, as CronJobs do after their Jobs; `None`: nobody but people.
+    /// Its controller, such as a Job's CronJob, if any.
     fn maker(&self) -> Option<&OwnerReference> {
         None
     }
 
-    /// What the set of its template is called by, after its own name; `None`: its slots are its own, whatever its template.
+    /// The name suffix of the current template's pod set; `None` if the workload owns its slots.
     fn template_hash(&self) -> Option<&str> {
         None
     }
 }
 
-/// What can be compared with anything: every type that can be compared with itself.
+/// Equality for trait objects, implemented for every comparable type.
 pub trait Comparable: Any {
     /// Whether both are of one type and equal.
     fn equals(&self, other: &dyn Any) -> bool;
@@ -71,18 +71,18 @@ impl<T: Any + PartialEq> Comparable for T {
     }
 }
 
-/// What a workload wants, whatever its kind. Cheap to clone.
+/// A workload spec of any kind. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Spec(Arc<dyn WorkloadSpec>);
 
 impl Spec {
-    /// What a workload of some kind wants.
+    /// Wraps a concrete spec.
     #[must_use]
     pub fn new(spec: impl WorkloadSpec) -> Self {
         Spec(Arc::new(spec))
     }
 
-    /// The whole of it, for whoever knows its kind; `None`: it is of another.
+    /// Downcasts to a concrete spec; `None` for another kind.
     #[must_use]
     pub fn of_kind<T: WorkloadSpec>(&self) -> Option<&T> {
         let spec: &dyn WorkloadSpec = self.0.as_ref();

@@ -1,4 +1,4 @@
-//! StatefulSets as their controller reads them.
+//! Parsed StatefulSets.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,37 +17,37 @@ use super::workload::{IntOrPercent, number, replicas};
 /// A StatefulSet.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StatefulSetSpec {
-    /// What it shares with others.
+    /// The fields shared with DaemonSets.
     pub common: Templated,
     /// How many pods are wanted.
     pub replicas: u32,
-    /// The number of the first.
+    /// The first ordinal.
     pub start: u32,
-    /// Whether they come and go one after the other.
+    /// Whether pods start and stop one at a time.
     pub is_ordered: bool,
-    /// Pods below this place, counted from the first, keep the template before.
+    /// The update partition: pods below this offset keep the previous template.
     pub updated_from: u32,
     /// How many may be missing during an update.
     pub max_unavailable: u32,
-    /// What each pod claims for itself.
+    /// The volume claim templates.
     pub claims: Vec<ClaimTemplate>,
-    /// Whether claims go with the StatefulSet.
+    /// Whether claims are deleted with the StatefulSet.
     pub claims_go_with_it: bool,
-    /// Whether claims go with the pods that are not wanted any more.
+    /// Whether claims are deleted on scale-down.
     pub claims_go_with_pods: bool,
 }
 
-/// What each pod claims for itself.
+/// A volume claim template.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClaimTemplate {
-    /// What the claims' names begin with; the volume in the pod is called so.
+    /// The claims' name prefix, and the volume's name in the pod.
     pub name: String,
     /// The fields of each claim.
     pub edits: Vec<Edit>,
 }
 
 impl ClaimTemplate {
-    /// Those of a StatefulSet. Claims are found by the labels by which it finds its pods.
+    /// A StatefulSet's claim templates. Claims carry the labels of its pod selector.
     #[must_use]
     pub fn list(state: &ObjectState) -> Vec<Self> {
         let json = state.to_json();
@@ -67,7 +67,7 @@ impl ClaimTemplate {
         templates.into_iter().flatten().filter_map(read).collect()
     }
 
-    /// The name of the claim for the pod of a number.
+    /// The claim name for an ordinal.
     #[must_use]
     pub fn claim(&self, set: &str, number: &str) -> String {
         format!("{}-{set}-{number}", self.name)
@@ -84,7 +84,7 @@ impl StatefulSetSpec {
         let claims = ClaimTemplate::list(state);
         let retained = "spec.persistentVolumeClaimRetentionPolicy";
         let deletes = |when: &str| state.get(&format!("{retained}.{when}")).and_then(Scalar::as_str) == Some("Delete");
-        // At most one of a name is to run, which the lost node's may still do. Folders do not move, so neither do their pods.
+        // At most one pod per name may run, and a lost node's pod may still be running. Pods with local volumes cannot move.
         let unnamed = if claims.is_empty() || has_network_claims(state) {
             PartitionPolicy::Quorum
         } else {
@@ -103,13 +103,13 @@ impl StatefulSetSpec {
         }
     }
 
-    /// The numbers of the pods that are wanted.
+    /// The desired ordinals.
     #[must_use]
     pub fn ordinals(&self) -> Range<u32> {
         self.start..self.start.saturating_add(self.replicas)
     }
 
-    /// Whether the pod of a number is to have the newest template.
+    /// Whether an ordinal should use the newest template.
     #[must_use]
     pub fn is_updated(&self, ordinal: u32) -> bool {
         self.common.is_on_delete || ordinal >= self.start.saturating_add(self.updated_from)

@@ -1,27 +1,27 @@
-//! Taints of nodes and what pods tolerate, by Kubernetes' rules.
+//! Taints and tolerations, by Kubernetes' rules.
 
 use std::fmt;
 
 use serde_json::Value;
 
-/// The taint of a node that was not heard of for a while.
+/// The taint of an unreachable node.
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 /// The taint of a node whose engine does not answer.
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
-/// What a taint does to pods that do not tolerate it.
+/// A taint's effect on pods that do not tolerate it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     /// No new ones are placed there.
     NoSchedule,
     /// Others are preferred.
     PreferNoSchedule,
-    /// They are also moved away.
+    /// Running pods are evicted too.
     NoExecute,
 }
 
 impl Effect {
-    /// Reads Kubernetes' word.
+    /// Parses the Kubernetes name.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         match text {
@@ -40,7 +40,7 @@ pub struct Taint {
     pub key: String,
     /// Its value, often empty.
     pub value: String,
-    /// What it does.
+    /// Its effect.
     pub effect: Effect,
 }
 
@@ -51,7 +51,7 @@ impl fmt::Display for Taint {
 }
 
 impl Taint {
-    /// Reads `spec.taints` of a node. What is not a taint is passed over.
+    /// Parses a node's `spec.taints`, skipping invalid entries.
     #[must_use]
     pub fn list(value: &Value) -> Vec<Taint> {
         let read = |taint: &Value| {
@@ -64,7 +64,7 @@ impl Taint {
     }
 }
 
-/// What a pod tolerates.
+/// A pod's toleration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Toleration {
     /// The taint's key; empty with [`Toleration::any_value`]: every taint.
@@ -80,7 +80,7 @@ pub struct Toleration {
 }
 
 impl Toleration {
-    /// Reads `tolerations` of a pod's spec. What is not a toleration is passed over.
+    /// Parses a pod's `tolerations`, skipping invalid entries.
     #[must_use]
     pub fn list(value: &Value) -> Vec<Toleration> {
         let read = |toleration: &Value| {
@@ -110,7 +110,7 @@ impl Toleration {
     }
 }
 
-/// For how long a `NoExecute` taint is borne.
+/// How long a `NoExecute` taint is tolerated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tolerance {
     /// Not at all.

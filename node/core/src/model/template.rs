@@ -1,4 +1,4 @@
-//! A workload's pod template: what its pods are like, and the hash that names the ReplicaSet that makes them.
+//! A workload's pod template, and the hash that names its ReplicaSet.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub struct PodTemplate {
 }
 
 impl PodTemplate {
-    /// Reads `spec.template` of a workload, or of what has one of its templates.
+    /// Parses `spec.template` of a workload or revision.
     #[must_use]
     pub fn of(template: &Value, owner: &ObjectKey) -> Self {
         let metadata = |field: &str| text_map(template.get("metadata").and_then(|metadata| metadata.get(field)));
@@ -50,8 +50,8 @@ impl PodTemplate {
     }
 }
 
-/// Ten letters that depend on what a template says, and not on who wrote it or in which order: both sides of a partition
-/// make the same ReplicaSet of it. The label [`TEMPLATE_HASH_LABEL`], nulls and empty maps and lists say nothing.
+/// A ten-letter hash of a template's content, independent of author and write order, so both sides of a partition create the same
+/// ReplicaSet. Ignores the label [`TEMPLATE_HASH_LABEL`], nulls, and empty maps and lists.
 #[must_use]
 pub fn template_hash(template: &Value) -> String {
     // Kubernetes' alphabet for suffixes: no vowels, so that no words come out.
@@ -65,7 +65,7 @@ pub fn template_hash(template: &Value) -> String {
     digest.iter().take(10).map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()])).collect()
 }
 
-/// Sorted, and without what says nothing. `None`: nothing is left.
+/// Sorted, with empty values removed. `None` if nothing is left.
 fn canonical(value: &Value) -> Option<Value> {
     match value {
         Value::Null => None,

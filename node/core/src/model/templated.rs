@@ -1,4 +1,4 @@
-//! What workloads have in common that keep each of their templates in a ControllerRevision: StatefulSets and DaemonSets.
+//! The fields shared by workloads that use ControllerRevisions: StatefulSets and DaemonSets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,37 +14,37 @@ use super::workload::{
     CHANGE_CAUSE_ANNOTATION, IntOrPercent, Selector, data_nodes, min_ready_seconds, policy_or, revision_history_limit,
 };
 
-/// The part of such a workload that all of them have.
+/// The common part of their specs.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Templated {
-    /// Which pods are its own; it must select its template's.
+    /// The pod selector, which must match the template.
     pub selector: Selector,
     /// The template.
     pub template: PodTemplate,
     /// The template's hash: the second half of its ControllerRevision's name.
     pub template_hash: String,
-    /// The template's leaves, which the ControllerRevision takes over.
+    /// The template's leaves, copied to the ControllerRevision.
     pub copied: BTreeMap<LeafPath, Scalar>,
     /// How long a pod must be ready to count as available.
     pub min_ready_seconds: u32,
     /// How many old templates are kept.
     pub revision_history_limit: usize,
-    /// Whether pods get a new template only when somebody deletes them.
+    /// Whether the update strategy is `OnDelete`.
     pub is_on_delete: bool,
-    /// What it wants when nodes are lost.
+    /// Its partition policy.
     pub partition: PartitionPolicy,
     /// The nodes that have its data; `None`: its pods can run anywhere.
     pub data_nodes: Option<BTreeSet<NodeId>>,
-    /// Why its template changed, as its users say.
+    /// The user-supplied change cause.
     pub change_cause: String,
-    /// Whether it goes once its pods are gone.
+    /// Whether it is in foreground deletion.
     pub terminating: bool,
-    /// When it was made.
+    /// Its creation time.
     pub born: Hlc,
 }
 
 impl Templated {
-    /// Reads it. `unnamed`: what it wants when nodes are lost, if it does not say.
+    /// Parses the common fields. `unnamed`: the default partition policy.
     #[must_use]
     pub fn of(state: &ObjectState, unnamed: PartitionPolicy) -> Self {
         let json = state.to_json();
@@ -72,7 +72,7 @@ impl Templated {
     }
 }
 
-/// How many of `all` a bound of the update strategy allows; `None`: it is not set.
+/// A bound of the update strategy, if set.
 pub(super) fn bound(state: &ObjectState, field: &str) -> Option<IntOrPercent> {
     state.get(&format!("spec.updateStrategy.rollingUpdate.{field}")).and_then(IntOrPercent::of)
 }

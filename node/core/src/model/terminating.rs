@@ -1,5 +1,4 @@
-//! Objects that go after what depends on them, as a deletion in the foreground asks: they stay, marked as deleted, until that is
-//! gone.
+//! Foreground deletion: an object stays, marked as deleted, until its dependents are gone.
 
 use skein_crdt_state::{Edit, ObjectState, Scalar};
 
@@ -8,7 +7,7 @@ pub const FOREGROUND: &str = "foregroundDeletion";
 /// The leaf with an object's finalizers.
 const FINALIZERS: &str = "metadata.finalizers";
 
-/// The other finalizers of an object that is on its way out in the foreground; `None`: it is not.
+/// The other finalizers of an object in foreground deletion; `None` for any other object.
 #[must_use]
 pub fn terminating(object: &ObjectState) -> Option<Vec<String>> {
     object.get("metadata.deletionTimestamp")?;
@@ -28,6 +27,6 @@ pub fn has_finalizers(object: &ObjectState) -> bool {
 /// The edit that leaves an object with these finalizers.
 #[must_use]
 pub fn set_finalizers(finalizers: &[String]) -> Edit {
-    // A list of texts: serde has nothing to refuse.
+    // Serializing strings cannot fail.
     Edit::set(FINALIZERS, Scalar::Json(serde_json::to_string(finalizers).unwrap_or_default().into()))
 }

@@ -1,5 +1,5 @@
-//! PersistentVolumeClaims: folders of one machine that outlive the pods which use them. A claim gets its folder where the first of
-//! these pods is placed, and its pods go there from then on. Or it is bound to a volume that somebody wrote, see `persistent_volume`.
+//! PersistentVolumeClaims. A claim gets a directory on the node of its first pod, which outlives that pod and pins later ones. Or it binds
+//! to a user-created volume, see `persistent_volume`.
 
 use serde_json::Value;
 use skein_crdt_state::layout::NOTE_PREFIX;
@@ -10,19 +10,19 @@ pub use skein_values::kind::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 use super::owner::OwnerReference;
 use super::persistent_volume::{PersistentVolume, VolumeRequest};
 
-/// The class of volumes that are folders of one machine.
+/// The storage class of node-local directories.
 pub const LOCAL_CLASS: &str = "local";
-/// What that class is called where manifests come from that name one: by k3s, minikube and kind, Docker Desktop, and MicroK8s.
+/// Aliases of that class, from k3s, minikube and kind, Docker Desktop, and MicroK8s.
 const SAME_CLASS: [&str; 4] = ["local-path", "standard", "hostpath", "microk8s-hostpath"];
-/// The folder with those of all claims, in a daemon's data directory.
+/// The parent of all claim directories in the data directory.
 pub const VOLUMES_FOLDER: &str = "claims";
-/// What the names of volumes begin with; their claim's uid follows.
+/// The volume name prefix, followed by the claim's uid.
 pub const VOLUME_PREFIX: &str = "pvc-";
-/// The name of the note that says which node has a claim's data, without [`NOTE_PREFIX`].
+/// The name of the note with a claim's data node, without [`NOTE_PREFIX`].
 const NODE_NOTE: &str = "node";
 /// The note that names the PersistentVolume to which a claim is bound.
 const VOLUME_NOTE: &str = "volume";
-/// The note of a workload that says that all its claims are on the network.
+/// The note that marks a workload whose claims are all network volumes.
 const NETWORK_NOTE: &str = "networkClaims";
 
 /// A claim.
@@ -32,13 +32,13 @@ pub struct VolumeClaim {
     pub node: Option<NodeId>,
     /// The name of the PersistentVolume that it is bound to instead.
     pub volume: Option<String>,
-    /// What it asks of such a volume.
+    /// Its requirements for such a volume.
     pub request: VolumeRequest,
-    /// When it was made.
+    /// Its creation time.
     pub born: Hlc,
-    /// Why no folder is made for it; empty: one is.
+    /// Why no directory can be provisioned; empty if one can.
     pub refusal: String,
-    /// The uid of who looks after it, if somebody does.
+    /// Its controller's uid, if any.
     pub owner: Option<String>,
 }
 
@@ -56,10 +56,10 @@ impl VolumeClaim {
         }
     }
 
-    /// The volume that it is bound to, given the one of that name; `None`: it is not bound, or the volume does not say so yet.
+    /// Its bound volume, given the volume of that name; `None` if unbound or the volume's side of the binding is missing.
     ///
     /// # Errors
-    /// Why it has lost its volume, in words for a person.
+    /// A human-readable reason if it has lost its volume.
     pub fn bound<'a>(
         &self,
         key: &ObjectKey,
@@ -75,7 +75,7 @@ impl VolumeClaim {
         }
     }
 
-    /// Why it has no volume while no PersistentVolume is bound to it; `None`: a folder is made with its first pod.
+    /// Why an unbound claim is pending; `None` if its first pod will provision a directory.
     #[must_use]
     pub fn why_pending(&self) -> Option<String> {
         match &self.volume {
@@ -91,15 +91,15 @@ impl VolumeClaim {
         Edit::set(&format!("{NOTE_PREFIX}{VOLUME_NOTE}"), Scalar::str(name))
     }
 
-    /// The edit that says which node has its data, or that of a PersistentVolume.
+    /// The edit that records the data node of a claim or PersistentVolume.
     #[must_use]
     pub fn bind(node: &NodeId) -> Edit {
         Edit::set(&format!("{NOTE_PREFIX}{NODE_NOTE}"), Scalar::str(&node.to_string()))
     }
 }
 
-/// Whether a workload's claims tie its pods to no node. The leader notes that in the workload, so that its partition policy follows from
-/// that one object, for whoever reads it.
+/// Whether a workload's claims are all network volumes. The leader records this in the workload, so that its partition policy depends on
+/// that object alone.
 #[must_use]
 pub fn has_network_claims(workload: &ObjectState) -> bool {
     matches!(workload.get(&format!("{NOTE_PREFIX}{NETWORK_NOTE}")), Some(Scalar::Bool(true)))
@@ -120,7 +120,7 @@ pub(super) fn node(state: &ObjectState) -> Option<NodeId> {
     earliest(state, NODE_NOTE)?.parse().ok()
 }
 
-/// Of two values that two sides noted apart the earlier one counts, as of two pods in one place.
+/// Of concurrent values the earlier wins, as with two pods in one slot.
 pub(super) fn earliest<'a>(state: &'a ObjectState, note: &str) -> Option<&'a str> {
     let leaf = state.leaf(&format!("{NOTE_PREFIX}{note}"))?;
     let others = leaf.others.iter().map(|other| (other.stamp, &other.value));
@@ -144,21 +144,21 @@ fn refusal(state: &ObjectState) -> Option<String> {
         return Some("there are no volumes of blocks; leave out volumeMode".to_owned());
     }
     let is_set = |field: &str| state.leaves().keys().any(|path| path.starts_with(field));
-    // The name of a volume that a claim was given here comes back with manifests that somebody saved.
+    // Exported manifests may contain a volume name that skein generated.
     let is_foreign = text("spec.volumeName").is_some_and(|name| !name.starts_with(VOLUME_PREFIX));
     let asked = ["selector", "dataSource"].into_iter().find(|field| is_set(&format!("spec.{field}")));
     let asked = asked.or(is_foreign.then_some("volumeName"));
     asked.map(|field| format!("none is made for a claim with {field}"))
 }
 
-/// The folder of a claim, below a daemon's data directory. Another life of its name, and another cluster, has another one.
+/// A claim's directory, relative to the data directory. Unique per incarnation and cluster.
 #[must_use]
 pub fn folder(claim: &ObjectKey, cluster: &ClusterId) -> String {
     let namespace = claim.namespace().unwrap_or_default();
     format!("{VOLUMES_FOLDER}/{namespace}_{}_{}", claim.name(), claim.uid(cluster))
 }
 
-/// Namespace, name and uid of the claim that a folder is of, by the folder's own name; `None`: of none.
+/// Parses a directory name into its claim's namespace, name and uid.
 #[must_use]
 pub fn claim_of(folder: &str) -> Option<(&str, &str, &str)> {
     // No name in Kubernetes has an underscore.

@@ -1,4 +1,4 @@
-//! Deployments, and sets of pods that are made from one template, as the controllers read them.
+//! Parsed Deployments and pod sets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,19 +14,19 @@ use super::template::{PodTemplate, TEMPLATE_HASH_LABEL, template_hash};
 use super::terminating::terminating;
 use super::volume_claim::has_network_claims;
 
-/// The most replicas that one workload may have; a greater number, which only a merge can make, counts as this.
+/// The maximum replicas per workload. Larger values, possible only after a merge, are clamped.
 pub const MAX_REPLICAS: u32 = 10_000;
 /// The annotation of a ReplicaSet that numbers the templates of its Deployment.
 pub const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision";
-/// The annotation in which people say why a template changed; shown by `kubectl rollout history`.
+/// The change cause annotation, shown by `kubectl rollout history`.
 pub const CHANGE_CAUSE_ANNOTATION: &str = "kubernetes.io/change-cause";
 
-/// A whole number, or a part of the replicas.
+/// A count, or a percentage of the replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IntOrPercent {
-    /// So many.
+    /// A count.
     Int(u32),
-    /// So many of a hundred.
+    /// A percentage.
     Percent(u32),
 }
 
@@ -44,13 +44,13 @@ impl IntOrPercent {
         }
     }
 
-    /// How many of `all` this is; a part is rounded up.
+    /// Resolves against `all`, rounding up.
     #[must_use]
     pub fn rounded_up(self, all: u32) -> u32 {
         self.resolve(all, 99)
     }
 
-    /// How many of `all` this is; a part is rounded down.
+    /// Resolves against `all`, rounding down.
     #[must_use]
     pub fn rounded_down(self, all: u32) -> u32 {
         self.resolve(all, 0)
@@ -66,22 +66,22 @@ impl IntOrPercent {
     }
 }
 
-/// How a Deployment goes from one template to the next.
+/// A Deployment's update strategy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strategy {
     /// All old pods end before the first new one starts.
     Recreate,
-    /// Bit by bit.
+    /// Pods are replaced gradually.
     RollingUpdate {
-        /// How many more than asked for there may be meanwhile.
+        /// How many pods may exist above the desired count.
         max_surge: IntOrPercent,
-        /// How many fewer than asked for may be available meanwhile.
+        /// How many of the desired pods may be unavailable.
         max_unavailable: IntOrPercent,
     },
 }
 
 impl Strategy {
-    /// How many more there may be, and how many fewer, for so many replicas. Not both are zero unless `replicas` is.
+    /// Resolves `maxSurge` and `maxUnavailable`. Both are zero only if `replicas` is.
     #[must_use]
     pub fn bounds(self, replicas: u32) -> (u32, u32) {
         match self {
@@ -140,31 +140,31 @@ impl Selector {
 pub struct DeploymentSpec {
     /// How many pods are wanted.
     pub replicas: u32,
-    /// How to go from one template to the next.
+    /// The update strategy.
     pub strategy: Strategy,
     /// How long a pod must be ready to count as available.
     pub min_ready_seconds: u32,
     /// How many old ReplicaSets are kept.
     pub revision_history_limit: usize,
-    /// Whether a new template waits.
+    /// Whether rollouts are paused.
     pub paused: bool,
-    /// Which pods are its own; it must select its template's.
+    /// The pod selector, which must match the template.
     pub selector: Selector,
     /// The template.
     pub template: PodTemplate,
     /// The template's hash: the second half of its ReplicaSet's name.
     pub template_hash: String,
-    /// The template's and the selector's leaves, which the ReplicaSet takes over.
+    /// The template's and selector's leaves, copied to the ReplicaSet.
     pub copied: BTreeMap<LeafPath, Scalar>,
-    /// Fields of the template that were written on two sides apart, so that nobody wrote the template as it is.
+    /// Template fields that were written concurrently, so that the template is the result of a merge.
     pub contested: Vec<LeafPath>,
-    /// What it wants when nodes are lost.
+    /// Its partition policy.
     pub partition: PartitionPolicy,
     /// The nodes that have its data; `None`: its pods can run anywhere.
     pub data_nodes: Option<BTreeSet<NodeId>>,
-    /// Why its template changed, as its users say.
+    /// The user-supplied change cause.
     pub change_cause: String,
-    /// Whether it goes once its pods are gone.
+    /// Whether it is in foreground deletion.
     pub terminating: bool,
 }
 
@@ -208,33 +208,33 @@ impl DeploymentSpec {
     }
 }
 
-/// What pods are made from one template: a ReplicaSet, or any other workload or part of one whose slots are named by it.
+/// The spec of pods that share a template: a ReplicaSet, or any other object that owns slots.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PodSetSpec {
     /// How many pods are wanted; only of a ReplicaSet that no Deployment owns.
     pub replicas: u32,
     /// How long a pod must be ready to count as available.
     pub min_ready_seconds: u32,
-    /// Which pods are its own.
+    /// The pod selector.
     pub selector: Selector,
     /// The template.
     pub template: PodTemplate,
-    /// Which template of its workload this is; 0: not numbered yet.
+    /// Its revision number; 0 if not assigned yet.
     pub revision: u64,
-    /// When it was made.
+    /// Its creation time.
     pub born: Hlc,
-    /// What it wants when nodes are lost.
+    /// Its partition policy.
     pub partition: PartitionPolicy,
     /// The nodes that have its data, if no workload owns it; `None`: its pods can run anywhere.
     pub data_nodes: Option<BTreeSet<NodeId>>,
-    /// Why its template came, as its users say.
+    /// The user-supplied change cause.
     pub change_cause: String,
-    /// Whether it goes once its pods are gone.
+    /// Whether it is in foreground deletion.
     pub terminating: bool,
 }
 
 impl PodSetSpec {
-    /// Reads a ReplicaSet, or what else has a template.
+    /// Parses a ReplicaSet or another object with a template.
     #[must_use]
     pub fn of(state: &ObjectState) -> Self {
         let json = state.to_json();
@@ -343,7 +343,7 @@ fn strategy(state: &ObjectState) -> Strategy {
     Strategy::RollingUpdate { max_surge: bound("maxSurge"), max_unavailable: bound("maxUnavailable") }
 }
 
-/// What is named; pods that keep data on their machine stay there if nothing is.
+/// The annotated partition policy. By default, pods with node-local data stay on their node.
 pub(super) fn policy(
     state: &ObjectState,
     annotations: &BTreeMap<String, String>,
@@ -352,7 +352,7 @@ pub(super) fn policy(
     policy_or(state, annotations, template, PartitionPolicy::default())
 }
 
-/// The same where another one holds if nothing is named.
+/// The same with a given default.
 pub(super) fn policy_or(
     state: &ObjectState,
     annotations: &BTreeMap<String, String>,

@@ -1,4 +1,4 @@
-//! What a pod and its containers may do on their node.
+//! Pod and container security contexts.
 
 use super::{Check, Field, Ty, TypeSchema};
 
@@ -27,7 +27,7 @@ pub static POD_SECURITY_CONTEXT: TypeSchema = TypeSchema {
     ],
 };
 
-/// For one container; what it says counts more than what its pod says.
+/// A container's security context, which overrides the pod's.
 pub static SECURITY_CONTEXT: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.SecurityContext",
     fields: &[
@@ -52,7 +52,7 @@ pub static CAPABILITIES: TypeSchema = TypeSchema {
     fields: &[Field::new("add", 1, Ty::List(&Ty::Str)), Field::new("drop", 2, Ty::List(&Ty::Str))],
 };
 
-/// Which calls of the kernel a container may make.
+/// A seccomp profile.
 pub static SECCOMP_PROFILE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.SeccompProfile",
     fields: &[

@@ -81,7 +81,7 @@ pub static HOST_PATH: TypeSchema = TypeSchema {
     ],
 };
 
-/// A directory that begins empty and goes with the pod.
+/// An initially empty directory that is deleted with the pod.
 pub static EMPTY_DIR: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.EmptyDirVolumeSource",
     fields: &[
@@ -112,13 +112,13 @@ pub static KEY_TO_PATH: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a pod is, as files.
+/// Pod fields exposed as files.
 pub static DOWNWARD_API: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.DownwardAPIVolumeSource",
     fields: &[Field::new("items", 1, Ty::List(&Ty::Object(&DOWNWARD_API_FILE))), default_mode(2)],
 };
 
-/// One file that says something of the pod.
+/// A downward API file.
 pub static DOWNWARD_API_FILE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.DownwardAPIVolumeFile",
     fields: &[
@@ -178,7 +178,7 @@ pub static DOWNWARD_API_PROJECTION: TypeSchema = TypeSchema {
     fields: &[Field::new("items", 1, Ty::List(&Ty::Object(&DOWNWARD_API_FILE)))],
 };
 
-/// Where a container sees a volume.
+/// A container's volume mount.
 pub static VOLUME_MOUNT: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.VolumeMount",
     fields: &[

@@ -1,4 +1,4 @@
-//! Whom a pod asks for names, and what it is called itself.
+//! A pod's DNS configuration and hostname.
 
 use serde::Deserialize;
 
@@ -7,17 +7,17 @@ use crate::network::names::ZONE;
 use crate::network::plan::GATEWAY;
 use crate::runtime::network::Dns;
 
-/// From how many dots on a name is tried as it is before it is completed, in a pod that asks the cluster.
+/// The `ndots` option of pods that use cluster DNS.
 const NDOTS: &str = "ndots:5";
 
-/// What a pod wants beside its policy.
+/// DNS settings in addition to the policy.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DnsConfig {
     /// Servers.
     #[serde(deserialize_with = "or_default")]
     pub nameservers: Vec<String>,
-    /// What short names are completed with.
+    /// Search domains.
     #[serde(deserialize_with = "or_default")]
     pub searches: Vec<String>,
     /// Options.
@@ -38,7 +38,7 @@ pub struct DnsOption {
 }
 
 impl PodSpec {
-    /// Whom a pod of a namespace asks that has a network of its own.
+    /// The resolver configuration of a pod with its own network namespace.
     #[must_use]
     pub fn dns(&self, namespace: &str) -> Dns {
         let mut dns = match self.dns_policy.as_str() {
@@ -56,7 +56,7 @@ impl PodSpec {
             own.extend(new);
         }
         for option in &self.dns_config.options {
-            // One that is there already has this value instead.
+            // Overrides an existing option.
             dns.options.retain(|known| known.split(':').next() != Some(&*option.name));
             let value = if option.value.is_empty() { String::new() } else { format!(":{}", option.value) };
             dns.options.push(format!("{}{value}", option.name));
@@ -64,7 +64,7 @@ impl PodSpec {
         dns
     }
 
-    /// What a pod calls itself, and all names that lead to it in its own file `/etc/hosts`, the whole one first.
+    /// A pod's hostname and its names in `/etc/hosts`, FQDN first.
     #[must_use]
     pub fn own_names(&self, namespace: &str, name: &str) -> (String, Vec<String>) {
         let short = if self.hostname.is_empty() { name } else { &self.hostname };

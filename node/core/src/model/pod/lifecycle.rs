@@ -1,4 +1,4 @@
-//! What Kubernetes runs in a container when it has started, and before it is stopped.
+//! Container lifecycle hooks.
 
 use serde::Deserialize;
 
@@ -10,17 +10,17 @@ use super::{ExecAction, HttpGetAction, or_default};
 pub struct Lifecycle {
     /// Once it has started. It is not ready before this is over, and is restarted if it fails.
     pub post_start: Option<LifecycleHandler>,
-    /// Before it is asked to end. Counts towards the time that it may take for that.
+    /// Runs before the stop signal and counts towards the grace period.
     pub pre_stop: Option<LifecycleHandler>,
 }
 
-/// One hook. The first of its actions that is there counts.
+/// A hook. The first action that is set applies.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LifecycleHandler {
     /// Run a command inside.
     pub exec: Option<ExecAction>,
-    /// Ask by HTTP.
+    /// Send an HTTP request.
     pub http_get: Option<HttpGetAction>,
     /// Wait.
     pub sleep: Option<SleepAction>,
@@ -30,7 +30,7 @@ pub struct LifecycleHandler {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct SleepAction {
-    /// For so many seconds.
+    /// The duration in seconds.
     #[serde(deserialize_with = "or_default")]
     pub seconds: u32,
 }

@@ -1,4 +1,4 @@
-//! Which ConfigMaps, Secrets and claims of volumes a pod names.
+//! The ConfigMaps, Secrets and volume claims that a pod references.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub(super) fn sources(spec: &PodSpec) -> BTreeSet<SourceName> {
     named
 }
 
-/// What the variables of one container name.
+/// The objects that a container's environment references.
 pub(super) fn of(container: &Container) -> BTreeSet<SourceName> {
     let mut named = BTreeSet::new();
     of_container(container, &mut named);

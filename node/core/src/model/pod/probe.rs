@@ -1,4 +1,4 @@
-//! How Kubernetes says when and how to look at a container.
+//! Container probes.
 
 use serde::{Deserialize, Deserializer, de};
 
@@ -10,11 +10,11 @@ use super::or_default;
 pub struct Probe {
     /// Run a command inside.
     pub exec: Option<ExecAction>,
-    /// Ask by HTTP.
+    /// Send an HTTP request.
     pub http_get: Option<HttpGetAction>,
     /// Open a connection.
     pub tcp_socket: Option<TcpSocketAction>,
-    /// Ask by gRPC's health protocol.
+    /// Run a gRPC health check.
     pub grpc: Option<GrpcAction>,
     initial_delay_seconds: Option<u32>,
     period_seconds: Option<u32>,
@@ -25,19 +25,19 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// One look without a schedule: what a hook does.
+    /// A one-off action without a schedule, for hooks.
     #[must_use]
     pub fn once(exec: Option<ExecAction>, http_get: Option<HttpGetAction>) -> Self {
         Probe { exec, http_get, ..Probe::default() }
     }
 
-    /// How long after the start the first look is, in seconds.
+    /// The delay before the first probe, in seconds.
     #[must_use]
     pub fn initial_delay_seconds(&self) -> u32 {
         self.initial_delay_seconds.unwrap_or(0)
     }
 
-    /// The time between two looks, in seconds, at least 1.
+    /// The probe interval in seconds, at least 1.
     #[must_use]
     pub fn period_seconds(&self) -> u32 {
         self.period_seconds.filter(|period| *period > 0).unwrap_or(10)
@@ -49,19 +49,19 @@ impl Probe {
         self.timeout_seconds.filter(|timeout| *timeout > 0).unwrap_or(1)
     }
 
-    /// How many successes in a row count, at least 1.
+    /// Consecutive successes required, at least 1.
     #[must_use]
     pub fn success_threshold(&self) -> u32 {
         self.success_threshold.filter(|threshold| *threshold > 0).unwrap_or(1)
     }
 
-    /// How long a container that fails it may take to end, in seconds; `None`: as long as its pod says.
+    /// The grace period after a failed probe, in seconds; `None`: the pod's.
     #[must_use]
     pub fn grace_seconds(&self) -> Option<u32> {
         self.termination_grace_period_seconds
     }
 
-    /// How many failures in a row count, at least 1.
+    /// Consecutive failures required, at least 1.
     #[must_use]
     pub fn failure_threshold(&self) -> u32 {
         self.failure_threshold.filter(|threshold| *threshold > 0).unwrap_or(3)
@@ -77,7 +77,7 @@ pub struct ExecAction {
     pub command: Vec<String>,
 }
 
-/// Ask by HTTP; 200 to 399 is success.
+/// An HTTP request; 200 to 399 is success.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HttpGetAction {
@@ -122,7 +122,7 @@ pub struct TcpSocketAction {
     pub host: String,
 }
 
-/// Ask a service of the pod by gRPC's health protocol; `SERVING` is success.
+/// A gRPC health check; `SERVING` is success.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct GrpcAction {

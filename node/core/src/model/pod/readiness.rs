@@ -1,8 +1,7 @@
-//! Readiness gates, and where the conditions are kept that clients write for them. The pod's node counts them in the readiness that it
-//! reports; that does not live here.
+//! Readiness gates and storage of their client-written conditions. The pod's node includes them in the readiness it reports.
 //!
-//! Each condition is one note in the pod's or slot's document, so that it merges as a whole and apart from the others. It is kept by the
-//! pod's uid, since a slot outlives its pods: the next one begins with none.
+//! Each condition is one note in the pod's or slot's document, so it merges atomically and independently. Notes are keyed by pod uid, so a
+//! slot's next pod starts with none.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! What a pod and its containers may do on their node.
+//! Pod and container security contexts.
 
 use serde::Deserialize;
 
@@ -19,11 +19,11 @@ pub struct PodSecurityContext {
     pub supplemental_groups: Vec<u32>,
     /// The group that volumes belong to.
     pub fs_group: Option<u32>,
-    /// Which calls of the kernel they may make.
+    /// The seccomp profile.
     pub seccomp_profile: Option<SeccompProfile>,
 }
 
-/// For one container; what it says counts more than what its pod says.
+/// A container's security context, which overrides the pod's.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SecurityContext {
@@ -33,31 +33,31 @@ pub struct SecurityContext {
     pub run_as_group: Option<u32>,
     /// Refuse to run as the superuser.
     pub run_as_non_root: Option<bool>,
-    /// Powers beyond the usual, or lacking.
+    /// Added and dropped capabilities.
     pub capabilities: Option<Capabilities>,
-    /// All powers.
+    /// Run privileged.
     pub privileged: Option<bool>,
-    /// Whether the image's files cannot be written.
+    /// Whether the root file system is read-only.
     pub read_only_root_filesystem: Option<bool>,
-    /// Whether a program may gain powers by being run.
+    /// Whether a process may gain privileges on exec.
     pub allow_privilege_escalation: Option<bool>,
-    /// Which calls of the kernel it may make.
+    /// The seccomp profile.
     pub seccomp_profile: Option<SeccompProfile>,
 }
 
-/// Powers of the superuser, named without `CAP_`.
+/// Linux capabilities, named without `CAP_`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct Capabilities {
-    /// Beyond the usual.
+    /// Added to the default set.
     #[serde(deserialize_with = "or_default")]
     pub add: Vec<String>,
-    /// Lacking.
+    /// Dropped from the default set.
     #[serde(deserialize_with = "or_default")]
     pub drop: Vec<String>,
 }
 
-/// Which calls of the kernel a container may make.
+/// A seccomp profile.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(default)]
 pub struct SeccompProfile {

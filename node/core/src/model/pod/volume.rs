@@ -6,13 +6,13 @@ use super::{ObjectFieldSelector, ResourceFieldSelector, or_default};
 use crate::model::quantity::Quantity;
 use crate::runtime::storage::NfsExport;
 
-/// The permissions of files for which none are given.
+/// The default file mode.
 pub const DEFAULT_MODE: u32 = 0o644;
-/// How long a token is valid for which nothing is said, and at least, in seconds.
+/// The default and minimum token lifetime, in seconds.
 const DEFAULT_TOKEN_SECONDS: u64 = 3600;
 const MIN_TOKEN_SECONDS: u64 = 600;
 
-/// A directory that the containers of a pod may share. The first of its sources that is there counts.
+/// A pod volume. The first source that is set applies.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Volume {
@@ -21,20 +21,20 @@ pub struct Volume {
     pub name: String,
     /// A file or a directory of the host.
     pub host_path: Option<HostPath>,
-    /// What a claim was given.
+    /// A PersistentVolumeClaim.
     pub persistent_volume_claim: Option<ClaimedVolume>,
-    /// A directory of a server.
+    /// An NFS export.
     pub nfs: Option<NfsExport>,
     /// The keys of a ConfigMap.
     pub config_map: Option<ConfigMapVolume>,
     /// The keys of a Secret.
     pub secret: Option<SecretVolume>,
-    /// What the pod is.
+    /// Downward API fields.
     #[serde(rename = "downwardAPI")]
     pub downward_api: Option<DownwardApi>,
     /// Several of these together.
     pub projected: Option<Projected>,
-    /// An empty directory: what it is too if it is nothing else.
+    /// An empty directory; also the default source.
     pub empty_dir: Option<EmptyDir>,
 }
 
@@ -42,15 +42,15 @@ pub struct Volume {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HostPath {
-    /// Where.
+    /// The path on the host.
     #[serde(deserialize_with = "or_default")]
     pub path: String,
-    /// What must be there, or is made there; empty: nothing is looked at.
+    /// The `hostPath` type to check or create; empty: no check.
     #[serde(rename = "type", deserialize_with = "or_default")]
     pub kind: String,
 }
 
-/// A directory that a claim was given, and that outlives the pod.
+/// A claim's volume, which outlives the pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClaimedVolume {
@@ -62,19 +62,19 @@ pub struct ClaimedVolume {
     pub read_only: bool,
 }
 
-/// A directory that begins empty and goes with the pod.
+/// An initially empty directory that is deleted with the pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EmptyDir {
     /// `Memory`, or empty for the disk.
     #[serde(deserialize_with = "or_default")]
     pub medium: String,
-    /// With more in it than this its pod is evicted.
+    /// Exceeding this size evicts the pod.
     pub size_limit: Option<Quantity>,
 }
 
 impl EmptyDir {
-    /// Its limit; one of zero is none.
+    /// The size limit; zero means none.
     #[must_use]
     pub fn limit_bytes(&self) -> Option<u64> {
         self.size_limit.map(Quantity::units).filter(|bytes| *bytes > 0)
@@ -129,7 +129,7 @@ pub struct KeyToPath {
     pub mode: Option<u32>,
 }
 
-/// What a pod is, as files.
+/// Pod fields exposed as files.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DownwardApi {
@@ -140,7 +140,7 @@ pub struct DownwardApi {
     pub default_mode: Option<u32>,
 }
 
-/// One file that says something of the pod.
+/// A downward API file.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DownwardApiFile {
@@ -172,9 +172,9 @@ pub struct Projected {
 pub struct Projection {
     /// A ConfigMap.
     pub config_map: Option<ConfigMapVolume>,
-    /// A Secret. Other than a volume of its own it is named by `name`.
+    /// A Secret. Unlike a Secret volume, it is referenced by `name`.
     pub secret: Option<ConfigMapVolume>,
-    /// What the pod is.
+    /// Downward API fields.
     #[serde(rename = "downwardAPI")]
     pub downward_api: Option<DownwardApi>,
     /// A token of the pod's account.
@@ -185,7 +185,7 @@ pub struct Projection {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TokenProjection {
-    /// Whom it may be shown to; empty: this cluster's API.
+    /// The audience; empty: this cluster's API.
     #[serde(deserialize_with = "or_default")]
     pub audience: String,
     /// How long it is valid, in seconds.
@@ -196,14 +196,14 @@ pub struct TokenProjection {
 }
 
 impl TokenProjection {
-    /// How long it is valid, in seconds: an hour unless it is said, and never less than Kubernetes' ten minutes.
+    /// The lifetime in seconds: an hour by default, and at least Kubernetes' ten minutes.
     #[must_use]
     pub fn seconds(&self) -> u64 {
         self.expiration_seconds.unwrap_or(DEFAULT_TOKEN_SECONDS).max(MIN_TOKEN_SECONDS)
     }
 }
 
-/// Where a container sees a volume.
+/// A container's volume mount.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct VolumeMount {
