@@ -1,7 +1,7 @@
-//! Admission of writes: from a request's body to the object that may be stored, or to the Status that says why not.
+//! Write admission: turns a request body into a storable object or an error Status.
 //!
-//! The order is always the same: read the body, check that it is about what the URL names, bring it into its normal
-//! form, fill in defaults, validate, and keep what clients may set. Nothing is written here.
+//! The steps are always: decode, check against the URL, normalise, default, validate, and keep the client-settable fields. Nothing is
+//! written here.
 //!
 //! ```
 //! use skein_kube::admission::{WriteOptions, prepare_create, prepare_patch};
@@ -45,53 +45,53 @@ pub use status::{WrittenStatus, patched_status, replaced_status};
 
 /// Metadata that clients may set and that is stored; the rest is part of the name or kept by the system.
 const STORED_METADATA: [&str; 5] = ["annotations", "finalizers", "generateName", "labels", "ownerReferences"];
-/// The longest prefix that a drawn suffix is added to; a longer one is cut.
+/// The longest `generateName` prefix; a longer one is truncated.
 const MAX_GENERATED_PREFIX: usize = 58;
 
-/// How a client wants its write to be taken.
+/// The options of a write request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct WriteOptions {
-    /// Only say what would happen.
+    /// Validate without writing.
     pub dry_run: bool,
-    /// How fields that do not exist are taken.
+    /// How unknown fields are handled.
     pub field_validation: FieldValidation,
 }
 
 /// An object that may be stored.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Checked {
-    /// With its defaults, without status, name, and metadata that the system keeps.
+    /// Defaulted, without status, name and system metadata.
     pub object: Value,
     /// For the client.
     pub warnings: Vec<String>,
 }
 
-/// A write that may be done.
+/// A validated write.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Prepared {
     /// The object's name.
     pub name: String,
     /// Its namespace; empty for a cluster-scoped one.
     pub namespace: String,
-    /// What to store: with its defaults, without status, name, and metadata that the system keeps.
+    /// The object to store: defaulted, without status, name and system metadata.
     pub object: Value,
     /// For the client.
     pub warnings: Vec<String>,
-    /// The version that the object must have, if the client named one.
+    /// The resourceVersion precondition, if any.
     pub resource_version: Option<String>,
-    /// The uid that the object must have, if the client named one.
+    /// The uid precondition, if any.
     pub uid: Option<String>,
-    /// Only say what would happen.
+    /// Validate without writing.
     pub dry_run: bool,
-    /// What the client would have `managedFields` be, if it names them.
+    /// The `managedFields` that the client sent, if any.
     pub managed_fields: Option<Value>,
 }
 
 impl WriteOptions {
-    /// Reads the options from a query's fields; others are passed over.
+    /// Parses the options from query parameters, ignoring others.
     ///
     /// # Errors
-    /// 422 when one has a value that it cannot have.
+    /// 422 for an invalid value.
     pub fn of_query<'a>(query: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self, Status> {
         let mut options = WriteOptions::default();
         for (field, value) in query {
@@ -112,10 +112,10 @@ impl WriteOptions {
     }
 }
 
-/// Prepares a create. `suffix` is what a drawn name ends in, should the body leave the name to be drawn.
+/// Prepares a create. `suffix` is used with `generateName`.
 ///
 /// # Errors
-/// 400 or 415 for a body that is no such object, 405 for a resource that is not created, 422 for one that is not valid.
+/// 400 or 415 for an undecodable body, 405 for a resource that cannot be created, 422 for an invalid object.
 pub fn prepare_create(
     resource: &Resource,
     namespace: &str,
@@ -155,10 +155,10 @@ pub fn prepare_create(
     })
 }
 
-/// Prepares a replacement of `old`, which is the object as it is shown in the version that it is stored in.
+/// Prepares a replacement of `old`, which is rendered in its storage version.
 ///
 /// # Errors
-/// As [`prepare_create`], and 422 when a field changed that may not change.
+/// As [`prepare_create`], and 422 when an immutable field changed.
 pub fn prepare_update(
     resource: &Resource,
     old: &Value,
@@ -174,7 +174,7 @@ pub fn prepare_update(
     Ok(warned_before(warnings, prepared))
 }
 
-/// Prepares a patch of `old`, which is the object as it is shown in the version that it is stored in.
+/// Prepares a patch of `old`, which is rendered in its storage version.
 ///
 /// # Errors
 /// As [`prepare_update`], and 415, 400 or 422 when the patch cannot be read or applied.
@@ -192,16 +192,16 @@ pub fn prepare_patch(
     Ok(warned_before(warnings, prepared))
 }
 
-/// With what a body was found to say wrong in front of all other warnings.
+/// Prepends the body's decoding warnings.
 fn warned_before(mut warnings: Vec<String>, mut prepared: Prepared) -> Prepared {
     warnings.append(&mut prepared.warnings);
     Prepared { warnings, ..prepared }
 }
 
-/// Checks an object that is to be created, and keeps what is stored of it. Its name is there.
+/// Validates a new, named object and keeps its stored fields.
 ///
 /// # Errors
-/// 400 for what is no object of this resource, 422 for what is not valid, with the fields' paths.
+/// 400 if it is not of this resource, 422 with field paths if it is invalid.
 pub fn check_new(resource: &Resource, object: Value, fields: FieldValidation) -> Result<Checked, Status> {
     let (object, mut warnings) = completed(resource, object, fields)?;
     let mut problems = validate::create(resource, &object);
@@ -211,11 +211,10 @@ pub fn check_new(resource: &Resource, object: Value, fields: FieldValidation) ->
     Ok(Checked { object: convert::to_stored(resource, None, stored(resource, object)), warnings })
 }
 
-/// Checks an object that is to take the place of `old`, which is the object as it is shown in the version that it is stored
-/// in.
+/// Validates a replacement of `old`, which is rendered in its storage version.
 ///
 /// # Errors
-/// As [`check_new`], and 422 when a field changed that may not change.
+/// As [`check_new`], and 422 when an immutable field changed.
 pub fn check_update(
     resource: &Resource,
     old: &Value,
@@ -233,7 +232,7 @@ pub fn check_update(
         service::settle(&shown, &mut new);
     }
     let unheeded = judge(resource, &new, validate::update(resource, &shown, &new))?;
-    // Who changes only a label has heard it before.
+    // Do not repeat warnings when only metadata changes.
     if shown.get("spec") == new.get("spec") {
         let heard: BTreeSet<String> = heard.into_iter().collect();
         warnings.retain(|warning| !heard.contains(warning));
@@ -243,13 +242,13 @@ pub fn check_update(
     Ok(Checked { object: convert::to_stored(resource, Some(old), stored(resource, new)), warnings })
 }
 
-/// What of an object, as it is shown in the version that it is stored in, is stored: what clients may set. The counterpart of what [`check_update`] gives.
+/// The client-settable fields of an object rendered in its storage version. Comparable to the result of [`check_update`].
 #[must_use]
 pub fn storable(resource: &Resource, object: &Value) -> Value {
     let resource = resource::of_kind(&resource.kind()).unwrap_or(resource);
     match completed(resource, object.clone(), FieldValidation::Ignore) {
         Ok((object, _)) => stored(resource, object),
-        // What a merge left unreadable is compared as it is.
+        // An object that a merge left unreadable is compared as is.
         Err(_) => stored(resource, object.as_object().cloned().unwrap_or_default()),
     }
 }
@@ -279,7 +278,7 @@ fn replacement(
     Ok(Prepared { name, namespace, object, warnings, resource_version, uid, dry_run, managed_fields })
 }
 
-/// An object in its normal form with its defaults, and what to warn of.
+/// Normalises and defaults an object, collecting warnings.
 fn completed(
     resource: &Resource,
     mut object: Value,
@@ -297,7 +296,7 @@ fn completed(
     Ok((object, findings.warnings))
 }
 
-/// Refuses an object that cannot be stored. Returns what of one that can is not heeded, to warn of.
+/// Rejects an invalid object. Otherwise returns warnings about ignored fields.
 fn judge(resource: &Resource, object: &Map<String, Value>, problems: Vec<Problem>) -> Result<Vec<String>, Status> {
     let (unheeded, wrong): (Vec<_>, Vec<_>) =
         problems.into_iter().partition(|problem| problem.fault == Fault::Unheeded);
@@ -339,7 +338,7 @@ fn not_an_object(value: &Value) -> Status {
     Status::bad_request(format!("the body must be an object, but it is {}", body::kind_of(value)))
 }
 
-/// What a body says of its type must be what the URL says; it need not say anything.
+/// A body's kind and apiVersion are optional, but must match the URL.
 fn check_type_of(expected_kind: &str, expected_version: &str, object: &Value) -> Result<(), Status> {
     same_type("kind", text(object.get("kind")), expected_kind)?;
     same_type("apiVersion", text(object.get("apiVersion")), expected_version)

@@ -1,7 +1,7 @@
-//! Server-side apply: a tool says what it wants of an object, and owns those fields from then on. What it leaves out later
-//! goes, unless others own it too; what others own with another value is a conflict, unless it is forced.
+//! Server-side apply: a field manager owns the fields it applies. Fields it later omits are removed unless others own them too. Changing
+//! another manager's field is a conflict unless forced.
 //!
-//! Who owns what is in [`owners`]; how an object is walked beside what is applied, in `merge`; writing is the API's.
+//! Ownership is in [`owners`] and merging in `merge`. The API does the writing.
 //!
 //! ```
 //! use skein_kube::apply::{ApplyOptions, Applied, onto};
@@ -32,34 +32,34 @@ pub mod owners;
 pub use field_set::FieldSet;
 pub use owners::{Authored, FieldManager};
 
-/// The content type of what is applied.
+/// The content type of an apply.
 pub const CONTENT_TYPE: &str = "application/apply-patch+yaml";
-/// Where kubectl keeps what it applied itself.
+/// The annotation of client-side apply.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// The manager that kubectl applies as, and that which it used before it could.
+/// kubectl's field managers for server-side and client-side apply.
 const KUBECTL: &str = "kubectl";
 
-/// How a tool wants what it applies to be taken.
+/// The options of an apply request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApplyOptions {
-    /// The tool: Kubernetes' field manager.
+    /// The field manager.
     pub manager: String,
-    /// Take what others own.
+    /// Take ownership of conflicting fields.
     pub force: bool,
-    /// What holds for every write.
+    /// The general write options.
     pub write: WriteOptions,
 }
 
-/// What a tool applies.
+/// An applied configuration.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Applied {
     /// The object in its normal form, without defaults.
     object: Value,
     /// The fields that it sets.
     pub fields: FieldSet,
-    /// The version that the object must have, if the client named one.
+    /// The resourceVersion precondition, if any.
     pub resource_version: Option<String>,
-    /// The uid that the object must have, if the client named one.
+    /// The uid precondition, if any.
     pub uid: Option<String>,
     warnings: Vec<String>,
 }
@@ -83,15 +83,15 @@ pub fn only_for_apply<'a>(query: impl IntoIterator<Item = (&'a str, &'a str)>) -
 }
 
 impl ApplyOptions {
-    /// Reads the options from a query's fields; others are passed over.
+    /// Parses the options from query parameters, ignoring others.
     ///
     /// # Errors
-    /// 422 when the manager is missing, or an option has a value that it cannot have.
+    /// 422 for a missing manager or an invalid value.
     pub fn of_query<'a>(query: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self, Status> {
         let query: Vec<(&str, &str)> = query.into_iter().collect();
         let mut write = WriteOptions::of_query(query.iter().copied())?;
         let get = |name: &str| query.iter().find(|(field, _)| *field == name).map(|(_, value)| *value);
-        // Whoever applies owns what it names, and nobody can own a field that there is not: Kubernetes refuses it, too.
+        // An unknown field cannot be owned, so it is rejected, as in Kubernetes.
         if get("fieldValidation").unwrap_or_default().is_empty() {
             write.field_validation = FieldValidation::Strict;
         }
@@ -113,8 +113,7 @@ impl ApplyOptions {
 }
 
 impl ApplyOptions {
-    /// The same for a part of the object, such as its scale: a tool owns what it applies there apart from the rest, so that
-    /// the one takes nothing of the other away.
+    /// The options for a subresource such as scale. Its ownership is tracked separately, so neither apply prunes the other's fields.
     #[must_use]
     pub fn of_part(mut self, part: Subresource) -> Self {
         if part == Subresource::Scale {
@@ -125,7 +124,7 @@ impl ApplyOptions {
 }
 
 impl Applied {
-    /// Reads what is applied to an object of this name.
+    /// Decodes the applied configuration for the named object.
     ///
     /// # Errors
     /// 400 when it cannot be read or is about another object.
@@ -136,7 +135,7 @@ impl Applied {
         bytes: &[u8],
         options: &ApplyOptions,
     ) -> Result<Self, Status> {
-        // Every JSON text is YAML, but kubectl's are long, and JSON is read faster and says better what is wrong.
+        // JSON is valid YAML, but kubectl's bodies are long, and the JSON parser is faster and has better errors.
         let is_json = bytes.trim_ascii_start().first() == Some(&b'{');
         let how = options.write.field_validation;
         let json = if is_json { body::read_json(bytes, how).ok() } else { None };
@@ -153,7 +152,7 @@ impl Applied {
             Some(text).filter(|text| !text.is_empty())
         };
         let (resource_version, uid) = (named("resourceVersion"), named("uid"));
-        // Its name is not something that a tool sets.
+        // The name is not a managed field.
         let _ = (named("name"), named("namespace"));
         if metadata.is_empty() {
             object.as_object_mut().map(|fields| fields.remove("metadata"));
@@ -186,10 +185,10 @@ impl Applied {
         Ok(Applied { object, fields, resource_version, uid, warnings })
     }
 
-    /// The object that results where there is none.
+    /// Applies to an object that does not exist yet.
     ///
     /// # Errors
-    /// 422 when it is not valid, 409 when a certain one was meant.
+    /// 422 when it is invalid, 409 when it has a precondition.
     pub fn alone(
         self,
         resource: &Resource,
@@ -230,11 +229,10 @@ impl Applied {
     }
 }
 
-/// What comes of an object when something is applied to it. `live` is the object as it is shown in the version that it is stored
-/// in.
+/// Applies a configuration to `live`, which is rendered in its storage version.
 ///
 /// # Errors
-/// 409 when others own fields that it has other values for, or another life is meant, 422 when the result is not valid.
+/// 409 on a field conflict or uid mismatch, 422 when the result is invalid.
 pub fn onto(
     resource: &Resource,
     live: &Value,
@@ -253,7 +251,7 @@ pub fn onto(
     }
     let is_mine = |owner: &&FieldManager| owner.manager == options.manager && owner.operation == Operation::Apply;
     let others: Vec<&FieldManager> = owners.iter().filter(|owner| !is_mine(owner)).collect();
-    // What is applied is in the words of this version, so it is laid onto what that version shows.
+    // Merge in the request's API version.
     let shown = convert::from_stored(resource, live);
     let shown = shown.as_ref().unwrap_or(live);
     if !options.force {
@@ -289,7 +287,7 @@ fn refuse_conflicts(
     let last_applied = if manager == KUBECTL { last_applied(resource, &live) } else { None };
     let mut found: Vec<(&FieldManager, String)> = Vec::new();
     merge::differences(resource.schema, &live, &applied.object, &mut |path| {
-        // What kubectl itself put there before it applied at the server is its own.
+        // kubectl does not conflict with its own earlier client-side apply.
         let value = |object| merge::value_at(resource.schema, object, path);
         if last_applied.as_ref().is_some_and(|last| value(last).is_some() && value(last) == value(&live)) {
             return;
@@ -304,7 +302,7 @@ fn refuse_conflicts(
     Err(conflict(resource, &found))
 }
 
-/// What kubectl says that it applied, if it can be read.
+/// kubectl's last applied configuration, if readable.
 fn last_applied(resource: &Resource, live: &Value) -> Option<Value> {
     let text = live["metadata"]["annotations"][LAST_APPLIED].as_str()?;
     let Value::Object(mut fields) = body::decode_json(text.as_bytes()).ok()? else { return None };
@@ -312,7 +310,7 @@ fn last_applied(resource: &Resource, live: &Value) -> Option<Value> {
     Some(Value::Object(fields))
 }
 
-/// 409, as Kubernetes says it.
+/// 409 with Kubernetes' message.
 fn conflict(resource: &Resource, found: &[(&FieldManager, String)]) -> Status {
     let with = |owner: &FieldManager| match owner.operation {
         Operation::Apply => match owners::through(&owner.manager) {

@@ -1,7 +1,6 @@
-//! Who may do what: Kubernetes' role-based access control, decided from its four kinds of objects. Rules only allow, so
-//! what nobody allowed is refused.
+//! Kubernetes RBAC, evaluated from its four kinds of objects. Rules only grant, and the default is to deny.
 //!
-//! Who somebody is, and what a request asks for, is found out by the API; here values come in and a decision leaves.
+//! The API authenticates users and parses requests. This module is a pure decision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,28 +16,28 @@ mod rule;
 
 pub use rule::Rule;
 
-/// The group of those who may do everything, whatever is stored.
+/// The superuser group, independent of stored rules.
 pub const MASTERS: &str = "system:masters";
-/// The group of all who showed who they are.
+/// The group of all authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
-/// What the names of service accounts begin with when they act as users.
+/// The user name prefix of service accounts.
 pub const ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 /// The group of all service accounts; with `:NAMESPACE` behind it, of those of a namespace.
 pub const ACCOUNTS: &str = "system:serviceaccounts";
 
-/// Somebody who asks.
+/// A requesting user.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct User {
     /// The name.
     pub name: String,
-    /// What tells its life from that of another of the same name; empty when nothing does.
+    /// Distinguishes incarnations of the same name; may be empty.
     pub uid: String,
     /// The groups, each once.
     pub groups: Vec<String>,
 }
 
 impl User {
-    /// Somebody with these groups, and with that of all who showed who they are.
+    /// A user in these groups and `system:authenticated`.
     pub fn new(name: impl Into<String>, groups: impl IntoIterator<Item = String>) -> Self {
         let mut user = User { name: name.into(), ..User::default() };
         for group in groups.into_iter().chain([AUTHENTICATED.to_owned()]) {
@@ -72,7 +71,7 @@ pub fn account_of(user: &str) -> Option<(&str, &str)> {
     account.filter(|(namespace, name)| !namespace.is_empty() && !name.is_empty())
 }
 
-/// What somebody would do. Texts that do not apply are empty.
+/// An action to authorize. Fields that do not apply are empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action<'a> {
     /// A verb on a resource.
@@ -90,9 +89,9 @@ pub enum Action<'a> {
         /// The object's name, where a request names one.
         name: &'a str,
     },
-    /// A verb on a path that is no resource's.
+    /// A verb on a non-resource path.
     Path {
-        /// The HTTP method in small letters.
+        /// The HTTP method in lower case.
         verb: &'a str,
         /// The path.
         path: &'a str,
@@ -100,7 +99,7 @@ pub enum Action<'a> {
 }
 
 impl Action<'_> {
-    /// The refusal, in the words of a real server.
+    /// The denial, with Kubernetes' message.
     #[must_use]
     pub fn refusal(&self, user: &User) -> Status {
         let who = format!("User {:?}", user.name);
@@ -127,7 +126,7 @@ impl Action<'_> {
     }
 }
 
-/// The objects that decide, as clients see them.
+/// The rendered RBAC objects.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Objects<'a> {
     /// ClusterRoles. Those that are built in need not be among them.
@@ -140,7 +139,7 @@ pub struct Objects<'a> {
     pub role_bindings: &'a [&'a Value],
 }
 
-/// All that anybody may do, arranged by who.
+/// All grants, indexed by subject.
 #[derive(Debug, Default)]
 pub struct Policy {
     users: BTreeMap<String, Vec<Grant>>,
@@ -149,19 +148,19 @@ pub struct Policy {
     roles: BTreeMap<(String, String), Arc<[Rule]>>,
 }
 
-/// What one binding gives to one subject.
+/// One binding's grant to one subject.
 #[derive(Debug)]
 struct Grant {
-    /// Where; `None`: everywhere.
+    /// The namespace; `None`: cluster-wide.
     namespace: Option<String>,
     rules: Arc<[Rule]>,
-    /// For people.
+    /// The human-readable reason.
     reason: String,
 }
 
 impl Policy {
-    /// What these objects and the built-in ones allow. A stored object of a built-in one's name is in its place. What
-    /// cannot be read allows nothing.
+    /// Builds the policy from these objects and the built-in ones. A stored object overrides a built-in one of the same name. Unreadable
+    /// objects grant nothing.
     #[must_use]
     pub fn new(objects: Objects<'_>) -> Self {
         let roles = built_in::cluster_roles();
@@ -185,7 +184,7 @@ impl Policy {
         policy
     }
 
-    /// Why somebody may do something; `None`: they may not.
+    /// The reason an action is allowed; `None` if denied.
     #[must_use]
     pub fn allows<'s>(&'s self, user: &User, action: &Action<'_>) -> Option<&'s str> {
         if user.is_master() {
@@ -199,7 +198,7 @@ impl Policy {
         Some(&grant.reason)
     }
 
-    /// The rules that hold for somebody in a namespace, those of the cluster included.
+    /// A user's rules in a namespace, including cluster-wide ones.
     #[must_use]
     pub fn rules_of(&self, user: &User, namespace: &str) -> Vec<Rule> {
         if user.is_master() {
@@ -267,12 +266,12 @@ impl Policy {
     }
 }
 
-/// Objects by name; of two the later.
+/// Objects by name; the later duplicate wins.
 fn named<'a>(objects: impl Iterator<Item = &'a Value>) -> BTreeMap<&'a str, &'a Value> {
     objects.map(|object| (text(&object["metadata"], "name"), object)).collect()
 }
 
-/// A role's rules. One that is made of others has theirs and none of its own, however many lie in between.
+/// A role's rules. An aggregated role has only those of its components, transitively.
 fn aggregated(roles: &BTreeMap<&str, &Value>, name: &str) -> Vec<Rule> {
     let (mut seen, mut open) = (BTreeSet::from([name]), vec![name]);
     let mut found: Vec<Rule> = Vec::new();

@@ -1,4 +1,4 @@
-//! Bodies of requests as JSON objects, from JSON, YAML or protobuf. Whether an object is valid does not live here.
+//! Decodes JSON, YAML and protobuf request bodies into JSON objects, without validation.
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -10,13 +10,13 @@ use crate::protobuf;
 use crate::status::{MAX_CAUSES, Status};
 use crate::structure::FieldValidation;
 
-/// What a short YAML body may come to with its aliases written out, in values and bytes of texts; a long one comes to twice its length more.
+/// The base budget for a YAML body with expanded aliases, in values and string bytes. Twice the body's length is added.
 const LEAST_ROOM: usize = 64 << 10;
 
-/// The form of a body.
+/// A body's encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyType {
-    /// `application/json`, and what comes without a content type.
+    /// `application/json`, also the default.
     Json,
     /// `application/yaml`.
     Yaml,
@@ -41,18 +41,18 @@ impl BodyType {
     }
 }
 
-/// A body as a JSON object, in which no field may be named twice.
+/// Decodes a body, rejecting duplicate fields.
 ///
 /// # Errors
-/// 415 for a type that is not taken, 400 for a body that cannot be read or names a field twice.
+/// 415 for an unsupported type, 400 for a malformed body or a duplicate field.
 pub fn decode(content_type: Option<&str>, body: &[u8]) -> Result<Value, Status> {
     read(content_type, body, FieldValidation::Strict).map(|(value, _)| value)
 }
 
-/// A body as a JSON object, and what to warn of. Of a field that is named twice the last value counts, unless that is refused.
+/// Decodes a body, with warnings. The last of duplicate fields wins.
 ///
 /// # Errors
-/// 415 for a type that is not taken, 400 for a body that cannot be read, and for a field that is named twice if `fields` is strict.
+/// 415 for an unsupported type, 400 for a malformed body, or for a duplicate field if `fields` is strict.
 pub fn read(content_type: Option<&str>, body: &[u8], fields: FieldValidation) -> Result<(Value, Vec<String>), Status> {
     let (value, warnings) = match BodyType::of(content_type)? {
         BodyType::Json => read_json(body, fields)?,
@@ -65,7 +65,7 @@ pub fn read(content_type: Option<&str>, body: &[u8], fields: FieldValidation) ->
     Err(Status::bad_request(format!("the body must be an object, but it is {}", kind_of(&value))))
 }
 
-/// As [`read`], with what the body says of the object's status, which nobody else takes.
+/// As [`read`], but keeps the object's status.
 ///
 /// # Errors
 /// As [`read`], and 400 for a status that is only known in JSON.
@@ -87,7 +87,7 @@ fn no_protobuf(error: &protobuf::ProtobufError) -> Status {
     Status::bad_request(format!("the protobuf body cannot be read: {error}; send JSON (application/json) instead"))
 }
 
-/// JSON, in which no field may be named twice.
+/// Decodes JSON, rejecting duplicate fields.
 ///
 /// # Errors
 /// 400 when it cannot be read.
@@ -95,7 +95,7 @@ pub fn decode_json(body: &[u8]) -> Result<Value, Status> {
     read_json(body, FieldValidation::Strict).map(|(value, _)| value)
 }
 
-/// One YAML document, in which no field may be named twice.
+/// Decodes one YAML document, rejecting duplicate fields.
 ///
 /// # Errors
 /// 400 when it cannot be read.
@@ -103,7 +103,7 @@ pub fn decode_yaml(body: &[u8]) -> Result<Value, Status> {
     read_yaml(body, FieldValidation::Strict).map(|(value, _)| value)
 }
 
-/// JSON, and what to warn of.
+/// Decodes JSON, with warnings.
 ///
 /// # Errors
 /// As [`read`].
@@ -116,7 +116,7 @@ pub fn read_json(body: &[u8], fields: FieldValidation) -> Result<(Value, Vec<Str
     Ok((value, reading.warnings()))
 }
 
-/// One YAML document, and what to warn of.
+/// Decodes one YAML document, with warnings.
 ///
 /// # Errors
 /// As [`read`].
@@ -128,7 +128,7 @@ pub fn read_yaml(body: &[u8], fields: FieldValidation) -> Result<(Value, Vec<Str
     Ok((value, reading.warnings()))
 }
 
-/// What a JSON value is, in words.
+/// The name of a JSON value's type.
 #[must_use]
 pub fn kind_of(value: &Value) -> String {
     match value {
@@ -141,19 +141,19 @@ pub fn kind_of(value: &Value) -> String {
     }
 }
 
-/// What is kept while a body is read.
+/// The decoder's state.
 struct Reading {
-    /// How much may still be read: values, and bytes of texts and names. Written out, a body never holds more than it has
-    /// bytes; only YAML's aliases can say something again without writing it, and aliases of aliases a billion times over.
+    /// The remaining budget, in values and bytes of strings and keys. Only YAML aliases can expand a body beyond its size, and nested ones
+    /// do so exponentially.
     room: Cell<usize>,
     fields: FieldValidation,
-    /// Where a field was named again; the first of them.
+    /// The paths of the first duplicate fields.
     repeated: RefCell<Vec<String>>,
 }
 
 impl Reading {
     fn of(body: &[u8], fields: FieldValidation) -> Self {
-        // Each value and each byte of a text takes one byte of the body at least; some aliases are in order.
+        // Each value and string byte takes at least one byte of the body; allow for some aliases.
         let room = Cell::new(body.len().saturating_mul(2).saturating_add(LEAST_ROOM));
         Reading { room, fields, repeated: RefCell::default() }
     }
@@ -180,7 +180,7 @@ impl Reading {
     }
 }
 
-/// Where a value stands. It is written out for a mistake alone: a long name above many values would be copied for each of them.
+/// A value's path. Formatted only on error, to avoid copying a long key for every value below it.
 enum JsonPath<'a> {
     Top,
     Field(&'a JsonPath<'a>, &'a str),
@@ -198,7 +198,7 @@ impl fmt::Display for JsonPath<'_> {
     }
 }
 
-/// Reads a value and finds each field that is named twice: the first and the last cannot both have been meant.
+/// Deserializes a value and detects duplicate fields.
 struct Unique<'a> {
     reading: &'a Reading,
     place: JsonPath<'a>,
@@ -289,7 +289,7 @@ impl<'de> Visitor<'de> for Unique<'_> {
     }
 }
 
-/// A map's key; YAML allows numbers and truth values, which are taken as they are written.
+/// A map key. YAML numbers and booleans are converted to strings.
 struct MapKey(String);
 
 impl<'de> Deserialize<'de> for MapKey {
@@ -341,7 +341,7 @@ mod tests {
     fn aliases_may_repeat_a_little_and_not_without_end() {
         let value = decode(Some("application/yaml"), b"a: &a [1, 2]\nb: *a\nc: {d: *a}").unwrap();
         assert_eq!(value, json!({"a": [1, 2], "b": [1, 2], "c": {"d": [1, 2]}}));
-        // Each says the list again, a hundred million values in all; and texts instead of values.
+        // Each alias repeats the list, a hundred million values in all; then the same with strings.
         let of_values = format!("a: &a [{}]\nb: [{}]", "0,".repeat(10_000), "*a,".repeat(10_000));
         let of_text = format!("a: &a {}\nb: [{}]", "x".repeat(100_000), "*a,".repeat(10_000));
         let of_names = format!("a: &a\n  {}: 1\nb: [{}]", "x".repeat(900), "*a,".repeat(30_000));

@@ -1,5 +1,4 @@
-//! The objects in no namespace that every cluster has without anybody writing them: the roles of `authorize`, the class of volumes
-//! that claims get which name none, and the system's PriorityClasses.
+//! Built-in cluster-scoped objects: the roles of `authorize`, the default StorageClass and the system PriorityClasses.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! What single values must look like: names, labels, ports, addresses. What they mean together does not live here.
+//! Format checks for single values: names, labels, ports, addresses. Cross-field rules are elsewhere.
 
 use std::net::IpAddr;
 
@@ -40,8 +40,7 @@ const POD_FIELDS: [&str; 9] = [
     "status.podIPs",
 ];
 
-/// Checks one value; what is wrong with it is added to `problems`. A value of another type than the check is for
-/// passes: types are checked before.
+/// Checks one value and appends to `problems`. A value of another type passes, since types were checked earlier.
 pub fn value(check: Check, value: &Value, path: &str, problems: &mut Vec<Problem>) {
     match (check, value) {
         (Check::OneOf(allowed), Value::String(text)) if !allowed.contains(&text.as_str()) => {
@@ -62,8 +61,7 @@ pub fn value(check: Check, value: &Value, path: &str, problems: &mut Vec<Problem
     }
 }
 
-/// What is wrong with a resource that a container asks for, or what does not come of it. One that no node has is asked for in vain, as with
-/// Kubernetes: the pod waits and says so.
+/// The error or warning for a container's resource name. As in Kubernetes, a resource that no node has leaves the pod pending.
 fn resource_fault(name: &str, path: &str) -> Option<Problem> {
     let named = || Value::from(name);
     match name {
@@ -78,7 +76,7 @@ fn resource_fault(name: &str, path: &str) -> Option<Problem> {
     }
 }
 
-/// What is wrong with a name of a label of RFC 1123.
+/// Validates an RFC 1123 label.
 #[must_use]
 pub fn dns_label(text: &str) -> Option<String> {
     match text.len() {
@@ -87,7 +85,7 @@ pub fn dns_label(text: &str) -> Option<String> {
     }
 }
 
-/// What is wrong with a subdomain of RFC 1123: only the whole of it may not be too long, as with Kubernetes.
+/// Validates an RFC 1123 subdomain. As in Kubernetes, only the total length is limited.
 #[must_use]
 pub fn dns_subdomain(text: &str) -> Option<String> {
     match text.len() {
@@ -96,7 +94,7 @@ pub fn dns_subdomain(text: &str) -> Option<String> {
     }
 }
 
-/// What is wrong with a Service's name.
+/// Validates a Service name.
 #[must_use]
 pub fn service_name(text: &str) -> Option<String> {
     match text.len() {
@@ -106,7 +104,7 @@ pub fn service_name(text: &str) -> Option<String> {
     }
 }
 
-/// What is wrong with a label's key.
+/// Validates a label key.
 #[must_use]
 pub fn label_key(text: &str) -> Option<String> {
     let (prefix, name) = match text.split_once('/') {
@@ -225,7 +223,7 @@ fn config_key_fault(text: &str) -> Option<String> {
     }
 }
 
-/// Whether a text is a range of addresses: an address, and how many of its first bits count.
+/// Whether a string is in CIDR notation.
 #[must_use]
 pub(crate) fn is_cidr(text: &str) -> bool {
     let Some((address, bits)) = text.split_once('/') else { return false };
@@ -237,7 +235,7 @@ pub(crate) fn is_cidr(text: &str) -> bool {
     !bits.is_empty() && bits.bytes().all(|b| b.is_ascii_digit()) && bits.parse::<u8>().is_ok_and(|bits| bits <= longest)
 }
 
-/// Whether a text has the letters of a label of RFC 1123, however many they are.
+/// Whether a string is an RFC 1123 label, ignoring length.
 fn is_label(text: &str) -> bool {
     let sane = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let bytes = text.as_bytes();

@@ -1,13 +1,13 @@
-//! Objects in another version of their resource than the one that they are stored in.
+//! Conversion between a resource's storage version and its other versions.
 
 use serde_json::{Map, Value, json};
 use skein_values::kind;
 
 use crate::resource::{self, Resource};
 
-/// The annotation in which the first version of autoscalers holds conditions, which it has no field for.
+/// The annotation that holds conditions in `autoscaling/v1`, which has no such field.
 const CONDITIONS_ANNOTATION: &str = "autoscaling.alpha.kubernetes.io/conditions";
-/// How the fields of a core Event are called in `events.k8s.io`.
+/// The names of core Event fields in `events.k8s.io`.
 const EVENT_FIELDS: [(&str, &str); 12] = [
     ("metadata", "metadata"),
     ("involvedObject", "regarding"),
@@ -22,14 +22,14 @@ const EVENT_FIELDS: [(&str, &str); 12] = [
     ("reportingInstance", "reportingInstance"),
     ("source", "deprecatedSource"),
 ];
-/// The same for fields that its authors want to see no more.
+/// The same for deprecated fields.
 const DEPRECATED_EVENT_FIELDS: [(&str, &str); 3] = [
     ("firstTimestamp", "deprecatedFirstTimestamp"),
     ("lastTimestamp", "deprecatedLastTimestamp"),
     ("count", "deprecatedCount"),
 ];
 
-/// A stored object as a resource shows it. `None`: as it is stored.
+/// Converts a stored object to a resource's version; `None` if no conversion is needed.
 #[must_use]
 pub fn from_stored(resource: &Resource, object: &Value) -> Option<Value> {
     if resource::of_kind(&resource.kind()) == Some(resource) || resource.stored_kind.is_empty() {
@@ -46,8 +46,7 @@ pub fn from_stored(resource: &Resource, object: &Value) -> Option<Value> {
     Some(shown)
 }
 
-/// The counterpart: an object that a client wrote in the words of `resource`, as it is stored. `old` is what is stored: what
-/// the client's version cannot say stays as it is there.
+/// Converts an object from `resource`'s version to the storage version. Fields that it cannot express are kept from `old`.
 #[must_use]
 pub(crate) fn to_stored(resource: &Resource, old: Option<&Value>, object: Value) -> Value {
     match (resource.stored_kind, resource.version) {
@@ -57,14 +56,14 @@ pub(crate) fn to_stored(resource: &Resource, old: Option<&Value>, object: Value)
     }
 }
 
-/// A metric that asks for so many percent of the processor that the pods asked for.
+/// A CPU utilization metric.
 pub(crate) fn processor_metric(percent: i64) -> Value {
     json!({"type": "Resource", "resource": {
         "name": "cpu", "target": {"type": "Utilization", "averageUtilization": percent},
     }})
 }
 
-/// The metric that the first version has a field for: the first one of the processor's utilization.
+/// Whether a metric is CPU utilization. `autoscaling/v1` shows the first such metric.
 fn is_processor(metric: &Value) -> bool {
     let source = &metric["resource"];
     metric["type"] == "Resource" && source["name"] == "cpu" && source["target"]["type"] == "Utilization"
@@ -144,7 +143,7 @@ fn event(resource: &Resource, stored: &Value) -> Value {
     Value::Object(shown)
 }
 
-/// An event in the words of the core group.
+/// Converts an event to the core group.
 fn core_event(mut object: Value) -> Value {
     let mut stored = Map::new();
     for (core, own) in EVENT_FIELDS.into_iter().chain(DEPRECATED_EVENT_FIELDS) {

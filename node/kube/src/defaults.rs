@@ -1,5 +1,4 @@
-//! Defaults: what an object holds that its author left out. Most are in the schema; those that depend on other fields
-//! are below.
+//! Defaulting. Most defaults are in the schema; those that depend on other fields are here.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -15,7 +14,7 @@ mod stored;
 /// How long a pod stays on a node that is not ready or cannot be reached, in seconds.
 const TOLERATED_SECONDS: i64 = 300;
 
-/// Fills in an object's defaults. It has its normal form.
+/// Fills in a normalised object's defaults.
 pub fn fill(resource: &Resource, object: &mut Map<String, Value>) {
     fields(resource.schema, object);
     match resource.stored_kind {
@@ -72,7 +71,7 @@ fn inside(ty: &'static Ty, value: &mut Value) {
     }
 }
 
-/// Whether a field has no value. Where Go's clients cannot tell, its zero is none either.
+/// Whether a field is unset. A zero value counts as unset where Go clients cannot distinguish them.
 fn is_unset(field: &Field, value: Option<&Value>) -> bool {
     match value {
         None | Some(Value::Null) => true,
@@ -82,7 +81,7 @@ fn is_unset(field: &Field, value: Option<&Value>) -> bool {
     }
 }
 
-/// What comes as text is stored as bytes, and takes the place of bytes of the same key.
+/// Moves `stringData` into `data`, overriding equal keys.
 fn secret(object: &mut Map<String, Value>) {
     let Some(Value::Object(texts)) = object.remove("stringData") else { return };
     if texts.is_empty() {
@@ -113,7 +112,7 @@ fn is_latest(image: &str) -> bool {
     name.split_once(':').is_none_or(|(_, tag)| tag == "latest")
 }
 
-/// A volume that comes from nowhere is an empty directory.
+/// A volume without a source is an `emptyDir`.
 fn volume(object: &mut Map<String, Value>) {
     if object.iter().all(|(field, value)| field == "name" || value.is_null()) {
         object.insert("emptyDir".to_owned(), json!({}));
@@ -135,7 +134,7 @@ fn pod_spec(object: &mut Map<String, Value>) {
     }
 }
 
-/// Only a strategy that rolls says how.
+/// Only a `RollingUpdate` strategy gets `rollingUpdate` defaults.
 fn strategy(object: &mut Map<String, Value>, rolling_update: &'static TypeSchema) {
     if object.get("type").and_then(Value::as_str) != Some("RollingUpdate") {
         return;
@@ -146,7 +145,7 @@ fn strategy(object: &mut Map<String, Value>, rolling_update: &'static TypeSchema
     }
 }
 
-/// A pod that no workload makes gets what workloads' pods get when they are made.
+/// A standalone pod gets the same additions as workloads' pods.
 fn bare_pod(object: &mut Map<String, Value>) {
     let Some(Value::Object(spec)) = object.get_mut("spec") else { return };
     for (field, default) in [

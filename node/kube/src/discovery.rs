@@ -1,5 +1,4 @@
-//! Discovery: what a client learns of the resources that are served, in the old form (a document for each group and
-//! version) and in the aggregated one. All of it follows from [`crate::resource`].
+//! API discovery, in the legacy form (a document per group and version) and the aggregated form. Generated from [`crate::resource`].
 
 use serde_json::{Value, json};
 
@@ -11,11 +10,11 @@ use crate::resource::{self, Resource, SubresourceInfo};
 pub struct Document {
     /// The content type.
     pub content_type: String,
-    /// What it says.
+    /// The body.
     pub body: Value,
 }
 
-/// The version of Kubernetes whose API this resembles: what clients compare themselves with.
+/// The emulated Kubernetes version, which clients use for skew checks.
 pub const KUBERNETES_MAJOR: &str = "1";
 /// Its minor version.
 pub const KUBERNETES_MINOR: &str = "32";
@@ -157,8 +156,7 @@ fn legacy_rows(resource: &'static Resource) -> Vec<Value> {
     std::iter::once(row).chain(resource.subresources.iter().map(part)).collect()
 }
 
-/// The aggregated form, if the client takes a version of it that is spoken here. A version that it did not name would
-/// leave it believing that there are no resources at all.
+/// The aggregated form, if the client accepts a supported version of it. Any other version would make the client see no resources.
 fn aggregated(accept: &[AcceptEntry], core: bool) -> Option<Document> {
     let asked = accept.iter().find_map(|entry| {
         let fits = entry.parameter("g") == Some("apidiscovery.k8s.io")

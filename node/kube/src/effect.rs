@@ -1,11 +1,10 @@
-//! What writing an object of a kind brings about, where that is less than its author may think: kinds that are stored and
-//! that nothing acts on yet. The status that says the same of a workload is made where objects are shown.
+//! Warnings for kinds that are stored but not acted on. The matching workload status is produced when objects are rendered.
 
 use skein_values::kind;
 
 use crate::resource::Resource;
 
-/// What a client is told that creates such an object.
+/// The warning for creating such an object.
 #[must_use]
 pub fn warning_of_create(resource: &Resource) -> Option<String> {
     let kind = resource.kind_name;
@@ -24,7 +23,7 @@ pub fn warning_of_create(resource: &Resource) -> Option<String> {
     Some(format!("skein stores this {kind} but {nothing}"))
 }
 
-/// What a client is told that creates such an object in a cluster none of whose nodes has a pod network.
+/// The warning for creating an object that needs a pod network when no node has one.
 #[must_use]
 pub fn warning_without_network(resource: &Resource) -> Option<String> {
     let nothing = match resource.kind_name {
@@ -37,7 +36,7 @@ pub fn warning_without_network(resource: &Resource) -> Option<String> {
     Some(format!("skein stores this {kind}, but no node of this cluster has a pod network yet: {nothing}"))
 }
 
-/// Whether skein itself says how objects of a resource are, whatever clients write of it.
+/// Whether skein derives this resource's status, regardless of client writes.
 #[must_use]
 pub fn derives_status(resource: &Resource) -> bool {
     const DERIVED: [&str; 14] = [
@@ -59,7 +58,7 @@ pub fn derives_status(resource: &Resource) -> bool {
     DERIVED.contains(&resource.stored_kind)
 }
 
-/// Whether anything comes of an object but that it is there.
+/// Whether skein acts on this resource rather than only storing it.
 #[must_use]
 pub fn is_acted_on(resource: &Resource) -> bool {
     warning_of_create(resource).is_none()

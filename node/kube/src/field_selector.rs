@@ -1,4 +1,4 @@
-//! Field selectors: objects by a few of their fields, each kind by its own.
+//! Field selectors, with the selectable fields of each kind.
 
 use serde_json::Value;
 use skein_values::kind;
@@ -25,16 +25,16 @@ struct Condition {
 #[derive(Debug, PartialEq, Eq)]
 struct SelectableField {
     name: &'static str,
-    /// Where it is in the object; of several the first that is there.
+    /// JSON pointers to the field; the first that exists is used.
     pointers: &'static [&'static str],
-    /// What it means when it is not there.
+    /// The value when the field is absent.
     absent: &'static str,
 }
 
 /// A selector that cannot be read or names a field that objects are not selected by.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FieldSelectorError {
-    /// It is no selector.
+    /// A syntax error.
     #[error("invalid field selector {0:?}: expected conditions such as metadata.name=web, separated by commas")]
     Syntax(String),
     /// Objects of this kind are not selected by that field.
@@ -42,7 +42,7 @@ pub enum FieldSelectorError {
     UnknownField {
         /// The field.
         field: String,
-        /// Those that there are, each in quotes.
+        /// The supported fields, quoted.
         known: Vec<String>,
     },
     /// There are too many conditions.
@@ -72,7 +72,7 @@ impl FieldSelector {
         self.conditions.is_empty()
     }
 
-    /// Whether an object fulfils it.
+    /// Whether an object matches.
     #[must_use]
     pub fn matches(&self, object: &Value) -> bool {
         self.conditions.iter().all(|condition| condition.field.equals(object, &condition.value) == condition.equal)
@@ -91,7 +91,7 @@ impl SelectableField {
         match self.pointers.iter().find_map(|pointer| object.pointer(pointer)) {
             None | Some(Value::Null) => wanted == self.absent,
             Some(Value::String(text)) => text == wanted,
-            // Numbers and truth values are selected by their text.
+            // Numbers and booleans are compared as strings.
             Some(other) => {
                 let text = other.to_string();
                 text == wanted

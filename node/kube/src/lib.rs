@@ -1,5 +1,5 @@
-//! Kubernetes' API as rules: which resources there are, what their objects must look like, how patches, tables and
-//! discovery read. All of it is pure: values in, values out. Requests, connections and state do not live here.
+//! The rules of the Kubernetes API: resources, validation, patches, tables and discovery. Pure functions, without requests, connections or
+//! state.
 
 pub mod admission;
 pub mod apply;

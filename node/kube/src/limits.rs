@@ -1,7 +1,6 @@
-//! LimitRanges: what containers get that ask for nothing, and how much may be asked for. The words are Kubernetes'.
+//! LimitRanges: default requests and limits, and their bounds, with Kubernetes' messages.
 //!
-//! Kubernetes looks at each pod when it is made. The pods of a workload are what its template says, so here the template is looked at, when
-//! what it asks for is written.
+//! Kubernetes checks each pod on creation. Here pods are derived from templates, so a template is checked when its resources are written.
 
 use std::collections::BTreeMap;
 
@@ -15,20 +14,20 @@ use crate::sidecar::is_sidecar;
 /// Amounts by the names of resources.
 type Amounts = BTreeMap<String, Quantity>;
 
-/// The type of a range's item that is about claims, which have requests alone.
+/// The item type for claims, which have only requests.
 const CLAIM: &str = "PersistentVolumeClaim";
 
-/// What a container asks for.
+/// A container's requests and limits.
 #[derive(Debug, PartialEq)]
 struct Demand {
     name: String,
-    /// Whether it runs before the others.
+    /// Whether it is an init container.
     is_init: bool,
     requests: Amounts,
     limits: Amounts,
 }
 
-/// Where objects of a resource say what their pods are; `None`: they have none.
+/// The path of a resource's pod spec, if any.
 fn spec_of_pods(resource: &Resource) -> Option<&'static str> {
     Some(match resource.stored_kind {
         kind::POD_KIND => "/spec",
@@ -42,17 +41,16 @@ fn spec_of_pods(resource: &Resource) -> Option<&'static str> {
     })
 }
 
-/// Whether ranges say anything of objects of a resource.
+/// Whether LimitRanges apply to a resource.
 #[must_use]
 pub fn concern(resource: &Resource) -> bool {
     resource.stored_kind == kind::VOLUME_CLAIM_KIND || spec_of_pods(resource).is_some()
 }
 
-/// Gives the containers of an object what the ranges of its namespace give them, and looks whether they may have all that they ask for. `old`
-/// is what the object was: who leaves its demands as they are is asked nothing.
+/// Applies the namespace's defaults to an object's containers and checks the bounds. Resources unchanged from `old` are not checked.
 ///
 /// # Errors
-/// What is more than may be, or less.
+/// The violated bounds.
 pub fn admit(resource: &Resource, ranges: &[&Value], old: Option<&Value>, new: &mut Value) -> Result<(), String> {
     let items = || ranges.iter().flat_map(|range| range["spec"]["limits"].as_array().into_iter().flatten());
     let mut wrong = Vec::new();
@@ -102,7 +100,7 @@ fn amounts(value: &Value) -> Amounts {
     value.as_object().into_iter().flatten().filter_map(read).collect()
 }
 
-/// What the containers of a pod ask for. What has a limit and no request asks for its limit.
+/// The resources of a pod's containers. A missing request defaults to the limit.
 fn demands(spec: &Value) -> Vec<Demand> {
     let of_list = |(list, is_init): (&str, bool)| {
         let containers = spec[list].as_array().into_iter().flatten();
@@ -119,12 +117,12 @@ fn demands(spec: &Value) -> Vec<Demand> {
     [("initContainers", true), ("containers", false)].into_iter().flat_map(of_list).collect()
 }
 
-/// Gives the containers of a pod what a range says that those get which ask for nothing.
+/// Applies a range's defaults to a pod's containers.
 fn fill(spec: &mut Value, item: &Value) {
     for list in ["initContainers", "containers"] {
         let containers = spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten();
         for container in containers {
-            // Requests come first: what has a limit of its own needs none.
+            // Requests first: a container with its own limit needs no default request.
             for (field, given) in [("requests", "defaultRequest"), ("limits", "default")] {
                 for (resource, amount) in item[given].as_object().into_iter().flatten() {
                     let says = |field: &str| container["resources"][field].get(resource).is_some();
@@ -137,7 +135,7 @@ fn fill(spec: &mut Value, item: &Value) {
     }
 }
 
-/// A limit that was given may be less than what the container asks for.
+/// A defaulted limit may be below the container's request.
 fn exceeds_itself(demand: &Demand, wrong: &mut Vec<String>) {
     for (resource, limit) in &demand.limits {
         if let Some(request) = demand.requests.get(resource).filter(|request| *request > limit) {
@@ -149,7 +147,7 @@ fn exceeds_itself(demand: &Demand, wrong: &mut Vec<String>) {
     }
 }
 
-/// What all containers of a pod ask for together; those that run before the others only count where they ask for more.
+/// A pod's total. Init containers count only where they need more.
 fn of_pod(demands: &[Demand], amounts: impl Fn(&Demand) -> &Amounts) -> Amounts {
     let (mut lasting, mut peak) = (Amounts::new(), Amounts::new());
     // In the order of their start, so that an init container counts with the sidecars before it.
@@ -165,7 +163,7 @@ fn of_pod(demands: &[Demand], amounts: impl Fn(&Demand) -> &Amounts) -> Amounts 
     peak
 }
 
-/// Whether what something asks for is within an item of a range.
+/// Checks requests and limits against a range item.
 fn judge(kind: &str, item: &Value, requests: &Amounts, limits: &Amounts, wrong: &mut Vec<String>) {
     for (resource, least) in amounts(&item["min"]) {
         let rule = format!("minimum {resource} usage per {kind} is {least}");
@@ -243,7 +241,7 @@ mod tests {
         let without = plain.clone();
         assert_eq!(admit(&DEPLOYMENTS, &[&range], Some(&without), &mut plain), Ok(()));
         assert_eq!(plain, without, "it stays without a limit, and its pods as they are");
-        // What a client sends again as it sent it first is what is there.
+        // Resending the original manifest changes nothing.
         let given = deployment(&json!({"limits": {"cpu": "1"}}));
         assert_eq!(admit(&DEPLOYMENTS, &[&range], Some(&given), &mut plain), Ok(()));
         assert_eq!(plain, given);

@@ -1,4 +1,4 @@
-//! Negotiation: in which form a client wants its answer, read from its Accept header.
+//! Content negotiation from the Accept header.
 
 /// The most entries of an Accept header that are read.
 const MAX_ENTRIES: usize = 32;
@@ -23,7 +23,7 @@ impl AcceptEntry {
     }
 }
 
-/// The form of an answer.
+/// A response format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     /// Objects as they are, as JSON.
@@ -43,7 +43,7 @@ pub enum TableVersion {
     V1Beta1,
 }
 
-/// Reads an Accept header. Total; what cannot be read is passed over.
+/// Parses an Accept header, skipping invalid entries.
 #[must_use]
 pub fn parse_accept(header: &str) -> Vec<AcceptEntry> {
     let entry = |text: &str| {
@@ -56,8 +56,7 @@ pub fn parse_accept(header: &str) -> Vec<AcceptEntry> {
     header.split(',').take(MAX_ENTRIES).filter_map(entry).collect()
 }
 
-/// The first form that the client names and that is spoken here; no header means plain JSON. `None`: it takes nothing that
-/// is spoken here. Whoever prefers protobuf and takes JSON too gets JSON.
+/// The first accepted format that is supported, if any. No header means JSON. A client that prefers protobuf but accepts JSON gets JSON.
 #[must_use]
 pub fn form(accept: &[AcceptEntry]) -> Option<Form> {
     if accept.is_empty() {

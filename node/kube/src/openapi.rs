@@ -1,8 +1,7 @@
-//! OpenAPI: what a client may read about fields, generated from the schema.
+//! OpenAPI documents, generated from the schema.
 //!
-//! Version 3 says of each resource that the server validates fields, so that kubectl leaves it to the server. Version 2 is
-//! for older clients; it exists as JSON and as the protobuf that they ask for, which `document` writes. Types and paths
-//! live in the modules below.
+//! Version 3 declares server-side field validation, so kubectl skips its own. Version 2 serves older clients, as JSON and as protobuf (see
+//! `document`). Types and paths are in the submodules.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +14,10 @@ mod document;
 mod operations;
 mod types;
 
-/// The content type of version 2 as protobuf. (Clients ask for it with an `@` before `v1.0`, but fail to read an answer that
-/// says so.)
+/// The content type of version 2 as protobuf. Clients request it with an `@` before `v1.0` but cannot parse that in a response.
 pub const V2_CONTENT_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// The two versions of OpenAPI, which write the same in different words.
+/// The OpenAPI version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Dialect {
     V2,

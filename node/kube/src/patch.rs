@@ -1,5 +1,4 @@
-//! Patches: an object and a client's patch give a new object. JSON patch, JSON merge patch, and Kubernetes' strategic
-//! merge patch, which lives in `strategic`. Whether the result is valid does not live here.
+//! JSON patch, JSON merge patch and strategic merge patch (see `strategic`). The result is validated elsewhere.
 
 use json_patch::{Patch as JsonPatch, PatchOperation};
 use serde_json::Value;
@@ -19,18 +18,18 @@ pub const MAX_OPERATIONS: usize = 10_000;
 pub const MAX_COPIES: usize = 100;
 /// The most steps of a JSON patch's path.
 const MAX_POINTER_STEPS: usize = 64;
-/// The most values and bytes of texts that an object may have after a JSON patch.
+/// The maximum object size after a JSON patch, in values and string bytes.
 const MAX_OBJECT_WEIGHT: usize = 4 * 1024 * 1024;
 /// The deepest that values may be nested after a JSON patch: no JSON body could be deeper, so that what is stored can
 /// be read again.
 const MAX_DEPTH: usize = 126;
-/// The most elements of lists that a JSON patch may push aside in all: each operation on a list moves what is behind.
+/// Maximum list elements shifted by all operations of a JSON patch.
 const MAX_PUSHED_ELEMENTS: usize = 20_000_000;
 
-/// The types of patches that say how to change an object, by their content types.
+/// The content types of patches.
 pub const PATCHES: &[&str] =
     &["application/json-patch+json", "application/merge-patch+json", "application/strategic-merge-patch+json"];
-/// All that an object's patch may be: what is applied is none in this sense, see [`crate::apply`].
+/// All content types of PATCH, including server-side apply, see [`crate::apply`].
 pub const ACCEPTED: &[&str] = &[PATCHES[0], PATCHES[1], PATCHES[2], crate::apply::CONTENT_TYPE];
 
 /// A client's patch.
@@ -45,7 +44,7 @@ pub enum Patch {
 }
 
 impl Patch {
-    /// Reads a patch, in which no field may be named twice.
+    /// Decodes a patch, rejecting duplicate fields.
     ///
     /// # Errors
     /// 415 for another type, 400 when it cannot be read, 413 when it is too long or too
@@ -54,7 +53,7 @@ impl Patch {
         Self::read_with(content_type, patch, FieldValidation::Strict).map(|(patch, _)| patch)
     }
 
-    /// Reads a patch, and what to warn of: of a field that it names twice the last value counts, unless that is refused.
+    /// Decodes a patch, with warnings. The last of duplicate fields wins, unless validation is strict.
     ///
     /// # Errors
     /// As [`Patch::read`].
@@ -103,7 +102,7 @@ impl Patch {
         value.filter(|text| !text.is_empty()).map(str::to_owned)
     }
 
-    /// The fields that it names with what they shall be; none of a JSON patch, whose operations go by places in lists.
+    /// The fields it sets. Empty for a JSON patch, which uses list indexes.
     #[must_use]
     pub fn named_fields(&self, resource: &Resource) -> FieldSet {
         match self {
@@ -115,7 +114,7 @@ impl Patch {
     /// Applies it to an object of a resource.
     ///
     /// # Errors
-    /// 422 when it does not fit the object, 400 when it makes no sense.
+    /// 422 when it does not fit the object, 400 when it is malformed.
     pub fn apply(&self, resource: &Resource, to: &Value) -> Result<Value, Status> {
         self.apply_to(resource.schema, to)
     }
@@ -246,7 +245,7 @@ fn grows(operation: &PatchOperation) -> bool {
     matches!(operation, PatchOperation::Copy(_) | PatchOperation::Move(_))
 }
 
-/// How much there is of a value; `None`: it is nested deeper than any JSON body could be.
+/// A value's size; `None` if it is nested deeper than any JSON body could be.
 fn weight(value: &Value, depth: usize) -> Option<usize> {
     if depth > MAX_DEPTH {
         return None;

@@ -1,5 +1,5 @@
-//! Kubernetes' protobuf bodies as JSON: an envelope with the object's kind, then its fields, read by the tags of the
-//! schema. Recent kubectl creates with it. Answers are JSON always, so nothing is written here.
+//! Decodes Kubernetes protobuf bodies to JSON: an envelope with the kind, then fields by schema tag. Recent kubectl uses this for creates.
+//! Responses are always JSON, so there is no encoder.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -9,14 +9,14 @@ use crate::resource;
 use crate::schema::{Field, Support, Ty, TypeSchema, readiness, review, workload};
 use crate::time;
 
-/// What every such body begins with.
+/// The magic prefix.
 pub const MAGIC: &[u8] = b"k8s\0";
 /// The deepest nesting of messages.
 const MAX_DEPTH: u32 = 32;
 /// The greatest number of nanoseconds in a second.
 const MAX_NANOS: u64 = 999_999_999;
 
-/// Why bytes are no object.
+/// Why decoding failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProtobufError {
     /// It does not begin with the magic bytes.
@@ -25,10 +25,10 @@ pub enum ProtobufError {
     /// It ends too early, or a length is wrong.
     #[error("it is cut off or damaged at byte {0}")]
     Damaged(usize),
-    /// A field has another wire type than its type has.
+    /// A field has the wrong wire type.
     #[error("field {0} has the wrong wire type")]
     WireType(String),
-    /// A text that is not UTF-8.
+    /// A string is not UTF-8.
     #[error("field {0} is not UTF-8")]
     Text(String),
     /// An object within the body that is not JSON.
@@ -48,12 +48,12 @@ pub enum ProtobufError {
     /// A part whose type is not known here.
     #[error("what it says of its {0} is not known here")]
     Opaque(String),
-    /// Messages within messages within messages.
+    /// Messages are nested too deeply.
     #[error("it is nested too deeply")]
     Depth,
 }
 
-/// Reads a body, but for what only the system says.
+/// Decodes a body without its system-set fields.
 ///
 /// # Errors
 /// When it is damaged or holds a kind that is not served.
@@ -182,7 +182,7 @@ fn read_field(
             }
         }
         _ => {
-            // Go writes the zero of everything that is no pointer: it says nothing.
+            // Go encodes the zero value of every non-pointer field, so it means unset.
             let said =
                 value(field.name, &field.ty, piece, depth)?.filter(|value| field.explicit_zero || !is_zero(value));
             if let Some(value) = said {
@@ -215,7 +215,7 @@ fn value(name: &str, ty: &'static Ty, piece: Piece<'_>, depth: u32) -> Result<Op
             }
             _ => json!({}),
         },
-        // What is not looked into is only told apart from nothing.
+        // For an opaque value, only emptiness is known.
         (Ty::Any, Piece::Bytes([])) => json!({}),
         (Ty::Any, Piece::Bytes(bytes)) => BASE64.encode(bytes).into(),
         (Ty::Any, Piece::Number(number)) => number.into(),
@@ -224,7 +224,7 @@ fn value(name: &str, ty: &'static Ty, piece: Piece<'_>, depth: u32) -> Result<Op
     Ok(Some(read))
 }
 
-/// Whether of a value, or of a part of it, is only known that there is something.
+/// Whether a value contains a non-empty part that could not be decoded.
 fn is_opaque(ty: &Ty, value: &Value) -> bool {
     match (ty, value) {
         (Ty::Any, value) => value.is_string() || value.is_number(),
@@ -289,14 +289,14 @@ fn utf8(bytes: &[u8], name: &str) -> Result<String, ProtobufError> {
     String::from_utf8(bytes.to_vec()).map_err(|_| ProtobufError::Text(name.to_owned()))
 }
 
-/// What a tag holds.
+/// A raw field value.
 #[derive(Debug, PartialEq)]
 enum Piece<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
 
-/// The fields of a message as they come.
+/// An iterator over a message's fields.
 struct Wire<'a> {
     bytes: &'a [u8],
     at: usize,

@@ -52,7 +52,7 @@ pub struct Resource {
     pub singular: &'static str,
     /// `Deployment`.
     pub kind_name: &'static str,
-    /// What kubectl takes for it: `deploy`.
+    /// Short names for kubectl: `deploy`.
     pub short_names: &'static [&'static str],
     /// Whether `kubectl get all` shows it.
     pub in_all: bool,
@@ -60,22 +60,22 @@ pub struct Resource {
     pub namespaced: bool,
     /// Its verbs, in alphabetical order.
     pub verbs: &'static [&'static str],
-    /// What may follow a name.
+    /// Its subresources.
     pub subresources: &'static [SubresourceInfo],
-    /// What its objects look like.
+    /// Its schema.
     pub schema: &'static TypeSchema,
 }
 
-/// What may follow an object's name in a path.
+/// A subresource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subresource {
-    /// `/status`: the object, of which a write takes the status alone.
+    /// `/status`: the object; a write changes only its status.
     Status,
     /// `/scale`.
     Scale,
     /// `/log`.
     Log,
-    /// `/ephemeralcontainers`: the pod, of which a write changes these alone.
+    /// `/ephemeralcontainers`: the pod; a write changes only these containers.
     EphemeralContainers,
     /// `/eviction`.
     Eviction,
@@ -92,11 +92,11 @@ pub enum Subresource {
 /// One subresource of a resource.
 #[derive(Debug)]
 pub struct SubresourceInfo {
-    /// Which.
+    /// The subresource.
     pub part: Subresource,
     /// `scale`.
     pub name: &'static str,
-    /// The group, version and kind of what it answers with; an empty version: those of its resource.
+    /// The response's group, version and kind; an empty version means the resource's own.
     pub kind: (&'static str, &'static str, &'static str),
     /// Its verbs.
     pub verbs: &'static [&'static str],
@@ -129,8 +129,7 @@ impl Resource {
         if self.group.is_empty() { self.plural.to_owned() } else { format!("{}.{}", self.plural, self.group) }
     }
 
-    /// Whether a deletion is answered with the object that went, and not with a Status: clients that know the types of answers read
-    /// nothing else.
+    /// Whether a deletion returns the deleted object instead of a Status, as typed clients require.
     #[must_use]
     pub fn shows_what_is_deleted(&self) -> bool {
         const SHOWN: [&str; 7] = [
@@ -164,7 +163,7 @@ pub fn find(group: &str, version: &str, plural: &str) -> Option<&'static Resourc
     all().find(|r| r.group == group && r.version == version && r.plural == plural)
 }
 
-/// Finds a resource by the kind that its objects are stored under; of several versions the one that they are stored in.
+/// Finds the storage version of a resource by its stored kind.
 #[must_use]
 pub fn of_kind(kind: &Kind) -> Option<&'static Resource> {
     SERVED.iter().copied().find(|r| r.stored_kind == kind.as_str())
@@ -222,7 +221,7 @@ pub static SERVED: &[&Resource] = &[
     &EVENTS_GROUP_EVENTS,
 ];
 
-/// Questions about who may do what and who somebody is, which are answered at once and never stored.
+/// Authentication and authorization reviews, which are never stored.
 pub static REVIEWS: &[&Resource] = &[
     &SELF_SUBJECT_REVIEWS,
     &TOKEN_REVIEWS,
@@ -232,7 +231,7 @@ pub static REVIEWS: &[&Resource] = &[
     &LOCAL_SUBJECT_ACCESS_REVIEWS,
 ];
 
-/// What is measured when somebody asks. Its group comes last: clients that are asked for pods mean those of the core group.
+/// The metrics resources. Their group comes last, so that `pods` resolves to the core group.
 pub static MEASURED: &[&Resource] = &[&NODE_METRICS, &POD_METRICS];
 
 const ALL_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
@@ -248,7 +247,7 @@ const SCALE: SubresourceInfo = SubresourceInfo {
     kind: ("autoscaling", "v1", "Scale"),
     verbs: &["get", "patch", "update"],
 };
-/// What most rows have in common.
+/// Defaults for namespaced resources.
 const NAMESPACED: Resource = Resource {
     stored_kind: "",
     group: "",
@@ -263,7 +262,7 @@ const NAMESPACED: Resource = Resource {
     subresources: &[],
     schema: &schema::cluster::CONFIG_MAP,
 };
-/// The same for what is in no namespace.
+/// Defaults for cluster-scoped resources.
 const CLUSTER: Resource = Resource { namespaced: false, ..NAMESPACED };
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! Reviews: questions that a client posts and that are answered at once. What somebody may do is asked of a [`Policy`]; whose a
-//! token is, is found out by the API.
+//! Answers reviews from a [`Policy`]. The API handles TokenReviews.
 
 use serde_json::{Value, json};
 
@@ -7,10 +6,10 @@ use crate::authorize::{Action, Policy, Rule, User};
 use crate::resource::Resource;
 use crate::status::{Problem, Status};
 
-/// Answers a review that `user` posted, in a namespace or in none (empty).
+/// Answers a review that `user` posted. The namespace may be empty.
 ///
 /// # Errors
-/// 404 when it is none of the reviews that are answered here, 400 and 422 when it does not say what is asked.
+/// 404 for an unsupported review, 400 or 422 for an invalid one.
 pub fn answer(
     resource: &Resource,
     body: Value,
@@ -57,7 +56,7 @@ pub fn answered(resource: &Resource, mut body: Value, status: Value) -> Value {
     body
 }
 
-/// Somebody as reviews describe them.
+/// A user as `UserInfo`.
 #[must_use]
 pub fn info(user: &User) -> Value {
     let mut info = json!({"username": user.name, "groups": user.groups});
@@ -98,7 +97,7 @@ fn asked_for(spec: &Value) -> Option<Action<'_>> {
     }
 }
 
-/// Whom a review asks about: with the groups that it names and no others.
+/// The review's subject, with exactly the groups it lists.
 fn subject(resource: &Resource, spec: &Value) -> Result<User, Status> {
     let groups = spec["groups"].as_array().into_iter().flatten();
     let groups: Vec<String> = groups.filter_map(Value::as_str).map(str::to_owned).collect();

@@ -43,8 +43,8 @@ const NO_TAG: u32 = u32::MAX;
 /// The same for the second one of a type.
 const NO_TAG_EITHER: u32 = u32::MAX - 1;
 
-/// The maps whose texts are kept beside an object's document, so that its history keeps none of them. `kubectl apply` writes the
-/// whole of a Secret into an annotation.
+/// The maps stored as external values, which keeps them out of the object's history. `kubectl apply` copies a whole Secret into an
+/// annotation.
 const KEPT_ASIDE: [(&str, &str); 2] = [("Secret", "data"), ("Secret", "metadata.annotations")];
 
 /// A type of the API.
@@ -56,20 +56,20 @@ pub struct TypeSchema {
     pub fields: &'static [Field],
 }
 
-/// What a field holds.
+/// A field's type.
 #[derive(Debug, Clone, Copy)]
 pub enum Ty {
-    /// A text.
+    /// A string.
     Str,
-    /// A truth value.
+    /// A boolean.
     Bool,
-    /// A whole number of 32 bits.
+    /// A 32-bit integer.
     Int32,
-    /// A whole number of 64 bits.
+    /// A 64-bit integer.
     Int64,
-    /// An amount: `500m`, `64Mi`.
+    /// A quantity: `500m`, `64Mi`.
     Quantity,
-    /// A whole number, or a text such as a port's name or a percentage.
+    /// An integer, or a string such as a port name or percentage.
     IntOrString,
     /// A time in seconds.
     Time,
@@ -77,37 +77,37 @@ pub enum Ty {
     MicroTime,
     /// Bytes, as base64.
     Bytes,
-    /// Anything; not looked into.
+    /// An opaque value.
     Any,
     /// An object of any type, which protobuf holds as JSON.
     Raw,
-    /// A type of its own.
+    /// A nested type.
     Object(&'static TypeSchema),
     /// A list.
     List(&'static Ty),
-    /// A map from texts.
+    /// A map with string keys.
     Map(&'static Ty),
 }
 
 /// How a strategic merge patch treats a list or a map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Merge {
-    /// The patch's list takes the place of the old one.
+    /// The patch replaces the list.
     Replace,
     /// Elements are matched by this field.
     By(&'static str),
     /// A list of plain values, as a set.
     Set,
-    /// The patch's object takes the place of the old one, though objects merge.
+    /// The patch replaces the object instead of merging.
     Whole,
 }
 
-/// How far a field is honoured.
+/// A field's level of support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Support {
-    /// It does what Kubernetes says, or has no effect that would be missed.
+    /// It behaves as in Kubernetes, or has no relevant effect.
     Full,
-    /// Some values of it are; a rule of its kind refuses the others. A list is stored as a whole, whatever its keys.
+    /// Some values are supported, and validation rejects the others. A list is stored whole, regardless of its keys.
     Partly,
     /// It is known, and refused unless it is empty or nothing acts on the kind that has it. Its lists are stored as a whole.
     NotYet,
@@ -115,14 +115,14 @@ pub enum Support {
     System,
 }
 
-/// What a value must look like, beyond its type. For lists and maps it is about each value.
+/// A constraint beyond the type. For lists and maps it applies to each value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
     /// Anything.
     None,
     /// One of these.
     OneOf(&'static [&'static str]),
-    /// From this to that.
+    /// An inclusive range.
     Range(i64, i64),
     /// A number of a port.
     Port,
@@ -130,7 +130,7 @@ pub enum Check {
     PortOrName,
     /// A port's name: at most 15 letters, digits and dashes.
     PortName,
-    /// A number from 0 on, or a percentage.
+    /// A non-negative number or a percentage.
     CountOrPercent,
     /// A label of RFC 1123.
     DnsLabel,
@@ -146,7 +146,7 @@ pub enum Check {
     EnvName,
     /// A key of a ConfigMap.
     ConfigKey,
-    /// A resource that can be asked for.
+    /// A requestable resource name.
     ComputeResource,
     /// An IP address.
     Ip,
@@ -156,19 +156,19 @@ pub enum Check {
     NonEmpty,
     /// A path that begins with `/`.
     AbsolutePath,
-    /// An amount from 0 on.
+    /// A non-negative quantity.
     AmountFromZero,
     /// The permissions of a file.
     FileMode,
-    /// A path below a directory, which may not lead out of it.
+    /// A relative path that stays inside its directory.
     PathWithin,
-    /// The same for a file that the system writes: it may not begin with `..`, which is its own.
+    /// The same for a system-written file; the prefix `..` is reserved.
     FileWithin,
-    /// What a header may be called.
+    /// An HTTP header name.
     HeaderName,
-    /// A field that a container may see of its pod.
+    /// A downward API field path.
     PodField,
-    /// How a selector compares.
+    /// A selector operator.
     SelectorOperator,
 }
 
@@ -179,9 +179,9 @@ pub struct Field {
     pub name: &'static str,
     /// Its tag in protobuf.
     pub tag: u32,
-    /// In protobuf it sits in a message of its own with this tag, which JSON does without.
+    /// The tag of the protobuf message that wraps it; JSON inlines that message.
     pub envelope: Option<u32>,
-    /// What it holds.
+    /// Its type.
     pub ty: Ty,
     /// The keys of a list whose elements merge one by one.
     pub keys: &'static [&'static str],
@@ -195,19 +195,19 @@ pub struct Field {
     pub default: Option<&'static str>,
     /// Whether it must be there and not be empty.
     pub required: bool,
-    /// Whether it may never change, and what to say then.
+    /// The error message, if the field is immutable.
     pub immutable: Option<&'static str>,
     /// Whether a zero in protobuf was meant: the field is a pointer for Go's clients.
     pub explicit_zero: bool,
-    /// What its value must look like.
+    /// The constraint on its value.
     pub check: Check,
-    /// What the keys of a map must look like.
+    /// The constraint on map keys.
     pub key_check: Check,
-    /// How far it is honoured.
+    /// Its level of support.
     pub support: Support,
-    /// Of a field that is not honoured, the value as JSON that asks for what is so anyway.
+    /// For an unsupported field, the JSON value that matches skein's behaviour.
     pub as_it_is: Option<&'static str>,
-    /// Of a field that is taken though nothing comes of it, what whoever sets it is told.
+    /// The warning for a field that is accepted but ignored.
     pub unheeded: Option<&'static str>,
 }
 
@@ -234,14 +234,14 @@ impl Field {
         }
     }
 
-    /// Its elements are told apart by these; patches match by the first.
+    /// Sets the list keys. The first is the patch merge key.
     pub(crate) const fn keyed(mut self, keys: &'static [&'static str]) -> Self {
         self.keys = keys;
         self.merge = Merge::By(keys[0]);
         self
     }
 
-    /// Its elements are told apart by these, but a patch replaces the list.
+    /// Sets the list keys for storage; a patch replaces the list.
     pub(crate) const fn stored_by(mut self, keys: &'static [&'static str]) -> Self {
         self.keys = keys;
         self
@@ -312,13 +312,13 @@ impl Field {
         self
     }
 
-    /// It is not honoured, but this value asks for nothing else than what is done.
+    /// Marks it unsupported, except for this value, which matches skein's behaviour.
     pub(crate) const fn not_yet_but(mut self, json: &'static str) -> Self {
         self.as_it_is = Some(json);
         self.not_yet()
     }
 
-    /// It is taken with this warning: objects do what they are for without it.
+    /// Accepts it with this warning, since objects work without it.
     pub(crate) const fn unheeded(mut self, why: &'static str) -> Self {
         self.unheeded = Some(why);
         self

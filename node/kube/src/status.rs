@@ -1,11 +1,10 @@
-//! Kubernetes' Status objects: every failure of the API, and the answer to a deletion, in the exact shape that clients
-//! key on. When which of them is due does not live here.
+//! Kubernetes Status objects for API errors and deletions, in the exact shape that clients expect.
 
 use serde_json::{Map, Value, json};
 
 use crate::resource::Resource;
 
-/// The most causes that one Status names; what is beyond is counted in the message.
+/// Maximum causes per Status; the message counts the rest.
 pub const MAX_CAUSES: usize = 64;
 /// The longest piece of a client's value that a message repeats, in characters.
 const MAX_QUOTED_CHARS: usize = 256;
@@ -18,77 +17,77 @@ pub struct Status {
     pub code: u16,
     /// Kubernetes' reason; clients decide by it. Empty: none.
     pub reason: &'static str,
-    /// For a person.
+    /// A human-readable message.
     pub message: String,
-    /// What it is about. `None`: the Status has no `details`.
+    /// The `details`, if any.
     pub details: Option<Box<Details>>,
 }
 
-/// What a Status is about. Empty fields are left out.
+/// A Status's details. Empty fields are omitted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Details {
     /// The object's name.
     pub name: String,
     /// Its group.
     pub group: String,
-    /// Its resource (`deployments`), or its kind for what is not valid (`Deployment`), as Kubernetes has it.
+    /// Its resource (`deployments`), or its kind (`Deployment`) for validation errors, as in Kubernetes.
     pub kind: String,
     /// Its uid.
     pub uid: String,
-    /// Field by field.
+    /// Per-field causes.
     pub causes: Vec<Cause>,
-    /// When to try again; 0: it is not said.
+    /// The retry delay; 0 if unset.
     pub retry_after_seconds: u32,
 }
 
-/// One thing that is wrong.
+/// One cause of a failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cause {
     /// Such as `FieldValueInvalid`.
     pub reason: &'static str,
-    /// For a person.
+    /// A human-readable message.
     pub message: String,
     /// The field's path.
     pub field: String,
 }
 
-/// One field that is wrong: from it causes and messages are made.
+/// A field error, from which causes and messages are built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// The field's path: `spec.template.spec.containers[0].image`.
     pub field: String,
-    /// In which way.
+    /// The error type.
     pub fault: Fault,
-    /// For a person, in Kubernetes' words: `Invalid value: "x": must be ...`.
+    /// The message in Kubernetes' format: `Invalid value: "x": must be ...`.
     pub message: String,
 }
 
-/// In which way a field is wrong.
+/// The type of a field error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// It must be there.
+    /// The field is required.
     Required,
-    /// Its value cannot be.
+    /// The value is invalid.
     Invalid,
-    /// Its value is none of those that there are.
+    /// The value is not among the supported ones.
     NotSupported,
-    /// It may not be there, or not be changed.
+    /// The field must not be set or changed.
     Forbidden,
     /// Another element has the same key.
     Duplicate,
-    /// There is too much of it.
+    /// The value is too long.
     TooLong,
     /// A list has too many elements.
     TooMany,
-    /// It names something that is not there.
+    /// The referenced item does not exist.
     NotFound,
     /// It has another type. Answered with 400.
     WrongType,
     /// There is no such field. Answered with 400.
     Unknown,
-    /// It can be, and skein does not do it yet. Refused where skein would have to.
+    /// Valid but not implemented. Rejected where skein would have to act on it.
     NotYet,
-    /// It is a wish that skein does not heed yet. Taken with a warning.
+    /// A preference that skein ignores. Accepted with a warning.
     Unheeded,
 }
 
@@ -111,41 +110,41 @@ impl Fault {
 }
 
 impl Problem {
-    /// The field must be there.
+    /// The field is required.
     pub fn required(field: impl Into<String>, why: &str) -> Self {
         let detail = if why.is_empty() { String::new() } else { format!(": {why}") };
         Problem { field: field.into(), fault: Fault::Required, message: format!("Required value{detail}") }
     }
 
-    /// The value cannot be.
+    /// The value is invalid.
     pub fn invalid(field: impl Into<String>, value: &Value, why: &str) -> Self {
         let message = format!("Invalid value: {}: {why}", quoted(value));
         Problem { field: field.into(), fault: Fault::Invalid, message }
     }
 
-    /// The value is none of those that there are.
+    /// The value is not among the supported ones.
     pub fn not_supported(field: impl Into<String>, value: &Value, supported: &[&str]) -> Self {
         let supported: Vec<String> = supported.iter().map(|value| format!("{value:?}")).collect();
         let message = format!("Unsupported value: {}: supported values: {}", quoted(value), supported.join(", "));
         Problem { field: field.into(), fault: Fault::NotSupported, message }
     }
 
-    /// The field may not be there, or not be changed.
+    /// The field must not be set or changed.
     pub fn forbidden(field: impl Into<String>, why: &str) -> Self {
         Problem { field: field.into(), fault: Fault::Forbidden, message: format!("Forbidden: {why}") }
     }
 
-    /// Kubernetes does it, and skein does not yet.
+    /// Kubernetes supports it, but skein does not yet.
     pub fn not_yet(field: impl Into<String>, why: &str) -> Self {
         Problem { fault: Fault::NotYet, ..Self::forbidden(field, why) }
     }
 
-    /// Kubernetes heeds it, and skein does not yet; nothing breaks without it.
+    /// skein ignores it for now, and nothing breaks without it.
     pub fn unheeded(field: impl Into<String>, why: &str) -> Self {
         Problem { field: field.into(), fault: Fault::Unheeded, message: why.to_owned() }
     }
 
-    /// There is more of it than so many bytes.
+    /// The value exceeds a size limit.
     pub fn too_long(field: impl Into<String>, limit_bytes: usize) -> Self {
         let message = format!("Too long: may not be more than {limit_bytes} bytes");
         Problem { field: field.into(), fault: Fault::TooLong, message }
@@ -163,7 +162,7 @@ impl Problem {
         Problem { field: field.into(), fault: Fault::TooMany, message }
     }
 
-    /// The value names something that is not there.
+    /// The referenced item does not exist.
     pub fn not_found(field: impl Into<String>, value: &Value) -> Self {
         Problem { field: field.into(), fault: Fault::NotFound, message: format!("Not found: {}", quoted(value)) }
     }
@@ -189,7 +188,7 @@ impl Status {
         Status { code, reason, message: message.into(), details: None }
     }
 
-    /// 400: the request cannot be read, or makes no sense.
+    /// 400: the request is malformed.
     #[must_use]
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(400, "BadRequest", message)
@@ -229,7 +228,7 @@ impl Status {
         Self::new(405, "MethodNotAllowed", message).with(Details::default())
     }
 
-    /// 406: none of the forms that the client takes can be had.
+    /// 406: no accepted format is supported.
     #[must_use]
     pub fn not_acceptable() -> Self {
         let message = "only the following media types are accepted: application/json, \
@@ -244,14 +243,14 @@ impl Status {
         Self::new(409, "AlreadyExists", message).about(resource, name)
     }
 
-    /// 409: somebody wrote in between.
+    /// 409: a concurrent write.
     #[must_use]
     pub fn conflict(resource: &Resource, name: &str) -> Self {
         let why = "the object has been modified; please apply your changes to the latest version and try again";
         Self::conflict_because(resource, name, why)
     }
 
-    /// 409: another life of the name is asked for than the one that is there.
+    /// 409: the uid precondition failed.
     #[must_use]
     pub fn uid_conflict(resource: &Resource, name: &str, asked: &str, found: &str) -> Self {
         let why = format!(
@@ -266,7 +265,7 @@ impl Status {
         Self::new(409, "Conflict", message).about(resource, name)
     }
 
-    /// 410: a resourceVersion that is not in the log (any more). A watch says it inside its stream.
+    /// 410: the resourceVersion is not in the log. A watch sends this within its stream.
     #[must_use]
     pub fn expired(message: impl Into<String>) -> Self {
         Self::new(410, "Expired", message)
@@ -308,7 +307,7 @@ impl Status {
         Self::new(422, "Invalid", message).with(details)
     }
 
-    /// 400: a body is no object of its kind: fields that do not exist or have another type.
+    /// 400: the body has unknown or mistyped fields.
     #[must_use]
     pub fn undecodable(resource: &Resource, problems: &[Problem]) -> Self {
         let (kind, version) = (resource.kind_name, resource.version);
@@ -323,7 +322,7 @@ impl Status {
         Self::new(400, "BadRequest", message).with(Details { causes, ..Details::default() })
     }
 
-    /// 500: a mistake of ours.
+    /// 500: an internal error.
     #[must_use]
     pub fn internal(message: &str) -> Self {
         Self::new(500, "InternalError", format!("Internal error occurred: {message}"))
@@ -335,13 +334,13 @@ impl Status {
         Self::new(503, "ServiceUnavailable", message).with(Details { retry_after_seconds, ..Details::default() })
     }
 
-    /// 504: it is not known what became of it.
+    /// 504: the outcome is unknown.
     #[must_use]
     pub fn timeout(message: impl Into<String>, retry_after_seconds: u32) -> Self {
         Self::new(504, "Timeout", message).with(Details { retry_after_seconds, ..Details::default() })
     }
 
-    /// With details in place of those that it had.
+    /// Replaces the details.
     #[must_use]
     pub fn with(mut self, details: Details) -> Self {
         self.details = Some(Box::new(details));
@@ -389,7 +388,7 @@ impl Details {
     }
 }
 
-/// The answer to a deletion that is done: which life ended.
+/// The response to a completed deletion, with the deleted uid.
 #[must_use]
 pub fn deleted(resource: &Resource, name: &str, uid: &str) -> Value {
     let details = Details {
@@ -402,8 +401,7 @@ pub fn deleted(resource: &Resource, name: &str, uid: &str) -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details.to_value()})
 }
 
-/// The answer to a request that was done and has nothing to show, such as an eviction. One that created something says so in the
-/// Status, too.
+/// A success response without an object, as for an eviction. A creation also has its code in the Status.
 #[must_use]
 pub fn done(code: u16) -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": code})

@@ -1,5 +1,4 @@
-//! Whether a body has the fields that its type has, each of the right type; and its normal form: no nulls, amounts and
-//! bytes in their canonical form. What values may be does not live here.
+//! Checks a body's field names and types, and normalises it: no nulls, canonical quantities and bytes. Values are validated elsewhere.
 
 use base64::Engine as _;
 use base64::alphabet;
@@ -12,40 +11,39 @@ use crate::schema::{Support, Ty, TypeSchema};
 use crate::status::{Fault, Problem};
 use crate::time;
 
-/// Base64 as Go's clients may write it: bits of the last letter that stand for nothing need not be zero.
+/// Base64 as Go accepts it: trailing bits need not be zero.
 const LENIENT_BASE64: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
-/// How fields that do not exist are taken.
+/// How unknown fields are handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum FieldValidation {
     /// Refused. kubectl asks for this.
     Strict,
-    /// Dropped, with a warning. So it is when a client does not say, as it may be newer than this schema.
+    /// Dropped with a warning. The default, since a client may be newer than this schema.
     #[default]
     Warn,
     /// Dropped.
     Ignore,
 }
 
-/// What was found.
+/// The result of normalising.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Findings {
-    /// What makes the object unreadable.
+    /// Errors that make the object undecodable.
     pub problems: Vec<Problem>,
-    /// What the client should know.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
 }
 
-/// Brings an object of a type into its normal form. Fields that do not exist are dropped; whether that is a problem,
-/// `unknown` says.
+/// Normalises an object. Unknown fields are dropped and reported according to `unknown`.
 pub fn normalise(of: &'static TypeSchema, object: &mut Map<String, Value>, unknown: FieldValidation) -> Findings {
     let mut walk = Walk { unknown, found: Findings::default() };
     walk.fields(of, object, "", true);
     walk.found
 }
 
-/// Brings one value of a type into its normal form, which stands at `path`.
+/// Normalises the value at `path`.
 pub(crate) fn normalise_part(ty: &'static Ty, value: &mut Value, path: &str, unknown: FieldValidation) -> Findings {
     let mut walk = Walk { unknown, found: Findings::default() };
     walk.value(ty, value, path);
@@ -70,7 +68,7 @@ impl Walk {
                 }
                 continue;
             };
-            // What the system keeps may come back in any shape that it was given out in.
+            // Clients may echo system fields in any shape that was served.
             if field.support == Support::System {
                 continue;
             }
@@ -93,7 +91,7 @@ impl Walk {
     }
 
     fn value(&mut self, ty: &'static Ty, value: &mut Value, path: &str) {
-        // Only what a list or a map holds gets here without a value: to Go's servers that is the type's zero.
+        // Only list and map entries can be null here. Go servers read that as the zero value.
         if value.is_null() {
             *value = zero(ty);
         }
@@ -134,7 +132,7 @@ impl Walk {
     }
 }
 
-/// What an entry without a value stands for; null where nothing does.
+/// A type's zero value, or null if it has none.
 fn zero(ty: &Ty) -> Value {
     match ty {
         Ty::Str | Ty::Bytes => json!(""),
@@ -152,7 +150,7 @@ pub(crate) fn joined(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
 }
 
-/// Whether a text is base64. Its lines, which tools wrap it into, are joined.
+/// Removes line wrapping and returns whether the string is base64.
 fn canonical_bytes(text: &mut String) -> bool {
     text.retain(|letter| !matches!(letter, '\n' | '\r'));
     if BASE64.decode(text.as_bytes()).is_ok() {

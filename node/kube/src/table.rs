@@ -51,7 +51,7 @@ pub(crate) struct Column {
     cell: fn(&Value, &Cells) -> Value,
 }
 
-/// What cells are made with besides the object.
+/// The context for rendering cells.
 pub(crate) struct Cells {
     now_ms: u64,
 }
@@ -85,7 +85,7 @@ pub(crate) const NAME: Column = Column {
     wide: false,
     cell: |object, _| object["metadata"]["name"].clone(),
 };
-/// How long an object has been there.
+/// An object's age.
 pub(crate) const AGE: Column = Column::text("Age", |object, cells| cells.age(&object["metadata"]["creationTimestamp"]));
 
 /// Objects as a Table, one row each, in their order. `columns` is off for the events of a watch after the first.
@@ -183,7 +183,7 @@ fn columns_of(resource: &Resource) -> &'static [Column] {
     }
 }
 
-/// A text, or something in its place.
+/// A string, or a fallback.
 pub(crate) fn text_or(value: &Value, otherwise: &str) -> Value {
     value.as_str().filter(|text| !text.is_empty()).unwrap_or(otherwise).into()
 }

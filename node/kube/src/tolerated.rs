@@ -1,5 +1,5 @@
-//! What is taken with a warning since it cannot be meant so, as with Kubernetes: an element twice in a list that is told apart by its keys, of which
-//! the last one counts, a login without a name, a grace below zero, and memory of a fraction of a byte. What is stored has each element once.
+//! Mistakes accepted with a warning, as in Kubernetes: duplicates in a keyed list (the last wins and is stored once), an unnamed pull
+//! secret, a negative grace period, and fractional bytes of memory.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::quantity::Quantity;
 use crate::schema::{Support, Ty, TypeSchema};
 use crate::structure::joined;
 
-/// Settles all of it in an object in its normal form. Returns what to warn of, in Kubernetes' words.
+/// Fixes these in a normalised object. Returns Kubernetes' warnings.
 pub fn settle(of: &'static TypeSchema, object: &mut Map<String, Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     fields(of, object, "", &mut warnings);
@@ -66,7 +66,7 @@ fn inside(ty: &'static Ty, value: &mut Value, path: &str, warnings: &mut Vec<Str
     }
 }
 
-/// Warns where several ports are about one port of the container. Of those that are alike in everything the last one stays.
+/// Warns of entries with the same container port. Of exact duplicates, the last is kept.
 fn ports(list: &mut Value, path: &str, warnings: &mut Vec<String>) {
     fn on_host(port: &Value) -> (i64, &str) {
         (port["hostPort"].as_i64().unwrap_or(0), port["hostIP"].as_str().unwrap_or_default())
@@ -91,8 +91,8 @@ fn ports(list: &mut Value, path: &str, warnings: &mut Vec<String>) {
     last_of_each(list, &["containerPort", "protocol", "name", "hostPort", "hostIP"], |_, _, _| {});
 }
 
-/// Keeps of each variable the last definition. One that extends the one before it (`$(PATH):/more`) has that written out. Where the one
-/// before counts for something else, too, both stay.
+/// Keeps each variable's last definition, expanding references to the previous one (`$(PATH):/more`). Both stay if something else uses the
+/// previous one.
 fn variables(list: &mut Value, path: &str, warnings: &mut Vec<String>) {
     let Some(all) = list.as_array_mut() else { return };
     let mut i = 0;
@@ -125,7 +125,7 @@ fn variables(list: &mut Value, path: &str, warnings: &mut Vec<String>) {
     }
 }
 
-/// Keeps of elements with the same keys the last one, at its place. Each further one is told with the place of the one before it.
+/// Keeps the last of elements with equal keys, in its position. Reports each duplicate with its predecessor's index.
 fn last_of_each(list: &mut Value, keys: &[&str], mut told: impl FnMut(usize, usize, &Value)) {
     let Some(elements) = list.as_array_mut() else { return };
     let mut last: BTreeMap<String, usize> = BTreeMap::new();
@@ -142,7 +142,7 @@ fn last_of_each(list: &mut Value, keys: &[&str], mut told: impl FnMut(usize, usi
     }
 }
 
-/// Charts leave a login without a name where nobody gave one.
+/// Charts emit an unnamed pull secret when none is configured.
 fn without_names(logins: &mut Value, path: &str, warnings: &mut Vec<String>) {
     let is_named = |login: &Value| login["name"].as_str().is_some_and(|name| !name.is_empty());
     let Some(all) = logins.as_array_mut() else { return };
@@ -151,7 +151,7 @@ fn without_names(logins: &mut Value, path: &str, warnings: &mut Vec<String>) {
     all.retain(is_named);
 }
 
-/// An address that is there twice has the names of both.
+/// Merges the hostnames of duplicate addresses.
 fn join_names(aliases: &mut Value) {
     let mut names: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for alias in aliases.as_array_mut().into_iter().flatten() {
@@ -271,7 +271,7 @@ mod tests {
         };
         let a = |value: &str| json!({"name": "A", "value": value});
         assert_eq!(settled(json!([a("1"), a("$(A):2"), a("$(A):3")])), (json!([a("1:2:3")]), 0));
-        // The first value counts for another variable, or cannot be written out.
+        // Another variable uses the first value, or it cannot be expanded.
         for stays in [json!([a("1"), {"name": "B", "value": "$(A)"}, a("2")]), json!([a("1"), a("$$(A)")])] {
             assert_eq!(settled(stays.clone()), (stays, 0));
         }

@@ -1,4 +1,4 @@
-//! What nodes and pods use, as `metrics.k8s.io` shows it. Who measures it, and how, does not live here.
+//! Renders node and pod usage for `metrics.k8s.io`. Measuring happens elsewhere.
 
 use std::collections::BTreeMap;
 
@@ -8,25 +8,25 @@ use crate::resource::{NODE_METRICS, POD_METRICS, Resource};
 use crate::sidecar;
 use crate::time::rfc3339;
 
-/// How much of a machine something uses.
+/// CPU and memory usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Usage {
-    /// Billionths of a core, on average over the time that was looked at.
+    /// Nanocores, averaged over the window.
     pub cpu_nanocores: u64,
-    /// Bytes of memory that could not be taken away from it at once.
+    /// The memory working set, in bytes.
     pub memory_bytes: u64,
 }
 
-/// When it was measured.
+/// The measurement window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Taken {
-    /// At the end, in milliseconds since the Unix epoch.
+    /// Its end, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// For how long, in milliseconds.
+    /// Its length, in milliseconds.
     pub window_ms: u64,
 }
 
-/// What a node uses. `node` is the Node object.
+/// The NodeMetrics of a Node object.
 #[must_use]
 pub fn of_node(node: &Value, taken: Taken, usage: Usage) -> Value {
     let mut object = head(&NODE_METRICS, node, taken);
@@ -34,8 +34,8 @@ pub fn of_node(node: &Value, taken: Taken, usage: Usage) -> Value {
     object
 }
 
-/// What a pod uses, by the names of its containers. `pod` is the Pod object. `None` as long as one of those that are said to run
-/// was not measured: half of a pod's use would be taken for all of it.
+/// The PodMetrics of a Pod object, from usage by container name. `None` while a running container is unmeasured, since partial usage would
+/// mislead.
 #[must_use]
 pub fn of_pod(pod: &Value, taken: Taken, usage: &BTreeMap<&str, Usage>) -> Option<Value> {
     let names = |of: &Value| -> Vec<String> {
@@ -60,7 +60,7 @@ pub fn of_pod(pod: &Value, taken: Taken, usage: &BTreeMap<&str, Usage>) -> Optio
     Some(object)
 }
 
-/// A list of what was measured.
+/// A list of metrics.
 #[must_use]
 pub fn list(resource: &Resource, items: &[Value]) -> Value {
     json!({

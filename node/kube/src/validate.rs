@@ -1,5 +1,5 @@
-//! Whether an object with all its defaults may be stored: required fields, checks of single values, and what each kind
-//! demands. All that is wrong is found at once. Types and unknown fields were checked before.
+//! Validates defaulted objects: required fields, value checks and per-kind rules. All errors are collected. Types and unknown fields were
+//! checked earlier.
 
 use serde_json::{Map, Value};
 use skein_values::kind;
@@ -23,7 +23,7 @@ mod workload;
 
 pub use service::LAN_NAME_ANNOTATION;
 
-/// What is wrong with an object that is to be created, and what of it is not heeded.
+/// The errors and ignored fields of a new object.
 #[must_use]
 pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -50,8 +50,8 @@ pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> 
         kind::CRON_JOB_KIND => batch::cron_job(&object, &mut problems),
         _ => stored_only(resource, &object, &mut problems),
     }
-    // Where nothing is done at all, nothing of it is missed.
-    // A volume of a type that skein lacks is kept too, and its status says that no claim gets it.
+    // Unsupported fields do not matter on kinds that are only stored. A volume of an unsupported type is stored too, and its status shows
+    // that it cannot be bound.
     if !effect::is_acted_on(resource) || resource.stored_kind == "PersistentVolume" {
         problems.retain(|problem| !matches!(problem.fault, Fault::NotYet | Fault::Unheeded));
     }
@@ -85,13 +85,13 @@ fn stored_only(resource: &Resource, object: &Value, problems: &mut Vec<Problem>)
     }
 }
 
-/// What is wrong with an object that is to take the place of `old`. Both have their defaults.
+/// Validates a replacement of `old`. Both are defaulted.
 #[must_use]
 pub fn update(resource: &Resource, old: &Map<String, Value>, new: &Map<String, Value>) -> Vec<Problem> {
     let mut problems = create(resource, new);
     let is_not_yet = |problem: &Problem| problem.fault == Fault::NotYet;
     if problems.iter().any(is_not_yet) {
-        // What was stored before anything acted on its kind may still be scaled, and labelled.
+        // An object stored before its kind had a controller can still be scaled and labelled.
         let before = create(resource, old);
         for problem in problems.iter_mut().filter(|problem| is_not_yet(problem) && before.contains(problem)) {
             let why = problem.message.strip_prefix("Forbidden: ").unwrap_or(&problem.message);
@@ -117,7 +117,7 @@ pub fn update(resource: &Resource, old: &Map<String, Value>, new: &Map<String, V
     problems
 }
 
-/// What is wrong with the single fields of a type that is no resource's, such as a Scale.
+/// Validates the fields of a non-resource type, such as a Scale.
 #[must_use]
 pub(crate) fn of_type(of: &'static TypeSchema, object: &Map<String, Value>) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -156,8 +156,7 @@ fn fields(of: &'static TypeSchema, object: &Map<String, Value>, path: &str, prob
     }
 }
 
-/// Whether it is only known that there is something, as of what clients send as protobuf and the schema has no type for. It cannot be
-/// stored: nobody could read it.
+/// Whether a value is an undecoded placeholder, as for protobuf fields without a schema type. It cannot be stored.
 fn is_opaque(ty: &Ty, value: &Value) -> bool {
     match (ty, value) {
         (Ty::Any, value) => value.is_string() || value.is_number(),
@@ -166,7 +165,7 @@ fn is_opaque(ty: &Ty, value: &Value) -> bool {
     }
 }
 
-/// Checks what a field holds, down to the last value.
+/// Validates a field's value recursively.
 fn held(field: &'static Field, ty: &'static Ty, value: &Value, path: &str, problems: &mut Vec<Problem>) {
     match (ty, value) {
         (Ty::Object(of), Value::Object(object)) => fields(of, object, path, problems),
@@ -186,7 +185,7 @@ fn held(field: &'static Field, ty: &'static Ty, value: &Value, path: &str, probl
                 held(field, of, entry, named, problems);
             }
         }
-        // An empty text or a zero is no value where Go's clients cannot tell; whether one is required was checked.
+        // An empty string or zero is unset where Go clients cannot distinguish them. Required fields were already checked.
         (_, Value::String(text)) if text.is_empty() && field.check != Check::NonEmpty => {}
         (_, Value::Number(number)) if field.required && number.as_i64() == Some(0) => {}
         (_, value) => check::value(field.check, value, path, problems),
@@ -216,7 +215,7 @@ fn duplicates(field: &Field, elements: &[Value], path: &str, problems: &mut Vec<
     }
 }
 
-/// Fields that may never change must be what they were.
+/// Checks that immutable fields are unchanged.
 fn unchanged(
     of: &'static TypeSchema,
     old: &Map<String, Value>,
@@ -240,7 +239,7 @@ fn unchanged(
     }
 }
 
-/// Fields of a class stay what they were.
+/// Checks that these fields of a class are unchanged.
 fn stay(fields: &[&str], old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
     for field in fields.iter().filter(|field| old.get(**field) != new.get(**field)) {
         problems.push(Problem::forbidden(*field, &format!("updates to {field} are forbidden.")));
@@ -252,7 +251,7 @@ fn elements(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-/// Whether a value says nothing.
+/// Whether a value is empty.
 pub(crate) fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,

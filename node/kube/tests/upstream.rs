@@ -1,5 +1,5 @@
-//! The schema beside types that were generated from Kubernetes' own description: no field of theirs is missing here, since a
-//! client that sends it would be told that there is no such field, none is invented, and each is of the same type.
+//! Compares the schema with types generated from Kubernetes' API definition: no missing fields, which would be reported to clients as
+//! unknown, no extra ones, and equal types.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use std::cell::RefCell;
@@ -15,7 +15,7 @@ use serde::de::{Deserialize, DeserializeSeed, Deserializer, MapAccess, SeqAccess
 use skein_kube::resource;
 use skein_kube::schema::{Ty, TypeSchema};
 
-/// Differences that are meant: the probe does not ask a whole object within another what it says of its type.
+/// Expected differences: the probe skips the type metadata of embedded objects.
 const OTHERS: &[&str] = &[
     "spec.volumeClaimTemplates[].apiVersion is a string here and None there",
     "spec.volumeClaimTemplates[].kind is a string here and None there",
@@ -28,12 +28,12 @@ struct Shape {
     plain: BTreeMap<String, &'static str>,
 }
 
-/// A reader that is asked for a type's fields, and remembers what it was asked for.
+/// A deserializer that records the requested fields.
 #[derive(Clone)]
 struct Probe<'a> {
     shape: &'a RefCell<Shape>,
     path: String,
-    /// What is read where a text is wanted.
+    /// The value returned for strings.
     text: &'static str,
 }
 
@@ -110,7 +110,7 @@ impl<'de> Deserializer<'de> for Probe<'_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         self.shape.borrow_mut().fields.insert(self.path.clone(), fields.iter().copied().collect());
-        // What a whole object says of its type is compared with its type, and would be wrong.
+        // An object's kind and apiVersion are checked, so a dummy value would fail.
         let is_object = fields.contains(&"metadata");
         let keys = fields.iter().copied().filter(|field| !is_object || !matches!(*field, "apiVersion" | "kind"));
         visitor.visit_map(Steps { keys: keys.collect(), probe: self, key: "" })
@@ -122,7 +122,7 @@ impl<'de> Deserializer<'de> for Probe<'_> {
     }
 }
 
-/// What a struct, a map or a list holds: one value for each key.
+/// Yields one value per key of a struct, map or list.
 struct Steps<'a> {
     probe: Probe<'a>,
     keys: Vec<&'static str>,
@@ -162,7 +162,7 @@ fn shape_of<'de, T: Deserialize<'de>>() -> Shape {
     shape.into_inner()
 }
 
-/// What differs between a type of the schema and the same type of Kubernetes.
+/// The differences between a schema type and its Kubernetes counterpart.
 fn differences(of: &'static TypeSchema, path: &str, shape: &Shape, found: &mut BTreeSet<String>) {
     let Some(theirs) = shape.fields.get(path) else {
         found.insert(format!("{path}: {} is no type of its own", of.name));
@@ -206,7 +206,7 @@ fn compare(ty: &'static Ty, path: &str, shape: &Shape, found: &mut BTreeSet<Stri
     }
 }
 
-/// The type of Kubernetes that each row stands for. Versions that are no more are compared with what became of them.
+/// The Kubernetes type of each resource. Removed versions are compared with their successors.
 fn upstream(group: &str, kind: &str, version: &str) -> Option<Shape> {
     Some(match (group, kind) {
         ("", "ConfigMap") => shape_of::<core::v1::ConfigMap>(),
@@ -267,7 +267,7 @@ fn upstream(group: &str, kind: &str, version: &str) -> Option<Shape> {
 #[test]
 fn every_field_of_every_kind_is_known_by_its_name_and_type() {
     let mut found = BTreeSet::new();
-    // What is measured is no part of Kubernetes' own types.
+    // Metrics are not among Kubernetes' own types.
     for resource in resource::all().filter(|resource| !resource::MEASURED.contains(resource)) {
         let Some(shape) = upstream(resource.group, resource.kind_name, resource.version) else {
             found.insert(format!("{} has nothing to be compared with", resource.qualified()));

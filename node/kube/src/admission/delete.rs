@@ -1,4 +1,4 @@
-//! How to delete: what a client says in the body or in the query of a deletion.
+//! Delete options, from the request body or query.
 
 use serde_json::{Value, json};
 
@@ -7,37 +7,37 @@ use crate::status::{Details, Fault, Status};
 use crate::structure::{FieldValidation, normalise};
 use crate::{body, validate};
 
-/// How a client wants an object to be deleted.
+/// The options of a delete request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeleteOptions {
-    /// Only this life.
+    /// The uid precondition.
     pub uid: Option<String>,
-    /// Only in this version.
+    /// The resourceVersion precondition.
     pub resource_version: Option<String>,
-    /// How long to wait before what runs is killed, in seconds.
+    /// The grace period, in seconds.
     pub grace_period_seconds: Option<u32>,
-    /// What becomes of what the object owns.
+    /// The propagation policy.
     pub propagation: Propagation,
-    /// Only say what would happen.
+    /// Validate without deleting.
     pub dry_run: bool,
 }
 
-/// What becomes of what a deleted object owns.
+/// How a deletion affects dependents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Propagation {
-    /// It goes too, afterwards.
+    /// They are deleted after the owner.
     #[default]
     Background,
-    /// It goes first.
+    /// They are deleted before the owner.
     Foreground,
-    /// It stays.
+    /// They are kept.
     Orphan,
 }
 
-/// Reads how to delete, from a body (empty: none) and the query's fields; the body counts where both say something.
+/// Parses delete options from the body, which may be empty, and the query. The body takes precedence.
 ///
 /// # Errors
-/// 400 or 415 when the body cannot be read, 422 when a value cannot be.
+/// 400 or 415 for an undecodable body, 422 for an invalid value.
 pub fn delete_options<'a>(
     bytes: &[u8],
     content_type: Option<&str>,
@@ -62,12 +62,12 @@ pub fn delete_options<'a>(
     read_delete_options(options)
 }
 
-/// Less than nothing means a second, as with Kubernetes.
+/// A negative value means one second, as in Kubernetes.
 fn grace_seconds(asked: i64) -> u32 {
     if asked < 0 { 1 } else { u32::try_from(asked).unwrap_or(u32::MAX) }
 }
 
-/// Reads how to delete from an object, such as an Eviction's `deleteOptions`.
+/// Parses delete options from an object, such as an Eviction's `deleteOptions`.
 ///
 /// # Errors
 /// As [`delete_options`].
@@ -76,7 +76,7 @@ pub fn read_delete_options(options: Value) -> Result<DeleteOptions, Status> {
         return if options.is_null() { Ok(DeleteOptions::default()) } else { Err(not_an_object(&options)) };
     };
     let schema = &crate::schema::meta::DELETE_OPTIONS;
-    // Clients of all ages send these; what they say too much does no harm.
+    // Clients of all versions send these, and unknown fields are harmless.
     let mut problems = normalise(schema, &mut options, FieldValidation::Ignore).problems;
     if problems.is_empty() {
         problems = validate::of_type(schema, &options);

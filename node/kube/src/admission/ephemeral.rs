@@ -1,4 +1,4 @@
-//! Containers that are added to a pod while it runs: they may be added, and neither changed nor taken away.
+//! Ephemeral containers: they can be added, but not changed or removed.
 
 use serde_json::{Map, Value};
 
@@ -10,14 +10,13 @@ use crate::structure::{FieldValidation, normalise};
 use crate::validate;
 
 const LIST: &str = "spec.ephemeralContainers";
-/// What a container that is added cannot have: it is neither looked at nor counted.
+/// Fields forbidden on ephemeral containers, which are neither probed nor accounted.
 const NOT_FOR_THEM: [&str; 6] = ["lifecycle", "livenessProbe", "ports", "readinessProbe", "resources", "startupProbe"];
 
-/// All containers that were added to a pod once `new` takes the place of `old`, with their defaults. Both are pods as clients
-/// see them; of the new one only these containers count, as with Kubernetes.
+/// The defaulted ephemeral containers after `new` replaces `old`. Both are rendered pods. As in Kubernetes, the rest of `new` is ignored.
 ///
 /// # Errors
-/// 422 when one is not valid, or one that is there would be changed or go.
+/// 422 when one is invalid, or an existing one is changed or removed.
 pub fn ephemeral_containers(
     resource: &Resource,
     old: &Value,
@@ -26,7 +25,7 @@ pub fn ephemeral_containers(
 ) -> Result<(Vec<Value>, Vec<String>), Status> {
     let list = |pod: &Value| pod["spec"]["ephemeralContainers"].as_array().cloned().unwrap_or_default();
     let (before, mut whole) = (list(old), old.as_object().cloned().unwrap_or_default());
-    // Checked as a part of the pod, so that paths read as they should and what the pod has can be referred to.
+    // Validate within the pod, so that field paths are right and references resolve.
     if let Some(spec) = whole.get_mut("spec").and_then(Value::as_object_mut) {
         spec.insert("ephemeralContainers".to_owned(), list(new).into());
     }
@@ -63,7 +62,7 @@ pub fn ephemeral_containers(
     Err(Status::invalid(resource.group, resource.kind_name, name, &problems))
 }
 
-/// What is added while a pod runs cannot be there before.
+/// Ephemeral containers cannot be set on create.
 pub(super) fn not_on_create(resource: &Resource, pod: &Map<String, Value>) -> Option<Problem> {
     let added = pod.get("spec").map(|spec| &spec["ephemeralContainers"]);
     let is_there = resource.stored_kind == "Pod" && added.is_some_and(|list| !validate::is_empty(list));

@@ -1,4 +1,4 @@
-//! What counts of a write of a pod's status: the conditions that its readiness gates name. Where they are kept does not live here.
+//! Extracts readiness gate conditions from a pod status write. They are stored elsewhere.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::structure::{FieldValidation, normalise_part};
 const MAX_CONDITION_BYTES: usize = 2048;
 const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 
-/// What a client changes.
+/// A client's changes to gate conditions.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct GateChanges {
     /// The conditions by their types; `None`: removed.

@@ -1,4 +1,4 @@
-//! Scales: how many replicas a workload has and wants, as an object of its own.
+//! The Scale subresource: a workload's current and desired replicas.
 
 use serde_json::{Value, json};
 
@@ -41,10 +41,10 @@ pub fn scale_of(resource: &Resource, object: &Value) -> Result<Value, Status> {
     }))
 }
 
-/// What applying a Scale to an object applies to the object itself.
+/// Converts an applied Scale into an apply of its object.
 ///
 /// # Errors
-/// 404 when its resource has no Scale, 400 for what is none, 422 for a number that cannot be.
+/// 404 when the resource has no Scale, 400 for a body that is not one, 422 for an invalid count.
 pub fn applied_scale(resource: &Resource, object: &Value, bytes: &[u8]) -> Result<Value, Status> {
     scale_of(resource, object)?;
     let scale = body::decode_yaml(bytes)?;
@@ -67,10 +67,10 @@ pub fn applied_scale(resource: &Resource, object: &Value, bytes: &[u8]) -> Resul
     }))
 }
 
-/// An object as clients see it with as many replicas as a Scale asks for.
+/// A rendered object with a Scale's replica count.
 ///
 /// # Errors
-/// 400 for what is no Scale, 422 for a number that cannot be.
+/// 400 for a body that is not a Scale, 422 for an invalid count.
 pub fn with_scale(resource: &Resource, object: &Value, scale: Value) -> Result<Value, Status> {
     check_type_of("Scale", "autoscaling/v1", &scale)?;
     let Value::Object(mut scale) = scale else { return Err(super::not_an_object(&scale)) };
@@ -85,7 +85,7 @@ pub fn with_scale(resource: &Resource, object: &Value, scale: Value) -> Result<V
         return Err(Status::invalid(resource.group, "Scale", name, &problems));
     }
     let mut scaled = object.clone();
-    // A Scale without a number means none: so Kubernetes reads it.
+    // A missing count means zero, as in Kubernetes.
     scaled["spec"]["replicas"] = scale.get("spec").map_or(json!(0), |spec| spec["replicas"].clone());
     Ok(scaled)
 }

@@ -1,4 +1,4 @@
-//! Services: what follows from a change of their type or of their address.
+//! Adjusts a Service's dependent fields when its type or address changes.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ type Fields = Map<String, Value>;
 /// Whether a Service has a field.
 type Has = fn(&Fields) -> bool;
 
-/// Fields that only some Services have, each with whether one does.
+/// Type-dependent fields, each with the test for whether it applies.
 const PARTIAL: [(&str, Has); 9] = [
     ("clusterIP", has_address),
     ("clusterIPs", has_address),
@@ -24,8 +24,8 @@ const PARTIAL: [(&str, Has); 9] = [
     ("healthCheckNodePort", asks_for_health),
 ];
 
-/// A Service whose new type has no use for a field loses it, unless whoever changes the Service says something else of the field. So
-/// `{"spec": {"type": "ClusterIP"}}` is all that it takes, as with Kubernetes.
+/// Drops fields that do not apply to the new type, unless the same write changes them. So `{"spec": {"type": "ClusterIP"}}` suffices, as in
+/// Kubernetes.
 pub(super) fn settle(old: &Fields, new: &mut Fields) {
     let (Some(old), Some(new)) = (fields(old.get("spec")), new.get_mut("spec").and_then(Value::as_object_mut)) else {
         return;
@@ -44,7 +44,7 @@ pub(super) fn settle(old: &Fields, new: &mut Fields) {
     }
 }
 
-/// The address stands in a field and in a list, of which a client may change the one and send the other back as it was.
+/// Syncs `clusterIP` and `clusterIPs`, since a client may change only one of them.
 fn settle_address(old: &Fields, new: &mut Fields) {
     if old.get("clusterIP") == new.get("clusterIP") || old.get("clusterIPs") != new.get("clusterIPs") {
         return;
@@ -71,7 +71,7 @@ fn is_balanced(spec: &Fields) -> bool {
     has_type(spec, &["LoadBalancer"])
 }
 
-/// Whether a balancer outside would ask each node whether it has a pod.
+/// Whether the Service needs a health check node port.
 fn asks_for_health(spec: &Fields) -> bool {
     is_balanced(spec) && spec.get("externalTrafficPolicy").is_some_and(|policy| policy == "Local")
 }
@@ -120,7 +120,7 @@ mod tests {
         let outside = json!({"type": "ExternalName", "externalName": "a.example"});
         let spec = changed(&on_nodes(30080), &outside).unwrap();
         assert_eq!((spec.get("clusterIP"), spec.get("clusterIPs")), (None, None));
-        // Who asks for another one at the same time means something else.
+        // A port changed in the same write is not dropped.
         let other = json!({"type": "ClusterIP", "ports": [{"port": 80, "nodePort": 30081}]});
         assert_eq!(changed(&on_nodes(30080), &other).unwrap_err().code, 422);
     }

@@ -1,4 +1,4 @@
-//! What controllers write of an object's status. Of such a write the status counts and nothing else.
+//! Writes to the status subresource. All other fields are ignored.
 
 use serde_json::{Value, json};
 
@@ -14,20 +14,20 @@ use crate::{body, convert};
 /// A status that a client has written.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WrittenStatus {
-    /// All of it; an empty object: none.
+    /// The whole status; an empty object clears it.
     pub status: Value,
-    /// The version that the object must have, if the client named one.
+    /// The resourceVersion precondition, if any.
     pub resource_version: Option<String>,
-    /// Whether it holds for what was read and for nothing else, as a patch that goes by places in lists.
+    /// Whether it is valid only for the version read, as with a patch that uses list indexes.
     pub rests_on_old: bool,
     /// For the client.
     pub warnings: Vec<String>,
 }
 
-/// Reads a replacement of `old`, which is the object as it is shown in the version that it is stored in.
+/// Decodes a replacement of `old`, which is rendered in its storage version.
 ///
 /// # Errors
-/// 400 when it cannot be read or is about another object, 409 when another life is meant.
+/// 400 when it is undecodable or names another object, 409 on a uid mismatch.
 pub fn replaced_status(
     resource: &Resource,
     old: &Value,
@@ -42,8 +42,7 @@ pub fn replaced_status(
     checked(resource, old, new, written, options.field_validation)
 }
 
-/// Reads a patch of `old`, which is the object as it is shown in the version that it is stored in. Nobody owns fields of a status, so what is applied
-/// is laid onto what is there.
+/// Decodes a patch of `old`, which is rendered in its storage version. Status fields have no managers, so an apply is a plain merge.
 ///
 /// # Errors
 /// As [`replaced_status`], and 415 or 422 when the patch cannot be read or applied.
@@ -88,7 +87,7 @@ fn checked(
     if !asked.is_empty() && asked != has {
         return Err(Status::uid_conflict(resource, name, asked, has));
     }
-    // It is kept in the words of the version that the object is stored in.
+    // Convert it to the storage version.
     let stored = resource::of_kind(&resource.kind()).unwrap_or(resource);
     let field = stored.schema.field("status").ok_or_else(Status::no_such_resource)?;
     let mut status = new["status"].take();

@@ -162,7 +162,7 @@ fn what_skein_does_not_heed_yet_is_taken_with_a_warning() {
     }
     assert_eq!(made.warnings.len(), fields.len(), "{:?}", made.warnings);
     assert_eq!(made.object["spec"]["template"]["spec"]["volumes"][0]["emptyDir"]["sizeLimit"], "500Mi");
-    // It is said again when what is asked for changes, and not with each label.
+    // The warning repeats when the spec changes, not when a label does.
     let old = seen(&resource::DEPLOYMENTS, &made);
     let told = |patch: &str| {
         let merge = Some("application/merge-patch+json");
@@ -188,7 +188,7 @@ fn one_port_under_two_names_and_a_variable_that_is_there_twice_are_stored_as_the
     let stored = skein_crdt_state::layout::unflatten(leaves.iter());
     let container = &stored["spec"]["template"]["spec"]["containers"][0];
     assert_eq!((&container["ports"], &container["env"]), (&ports, &env));
-    // Who changes only a label has heard it.
+    // A label change does not repeat the warning.
     let old = seen(&resource::DEPLOYMENTS, &made);
     for (field, value, warnings) in [("labels", json!({"a": "b"}), 0), ("replicas", json!(5), 1)] {
         let mut new = old.clone();

@@ -1,5 +1,4 @@
-//! Sets of an object's fields, and their two spellings: Kubernetes' `FieldsV1` and the path in a message. Whose they are
-//! does not live here.
+//! Field sets and their two encodings: Kubernetes' `FieldsV1`, and paths in messages. Ownership is tracked elsewhere.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,15 +25,14 @@ pub enum Element {
 /// A set of fields, as a tree.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FieldSet {
-    /// Whether the place itself is in the set.
+    /// Whether this path itself is in the set.
     pub member: bool,
-    /// What is below it.
+    /// Its children.
     pub below: BTreeMap<Element, FieldSet>,
 }
 
 impl Element {
-    /// The element of a keyed list that a value is. A key that it lacks has its default. `None`: it lacks one that has none,
-    /// or one is no plain value.
+    /// The path element of an item in a keyed list. Missing keys take their defaults. `None` if a key has no value or is not a scalar.
     #[must_use]
     pub fn of_item(field: &Field, of: Option<&crate::schema::TypeSchema>, item: &Value) -> Option<Self> {
         let mut keys = Map::new();
@@ -112,13 +110,13 @@ impl FieldSet {
         super::merge::fields_of(resource.schema, object)
     }
 
-    /// Whether nothing is in it.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         !self.member && self.below.is_empty()
     }
 
-    /// What is at and below a place.
+    /// The subtree at an element.
     #[must_use]
     pub fn at(&self, element: &Element) -> Option<&FieldSet> {
         self.below.get(element)
@@ -164,7 +162,7 @@ impl FieldSet {
         }
     }
 
-    /// What of it is not in another.
+    /// The set difference.
     #[must_use]
     pub fn without(&self, other: &FieldSet) -> FieldSet {
         let nothing = FieldSet::default();
@@ -175,7 +173,7 @@ impl FieldSet {
         FieldSet { member: self.member && !other.member, below: below.filter(|(_, set)| !set.is_empty()).collect() }
     }
 
-    /// Keeps what a test says of each path.
+    /// Keeps the paths that satisfy a predicate.
     pub fn retain(&mut self, keep: &mut dyn FnMut(&[Element]) -> bool) {
         self.retain_below(&mut Vec::new(), keep);
     }
@@ -199,7 +197,7 @@ impl FieldSet {
         });
     }
 
-    /// Kubernetes' spelling.
+    /// Encodes the set as `FieldsV1`.
     #[must_use]
     pub fn to_fields_v1(&self) -> Value {
         let mut fields = Map::new();
@@ -212,7 +210,7 @@ impl FieldSet {
         Value::Object(fields)
     }
 
-    /// Reads Kubernetes' spelling. `None`: it is none, or it is nested too deep.
+    /// Decodes `FieldsV1`; `None` if invalid or nested too deeply.
     #[must_use]
     pub fn from_fields_v1(value: &Value) -> Option<Self> {
         let mut set = Self::read(value, 0)?;

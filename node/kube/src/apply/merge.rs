@@ -1,5 +1,4 @@
-//! What a tool applies and an object, walked together along the schema: the fields that are applied, the object with them,
-//! what is taken out of it again, and where it says something else that others own.
+//! Schema-guided traversal of an applied configuration and a live object: collects fields, merges, prunes and finds conflicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,9 +16,9 @@ enum Shape {
     Object(&'static TypeSchema),
     /// A map: each entry is a field.
     Map(&'static Ty),
-    /// A list whose elements are told apart by keys.
+    /// A list whose elements are identified by keys.
     Keyed(&'static Field),
-    /// A list of plain values that each are owned.
+    /// A list of individually owned scalars.
     Set,
     /// Owned whole.
     Atomic,
@@ -38,7 +37,7 @@ impl Shape {
         }
     }
 
-    /// How a field or entry of an object of this shape is walked. `None`: it is not, since no client sets it.
+    /// The shape of a field or entry; `None` if clients cannot set it.
     fn inside(self, name: &str) -> Option<Self> {
         match self {
             Shape::Map(of) => Some(Shape::of(of, None)),
@@ -143,7 +142,7 @@ fn find_duplicates(shape: Shape, value: &Value, path: &str, found: &mut Vec<Stri
     }
 }
 
-/// An object with what is applied.
+/// Merges an applied configuration into an object.
 pub(super) fn merged(of: &'static TypeSchema, live: &Value, applied: &Value) -> Value {
     let mut object = live.clone();
     merge(Shape::Object(of), &mut object, applied);
@@ -168,8 +167,7 @@ fn merge(shape: Shape, into: &mut Value, applied: &Value) {
     }
 }
 
-/// Known elements stay where they are as long as they are in the order in which they are applied; those of others stay
-/// behind the element that they were behind.
+/// Existing elements keep their position if it agrees with the applied order. Other managers' elements stay after their predecessor.
 fn merge_items(field: &'static Field, items: &mut Vec<Value>, applied: &[Value]) {
     let mut order: Vec<Value> = Vec::with_capacity(items.len() + applied.len());
     let wanted: BTreeMap<Element, usize> =
@@ -179,7 +177,7 @@ fn merge_items(field: &'static Field, items: &mut Vec<Value>, applied: &[Value])
     for item in items.drain(..) {
         let at = item_of(field, &item).and_then(|element| wanted.get(&element)).copied();
         match (at, last) {
-            // Of several with the same keys the applied one takes the place.
+            // The applied element replaces all with the same keys.
             (Some(at), _) if known.contains_key(&at) => {}
             (Some(at), _) => {
                 known.insert(at, (item, Vec::new()));
@@ -198,7 +196,7 @@ fn merge_items(field: &'static Field, items: &mut Vec<Value>, applied: &[Value])
     *items = order;
 }
 
-/// Takes out of an object what was applied before and is not any more, unless others own it.
+/// Removes fields that are no longer applied, unless other managers own them.
 pub(super) fn prune(of: &'static TypeSchema, object: &mut Value, before: &FieldSet, now: &FieldSet, others: &FieldSet) {
     let nothing = FieldSet::default();
     prune_below(Shape::Object(of), object, before, Some(now), others, &nothing);
@@ -216,7 +214,7 @@ fn prune_below(
         let (now, theirs) = (now.and_then(|now| now.at(element)), others.at(element));
         let Some((inner, child)) = child(shape, value, element) else { continue };
         match (now, theirs) {
-            // The system's part of it stays in any case.
+            // System metadata always stays.
             _ if matches!(inner, Shape::Object(of) if of.name == OBJECT_META.name) => {
                 prune_below(inner, child, before, Some(now.unwrap_or(nothing)), theirs.unwrap_or(nothing), nothing);
             }
@@ -227,7 +225,7 @@ fn prune_below(
             },
             (None, None) => *child = Value::Null,
         }
-        // What is empty now was only there for what was in it.
+        // Remove a parent that pruning left empty.
         let is_emptied = child.is_null() || now.is_none_or(|now| !now.member) && theirs.is_none() && is_empty(child);
         if is_emptied {
             remove(shape, value, element);
@@ -235,7 +233,7 @@ fn prune_below(
     }
 }
 
-/// Takes all out of a value that others do not own.
+/// Removes everything that other managers do not own.
 fn keep_only(shape: Shape, value: &mut Value, theirs: &FieldSet) {
     if theirs.below.is_empty() {
         return;
@@ -264,7 +262,7 @@ fn keep_only(shape: Shape, value: &mut Value, theirs: &FieldSet) {
     }
 }
 
-/// Takes all out of an element of a list that others do not own, but for its keys.
+/// The same for a list element, keeping its keys.
 fn keep_item(field: &'static Field, item: &mut Value, theirs: &FieldSet) {
     let keys: Map<String, Value> =
         field.keys.iter().filter_map(|key| Some(((*key).to_owned(), item.get(*key)?.clone()))).collect();
@@ -274,7 +272,7 @@ fn keep_item(field: &'static Field, item: &mut Value, theirs: &FieldSet) {
     }
 }
 
-/// What an element of a path is in a value, and how it is walked.
+/// The child at a path element, with its shape.
 fn child<'a>(shape: Shape, value: &'a mut Value, element: &Element) -> Option<(Shape, &'a mut Value)> {
     match (shape, element, value) {
         (Shape::Object(_) | Shape::Map(_), Element::Field(name), Value::Object(fields)) => {
@@ -291,7 +289,7 @@ fn child<'a>(shape: Shape, value: &'a mut Value, element: &Element) -> Option<(S
     }
 }
 
-/// Takes an element out of a value: one that was set to null, or is empty.
+/// Removes a null or empty element.
 fn remove(shape: Shape, value: &mut Value, element: &Element) {
     match (shape, element, value) {
         (_, Element::Field(name), Value::Object(fields)) => drop(fields.remove(name)),
@@ -308,7 +306,7 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// Where what is applied is not what the object has: calls a function with each such field's path.
+/// Calls a function with the path of each applied field that differs from the live object.
 pub(super) fn differences(of: &'static TypeSchema, live: &Value, applied: &Value, found: &mut dyn FnMut(&[Element])) {
     differ(Shape::Object(of), live, applied, &mut Vec::new(), found);
 }
@@ -342,7 +340,7 @@ fn differ(shape: Shape, live: &Value, applied: &Value, path: &mut Vec<Element>, 
     }
 }
 
-/// What an object has at a path.
+/// The value at a path.
 pub(super) fn value_at<'a>(of: &'static TypeSchema, object: &'a Value, path: &[Element]) -> Option<&'a Value> {
     let mut at = (Shape::Object(of), object);
     for element in path {

@@ -1,9 +1,8 @@
-//! Who owns which field, and `metadata.managedFields`, which says so.
+//! Field ownership and `metadata.managedFields`.
 //!
-//! Nearly all of it follows from each field's last write: its change says with which tool it was made. Two things do not
-//! follow, and are kept as notes beside the fields (see [`NOTE_PREFIX`]): which fields a tool applied that had that value
-//! already, so that a field can have several owners and one that is left out later can be removed; and which fields a tool
-//! gave up without anybody writing them. A note holds for what was written up to its own stamp.
+//! Ownership mostly follows from each field's last write, which names its manager. Two facts need notes (see [`NOTE_PREFIX`]): fields
+//! applied without changing their value, which allows shared ownership and later pruning; and fields released without a write. A note
+//! covers writes up to its own timestamp.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -21,18 +20,18 @@ use crate::schema::{Field, Merge, Support, Ty, TypeSchema};
 use crate::status::{Problem, Status};
 use crate::time::rfc3339;
 
-/// The note of what a tool applied.
+/// The note with a manager's applied fields.
 const APPLIED: &str = "$applied";
-/// The note of what a tool gave up.
+/// The note with a manager's released fields.
 const RELEASED: &str = "$released";
-/// What is added to the name of a tool that applied an object's scale. No tool is called so.
+/// The suffix for a manager that applied through the scale subresource. It cannot occur in a real name.
 pub(super) const BY_SCALE: &str = "\u{1f}scale";
 /// The most entries of `managedFields` that are taken from a client.
 const MAX_ENTRIES: usize = 256;
-/// The most tools with notes of one sort on an object. Of those that own nothing any more the notes go first; a tool beyond it is
-/// refused. Where peers let tools in apart there may be more, until no more are let in.
+/// Maximum managers per note type on an object. Notes of managers that own nothing are dropped first, then new managers are rejected.
+/// Concurrent writes on different peers can exceed it.
 pub const MAX_APPLIERS: usize = 64;
-/// The longest name of a tool, in characters, as in Kubernetes.
+/// The longest manager name in characters, as in Kubernetes.
 pub(super) const MAX_MANAGER_CHARS: usize = 128;
 
 /// A stored object's fields with their authors.
@@ -40,16 +39,16 @@ pub(super) const MAX_MANAGER_CHARS: usize = 128;
 pub struct Authored {
     /// The fields, and the notes beside them.
     pub leaves: BTreeMap<LeafPath, Leaf>,
-    /// What the changes say that wrote them.
+    /// The messages of the changes that wrote them.
     pub messages: BTreeMap<WriteId, Arc<str>>,
 }
 
-/// What one tool owns in one way.
+/// The fields that one manager owns through one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldManager {
-    /// The tool: Kubernetes' field manager.
+    /// The manager's name.
     pub manager: String,
-    /// How it came to own them.
+    /// Apply or update.
     pub operation: Operation,
     /// When it last wrote one, in milliseconds since the Unix epoch.
     pub time_ms: u64,
@@ -57,7 +56,7 @@ pub struct FieldManager {
     pub fields: FieldSet,
 }
 
-/// Who owns which fields of an object, those who applied first.
+/// An object's field managers, appliers first.
 #[must_use]
 pub fn owners(resource: &Resource, authored: &Authored) -> Vec<FieldManager> {
     let (applied, released) = (notes(authored, APPLIED), notes(authored, RELEASED));
@@ -126,15 +125,15 @@ pub fn managed_fields(resource: &Resource, owners: &[FieldManager]) -> Value {
     owners.iter().map(entry).collect()
 }
 
-/// A tool's own name, and through which part of the object it applied; empty: the object itself.
+/// Splits a stored manager name into name and subresource, which may be empty.
 pub(super) fn through(manager: &str) -> (&str, &str) {
     manager.strip_suffix(BY_SCALE).map_or((manager, ""), |name| (name, "scale"))
 }
 
-/// What it takes to note that a tool applied these fields. Nothing: what is known says so already.
+/// The edits that record a manager's applied fields; empty if already recorded.
 ///
 /// # Errors
-/// 422 when more tools apply than are noted, see [`MAX_APPLIERS`].
+/// 422 when there are too many managers, see [`MAX_APPLIERS`].
 pub fn note_applied(
     resource: &Resource,
     authored: &Authored,
@@ -152,7 +151,7 @@ pub fn note_applied(
         applied.find(|owner| owner.manager == manager)
     };
     let lost = owned(manager).map_or_else(|| fields.clone(), |owned| fields.without(&owned.fields));
-    // What is not there yet is written together with the note, and an empty object that others filled is not there.
+    // Missing fields are written with the note. An empty object that others filled counts as missing.
     let is_there = |path: &Vec<Element>| lost.contains(path);
     let has_lost = fields_of(resource, authored)
         .any(|(steps, leaf)| LeafPosition::of(resource, &steps, leaf).paths.iter().any(is_there));
@@ -168,7 +167,7 @@ pub fn note_applied(
     Ok(edits)
 }
 
-/// Refuses edits that would add to notes of which there are too many.
+/// Rejects edits that would exceed the limit on notes.
 fn within_limit(resource: &Resource, authored: &Authored, edits: &[Edit]) -> Result<(), Status> {
     for sort in [APPLIED, RELEASED] {
         let is_note = |path: &str| matches!(path::parse(path).as_deref(), Some([Step::Field(root), _]) if root == sort);
@@ -192,8 +191,7 @@ fn within_limit(resource: &Resource, authored: &Authored, edits: &[Edit]) -> Res
     Ok(())
 }
 
-/// What it takes to confirm fields that were set concurrently to different values: whoever names one with the value that stands has
-/// decided, though nothing else becomes different.
+/// The edits that resolve concurrently written fields: writing the winning value confirms it, even though nothing else changes.
 #[must_use]
 pub fn confirmations(resource: &Resource, authored: &Authored, named: &FieldSet) -> Vec<Edit> {
     let disputed =
@@ -205,11 +203,11 @@ pub fn confirmations(resource: &Resource, authored: &Authored, named: &FieldSet)
     disputed.filter(is_named).map(|(path, leaf)| Edit { path: path.clone(), value: Some(leaf.value.clone()) }).collect()
 }
 
-/// What it takes to make `managedFields` what a client wants, as far as that can be: a tool may apply more or less and give
-/// fields up; who wrote a field last stays who wrote it. Also a warning, if more was asked for.
+/// The edits for a client's change to `managedFields`. Managers can change their applied set and release fields, but a field's last writer
+/// is fixed; asking for more gives a warning.
 ///
 /// # Errors
-/// 422 when it cannot be read, or names more tools than are noted, see [`MAX_APPLIERS`].
+/// 422 when it is unreadable or has too many managers, see [`MAX_APPLIERS`].
 pub fn rewrite(
     resource: &Resource,
     authored: &Authored,
@@ -232,7 +230,7 @@ pub fn rewrite(
                 edits.push(note(authored, APPLIED, &owner.manager, wanted));
             }
             Operation::Update if !gone.is_empty() => {
-                // What it gave up before and has not written since.
+                // Include fields released earlier and not written since.
                 let mut all = gone;
                 for (_, set) in released.get(&owner.manager).into_iter().flatten() {
                     all.add(&set.without(&owner.fields));
@@ -265,7 +263,7 @@ pub fn rewrite(
 struct LeafPosition {
     /// The paths that it stands for.
     paths: Vec<Vec<Element>>,
-    /// Whether it stands for what several have without one of them having set it: an element of a list or set.
+    /// Whether it is a list or set element, which managers share without any one having set it.
     is_shared: bool,
 }
 
@@ -284,7 +282,7 @@ impl LeafPosition {
             let element = |value: &Value| [list.as_slice(), &[Element::Value(value.to_string())]].concat();
             return LeafPosition { paths: elements.iter().map(element).collect(), is_shared: true };
         }
-        // A list whose keys do not tell its elements apart is one leaf.
+        // A list with duplicate keys is one leaf.
         if let (Scalar::Json(text), Some(field), [list]) =
             (&leaf.value, field_at(resource.schema, steps), paths.as_slice())
             && field.repeats
@@ -334,7 +332,7 @@ fn fields_of<'a>(
     })
 }
 
-/// The notes of one sort: for each tool the sets, each with its stamp. Several, if they were written concurrently.
+/// The notes of one type: each manager's field sets with timestamps. Concurrent writes leave several.
 fn notes(authored: &Authored, sort: &str) -> BTreeMap<String, Vec<(Hlc, FieldSet)>> {
     let mut found: BTreeMap<String, Vec<(Hlc, FieldSet)>> = BTreeMap::new();
     let from = authored
@@ -361,7 +359,7 @@ fn read_note(value: &Scalar) -> Option<(FieldSet, u64)> {
     Some((FieldSet::from_fields_v1(&value["fields"])?, value["written"].as_u64().unwrap_or(0)))
 }
 
-/// A note, which differs from the one before also when it says the same: its stamp is what counts then.
+/// Writes a note that always differs from the previous one, so that its timestamp advances.
 fn note(authored: &Authored, sort: &str, manager: &str, fields: &FieldSet) -> Edit {
     let mut at = String::new();
     path::push_field(&mut at, sort);
@@ -377,7 +375,7 @@ fn note(authored: &Authored, sort: &str, manager: &str, fields: &FieldSet) -> Ed
 
 type Wanted = BTreeMap<(Operation, String), FieldSet>;
 
-/// What a client's `managedFields` say. `None`: nothing, as when a client does not know of them.
+/// Parses a client's `managedFields`; `None` if unset, as from a client unaware of them.
 fn read_managed_fields(resource: &Resource, value: &Value) -> Result<Option<Wanted>, Status> {
     let at = "metadata.managedFields";
     let wrong = |field: &str, value: &Value, why: &str| {

@@ -1,4 +1,4 @@
-//! Tools that apply and update one object, and what becomes of it and of its owners.
+//! Tests of field ownership across applies and updates.
 #![allow(clippy::unwrap_used, clippy::needless_pass_by_value)]
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use skein_gossip::NodeId;
 use super::*;
 use crate::resource::DEPLOYMENTS;
 
-/// One Deployment as it is stored, and the tools that write it.
+/// A stored Deployment and its field managers.
 struct World {
     authored: Authored,
     layout: Layout,
@@ -137,7 +137,7 @@ fn an_update_takes_a_field_from_those_who_applied_it() {
     assert_eq!(world.owners_of(".spec.replicas"), ["one/Apply", "two/Apply"]);
     world.update("kubectl", |new| new["spec"]["replicas"] = 9.into());
     assert_eq!(world.owners_of(".spec.replicas"), ["kubectl/Update"]);
-    // It says again what is there: it owns it again, though nothing of the field is written.
+    // Applying the current value regains ownership without writing the field.
     assert_eq!(world.apply("one", &only(json!({"replicas": 9})), false), Ok(1));
     assert_eq!(world.owners_of(".spec.replicas"), ["one/Apply", "kubectl/Update"]);
 }
@@ -159,7 +159,7 @@ fn a_field_that_is_left_out_goes_unless_others_own_it() {
     world.apply("two", &only(json!({})), false).unwrap();
     assert_eq!(world.live()["metadata"].get("labels"), None);
     assert_eq!(world.live()["spec"].get("minReadySeconds"), None);
-    // What others made is not touched by somebody who never had it.
+    // A manager does not prune fields that it never owned.
     assert_eq!(world.live()["spec"]["replicas"], 3);
 }
 
@@ -235,7 +235,7 @@ fn managed_fields_read_as_kubernetes_writes_them() {
     assert!(theirs.contains("f:progressDeadlineSeconds") && !theirs.contains("\"f:image\""), "{theirs}");
 }
 
-/// What kubectl does since it can: the fields of the old manager become the new one's.
+/// kubectl's migration moves the old manager's fields to the new one.
 #[test]
 fn a_migration_from_client_side_apply_ends_without_a_conflict() {
     let mut world = World::new("kubectl-client-side-apply");
@@ -250,10 +250,10 @@ fn a_migration_from_client_side_apply_ends_without_a_conflict() {
     world.write("kubectl", Operation::Update, &json!({}), &json!({}), edits);
     let now = world.managed_fields();
     assert_eq!((now.as_array().unwrap().len(), &now[0]["fieldsV1"]), (1, &entries[0]["fieldsV1"]));
-    // What only the old manager had is the new one's to leave out, and what it had is no conflict.
+    // The new manager can prune or change the old one's fields without conflict.
     world.apply("kubectl", &web("b:1", 4), false).unwrap();
     assert_eq!(world.owners_of(".spec.replicas"), ["kubectl/Apply"]);
-    // Who gave a field up and writes it again owns it again.
+    // Writing a released field regains ownership.
     world.update("kubectl-client-side-apply", |new| new["spec"]["replicas"] = 8.into());
     assert_eq!(world.owners_of(".spec.replicas"), ["kubectl-client-side-apply/Update"]);
     let same = world.managed_fields();
@@ -379,7 +379,7 @@ fn any_spec() -> impl Strategy<Value = Value> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// One tool alone: whatever it applied before, the object is what it would be had it applied its last word alone.
+    /// With one manager, the result depends only on its last apply.
     #[test]
     fn the_last_word_of_one_tool_is_what_counts(words in prop::collection::vec(any_spec(), 1..5)) {
         let mut world = World::new("kubectl-create");
@@ -392,7 +392,7 @@ proptest! {
         prop_assert_eq!(world.apply("one", words.last().unwrap(), false).unwrap(), 0);
     }
 
-    /// Of two tools each keeps what it wants, and what both let go is gone.
+    /// Each of two managers keeps its fields, and fields that both omit are removed.
     #[test]
     fn two_tools_keep_what_each_wants(words in prop::collection::vec((any::<bool>(), any_spec()), 1..8)) {
         let mut world = World::new("kubectl-create");

@@ -1,5 +1,5 @@
-//! The roles and bindings that every cluster has without anybody writing them: Kubernetes' own, as far as they speak of what
-//! is served here. Somebody who writes one of their names has written it; who deletes that has the built-in one again.
+//! Kubernetes' default roles and bindings, limited to the served resources. A stored object of the same name overrides one, and deleting it
+//! restores the default.
 
 use serde_json::{Map, Value, json};
 
@@ -9,15 +9,15 @@ const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
 const READ_WRITE: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const CREATE: &[&str] = &["create"];
-/// What the labels that bring a role into another one begin with.
+/// The prefix of aggregation labels.
 const AGGREGATE_LABEL: &str = "rbac.authorization.k8s.io/aggregate-to-";
 
 /// A role of the table.
 struct Role {
     name: &'static str,
-    /// The roles that it is a part of.
+    /// The roles it aggregates to.
     part_of: &'static [&'static str],
-    /// Whether it is made of those that are parts of it.
+    /// Whether it is an aggregated role.
     aggregates: bool,
     rules: &'static [Allowed],
 }
@@ -192,7 +192,7 @@ static ROLES: &[Role] = &[
     },
 ];
 
-/// Which groups have which role of the cluster.
+/// The groups bound to each ClusterRole.
 static BINDINGS: &[(&str, &[&str])] = &[
     ("cluster-admin", &["system:masters"]),
     ("system:basic-user", &["system:authenticated"]),
@@ -201,13 +201,13 @@ static BINDINGS: &[(&str, &[&str])] = &[
     ("system:public-info-viewer", &["system:authenticated", "system:unauthenticated"]),
 ];
 
-/// All that every cluster has.
+/// All built-in RBAC objects.
 #[must_use]
 pub fn all() -> Vec<Value> {
     cluster_roles().into_iter().chain(cluster_role_bindings()).collect()
 }
 
-/// All ClusterRoles of the table. One that is made of others shows what the table gives it.
+/// The built-in ClusterRoles, with aggregated rules filled in.
 #[must_use]
 pub fn cluster_roles() -> Vec<Value> {
     let plain: Vec<Value> = ROLES.iter().map(Role::to_value).collect();

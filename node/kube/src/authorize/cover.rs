@@ -1,10 +1,9 @@
-//! Whether somebody who holds some rules holds others, too: nobody gives away more than they have.
+//! Escalation prevention: checks that held rules cover the rules being granted.
 
 use super::Rule;
 use super::rule::url_covers;
 
-/// How many single permissions (a verb, a group, a resource, a name) of rules are looked at. Beyond that they count as not
-/// held, and only who may do everything can give them.
+/// Maximum permissions (verb, group, resource, name) checked. Any more count as not held, so only a superuser can grant them.
 pub const MAX_PERMISSIONS: usize = 100_000;
 
 /// The rules among `wanted` that `held` does not cover; all of them are covered if it is empty.
@@ -30,7 +29,7 @@ fn permissions(rule: &Rule) -> usize {
 /// rules are looked at once.
 fn is_covered(held: &[Rule], rule: &Rule) -> bool {
     rule.verbs.iter().all(|verb| {
-        // A star is held by who holds a star: a list of all verbs that there are is less.
+        // Only a wildcard covers a wildcard; a list of all verbs does not.
         let held: Vec<&Rule> = held.iter().filter(|other| holds(&other.verbs, verb)).collect();
         let of_url = |url: &String| held.iter().any(|other| other.urls.iter().any(|own| url_covers(own, url)));
         rule.urls.iter().all(of_url) && rule.groups.iter().all(|group| group_is_covered(&held, rule, group))

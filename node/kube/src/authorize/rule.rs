@@ -4,23 +4,23 @@ use serde_json::{Map, Value};
 
 use super::Action;
 
-/// What a role allows: verbs on resources, or on paths.
+/// A policy rule: verbs on resources or on paths.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rule {
     /// The verbs; `*` is all of them.
     pub verbs: Vec<String>,
     /// The groups; `*` is all of them.
     pub groups: Vec<String>,
-    /// `pods`, `pods/log`, `*/scale`; `*` is all of them with all their parts.
+    /// `pods`, `pods/log`, `*/scale`; `*` covers all resources and subresources.
     pub resources: Vec<String>,
-    /// The only objects that it is about; none: all of them, and what has no name.
+    /// Resource names. Empty covers all objects, and requests without a name.
     pub names: Vec<String>,
-    /// Paths that are no resources', with a star at the end for what begins so.
+    /// Non-resource URLs; a trailing `*` matches a prefix.
     pub urls: Vec<String>,
 }
 
 impl Rule {
-    /// Reads a rule. What is no text in it is left out, so that a damaged rule allows less.
+    /// Parses a rule. Non-string entries are skipped, so a damaged rule allows less.
     #[must_use]
     pub fn of(value: &Value) -> Self {
         let texts = |field: &str| {
@@ -84,7 +84,7 @@ pub(super) fn rules_of(role: &Value) -> Vec<Rule> {
     role["rules"].as_array().into_iter().flatten().map(Rule::of).collect()
 }
 
-/// Whether a resource in a rule is the one that is asked for. A resource alone says nothing of its parts.
+/// Whether a rule's resource matches the request. A resource does not cover its subresources.
 fn is_resource(held: &str, resource: &str, subresource: &str) -> bool {
     if held == "*" {
         return true;

@@ -1,4 +1,4 @@
-//! What is allowed and what is not, case by case as a real server decides; and what must hold for all rules there can be.
+//! RBAC tests: cases that match Kubernetes' decisions, and properties of all rules.
 #![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
@@ -232,7 +232,7 @@ fn a_role_is_made_of_those_that_its_selectors_select_however_far() {
         ..World::default()
     };
     expect(&world.policy(), "admin", &[resource("get", "g/monitors@x")], &[resource("delete", "g/monitors@x")]);
-    // What a role that is made of others says itself does not count.
+    // An aggregated role's own rules are ignored.
     expect(&world.policy(), "ring", &[], &[resource("get", "g/a"), resource("get", "g/b")]);
 }
 
@@ -326,7 +326,7 @@ fn any_rule() -> impl Strategy<Value = Rule> {
         .prop_map(|(verbs, groups, resources, names, urls)| Rule { verbs, groups, resources, names, urls })
 }
 
-/// Every action that the words of the rules can tell apart.
+/// Every action that the generated rules can distinguish.
 fn actions() -> Vec<Action<'static>> {
     let mut all = Vec::new();
     for verb in ["get", "list", "other"] {
@@ -386,7 +386,7 @@ proptest! {
                 let could = before.allows(&who, &action).is_some();
                 prop_assert!(!could || after.allows(&who, &action).is_some(), "{:?} {:?}", who, action);
             }
-            // What is listed is what is decided by.
+            // The listed rules agree with the decisions.
             for action in actions() {
                 let Action::Resource { namespace, .. } = action else { continue };
                 let listed = after.rules_of(&who, namespace).iter().any(|rule| rule.allows(&action));

@@ -1,10 +1,10 @@
-//! What a Service has that its author left out, where that depends on its type.
+//! Type-dependent Service defaults.
 
 use serde_json::{Map, Value, json};
 
 use crate::validate::is_empty;
 
-/// For how long a client's address comes to the same pod, in seconds.
+/// The default session affinity timeout, in seconds.
 const AFFINITY_SECONDS: i64 = 10_800;
 
 /// Whether connections may come from outside of the cluster.
@@ -39,13 +39,13 @@ pub(super) fn spec(spec: &mut Map<String, Value>) {
     if is_balanced {
         spec.entry("allocateLoadBalancerNodePorts").or_insert(Value::Bool(true));
     }
-    // Older clients know one address alone.
+    // Older clients know only `clusterIP`.
     if let Some(address) = spec.get("clusterIP").filter(|address| !is_empty(address)).cloned()
         && spec.get("clusterIPs").is_none_or(is_empty)
     {
         spec.insert("clusterIPs".to_owned(), json!([address]));
     }
-    // Kubernetes takes them with blanks around.
+    // Kubernetes accepts surrounding whitespace.
     for range in spec.get_mut("loadBalancerSourceRanges").and_then(Value::as_array_mut).into_iter().flatten() {
         if let Some(text) = range.as_str() {
             *range = text.trim().into();
@@ -53,7 +53,7 @@ pub(super) fn spec(spec: &mut Map<String, Value>) {
     }
 }
 
-/// A port leads to the same port of the pods unless it says otherwise.
+/// `targetPort` defaults to `port`.
 pub(super) fn port(object: &mut Map<String, Value>) {
     let target = object.get("targetPort");
     if target.is_none_or(|target| target.is_null() || *target == json!(0) || *target == json!(""))

@@ -1,10 +1,10 @@
-//! Defaults that depend on other fields, of kinds that are stored and that no controller acts on yet.
+//! Cross-field defaults of Jobs, autoscalers, policies and other kinds.
 
 use serde_json::{Map, Value, json};
 
 const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
-/// A Job runs one pod once unless it says otherwise, and is labelled as its pods are unless it has labels of its own.
+/// By default a Job runs one pod once and has its template's labels.
 pub(super) fn job(object: &mut Map<String, Value>) {
     if let Some(Value::Object(spec)) = object.get_mut("spec") {
         if spec.get("completions").is_none() && spec.get("parallelism").is_none() {
@@ -31,7 +31,7 @@ pub(super) fn job(object: &mut Map<String, Value>) {
     }
 }
 
-/// A ReplicationController selects the pods of its template, and is labelled as they are, unless it says otherwise.
+/// A ReplicationController's selector and labels default to its template's labels.
 pub(super) fn replication_controller(object: &mut Map<String, Value>) {
     let labels = object.get("spec").map_or(Value::Null, |spec| spec["template"]["metadata"]["labels"].clone());
     if labels.as_object().is_none_or(Map::is_empty) {
@@ -46,7 +46,7 @@ pub(super) fn replication_controller(object: &mut Map<String, Value>) {
     }
 }
 
-/// An autoscaler that names no metric scales by the processor.
+/// An autoscaler without metrics scales by CPU.
 pub(super) fn autoscaler(object: &mut Map<String, Value>) {
     let Some(Value::Object(spec)) = object.get_mut("spec") else { return };
     if spec.get("metrics").is_none_or(crate::validate::is_empty) {
@@ -54,7 +54,7 @@ pub(super) fn autoscaler(object: &mut Map<String, Value>) {
     }
 }
 
-/// How fast to scale, for what an autoscaler that says something of it leaves out.
+/// Completes a partially specified `behavior`.
 pub(super) fn behavior(object: &mut Map<String, Value>) {
     let double = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
     let four = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
@@ -69,7 +69,7 @@ pub(super) fn behavior(object: &mut Map<String, Value>) {
     }
 }
 
-/// A policy is about what comes in, and about what goes out if it has rules for that.
+/// `policyTypes` defaults to ingress, plus egress if there are egress rules.
 pub(super) fn network_policy(object: &mut Map<String, Value>) {
     if object.get("policyTypes").is_none_or(crate::validate::is_empty) {
         let out = !object.get("egress").is_none_or(crate::validate::is_empty);
@@ -78,7 +78,7 @@ pub(super) fn network_policy(object: &mut Map<String, Value>) {
     }
 }
 
-/// What a container gets that says nothing: the most that it may have, and as much at the start.
+/// A container's default limit falls back to the maximum, and its default request to that limit.
 pub(super) fn limit_range_item(object: &mut Map<String, Value>) {
     if object.get("type").and_then(Value::as_str) != Some("Container") {
         return;
@@ -92,7 +92,7 @@ pub(super) fn limit_range_item(object: &mut Map<String, Value>) {
     }
 }
 
-/// Users and groups are of the roles' own group.
+/// Users and groups default to the RBAC API group.
 pub(super) fn subject(object: &mut Map<String, Value>) {
     if matches!(object.get("kind").and_then(Value::as_str), Some("User" | "Group"))
         && object.get("apiGroup").is_none_or(crate::validate::is_empty)

@@ -1,16 +1,15 @@
-//! A document of OpenAPI's second version as protobuf: the messages of gnostic's `openapi.v2.Document`, as far as the
-//! documents that are made here need them.
+//! Encodes OpenAPI v2 as protobuf: the required subset of gnostic's `openapi.v2.Document`.
 
 use serde_json::{Map, Value};
 
-/// One message in the making.
+/// A message being encoded.
 #[derive(Default)]
 struct Message(Vec<u8>);
 
 impl Message {
     fn varint(&mut self, mut number: u64) {
         while number > 0x7f {
-            // The seven lowest bits, and that more follow.
+            // The low seven bits and the continuation bit.
             self.0.push(number.to_le_bytes()[0] | 0x80);
             number >>= 7;
         }
@@ -23,14 +22,14 @@ impl Message {
         self.0.extend_from_slice(content);
     }
 
-    /// A text, if there is one.
+    /// Writes a string, if present.
     fn text(&mut self, tag: u64, value: Option<&Value>) {
         if let Some(text) = value.and_then(Value::as_str) {
             self.bytes(tag, text.as_bytes());
         }
     }
 
-    /// A truth value, if it is true.
+    /// Writes a boolean, if true.
     fn flag(&mut self, tag: u64, value: Option<&Value>) {
         if value == Some(&Value::Bool(true)) {
             self.varint(tag << 3);
@@ -38,7 +37,7 @@ impl Message {
         }
     }
 
-    /// Each text of a list.
+    /// Writes a repeated string.
     fn texts(&mut self, tag: u64, list: Option<&Value>) {
         for value in list.and_then(Value::as_array).into_iter().flatten() {
             self.text(tag, Some(value));
@@ -49,7 +48,7 @@ impl Message {
         self.bytes(tag, &inner.0);
     }
 
-    /// A message, if there is a value to make it of.
+    /// Writes a nested message, if present.
     fn made(&mut self, tag: u64, value: Option<&Value>, make: fn(&Value) -> Message) {
         if let Some(value) = value {
             self.message(tag, &make(value));
@@ -66,7 +65,7 @@ impl Message {
         }
     }
 
-    /// All that OpenAPI itself has no field for.
+    /// Writes the vendor extensions.
     fn extensions(&mut self, tag: u64, fields: &Map<String, Value>) {
         for (name, value) in fields.iter().filter(|(name, _)| name.starts_with("x-")) {
             let mut entry = Message::default();
@@ -96,14 +95,14 @@ pub(super) fn encode(document: &Value) -> Vec<u8> {
     message.0
 }
 
-/// A value of any type: as YAML, of which JSON is a part.
+/// Any value, as YAML, of which JSON is a subset.
 fn any(value: &Value) -> Message {
     let mut message = Message::default();
     message.bytes(2, value.to_string().as_bytes());
     message
 }
 
-/// A choice of one: a message within a message.
+/// A `oneof` wrapper message.
 fn one_of(tag: u64, inner: &Message) -> Message {
     let mut message = Message::default();
     message.message(tag, inner);

@@ -1,4 +1,4 @@
-//! The paths of a resource as OpenAPI's: which verbs it has, with which parameters.
+//! A resource's OpenAPI paths, verbs and parameters.
 
 use serde_json::{Map, Value, json};
 

@@ -1,4 +1,4 @@
-//! The types of the schema as OpenAPI's. There are no descriptions in the schema, so there are hardly any here.
+//! OpenAPI definitions of the schema's types. The schema has no descriptions, so few appear here.
 
 use serde_json::{Map, Value, json};
 
@@ -6,12 +6,12 @@ use super::Dialect;
 use crate::resource;
 use crate::schema::{Check, Field, Merge, Support, Ty, TypeSchema};
 
-/// Adds a type and all that it holds.
+/// Adds a type and those it references.
 pub(super) fn add(schemas: &mut Map<String, Value>, schema: &'static TypeSchema, dialect: Dialect) {
     if schemas.contains_key(schema.name) {
         return;
     }
-    // A type may hold itself; the empty entry ends the circle.
+    // The placeholder stops recursion on recursive types.
     schemas.insert(schema.name.to_owned(), json!({}));
     let mut properties = Map::new();
     if resource::all().any(|resource| resource.schema.name == schema.name) {
@@ -33,7 +33,7 @@ pub(super) fn add(schemas: &mut Map<String, Value>, schema: &'static TypeSchema,
     schemas.insert(schema.name.to_owned(), body);
 }
 
-/// What refers to a type.
+/// A reference to a type.
 pub(super) fn reference(schema: &TypeSchema, dialect: Dialect) -> Value {
     match dialect {
         Dialect::V2 => json!({"$ref": format!("#/definitions/{}", schema.name)}),
@@ -88,8 +88,8 @@ fn list_extensions(value: &mut Value, field: &Field) {
     }
 }
 
-/// How clients are to write a patch of a field; `None`: as for any of its type. Without it kubectl leaves out what the field has and
-/// the file has not, such as the `rollingUpdate` of a strategy that becomes `Recreate`.
+/// A field's patch strategy; `None` for its type's default. Without it kubectl does not clear fields missing from the file, such as
+/// `rollingUpdate` when a strategy becomes `Recreate`.
 fn patch_strategy(field: &Field) -> Option<&'static str> {
     match (field.merge, field.retain_keys) {
         (Merge::By(_) | Merge::Set, true) => Some("merge,retainKeys"),
@@ -114,7 +114,7 @@ fn of_type(schemas: &mut Map<String, Value>, ty: &'static Ty, dialect: Dialect) 
         }
         (Ty::Time | Ty::MicroTime, _) => json!({"type": "string", "format": "date-time"}),
         (Ty::Bytes, _) => json!({"type": "string", "format": "byte"}),
-        // A type that is not named takes everything.
+        // A schema without a type accepts anything.
         (Ty::Any, Dialect::V2) => json!({}),
         (Ty::Raw, Dialect::V2) => json!({"type": "object"}),
         (Ty::Any | Ty::Raw, Dialect::V3) => json!({"x-kubernetes-preserve-unknown-fields": true, "type": "object"}),

@@ -257,7 +257,7 @@ proptest! {
         let mut replace = pod.clone();
         replace["$patch"] = "replace".into();
         prop_assert_eq!(&to(&other, &replace), &pod);
-        // Whatever was there before, all that the patch says holds afterwards, and saying it again changes nothing.
+        // The result contains the patch, and applying it again changes nothing.
         let merged = to(&other, &pod);
         prop_assert_eq!(&to(&merged, &pod), &merged);
     }

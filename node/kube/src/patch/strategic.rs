@@ -1,6 +1,5 @@
-//! Strategic merge patch: what `kubectl apply`, `set`, `edit` and `rollout` send. Maps merge; lists merge by the key
-//! that the schema names, and are replaced where it names none. Directives (`$patch`, `$setElementOrder/x`,
-//! `$deleteFromPrimitiveList/x`, `$retainKeys`) say what plain values cannot.
+//! Strategic merge patch, as sent by `kubectl apply`, `set`, `edit` and `rollout`. Maps merge; lists merge by the schema's merge key, or
+//! are replaced if there is none. Directives: `$patch`, `$setElementOrder/x`, `$deleteFromPrimitiveList/x`, `$retainKeys`.
 
 use std::collections::BTreeSet;
 
@@ -15,21 +14,21 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const SET_ORDER: &str = "$setElementOrder/";
 const DELETE_PRIMITIVES: &str = "$deleteFromPrimitiveList/";
 
-/// Why a patch makes no sense.
+/// Why a patch is malformed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StrategicError {
-    /// A directive that there is not.
+    /// An unknown directive.
     #[error("{path}: \"{found}\" is no patch directive; there are replace, delete and merge")]
     Directive {
-        /// Where.
+        /// Its path.
         path: String,
-        /// What it says.
+        /// Its value.
         found: String,
     },
     /// A directive with a value of the wrong type.
     #[error("{0}: must be a list")]
     NotAList(String),
-    /// An element of a merged list does not say which it is.
+    /// A list element lacks its merge key.
     #[error("{path}: an element does not contain the declared merge key: {key}")]
     MissingKey {
         /// The list.
@@ -50,20 +49,20 @@ pub enum StrategicError {
 /// Applies a patch to an object of a type.
 ///
 /// # Errors
-/// When a directive makes no sense or an element has no key.
+/// When a directive is invalid or an element has no key.
 pub fn merge(of: &'static TypeSchema, to: &Value, patch: &Value) -> Result<Value, StrategicError> {
     let (Value::Object(to), Value::Object(patch)) = (to, patch) else { return Ok(patch.clone()) };
     merge_maps(Inside::Type(of), to.clone(), patch, "").map(Value::Object)
 }
 
-/// What is known of a map's fields.
+/// The schema of a map's entries.
 #[derive(Clone, Copy)]
 enum Inside {
     /// They are those of a type.
     Type(&'static TypeSchema),
-    /// All hold the same.
+    /// All values have one type.
     Values(&'static Ty),
-    /// Nothing.
+    /// No schema.
     Unknown,
 }
 
@@ -99,7 +98,7 @@ fn merge_maps(
     path: &str,
 ) -> Result<Map<String, Value>, StrategicError> {
     match directive(patch, path)? {
-        // What replaces is merged into nothing, so that nulls and directives below it do their work.
+        // Merge the replacement into an empty map, so that nested nulls and directives apply.
         Directive::Replace => to = Map::new(),
         Directive::Delete => return Ok(Map::new()),
         Directive::Merge => {}
@@ -123,7 +122,7 @@ fn merge_maps(
                 let merged = merge_maps(inside.below(name), old, change, &here)?;
                 to.insert(name.clone(), Value::Object(merged));
             }
-            // What is new is merged into nothing, so that nulls and directives in it do their work.
+            // Merge a new value into an empty map, so that nested nulls and directives apply.
             (Value::Object(change), _) => {
                 let merged = merge_maps(inside.below(name), Map::new(), change, &here)?;
                 to.insert(name.clone(), Value::Object(merged));

@@ -31,7 +31,7 @@ fn body(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
     [MAGIC.to_vec(), bytes(1, &meta), bytes(2, raw), bytes(3, b""), bytes(4, b"")].concat()
 }
 
-/// What kubectl sends of metadata: every text that is no pointer, and a creation time that is not set.
+/// Metadata as kubectl sends it: all non-pointer strings and an unset creation time.
 fn metadata(name: &str) -> Vec<u8> {
     [
         bytes(1, name.as_bytes()),

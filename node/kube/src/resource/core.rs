@@ -1,4 +1,4 @@
-//! The core group: namespaces, nodes, pods, and what they are given. Events live in `events`.
+//! The core API group. Events are in `events`.
 
 use skein_values::kind;
 
@@ -16,7 +16,7 @@ pub static NAMESPACES: Resource = Resource {
     short_names: &["ns"],
     in_all: false,
     namespaced: false,
-    // Not all at once, as with Kubernetes.
+    // No `deletecollection`, as in Kubernetes.
     verbs: &["create", "delete", "get", "list", "patch", "update", "watch"],
     subresources: &[STATUS],
     schema: &schema::cluster::NAMESPACE,
@@ -119,7 +119,7 @@ pub static SERVICES: Resource = Resource {
     schema: &schema::service::SERVICE,
 };
 
-/// Secrets. Their values are kept beside the document.
+/// Secrets. Their data is stored as external values.
 pub static SECRETS: Resource = Resource {
     stored_kind: "Secret",
     plural: "secrets",
@@ -157,7 +157,7 @@ pub static SERVICE_ACCOUNTS: Resource = Resource {
     ..NAMESPACED
 };
 
-/// Claims of volumes; they are stored only.
+/// PersistentVolumeClaims.
 pub static PERSISTENT_VOLUME_CLAIMS: Resource = Resource {
     stored_kind: kind::VOLUME_CLAIM_KIND,
     plural: "persistentvolumeclaims",
@@ -169,7 +169,7 @@ pub static PERSISTENT_VOLUME_CLAIMS: Resource = Resource {
     ..NAMESPACED
 };
 
-/// Quotas; they are stored only.
+/// ResourceQuotas.
 pub static RESOURCE_QUOTAS: Resource = Resource {
     stored_kind: kind::QUOTA_KIND,
     plural: "resourcequotas",
@@ -181,7 +181,7 @@ pub static RESOURCE_QUOTAS: Resource = Resource {
     ..NAMESPACED
 };
 
-/// Ranges of limits; they are stored only.
+/// LimitRanges.
 pub static LIMIT_RANGES: Resource = Resource {
     stored_kind: "LimitRange",
     plural: "limitranges",

@@ -1,4 +1,4 @@
-//! Events, in both groups: what nodes report, and what clients tell.
+//! Events in both API groups, from nodes and from clients.
 
 use skein_values::kind;
 

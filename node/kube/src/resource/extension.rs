@@ -1,12 +1,11 @@
-//! What charts bring along for those who extend Kubernetes: volumes and their drivers, webhooks, servers of other groups. All of it is
-//! stored only.
+//! PersistentVolumes, and extension resources that are only stored: CSI drivers, webhooks and APIServices.
 
 use skein_values::kind;
 
 use super::{CLUSTER, NAMESPACED, Resource, STATUS};
 use crate::schema::{extension, persistent};
 
-/// Volumes that outlive their pods.
+/// PersistentVolumes.
 pub static PERSISTENT_VOLUMES: Resource = Resource {
     stored_kind: kind::VOLUME_KIND,
     plural: "persistentvolumes",
@@ -18,7 +17,7 @@ pub static PERSISTENT_VOLUMES: Resource = Resource {
     ..CLUSTER
 };
 
-/// Drivers of volumes.
+/// CSI drivers.
 pub static CSI_DRIVERS: Resource = Resource {
     stored_kind: "CSIDriver.storage.k8s.io",
     group: "storage.k8s.io",
@@ -29,7 +28,7 @@ pub static CSI_DRIVERS: Resource = Resource {
     ..CLUSTER
 };
 
-/// How much room drivers have.
+/// CSI storage capacities.
 pub static CSI_STORAGE_CAPACITIES: Resource = Resource {
     stored_kind: "CSIStorageCapacity.storage.k8s.io",
     group: "storage.k8s.io",
@@ -40,7 +39,7 @@ pub static CSI_STORAGE_CAPACITIES: Resource = Resource {
     ..NAMESPACED
 };
 
-/// Webhooks that change what is written.
+/// Mutating admission webhooks.
 pub static MUTATING_WEBHOOK_CONFIGURATIONS: Resource = Resource {
     stored_kind: "MutatingWebhookConfiguration.admissionregistration.k8s.io",
     group: "admissionregistration.k8s.io",
@@ -51,7 +50,7 @@ pub static MUTATING_WEBHOOK_CONFIGURATIONS: Resource = Resource {
     ..CLUSTER
 };
 
-/// Webhooks that say yes or no to writes.
+/// Validating admission webhooks.
 pub static VALIDATING_WEBHOOK_CONFIGURATIONS: Resource = Resource {
     stored_kind: "ValidatingWebhookConfiguration.admissionregistration.k8s.io",
     group: "admissionregistration.k8s.io",
@@ -62,7 +61,7 @@ pub static VALIDATING_WEBHOOK_CONFIGURATIONS: Resource = Resource {
     ..CLUSTER
 };
 
-/// API groups that other servers serve.
+/// Aggregated APIs.
 pub static API_SERVICES: Resource = Resource {
     stored_kind: "APIService.apiregistration.k8s.io",
     group: "apiregistration.k8s.io",

@@ -1,4 +1,4 @@
-//! What nodes and pods use now: measured when somebody asks, and never stored.
+//! Node and pod metrics: measured on request and never stored.
 
 use super::{CLUSTER, NAMESPACED, Resource};
 use crate::schema;
@@ -7,7 +7,7 @@ const READ: &[&str] = &["get", "list"];
 const GROUP: &str = "metrics.k8s.io";
 const VERSION: &str = "v1beta1";
 
-/// What nodes use. It shares its plural with the nodes themselves, so it has no singular that would be theirs, too.
+/// Node metrics. They share their plural with nodes, so they have no singular, which would clash too.
 pub static NODE_METRICS: Resource = Resource {
     group: GROUP,
     version: VERSION,
@@ -18,7 +18,7 @@ pub static NODE_METRICS: Resource = Resource {
     ..CLUSTER
 };
 
-/// What pods use.
+/// Pod metrics.
 pub static POD_METRICS: Resource = Resource {
     group: GROUP,
     version: VERSION,

@@ -1,11 +1,11 @@
-//! What is stored for others to act on: disruption budgets, networking, roles, slices, Leases and classes.
+//! Disruption budgets, networking, RBAC, EndpointSlices, Leases and classes.
 
 use skein_values::kind;
 
 use super::{CLUSTER, NAMESPACED, Resource, STATUS};
 use crate::schema;
 
-/// Disruption budgets; they are stored only.
+/// PodDisruptionBudgets.
 pub static POD_DISRUPTION_BUDGETS: Resource = BUDGET_ROW;
 
 /// Disruption budgets as older clients know them.
@@ -24,7 +24,7 @@ const BUDGET_ROW: Resource = Resource {
     ..NAMESPACED
 };
 
-/// Slices of endpoints.
+/// EndpointSlices.
 pub static ENDPOINT_SLICES: Resource = Resource {
     stored_kind: kind::SLICE_KIND,
     group: "discovery.k8s.io",
@@ -70,7 +70,7 @@ pub static INGRESS_CLASSES: Resource = Resource {
     ..CLUSTER
 };
 
-/// Network policies; they are stored only.
+/// NetworkPolicies.
 pub static NETWORK_POLICIES: Resource = Resource {
     stored_kind: kind::POLICY_KIND,
     group: "networking.k8s.io",
@@ -93,7 +93,7 @@ pub static ROLES: Resource = Resource {
     ..NAMESPACED
 };
 
-/// Who has which role.
+/// RoleBindings.
 pub static ROLE_BINDINGS: Resource = Resource {
     stored_kind: "RoleBinding.rbac.authorization.k8s.io",
     group: "rbac.authorization.k8s.io",
@@ -104,7 +104,7 @@ pub static ROLE_BINDINGS: Resource = Resource {
     ..NAMESPACED
 };
 
-/// Roles of the cluster.
+/// ClusterRoles.
 pub static CLUSTER_ROLES: Resource = Resource {
     stored_kind: "ClusterRole.rbac.authorization.k8s.io",
     group: "rbac.authorization.k8s.io",
@@ -115,7 +115,7 @@ pub static CLUSTER_ROLES: Resource = Resource {
     ..CLUSTER
 };
 
-/// Who has which role of the cluster.
+/// ClusterRoleBindings.
 pub static CLUSTER_ROLE_BINDINGS: Resource = Resource {
     stored_kind: "ClusterRoleBinding.rbac.authorization.k8s.io",
     group: "rbac.authorization.k8s.io",
@@ -126,7 +126,7 @@ pub static CLUSTER_ROLE_BINDINGS: Resource = Resource {
     ..CLUSTER
 };
 
-/// Classes of volumes; they are stored only.
+/// StorageClasses.
 pub static STORAGE_CLASSES: Resource = Resource {
     stored_kind: kind::STORAGE_CLASS_KIND,
     group: "storage.k8s.io",
@@ -138,7 +138,7 @@ pub static STORAGE_CLASSES: Resource = Resource {
     ..CLUSTER
 };
 
-/// Priorities by name; they are stored only.
+/// PriorityClasses.
 pub static PRIORITY_CLASSES: Resource = Resource {
     stored_kind: kind::PRIORITY_CLASS_KIND,
     group: "scheduling.k8s.io",

@@ -1,4 +1,4 @@
-//! Questions about who may do what, and about who somebody is: they are posted and answered, and never stored.
+//! Authentication and authorization reviews, which are answered and never stored.
 
 use super::Resource;
 use crate::schema::{self, TypeSchema};

@@ -50,7 +50,7 @@ pub static REPLICATION_CONTROLLERS: Resource = Resource {
     ..NAMESPACED
 };
 
-/// StatefulSets; they are stored only.
+/// StatefulSets.
 pub static STATEFUL_SETS: Resource = Resource {
     stored_kind: kind::STATEFUL_SET_KIND,
     group: "apps",
@@ -64,7 +64,7 @@ pub static STATEFUL_SETS: Resource = Resource {
     ..NAMESPACED
 };
 
-/// DaemonSets; they are stored only.
+/// DaemonSets.
 pub static DAEMON_SETS: Resource = Resource {
     stored_kind: kind::DAEMON_SET_KIND,
     group: "apps",
@@ -78,7 +78,7 @@ pub static DAEMON_SETS: Resource = Resource {
     ..NAMESPACED
 };
 
-/// What workloads were at one time.
+/// ControllerRevisions.
 pub static CONTROLLER_REVISIONS: Resource = Resource {
     stored_kind: kind::REVISION_KIND,
     group: "apps",
@@ -89,7 +89,7 @@ pub static CONTROLLER_REVISIONS: Resource = Resource {
     ..NAMESPACED
 };
 
-/// Jobs; they are stored only.
+/// Jobs.
 pub static JOBS: Resource = Resource {
     stored_kind: kind::JOB_KIND,
     group: "batch",
@@ -102,7 +102,7 @@ pub static JOBS: Resource = Resource {
     ..NAMESPACED
 };
 
-/// CronJobs; they are stored only.
+/// CronJobs.
 pub static CRON_JOBS: Resource = CRON_JOB_ROW;
 
 const CRON_JOB_ROW: Resource = Resource {
@@ -122,7 +122,7 @@ const CRON_JOB_ROW: Resource = Resource {
 pub static CRON_JOBS_V1BETA1: Resource =
     Resource { version: "v1beta1", schema: &schema::batch::CRON_JOB_V1BETA1, ..CRON_JOB_ROW };
 
-/// Autoscalers; they are stored only.
+/// HorizontalPodAutoscalers.
 pub static HORIZONTAL_POD_AUTOSCALERS: Resource = AUTOSCALER_ROW;
 
 const AUTOSCALER_ROW: Resource = Resource {
@@ -139,6 +139,6 @@ const AUTOSCALER_ROW: Resource = Resource {
     ..NAMESPACED
 };
 
-/// Autoscalers in the first version.
+/// HorizontalPodAutoscalers in `autoscaling/v1`.
 pub static HORIZONTAL_POD_AUTOSCALERS_V1: Resource =
     Resource { version: "v1", schema: &schema::autoscaling::HORIZONTAL_POD_AUTOSCALER_V1, ..AUTOSCALER_ROW };

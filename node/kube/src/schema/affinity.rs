@@ -1,4 +1,4 @@
-//! Where pods would rather be, or must be: on nodes with some labels, and beside or apart from other pods.
+//! Node affinity, pod affinity and anti-affinity, and topology spread.
 
 use super::meta::LABEL_SELECTOR;
 use super::{Check, Field, Ty, TypeSchema};

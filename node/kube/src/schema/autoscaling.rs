@@ -1,4 +1,4 @@
-//! Autoscalers, in both versions. They are stored in the second one.
+//! HorizontalPodAutoscalers in v1 and v2. They are stored as v2.
 
 use super::meta::{LABEL_SELECTOR, OBJECT_META};
 use super::status::{HORIZONTAL_POD_AUTOSCALER_STATUS, HORIZONTAL_POD_AUTOSCALER_STATUS_V1};
@@ -147,7 +147,7 @@ pub static SCALING_POLICY: TypeSchema = TypeSchema {
     ],
 };
 
-/// An autoscaler in the first version, which knows the processor alone.
+/// A v1 autoscaler, which supports only CPU.
 pub static HORIZONTAL_POD_AUTOSCALER_V1: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v1.HorizontalPodAutoscaler",
     fields: &[

@@ -1,5 +1,4 @@
-//! Jobs and CronJobs. What of a Job depends on other fields of it is filled in by `defaults`, since the Jobs that a CronJob
-//! makes have no defaults before they are made.
+//! Jobs and CronJobs. `defaults` fills in a Job's cross-field defaults, since a CronJob's template does not get them.
 
 use super::meta::{LABEL_SELECTOR, OBJECT_META};
 use super::pod::POD_TEMPLATE_SPEC;

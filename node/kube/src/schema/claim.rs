@@ -1,4 +1,4 @@
-//! Claims of volumes, and the classes that volumes come in.
+//! PersistentVolumeClaims and StorageClasses.
 
 use super::meta::{LABEL_SELECTOR, OBJECT_META};
 use super::status::PERSISTENT_VOLUME_CLAIM_STATUS;

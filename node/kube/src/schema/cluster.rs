@@ -19,7 +19,7 @@ pub static NAMESPACE_SPEC: TypeSchema = TypeSchema {
     fields: &[Field::new("finalizers", 1, Ty::List(&Ty::Str)).default("[\"kubernetes\"]")],
 };
 
-/// A node, as far as people decide about it.
+/// A Node's user-settable fields.
 pub static NODE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.Node",
     fields: &[

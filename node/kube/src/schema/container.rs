@@ -1,4 +1,4 @@
-//! Containers: what they run, what they see, what they may take, and how they are looked at.
+//! Containers: commands, environment, resources and probes.
 
 use super::security::SECURITY_CONTEXT;
 use super::volume::VOLUME_MOUNT;
@@ -45,7 +45,7 @@ pub static CONTAINER: TypeSchema = TypeSchema {
     ],
 };
 
-/// Whether a container is restarted for more or less of a resource. What one has does not change while it runs.
+/// A container's resize policy. Resources never change while it runs.
 pub static CONTAINER_RESIZE_POLICY: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ContainerResizePolicy",
     fields: &[Field::new("resourceName", 1, Ty::Str).required(), Field::new("restartPolicy", 2, Ty::Str).required()],

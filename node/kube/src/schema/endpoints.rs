@@ -1,4 +1,4 @@
-//! Endpoints in both forms, service accounts, and Leases: what controllers and clients keep beside Services and pods.
+//! Endpoints, EndpointSlices, ServiceAccounts and Leases.
 
 use super::event::OBJECT_REFERENCE;
 use super::meta::OBJECT_META;

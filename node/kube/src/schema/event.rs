@@ -1,4 +1,4 @@
-//! Events, as the core group and as their own group show them. Whoever tells one may leave out what it likes.
+//! Events in the core group and `events.k8s.io`. Their fields are optional.
 
 use super::meta::OBJECT_META;
 use super::{Field, Ty, TypeSchema};

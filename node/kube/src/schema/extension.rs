@@ -1,14 +1,14 @@
-//! Whom Kubernetes asks besides itself: webhooks that judge or change what is written, and servers of other API groups.
+//! Admission webhooks and APIServices.
 
 use super::meta::{LABEL_SELECTOR, OBJECT_META};
 use super::{Check, Field, Ty, TypeSchema};
 
 const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 
-/// What the elements of two lists are.
+/// The element types of two lists.
 static EACH_RULE: Ty = Ty::Object(&RULE);
 static EACH_CONDITION: Ty = Ty::Object(&MATCH_CONDITION);
-/// What both kinds of webhooks have.
+/// Fields common to both webhook types.
 const NAME: Field = Field::new("name", 1, Ty::Str).required().check(Check::DnsSubdomain);
 const CLIENT: Field = Field::new("clientConfig", 2, Ty::Object(&CLIENT_CONFIG)).required();
 const RULES: Field = Field::new("rules", 3, Ty::List(&EACH_RULE));
@@ -32,7 +32,7 @@ const fn conditions(tag: u32) -> Field {
     Field::new("matchConditions", tag, Ty::List(&EACH_CONDITION)).keyed(&["name"])
 }
 
-/// Webhooks that say yes or no to writes.
+/// Validating admission webhooks.
 pub static VALIDATING_WEBHOOK_CONFIGURATION: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.ValidatingWebhookConfiguration",
     fields: &[
@@ -41,7 +41,7 @@ pub static VALIDATING_WEBHOOK_CONFIGURATION: TypeSchema = TypeSchema {
     ],
 };
 
-/// Webhooks that change what is written.
+/// Mutating admission webhooks.
 pub static MUTATING_WEBHOOK_CONFIGURATION: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.MutatingWebhookConfiguration",
     fields: &[

@@ -2,7 +2,7 @@
 
 use super::{Check, Field, Ty, TypeSchema};
 
-/// An object's metadata. What the system keeps is accepted and dropped.
+/// Object metadata. System-set fields are accepted and dropped.
 pub static OBJECT_META: TypeSchema = TypeSchema {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta",
     fields: &[

@@ -1,4 +1,4 @@
-//! What nodes and pods use now: measured when somebody asks, and never stored.
+//! Node and pod metrics: measured on request and never stored.
 
 use super::meta::OBJECT_META;
 use super::{Field, Ty, TypeSchema};

@@ -1,4 +1,4 @@
-//! Volumes that outlive their pods, as administrators and drivers write them. Claims of them live in `claim`.
+//! PersistentVolumes and CSI types. Claims are in `claim`.
 
 use super::affinity::NODE_SELECTOR;
 use super::event::OBJECT_REFERENCE;
@@ -9,7 +9,7 @@ use super::{Check, Field, Ty, TypeSchema};
 
 const ACCESS_MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 const FIXED_SOURCE: &str = "spec.persistentvolumesource is immutable after creation";
-/// What a reference to a Secret holds.
+/// The type of a Secret reference.
 static SECRET: Ty = Ty::Object(&SECRET_REFERENCE);
 
 /// A volume.

@@ -1,4 +1,4 @@
-//! Pods and what they are made from: the pod's own fields. Those of its containers live in `container`.
+//! Pods and pod templates. Container fields are in `container`.
 
 use super::affinity::{AFFINITY, TOPOLOGY_SPREAD_CONSTRAINT};
 use super::container::{CONTAINER, EPHEMERAL_CONTAINER};
@@ -23,7 +23,7 @@ pub static POD: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a workload makes its pods from.
+/// Validates a workload's pod template.
 pub static POD_TEMPLATE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PodTemplateSpec",
     fields: &[
@@ -126,7 +126,7 @@ mod tests {
     use super::super::{Support, affinity, container, security, volume};
     use super::*;
 
-    /// The lines below a heading: field and word.
+    /// The rows below a heading: field and support level.
     fn documented(heading: &str) -> Vec<(String, String)> {
         let text = include_str!("../../../../docs/pod-fields.md");
         let section = text.split("\n## ").find(|section| section.lines().next() == Some(heading)).unwrap_or_default();

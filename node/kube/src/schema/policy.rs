@@ -1,4 +1,4 @@
-//! What administrators set limits with: disruption budgets, quotas, ranges and priorities.
+//! PodDisruptionBudgets, ResourceQuotas, LimitRanges and PriorityClasses.
 
 use super::meta::{LABEL_SELECTOR, OBJECT_META};
 use super::status::{POD_DISRUPTION_BUDGET_STATUS, RESOURCE_QUOTA_STATUS};

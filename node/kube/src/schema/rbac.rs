@@ -1,4 +1,4 @@
-//! Roles and who has them.
+//! Roles and role bindings.
 
 use super::meta::{LABEL_SELECTOR, OBJECT_META};
 use super::{Check, Field, Ty, TypeSchema};

@@ -1,5 +1,4 @@
-//! Questions about who may do what and who somebody is, requests for tokens, and evictions: what is posted and answered,
-//! and never stored.
+//! Reviews, token requests and evictions, which are never stored.
 
 use super::meta::{DELETE_OPTIONS, OBJECT_META};
 use super::{Field, Ty, TypeSchema};

@@ -1,4 +1,4 @@
-//! Secrets. What becomes of `stringData` lives in `defaults`.
+//! Secrets. `defaults` handles `stringData`.
 
 use super::meta::OBJECT_META;
 use super::{Check, Field, Ty, TypeSchema};

@@ -86,10 +86,10 @@ mod tests {
     use super::super::networking::NETWORK_POLICY;
     use super::*;
 
-    /// What the document describes as one field.
+    /// Types that the document describes as one field.
     const WHOLE: [&str; 3] = ["LabelSelector", "ObjectReference", "EndpointHints"];
 
-    /// The paths of all that an author may say.
+    /// The paths of all user-settable fields.
     fn paths(of: &'static TypeSchema, path: &str, found: &mut BTreeSet<String>) {
         for field in of.fields.iter().filter(|field| !matches!(field.name, "metadata" | "status")) {
             let (inner, list) = match field.ty {

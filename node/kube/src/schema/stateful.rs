@@ -74,7 +74,7 @@ pub static STATEFUL_SET_ORDINALS: TypeSchema = TypeSchema {
     fields: &[Field::new("start", 1, Ty::Int32).check(FROM_ZERO)],
 };
 
-/// What a StatefulSet makes its pods' claims from: a claim that says its type within another object.
+/// A volume claim template: an embedded claim with its own kind and apiVersion.
 pub static CLAIM_TEMPLATE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PersistentVolumeClaim",
     fields: &[

@@ -1,4 +1,4 @@
-//! What is reported of workloads and of what is only stored. Controllers write it through `/status`, and nobody in any other way.
+//! Status types, writable only through `/status`.
 
 use super::{Field, Ty, TypeSchema};
 
@@ -93,7 +93,7 @@ pub static DAEMON_SET_STATUS: TypeSchema = TypeSchema {
 pub static DAEMON_SET_CONDITION: TypeSchema =
     TypeSchema { name: "io.k8s.api.apps.v1.DaemonSetCondition", fields: CONDITION };
 
-/// What most conditions say.
+/// The fields common to most conditions.
 const CONDITION: &[Field] = &[
     Field::new("type", 1, Ty::Str),
     Field::new("status", 2, Ty::Str),

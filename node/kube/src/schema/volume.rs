@@ -1,4 +1,4 @@
-//! Volumes of a pod: where they come from, and where containers see them.
+//! Pod volumes and volume mounts.
 
 use super::container::RESOURCE_FIELD_SELECTOR;
 use super::persistent::NFS;
@@ -9,11 +9,11 @@ const HOST_PATH_TYPES: &[&str] =
 
 const PROPAGATIONS: &[&str] = &["Bidirectional", "HostToContainer", "None"];
 
-/// What the elements of such a list are.
+/// The element type of these lists.
 static KEY: Ty = Ty::Object(&KEY_TO_PATH);
 /// Which keys become files; empty: all.
 const KEYS: Field = Field::new("items", 2, Ty::List(&KEY));
-/// Whether the pod does without the source.
+/// Whether the source is optional.
 const OPTIONAL: Field = Field::new("optional", 4, Ty::Bool).explicit();
 /// The name of the source.
 const SOURCE_NAME: Field = Field::new("name", 1, Ty::Str).within(1).required();

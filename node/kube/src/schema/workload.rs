@@ -72,7 +72,7 @@ pub static REPLICA_SET_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// A ReplicationController: what there was before ReplicaSets.
+/// A ReplicationController, the predecessor of ReplicaSet.
 pub static REPLICATION_CONTROLLER: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ReplicationController",
     fields: &[

@@ -37,7 +37,7 @@ fn containers(cron: &Value) -> &Value {
     &cron["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"]
 }
 
-/// What a Job does, in a word.
+/// A Job's status column.
 fn status(job: &Value) -> &'static str {
     let holds = |kind: &str| {
         let mut conditions = elements(&job["status"]["conditions"]);
@@ -52,7 +52,7 @@ fn status(job: &Value) -> &'static str {
     match words.into_iter().find(|(kind, _)| holds(kind)) {
         Some((_, word)) => word,
         None if job["metadata"]["deletionTimestamp"].is_string() => "Terminating",
-        // A Job that says of itself that nothing runs it does not run.
+        // A condition may report that no controller runs the Job.
         None if elements(&job["status"]["conditions"]).any(|condition| condition["reason"] == "NotImplemented") => {
             "Unsupported"
         }

@@ -75,7 +75,7 @@ pub(super) const EVENT: &[Column] = &[
     Column { wide: true, ..NAME },
 ];
 
-/// Newer clients say when by other fields.
+/// Newer clients use other timestamp fields.
 fn first_seen(event: &Value) -> &Value {
     if event["firstTimestamp"].is_string() { &event["firstTimestamp"] } else { &event["eventTime"] }
 }

@@ -1,4 +1,4 @@
-//! The cells of volumes, their drivers, webhooks and servers of other groups.
+//! The cells of PersistentVolumes, CSI drivers, webhooks and APIServices.
 
 use serde_json::Value;
 

@@ -61,7 +61,7 @@ pub(super) const INGRESS_CLASS: &[Column] = &[
 pub(super) const NETWORK_POLICY: &[Column] =
     &[NAME, Column::text("Pod-Selector", |policy, _| labels(&policy["spec"]["podSelector"]["matchLabels"])), AGE];
 
-/// Some of many, and how many more there are.
+/// The first few values and a count of the rest.
 fn some_of(values: &[String], none: &str) -> Value {
     let shown = values.iter().take(SHOWN).cloned().collect::<Vec<_>>().join(",");
     match values.len() {

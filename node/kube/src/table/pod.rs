@@ -1,4 +1,4 @@
-//! The cells of pods. What the status column says follows from the containers, as in Kubernetes' printer.
+//! The cells of pods. The status column is derived from the containers, as in Kubernetes' printer.
 
 use serde_json::Value;
 
@@ -50,7 +50,7 @@ fn restarts(pod: &Value, cells: &Cells) -> Value {
     }
 }
 
-/// What a pod does, in a word.
+/// A pod's status column.
 pub(super) fn status(pod: &Value) -> String {
     let status = &pod["status"];
     let mut word = text_of(&status["phase"]).unwrap_or("Unknown").to_owned();
@@ -64,7 +64,7 @@ pub(super) fn status(pod: &Value) -> String {
     let init = initializing(pod);
     let mut running = false;
     let containers: Vec<&Value> = elements(&status["containerStatuses"]).collect();
-    // The first container that has something to say decides, as it comes last in this order.
+    // Iterate in reverse, so that the first container with a reason wins.
     for container in containers.iter().rev().filter(|_| init.is_none()) {
         let state = &container["state"];
         if let Some(reason) = text_of(&state["waiting"]["reason"]) {
@@ -87,7 +87,7 @@ pub(super) fn status(pod: &Value) -> String {
     word
 }
 
-/// What the first init container that is not done says; `None`: they are, or there are none.
+/// The status of the first unfinished init container, if any.
 fn initializing(pod: &Value) -> Option<String> {
     let initialized = |condition: &Value| condition["type"] == "Initialized" && condition["status"] == "True";
     if elements(&pod["status"]["conditions"]).any(initialized) {

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{AGE, Cells, Column, NAME, count, elements, text_or};
 
-/// What kubectl shows of an amount that was not measured.
+/// The placeholder for a missing metric.
 const UNKNOWN: &str = "<unknown>";
 
 pub(super) const AUTOSCALER: &[Column] = &[
@@ -118,7 +118,7 @@ pub(super) const BINDING: &[Column] = &[
     Column::text("ServiceAccounts", |binding, _| subjects(binding, "ServiceAccount")).wide(),
 ];
 
-/// What is measured, and what it should be.
+/// Current and target metric values.
 fn targets(object: &Value, _: &Cells) -> Value {
     let spec = &object["spec"];
     let target = |metric: &Value| {
@@ -153,7 +153,7 @@ fn targets(object: &Value, _: &Cells) -> Value {
     }
 }
 
-/// How much of what a metric is about the pods use, if that is known.
+/// A metric's current value, if known.
 fn used(object: &Value, metric: &Value) -> Option<String> {
     let field = match metric["type"].as_str()? {
         "Resource" => "resource",
@@ -177,7 +177,7 @@ fn limit(value: &Value) -> Value {
     }
 }
 
-/// What is used of a quota and what it allows, of requests and counts or of limits.
+/// A quota's used and hard values, either for requests and counts or for limits.
 fn hard(quota: &Value, limits: bool) -> Value {
     let hard = quota["spec"]["hard"].as_object().into_iter().flatten();
     let of_kind = hard.filter(|(resource, _)| resource.starts_with("limits.") == limits);

@@ -1,4 +1,4 @@
-//! Jobs and CronJobs: what their pods, indexes and schedules must fulfil together.
+//! Validation of Jobs and CronJobs: pods, indexes and schedules.
 
 use serde_json::{Map, Value};
 
@@ -6,7 +6,7 @@ use super::{elements, is_empty, metadata, pod, workload};
 use crate::selector::LabelSelector;
 use crate::status::Problem;
 
-/// The fields of a Job that stay what they were.
+/// A Job's immutable fields.
 const FIXED: [&str; 6] =
     ["selector", "completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"];
 /// The longest name of a CronJob: its Jobs' names are eleven characters longer.
@@ -62,12 +62,12 @@ pub(super) fn cron_job(object: &Value, problems: &mut Vec<Problem>) {
     job_spec(job, "spec.jobTemplate.spec", problems);
 }
 
-/// What a Job's pods are made from and how they are counted stays, since it has pods.
+/// A Job's template and completion settings are immutable, since it has pods.
 pub(super) fn job_change(old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
     let spec_of = |object: &Map<String, Value>| object.get("spec").cloned().unwrap_or_default();
     let (old, new) = (spec_of(old), spec_of(new));
     let why = "field is immutable";
-    // An indexed Job may be stretched, if as many run as are asked for.
+    // An indexed Job can be resized if parallelism equals completions.
     let stretched = new["completionMode"] == "Indexed" && new["completions"] == new["parallelism"];
     if old["completions"] != new["completions"] && !stretched {
         problems.push(Problem::invalid("spec.completions", &new["completions"], why));
@@ -145,7 +145,7 @@ fn failure_rule(rule: &Value, path: &str, problems: &mut Vec<Problem>) {
     }
 }
 
-/// What is wrong with a schedule: five fields of numbers, ranges and steps, or a word for one.
+/// Validates a schedule: five fields of numbers, ranges and steps, or a macro.
 fn schedule_fault(text: &str) -> Option<String> {
     if text.starts_with("TZ=") || text.starts_with("CRON_TZ=") {
         return Some("cannot use TZ or CRON_TZ in schedule, use timeZone field instead".to_owned());

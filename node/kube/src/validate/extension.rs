@@ -1,11 +1,11 @@
-//! Volumes, webhooks and servers of other groups: what Kubernetes demands of them.
+//! Validation of PersistentVolumes, webhooks and APIServices.
 
 use serde_json::Value;
 
 use super::{elements, is_empty};
 use crate::status::Problem;
 
-/// Where a volume can be; each has exactly one.
+/// The volume sources; exactly one must be set.
 const SOURCES: [&str; 22] = [
     "awsElasticBlockStore",
     "azureDisk",

@@ -1,4 +1,4 @@
-//! Names, annotations, owners: what every object's metadata must fulfil.
+//! Validation of metadata: names, annotations and owners.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use crate::check;
 use crate::resource::Resource;
 use crate::status::Problem;
 
-/// The annotation that says what happens to a workload's pods when nodes are lost.
+/// The partition policy annotation.
 pub(crate) const PARTITION_ANNOTATION: &str = "skein.dev/partition";
 /// The most bytes that all annotations of an object may have together.
 const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
@@ -27,7 +27,7 @@ pub(super) fn check(resource: &Resource, object: &Value, problems: &mut Vec<Prob
     }
 }
 
-/// The annotations of an object or of a template, by their size.
+/// Checks the total size of annotations.
 pub(super) fn annotations(metadata: &Value, path: &str, problems: &mut Vec<Problem>) {
     let annotations = metadata["annotations"].as_object().into_iter().flatten();
     let bytes: usize = annotations.map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum();
@@ -62,7 +62,7 @@ fn name_fault(resource: &Resource, name: &str) -> Option<String> {
     }
 }
 
-/// Roles may be called by anything that can be a part of a path, and is ASCII.
+/// A role name can be any ASCII path segment.
 fn segment_fault(name: &str) -> Option<String> {
     if matches!(name, "." | "..") {
         return Some(format!("may not be '{name}'"));

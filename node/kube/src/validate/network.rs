@@ -60,7 +60,7 @@ fn at_most(list: &Value, limit: usize, path: &str, problems: &mut Vec<Problem>) 
     }
 }
 
-/// Several ports are told apart by their names.
+/// Multiple ports need distinct names.
 fn port_names(ports: &Value, path: &str, required: bool, problems: &mut Vec<Problem>) {
     let mut names = BTreeSet::new();
     let several = ports.as_array().is_some_and(|ports| ports.len() > 1);
@@ -74,7 +74,7 @@ fn port_names(ports: &Value, path: &str, required: bool, problems: &mut Vec<Prob
     }
 }
 
-/// An address that means the same to all who read it.
+/// An address must mean the same on every host.
 fn reachable(address: &Value, path: &str, problems: &mut Vec<Problem>) {
     let Some(parsed) = address.as_str().and_then(|text| text.parse::<IpAddr>().ok()) else { return };
     let link_local = match parsed {

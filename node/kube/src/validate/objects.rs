@@ -1,4 +1,4 @@
-//! ConfigMaps, Secrets, events and claims of volumes.
+//! Validation of ConfigMaps, Secrets, events and volume claims.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -10,7 +10,7 @@ use crate::status::Problem;
 /// The most bytes that a ConfigMap may hold.
 const MAX_CONFIG_BYTES: usize = 1024 * 1024;
 
-/// An event is in the namespace of what it is about.
+/// An event must be in its involved object's namespace.
 pub(super) fn event(object: &Value, problems: &mut Vec<Problem>) {
     let own = object["metadata"]["namespace"].as_str().unwrap_or_default();
     for field in ["involvedObject", "regarding"] {
@@ -34,7 +34,7 @@ pub(super) fn config_map(object: &Value, problems: &mut Vec<Problem>) {
     }
 }
 
-/// What a Secret of a type must hold: each key, or one of those of `kubernetes.io/basic-auth`.
+/// The required keys per Secret type. `kubernetes.io/basic-auth` needs only one of its keys.
 const SECRET_KEYS: [(&str, &[&str]); 5] = [
     ("kubernetes.io/dockercfg", &[".dockercfg"]),
     ("kubernetes.io/dockerconfigjson", &[".dockerconfigjson"]),
@@ -76,7 +76,7 @@ pub(super) fn secret(object: &Value, problems: &mut Vec<Problem>) {
     }
 }
 
-/// What was declared immutable stays, and stays immutable.
+/// An immutable object cannot change or become mutable.
 pub(super) fn declared_immutable(old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
     if old.get("immutable") != Some(&true.into()) {
         return;
@@ -109,7 +109,7 @@ pub(super) fn claim(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
     }
 }
 
-/// What was claimed stays; only more of it may be asked for.
+/// A claim is immutable, except that it may grow.
 pub(super) fn claim_change(old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
     let fixed = |object: &Map<String, Value>| {
         let mut spec = object.get("spec").cloned().unwrap_or_default();

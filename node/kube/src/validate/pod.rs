@@ -1,4 +1,4 @@
-//! Pods: what their containers, probes and tolerations must fulfil together.
+//! Cross-field validation of pods: containers, probes and tolerations.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ pub(super) use change::change;
 
 const SOURCES: &str = "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`";
 
-/// The most servers that a pod may ask for names, and the most endings that it may complete short names with.
+/// Maximum nameservers and search domains per pod.
 const MAX_NAME_SERVERS: usize = 3;
 const MAX_SEARCHES: usize = 32;
 /// The most readiness gates of a pod.
@@ -45,7 +45,7 @@ pub(super) fn spec(spec: &Value, claims: &Value, path: &str, problems: &mut Vec<
         problems.push(Problem::forbidden(format!("{path}.ephemeralContainers"), why));
     }
     for (container, here) in all_containers(spec, path) {
-        // Init containers run one at a time and before the others, so that they keep no port from them. Sidecars do.
+        // Init containers run one at a time before the others, so their ports cannot conflict. Sidecars' ports can.
         let (mut own, is_init) = (BTreeSet::new(), here.contains("initContainers") && !is_sidecar(container));
         ports(container, &here, host_network, if is_init { &mut own } else { &mut host_ports }, problems);
         environment(container, &here, problems);
@@ -71,7 +71,7 @@ pub(super) fn spec(spec: &Value, claims: &Value, path: &str, problems: &mut Vec<
     }
 }
 
-/// The init containers, the others, and those that were added to a pod that runs, each with its path.
+/// Init, regular and ephemeral containers, each with its path.
 fn all_containers<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String)> {
     let lists = ["initContainers", "containers", "ephemeralContainers"].into_iter();
     let of = |name: &'static str| {
@@ -111,7 +111,7 @@ fn restart_policies(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
     }
 }
 
-/// Init containers other than sidecars end before anything could look at them. All share the others' names.
+/// Init containers other than sidecars cannot have probes. Names must be unique across all containers.
 fn init_containers(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
     let names: BTreeSet<&str> = list(&spec["containers"]).filter_map(|container| text(&container["name"])).collect();
     for (i, container) in list(&spec["initContainers"]).enumerate() {
@@ -128,7 +128,7 @@ fn init_containers(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
     }
 }
 
-/// Whom a pod asks for names, and how.
+/// Validates `dnsConfig`.
 fn names(config: &Value, path: &str, problems: &mut Vec<Problem>) {
     for (field, limit, what) in
         [("nameservers", MAX_NAME_SERVERS, "nameservers"), ("searches", MAX_SEARCHES, "search paths")]
@@ -140,7 +140,7 @@ fn names(config: &Value, path: &str, problems: &mut Vec<Problem>) {
     }
     for (i, search) in list(&config["searches"]).enumerate() {
         let whole = search.as_str().unwrap_or_default();
-        // The root alone may be meant, and names of other systems have `_`.
+        // The root domain and underscores are allowed.
         let plain = whole.strip_suffix('.').unwrap_or(whole).replace('_', "x");
         if let Some(why) = check::dns_subdomain(&plain).filter(|_| whole != ".") {
             problems.push(Problem::invalid(format!("{path}.searches[{i}]"), search, &why));
@@ -230,7 +230,7 @@ fn probes(container: &Value, path: &str, problems: &mut Vec<Problem>) {
             let why = "must not be set for readinessProbes";
             problems.push(Problem::invalid(format!("{here}.terminationGracePeriodSeconds"), grace, why));
         }
-        // One success is enough to go on living; several in a row are only asked for by readiness.
+        // Only readiness probes may require more than one success.
         if name != "readinessProbe" && threshold.as_i64().is_some_and(|successes| successes > 1) {
             problems.push(Problem::invalid(format!("{here}.successThreshold"), threshold, "must be 1"));
         }
@@ -263,7 +263,7 @@ fn hooks(container: &Value, spec: &Value, path: &str, problems: &mut Vec<Problem
     }
 }
 
-/// What cannot be had together.
+/// Rejects contradictory security settings.
 fn powers(context: &Value, path: &str, problems: &mut Vec<Problem>) {
     if context["allowPrivilegeEscalation"] != false {
         return;

@@ -11,7 +11,7 @@ use crate::status::Problem;
 
 /// The highest priority that is not the system's own.
 const MAX_PRIORITY: i64 = 1_000_000_000;
-/// Where each type of metric says what it is about.
+/// The source field of each metric type.
 const SOURCES: [(&str, &str); 5] = [
     ("ContainerResource", "containerResource"),
     ("External", "external"),
@@ -144,7 +144,7 @@ pub(super) fn limit_range(object: &Value, problems: &mut Vec<Problem>) {
     }
 }
 
-/// What one field of a range has must not be more than what another has.
+/// Checks that one field of a range does not exceed another.
 fn ordered(item: &Value, less: &str, more: &str, path: &str, problems: &mut Vec<Problem>) {
     let amount = |field: &str, resource: &str| item[field][resource].as_str()?.parse::<Quantity>().ok();
     for (resource, value) in item[less].as_object().into_iter().flatten() {

@@ -1,4 +1,4 @@
-//! Roles and who has them.
+//! Validation of roles and role bindings.
 
 use serde_json::Value;
 
@@ -34,7 +34,7 @@ pub(super) fn role(object: &Value, namespaced: bool, problems: &mut Vec<Problem>
     }
 }
 
-/// A binding in a namespace, or in the cluster: there an account has no namespace to be looked for in but its own.
+/// Validates a binding. In a ClusterRoleBinding, a service account needs an explicit namespace.
 pub(super) fn binding(object: &Value, namespaced: bool, problems: &mut Vec<Problem>) {
     let kinds: &[&str] = if namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
     let kind = &object["roleRef"]["kind"];

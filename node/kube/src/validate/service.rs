@@ -1,4 +1,4 @@
-//! Services: what each type must and may have.
+//! Validation of Services by type.
 
 use std::collections::BTreeSet;
 
@@ -12,25 +12,25 @@ use crate::status::{Fault, Problem};
 
 /// The annotation with the name by which machines outside of the cluster find a Service, as `NAME.local`.
 pub const LAN_NAME_ANNOTATION: &str = "skein.dev/lan-name";
-/// The annotation with further names of a Service in its namespace, parted by commas.
+/// The annotation with a Service's comma-separated aliases in its namespace.
 const NAMES_ANNOTATION: &str = "skein.dev/names";
 /// The annotation of a Service that passes every port.
 const ALL_PORTS_ANNOTATION: &str = "skein.dev/all-ports";
 /// The most addresses: one of each family.
 const MAX_ADDRESSES: usize = 2;
-/// The most further names.
+/// Maximum number of aliases.
 const MAX_NAMES: usize = 32;
-/// The longest further name, in bytes: a namespace and the cluster's domain come behind it.
+/// The longest alias in bytes, leaving room for the namespace and cluster domain.
 const MAX_NAME_BYTES: usize = 170;
 
-/// What is wrong with a Service.
+/// Validates a Service.
 pub(super) fn service(object: &Value, problems: &mut Vec<Problem>) {
     let spec = &object["spec"];
     let kind = spec["type"].as_str().unwrap_or("ClusterIP");
     if kind == "ExternalName" {
         outside(spec, problems);
     } else {
-        // The nodes' own addresses take no port that is not named.
+        // Node addresses forward only listed ports.
         let passes_all = kind == "ClusterIP" && object["metadata"]["annotations"][ALL_PORTS_ANNOTATION] == "true";
         if is_empty(&spec["ports"]) && spec["clusterIP"] != "None" && !passes_all {
             problems.push(Problem::required("spec.ports", ""));
@@ -42,7 +42,7 @@ pub(super) fn service(object: &Value, problems: &mut Vec<Problem>) {
     annotations(&object["metadata"]["annotations"], kind, problems);
 }
 
-/// What Kubernetes has no field for.
+/// Validates skein's own annotations.
 fn annotations(annotations: &Value, kind: &str, problems: &mut Vec<Problem>) {
     let field = |annotation: &str| format!("metadata.annotations[{annotation}]");
     let name = &annotations[LAN_NAME_ANNOTATION];
@@ -74,8 +74,7 @@ fn annotations(annotations: &Value, kind: &str, problems: &mut Vec<Problem>) {
     }
 }
 
-/// Whether a Service can be called so beside its own name: what finds it may have been written for something that takes more names than
-/// Kubernetes.
+/// Whether a name is a valid alias. Clients written for other systems may use names that Kubernetes rejects.
 fn is_further_name(name: &str) -> bool {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len()) && label.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
@@ -83,8 +82,7 @@ fn is_further_name(name: &str) -> bool {
     name.len() <= MAX_NAME_BYTES && name.split('.').all(is_label)
 }
 
-/// What is wrong with a Service that takes the place of another one. What was wrong with that one, since an earlier release took it, stays as
-/// it is until somebody changes it.
+/// Validates a Service update. Errors that an earlier release accepted are tolerated until the field changes.
 pub(super) fn change(
     old: &Map<String, Value>,
     new: &Map<String, Value>,
@@ -103,10 +101,10 @@ pub(super) fn change(
     }
 }
 
-/// Another name for something outside of the cluster.
+/// Validates an ExternalName Service.
 fn outside(spec: &Value, problems: &mut Vec<Problem>) {
     let name = spec["externalName"].as_str().unwrap_or_default();
-    // A dot at its end says that it is the whole of a name.
+    // A trailing dot marks a fully qualified name.
     let whole = name.strip_suffix('.').unwrap_or(name);
     if whole.is_empty() {
         problems.push(Problem::required("spec.externalName", ""));
@@ -118,7 +116,7 @@ fn outside(spec: &Value, problems: &mut Vec<Problem>) {
     }
 }
 
-/// The address stands in a field of its own and in a list.
+/// Validates `clusterIP` and `clusterIPs`.
 fn addresses(spec: &Value, kind: &str, problems: &mut Vec<Problem>) {
     let (one, all) = (spec["clusterIP"].as_str().unwrap_or_default(), &spec["clusterIPs"]);
     let count = elements(all).count();

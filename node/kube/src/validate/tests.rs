@@ -21,7 +21,7 @@ fn ready(resource: &Resource, mut object: Value) -> Map<String, Value> {
     fields.clone()
 }
 
-/// Fields and messages of what is wrong.
+/// The fields and messages of validation errors.
 fn wrong(resource: &Resource, object: Value) -> Vec<String> {
     create(resource, &ready(resource, object)).iter().map(|p| format!("{}: {}", p.field, p.message)).collect()
 }
@@ -432,7 +432,7 @@ fn what_may_not_change_may_not_change() {
     assert!(changed(&resource::SECRETS, secret("a"), secret("b")).contains("type: Invalid value"));
 }
 
-/// Sets a value, making the way to it.
+/// Sets a value, creating missing parents.
 fn set(object: &mut Value, pointer: &str, value: Value) {
     let mut at = object;
     for step in pointer.split('/').skip(1) {

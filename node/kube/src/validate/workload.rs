@@ -52,7 +52,7 @@ pub(super) fn stateful_set(object: &Value, problems: &mut Vec<Problem>) {
     }
 }
 
-/// What a StatefulSet's pods and claims are called by stays.
+/// The fields that name a StatefulSet's pods and claims are immutable.
 pub(super) fn stateful_set_change(old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
     const MAY_CHANGE: [&str; 7] = [
         "replicas",
@@ -76,7 +76,7 @@ pub(super) fn stateful_set_change(old: &Map<String, Value>, new: &Map<String, Va
     }
 }
 
-/// Warns of what a DaemonSet's pods require of other pods.
+/// Warns of required inter-pod constraints on a DaemonSet.
 fn unscheduled(pod: &Value, problems: &mut Vec<Problem>) {
     let why = "each node starts its pod of a DaemonSet by itself, whatever other pods there are";
     for kind in ["podAffinity", "podAntiAffinity"] {
@@ -118,7 +118,7 @@ fn workload(object: &Value, problems: &mut Vec<Problem>) {
     pods(object, problems);
 }
 
-/// What a workload makes its pods from.
+/// Validates a workload's pod template.
 fn pods(object: &Value, problems: &mut Vec<Problem>) {
     let (spec, template) = (&object["spec"], &object["spec"]["template"]);
     metadata::partition_policy(&object["metadata"], "metadata", problems);

@@ -36,7 +36,7 @@ fn fields(mut bytes: &[u8]) -> Vec<(u64, Vec<u8>)> {
     found
 }
 
-/// The contents of one field, by its way through messages.
+/// The contents of the field at a tag path.
 fn at(bytes: &[u8], path: &[u64]) -> Vec<Vec<u8>> {
     let Some((tag, rest)) = path.split_first() else { return vec![bytes.to_vec()] };
     fields(bytes).iter().filter(|(found, _)| found == tag).flat_map(|(_, content)| at(content, rest)).collect()

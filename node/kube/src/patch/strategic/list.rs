@@ -1,7 +1,6 @@
-//! Lists in a strategic merge patch: which element a change is about, and in which order the merged elements stand.
-//! What a change does to an element lives one level up.
+//! Lists in a strategic merge patch: matching and ordering elements. The parent module merges each element.
 //!
-//! Elements are found by an index, so that a patch with very many of them costs what its length says.
+//! Elements are indexed, so the cost is proportional to the patch's length.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +10,7 @@ use super::{Directive, Inside, PATCH, StrategicError, cleaned, directive, merge_
 use crate::schema::{Field, Merge, Ty};
 use crate::status::quoted;
 
-/// Merges a list of a patch into the old one. `order` is what `$setElementOrder` says; without it the patch's own order
-/// holds, as in Kubernetes.
+/// Merges a patch's list into the old one. `order` is `$setElementOrder`, and defaults to the patch's order as in Kubernetes.
 pub(super) fn merge(
     field: Option<&'static Field>,
     old: Vec<Value>,
@@ -48,14 +46,14 @@ fn replaces_the_list(element: &Value) -> bool {
     element.as_object().is_some_and(|fields| fields.len() == 1 && fields.get(PATCH) == Some(&Value::from("replace")))
 }
 
-/// A set of plain values with more of them.
+/// The union of two sets of scalars.
 fn union(old: Vec<Value>, patch: &[Value]) -> Vec<Value> {
     let mut seen = BTreeSet::new();
     let added = patch.iter().filter(|element| !replaces_the_list(element)).cloned();
     old.into_iter().chain(added).filter(|element| seen.insert(element.to_string())).collect()
 }
 
-/// What tells an element apart from others, as text. `None`: it does not say.
+/// An element's identity as a string, if it has one.
 fn identity(strategy: Merge, element: &Value) -> Option<String> {
     match strategy {
         Merge::By(key) => element.get(key).filter(|value| !value.is_null()).map(Value::to_string),
@@ -64,7 +62,7 @@ fn identity(strategy: Merge, element: &Value) -> Option<String> {
     }
 }
 
-/// The first place of each element.
+/// The first index of each element.
 fn ranks(strategy: Merge, elements: &[Value]) -> BTreeMap<String, usize> {
     let mut ranks = BTreeMap::new();
     for (rank, element) in elements.iter().enumerate() {
@@ -110,11 +108,11 @@ struct Keyed<'a> {
     path: &'a str,
     /// The elements; `None` where one was deleted.
     elements: Vec<Option<Value>>,
-    /// By the key that patches match by. It can be that of several: a port in TCP and in UDP.
+    /// Indexed by merge key, which may be shared, as by a TCP and a UDP port.
     by_key: BTreeMap<String, Vec<usize>>,
-    /// By all keys of the list, which are that of one.
+    /// Indexed by the full key, which is unique.
     by_all_keys: BTreeMap<String, usize>,
-    /// How many elements of each key the client has in mind.
+    /// How many elements the client expects per merge key.
     wanted: BTreeMap<String, usize>,
 }
 
@@ -171,7 +169,7 @@ impl<'a> Keyed<'a> {
         Ok(self.elements.into_iter().flatten().collect())
     }
 
-    /// Which element a change is about. `None`: a new one.
+    /// The element that a change matches; `None` for a new one.
     fn find(&self, which: &str, change: &Value) -> Option<usize> {
         let same_key = self.by_key.get(which)?;
         let Some(all) = self.all_keys(change) else { return same_key.first().copied() };

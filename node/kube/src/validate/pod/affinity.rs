@@ -1,4 +1,4 @@
-//! Affinity and topology spread: what their fields must hold together.
+//! Cross-field validation of affinity and topology spread.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::validate::{is_empty, workload};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
-/// The one field of a node that can be asked for.
+/// The only selectable node field.
 const NAME: &str = "metadata.name";
 /// How many terms or constraints of one list the scheduler reads.
 const MAX_TERMS: usize = 64;
@@ -57,7 +57,7 @@ fn bound(terms: &Value, path: &str, problems: &mut Vec<Problem>) {
     }
 }
 
-/// Checks how a term or a constraint says which pods it is about.
+/// Checks the pod selector of a term or constraint.
 fn pod_selector(term: &Value, path: &str, problems: &mut Vec<Problem>) {
     for field in ["labelSelector", "namespaceSelector"] {
         workload::selector_expressions(&term[field], &format!("{path}.{field}"), problems);

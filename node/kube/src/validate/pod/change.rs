@@ -1,4 +1,4 @@
-//! What may change of a pod that exists: its images, for how long it may be active, and what else it puts up with.
+//! A pod's mutable fields: images, active deadline and added tolerations.
 
 use serde_json::{Map, Value};
 
@@ -7,12 +7,12 @@ use crate::status::Problem;
 
 /// The lists of containers whose images may change.
 const LISTS: [&str; 2] = ["containers", "initContainers"];
-/// Kubernetes' words, and what to do instead.
+/// Kubernetes' message, with a suggested alternative.
 const OTHERS: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,\
                       `spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations); change its \
                       workload's template, or delete the pod and create it anew";
 
-/// Checks a pod that is to take the place of `old`. Both have their defaults.
+/// Validates a replacement of the pod `old`. Both are defaulted.
 pub(in crate::validate) fn change(old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
     let spec_of = |pod: &Map<String, Value>| pod.get("spec").cloned().unwrap_or_default();
     let (mut old, new) = (spec_of(old), spec_of(new));

@@ -7,14 +7,14 @@ use serde_json::Value;
 use super::{list, text};
 use crate::status::Problem;
 
-/// What a volume can be, in the order in which they are looked for.
+/// The volume sources, in lookup order.
 const KINDS: [&str; 8] =
     ["emptyDir", "hostPath", "secret", "nfs", "persistentVolumeClaim", "configMap", "downwardAPI", "projected"];
 const PROJECTIONS: [&str; 4] = ["secret", "downwardAPI", "configMap", "serviceAccountToken"];
 /// How long a token may be valid, in seconds.
 const MIN_TOKEN_SECONDS: i64 = 600;
 const MAX_TOKEN_SECONDS: i64 = 1 << 32;
-/// The longest name of whom a token may be shown to, in bytes.
+/// The longest token audience, in bytes.
 const MAX_AUDIENCE_BYTES: usize = 512;
 
 /// Checks a pod's volumes. Returns their names.
@@ -83,7 +83,7 @@ pub(super) fn mounts(container: &Value, volumes: &BTreeSet<&str>, path: &str, pr
 fn one_kind(value: &Value, kinds: &[&str], path: &str, what: &str, problems: &mut Vec<Problem>) {
     let mut found = kinds.iter().filter(|kind| value.get(**kind).is_some_and(|of| !of.is_null()));
     let others = value.as_object().into_iter().flatten();
-    // What is refused by name needs no second complaint.
+    // An unsupported source has already been reported.
     let refused = others
         .into_iter()
         .any(|(field, of)| field != "name" && !kinds.contains(&field.as_str()) && !crate::validate::is_empty(of));
@@ -117,7 +117,7 @@ fn downward_files(source: &Value, path: &str, problems: &mut Vec<Problem>) {
     }
 }
 
-/// A file cannot hold what is known only once the pod runs.
+/// Fields known only at run time cannot be projected into a file.
 fn field(path: &Value, here: &str, problems: &mut Vec<Problem>) {
     const METADATA: &[&str] =
         &["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];

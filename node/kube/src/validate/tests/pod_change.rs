@@ -1,8 +1,8 @@
-//! Tests of what may change of a pod that exists.
+//! Tests of pod updates.
 
 use super::*;
 
-/// What a change of a pod is refused with.
+/// The errors of a pod update.
 fn change(pointer: &str, value: Value) -> Vec<String> {
     let env = json!([{"name": "A", "value": "b"}]);
     let container = json!({"name": "a", "image": "a:1", "imagePullPolicy": "Never", "env": env});

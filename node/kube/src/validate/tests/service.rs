@@ -1,11 +1,11 @@
-//! What Services of each type may have.
+//! Tests of Service validation by type.
 
 use serde_json::{Value, json};
 
 use super::wrong;
 use crate::resource::SERVICES;
 
-/// What is wrong with a Service that has one port and these fields.
+/// The errors of a Service with one port and these fields.
 fn service(fields: &Value) -> String {
     let mut spec = json!({"ports": [{"port": 80}]});
     spec.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());

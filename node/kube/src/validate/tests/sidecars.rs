@@ -1,4 +1,4 @@
-//! What sidecars may have, and who may be one.
+//! Tests of sidecar validation.
 
 use super::*;
 

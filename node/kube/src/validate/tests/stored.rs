@@ -1,4 +1,4 @@
-//! Tests of the kinds that Kubernetes has beside the commonest: a sound object of each, and what breaks it.
+//! Tests of the less common kinds: a valid object of each, and changes that invalidate it.
 
 use serde_json::{Value, json};
 
@@ -49,7 +49,7 @@ fn binding() -> Value {
     json!({"metadata": {"name": "a"}, "roleRef": {"kind": "Role", "name": "a"}, "subjects": [{"kind": "User", "name": "ann"}]})
 }
 
-/// Each change to a sound object gives these problems, by the beginnings of their texts.
+/// Asserts that each change to a valid object gives errors with these prefixes.
 fn breaks<const N: usize>(resource: &Resource, sound: &Value, changes: [(&str, Value, &str); N]) {
     assert_eq!(wrong(resource, sound.clone()), Vec::<String>::new(), "{}", resource.plural);
     for (pointer, value, expected) in changes {
@@ -60,7 +60,7 @@ fn breaks<const N: usize>(resource: &Resource, sound: &Value, changes: [(&str, V
     }
 }
 
-/// What a change of a sound object is refused with.
+/// The errors of an update to a valid object.
 fn change(resource: &Resource, sound: &Value, pointer: &str, value: Value) -> Vec<String> {
     let mut object = sound.clone();
     set(&mut object, pointer, value);
@@ -124,7 +124,7 @@ fn a_cron_job_has_a_schedule() {
             ),
         ],
     );
-    // What it makes Jobs from may change, other than that of a Job.
+    // Unlike a Job's template, a CronJob's is mutable.
     let found = change(&resource::CRON_JOBS, &cron_job(), "/spec/jobTemplate/spec/completions", json!(2));
     assert_eq!(found, Vec::<String>::new());
     assert_eq!(wrong(&resource::CRON_JOBS_V1BETA1, cron_job()), Vec::<String>::new());

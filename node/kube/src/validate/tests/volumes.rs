@@ -1,4 +1,4 @@
-//! Volumes, what is in them, and where containers and init containers see them.
+//! Tests of volumes and mounts.
 
 use serde_json::{Value, json};
 
