@@ -5,7 +5,7 @@ use super::{Check, Field, Ty, TypeSchema};
 
 const NODE_OPERATORS: &[&str] = &["In", "NotIn", "Exists", "DoesNotExist", "Gt", "Lt"];
 
-/// What draws a pod to nodes or keeps it from them.
+/// Kubernetes' `Affinity`.
 pub static AFFINITY: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.Affinity",
     fields: &[
@@ -15,7 +15,7 @@ pub static AFFINITY: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which nodes a pod must be on, and which it would rather be on.
+/// Kubernetes' `NodeAffinity`.
 pub static NODE_AFFINITY: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.NodeAffinity",
     fields: &[
@@ -28,7 +28,7 @@ pub static NODE_AFFINITY: TypeSchema = TypeSchema {
     ],
 };
 
-/// Nodes that fulfil one of these.
+/// Kubernetes' `NodeSelector`.
 pub static NODE_SELECTOR: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.NodeSelector",
     fields: &[Field::new("nodeSelectorTerms", 1, Ty::List(&Ty::Object(&NODE_SELECTOR_TERM))).required()],
@@ -53,7 +53,7 @@ pub static NODE_SELECTOR_REQUIREMENT: TypeSchema = TypeSchema {
     ],
 };
 
-/// Nodes that a pod would rather be on, and how much it would.
+/// Kubernetes' `PreferredSchedulingTerm`.
 pub static PREFERRED_SCHEDULING_TERM: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PreferredSchedulingTerm",
     fields: &[
@@ -67,15 +67,15 @@ const PREFERRED: Field = Field::new("preferredDuringSchedulingIgnoredDuringExecu
 static TERM: Ty = Ty::Object(&POD_AFFINITY_TERM);
 static WEIGHTED: Ty = Ty::Object(&WEIGHTED_POD_AFFINITY_TERM);
 
-/// Which pods a pod must be beside, and which it would rather be beside.
+/// Kubernetes' `PodAffinity`.
 pub static POD_AFFINITY: TypeSchema =
     TypeSchema { name: "io.k8s.api.core.v1.PodAffinity", fields: &[REQUIRED, PREFERRED] };
 
-/// Which pods a pod must not be beside, and which it would rather not be beside.
+/// Kubernetes' `PodAntiAffinity`.
 pub static POD_ANTI_AFFINITY: TypeSchema =
     TypeSchema { name: "io.k8s.api.core.v1.PodAntiAffinity", fields: &[REQUIRED, PREFERRED] };
 
-/// Pods, and how much a pod would rather be beside them, or not.
+/// Kubernetes' `WeightedPodAffinityTerm`.
 pub static WEIGHTED_POD_AFFINITY_TERM: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.WeightedPodAffinityTerm",
     fields: &[
@@ -84,7 +84,7 @@ pub static WEIGHTED_POD_AFFINITY_TERM: TypeSchema = TypeSchema {
     ],
 };
 
-/// How evenly pods are to be spread over places.
+/// Kubernetes' `TopologySpreadConstraint`.
 pub static TOPOLOGY_SPREAD_CONSTRAINT: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.TopologySpreadConstraint",
     fields: &[
@@ -101,7 +101,7 @@ pub static TOPOLOGY_SPREAD_CONSTRAINT: TypeSchema = TypeSchema {
     ],
 };
 
-/// Pods that are in one place, as a label of nodes tells places apart.
+/// Kubernetes' `PodAffinityTerm`.
 pub static POD_AFFINITY_TERM: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PodAffinityTerm",
     fields: &[

@@ -18,7 +18,7 @@ pub static HORIZONTAL_POD_AUTOSCALER: TypeSchema = TypeSchema {
     ],
 };
 
-/// What is scaled, how far, and by what.
+/// Kubernetes' `HorizontalPodAutoscalerSpec` in v2.
 pub static HORIZONTAL_POD_AUTOSCALER_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerSpec",
     fields: &[
@@ -72,7 +72,7 @@ pub static PODS_METRIC_SOURCE: TypeSchema = TypeSchema {
     ],
 };
 
-/// What the pods use.
+/// Kubernetes' `ResourceMetricSource` in v2.
 pub static RESOURCE_METRIC_SOURCE: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v2.ResourceMetricSource",
     fields: &[
@@ -81,7 +81,7 @@ pub static RESOURCE_METRIC_SOURCE: TypeSchema = TypeSchema {
     ],
 };
 
-/// What one container of each pod uses.
+/// Kubernetes' `ContainerResourceMetricSource` in v2.
 pub static CONTAINER_RESOURCE_METRIC_SOURCE: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v2.ContainerResourceMetricSource",
     fields: &[
@@ -100,13 +100,13 @@ pub static EXTERNAL_METRIC_SOURCE: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which metric.
+/// Kubernetes' `MetricIdentifier` in v2.
 pub static METRIC_IDENTIFIER: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v2.MetricIdentifier",
     fields: &[Field::new("name", 1, Ty::Str).required(), Field::new("selector", 2, Ty::Object(&LABEL_SELECTOR))],
 };
 
-/// What a metric should be.
+/// Kubernetes' `MetricTarget` in v2.
 pub static METRIC_TARGET: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v2.MetricTarget",
     fields: &[
@@ -117,7 +117,7 @@ pub static METRIC_TARGET: TypeSchema = TypeSchema {
     ],
 };
 
-/// How fast to scale.
+/// Kubernetes' `HorizontalPodAutoscalerBehavior` in v2.
 pub static BEHAVIOR: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerBehavior",
     fields: &[
@@ -126,7 +126,7 @@ pub static BEHAVIOR: TypeSchema = TypeSchema {
     ],
 };
 
-/// How fast to scale in one direction.
+/// Kubernetes' `HPAScalingRules` in v2.
 pub static SCALING_RULES: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v2.HPAScalingRules",
     fields: &[
@@ -137,7 +137,7 @@ pub static SCALING_RULES: TypeSchema = TypeSchema {
     ],
 };
 
-/// How many pods may come or go in so many seconds.
+/// Kubernetes' `HPAScalingPolicy` in v2.
 pub static SCALING_POLICY: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v2.HPAScalingPolicy",
     fields: &[
@@ -157,7 +157,7 @@ pub static HORIZONTAL_POD_AUTOSCALER_V1: TypeSchema = TypeSchema {
     ],
 };
 
-/// What is scaled, how far, and by how much of the processor the pods should use.
+/// Kubernetes' `HorizontalPodAutoscalerSpec` in v1.
 pub static HORIZONTAL_POD_AUTOSCALER_SPEC_V1: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v1.HorizontalPodAutoscalerSpec",
     fields: &[
@@ -168,7 +168,7 @@ pub static HORIZONTAL_POD_AUTOSCALER_SPEC_V1: TypeSchema = TypeSchema {
     ],
 };
 
-/// An object that has a scale, in the first version's words.
+/// Kubernetes' `CrossVersionObjectReference` in v1.
 pub static CROSS_VERSION_OBJECT_REFERENCE_V1: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v1.CrossVersionObjectReference",
     fields: &[

@@ -19,7 +19,7 @@ pub static JOB: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a Job wants.
+/// Kubernetes' `JobSpec`.
 pub static JOB_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.batch.v1.JobSpec",
     fields: &[
@@ -44,13 +44,13 @@ pub static JOB_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// What the end of a Job's pod means.
+/// Kubernetes' `PodFailurePolicy`.
 pub static POD_FAILURE_POLICY: TypeSchema = TypeSchema {
     name: "io.k8s.api.batch.v1.PodFailurePolicy",
     fields: &[Field::new("rules", 1, Ty::List(&Ty::Object(&POD_FAILURE_POLICY_RULE))).required()],
 };
 
-/// What one kind of end means.
+/// Kubernetes' `PodFailurePolicyRule`.
 pub static POD_FAILURE_POLICY_RULE: TypeSchema = TypeSchema {
     name: "io.k8s.api.batch.v1.PodFailurePolicyRule",
     fields: &[
@@ -60,7 +60,7 @@ pub static POD_FAILURE_POLICY_RULE: TypeSchema = TypeSchema {
     ],
 };
 
-/// An end by what its container exited with.
+/// Kubernetes' `PodFailurePolicyOnExitCodesRequirement`.
 pub static ON_EXIT_CODES: TypeSchema = TypeSchema {
     name: "io.k8s.api.batch.v1.PodFailurePolicyOnExitCodesRequirement",
     fields: &[
@@ -70,7 +70,7 @@ pub static ON_EXIT_CODES: TypeSchema = TypeSchema {
     ],
 };
 
-/// An end by a condition of the pod.
+/// Kubernetes' `PodFailurePolicyOnPodConditionsPattern`.
 pub static ON_POD_CONDITIONS: TypeSchema = TypeSchema {
     name: "io.k8s.api.batch.v1.PodFailurePolicyOnPodConditionsPattern",
     fields: &[
@@ -79,13 +79,13 @@ pub static ON_POD_CONDITIONS: TypeSchema = TypeSchema {
     ],
 };
 
-/// When an indexed Job has succeeded before all of it has.
+/// Kubernetes' `SuccessPolicy`.
 pub static SUCCESS_POLICY: TypeSchema = TypeSchema {
     name: "io.k8s.api.batch.v1.SuccessPolicy",
     fields: &[Field::new("rules", 1, Ty::List(&Ty::Object(&SUCCESS_POLICY_RULE))).required()],
 };
 
-/// Which indexes must have succeeded, or how many.
+/// Kubernetes' `SuccessPolicyRule`.
 pub static SUCCESS_POLICY_RULE: TypeSchema = TypeSchema {
     name: "io.k8s.api.batch.v1.SuccessPolicyRule",
     fields: &[
@@ -114,7 +114,7 @@ pub static CRON_JOB_V1BETA1: TypeSchema = TypeSchema {
     ],
 };
 
-/// When a CronJob makes Jobs, and what they are made from.
+/// Kubernetes' `CronJobSpec`.
 pub static CRON_JOB_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.batch.v1.CronJobSpec",
     fields: &[
@@ -129,7 +129,7 @@ pub static CRON_JOB_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a CronJob makes its Jobs from.
+/// Kubernetes' `JobTemplateSpec`.
 pub static JOB_TEMPLATE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.batch.v1.JobTemplateSpec",
     fields: &[

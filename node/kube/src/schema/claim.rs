@@ -6,7 +6,7 @@ use super::{Check, Field, Ty, TypeSchema};
 
 const ACCESS_MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
-/// A claim of a volume.
+/// Kubernetes' `PersistentVolumeClaim`.
 pub static PERSISTENT_VOLUME_CLAIM: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PersistentVolumeClaim",
     fields: &[
@@ -16,7 +16,7 @@ pub static PERSISTENT_VOLUME_CLAIM: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which volume is claimed.
+/// Kubernetes' `PersistentVolumeClaimSpec`.
 pub static PERSISTENT_VOLUME_CLAIM_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PersistentVolumeClaimSpec",
     fields: &[
@@ -32,7 +32,7 @@ pub static PERSISTENT_VOLUME_CLAIM_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// How large the volume must be, and may be.
+/// Kubernetes' `VolumeResourceRequirements`.
 pub static VOLUME_RESOURCE_REQUIREMENTS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.VolumeResourceRequirements",
     fields: &[
@@ -62,7 +62,7 @@ pub static TYPED_OBJECT_REFERENCE: TypeSchema = TypeSchema {
     ],
 };
 
-/// A class of volumes.
+/// Kubernetes' `StorageClass`.
 pub static STORAGE_CLASS: TypeSchema = TypeSchema {
     name: "io.k8s.api.storage.v1.StorageClass",
     fields: &[
@@ -79,7 +79,7 @@ pub static STORAGE_CLASS: TypeSchema = TypeSchema {
     ],
 };
 
-/// Where a class's volumes may be.
+/// Kubernetes' `TopologySelectorTerm`.
 pub static TOPOLOGY_SELECTOR_TERM: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.TopologySelectorTerm",
     fields: &[Field::new("matchLabelExpressions", 1, Ty::List(&Ty::Object(&TOPOLOGY_SELECTOR_LABEL_REQUIREMENT)))],

@@ -13,7 +13,7 @@ pub static NAMESPACE: TypeSchema = TypeSchema {
     ],
 };
 
-/// What must be done before a namespace is gone.
+/// Kubernetes' `NamespaceSpec`.
 pub static NAMESPACE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.NamespaceSpec",
     fields: &[Field::new("finalizers", 1, Ty::List(&Ty::Str)).default("[\"kubernetes\"]")],
@@ -29,7 +29,7 @@ pub static NODE: TypeSchema = TypeSchema {
     ],
 };
 
-/// The user-set fields of a Node.
+/// Kubernetes' `NodeSpec`.
 pub static NODE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.NodeSpec",
     fields: &[
@@ -43,7 +43,7 @@ pub static NODE_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// What keeps pods away that do not tolerate it.
+/// Kubernetes' `Taint`.
 pub static TAINT: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.Taint",
     fields: &[

@@ -112,7 +112,7 @@ pub static ENV_VAR: TypeSchema = TypeSchema {
     ],
 };
 
-/// Where else a variable's value comes from.
+/// Kubernetes' `EnvVarSource`.
 pub static ENV_VAR_SOURCE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.EnvVarSource",
     fields: &[
@@ -178,7 +178,7 @@ pub static RESOURCE_FIELD_SELECTOR: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a container asks for, and may take at most.
+/// Kubernetes' `ResourceRequirements`.
 pub static RESOURCE_REQUIREMENTS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ResourceRequirements",
     fields: &[
@@ -190,7 +190,7 @@ pub static RESOURCE_REQUIREMENTS: TypeSchema = TypeSchema {
     ],
 };
 
-/// When and how to look at a container.
+/// Kubernetes' `Probe`.
 pub static PROBE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.Probe",
     fields: &[
@@ -207,7 +207,7 @@ pub static PROBE: TypeSchema = TypeSchema {
     ],
 };
 
-/// Ask a service of gRPC's health protocol.
+/// Kubernetes' `GRPCAction`.
 pub static GRPC_ACTION: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.GRPCAction",
     fields: &[
@@ -216,7 +216,7 @@ pub static GRPC_ACTION: TypeSchema = TypeSchema {
     ],
 };
 
-/// What is run when a container has started, and before it is stopped.
+/// Kubernetes' `Lifecycle`.
 pub static LIFECYCLE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.Lifecycle",
     fields: &[
@@ -226,7 +226,7 @@ pub static LIFECYCLE: TypeSchema = TypeSchema {
     ],
 };
 
-/// One of these.
+/// Kubernetes' `LifecycleHandler`.
 pub static LIFECYCLE_HANDLER: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.LifecycleHandler",
     fields: &[
@@ -247,7 +247,7 @@ pub static EXEC_ACTION: TypeSchema = TypeSchema {
     fields: &[Field::new("command", 1, Ty::List(&Ty::Str)).required()],
 };
 
-/// Ask by HTTP.
+/// Kubernetes' `HTTPGetAction`.
 pub static HTTP_GET_ACTION: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.HTTPGetAction",
     fields: &[

@@ -6,7 +6,7 @@ use super::{Check, Field, Ty, TypeSchema};
 
 const PROTOCOLS: Check = Check::OneOf(&["SCTP", "TCP", "UDP"]);
 
-/// Where a Service leads, in one object.
+/// Kubernetes' `Endpoints`.
 pub static ENDPOINTS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.Endpoints",
     fields: &[
@@ -47,7 +47,7 @@ pub static ENDPOINT_PORT: TypeSchema = TypeSchema {
     ],
 };
 
-/// Some of where a Service leads.
+/// Kubernetes' `EndpointSlice`.
 pub static ENDPOINT_SLICE: TypeSchema = TypeSchema {
     name: "io.k8s.api.discovery.v1.EndpointSlice",
     fields: &[
@@ -61,7 +61,7 @@ pub static ENDPOINT_SLICE: TypeSchema = TypeSchema {
     ],
 };
 
-/// One place that a Service leads to.
+/// Kubernetes' `Endpoint`.
 pub static ENDPOINT: TypeSchema = TypeSchema {
     name: "io.k8s.api.discovery.v1.Endpoint",
     fields: &[
@@ -76,7 +76,7 @@ pub static ENDPOINT: TypeSchema = TypeSchema {
     ],
 };
 
-/// Whether it takes connections.
+/// Kubernetes' `EndpointConditions`.
 pub static ENDPOINT_CONDITIONS: TypeSchema = TypeSchema {
     name: "io.k8s.api.discovery.v1.EndpointConditions",
     fields: &[
@@ -86,7 +86,7 @@ pub static ENDPOINT_CONDITIONS: TypeSchema = TypeSchema {
     ],
 };
 
-/// From where it should be used.
+/// Kubernetes' `EndpointHints`.
 pub static ENDPOINT_HINTS: TypeSchema = TypeSchema {
     name: "io.k8s.api.discovery.v1.EndpointHints",
     fields: &[
@@ -118,7 +118,7 @@ pub static SLICE_PORT: TypeSchema = TypeSchema {
     ],
 };
 
-/// Whom pods are at the API.
+/// Kubernetes' `ServiceAccount`.
 pub static SERVICE_ACCOUNT: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ServiceAccount",
     fields: &[
@@ -142,7 +142,7 @@ pub static LEASE: TypeSchema = TypeSchema {
     ],
 };
 
-/// Who holds a Lease, since when, and for how long.
+/// Kubernetes' `LeaseSpec`.
 pub static LEASE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.coordination.v1.LeaseSpec",
     fields: &[

@@ -47,19 +47,19 @@ pub static EVENTS_GROUP_EVENT: TypeSchema = TypeSchema {
     ],
 };
 
-/// Who says so.
+/// Kubernetes' `EventSource`.
 pub static EVENT_SOURCE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.EventSource",
     fields: &[Field::new("component", 1, Ty::Str), Field::new("host", 2, Ty::Str)],
 };
 
-/// How often, and when last.
+/// Kubernetes' `EventSeries`.
 pub static EVENT_SERIES: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.EventSeries",
     fields: &[Field::new("count", 1, Ty::Int32), Field::new("lastObservedTime", 2, Ty::MicroTime)],
 };
 
-/// What it is about.
+/// Kubernetes' `ObjectReference`.
 pub static OBJECT_REFERENCE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ObjectReference",
     fields: &[

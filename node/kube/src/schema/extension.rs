@@ -32,7 +32,7 @@ const fn conditions(tag: u32) -> Field {
     Field::new("matchConditions", tag, Ty::List(&EACH_CONDITION)).keyed(&["name"])
 }
 
-/// Validating admission webhooks.
+/// Kubernetes' `ValidatingWebhookConfiguration`.
 pub static VALIDATING_WEBHOOK_CONFIGURATION: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.ValidatingWebhookConfiguration",
     fields: &[
@@ -41,7 +41,7 @@ pub static VALIDATING_WEBHOOK_CONFIGURATION: TypeSchema = TypeSchema {
     ],
 };
 
-/// Mutating admission webhooks.
+/// Kubernetes' `MutatingWebhookConfiguration`.
 pub static MUTATING_WEBHOOK_CONFIGURATION: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.MutatingWebhookConfiguration",
     fields: &[
@@ -50,7 +50,7 @@ pub static MUTATING_WEBHOOK_CONFIGURATION: TypeSchema = TypeSchema {
     ],
 };
 
-/// One that says yes or no.
+/// Kubernetes' `ValidatingWebhook`.
 pub static VALIDATING_WEBHOOK: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.ValidatingWebhook",
     fields: &[
@@ -68,7 +68,7 @@ pub static VALIDATING_WEBHOOK: TypeSchema = TypeSchema {
     ],
 };
 
-/// One that changes what is written.
+/// Kubernetes' `MutatingWebhook`.
 pub static MUTATING_WEBHOOK: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.MutatingWebhook",
     fields: &[
@@ -90,7 +90,7 @@ pub static MUTATING_WEBHOOK: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which writes a webhook is asked about.
+/// Kubernetes' `RuleWithOperations`.
 pub static RULE: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.RuleWithOperations",
     fields: &[
@@ -115,7 +115,7 @@ pub static MATCH_CONDITION: TypeSchema = TypeSchema {
     ],
 };
 
-/// Where a webhook is.
+/// Kubernetes' `WebhookClientConfig`.
 pub static CLIENT_CONFIG: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.WebhookClientConfig",
     fields: &[
@@ -146,7 +146,7 @@ pub static API_SERVICE: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which group, and who serves it.
+/// Kubernetes' `APIServiceSpec`.
 pub static API_SERVICE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIServiceSpec",
     fields: &[

@@ -24,7 +24,7 @@ pub static OBJECT_META: TypeSchema = TypeSchema {
     ],
 };
 
-/// Who owns an object.
+/// Kubernetes' `OwnerReference`.
 pub static OWNER_REFERENCE: TypeSchema = TypeSchema {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.OwnerReference",
     fields: &[
@@ -37,7 +37,7 @@ pub static OWNER_REFERENCE: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which manager set which fields.
+/// Kubernetes' `ManagedFieldsEntry`.
 pub static MANAGED_FIELDS_ENTRY: TypeSchema = TypeSchema {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.ManagedFieldsEntry",
     fields: &[
@@ -51,7 +51,7 @@ pub static MANAGED_FIELDS_ENTRY: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which objects are selected by their labels.
+/// Kubernetes' `LabelSelector`.
 pub static LABEL_SELECTOR: TypeSchema = TypeSchema {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.LabelSelector",
     fields: &[
@@ -70,7 +70,7 @@ pub static LABEL_SELECTOR_REQUIREMENT: TypeSchema = TypeSchema {
     ],
 };
 
-/// How to delete.
+/// Kubernetes' `DeleteOptions`.
 pub static DELETE_OPTIONS: TypeSchema = TypeSchema {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions",
     fields: &[
@@ -83,7 +83,7 @@ pub static DELETE_OPTIONS: TypeSchema = TypeSchema {
     ],
 };
 
-/// What must be so for a deletion to happen.
+/// Kubernetes' `Preconditions`.
 pub static PRECONDITIONS: TypeSchema = TypeSchema {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.Preconditions",
     fields: &[Field::new("uid", 1, Ty::Str), Field::new("resourceVersion", 2, Ty::Str)],

@@ -3,7 +3,7 @@
 use super::meta::OBJECT_META;
 use super::{Field, Ty, TypeSchema};
 
-/// What a node uses.
+/// Kubernetes' `NodeMetrics`.
 pub static NODE_METRICS: TypeSchema = TypeSchema {
     name: "io.k8s.metrics.pkg.apis.metrics.v1beta1.NodeMetrics",
     fields: &[
@@ -14,7 +14,7 @@ pub static NODE_METRICS: TypeSchema = TypeSchema {
     ],
 };
 
-/// What the containers of a pod use.
+/// Kubernetes' `PodMetrics`.
 pub static POD_METRICS: TypeSchema = TypeSchema {
     name: "io.k8s.metrics.pkg.apis.metrics.v1beta1.PodMetrics",
     fields: &[
@@ -25,7 +25,7 @@ pub static POD_METRICS: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a container uses.
+/// Kubernetes' `ContainerMetrics`.
 pub static CONTAINER_METRICS: TypeSchema = TypeSchema {
     name: "io.k8s.metrics.pkg.apis.metrics.v1beta1.ContainerMetrics",
     fields: &[Field::new("name", 1, Ty::Str).required(), Field::new("usage", 2, Ty::Map(&Ty::Quantity)).required()],

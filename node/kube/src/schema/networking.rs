@@ -17,7 +17,7 @@ pub static INGRESS: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which requests lead to which Services.
+/// Kubernetes' `IngressSpec`.
 pub static INGRESS_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.IngressSpec",
     fields: &[
@@ -28,19 +28,19 @@ pub static INGRESS_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// Where the requests to one host lead.
+/// Kubernetes' `IngressRule`.
 pub static INGRESS_RULE: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.IngressRule",
     fields: &[Field::new("host", 1, Ty::Str), Field::new("http", 1, Ty::Object(&HTTP_INGRESS_RULE_VALUE)).within(2)],
 };
 
-/// Where its paths lead.
+/// Kubernetes' `HTTPIngressRuleValue`.
 pub static HTTP_INGRESS_RULE_VALUE: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.HTTPIngressRuleValue",
     fields: &[Field::new("paths", 1, Ty::List(&Ty::Object(&HTTP_INGRESS_PATH))).required()],
 };
 
-/// Where one path leads.
+/// Kubernetes' `HTTPIngressPath`.
 pub static HTTP_INGRESS_PATH: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.HTTPIngressPath",
     fields: &[
@@ -68,7 +68,7 @@ pub static INGRESS_SERVICE_BACKEND: TypeSchema = TypeSchema {
     ],
 };
 
-/// By its name or by its number.
+/// Kubernetes' `ServiceBackendPort`.
 pub static SERVICE_BACKEND_PORT: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.ServiceBackendPort",
     fields: &[
@@ -77,7 +77,7 @@ pub static SERVICE_BACKEND_PORT: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which certificate is shown to whom asks for which hosts.
+/// Kubernetes' `IngressTLS`.
 pub static INGRESS_TLS: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.IngressTLS",
     fields: &[Field::new("hosts", 1, Ty::List(&Ty::Str)), Field::new("secretName", 2, Ty::Str)],
@@ -92,7 +92,7 @@ pub static INGRESS_CLASS: TypeSchema = TypeSchema {
     ],
 };
 
-/// Who serves a class.
+/// Kubernetes' `IngressClassSpec`.
 pub static INGRESS_CLASS_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.IngressClassSpec",
     fields: &[
@@ -122,7 +122,7 @@ pub static NETWORK_POLICY: TypeSchema = TypeSchema {
     ],
 };
 
-/// Who may talk with which pods.
+/// Kubernetes' `NetworkPolicySpec`.
 pub static NETWORK_POLICY_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.NetworkPolicySpec",
     fields: &[
@@ -133,7 +133,7 @@ pub static NETWORK_POLICY_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// Who may reach the pods at which ports.
+/// Kubernetes' `NetworkPolicyIngressRule`.
 pub static NETWORK_POLICY_INGRESS_RULE: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.NetworkPolicyIngressRule",
     fields: &[
@@ -142,7 +142,7 @@ pub static NETWORK_POLICY_INGRESS_RULE: TypeSchema = TypeSchema {
     ],
 };
 
-/// Whom the pods may reach at which ports.
+/// Kubernetes' `NetworkPolicyEgressRule`.
 pub static NETWORK_POLICY_EGRESS_RULE: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.NetworkPolicyEgressRule",
     fields: &[
@@ -161,7 +161,7 @@ pub static NETWORK_POLICY_PORT: TypeSchema = TypeSchema {
     ],
 };
 
-/// Pods, namespaces or addresses.
+/// Kubernetes' `NetworkPolicyPeer`.
 pub static NETWORK_POLICY_PEER: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.NetworkPolicyPeer",
     fields: &[

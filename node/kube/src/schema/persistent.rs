@@ -22,7 +22,7 @@ pub static PERSISTENT_VOLUME: TypeSchema = TypeSchema {
     ],
 };
 
-/// Where a volume is, how large, and what becomes of it.
+/// Kubernetes' `PersistentVolumeSpec`.
 pub static PERSISTENT_VOLUME_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PersistentVolumeSpec",
     fields: &[
@@ -104,13 +104,13 @@ pub static SECRET_REFERENCE: TypeSchema = TypeSchema {
     fields: &[Field::new("name", 1, Ty::Str), Field::new("namespace", 2, Ty::Str)],
 };
 
-/// From which nodes a volume can be reached.
+/// Kubernetes' `VolumeNodeAffinity`.
 pub static VOLUME_NODE_AFFINITY: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.VolumeNodeAffinity",
     fields: &[Field::new("required", 1, Ty::Object(&NODE_SELECTOR))],
 };
 
-/// How much room a class of volumes has in a part of the cluster.
+/// Kubernetes' `CSIStorageCapacity`.
 pub static CSI_STORAGE_CAPACITY: TypeSchema = TypeSchema {
     name: "io.k8s.api.storage.v1.CSIStorageCapacity",
     fields: &[
@@ -125,7 +125,7 @@ pub static CSI_STORAGE_CAPACITY: TypeSchema = TypeSchema {
     ],
 };
 
-/// A driver of volumes.
+/// Kubernetes' `CSIDriver`.
 pub static CSI_DRIVER: TypeSchema = TypeSchema {
     name: "io.k8s.api.storage.v1.CSIDriver",
     fields: &[
@@ -134,7 +134,7 @@ pub static CSI_DRIVER: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a driver can do and wants to know.
+/// Kubernetes' `CSIDriverSpec`.
 pub static CSI_DRIVER_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.storage.v1.CSIDriverSpec",
     fields: &[

@@ -23,7 +23,7 @@ pub static POD: TypeSchema = TypeSchema {
     ],
 };
 
-/// Validates a workload's pod template.
+/// Kubernetes' `PodTemplateSpec`.
 pub static POD_TEMPLATE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PodTemplateSpec",
     fields: &[
@@ -32,7 +32,7 @@ pub static POD_TEMPLATE_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a pod runs, and how.
+/// Kubernetes' `PodSpec`.
 pub static POD_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PodSpec",
     fields: &[
@@ -87,7 +87,7 @@ pub static POD_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// How a pod asks for addresses.
+/// Kubernetes' `PodDNSConfig`.
 pub static POD_DNS_CONFIG: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PodDNSConfig",
     fields: &[
@@ -109,7 +109,7 @@ pub static POD_OS: TypeSchema = TypeSchema {
     fields: &[Field::new("name", 1, Ty::Str).required().check(Check::OneOf(&["linux"]))],
 };
 
-/// A taint that a pod puts up with.
+/// Kubernetes' `Toleration`.
 pub static TOLERATION: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.Toleration",
     fields: &[

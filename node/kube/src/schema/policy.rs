@@ -36,7 +36,7 @@ pub static POD_DISRUPTION_BUDGET_V1BETA1: TypeSchema = TypeSchema {
     ],
 };
 
-/// How many of which pods must stay, or may go.
+/// Kubernetes' `PodDisruptionBudgetSpec`.
 pub static POD_DISRUPTION_BUDGET_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.policy.v1.PodDisruptionBudgetSpec",
     fields: &[
@@ -59,7 +59,7 @@ pub static RESOURCE_QUOTA: TypeSchema = TypeSchema {
     ],
 };
 
-/// How much of what a namespace may have.
+/// Kubernetes' `ResourceQuotaSpec`.
 pub static RESOURCE_QUOTA_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ResourceQuotaSpec",
     fields: &[
@@ -69,7 +69,7 @@ pub static RESOURCE_QUOTA_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a quota counts.
+/// Kubernetes' `ScopeSelector`.
 pub static SCOPE_SELECTOR: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ScopeSelector",
     fields: &[Field::new("matchExpressions", 1, Ty::List(&Ty::Object(&SCOPED_REQUIREMENT)))],
@@ -85,7 +85,7 @@ pub static SCOPED_REQUIREMENT: TypeSchema = TypeSchema {
     ],
 };
 
-/// A range of limits.
+/// Kubernetes' `LimitRange`.
 pub static LIMIT_RANGE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.LimitRange",
     fields: &[
@@ -94,13 +94,13 @@ pub static LIMIT_RANGE: TypeSchema = TypeSchema {
     ],
 };
 
-/// What containers, pods and claims of a namespace may ask for.
+/// Kubernetes' `LimitRangeSpec`.
 pub static LIMIT_RANGE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.LimitRangeSpec",
     fields: &[Field::new("limits", 1, Ty::List(&Ty::Object(&LIMIT_RANGE_ITEM))).required()],
 };
 
-/// What one kind of them may ask for.
+/// Kubernetes' `LimitRangeItem`.
 pub static LIMIT_RANGE_ITEM: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.LimitRangeItem",
     fields: &[
@@ -113,7 +113,7 @@ pub static LIMIT_RANGE_ITEM: TypeSchema = TypeSchema {
     ],
 };
 
-/// A priority by its name.
+/// Kubernetes' `PriorityClass`.
 pub static PRIORITY_CLASS: TypeSchema = TypeSchema {
     name: "io.k8s.api.scheduling.v1.PriorityClass",
     fields: &[

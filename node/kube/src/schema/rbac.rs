@@ -5,7 +5,7 @@ use super::{Check, Field, Ty, TypeSchema};
 
 const TEXTS: Ty = Ty::List(&Ty::Str);
 
-/// What may be done in a namespace.
+/// Kubernetes' `Role`.
 pub static ROLE: TypeSchema = TypeSchema {
     name: "io.k8s.api.rbac.v1.Role",
     fields: &[
@@ -14,7 +14,7 @@ pub static ROLE: TypeSchema = TypeSchema {
     ],
 };
 
-/// What may be done in the cluster.
+/// Kubernetes' `ClusterRole`.
 pub static CLUSTER_ROLE: TypeSchema = TypeSchema {
     name: "io.k8s.api.rbac.v1.ClusterRole",
     fields: &[
@@ -24,7 +24,7 @@ pub static CLUSTER_ROLE: TypeSchema = TypeSchema {
     ],
 };
 
-/// What may be done with what.
+/// Kubernetes' `PolicyRule`.
 pub static POLICY_RULE: TypeSchema = TypeSchema {
     name: "io.k8s.api.rbac.v1.PolicyRule",
     fields: &[
@@ -36,13 +36,13 @@ pub static POLICY_RULE: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which other roles a role is made of.
+/// Kubernetes' `AggregationRule`.
 pub static AGGREGATION_RULE: TypeSchema = TypeSchema {
     name: "io.k8s.api.rbac.v1.AggregationRule",
     fields: &[Field::new("clusterRoleSelectors", 1, Ty::List(&Ty::Object(&LABEL_SELECTOR)))],
 };
 
-/// Who has a role in a namespace.
+/// Kubernetes' `RoleBinding`.
 pub static ROLE_BINDING: TypeSchema = TypeSchema {
     name: "io.k8s.api.rbac.v1.RoleBinding",
     fields: &[
@@ -52,7 +52,7 @@ pub static ROLE_BINDING: TypeSchema = TypeSchema {
     ],
 };
 
-/// Who has a role in the cluster.
+/// Kubernetes' `ClusterRoleBinding`.
 pub static CLUSTER_ROLE_BINDING: TypeSchema = TypeSchema {
     name: "io.k8s.api.rbac.v1.ClusterRoleBinding",
     fields: &[
@@ -74,7 +74,7 @@ pub static ROLE_REF: TypeSchema = TypeSchema {
     ],
 };
 
-/// Somebody.
+/// Kubernetes' `Subject`.
 pub static SUBJECT: TypeSchema = TypeSchema {
     name: "io.k8s.api.rbac.v1.Subject",
     fields: &[

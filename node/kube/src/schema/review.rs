@@ -27,7 +27,7 @@ const SUBJECT_ACCESS_FIELDS: [Field; 3] = [
     Field::new("status", 3, Ty::Any).system(),
 ];
 
-/// Who would do what.
+/// Kubernetes' `SubjectAccessReviewSpec`.
 pub static SUBJECT_ACCESS_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.authorization.v1.SubjectAccessReviewSpec",
     fields: &[
@@ -66,7 +66,7 @@ pub static TOKEN_REQUEST: TypeSchema = TypeSchema {
     ],
 };
 
-/// For whom, for how long, and what it ends with.
+/// Kubernetes' `TokenRequestSpec`.
 pub static TOKEN_REQUEST_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.authentication.v1.TokenRequestSpec",
     fields: &[
@@ -76,7 +76,7 @@ pub static TOKEN_REQUEST_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a token ends with.
+/// Kubernetes' `BoundObjectReference`.
 pub static BOUND_OBJECT: TypeSchema = TypeSchema {
     name: "io.k8s.api.authentication.v1.BoundObjectReference",
     fields: &[
@@ -87,7 +87,7 @@ pub static BOUND_OBJECT: TypeSchema = TypeSchema {
     ],
 };
 
-/// What the asker would do.
+/// Kubernetes' `SelfSubjectAccessReviewSpec`.
 pub static ACCESS_REVIEW_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.authorization.v1.SelfSubjectAccessReviewSpec",
     fields: &[
@@ -128,7 +128,7 @@ pub static RULES_REVIEW: TypeSchema = TypeSchema {
     ],
 };
 
-/// Where.
+/// Kubernetes' `SelfSubjectRulesReviewSpec`.
 pub static RULES_REVIEW_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.authorization.v1.SelfSubjectRulesReviewSpec",
     fields: &[Field::new("namespace", 1, Ty::Str)],

@@ -27,7 +27,7 @@ pub static POD_SECURITY_CONTEXT: TypeSchema = TypeSchema {
     ],
 };
 
-/// A container's security context, which overrides the pod's.
+/// Kubernetes' `SecurityContext`.
 pub static SECURITY_CONTEXT: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.SecurityContext",
     fields: &[
@@ -46,13 +46,13 @@ pub static SECURITY_CONTEXT: TypeSchema = TypeSchema {
     ],
 };
 
-/// Powers of the superuser that a container has beyond the usual, or lacks.
+/// Kubernetes' `Capabilities`.
 pub static CAPABILITIES: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.Capabilities",
     fields: &[Field::new("add", 1, Ty::List(&Ty::Str)), Field::new("drop", 2, Ty::List(&Ty::Str))],
 };
 
-/// A seccomp profile.
+/// Kubernetes' `SeccompProfile`.
 pub static SECCOMP_PROFILE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.SeccompProfile",
     fields: &[
@@ -61,7 +61,7 @@ pub static SECCOMP_PROFILE: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which files and powers a container may use, on machines with AppArmor.
+/// Kubernetes' `AppArmorProfile`.
 pub static APP_ARMOR_PROFILE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.AppArmorProfile",
     fields: &[Field::new("type", 1, Ty::Str).required(), Field::new("localhostProfile", 2, Ty::Str).explicit()],

@@ -17,7 +17,7 @@ pub static SERVICE: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which pods a Service reaches, and how.
+/// Kubernetes' `ServiceSpec`.
 pub static SERVICE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ServiceSpec",
     fields: &[
@@ -66,13 +66,13 @@ pub static SERVICE_PORT: TypeSchema = TypeSchema {
     ],
 };
 
-/// How long a client stays with a pod.
+/// Kubernetes' `SessionAffinityConfig`.
 pub static SESSION_AFFINITY_CONFIG: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.SessionAffinityConfig",
     fields: &[Field::new("clientIP", 1, Ty::Object(&CLIENT_IP_CONFIG))],
 };
 
-/// How long a client's address stays with a pod.
+/// Kubernetes' `ClientIPConfig`.
 pub static CLIENT_IP_CONFIG: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ClientIPConfig",
     fields: &[Field::new("timeoutSeconds", 1, Ty::Int32).explicit().check(Check::Range(1, 86_400))],

@@ -21,7 +21,7 @@ pub static STATEFUL_SET: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a StatefulSet wants.
+/// Kubernetes' `StatefulSetSpec`.
 pub static STATEFUL_SET_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.StatefulSetSpec",
     fields: &[
@@ -41,7 +41,7 @@ pub static STATEFUL_SET_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// How a StatefulSet replaces its pods.
+/// Kubernetes' `StatefulSetUpdateStrategy`.
 pub static STATEFUL_SET_UPDATE_STRATEGY: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.StatefulSetUpdateStrategy",
     fields: &[
@@ -50,7 +50,7 @@ pub static STATEFUL_SET_UPDATE_STRATEGY: TypeSchema = TypeSchema {
     ],
 };
 
-/// From which pod on they are replaced, and how many at a time.
+/// Kubernetes' `RollingUpdateStatefulSetStrategy`.
 pub static ROLLING_UPDATE_STATEFUL_SET: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.RollingUpdateStatefulSetStrategy",
     fields: &[
@@ -59,7 +59,7 @@ pub static ROLLING_UPDATE_STATEFUL_SET: TypeSchema = TypeSchema {
     ],
 };
 
-/// What becomes of the claims of pods that are gone.
+/// Kubernetes' `StatefulSetPersistentVolumeClaimRetentionPolicy`.
 pub static CLAIM_RETENTION_POLICY: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.StatefulSetPersistentVolumeClaimRetentionPolicy",
     fields: &[
@@ -68,7 +68,7 @@ pub static CLAIM_RETENTION_POLICY: TypeSchema = TypeSchema {
     ],
 };
 
-/// What the first pod is numbered.
+/// Kubernetes' `StatefulSetOrdinals`.
 pub static STATEFUL_SET_ORDINALS: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.StatefulSetOrdinals",
     fields: &[Field::new("start", 1, Ty::Int32).check(FROM_ZERO)],
@@ -96,7 +96,7 @@ pub static DAEMON_SET: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a DaemonSet wants on each node.
+/// Kubernetes' `DaemonSetSpec`.
 pub static DAEMON_SET_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.DaemonSetSpec",
     fields: &[
@@ -108,7 +108,7 @@ pub static DAEMON_SET_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// How a DaemonSet replaces its pods.
+/// Kubernetes' `DaemonSetUpdateStrategy`.
 pub static DAEMON_SET_UPDATE_STRATEGY: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.DaemonSetUpdateStrategy",
     fields: &[
@@ -126,7 +126,7 @@ pub static ROLLING_UPDATE_DAEMON_SET: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a workload was at one time.
+/// Kubernetes' `ControllerRevision`.
 pub static CONTROLLER_REVISION: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.ControllerRevision",
     fields: &[

@@ -4,7 +4,7 @@ use super::{Field, Ty, TypeSchema};
 
 const AMOUNTS: Ty = Ty::Map(&Ty::Quantity);
 
-/// How a Deployment does.
+/// Kubernetes' `DeploymentStatus`.
 pub static DEPLOYMENT_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.DeploymentStatus",
     fields: &[
@@ -20,7 +20,7 @@ pub static DEPLOYMENT_STATUS: TypeSchema = TypeSchema {
     ],
 };
 
-/// One thing that holds of a Deployment, or does not.
+/// Kubernetes' `DeploymentCondition`.
 pub static DEPLOYMENT_CONDITION: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.DeploymentCondition",
     fields: &[
@@ -33,7 +33,7 @@ pub static DEPLOYMENT_CONDITION: TypeSchema = TypeSchema {
     ],
 };
 
-/// How a ReplicaSet does.
+/// Kubernetes' `ReplicaSetStatus`.
 pub static REPLICA_SET_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.ReplicaSetStatus",
     fields: &[
@@ -47,11 +47,11 @@ pub static REPLICA_SET_STATUS: TypeSchema = TypeSchema {
     ],
 };
 
-/// One thing that holds of a ReplicaSet, or does not.
+/// Kubernetes' `ReplicaSetCondition`.
 pub static REPLICA_SET_CONDITION: TypeSchema =
     TypeSchema { name: "io.k8s.api.apps.v1.ReplicaSetCondition", fields: CONDITION };
 
-/// How a StatefulSet does.
+/// Kubernetes' `StatefulSetStatus`.
 pub static STATEFUL_SET_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.StatefulSetStatus",
     fields: &[
@@ -68,11 +68,11 @@ pub static STATEFUL_SET_STATUS: TypeSchema = TypeSchema {
     ],
 };
 
-/// One thing that holds of a StatefulSet, or does not.
+/// Kubernetes' `StatefulSetCondition`.
 pub static STATEFUL_SET_CONDITION: TypeSchema =
     TypeSchema { name: "io.k8s.api.apps.v1.StatefulSetCondition", fields: CONDITION };
 
-/// How a DaemonSet does.
+/// Kubernetes' `DaemonSetStatus`.
 pub static DAEMON_SET_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.DaemonSetStatus",
     fields: &[
@@ -89,7 +89,7 @@ pub static DAEMON_SET_STATUS: TypeSchema = TypeSchema {
     ],
 };
 
-/// One thing that holds of a DaemonSet, or does not.
+/// Kubernetes' `DaemonSetCondition`.
 pub static DAEMON_SET_CONDITION: TypeSchema =
     TypeSchema { name: "io.k8s.api.apps.v1.DaemonSetCondition", fields: CONDITION };
 
@@ -102,7 +102,7 @@ const CONDITION: &[Field] = &[
     Field::new("message", 5, Ty::Str),
 ];
 
-/// How a Job does.
+/// Kubernetes' `JobStatus`.
 pub static JOB_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.batch.v1.JobStatus",
     fields: &[
@@ -120,7 +120,7 @@ pub static JOB_STATUS: TypeSchema = TypeSchema {
     ],
 };
 
-/// One thing that holds of a Job, or does not.
+/// Kubernetes' `JobCondition`.
 pub static JOB_CONDITION: TypeSchema = TypeSchema {
     name: "io.k8s.api.batch.v1.JobCondition",
     fields: &[
@@ -133,7 +133,7 @@ pub static JOB_CONDITION: TypeSchema = TypeSchema {
     ],
 };
 
-/// How an autoscaler does.
+/// Kubernetes' `HorizontalPodAutoscalerStatus` in v2.
 pub static HORIZONTAL_POD_AUTOSCALER_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerStatus",
     fields: &[
@@ -146,11 +146,11 @@ pub static HORIZONTAL_POD_AUTOSCALER_STATUS: TypeSchema = TypeSchema {
     ],
 };
 
-/// One thing that holds of an autoscaler, or does not.
+/// Kubernetes' `HorizontalPodAutoscalerCondition` in v2.
 pub static HORIZONTAL_POD_AUTOSCALER_CONDITION: TypeSchema =
     TypeSchema { name: "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerCondition", fields: CONDITION };
 
-/// How an autoscaler does, in the first version's words.
+/// Kubernetes' `HorizontalPodAutoscalerStatus` in v1.
 pub static HORIZONTAL_POD_AUTOSCALER_STATUS_V1: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v1.HorizontalPodAutoscalerStatus",
     fields: &[
@@ -162,13 +162,13 @@ pub static HORIZONTAL_POD_AUTOSCALER_STATUS_V1: TypeSchema = TypeSchema {
     ],
 };
 
-/// How much of a quota is used.
+/// Kubernetes' `ResourceQuotaStatus`.
 pub static RESOURCE_QUOTA_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ResourceQuotaStatus",
     fields: &[Field::new("hard", 1, AMOUNTS), Field::new("used", 2, AMOUNTS)],
 };
 
-/// What answers at a Service from outside.
+/// Kubernetes' `ServiceStatus`.
 pub static SERVICE_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ServiceStatus",
     fields: &[
@@ -177,13 +177,13 @@ pub static SERVICE_STATUS: TypeSchema = TypeSchema {
     ],
 };
 
-/// Where a balancer takes what is for a Service.
+/// Kubernetes' `LoadBalancerStatus`.
 pub static LOAD_BALANCER_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.LoadBalancerStatus",
     fields: &[Field::new("ingress", 1, Ty::List(&Ty::Object(&LOAD_BALANCER_INGRESS)))],
 };
 
-/// One such place.
+/// Kubernetes' `LoadBalancerIngress`.
 pub static LOAD_BALANCER_INGRESS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.LoadBalancerIngress",
     fields: &[
@@ -197,10 +197,10 @@ pub static LOAD_BALANCER_INGRESS: TypeSchema = TypeSchema {
 const PORT: &[Field] =
     &[Field::new("port", 1, Ty::Int32), Field::new("protocol", 2, Ty::Str), Field::new("error", 3, Ty::Str)];
 
-/// Whether one of its ports serves.
+/// Kubernetes' `PortStatus`.
 pub static PORT_STATUS: TypeSchema = TypeSchema { name: "io.k8s.api.core.v1.PortStatus", fields: PORT };
 
-/// One thing that holds of an object, or does not, as most kinds say it.
+/// Kubernetes' `Condition`.
 pub static META_CONDITION: TypeSchema = TypeSchema {
     name: "io.k8s.apimachinery.pkg.apis.meta.v1.Condition",
     fields: &[
@@ -213,19 +213,19 @@ pub static META_CONDITION: TypeSchema = TypeSchema {
     ],
 };
 
-/// What answers for an Ingress.
+/// Kubernetes' `IngressStatus`.
 pub static INGRESS_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.IngressStatus",
     fields: &[Field::new("loadBalancer", 1, Ty::Object(&INGRESS_LOAD_BALANCER_STATUS))],
 };
 
-/// Where a balancer takes what is for an Ingress.
+/// Kubernetes' `IngressLoadBalancerStatus`.
 pub static INGRESS_LOAD_BALANCER_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.IngressLoadBalancerStatus",
     fields: &[Field::new("ingress", 1, Ty::List(&Ty::Object(&INGRESS_LOAD_BALANCER_INGRESS)))],
 };
 
-/// One such place.
+/// Kubernetes' `IngressLoadBalancerIngress`.
 pub static INGRESS_LOAD_BALANCER_INGRESS: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.IngressLoadBalancerIngress",
     fields: &[
@@ -235,11 +235,11 @@ pub static INGRESS_LOAD_BALANCER_INGRESS: TypeSchema = TypeSchema {
     ],
 };
 
-/// Whether one of its ports serves.
+/// Kubernetes' `IngressPortStatus`.
 pub static INGRESS_PORT_STATUS: TypeSchema =
     TypeSchema { name: "io.k8s.api.networking.v1.IngressPortStatus", fields: PORT };
 
-/// What became of a claim.
+/// Kubernetes' `PersistentVolumeClaimStatus`.
 pub static PERSISTENT_VOLUME_CLAIM_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PersistentVolumeClaimStatus",
     fields: &[
@@ -254,7 +254,7 @@ pub static PERSISTENT_VOLUME_CLAIM_STATUS: TypeSchema = TypeSchema {
     ],
 };
 
-/// One thing that holds of a claim, or does not.
+/// Kubernetes' `PersistentVolumeClaimCondition`.
 pub static PERSISTENT_VOLUME_CLAIM_CONDITION: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PersistentVolumeClaimCondition",
     fields: &[
@@ -267,13 +267,13 @@ pub static PERSISTENT_VOLUME_CLAIM_CONDITION: TypeSchema = TypeSchema {
     ],
 };
 
-/// How far a change of a volume's class is.
+/// Kubernetes' `ModifyVolumeStatus`.
 pub static MODIFY_VOLUME_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ModifyVolumeStatus",
     fields: &[Field::new("targetVolumeAttributesClassName", 1, Ty::Str), Field::new("status", 2, Ty::Str)],
 };
 
-/// Whether a volume is free, bound or released.
+/// Kubernetes' `PersistentVolumeStatus`.
 pub static PERSISTENT_VOLUME_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PersistentVolumeStatus",
     fields: &[
@@ -284,7 +284,7 @@ pub static PERSISTENT_VOLUME_STATUS: TypeSchema = TypeSchema {
     ],
 };
 
-/// How many pods a disruption budget lets go.
+/// Kubernetes' `PodDisruptionBudgetStatus`.
 pub static POD_DISRUPTION_BUDGET_STATUS: TypeSchema = TypeSchema {
     name: "io.k8s.api.policy.v1.PodDisruptionBudgetStatus",
     fields: &[

@@ -66,7 +66,7 @@ pub static VOLUME: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a claim was given.
+/// Kubernetes' `PersistentVolumeClaimVolumeSource`.
 pub static CLAIMED: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PersistentVolumeClaimVolumeSource",
     fields: &[Field::new("claimName", 1, Ty::Str).required(), Field::new("readOnly", 2, Ty::Bool)],
@@ -102,7 +102,7 @@ pub static CONFIG_MAP: TypeSchema = TypeSchema {
     fields: &[SOURCE_NAME, KEYS, default_mode(3), OPTIONAL],
 };
 
-/// Which key becomes which file.
+/// Kubernetes' `KeyToPath`.
 pub static KEY_TO_PATH: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.KeyToPath",
     fields: &[
@@ -112,13 +112,13 @@ pub static KEY_TO_PATH: TypeSchema = TypeSchema {
     ],
 };
 
-/// Pod fields exposed as files.
+/// Kubernetes' `DownwardAPIVolumeSource`.
 pub static DOWNWARD_API: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.DownwardAPIVolumeSource",
     fields: &[Field::new("items", 1, Ty::List(&Ty::Object(&DOWNWARD_API_FILE))), default_mode(2)],
 };
 
-/// A downward API file.
+/// Kubernetes' `DownwardAPIVolumeFile`.
 pub static DOWNWARD_API_FILE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.DownwardAPIVolumeFile",
     fields: &[
@@ -172,13 +172,13 @@ pub static SECRET_PROJECTION: TypeSchema =
 pub static CONFIG_MAP_PROJECTION: TypeSchema =
     TypeSchema { name: "io.k8s.api.core.v1.ConfigMapProjection", fields: &[SOURCE_NAME, KEYS, OPTIONAL] };
 
-/// What a pod is, among several sources.
+/// Kubernetes' `DownwardAPIProjection`.
 pub static DOWNWARD_API_PROJECTION: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.DownwardAPIProjection",
     fields: &[Field::new("items", 1, Ty::List(&Ty::Object(&DOWNWARD_API_FILE)))],
 };
 
-/// A container's volume mount.
+/// Kubernetes' `VolumeMount`.
 pub static VOLUME_MOUNT: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.VolumeMount",
     fields: &[

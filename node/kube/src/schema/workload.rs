@@ -18,7 +18,7 @@ pub static DEPLOYMENT: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a Deployment wants.
+/// Kubernetes' `DeploymentSpec`.
 pub static DEPLOYMENT_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.DeploymentSpec",
     fields: &[
@@ -33,7 +33,7 @@ pub static DEPLOYMENT_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// How a Deployment replaces its pods.
+/// Kubernetes' `DeploymentStrategy`.
 pub static DEPLOYMENT_STRATEGY: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.DeploymentStrategy",
     fields: &[
@@ -42,7 +42,7 @@ pub static DEPLOYMENT_STRATEGY: TypeSchema = TypeSchema {
     ],
 };
 
-/// How many pods more or fewer than wanted there may be meanwhile.
+/// Kubernetes' `RollingUpdateDeployment`.
 pub static ROLLING_UPDATE_DEPLOYMENT: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.RollingUpdateDeployment",
     fields: &[
@@ -61,7 +61,7 @@ pub static REPLICA_SET: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a ReplicaSet wants.
+/// Kubernetes' `ReplicaSetSpec`.
 pub static REPLICA_SET_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.apps.v1.ReplicaSetSpec",
     fields: &[
@@ -82,7 +82,7 @@ pub static REPLICATION_CONTROLLER: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a ReplicationController wants.
+/// Kubernetes' `ReplicationControllerSpec`.
 pub static REPLICATION_CONTROLLER_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ReplicationControllerSpec",
     fields: &[
@@ -93,7 +93,7 @@ pub static REPLICATION_CONTROLLER_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// How many replicas a workload has and wants.
+/// Kubernetes' `Scale` in v1.
 pub static SCALE: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v1.Scale",
     fields: &[
@@ -103,7 +103,7 @@ pub static SCALE: TypeSchema = TypeSchema {
     ],
 };
 
-/// How many replicas are wanted.
+/// Kubernetes' `ScaleSpec` in v1.
 pub static SCALE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.autoscaling.v1.ScaleSpec",
     fields: &[Field::new("replicas", 1, Ty::Int32).explicit().default("0").check(FROM_ZERO)],
