@@ -173,7 +173,7 @@ pub async fn run(config: DaemonConfig) -> Result<(), DaemonError> {
     if let Some(cluster) = given_up {
         drop(database);
         let when = skein_kube::time::rfc3339(api::shell::now_ms()).replace(':', "-");
-        let folder = identity::set_aside(&config.data_dir, &when)?;
+        let folder = identity::archive_cluster_data(&config.data_dir, &when)?;
         warn!(%cluster, folder = %folder.display(), "this data directory belonged to another cluster, whose data is kept in a folder of its own");
         (database, rows) = disk::open(&config.data_dir)?;
     }

@@ -32,7 +32,7 @@ mod stateful_set;
 mod unchanged;
 mod volumes;
 
-use announced::Announced;
+use announced::ReportedConditions;
 use autoscaler::Scalers;
 pub use autoscaler::{Use, Uses};
 pub(crate) use autoscaler::{autoscale, nodes_to_measure};
@@ -65,7 +65,7 @@ pub struct Plan {
 /// State kept between plans. A new leader starts empty.
 #[derive(Debug, Default)]
 pub struct Notes {
-    announced: Announced,
+    announced: ReportedConditions,
     unchanged: Unchanged,
     scalers: Scalers,
     rebalancer: Rebalancer,
@@ -119,7 +119,7 @@ pub fn reconcile(view: &View, notes: &mut Notes) -> Plan {
     let announced = &mut notes.announced;
     announced.nodes(&mut builder);
     for node in view.nodes.values().filter(|node| !node.lost && node.id != view.me) {
-        builder.look_again(node.last_contact + LOST_AFTER);
+        builder.requeue_at(node.last_contact + LOST_AFTER);
     }
     let mut plan = builder.finish();
     announced.unschedulable(view, &mut plan);
@@ -167,7 +167,7 @@ impl Plan {
     }
 
     /// Requeues no later than `at`.
-    pub(crate) fn look_again(&mut self, at: Instant) {
+    pub(crate) fn requeue_at(&mut self, at: Instant) {
         self.next = Some(self.next.map_or(at, |next| next.min(at)));
     }
 }

@@ -171,7 +171,7 @@ pub fn prepare_update(
     let named = |field: &str| Some(text(metadata.get(field)).to_owned()).filter(|text| !text.is_empty());
     let (resource_version, uid) = (named("resourceVersion"), named("uid"));
     let prepared = replacement(resource, old, new, resource_version, uid, options)?;
-    Ok(warned_before(warnings, prepared))
+    Ok(prepend_warnings(warnings, prepared))
 }
 
 /// Prepares a patch of `old`, which is rendered in its storage version.
@@ -189,11 +189,11 @@ pub fn prepare_patch(
     let shown = convert::from_stored(resource, old);
     let new = patch.apply(resource, shown.as_ref().unwrap_or(old))?;
     let prepared = replacement(resource, old, new, patch.resource_version(), patch.uid(), options)?;
-    Ok(warned_before(warnings, prepared))
+    Ok(prepend_warnings(warnings, prepared))
 }
 
 /// Prepends the body's decoding warnings.
-fn warned_before(mut warnings: Vec<String>, mut prepared: Prepared) -> Prepared {
+fn prepend_warnings(mut warnings: Vec<String>, mut prepared: Prepared) -> Prepared {
     warnings.append(&mut prepared.warnings);
     Prepared { warnings, ..prepared }
 }
@@ -231,13 +231,13 @@ pub fn check_update(
     if *resource == resource::SERVICES {
         service::settle(&shown, &mut new);
     }
-    let unheeded = judge(resource, &new, validate::update(resource, &shown, &new))?;
+    let ignored = judge(resource, &new, validate::update(resource, &shown, &new))?;
     // Do not repeat warnings when only metadata changes.
     if shown.get("spec") == new.get("spec") {
         let heard: BTreeSet<String> = heard.into_iter().collect();
         warnings.retain(|warning| !heard.contains(warning));
     } else {
-        warnings.extend(unheeded);
+        warnings.extend(ignored);
     }
     Ok(Checked { object: convert::to_stored(resource, Some(old), stored(resource, new)), warnings })
 }
@@ -298,10 +298,9 @@ fn completed(
 
 /// Rejects an invalid object. Otherwise returns warnings about ignored fields.
 fn judge(resource: &Resource, object: &Map<String, Value>, problems: Vec<Problem>) -> Result<Vec<String>, Status> {
-    let (unheeded, wrong): (Vec<_>, Vec<_>) =
-        problems.into_iter().partition(|problem| problem.fault == Fault::Unheeded);
+    let (ignored, wrong): (Vec<_>, Vec<_>) = problems.into_iter().partition(|problem| problem.fault == Fault::Ignored);
     if wrong.is_empty() {
-        return Ok(unheeded.iter().map(|problem| format!("{}: {}", problem.field, problem.message)).collect());
+        return Ok(ignored.iter().map(|problem| format!("{}: {}", problem.field, problem.message)).collect());
     }
     let name = object.get("metadata").and_then(|metadata| metadata["name"].as_str()).unwrap_or_default();
     Err(Status::invalid(resource.group, resource.kind_name, name, &wrong))

@@ -11,7 +11,7 @@ use crate::status::{MAX_CAUSES, Status};
 use crate::structure::FieldValidation;
 
 /// The base budget for a YAML body with expanded aliases, in values and string bytes. Twice the body's length is added.
-const LEAST_ROOM: usize = 64 << 10;
+const BASE_BUDGET: usize = 64 << 10;
 
 /// A body's encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -154,7 +154,7 @@ struct Reading {
 impl Reading {
     fn of(body: &[u8], fields: FieldValidation) -> Self {
         // Each value and string byte takes at least one byte of the body; allow for some aliases.
-        let room = Cell::new(body.len().saturating_mul(2).saturating_add(LEAST_ROOM));
+        let room = Cell::new(body.len().saturating_mul(2).saturating_add(BASE_BUDGET));
         Reading { room, fields, repeated: RefCell::default() }
     }
 
@@ -164,7 +164,7 @@ impl Reading {
         left.map(|_| ()).ok_or_else(|| E::custom("its aliases repeat too much; write out what they stand for"))
     }
 
-    fn named_again<E: Error>(&self, place: &JsonPath<'_>) -> Result<(), E> {
+    fn record_duplicate<E: Error>(&self, place: &JsonPath<'_>) -> Result<(), E> {
         if self.fields == FieldValidation::Strict {
             return Err(E::custom(format!("strict decoding error: duplicate field \"{place}\"")));
         }
@@ -280,7 +280,7 @@ impl<'de> Visitor<'de> for Unique<'_> {
             self.reading.take(field.len())?;
             let place = JsonPath::Field(&self.place, &field);
             if map.contains_key(&field) {
-                self.reading.named_again(&place)?;
+                self.reading.record_duplicate(&place)?;
             }
             let value = entries.next_value_seed(Unique { reading: self.reading, place })?;
             map.insert(field, value);
@@ -348,9 +348,12 @@ mod tests {
         let of_aliases = (0..20)
             .fold("a0: &a0 [1, 1]\n".to_owned(), |text, n| format!("{text}a{}: &a{} [*a{n}, *a{n}]\n", n + 1, n + 1));
         for bomb in [of_values, of_text, of_names, of_aliases] {
-            let said = decode(Some("application/yaml"), bomb.as_bytes()).unwrap_err().to_string();
+            let error_text = decode(Some("application/yaml"), bomb.as_bytes()).unwrap_err().to_string();
             // The library has a limit of its own, on aliases of aliases.
-            assert!(said.contains("aliases repeat too much") || said.contains("repetition limit"), "{said}");
+            assert!(
+                error_text.contains("aliases repeat too much") || error_text.contains("repetition limit"),
+                "{error_text}"
+            );
         }
     }
 

@@ -71,7 +71,7 @@ fn resource_fault(name: &str, path: &str) -> Option<Problem> {
         }
         _ => Some(match label_key(name) {
             Some(why) => Problem::invalid(path, &named(), &why),
-            None => Problem::unheeded(path, "no node offers it to skein yet, so that a pod which asks for it waits"),
+            None => Problem::ignored(path, "no node offers it to skein yet, so that a pod which asks for it waits"),
         }),
     }
 }

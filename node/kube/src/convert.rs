@@ -160,7 +160,7 @@ mod tests {
     use crate::resource;
 
     #[test]
-    fn an_event_is_shown_in_the_words_of_its_own_group() {
+    fn an_event_converts_to_the_events_group() {
         let stored = json!({
             "kind": "Event", "apiVersion": "v1", "metadata": {"name": "e"}, "involvedObject": {"kind": "Pod"},
             "message": "hello", "reason": "Started", "count": 2, "source": {"component": "agent"},
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_with_the_same_fields_only_says_so() {
+    fn converting_between_equal_versions_changes_only_the_api_version() {
         let stored = json!({"kind": "CronJob", "apiVersion": "batch/v1", "spec": {"schedule": "@daily"}});
         let shown = from_stored(&resource::CRON_JOBS_V1BETA1, &stored).unwrap_or_default();
         assert_eq!(shown, json!({"kind": "CronJob", "apiVersion": "batch/v1beta1", "spec": {"schedule": "@daily"}}));
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn an_autoscaler_keeps_what_its_first_version_cannot_say() {
+    fn an_autoscaler_keeps_fields_that_v1_cannot_express() {
         let memory = json!({"type": "Resource", "resource": {"name": "memory", "target": {"type": "AverageValue", "averageValue": "1Gi"}}});
         let stored = json!({
             "kind": "HorizontalPodAutoscaler", "apiVersion": "autoscaling/v2", "metadata": {"name": "a"},

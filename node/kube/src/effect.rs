@@ -70,9 +70,9 @@ mod tests {
     use crate::resource;
 
     #[test]
-    fn who_creates_what_nothing_acts_on_is_told() {
-        let said = warning_of_create(&resource::REPLICATION_CONTROLLERS).unwrap_or_default();
-        assert_eq!(said, "skein stores this ReplicationController but has no controller for it yet; nothing is run");
+    fn creating_a_stored_only_kind_warns() {
+        let warning = warning_of_create(&resource::REPLICATION_CONTROLLERS).unwrap_or_default();
+        assert_eq!(warning, "skein stores this ReplicationController but has no controller for it yet; nothing is run");
         let plain = [
             &resource::DEPLOYMENTS,
             &resource::CONFIG_MAPS,
@@ -81,13 +81,13 @@ mod tests {
             &resource::LEASES,
         ];
         assert!(plain.iter().all(|resource| warning_of_create(resource).is_none()));
-        let said = warning_without_network(&resource::NETWORK_POLICIES).unwrap_or_default();
-        assert!(said.ends_with("no node of this cluster has a pod network yet: nothing is cut off"), "{said}");
+        let warning = warning_without_network(&resource::NETWORK_POLICIES).unwrap_or_default();
+        assert!(warning.ends_with("no node of this cluster has a pod network yet: nothing is cut off"), "{warning}");
         assert!(plain.iter().all(|resource| warning_without_network(resource).is_none()));
     }
 
     #[test]
-    fn the_document_says_of_each_kind_what_comes_of_it() {
+    fn the_effect_of_each_kind_is_documented() {
         let text = include_str!("../../../docs/kinds.md");
         let cells = text.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
         let mut documented: Vec<(&str, bool)> = cells

@@ -65,7 +65,7 @@ pub fn admit(resource: &Resource, ranges: &[&Value], old: Option<&Value>, new: &
         if before.as_ref() == Some(&now) {
             return Ok(());
         }
-        now.iter().for_each(|demand| exceeds_itself(demand, &mut wrong));
+        now.iter().for_each(|demand| check_request_within_limit(demand, &mut wrong));
         for item in items() {
             match item["type"].as_str() {
                 Some("Container") => {
@@ -125,8 +125,8 @@ fn fill(spec: &mut Value, item: &Value) {
             // Requests first: a container with its own limit needs no default request.
             for (field, given) in [("requests", "defaultRequest"), ("limits", "default")] {
                 for (resource, amount) in item[given].as_object().into_iter().flatten() {
-                    let says = |field: &str| container["resources"][field].get(resource).is_some();
-                    if !says(field) && !says("limits") {
+                    let specifies = |field: &str| container["resources"][field].get(resource).is_some();
+                    if !specifies(field) && !specifies("limits") {
                         container["resources"][field][resource.as_str()] = amount.clone();
                     }
                 }
@@ -136,7 +136,7 @@ fn fill(spec: &mut Value, item: &Value) {
 }
 
 /// A defaulted limit may be below the container's request.
-fn exceeds_itself(demand: &Demand, wrong: &mut Vec<String>) {
+fn check_request_within_limit(demand: &Demand, wrong: &mut Vec<String>) {
     for (resource, limit) in &demand.limits {
         if let Some(request) = demand.requests.get(resource).filter(|request| *request > limit) {
             let name = &demand.name;
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_or_too_little_is_refused_in_kubernetes_words() {
+    fn out_of_range_resources_are_rejected_with_kubernetes_messages() {
         let refused = |resource: &Resource, item: Value, mut new: Value| {
             admit(resource, &[&range(&item)], None, &mut new).unwrap_err()
         };
@@ -259,22 +259,22 @@ mod tests {
             "[minimum cpu usage per Container is 100m, but request is 50m, maximum cpu usage per Container is 1, but limit is 2]"
         );
         let item = json!({"type": "Container", "maxLimitRequestRatio": {"cpu": "4"}});
-        let said = "cpu max limit to request ratio per Container is 4, but provided ratio is 40.000000";
-        assert_eq!(refused(&DEPLOYMENTS, item, two.clone()), said);
+        let expected_message = "cpu max limit to request ratio per Container is 4, but provided ratio is 40.000000";
+        assert_eq!(refused(&DEPLOYMENTS, item, two.clone()), expected_message);
         let container = |memory: &str| json!({"name": memory, "resources": {"limits": {"memory": memory}}});
         let pod = json!({"spec": {"containers": [container("1Gi"), container("512Mi")], "initContainers": [container("1Gi")]}});
         let item = json!({"type": "Pod", "max": {"memory": "1Gi"}});
-        let said = "maximum memory usage per Pod is 1Gi, but limit is 1536Mi";
+        let expected_message = "maximum memory usage per Pod is 1Gi, but limit is 1536Mi";
         let mut with_sidecar = pod.clone();
         with_sidecar["spec"]["initContainers"][0]["restartPolicy"] = json!("Always");
-        assert_eq!(refused(&PODS, item.clone(), pod), said);
+        assert_eq!(refused(&PODS, item.clone(), pod), expected_message);
         assert_eq!(refused(&PODS, item, with_sidecar), "maximum memory usage per Pod is 1Gi, but limit is 2560Mi");
         let job = json!({"spec": {"jobTemplate": {"spec": {"template": deployment(&json!({}))["spec"]["template"]}}}});
         let item = json!({"type": "Container", "max": {"memory": "1Gi"}});
         assert_eq!(refused(&CRON_JOBS, item, job), "maximum memory usage per Container is 1Gi.  No limit is specified");
         let claim = json!({"spec": {"resources": {"requests": {"storage": "10Gi"}}}});
         let item = json!({"type": "PersistentVolumeClaim", "max": {"storage": "5Gi"}});
-        let said = "maximum storage usage per PersistentVolumeClaim is 5Gi, but request is 10Gi";
-        assert_eq!(refused(&PERSISTENT_VOLUME_CLAIMS, item, claim), said);
+        let expected_message = "maximum storage usage per PersistentVolumeClaim is 5Gi, but request is 10Gi";
+        assert_eq!(refused(&PERSISTENT_VOLUME_CLAIMS, item, claim), expected_message);
     }
 }

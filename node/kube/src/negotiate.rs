@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_get_the_first_form_that_is_spoken_here() {
+    fn clients_get_the_first_supported_format() {
         let kubectl = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
         assert_eq!(asked(kubectl), Some(Form::Table(TableVersion::V1)));
         assert_eq!(asked(""), Some(Form::Object));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_takes_nothing_that_is_spoken_here_is_told() {
+    fn a_client_that_accepts_no_supported_format_is_rejected() {
         assert_eq!(asked("application/vnd.kubernetes.protobuf"), None);
         assert_eq!(asked("application/json;as=Table;v=v9;g=meta.k8s.io"), None);
     }

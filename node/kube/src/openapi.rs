@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_server_says_that_it_validates() {
+    fn the_server_advertises_field_validation() {
         let apps = document("apps", "v1").unwrap();
         let patch = &apps["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
         assert_eq!(patch["x-kubernetes-group-version-kind"]["kind"], "Deployment");
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn each_field_says_how_it_is_patched_as_kubernetes_has_it() {
+    fn patch_strategies_match_kubernetes() {
         // All fields that Kubernetes marks, but for those of a status.
         const MARKED: &[(&str, &str, &str, &str)] = &[
             ("apps", "io.k8s.api.apps.v1.DeploymentSpec", "strategy", "retainKeys"),
@@ -193,9 +193,9 @@ mod tests {
             for schemas in [&third["components"]["schemas"], &second["definitions"]] {
                 let property = &schemas[of]["properties"][field];
                 assert!(property.is_object(), "{of}.{field}");
-                let said = ["x-kubernetes-patch-strategy", "x-kubernetes-patch-merge-key"];
-                let said = said.map(|name| property[name].as_str().unwrap_or_default());
-                assert_eq!(said.join(" ").trim(), *expected, "{of}.{field}");
+                let extensions = ["x-kubernetes-patch-strategy", "x-kubernetes-patch-merge-key"];
+                let extensions = extensions.map(|name| property[name].as_str().unwrap_or_default());
+                assert_eq!(extensions.join(" ").trim(), *expected, "{of}.{field}");
             }
         }
     }

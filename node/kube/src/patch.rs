@@ -189,7 +189,7 @@ fn apply_json_patch(patch: &JsonPatch, to: &Value) -> Result<Value, Status> {
     let mut patched = to.clone();
     let mut pushed = 0;
     for (index, operation) in patch.0.iter().enumerate() {
-        pushed += pushed_aside(&patched, operation);
+        pushed += shifted_elements(&patched, operation);
         if pushed > MAX_PUSHED_ELEMENTS {
             return Err(too_large("the JSON patch inserts or removes too often in lists that are too long"));
         }
@@ -210,7 +210,7 @@ fn apply_json_patch(patch: &JsonPatch, to: &Value) -> Result<Value, Status> {
 }
 
 /// How many elements of lists an operation may move to make or close a gap.
-fn pushed_aside(to: &Value, operation: &PatchOperation) -> usize {
+fn shifted_elements(to: &Value, operation: &PatchOperation) -> usize {
     let list_of = |path: &str| {
         let (parent, last) = path.rsplit_once('/')?;
         let Value::Array(elements) = to.pointer(parent)? else { return None };
@@ -288,7 +288,7 @@ mod tests {
 
     /// The test cases of RFC 7396, appendix A.
     #[test]
-    fn a_merge_patch_does_what_its_rfc_says() {
+    fn a_merge_patch_follows_its_rfc() {
         for (to, patch, result) in [
             (json!({"a": "b"}), json!({"a": "c"}), json!({"a": "c"})),
             (json!({"a": "b"}), json!({"b": "c"}), json!({"a": "b", "b": "c"})),
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_json_patch_is_applied_or_says_where_it_does_not_fit() {
+    fn a_json_patch_applies_or_reports_where_it_fails() {
         let map = json!({"metadata": {"name": "a"}, "data": {"x": "1", "a/b": "2"}});
         let patch = json!([
             {"op": "test", "path": "/data/x", "value": "1"},

@@ -183,9 +183,9 @@ fn read_field(
         }
         _ => {
             // Go encodes the zero value of every non-pointer field, so it means unset.
-            let said =
+            let set_value =
                 value(field.name, &field.ty, piece, depth)?.filter(|value| field.explicit_zero || !is_zero(value));
-            if let Some(value) = said {
+            if let Some(value) = set_value {
                 fields.insert(field.name.to_owned(), value);
             }
         }

@@ -45,7 +45,7 @@ const NO_TAG_EITHER: u32 = u32::MAX - 1;
 
 /// The maps stored as external values, which keeps them out of the object's history. `kubectl apply` copies a whole Secret into an
 /// annotation.
-const KEPT_ASIDE: [(&str, &str); 2] = [("Secret", "data"), ("Secret", "metadata.annotations")];
+const EXTERNAL_VALUES: [(&str, &str); 2] = [("Secret", "data"), ("Secret", "metadata.annotations")];
 
 /// A type of the API.
 #[derive(Debug)]
@@ -206,9 +206,9 @@ pub struct Field {
     /// Its level of support.
     pub support: Support,
     /// For an unsupported field, the JSON value that matches skein's behaviour.
-    pub as_it_is: Option<&'static str>,
+    pub supported_value: Option<&'static str>,
     /// The warning for a field that is accepted but ignored.
-    pub unheeded: Option<&'static str>,
+    pub ignored: Option<&'static str>,
 }
 
 impl Field {
@@ -229,8 +229,8 @@ impl Field {
             check: Check::None,
             key_check: Check::None,
             support: Support::Full,
-            as_it_is: None,
-            unheeded: None,
+            supported_value: None,
+            ignored: None,
         }
     }
 
@@ -314,13 +314,13 @@ impl Field {
 
     /// Marks it unsupported, except for this value, which matches skein's behaviour.
     pub(crate) const fn not_yet_but(mut self, json: &'static str) -> Self {
-        self.as_it_is = Some(json);
+        self.supported_value = Some(json);
         self.not_yet()
     }
 
     /// Accepts it with this warning, since objects work without it.
-    pub(crate) const fn unheeded(mut self, why: &'static str) -> Self {
-        self.unheeded = Some(why);
+    pub(crate) const fn ignored(mut self, why: &'static str) -> Self {
+        self.ignored = Some(why);
         self
     }
 
@@ -357,8 +357,8 @@ pub fn layout() -> Layout {
         });
     }
     let entries = patterns.iter().map(|((kind, pattern), keys)| (Kind::new(kind), pattern.as_str(), *keys));
-    let aside = KEPT_ASIDE.iter().map(|(kind, path)| (Kind::new(kind), *path));
-    Layout::new(LAYOUT_VERSION, entries).with_external_values(aside)
+    let external = EXTERNAL_VALUES.iter().map(|(kind, path)| (Kind::new(kind), *path));
+    Layout::new(LAYOUT_VERSION, entries).with_external_values(external)
 }
 
 fn keyed_lists(of: &'static TypeSchema, path: &str, found: &mut impl FnMut(&str, &'static [&'static str])) {
@@ -414,7 +414,7 @@ mod tests {
         assert_eq!(names.len(), of.fields.len(), "a name twice in {}", of.name);
         assert_eq!(tags.len(), of.fields.len(), "a tag twice in {}", of.name);
         for field in of.fields {
-            for json in field.default.into_iter().chain(field.as_it_is) {
+            for json in field.default.into_iter().chain(field.supported_value) {
                 assert!(serde_json::from_str::<serde_json::Value>(json).is_ok(), "{}.{}", of.name, field.name);
             }
             let mut ty = field.ty;

@@ -88,7 +88,7 @@ pub enum Fault {
     /// Valid but not implemented. Rejected where skein would have to act on it.
     NotYet,
     /// A preference that skein ignores. Accepted with a warning.
-    Unheeded,
+    Ignored,
 }
 
 impl Fault {
@@ -99,7 +99,7 @@ impl Fault {
             Fault::Required => "FieldValueRequired",
             Fault::Invalid => "FieldValueInvalid",
             Fault::NotSupported => "FieldValueNotSupported",
-            Fault::Forbidden | Fault::NotYet | Fault::Unheeded => "FieldValueForbidden",
+            Fault::Forbidden | Fault::NotYet | Fault::Ignored => "FieldValueForbidden",
             Fault::Duplicate => "FieldValueDuplicate",
             Fault::TooLong => "FieldValueTooLong",
             Fault::TooMany => "FieldValueTooMany",
@@ -140,8 +140,8 @@ impl Problem {
     }
 
     /// skein ignores it for now, and nothing breaks without it.
-    pub fn unheeded(field: impl Into<String>, why: &str) -> Self {
-        Problem { field: field.into(), fault: Fault::Unheeded, message: why.to_owned() }
+    pub fn ignored(field: impl Into<String>, why: &str) -> Self {
+        Problem { field: field.into(), fault: Fault::Ignored, message: why.to_owned() }
     }
 
     /// The value exceeds a size limit.
@@ -502,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_names_the_life_that_ended() {
+    fn a_deletion_returns_the_deleted_uid() {
         let recorded = r#"{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Success","details":{"name":"y","kind":"configmaps","uid":"92c18288-36a5-4f9c-a1f4-e9750c036639"}}"#;
         assert_eq!(to_text(&deleted(&resource::CONFIG_MAPS, "y", "92c18288-36a5-4f9c-a1f4-e9750c036639")), recorded);
     }

@@ -126,13 +126,13 @@ fn variables(list: &mut Value, path: &str, warnings: &mut Vec<String>) {
 }
 
 /// Keeps the last of elements with equal keys, in its position. Reports each duplicate with its predecessor's index.
-fn last_of_each(list: &mut Value, keys: &[&str], mut told: impl FnMut(usize, usize, &Value)) {
+fn last_of_each(list: &mut Value, keys: &[&str], mut report: impl FnMut(usize, usize, &Value)) {
     let Some(elements) = list.as_array_mut() else { return };
     let mut last: BTreeMap<String, usize> = BTreeMap::new();
     for (i, element) in elements.iter().enumerate() {
         let identity = keys.iter().map(|key| element[*key].to_string()).collect::<Vec<_>>().join(",");
         if let Some(before) = last.insert(identity, i) {
-            told(i, before, element);
+            report(i, before, element);
         }
     }
     if last.len() < elements.len() {
@@ -247,8 +247,8 @@ mod tests {
             (port("a", 80, ""), port("b", 81, ""), None),
             (port("a", 0, ""), in_udp, None),
         ] {
-            let told = how.map(|how| format!("{how} port definition with spec.template.spec.containers[0].ports[0]"));
-            assert_eq!(settled(&json!([first, second])), told);
+            let report = how.map(|how| format!("{how} port definition with spec.template.spec.containers[0].ports[0]"));
+            assert_eq!(settled(&json!([first, second])), report);
         }
     }
 

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_says_how_many_cores_and_bytes_it_uses() {
+    fn node_metrics_show_cpu_and_memory() {
         let node = json!({"metadata": {"name": "goose", "uid": "u", "labels": {"a": "b"}}});
         let shown = of_node(&node, TAKEN, usage(1_234_567, 3 << 20));
         assert_eq!(shown["kind"], "NodeMetrics");

@@ -53,7 +53,7 @@ pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> 
     // Unsupported fields do not matter on kinds that are only stored. A volume of an unsupported type is stored too, and its status shows
     // that it cannot be bound.
     if !effect::is_acted_on(resource) || resource.stored_kind == "PersistentVolume" {
-        problems.retain(|problem| !matches!(problem.fault, Fault::NotYet | Fault::Unheeded));
+        problems.retain(|problem| !matches!(problem.fault, Fault::NotYet | Fault::Ignored));
     }
     problems
 }
@@ -95,7 +95,7 @@ pub fn update(resource: &Resource, old: &Map<String, Value>, new: &Map<String, V
         let before = create(resource, old);
         for problem in problems.iter_mut().filter(|problem| is_not_yet(problem) && before.contains(problem)) {
             let why = problem.message.strip_prefix("Forbidden: ").unwrap_or(&problem.message);
-            *problem = Problem::unheeded(problem.field.as_str(), why);
+            *problem = Problem::ignored(problem.field.as_str(), why);
         }
     }
     unchanged(resource.schema, old, new, "", &mut problems);
@@ -140,15 +140,17 @@ fn fields(of: &'static TypeSchema, object: &Map<String, Value>, path: &str, prob
             Support::System => {}
             Support::NotYet if is_empty(value) => {}
             Support::NotYet
-                if field.as_it_is.is_some_and(|json| serde_json::from_str(json).ok().as_ref() == Some(value)) => {}
+                if field
+                    .supported_value
+                    .is_some_and(|json| serde_json::from_str(json).ok().as_ref() == Some(value)) => {}
             Support::NotYet => {
                 let why = format!("skein does not support {here} yet");
                 let fault = if is_opaque(&field.ty, value) { Fault::Forbidden } else { Fault::NotYet };
                 problems.push(Problem { fault, ..Problem::not_yet(here.as_str(), &why) });
             }
             Support::Full | Support::Partly => {
-                if let Some(why) = field.unheeded.filter(|_| !is_empty(value)) {
-                    problems.push(Problem::unheeded(here.as_str(), why));
+                if let Some(why) = field.ignored.filter(|_| !is_empty(value)) {
+                    problems.push(Problem::ignored(here.as_str(), why));
                 }
                 held(field, &field.ty, value, &here, problems);
             }

@@ -31,13 +31,13 @@ impl TokenSigner for AccountTokens {
 
 fn claims(token: &TokenSpec, now_s: u64) -> Claims {
     let user = format!("system:serviceaccount:{}:{}", token.namespace, token.account);
-    let life = |name: &str, uid: &str| BoundObject { name: name.to_owned(), uid: uid.to_owned() };
+    let bound_object = |name: &str, uid: &str| BoundObject { name: name.to_owned(), uid: uid.to_owned() };
     Claims {
         aud: vec![if token.audience.is_empty() { API_AUDIENCE } else { &token.audience }.to_owned()],
         account: Some(AccountClaims {
             namespace: token.namespace.clone(),
-            serviceaccount: life(&token.account, &token.account_uid),
-            pod: Some(life(&token.pod, &token.pod_uid)),
+            serviceaccount: bound_object(&token.account, &token.account_uid),
+            pod: Some(bound_object(&token.pod, &token.pod_uid)),
             secret: None,
         }),
         ..Claims::of_user(&user, Vec::new(), now_s, token.seconds)
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pods_token_says_whose_it_is_and_ends_with_the_pod() {
+    fn a_token_identifies_its_pod_and_is_bound_to_it() {
         let secrets = ClusterSecrets::found("home").unwrap();
         let identity = Arc::new(ServerIdentity::new(Epochs::founded(secrets.clone()), [], []).unwrap());
         let signed = AccountTokens::new(identity.clone()).sign(&token("")).unwrap();

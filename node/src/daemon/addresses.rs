@@ -8,21 +8,21 @@ use super::{DaemonConfig, MAX_ADDRESSES};
 
 /// This node's addresses, resolved on each call because a laptop can change networks.
 #[derive(Debug, Clone)]
-pub(crate) struct Own {
+pub(crate) struct LocalAddresses {
     listen: SocketAddr,
     api: SocketAddr,
     advertise: Vec<SocketAddr>,
 }
 
-impl Own {
+impl LocalAddresses {
     pub(crate) fn of(config: &DaemonConfig) -> Self {
-        Own { listen: config.listen, api: config.api, advertise: config.advertise.clone() }
+        LocalAddresses { listen: config.listen, api: config.api, advertise: config.advertise.clone() }
     }
 
     /// For a node with a single peer address.
     #[cfg(test)]
     pub(crate) fn at(listen: SocketAddr) -> Self {
-        Own { listen, api: listen, advertise: Vec::new() }
+        LocalAddresses { listen, api: listen, advertise: Vec::new() }
     }
 
     /// Peer addresses, preferred first; at most [`MAX_ADDRESSES`].

@@ -14,10 +14,10 @@ use skein_gossip::once::LogThrottle;
 use skein_net::NetHandle;
 use tracing::{info, warn};
 
-use super::addresses::Own;
+use super::addresses::LocalAddresses;
 use super::clock::Clock;
 use super::identity::AddressBook;
-use super::keys::Keeper;
+use super::keys::KeyManager;
 use super::token::JoinToken;
 use super::tokens::id_of;
 use crate::api::clients;
@@ -159,12 +159,12 @@ fn reason(error: &AdmissionError) -> &'static str {
 pub(crate) struct AdmissionService {
     pub(crate) cluster: ClusterId,
     pub(crate) core: CoreHandle,
-    pub(crate) keeper: Arc<Keeper>,
+    pub(crate) key_manager: Arc<KeyManager>,
     pub(crate) me: NodeId,
-    pub(crate) addresses: Own,
+    pub(crate) addresses: LocalAddresses,
     pub(crate) book: Arc<Mutex<AddressBook>>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) said: Arc<Mutex<LogThrottle<(IpAddr, &'static str)>>>,
+    pub(crate) log_throttle: Arc<Mutex<LogThrottle<(IpAddr, &'static str)>>>,
     pub(crate) clock: Clock,
     pub(crate) host: Arc<Host>,
     pub(crate) api: Arc<OnceLock<Arc<ApiShell>>>,
@@ -175,26 +175,26 @@ impl AdmissionService {
     pub(crate) async fn answer(&self, stranger: NodeId, from: SocketAddr, question: &[u8]) -> Bytes {
         match JoinRequest::decode(question) {
             Some(JoinRequest::Admit { cluster, secret, name }) => {
-                self.tell(stranger, from, &self.decide(stranger, cluster, secret, name).await)
+                self.respond(stranger, from, &self.decide(stranger, cluster, secret, name).await)
             }
             Some(JoinRequest::Client { cluster, secret, user }) => {
-                self.tell(stranger, from, &self.client(stranger, cluster, secret, &user).await)
+                self.respond(stranger, from, &self.client(stranger, cluster, secret, &user).await)
             }
             Some(JoinRequest::Introduce { cluster, said }) => {
-                self.tell(stranger, from, &self.check_introduction(stranger, cluster, said).await)
+                self.respond(stranger, from, &self.check_introduction(stranger, cluster, said).await)
             }
             Some(JoinRequest::Find { number }) => encode(&self.host.find(number)),
             Some(JoinRequest::Begin { number, hello }) => encode(&self.host.begin(stranger, number, &hello)),
             Some(JoinRequest::Prove { session, proof }) => encode(&self.host.prove(stranger, session, &proof)),
             None => {
                 let error = AdmissionError::Unavailable(UNREADABLE.into());
-                self.tell(stranger, from, &Err::<Answer, _>(error))
+                self.respond(stranger, from, &Err::<Answer, _>(error))
             }
         }
     }
 
     /// Encodes the response and counts a rejection.
-    fn tell<T: Serialize>(&self, stranger: NodeId, from: SocketAddr, answer: &Result<T, AdmissionError>) -> Bytes {
+    fn respond<T: Serialize>(&self, stranger: NodeId, from: SocketAddr, answer: &Result<T, AdmissionError>) -> Bytes {
         if let Err(error) = answer {
             self.refused(stranger, from, error);
         }
@@ -207,8 +207,9 @@ impl AdmissionService {
         self.metrics.admissions_refused.increment(reason);
         // Keyed by address, since a non-member can generate any number of ids.
         let key = (from.ip().to_canonical(), reason);
-        let said = self.said.lock().unwrap_or_else(PoisonError::into_inner).say(self.clock.now().mono, key);
-        if let Some(unsaid) = said {
+        let suppressed =
+            self.log_throttle.lock().unwrap_or_else(PoisonError::into_inner).say(self.clock.now().mono, key);
+        if let Some(unsaid) = suppressed {
             warn!(%stranger, %from, reason, %error, unsaid, "a machine was not admitted");
         }
     }
@@ -236,7 +237,7 @@ impl AdmissionService {
         book.insert(self.me, self.addresses.peers());
         Ok(Answer {
             members,
-            secrets: self.keeper.epochs().to_short_bytes(),
+            secrets: self.key_manager.epochs().to_short_bytes(),
             peers: book.into_iter().take(MAX_PEERS).collect(),
         })
     }
@@ -246,12 +247,12 @@ impl AdmissionService {
         &self,
         stranger: NodeId,
         cluster: ClusterId,
-        said: Vec<Arc<Envelope>>,
+        proof: Vec<Arc<Envelope>>,
     ) -> Result<Vec<Arc<Envelope>>, AdmissionError> {
         if cluster != self.cluster {
             return Err(AdmissionError::Unproved);
         }
-        let answer = self.core.check_introduction(stranger, said).await.map_err(stopping)??;
+        let answer = self.core.check_introduction(stranger, proof).await.map_err(stopping)??;
         info!(%stranger, is_member = answer.is_empty(), "a node introduced itself");
         Ok(answer)
     }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
 use super::account_tokens::AccountTokens;
-use super::addresses::Own;
+use super::addresses::LocalAddresses;
 use super::admission::AdmissionService;
 use super::backend::Daemon;
 use super::background::{follow_addresses, remember, revoke_guessed};
@@ -25,7 +25,7 @@ use super::core_task::{Access, Shell};
 use super::enter::Entry;
 use super::events::{Streams, forward};
 use super::identity::{AddressBook, ClusterFile, IdentityError};
-use super::keys::Keeper;
+use super::keys::KeyManager;
 use super::network::Network;
 use super::outbound::Outbound;
 use super::{
@@ -66,12 +66,12 @@ struct Running {
     me: NodeId,
     cluster: ClusterId,
     clock: Clock,
-    addresses: Own,
+    addresses: LocalAddresses,
     metrics: Arc<Metrics>,
     handle: CoreHandle,
     net: NetHandle,
     runtime: RuntimeHandle,
-    keeper: Arc<Keeper>,
+    key_manager: Arc<KeyManager>,
     book: Arc<Mutex<AddressBook>>,
     stop: CancellationToken,
     core_task: JoinHandle<()>,
@@ -92,7 +92,9 @@ pub(super) async fn assemble(
     let (running, rotations) = Box::pin(start_core(&config, startup)).await?;
     let opened = Arc::new(OnceLock::new());
     let (daemon, tasks) = start_services(&config, &running, rotations, events, &opened);
-    let result = match start_api(&config, running.keeper.identity(), daemon, running.metrics.clone(), &opened).await {
+    let result = match start_api(&config, running.key_manager.identity(), daemon, running.metrics.clone(), &opened)
+        .await
+    {
         Ok(api) => {
             info!(peers = %config.listen, api = %api.address(), runtime = running.runtime.description(), %name, "skein is up");
             running.stop.cancelled().await;
@@ -112,7 +114,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let Startup { keys, seal, entry, database, rows, access, net, stop } = startup;
     let me = keys.node_id();
     let clock = Clock::start();
-    let addresses = Own::of(config);
+    let addresses = LocalAddresses::of(config);
     let node_config = node_config(config, &keys, &entry, &addresses)?;
     let runtime_kind = machine::runtime(config.runtime, entry.file.runtime.as_deref(), &rows);
     let (mut node, damaged) = Node::start(node_config, clock.now(), rows)?;
@@ -123,10 +125,10 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     }
     let (handle, receiver) = CoreHandle::new();
     let disk = start_disk(&config.data_dir, database, &handle)?;
-    let keeper = keeper(config, &entry, seal, me, &handle, &net, &access)?;
+    let key_manager = key_manager(config, &entry, seal, me, &handle, &net, &access)?;
     let (links, links_asked) = mpsc::channel(network::LINKS_WAITING);
     let (runtime, runtime_task) =
-        start_runtime(config, runtime_kind, &entry, &keys, keeper.identity(), links, &handle).await?;
+        start_runtime(config, runtime_kind, &entry, &keys, key_manager.identity(), links, &handle).await?;
     note_runtime(config, &entry.file, runtime.kind())?;
     let (wants_network, wanted) = watch::channel(network::Wanted::default());
     let parts = network::Parts {
@@ -162,7 +164,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
         handle,
         net,
         runtime,
-        keeper,
+        key_manager,
         book,
         stop,
         core_task,
@@ -181,9 +183,9 @@ fn start_services(
     opened: &Arc<OnceLock<Arc<api::shell::Shell>>>,
 ) -> (Arc<Daemon>, JoinSet<()>) {
     let Running { me, cluster, clock, .. } = *running;
-    let Running { addresses, metrics, handle, net, runtime, keeper, book, stop, .. } = running;
+    let Running { addresses, metrics, handle, net, runtime, key_manager, book, stop, .. } = running;
     let mut tasks = JoinSet::new();
-    tasks.spawn(keeper.clone().run(rotations));
+    tasks.spawn(key_manager.clone().run(rotations));
     let sessions = Arc::new(SessionServer::new(Arc::new(runtime.clone()), stop.clone()));
     let (host, guessed) = Host::new(me, cluster, metrics.clone());
     tasks.spawn(revoke_guessed(guessed, handle.clone()));
@@ -193,7 +195,7 @@ fn start_services(
         runtime: runtime.clone(),
         sessions: sessions.clone(),
         meter: Meter::new(runtime.clone()),
-        keeper: keeper.clone(),
+        key_manager: key_manager.clone(),
         me,
         cluster,
         addresses: addresses.clone(),
@@ -205,12 +207,12 @@ fn start_services(
     let admission = AdmissionService {
         cluster,
         core: handle.clone(),
-        keeper: keeper.clone(),
+        key_manager: key_manager.clone(),
         me,
         addresses: addresses.clone(),
         book: book.clone(),
         metrics: metrics.clone(),
-        said: Arc::default(),
+        log_throttle: Arc::default(),
         clock,
         host,
         api: opened.clone(),
@@ -220,7 +222,7 @@ fn start_services(
         events,
         handle.clone(),
         admission,
-        Streams { logs, sessions, usage: daemon.clone(), keeper: keeper.clone() },
+        Streams { logs, sessions, usage: daemon.clone(), key_manager: key_manager.clone() },
         book.clone(),
     ));
     tasks.spawn(lan_names::run(handle.clone(), book.clone()));
@@ -268,7 +270,7 @@ fn node_config(
     config: &DaemonConfig,
     keys: &Keypair,
     entry: &Entry,
-    addresses: &Own,
+    addresses: &LocalAddresses,
 ) -> Result<NodeConfig, DaemonError> {
     let seed = u64::from_be_bytes(identity::random_bytes(&config.data_dir)?);
     let (peer_addresses, api) = (addresses.peers(), addresses.api());
@@ -347,7 +349,7 @@ async fn start_runtime(
 }
 
 /// Builds the holder of the cluster keys and of the server certificate derived from them.
-fn keeper(
+fn key_manager(
     config: &DaemonConfig,
     entry: &Entry,
     seal: Seal,
@@ -355,9 +357,9 @@ fn keeper(
     core: &CoreHandle,
     net: &NetHandle,
     access: &Access,
-) -> Result<Arc<Keeper>, DaemonError> {
-    let own = Own::of(config).api().into_iter().map(|address| address.ip());
+) -> Result<Arc<KeyManager>, DaemonError> {
+    let own = LocalAddresses::of(config).api().into_iter().map(|address| address.ip());
     let identity = Arc::new(ServerIdentity::new(entry.epochs.clone(), [entry.file.name.clone()], own)?);
     let (dir, core, net, access) = (config.data_dir.clone(), core.clone(), net.clone(), access.clone());
-    Ok(Arc::new(Keeper::new(dir, seal, entry.cluster, me, identity, core, net, access)))
+    Ok(Arc::new(KeyManager::new(dir, seal, entry.cluster, me, identity, core, net, access)))
 }

@@ -7,12 +7,12 @@ use super::backend::Daemon;
 use crate::api::usage;
 
 /// The metrics polling interval, as in Kubernetes.
-const LOOK_EVERY: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Runs until the daemon stops. Polls only if there is an autoscaler.
 pub(super) async fn run(daemon: Arc<Daemon>) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Ok(nodes) = daemon.core.query(|node, now| node.nodes_to_measure(now)).await else { return };
         let Some(nodes) = nodes else { continue };
         let uses = usage::by_pod(&*daemon, nodes).await;

@@ -18,8 +18,8 @@ use skein_net::NetHandle;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
-use super::addresses::Own;
-use super::keys::Keeper;
+use super::addresses::LocalAddresses;
+use super::keys::KeyManager;
 use super::outbound::{Held, Outbound};
 use super::why::why;
 use crate::api::backend::{
@@ -41,7 +41,7 @@ mod peers;
 
 use fields::{authored, edits};
 #[cfg(test)]
-pub(super) use membership::{Called, member_called};
+pub(super) use membership::{NamedMember, find_member};
 use peers::{leader, peers};
 pub(super) use peers::{reported_addresses, status_of, token_peers};
 
@@ -55,10 +55,10 @@ pub(crate) struct Daemon {
     pub(crate) runtime: RuntimeHandle,
     pub(crate) sessions: Arc<SessionServer>,
     pub(crate) meter: Meter<RuntimeHandle>,
-    pub(crate) keeper: Arc<Keeper>,
+    pub(crate) key_manager: Arc<KeyManager>,
     pub(crate) me: NodeId,
     pub(crate) cluster: ClusterId,
-    pub(crate) addresses: Own,
+    pub(crate) addresses: LocalAddresses,
     pub(crate) stop: CancellationToken,
     pub(crate) host: Arc<Host>,
     /// Open streams to peers.
@@ -221,7 +221,7 @@ impl Backend for Daemon {
     }
 
     fn rotate(&self, grace: Duration) -> BoxFuture<'_, Result<Rotated, AdminError>> {
-        self.keeper.rotate(grace).boxed()
+        self.key_manager.rotate(grace).boxed()
     }
 
     fn why(&self, namespace: String, object: String) -> BoxFuture<'_, Result<Vec<String>, AdminError>> {

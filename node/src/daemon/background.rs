@@ -9,7 +9,7 @@ use skein_core::node::Input;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
-use super::addresses::Own;
+use super::addresses::LocalAddresses;
 use super::backend;
 use super::identity::AddressBook;
 use super::token::JoinToken;
@@ -19,13 +19,13 @@ use crate::core_handle::CoreHandle;
 /// How often peers' addresses are saved for the next start, if they changed.
 const REMEMBER_EVERY: Duration = Duration::from_secs(10);
 /// How often this machine's addresses are checked for changes.
-const LOOK_AT_ADDRESSES_EVERY: Duration = Duration::from_secs(3);
+const ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Tells the core when this machine's addresses change.
-pub(super) async fn follow_addresses(own: Own, core: CoreHandle) {
+pub(super) async fn follow_addresses(own: LocalAddresses, core: CoreHandle) {
     let mut reported = (own.peers(), own.api());
     loop {
-        tokio::time::sleep(LOOK_AT_ADDRESSES_EVERY).await;
+        tokio::time::sleep(ADDRESS_POLL_INTERVAL).await;
         let now = (own.peers(), own.api());
         if now == reported {
             continue;

@@ -10,7 +10,7 @@ use tracing::{info, warn};
 use crate::core_handle::CoreHandle;
 
 /// How often to scan for directories of deleted claims.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The retry delay while the node cannot report its disk size yet.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(2);
@@ -35,7 +35,7 @@ async fn remove_deleted(data_dir: PathBuf, core: CoreHandle) {
     // Each failed removal is logged once.
     let mut stays: BTreeSet<String> = BTreeSet::new();
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         // Without a claim there is no such folder.
         let entries = std::fs::read_dir(&dir).into_iter().flatten().flatten();
         let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();

@@ -14,7 +14,7 @@ pub(super) const USUAL: Duration = Duration::from_secs(35);
 /// The limit for pods with longer grace periods.
 const LONGEST: Duration = Duration::from_secs(600);
 /// How often to poll for running pods.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout for resigning; after it the node remains a voter.
 const RESIGN_LIMIT: Duration = Duration::from_secs(3);
 
@@ -27,7 +27,7 @@ pub(super) async fn resign_vote(core: &CoreHandle) {
     // If the core has stopped, there is nothing to wait for.
     let _ = core.input(Input::Stopping).await;
     while begun.elapsed() < RESIGN_LIMIT && core.query(|node, _| node.is_spare_voter()).await.unwrap_or(false) {
-        sleep(LOOK_EVERY / 4).await;
+        sleep(POLL_INTERVAL / 4).await;
     }
 }
 
@@ -59,7 +59,7 @@ async fn until_none<F: Future<Output = Vec<String>>>(mut left: impl FnMut() -> F
         if pods.is_empty() || begun.elapsed() >= limit {
             return pods;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -87,8 +87,9 @@ fn begin_as_admitted(
     let NodeStorage { dir, seal, database } = place;
     let cluster_file = ClusterFile::new(&cluster, name, None);
     let Admitted { members, epochs, peers } = admitted;
-    let row = |said: &skein_crdt_state::Envelope| (tables::MEMBERS.to_owned(), said.digest().to_vec(), said.encode());
-    disk::begin_with(dir, database, rows, members.iter().map(|said| row(said)).collect())?;
+    let row =
+        |signed: &skein_crdt_state::Envelope| (tables::MEMBERS.to_owned(), signed.digest().to_vec(), signed.encode());
+    disk::begin_with(dir, database, rows, members.iter().map(|signed| row(signed)).collect())?;
     identity::store_addresses(dir, &peers)?;
     file::store(dir, seal, &epochs)?;
     cluster_file.store(dir)?;
@@ -115,11 +116,12 @@ mod tests {
         let keys = Keypair::from_secret([1; 32]);
         let cluster = members::cluster_id(&keys.node_id(), &[7; 32]);
         let body = Body::Founding { nonce: [7; 32], name: "a".into(), stamp: Hlc(1) };
-        let said = Arc::new(Envelope::seal(&keys, &cluster, Sequence { boot: 1, number: 1 }, &body));
+        let signed = Arc::new(Envelope::seal(&keys, &cluster, Sequence { boot: 1, number: 1 }, &body));
         let epochs = Epochs::founded(ClusterSecrets::found("home").unwrap());
         let begin = || {
             let (mut database, mut rows) = disk::open(dir).unwrap();
-            let admitted = Admitted { members: vec![said.clone()], epochs: epochs.clone(), peers: AddressBook::new() };
+            let admitted =
+                Admitted { members: vec![signed.clone()], epochs: epochs.clone(), peers: AddressBook::new() };
             let place = NodeStorage { dir, seal, database: &mut database };
             begin_as_admitted(place, &mut rows, cluster, "b", admitted).map(|_| rows)
         };

@@ -13,7 +13,7 @@ use tracing::{debug, warn};
 use super::MAX_ADDRESSES;
 use super::admission::AdmissionService;
 use super::identity::AddressBook;
-use super::keys::{self, Keeper};
+use super::keys::{self, KeyManager};
 use crate::api::backend::UsageSource;
 use crate::api::remote_logs::LogServer;
 use crate::api::streams::node_side::SessionServer;
@@ -26,14 +26,14 @@ pub(super) struct Streams {
     pub(super) logs: Arc<LogServer>,
     pub(super) sessions: Arc<SessionServer>,
     pub(super) usage: Arc<dyn UsageSource>,
-    pub(super) keeper: Arc<Keeper>,
+    pub(super) key_manager: Arc<KeyManager>,
 }
 
 impl Streams {
     fn serve(self, peer: NodeId, stream: skein_net::Stream, header: Bytes) {
         tokio::spawn(async move {
             if keys::takes(&header) {
-                self.keeper.serve(peer, &header, Box::pin(stream)).await;
+                self.key_manager.serve(peer, &header, Box::pin(stream)).await;
             } else if SessionServer::takes(&header) {
                 self.sessions.serve(Box::pin(stream)).await;
             } else if usage::peers::takes(&header) {
@@ -49,7 +49,7 @@ impl Streams {
 pub(super) async fn forward(
     mut events: mpsc::Receiver<NetEvent>,
     core: CoreHandle,
-    door: AdmissionService,
+    admission_service: AdmissionService,
     streams: Streams,
     book: Arc<Mutex<AddressBook>>,
 ) {
@@ -70,10 +70,10 @@ pub(super) async fn forward(
                 continue;
             }
             NetEvent::Admission { peer, addr, request, reply } => {
-                let door = door.clone();
+                let admission_service = admission_service.clone();
                 tokio::spawn(async move {
                     // The caller may have disconnected.
-                    let _ = reply.send(door.answer(peer, addr, &request).await);
+                    let _ = reply.send(admission_service.answer(peer, addr, &request).await);
                 });
                 continue;
             }

@@ -17,7 +17,7 @@ const KEY_FILE: &str = "node.key";
 const CLUSTER_FILE: &str = "cluster.json";
 const PEERS_FILE: &str = "peers.json";
 /// The prefix of directories that archive earlier clusters' data; a timestamp follows.
-const ASIDE_PREFIX: &str = "given-up-";
+const ARCHIVE_PREFIX: &str = "given-up-";
 /// The layout of the data directory that this version writes and reads.
 const DIRECTORY_VERSION: u32 = 1;
 
@@ -234,14 +234,14 @@ pub fn store_addresses(dir: &Path, book: &AddressBook) -> Result<(), IdentityErr
 ///
 /// # Errors
 /// When a file cannot be moved; those before it are in the folder.
-pub fn set_aside(dir: &Path, when: &str) -> Result<PathBuf, IdentityError> {
+pub fn archive_cluster_data(dir: &Path, when: &str) -> Result<PathBuf, IdentityError> {
     let failed = |path: &Path| {
         let path = path.to_owned();
         move |source| IdentityError::File { path, source }
     };
     let names = |number: usize| if number == 1 { String::new() } else { format!("-{number}") };
-    let folders = (1..).map(|number| dir.join(format!("{ASIDE_PREFIX}{when}{}", names(number))));
-    let folder = folders.into_iter().find(|folder| !folder.exists()).unwrap_or_else(|| dir.join(ASIDE_PREFIX));
+    let folders = (1..).map(|number| dir.join(format!("{ARCHIVE_PREFIX}{when}{}", names(number))));
+    let folder = folders.into_iter().find(|folder| !folder.exists()).unwrap_or_else(|| dir.join(ARCHIVE_PREFIX));
     create_directory(&folder)?;
     let own = |name: &str| {
         [CLUSTER_FILE, PEERS_FILE, crate::disk::FILE_NAME, crate::disk::LOG_NAME].contains(&name)
@@ -375,14 +375,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_up_is_set_aside_whole_and_each_time_in_a_folder_of_its_own() {
+    fn each_discarded_cluster_is_archived_whole_in_its_own_directory() {
         let (_place, dir, seal) = opened();
         let key = keypair(&dir, &seal).unwrap().node_id();
         let folders: Vec<PathBuf> = (0..2)
             .map(|time| {
                 ClusterFile::new(&ClusterId([time; 16]), "a", None).store(&dir).unwrap();
                 fs::write(dir.join("state.redb"), [time]).unwrap();
-                let folder = set_aside(&dir, "2026-01-31").unwrap();
+                let folder = archive_cluster_data(&dir, "2026-01-31").unwrap();
                 assert_eq!(ClusterFile::load(&dir).unwrap(), None);
                 assert_eq!(ClusterFile::load(&folder).unwrap().unwrap().id(), Ok(ClusterId([time; 16])));
                 assert_eq!(fs::read(folder.join("state.redb")).unwrap(), [time]);

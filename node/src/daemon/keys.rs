@@ -46,9 +46,9 @@ const LAST_PAUSE: Duration = Duration::from_secs(10);
 const MAX_ANSWER_BYTES: usize = MAX_SETS_BYTES + 2 * MAX_REMOVALS_BYTES;
 /// How long rotations received with key sets stay valid until the core learns of them from a peer. After that they are assumed to be bogus
 /// or from a removed author.
-const HEARSAY_LIMIT: Duration = Duration::from_secs(60);
+const UNCONFIRMED_ROTATION_LIMIT: Duration = Duration::from_secs(60);
 /// The longest interval between checks for expired credentials.
-const LAPSE_LOOK: Duration = Duration::from_secs(60);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a written rotation may take to become visible locally.
 const SHOWN_WAIT: Duration = Duration::from_secs(5);
 
@@ -73,7 +73,7 @@ struct Answer {
 }
 
 /// Holds this node's copy of the shared secrets.
-pub(crate) struct Keeper {
+pub(crate) struct KeyManager {
     dir: PathBuf,
     seal: Seal,
     cluster: ClusterId,
@@ -90,7 +90,7 @@ pub(crate) struct Keeper {
     /// The current set.
     current: watch::Sender<EpochId>,
     /// The last value sent to the core.
-    said: Mutex<Option<(Keyring, String)>>,
+    last_sent: Mutex<Option<(Keyring, String)>>,
 }
 
 /// Whether a stream header is a key request.
@@ -98,7 +98,7 @@ pub(crate) fn takes(header: &[u8]) -> bool {
     header.starts_with(HEADER_START)
 }
 
-impl Keeper {
+impl KeyManager {
     #[expect(clippy::too_many_arguments, reason = "it is made in one place, of what that place has")]
     pub(crate) fn new(
         dir: PathBuf,
@@ -111,7 +111,7 @@ impl Keeper {
         access: Access,
     ) -> Self {
         let current = watch::Sender::new(identity.epochs().current());
-        Keeper {
+        KeyManager {
             dir,
             seal,
             cluster,
@@ -124,7 +124,7 @@ impl Keeper {
             removed: Mutex::default(),
             answering: Semaphore::new(ANSWERS_AT_ONCE),
             current,
-            said: Mutex::default(),
+            last_sent: Mutex::default(),
         }
     }
 
@@ -140,14 +140,14 @@ impl Keeper {
 
     /// Follows the core's rotations until shutdown: fetches missing sets and signals expiry.
     pub(crate) async fn run(self: Arc<Self>, mut turns: watch::Receiver<Option<Vec<KeyRotation>>>) {
-        let hearsay_until = Instant::now() + HEARSAY_LIMIT;
+        let hearsay_until = Instant::now() + UNCONFIRMED_ROTATION_LIMIT;
         let (mut pause, mut ask_at) = (FIRST_PAUSE, None);
         loop {
-            let told = turns.borrow_and_update().clone();
+            let rotations = turns.borrow_and_update().clone();
             let is_over = Instant::now() >= hearsay_until;
-            let hearsay = told.as_ref().is_some_and(|told| !is_over && !self.knows_all(told));
-            if let (Some(told), false) = (told, hearsay) {
-                self.follow(told).await;
+            let is_unconfirmed = rotations.as_ref().is_some_and(|rotations| !is_over && !self.knows_all(rotations));
+            if let (Some(rotations), false) = (rotations, is_unconfirmed) {
+                self.follow(rotations).await;
             }
             if ask_at.is_none() && !self.identity.epochs().lacking().is_empty() {
                 ask_at = Some(Instant::now());
@@ -167,8 +167,8 @@ impl Keeper {
                     ask_at = lacks.then(|| Instant::now() + pause);
                     pause = (2 * pause).min(LAST_PAUSE);
                 }
-                () = until(hearsay.then_some(hearsay_until)) => {}
-                () = until(self.next_lapse()) => self.tell_core().await,
+                () = until(is_unconfirmed.then_some(hearsay_until)) => {}
+                () = until(self.next_lapse()) => self.update_core().await,
             }
         }
     }
@@ -190,7 +190,7 @@ impl Keeper {
         }
         let epochs = self.identity.epochs();
         let sets = wanted.iter().take(MAX_EPOCHS).filter_map(|id| epochs.get(id)).map(|set| (**set).clone()).collect();
-        let removals = removals.iter().map(|said| BASE64.encode(said.encode())).collect();
+        let removals = removals.iter().map(|signed| BASE64.encode(signed.encode())).collect();
         let answer = serde_json::to_vec(&Answer { sets, removals }).unwrap_or_default();
         // An error means that the requester disconnected.
         let _ = timeout(ANSWER_WAIT, async {
@@ -214,8 +214,8 @@ impl Keeper {
         self.take(vec![set]).await.map_err(failed)?;
         let lapse_ms = lapse_of(now_ms(), grace);
         let stopped = |error: crate::core_handle::Stopped| AdminError(error.to_string());
-        let said = self.core.rotate(epoch, lapse_ms).await.map_err(stopped)?;
-        let mut warnings = said.map_err(|error| AdminError(format!("the keys were not rotated: {error}")))?;
+        let outcome = self.core.rotate(epoch, lapse_ms).await.map_err(stopped)?;
+        let mut warnings = outcome.map_err(|error| AdminError(format!("the keys were not rotated: {error}")))?;
         let shown = self.current.subscribe();
         if timeout(SHOWN_WAIT, shown_to(shown, epoch)).await.is_err() {
             warnings.push(
@@ -241,7 +241,7 @@ impl Keeper {
         insert(&mut epochs);
         self.store(epochs).await?;
         self.identity.change(insert)?;
-        self.tell_core().await;
+        self.update_core().await;
         Ok(())
     }
 
@@ -257,7 +257,7 @@ impl Keeper {
             if let Err(error) = self.identity.set_rotations(turns) {
                 error!(%error, "the cluster's keys were rotated, and this node cannot use the new ones");
             }
-            self.tell_core().await;
+            self.update_core().await;
         }
     }
 
@@ -295,11 +295,11 @@ impl Keeper {
         let stream = self.net.open(peer, Bytes::from(header)).await.map_err(|error| error.to_string())?;
         let mut text = Vec::new();
         stream.take(MAX_ANSWER_BYTES as u64).read_to_end(&mut text).await.map_err(|error| error.to_string())?;
-        self.hear(peer, &text, lacking).await
+        self.handle_answer(peer, &text, lacking).await
     }
 
     /// Handles a member's response. The core validates its removals like any other message before the sets are served to other peers.
-    async fn hear(
+    async fn handle_answer(
         &self,
         peer: NodeId,
         answer: &[u8],
@@ -308,25 +308,25 @@ impl Keeper {
         let (sets, removals) = read_answer(answer, lacking)?;
         if !removals.is_empty() {
             let bytes = Arc::from(push_frame(removals));
-            let told = self.core.input(Input::Frame { from: peer, bytes }).await;
-            told.map_err(|error| error.to_string())?;
+            let sent = self.core.input(Input::Frame { from: peer, bytes }).await;
+            sent.map_err(|error| error.to_string())?;
         }
         Ok(sets)
     }
 
     /// Sends the keyring and CA bundle to the core if they changed.
-    async fn tell_core(&self) {
+    async fn update_core(&self) {
         let epochs = self.identity.epochs();
         let current = epochs.current();
         if self.current.send_if_modified(|shown| std::mem::replace(shown, current) != current) {
             // Pods' tokens expire with the grace period.
             let _ = self.core.input(Input::SignAgain).await;
         }
-        let said = (epochs.keyring(), epochs.authorities(now_ms()));
-        let is_new =
-            self.said.lock().unwrap_or_else(PoisonError::into_inner).replace(said.clone()) != Some(said.clone());
+        let update = (epochs.keyring(), epochs.authorities(now_ms()));
+        let is_new = self.last_sent.lock().unwrap_or_else(PoisonError::into_inner).replace(update.clone())
+            != Some(update.clone());
         if is_new {
-            let (keyring, ca_certificate) = said;
+            let (keyring, ca_certificate) = update;
             // A core that stops needs no keys.
             let _ = self.core.input(Input::Keys { keyring, ca_certificate }).await;
         }
@@ -345,12 +345,12 @@ impl Keeper {
         let now = now_ms();
         let lapse_ms = self.identity.epochs().next_lapse_ms(now)?;
         let left = Duration::from_millis(lapse_ms.saturating_sub(now).saturating_add(1));
-        Some(Instant::now() + left.min(LAPSE_LOOK))
+        Some(Instant::now() + left.min(EXPIRY_CHECK_INTERVAL))
     }
 
     /// Whether the core knows all of these rotations.
-    fn knows_all(&self, told: &[KeyRotation]) -> bool {
-        self.identity.epochs().turns().iter().all(|turn| told.contains(turn))
+    fn knows_all(&self, core_rotations: &[KeyRotation]) -> bool {
+        self.identity.epochs().turns().iter().all(|turn| core_rotations.contains(turn))
     }
 }
 
@@ -409,21 +409,21 @@ mod tests {
     async fn a_set_that_cannot_be_used_is_not_written_down() {
         let world = World::new().await;
         let (file, nameless) = (world.dir().join(crate::pki::file::EPOCHS_FILE), crate::pki::nameless());
-        world.keeper.follow(vec![KeyRotation { epoch: nameless.epoch(), lapse_ms: 0 }]).await;
+        world.key_manager.follow(vec![KeyRotation { epoch: nameless.epoch(), lapse_ms: 0 }]).await;
         let before = std::fs::read(&file).unwrap();
-        assert!(world.keeper.take(vec![nameless]).await.is_err());
+        assert!(world.key_manager.take(vec![nameless]).await.is_err());
         assert_eq!(std::fs::read(&file).unwrap(), before);
         let set = ClusterSecrets::found("home").unwrap();
-        world.keeper.take(vec![set.clone()]).await.unwrap();
-        assert!(world.keeper.epochs().get(&set.epoch()).is_some(), "another one is taken");
+        world.key_manager.take(vec![set.clone()]).await.unwrap();
+        assert!(world.key_manager.epochs().get(&set.epoch()).is_some(), "another one is taken");
     }
 
     /// The response to a node that requests the current set.
     async fn given(world: &World, asks: u8) -> String {
-        let wanted = vec![world.keeper.epochs().current()];
+        let wanted = vec![world.key_manager.epochs().current()];
         let header = serde_json::to_vec(&Header { keys: Wanted { wanted } }).unwrap();
         let (ours, mut theirs) = tokio::io::duplex(1 << 20);
-        world.keeper.serve(id(asks), &header, Box::pin(ours)).await;
+        world.key_manager.serve(id(asks), &header, Box::pin(ours)).await;
         let mut text = String::new();
         theirs.read_to_string(&mut text).await.unwrap();
         text
@@ -435,20 +435,20 @@ mod tests {
         for of in [2, 3, 4] {
             world.admit(of, &format!("n{of}")).await.unwrap();
         }
-        let hear = async |answer: serde_json::Value| {
-            world.keeper.hear(id(3), answer.to_string().as_bytes(), &BTreeSet::new()).await
+        let handle_answer = async |answer: serde_json::Value| {
+            world.key_manager.handle_answer(id(3), answer.to_string().as_bytes(), &BTreeSet::new()).await
         };
         // Removals that are unsigned or signed by a non-member are ignored.
         let word: Vec<String> = [2, 4].iter().map(|of| id(*of).to_string()).collect();
-        hear(serde_json::json!({"sets": [], "removals": [], "removed": word})).await.unwrap();
+        handle_answer(serde_json::json!({"sets": [], "removals": [], "removed": word})).await.unwrap();
         let removal = |by: u8| BASE64.encode(world.removal(by, 2).encode());
-        hear(serde_json::json!({"sets": [], "removals": [removal(9)]})).await.unwrap();
-        hear(serde_json::json!({"sets": [], "removals": ["AAAA"]})).await.unwrap_err();
+        handle_answer(serde_json::json!({"sets": [], "removals": [removal(9)]})).await.unwrap();
+        handle_answer(serde_json::json!({"sets": [], "removals": ["AAAA"]})).await.unwrap_err();
         assert!(given(&world, 2).await.contains("admin_token") && given(&world, 4).await.contains("admin_token"));
-        hear(serde_json::json!({"sets": [], "removals": [removal(3)]})).await.unwrap();
+        handle_answer(serde_json::json!({"sets": [], "removals": [removal(3)]})).await.unwrap();
         assert_eq!(given(&world, 2).await, "");
-        let told = given(&world, 4).await;
-        assert!(told.contains(&removal(3)), "it is passed on as it was signed: {told}");
+        let response = given(&world, 4).await;
+        assert!(response.contains(&removal(3)), "it is passed on as it was signed: {response}");
     }
 
     #[test]

@@ -20,7 +20,7 @@ use crate::lan_names::{self, Names};
 /// A placeholder service type, needed to announce a host name.
 const SERVICE: &str = "_skein-name._tcp.local.";
 /// How often to poll for names.
-const LOOK_EVERY: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The record TTL in seconds. Short, because a lost node cannot withdraw its records.
 const REMEMBERED_S: u32 = ServiceInfo::MIN_TTL;
 /// How long to probe for a name conflict, in milliseconds.
@@ -33,29 +33,29 @@ const TAKEN: &str = "LanNameTaken";
 /// Announces names while the core runs. `book` holds members' discovered addresses.
 pub(super) async fn run(core: CoreHandle, book: Arc<Mutex<AddressBook>>) {
     let mut announcer = Announcer { core, book, responder: None, announced: BTreeSet::new(), left: BTreeMap::new() };
-    let mut told = BTreeMap::new();
+    let mut reported = BTreeMap::new();
     let mut complaint = String::new();
     loop {
         let looked = announcer.core.query(|node, _| (lan_names::of(node), node.leadership().mine)).await;
         let Ok((names, leads)) = looked else { return };
         // One event is enough.
-        if leads && names.refused != told {
-            let news = names.refused.iter().filter(|(service, why)| told.get(*service) != Some(*why));
-            announcer.tell(news.map(|(service, why)| (service.clone(), why.clone())).collect()).await;
-            told.clone_from(&names.refused);
+        if leads && names.refused != reported {
+            let news = names.refused.iter().filter(|(service, why)| reported.get(*service) != Some(*why));
+            announcer.emit_events(news.map(|(service, why)| (service.clone(), why.clone())).collect()).await;
+            reported.clone_from(&names.refused);
         }
-        let said = match announcer.follow(&names).await {
+        let problem = match announcer.follow(&names).await {
             Ok(()) => String::new(),
             Err(error) => {
                 announcer.begin_again(&error);
                 error.to_string()
             }
         };
-        if !said.is_empty() && said != complaint {
-            warn!("names of Services cannot be announced on the LAN; it is tried again: {said}");
+        if !problem.is_empty() && problem != complaint {
+            warn!("names of Services cannot be announced on the LAN; it is tried again: {problem}");
         }
-        complaint = said;
-        tokio::time::sleep(LOOK_EVERY).await;
+        complaint = problem;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -126,18 +126,18 @@ impl Announcer {
         let why = format!("it is not found as {name}.local: a machine that is no node has the name, at {address}");
         warn!("a name of a Service is not announced: {why}");
         let service = names.announced.get(name).cloned();
-        self.tell(service.map(|service| (service, why)).into_iter().collect()).await;
+        self.emit_events(service.map(|service| (service, why)).into_iter().collect()).await;
     }
 
     /// Emits events about Services.
-    async fn tell(&self, news: Vec<(NameIn, String)>) {
-        let told = self.core.query(move |node, now| {
+    async fn emit_events(&self, news: Vec<(NameIn, String)>) {
+        let emitted = self.core.query(move |node, now| {
             for (service, why) in news {
                 node.tell_of_service(now, &service, TAKEN, why);
             }
         });
         // A stopped core emits no events.
-        let _ = told.await;
+        let _ = emitted.await;
     }
 
     /// Members' reported and discovered addresses.
@@ -164,14 +164,14 @@ fn begin() -> mdns_sd::Result<ServiceDaemon> {
 
 fn announce(responder: &ServiceDaemon, name: &str) -> mdns_sd::Result<()> {
     let nothing: &[(&str, &str)] = &[];
-    let mut told = ServiceInfo::new(SERVICE, name, &format!("{name}.local."), "", 0, nothing)?.enable_addr_auto();
+    let mut record = ServiceInfo::new(SERVICE, name, &format!("{name}.local."), "", 0, nothing)?.enable_addr_auto();
     // Services answer at the nodes' IPv4 addresses alone.
-    told.set_interfaces(vec![IfKind::IPv4]);
-    told.set_host_ttl(REMEMBERED_S)?;
-    told.set_other_ttl(REMEMBERED_S)?;
+    record.set_interfaces(vec![IfKind::IPv4]);
+    record.set_host_ttl(REMEMBERED_S)?;
+    record.set_other_ttl(REMEMBERED_S)?;
     // Other nodes have the same name on purpose.
-    told.set_requires_probe(false);
-    responder.register(told)
+    record.set_requires_probe(false);
+    responder.register(record)
 }
 
 /// The address of a machine on the LAN that has a name and is no member.

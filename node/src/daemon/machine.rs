@@ -103,21 +103,21 @@ mod tests {
     }
 
     #[test]
-    fn a_node_goes_on_with_what_ran_its_containers_also_if_only_its_last_report_says_so() {
-        let said = |version: &str| {
+    fn a_node_keeps_its_runtime_even_if_only_its_last_report_names_it() {
+        let signed = |version: &str| {
             let capacity = Capacity { runtime_version: version.into(), ..Capacity::default() };
             let status = NodeStatus { capacity, ..NodeStatus::default() };
             let body = postcard::to_stdvec(&status).unwrap().into();
             let body = Body::Report { section: "node".into(), stamp: Hlc(1), body };
             let sequence = Sequence { boot: 1, number: 1 };
-            let said = Envelope::seal(&Keypair::from_secret([1; 32]), &ClusterId([1; 16]), sequence, &body);
-            vec![(tables::REPORTS.to_owned(), b"node".to_vec(), said.encode())]
+            let signed = Envelope::seal(&Keypair::from_secret([1; 32]), &ClusterId([1; 16]), sequence, &body);
+            vec![(tables::REPORTS.to_owned(), b"node".to_vec(), signed.encode())]
         };
         let auto = |known, rows: &Rows| runtime(RuntimeKind::Auto, known, rows);
-        assert_eq!(auto(None, &said("docker://20.10.24")), RuntimeKind::Docker);
-        assert_eq!(auto(None, &said("docker://")), RuntimeKind::Docker, "it never answered, and was asked for");
-        assert_eq!(auto(None, &said("process://1")), RuntimeKind::Process);
-        assert_eq!(auto(Some("docker"), &said("process://1")), RuntimeKind::Docker);
+        assert_eq!(auto(None, &signed("docker://20.10.24")), RuntimeKind::Docker);
+        assert_eq!(auto(None, &signed("docker://")), RuntimeKind::Docker, "it never answered, and was asked for");
+        assert_eq!(auto(None, &signed("process://1")), RuntimeKind::Process);
+        assert_eq!(auto(Some("docker"), &signed("process://1")), RuntimeKind::Docker);
         assert_eq!(auto(None, &Rows::new()), RuntimeKind::Auto, "it is new");
         assert_eq!(runtime(RuntimeKind::Process, Some("docker"), &Rows::new()), RuntimeKind::Process);
     }

@@ -4,9 +4,9 @@
 //! The network outlives the daemon and is removed when the node leaves its cluster.
 
 mod machine;
-mod place;
+mod process_config;
 mod reach;
-mod told;
+mod runtime_dir;
 mod upstream;
 
 use std::collections::BTreeSet;
@@ -40,8 +40,8 @@ use tracing::{info, warn};
 use zeroize::Zeroizing;
 
 use self::machine::Machine;
-use self::place::NetworkDirectory;
-use self::told::Told;
+use self::process_config::ProcessConfig;
+use self::runtime_dir::NetworkDirectory;
 use super::{DaemonConfig, PodRange};
 use crate::core_handle::CoreHandle;
 use crate::runtime::{LinkRequest, RuntimeHandle};
@@ -53,7 +53,7 @@ const OWN_PROGRAM: &str = "/proc/self/exe";
 /// The derivation context of the tunnel key.
 const KEY_PURPOSE: &[u8] = b"skein pod network 1\0";
 /// How often to check for drift and host changes.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for querying the engine's information and ports.
 const ENGINE_LIMIT: Duration = Duration::from_secs(1);
 /// How many initial attempts may fail before pods fall back to the engine's network.
@@ -96,12 +96,12 @@ pub(super) struct Parts {
 /// The pod network of this machine, while the daemon runs.
 pub(super) struct Network {
     parts: Parts,
-    place: NetworkDirectory,
+    runtime_dir: NetworkDirectory,
     secret: SecretKey,
     /// Where the tunnel listens.
     port: u16,
     /// The port advertised to peers.
-    told_port: u16,
+    advertised_port: u16,
     /// The configured address range for a new cluster.
     range: Option<PodRange>,
     /// The host state last sent to the core.
@@ -110,7 +110,7 @@ pub(super) struct Network {
     names_port: u16,
     firewall: Firewall,
     /// The configuration last sent to the network process.
-    told: Told,
+    process_config: ProcessConfig,
     /// Pods whose links are to be made; no more than the runtime starts at once.
     waiting: Vec<LinkRequest>,
     /// Failed attempts so far; `None` after the first success.
@@ -150,25 +150,25 @@ impl Network {
         if !missing.is_empty() {
             return Err(missing.join("; "));
         }
-        let place = NetworkDirectory::take(cluster, &config.data_dir)?;
+        let runtime_dir = NetworkDirectory::take(cluster, &config.data_dir)?;
         let mut firewall = Firewall::default();
-        if place.was_others {
-            take_away(&place.directory, &mut firewall).await;
+        if runtime_dir.is_from_other_cluster {
+            tear_down(&runtime_dir.directory, &mut firewall).await;
         }
         let port = Some(config.listen.port()).filter(|port| *port > 0).unwrap_or(tunnel::PORT);
         let machine = look(&parts.runtime).await.unwrap_or_else(|_| Machine::look());
         let names_port = names::free_port();
         Ok(Network {
             parts,
-            place,
+            runtime_dir,
             secret: secret(keys, cluster),
             port,
-            told_port: config.advertise.first().map_or(port, |address| address.port()),
+            advertised_port: config.advertise.first().map_or(port, |address| address.port()),
             range: config.pod_range,
             machine,
             names_port,
             firewall,
-            told: Told::default(),
+            process_config: ProcessConfig::default(),
             waiting: Vec::new(),
             tries: Some(0),
             complaint: String::new(),
@@ -178,7 +178,7 @@ impl Network {
     fn host(&self) -> Host {
         Host {
             key: self.secret.public(),
-            port: self.told_port,
+            port: self.advertised_port,
             mtu: self.machine.mtu,
             names_port: self.names_port,
             networks: self.machine.networks.clone(),
@@ -198,18 +198,18 @@ impl Network {
 
     async fn keep(mut self) {
         let stop = self.parts.stop.clone();
-        let mut tick = interval(LOOK_EVERY);
+        let mut tick = interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let unwatched = |error: &io::Error| {
-            warn!("a reload of the firewall is noticed only after up to {} s: {error}", LOOK_EVERY.as_secs());
+            warn!("a reload of the firewall is noticed only after up to {} s: {error}", POLL_INTERVAL.as_secs());
         };
-        let mut monitor = Monitor::open(&self.place.directory).inspect_err(unwatched).ok();
+        let mut monitor = Monitor::open(&self.runtime_dir.directory).inspect_err(unwatched).ok();
         loop {
             let damaged = OptionFuture::from(monitor.as_mut().map(Monitor::damaged));
-            let is_look = tokio::select! {
+            let is_check = tokio::select! {
                 () = stop.cancelled() => break,
                 _ = tick.tick() => {
-                    if self.look_around().await.is_break() {
+                    if self.check_host().await.is_break() {
                         return;
                     }
                     true
@@ -225,12 +225,12 @@ impl Network {
             while let Ok(request) = self.parts.links.try_recv() {
                 self.waiting.push(request);
             }
-            if self.make(is_look).await.is_break() {
+            if self.make(is_check).await.is_break() {
                 return;
             }
         }
         if self.has_left().await {
-            take_away(&self.place.directory, &mut self.firewall).await;
+            tear_down(&self.runtime_dir.directory, &mut self.firewall).await;
         }
     }
 
@@ -244,13 +244,13 @@ impl Network {
     }
 
     /// Reports host changes to the core. Shuts the network down if it is no longer supported.
-    async fn look_around(&mut self) -> ControlFlow<()> {
+    async fn check_host(&mut self) -> ControlFlow<()> {
         if self.is_empty() {
             if let Some(why) = self.parts.runtime.lacks_network() {
                 return self.give_up(why).await;
             }
             if self.has_left().await {
-                take_away(&self.place.directory, &mut self.firewall).await;
+                tear_down(&self.runtime_dir.directory, &mut self.firewall).await;
                 return ControlFlow::Break(());
             }
         }
@@ -274,13 +274,13 @@ impl Network {
 
     async fn give_up(&mut self, why: String) -> ControlFlow<()> {
         warn!("pods here have the container engine's network from now on, not one that all nodes share: {why}");
-        take_away(&self.place.directory, &mut self.firewall).await;
+        tear_down(&self.runtime_dir.directory, &mut self.firewall).await;
         let _ = self.parts.core.input(Input::Network(Err(why))).await;
         ControlFlow::Break(())
     }
 
-    /// Applies the latest plan and answers pending link requests. `is_look`: also check for drift.
-    async fn make(&mut self, is_look: bool) -> ControlFlow<()> {
+    /// Applies the latest plan and answers pending link requests. `is_check`: also check for drift.
+    async fn make(&mut self, is_check: bool) -> ControlFlow<()> {
         let wanted = self.parts.wanted.borrow_and_update().clone();
         let Some(plan) = wanted.plan else { return ControlFlow::Continue(()) };
         let whole = complete(&plan, &machine::links(), |uid| self.parts.runtime.network_namespace(uid));
@@ -288,12 +288,12 @@ impl Network {
         let linked = linked.map(|failed| -> Vec<(Name, String)> {
             failed.into_iter().map(|(name, error)| (name, error.to_string())).collect()
         });
-        let served = self.serve(&whole, wanted.names, is_look).await;
+        let served = self.serve(&whole, wanted.names, is_check).await;
         let outcome = linked.clone().map(drop).and(served);
         match (self.tries, &outcome) {
             // Keep requests waiting: their pods may still fall back to the engine's network.
             (Some(tries), Err(why)) => {
-                let tries = tries + u32::from(is_look);
+                let tries = tries + u32::from(is_check);
                 self.tries = Some(tries);
                 if tries >= FIRST_TRIES && self.is_empty() {
                     return self.give_up(why.clone()).await;
@@ -302,35 +302,36 @@ impl Network {
             _ => {
                 self.tries = None;
                 for request in std::mem::take(&mut self.waiting) {
-                    let said = linked.clone().and_then(|failed| answer(&request.uid, &plan, &whole, &failed));
+                    let link_result = linked.clone().and_then(|failed| answer(&request.uid, &plan, &whole, &failed));
                     // The requester may have given up.
-                    let _ = request.done.send(said);
+                    let _ = request.done.send(link_result);
                 }
             }
         }
-        self.complain(outcome.err().unwrap_or_default());
+        self.warn_once(outcome.err().unwrap_or_default());
         ControlFlow::Continue(())
     }
 
     /// Configures the packet filter and the network process.
-    async fn serve(&mut self, plan: &Plan, names: Option<Arc<Zone>>, is_look: bool) -> Result<(), String> {
+    async fn serve(&mut self, plan: &Plan, names: Option<Arc<Zone>>, is_check: bool) -> Result<(), String> {
         self.firewall.apply(plan).await.map_err(|error| error.to_string())?;
         // The first check lets pod traffic through other programs' rules.
-        let (is_first, is_look) = (self.tries.is_some(), is_look || self.tries.is_some());
-        if is_look && self.firewall.restore_rules().await.map_err(|error| error.to_string())? && !is_first {
+        let (is_first, is_check) = (self.tries.is_some(), is_check || self.tries.is_some());
+        if is_check && self.firewall.restore_rules().await.map_err(|error| error.to_string())? && !is_first {
             info!("somebody had taken the pod network's rules out of the packet filter; they are there again");
         }
         let mesh = Mesh { secret: self.secret.clone(), port: self.port, peers: plan.peers.clone() };
         let upstream = self.machine.upstream.clone();
-        let told = Told {
+        let process_config = ProcessConfig {
             mesh: Some(mesh),
-            names: names.map(|names| told::names(plan, names, upstream)),
-            api: told::api(plan),
+            names: names.map(|names| process_config::names(plan, names, upstream)),
+            api: process_config::api(plan),
         };
-        if told == self.told && !is_look {
+        if process_config == self.process_config && !is_check {
             return Ok(());
         }
-        let (directory, before, now) = (self.place.directory.clone(), self.told.clone(), told.clone());
+        let (directory, before, now) =
+            (self.runtime_dir.directory.clone(), self.process_config.clone(), process_config.clone());
         let done = spawn_blocking(move || {
             now.write(&before, &directory)?;
             process::ensure(&directory, &[OWN_PROGRAM, PROCESS_COMMAND])
@@ -339,7 +340,7 @@ impl Network {
             self.look_for_port().await;
             return Err(error.to_string());
         }
-        self.told = told;
+        self.process_config = process_config;
         Ok(())
     }
 
@@ -353,7 +354,7 @@ impl Network {
     }
 
     /// Logs a problem once.
-    fn complain(&mut self, why: String) {
+    fn warn_once(&mut self, why: String) {
         if why != self.complaint && !why.is_empty() {
             warn!("the pod network is not as it should be; it is tried again: {why}");
         }
@@ -362,7 +363,7 @@ impl Network {
 }
 
 /// Removes the pod network, best effort.
-async fn take_away(directory: &Path, firewall: &mut Firewall) {
+async fn tear_down(directory: &Path, firewall: &mut Firewall) {
     let directory = directory.to_owned();
     let ended =
         spawn_blocking(move || process::stop(&directory)).await.map_err(io::Error::other).and_then(|ended| ended);
@@ -480,10 +481,11 @@ mod tests {
         assert_eq!(endpoints, [Some("eth0"), Some("eth1"), None]);
 
         let failed = [(Name::new("shop/c").unwrap(), "no veth".to_owned())];
-        let said = ["a", "b", "c", "d"].map(|uid| answer(uid, &plan, &whole, &failed));
-        let words: Vec<&str> = said.iter().map(|said| said.as_ref().err().map_or("", String::as_str)).collect();
+        let link_result = ["a", "b", "c", "d"].map(|uid| answer(uid, &plan, &whole, &failed));
+        let errors: Vec<&str> =
+            link_result.iter().map(|link_result| link_result.as_ref().err().map_or("", String::as_str)).collect();
         let expected = ["", "what holds the pod's network has ended", "no veth", "the pod is not wanted here any more"];
-        assert_eq!(words, expected);
+        assert_eq!(errors, expected);
     }
 
     #[test]

@@ -26,7 +26,7 @@ const MAX_IDLE: usize = 64;
 /// The peer's stream limit is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("too many streams are open from here to that node; try again, or ask another peer")]
-pub(crate) struct Crowded;
+pub(crate) struct StreamLimitReached;
 
 /// Open streams per peer.
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ impl Outbound {
     ///
     /// # Errors
     /// When the limit is reached.
-    pub(crate) fn room(&self, peer: NodeId, header: &[u8]) -> Result<Room, Crowded> {
+    pub(crate) fn room(&self, peer: NodeId, header: &[u8]) -> Result<Room, StreamLimitReached> {
         let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if peers.len() > MAX_IDLE {
             peers.retain(|_, to| to.all.available_permits() < STREAMS_TO_PEER);
@@ -60,8 +60,8 @@ impl Outbound {
             logs: Arc::new(Semaphore::new(LOGS_TO_PEER)),
         });
         let log = remote_logs::takes(header).then(|| to.logs.clone().try_acquire_owned());
-        let log = log.transpose().map_err(|_| Crowded)?;
-        let one = to.all.clone().try_acquire_owned().map_err(|_| Crowded)?;
+        let log = log.transpose().map_err(|_| StreamLimitReached)?;
+        let one = to.all.clone().try_acquire_owned().map_err(|_| StreamLimitReached)?;
         Ok(Room { _one: one, _log: log })
     }
 }
@@ -115,7 +115,7 @@ mod tests {
         let outbound = Outbound::default();
         let all = |header| std::iter::from_fn(|| outbound.room(peer(1), header).ok()).collect::<Vec<_>>();
         let logs = all(LOG);
-        assert_eq!((logs.len(), outbound.room(peer(1), LOG).err()), (LOGS_TO_PEER, Some(Crowded)));
+        assert_eq!((logs.len(), outbound.room(peer(1), LOG).err()), (LOGS_TO_PEER, Some(StreamLimitReached)));
         let sessions = all(SESSION);
         assert_eq!(sessions.len(), STREAMS_TO_PEER - LOGS_TO_PEER);
         const { assert!(STREAMS_PER_PEER - STREAMS_TO_PEER >= 16) };

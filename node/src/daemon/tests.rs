@@ -16,12 +16,12 @@ use skein_gossip::{Keypair, NodeId};
 use skein_net::{NetConfig, NetEvent};
 use tokio::sync::mpsc;
 
-use super::addresses::Own;
+use super::addresses::LocalAddresses;
 use super::admission::{self, AdmissionService};
-use super::backend::{Called, member_called};
+use super::backend::{NamedMember, find_member};
 use super::clock::Clock;
 use super::core_task::Access;
-use super::keys::Keeper;
+use super::keys::KeyManager;
 use super::token::JoinToken;
 use crate::core_handle::{CoreHandle, ToCore, Waiter};
 use crate::joining::host::Host;
@@ -79,8 +79,8 @@ pub(super) fn founder() -> (Node, Clock) {
 /// A daemon that founded its cluster.
 pub(super) struct World {
     pub(super) core: CoreHandle,
-    pub(super) keeper: Arc<Keeper>,
-    pub(super) door: AdmissionService,
+    pub(super) key_manager: Arc<KeyManager>,
+    pub(super) admission_service: AdmissionService,
     events: Mutex<Option<mpsc::Receiver<NetEvent>>>,
     address: std::net::SocketAddr,
     place: tempfile::TempDir,
@@ -107,24 +107,24 @@ impl World {
         };
         let identity = Arc::new(ServerIdentity::new(epochs, [], []).unwrap());
         let (me, access) = (id(FOUNDER), Access::default());
-        let keeper = Keeper::new(dir, seal, cluster(), me, identity, core.clone(), net, access);
-        let keeper = Arc::new(keeper);
+        let key_manager = KeyManager::new(dir, seal, cluster(), me, identity, core.clone(), net, access);
+        let key_manager = Arc::new(key_manager);
         let metrics = Arc::default();
         let (host, _) = Host::new(me, cluster(), Arc::clone(&metrics));
-        let door = AdmissionService {
+        let admission_service = AdmissionService {
             cluster: cluster(),
             core: core.clone(),
-            keeper: keeper.clone(),
+            key_manager: key_manager.clone(),
             me,
-            addresses: Own::at(address),
+            addresses: LocalAddresses::at(address),
             book: Arc::default(),
             metrics,
-            said: Arc::default(),
+            log_throttle: Arc::default(),
             clock,
             host,
             api: Arc::new(OnceLock::new()),
         };
-        let world = World { core, keeper, door, events: Mutex::new(Some(events)), address, place };
+        let world = World { core, key_manager, admission_service, events: Mutex::new(Some(events)), address, place };
         world.mint(TokenRole::Member, 2000).await;
         world
     }
@@ -211,20 +211,21 @@ async fn whoever_comes_after_a_thousand_others_is_let_in_over_the_wire_and_knows
         let node = Keypair::from_secret(secret).node_id();
         let token = world.token(TokenRole::Member);
         let question = JoinRequest::Admit { cluster: cluster(), secret: token.secret, name: format!("{number:063}") };
-        let answer = world.door.answer(node, world.address, &question.encode()).await;
+        let answer = world.admission_service.answer(node, world.address, &question.encode()).await;
         assert!(answer.len() <= skein_net::MAX_ADMISSION_REPLY, "{}", answer.len());
     }
-    let (door, mut events) = (world.door.clone(), world.events.lock().unwrap().take().unwrap());
+    let (admission_service, mut events) =
+        (world.admission_service.clone(), world.events.lock().unwrap().take().unwrap());
     tokio::spawn(async move {
         while let Some(event) = events.recv().await {
             if let NetEvent::Admission { peer, addr, request, reply } = event {
-                let _ = reply.send(door.answer(peer, addr, &request).await);
+                let _ = reply.send(admission_service.answer(peer, addr, &request).await);
             }
         }
     });
     let (net, _events) = skein_net::Net::start(NetConfig::new(keys(2), Vec::new()), |_| false).await.unwrap();
     let admitted = admission::join(&net, &world.token(TokenRole::Member), "n2").await.unwrap();
-    let row = |said: &Arc<Envelope>| (tables::MEMBERS.to_owned(), said.digest().to_vec(), said.encode());
+    let row = |signed: &Arc<Envelope>| (tables::MEMBERS.to_owned(), signed.digest().to_vec(), signed.encode());
     let rows = admitted.members.iter().map(row).collect();
     let (node, damaged) = Node::start(config(keys(2), "n2", &admitted.epochs), Clock::start().now(), rows).unwrap();
     assert_eq!(damaged, []);
@@ -238,9 +239,9 @@ async fn a_node_that_was_removed_is_known_by_its_name_and_so_is_whether_it_knows
     for of in [2, 3] {
         world.admit(of, &format!("n{of}")).await.unwrap();
     }
-    let called = async |text: &'static str| world.core.query(move |node, _| member_called(node, text)).await.unwrap();
+    let called = async |text: &'static str| world.core.query(move |node, _| find_member(node, text)).await.unwrap();
     let name = || "n2".to_owned();
-    assert_eq!(called("n2").await, Ok(Called { id: id(2), name: name(), removed: None }));
+    assert_eq!(called("n2").await, Ok(NamedMember { id: id(2), name: name(), removed: None }));
     let request = WriteRequest {
         op: WriteOp::Remove { node: id(2) },
         durability: Durability::Local,
@@ -250,12 +251,12 @@ async fn a_node_that_was_removed_is_known_by_its_name_and_so_is_whether_it_knows
         request_id: String::new(),
     };
     world.core.write(request).await.unwrap().unwrap();
-    assert_eq!(called("n2").await, Ok(Called { id: id(2), name: name(), removed: Some(true) }));
-    world.keeper.rotate(Duration::ZERO).await.unwrap();
-    assert_eq!(called("n2").await, Ok(Called { id: id(2), name: name(), removed: Some(false) }));
+    assert_eq!(called("n2").await, Ok(NamedMember { id: id(2), name: name(), removed: Some(true) }));
+    world.key_manager.rotate(Duration::ZERO).await.unwrap();
+    assert_eq!(called("n2").await, Ok(NamedMember { id: id(2), name: name(), removed: Some(false) }));
     // A new node takes precedence over a removed one of the same name.
     world.admit(4, "n2").await.unwrap();
-    assert_eq!(called("n2").await, Ok(Called { id: id(4), name: name(), removed: None }));
+    assert_eq!(called("n2").await, Ok(NamedMember { id: id(4), name: name(), removed: None }));
     assert!(called("n9").await.is_err());
 }
 
@@ -264,7 +265,7 @@ async fn whoever_wants_to_be_a_client_is_asked_for_the_token_before_anything_els
     let world = World::new().await;
     let ask = async |secret: [u8; 16]| {
         let question = JoinRequest::Client { cluster: cluster(), secret, user: "alice".into() };
-        let answer = world.door.answer(id(9), world.address, &question.encode()).await;
+        let answer = world.admission_service.answer(id(9), world.address, &question.encode()).await;
         postcard::from_bytes::<Result<String, AdmissionError>>(&answer).unwrap().unwrap_err()
     };
     assert_eq!(ask([8; 16]).await, AdmissionError::UnknownToken);

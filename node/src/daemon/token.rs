@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_with_a_mistake_in_it_says_so() {
+    fn a_mistyped_token_is_reported() {
         let text = token().to_string();
         let mut wrong = text.clone().into_bytes();
         wrong[20] ^= 1;

@@ -29,32 +29,32 @@ pub(super) fn why(node: &mut Node, now: Now, namespace: &str, named: &str) -> Re
     let key = node.projection().get(&object).ok_or_else(|| missing(resource, namespace, name))?.key.clone();
     let key =
         key.ok_or_else(|| format!("the {} \"{name}\" is reported by a node and not stored", resource.singular))?;
-    let mut said = Vec::new();
+    let mut sentences = Vec::new();
     if [&PODS, &resource::PERSISTENT_VOLUME_CLAIMS, &resource::PERSISTENT_VOLUMES].contains(&resource) {
         let view = node.view(now);
-        said.extend(skein_core::controllers::explain(&view, &key));
+        sentences.extend(skein_core::controllers::explain(&view, &key));
     } else if WorkloadKind::of(&key).is_some() {
         let view = node.view(now);
-        said.extend(skein_core::controllers::explain_workload(&view, &key));
+        sentences.extend(skein_core::controllers::explain_workload(&view, &key));
     }
-    said.extend(node.explain_quorum(&key));
-    said.extend(of_network(node, &object));
+    sentences.extend(node.explain_quorum(&key));
+    sentences.extend(of_network(node, &object));
     let stored = |key: &ObjectKey| node.store().object(key).cloned();
     let disputes: Vec<String> = stored(&key).map(|object| disputes(node, &object)).unwrap_or_default();
     if *resource != PODS {
-        said.extend(stored(&key).map(|object| last_write(node, resource, &object)));
+        sentences.extend(stored(&key).map(|object| last_write(node, resource, &object)));
         if disputes.is_empty() {
-            said.push("None of its fields was set apart to different values.".to_owned());
+            sentences.push("None of its fields was set apart to different values.".to_owned());
         }
     }
-    said.extend(disputes);
+    sentences.extend(disputes);
     let owners = key.owner().into_iter().flat_map(|owner| owner.lineage().collect::<Vec<_>>());
     for owner in owners.filter_map(|owner| stored(&owner)) {
         let kind = owner.key().kind().as_str().split('.').next().unwrap_or_default();
         let of = format!("{kind} {}", owner.key().name());
-        said.extend(disputes_of(node, &owner).map(|sentence| format!("Of its {of}: {sentence}")));
+        sentences.extend(disputes_of(node, &owner).map(|sentence| format!("Of its {of}: {sentence}")));
     }
-    Ok(said)
+    Ok(sentences)
 }
 
 /// Network problems. For a node or pod: no pod network, or a blocked tunnel. For a Service: unavailable ports on this node, and LAN name
@@ -151,7 +151,7 @@ mod tests {
     use skein_crdt_state::Kind;
 
     #[test]
-    fn a_node_says_why_it_has_no_part_of_the_pod_network() {
+    fn a_node_without_a_pod_network_reports_why() {
         let (mut node, clock) = founder();
         let object = ApiRef { kind: Kind::new(NODE_KIND), namespace: "".into(), name: "n1".into() };
         assert_eq!(of_network(&node, &object), [] as [&str; 0]);

@@ -13,17 +13,17 @@ use crate::status::Event;
 use crate::view::View;
 
 /// Maximum scheduling failure events per plan. Every unschedulable pod still gets its condition.
-const MAX_NEWS: usize = 50;
+const MAX_EVENTS: usize = 50;
 
 /// The conditions already reported. A new leader starts empty and reports each problem once more.
 #[derive(Debug, Default)]
-pub(super) struct Announced {
+pub(super) struct ReportedConditions {
     nodes: BTreeMap<NodeId, bool>,
     unschedulable: BTreeMap<ObjectKey, String>,
     complaints: BTreeMap<ObjectKey, String>,
 }
 
-impl Announced {
+impl ReportedConditions {
     /// Emits events for changes in node readiness.
     pub(super) fn nodes(&mut self, builder: &mut PlanBuilder<'_>) {
         let view = builder.view;
@@ -41,7 +41,7 @@ impl Announced {
     }
 
     /// Emits a warning about an object once. An empty message clears it.
-    pub(super) fn complain(
+    pub(super) fn warn_once(
         &mut self,
         builder: &mut PlanBuilder<'_>,
         about: &ObjectKey,
@@ -51,7 +51,7 @@ impl Announced {
     ) {
         if message.is_empty() {
             self.complaints.remove(about);
-        } else if self.complaints.get(about).is_none_or(|said| said != message) {
+        } else if self.complaints.get(about).is_none_or(|previous| previous != message) {
             self.complaints.insert(about.clone(), message.to_owned());
             builder.event(about, true, reason, message.to_owned(), source);
         }
@@ -66,13 +66,13 @@ impl Announced {
         let mut news = Vec::new();
         for step in &plan.items {
             let Step::Unschedulable { slot, message } = step else { continue };
-            if self.unschedulable.get(slot).is_none_or(|said| said != message) {
+            if self.unschedulable.get(slot).is_none_or(|previous| previous != message) {
                 news.push((slot.clone(), message.clone()));
             }
             now.insert(slot.clone(), message.clone());
         }
         self.unschedulable = now;
-        let events = news.iter().take(MAX_NEWS).map(|(slot, message)| {
+        let events = news.iter().take(MAX_EVENTS).map(|(slot, message)| {
             let value = view.slot(slot).and_then(|slot| slot.value);
             Step::Event(failed_scheduling(view, slot, value, message))
         });
@@ -93,8 +93,8 @@ impl Announced {
                 Step::Create { .. } | Step::Event(_) => {}
             }
         }
-        let said = self.unschedulable.iter().filter(|(slot, _)| !tried.contains(slot));
-        let fitting = said.take_while(|(slot, message)| {
+        let previous = self.unschedulable.iter().filter(|(slot, _)| !tried.contains(slot));
+        let fitting = previous.take_while(|(slot, message)| {
             bytes += unschedulable_bytes(slot, message);
             bytes <= MAX_UNSCHEDULABLE_BYTES
         });

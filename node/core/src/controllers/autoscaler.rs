@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::model::autoscaler::{Autoscaler, Goal, Metric, Resource, Rules, Takes};
+use crate::model::autoscaler::{Autoscaler, Metric, MetricTarget, Resource, Rules, SelectPolicy};
 use crate::project::time;
 
 mod plan;
@@ -28,20 +28,20 @@ pub struct Use {
 pub type Uses = BTreeMap<String, Use>;
 
 /// Requests by container name and resource name.
-pub(super) type Asks = BTreeMap<String, BTreeMap<String, u64>>;
+pub(super) type Requests = BTreeMap<String, BTreeMap<String, u64>>;
 
 /// A pod of the workload that is scaled.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pod<'a> {
     /// `None`: it was not measured.
     pub(super) uses: Option<&'a Uses>,
-    pub(super) asks: &'a Asks,
+    pub(super) asks: &'a Requests,
     pub(super) serves: bool,
 }
 
 /// A workload's recent scaling history. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Default)]
-pub(super) struct Past {
+pub(super) struct ScalingHistory {
     /// Recommended replica counts.
     asked: Vec<(u64, u32)>,
     /// Changes to the replica count.
@@ -75,7 +75,13 @@ struct Proposal {
 }
 
 /// Computes the replica count from current usage.
-pub(super) fn decide(scaler: &Autoscaler, replicas: u32, pods: &[Pod<'_>], now_ms: u64, past: &mut Past) -> Decision {
+pub(super) fn decide(
+    scaler: &Autoscaler,
+    replicas: u32,
+    pods: &[Pod<'_>],
+    now_ms: u64,
+    past: &mut ScalingHistory,
+) -> Decision {
     past.begin(replicas, now_ms);
     let stays = |lacks| Decision { replicas, why: String::new(), lacks: Some(lacks), limit: None, metrics: Vec::new() };
     if replicas == 0 {
@@ -198,20 +204,20 @@ fn propose(
     } else {
         all.replicas().min(replicas)
     };
-    let of = if matches!(goal, Goal::Percent(_)) { " utilization (percentage of request)" } else { "" };
+    let of = if matches!(goal, MetricTarget::Percent(_)) { " utilization (percentage of request)" } else { "" };
     let why = format!("{} resource{of}", resource.as_str());
     Ok(Proposal { replicas: wanted, why, shown: shown(measured, resource, container, goal) })
 }
 
 /// The current metrics in Kubernetes' status format.
-fn shown(measured: Sum, resource: Resource, container: Option<&str>, goal: Goal) -> Value {
+fn shown(measured: Sum, resource: Resource, container: Option<&str>, goal: MetricTarget) -> Value {
     let (name, average) = (resource.as_str(), measured.used / u128::from(measured.count.max(1)));
     let average = match resource {
         Resource::Cpu => format!("{}m", average.div_ceil(1_000_000)),
         Resource::Memory => average.to_string(),
     };
     let mut current = json!({ "averageValue": average });
-    if matches!(goal, Goal::Percent(_)) {
+    if matches!(goal, MetricTarget::Percent(_)) {
         let percent = measured.used * 100 / measured.asked.max(1);
         current["averageUtilization"] = u64::try_from(percent).unwrap_or(u64::MAX).into();
     }
@@ -232,13 +238,13 @@ struct Sum {
 }
 
 impl Sum {
-    fn add(&mut self, used: u64, asked: u64, goal: Goal) {
+    fn add(&mut self, used: u64, asked: u64, goal: MetricTarget) {
         self.count += 1;
         self.used += u128::from(used);
         self.asked += u128::from(asked);
         self.goal += match goal {
-            Goal::Percent(percent) => u128::from(asked) * u128::from(percent) / 100,
-            Goal::Average(each) => u128::from(each),
+            MetricTarget::Percent(percent) => u128::from(asked) * u128::from(percent) / 100,
+            MetricTarget::Average(each) => u128::from(each),
         };
     }
 
@@ -260,13 +266,13 @@ impl Sum {
 }
 
 /// The requests of the selected containers.
-fn asked(asks: &Asks, resource: Resource, container: Option<&str>, goal: Goal) -> Result<u64, String> {
+fn asked(asks: &Requests, resource: Resource, container: Option<&str>, goal: MetricTarget) -> Result<u64, String> {
     let mut sum = 0_u64;
     for (name, asks) in asks.iter().filter(|(name, _)| container.is_none_or(|container| container == *name)) {
         match asks.get(resource.as_str()) {
             Some(amount) if resource == Resource::Cpu => sum = sum.saturating_add(amount.saturating_mul(1_000_000)),
             Some(amount) => sum = sum.saturating_add(*amount),
-            None if matches!(goal, Goal::Average(_)) => {}
+            None if matches!(goal, MetricTarget::Average(_)) => {}
             None => return Err(format!("missing request for {} in container {name}", resource.as_str())),
         }
     }
@@ -286,7 +292,7 @@ fn used(pod: &Pod<'_>, resource: Resource, container: Option<&str>) -> Option<u6
     })
 }
 
-impl Past {
+impl ScalingHistory {
     fn begin(&mut self, replicas: u32, now_ms: u64) {
         let is_known = |at_ms: u64| at_ms <= now_ms && now_ms - at_ms < REMEMBERED_MS;
         self.asked.retain(|(at_ms, _)| is_known(*at_ms));
@@ -326,11 +332,11 @@ impl Past {
             let by = if policy.is_percent { (before * by).div_ceil(100) } else { by };
             u32::try_from(if is_up { before + by } else { before.saturating_sub(by) }).unwrap_or(u32::MAX)
         });
-        let limit = match rules.takes {
-            Takes::Nothing => None,
-            Takes::Most if is_up => limits.max(),
-            Takes::Least if !is_up => limits.max(),
-            Takes::Most | Takes::Least => limits.min(),
+        let limit = match rules.select_policy {
+            SelectPolicy::Nothing => None,
+            SelectPolicy::Most if is_up => limits.max(),
+            SelectPolicy::Least if !is_up => limits.max(),
+            SelectPolicy::Most | SelectPolicy::Least => limits.min(),
         };
         match limit {
             None => replicas,

@@ -13,7 +13,7 @@ use skein_crdt_state::{ClusterId, Edit, Hlc, NameKey, ObjectKey};
 use skein_gossip::{Instant, NodeId};
 
 use super::announced::unschedulable_bytes;
-use super::volumes::{Home, Volumes, WRITES_PER_CLAIM, is_charged};
+use super::volumes::{VolumeConstraint, Volumes, WRITES_PER_CLAIM, is_charged};
 use super::{MAX_UNSCHEDULABLE_BYTES, MAX_WRITES, Plan, Step, preempted};
 use crate::model::needs::PodNeeds;
 use crate::model::owner::OWNERS_LEAF;
@@ -70,7 +70,7 @@ pub(super) struct PlanBuilder<'v> {
     /// Whether work was left for the next plan.
     is_cut: bool,
     /// Whether all reachable nodes have reported; computed lazily.
-    pub(super) are_all_heard: OnceCell<bool>,
+    pub(super) have_all_reported: OnceCell<bool>,
     /// Events.
     pub(super) events: Vec<Event>,
     /// When to reconcile again.
@@ -87,7 +87,7 @@ impl<'v> PlanBuilder<'v> {
             leaving: Vec::new(),
             new_slots: 0,
             is_cut: false,
-            are_all_heard: OnceCell::new(),
+            have_all_reported: OnceCell::new(),
             events: Vec::new(),
             next: None,
         }
@@ -132,14 +132,14 @@ impl<'v> PlanBuilder<'v> {
     }
 
     /// Requeues no later than `at`.
-    pub(super) fn look_again(&mut self, at: Instant) {
+    pub(super) fn requeue_at(&mut self, at: Instant) {
         self.next = Some(self.next.map_or(at, |next| next.min(at)));
     }
 
     /// Requeues no later than a wall-clock time, in milliseconds since the Unix epoch.
-    pub(super) fn look_again_at(&mut self, wall_ms: u64) {
+    pub(super) fn requeue_at_wall_time(&mut self, wall_ms: u64) {
         let now = self.view.now;
-        self.look_again(now.mono + Duration::from_millis(wall_ms.saturating_sub(now.wall_ms)));
+        self.requeue_at(now.mono + Duration::from_millis(wall_ms.saturating_sub(now.wall_ms)));
     }
 
     /// Removes a slot's running or pending pod and suspends the slot.
@@ -199,7 +199,7 @@ impl<'v> PlanBuilder<'v> {
             plan.is_cut = true;
         }
         if plan.is_cut {
-            plan.look_again(self.view.now.mono);
+            plan.requeue_at(self.view.now.mono);
         }
         plan.items.extend(unschedulable);
         plan.items.extend(self.events.into_iter().map(Step::Event));
@@ -233,10 +233,10 @@ fn place_all(
         }
         let is_charged = is_charged(view, slot.filter(|_| pending_pod.avoid.is_some()));
         let refusal = if is_charged { quotas.refusal(workload, needs) } else { None };
-        let home = refusal.map_or_else(|| volumes.home(workload, &claimed, slot), Home::Nowhere);
+        let home = refusal.map_or_else(|| volumes.home(workload, &claimed, slot), VolumeConstraint::Nowhere);
         let mut ask = pending_pod.ask(&name, place);
         ask.only = home.node_for(&mut room, &ask);
-        let has_home = !matches!(home, Home::Nowhere(_));
+        let has_home = !matches!(home, VolumeConstraint::Nowhere(_));
         let mut node = if has_home { room.place(&ask) } else { None };
         if has_home
             && node.is_none()

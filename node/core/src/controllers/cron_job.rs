@@ -7,7 +7,7 @@ use skein_crdt_state::{ClusterId, Edit, Kind, NameKey, ObjectKey, Scalar};
 use skein_gossip::injected::{self, Bug};
 
 use super::Step;
-use super::announced::Announced;
+use super::announced::ReportedConditions;
 use super::builder::{PlanBuilder, made_by};
 use super::history::annotation;
 use super::kind::WorkloadKind;
@@ -78,14 +78,14 @@ impl<'v> CronJob<'v> {
     }
 }
 
-fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditions, workload: &'v WorkloadView) {
     let Some(cron_job) = CronJob::of(builder.view, workload) else { return };
     let spec = cron_job.spec;
     if spec.terminating {
         // `garbage` deletes it once its Jobs are gone.
         return;
     }
-    let_old_jobs_go(builder, cron_job);
+    prune_jobs(builder, cron_job);
     let mut runs = cron_job.runs(builder.view.now.wall_ms);
     if let Some(due_ms) = due(builder, announced, cron_job, runs) {
         make_job(builder, cron_job, due_ms);
@@ -97,7 +97,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
 }
 
 /// Deletes the oldest finished Jobs beyond the history limits.
-fn let_old_jobs_go(builder: &mut PlanBuilder<'_>, cron_job: CronJob<'_>) {
+fn prune_jobs(builder: &mut PlanBuilder<'_>, cron_job: CronJob<'_>) {
     for (is_complete, kept) in [(true, cron_job.spec.keeps_complete), (false, cron_job.spec.keeps_failed)] {
         let has_ended_so = |job: &JobSpec| job.end.as_ref().is_some_and(|end| end.is_complete == is_complete);
         let mut ended: Vec<(u64, &ObjectKey)> =
@@ -110,39 +110,44 @@ fn let_old_jobs_go(builder: &mut PlanBuilder<'_>, cron_job: CronJob<'_>) {
 
 /// The latest scheduled time that is due, if any. Earlier ones are skipped, as are times before the schedule was set or the cluster
 /// supported CronJobs.
-fn due(builder: &mut PlanBuilder<'_>, announced: &mut Announced, cron_job: CronJob<'_>, runs: Runs) -> Option<u64> {
+fn due(
+    builder: &mut PlanBuilder<'_>,
+    announced: &mut ReportedConditions,
+    cron_job: CronJob<'_>,
+    runs: Runs,
+) -> Option<u64> {
     let (spec, view) = (cron_job.spec, builder.view);
     let now_ms = view.now.wall_ms;
-    let mut complain = |builder: &mut PlanBuilder<'_>, reason: &str, message: &str| {
-        announced.complain(builder, cron_job.key, reason, message, SOURCE);
+    let mut warn_once = |builder: &mut PlanBuilder<'_>, reason: &str, message: &str| {
+        announced.warn_once(builder, cron_job.key, reason, message, SOURCE);
     };
     let schedule = match &spec.schedule {
         Ok(schedule) => schedule,
         Err(error) => {
-            complain(builder, reason_of(error), &error.to_string());
+            warn_once(builder, reason_of(error), &error.to_string());
             return None;
         }
     };
     if spec.is_suspended {
-        complain(builder, "", "");
+        warn_once(builder, "", "");
         return None;
     }
     if let Some(next_ms) = schedule.next(now_ms) {
-        builder.look_again_at(next_ms);
+        builder.requeue_at_wall_time(next_ms);
     }
     let after_ms = runs.scheduled_ms.max(spec.since_ms).max(view.release.since_ms);
     let due_ms = schedule.latest(after_ms, now_ms);
     let is_late = |due_ms: u64| spec.starting_deadline_ms.is_some_and(|ms| now_ms > due_ms.saturating_add(ms));
     if let Some(due_ms) = due_ms.filter(|due_ms| is_late(*due_ms)) {
-        complain(builder, "MissSchedule", &format!("Missed scheduled time to start a job: {}", rfc3339(due_ms)));
+        warn_once(builder, "MissSchedule", &format!("Missed scheduled time to start a job: {}", rfc3339(due_ms)));
         return None;
     }
     if due_ms.is_some() && spec.concurrency == Concurrency::Forbid && cron_job.active().next().is_some() {
         let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
-        complain(builder, "JobAlreadyActive", message);
+        warn_once(builder, "JobAlreadyActive", message);
         return None;
     }
-    complain(builder, "", "");
+    warn_once(builder, "", "");
     due_ms
 }
 

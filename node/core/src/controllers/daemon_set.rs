@@ -8,7 +8,7 @@ use skein_gossip::NodeId;
 use skein_gossip::injected::{self, Bug};
 
 use super::Step;
-use super::announced::Announced;
+use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
 use super::deployment::new_slots;
 use super::kind::WorkloadKind;
@@ -51,7 +51,7 @@ struct OnNode<'v> {
     old: Vec<(&'v PodSetView, &'v SlotView)>,
 }
 
-fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditions, workload: &'v WorkloadView) {
     let Some(spec) = workload.spec.of_kind::<DaemonSetSpec>() else { return };
     if spec.common.terminating {
         // `garbage` deletes it once its pods are gone.
@@ -143,7 +143,7 @@ fn without_slot(view: &View, spec: &DaemonSetSpec, nodes: &BTreeMap<NodeId, OnNo
 fn wait_for_min_ready(builder: &mut PlanBuilder<'_>, spec: &DaemonSetSpec, nodes: &[(&NodeId, &OnNode<'_>)]) {
     for slot in nodes.iter().flat_map(|(_, on)| on.new.iter().chain(on.old.iter().map(|(_, slot)| slot))) {
         if let Availability::From(at) = builder.view.availability(slot.pod.as_ref(), spec.common.min_ready_seconds) {
-            builder.look_again(at);
+            builder.requeue_at(at);
         }
     }
 }

@@ -10,7 +10,7 @@ use skein_crdt_state::{Kind, ObjectKey};
 use skein_gossip::NodeId;
 use skein_gossip::injected::{self, Bug};
 
-use super::announced::Announced;
+use super::announced::ReportedConditions;
 use super::builder::{PendingPod, PlanBuilder, Target};
 use super::history::{self, History};
 use super::kind::WorkloadKind;
@@ -73,7 +73,7 @@ fn awaits_ends(workload: &WorkloadView) -> bool {
     deployment.spec.strategy == Strategy::Recreate && slots < deployment.spec.replicas as usize
 }
 
-fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditions, workload: &'v WorkloadView) {
     let Some(deployment) = Deployment::of(workload) else { return };
     let spec = deployment.spec;
     if spec.terminating {
@@ -87,7 +87,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     } else {
         "the selector does not match the template's labels: the last valid template stays in force"
     };
-    announced.complain(builder, deployment.key, "InvalidTemplate", complaint, SOURCE);
+    announced.warn_once(builder, deployment.key, "InvalidTemplate", complaint, SOURCE);
     let current = deployment.replica_sets.iter().find(|set| set.key == *deployment.current);
     if current.is_none() && valid && !spec.paused {
         replica_set::create(builder, deployment);

@@ -7,7 +7,7 @@ use skein_gossip::Instant;
 
 use super::kind::{LINKS, short_name};
 use super::refill::{self, Allowed, Condition};
-use super::volumes::{self, Home, Volumes};
+use super::volumes::{self, VolumeConstraint, Volumes};
 use crate::cause;
 use crate::model::needs::PodNeeds;
 use crate::model::partition::PartitionPolicy;
@@ -36,16 +36,16 @@ pub fn explain(view: &View, key: &ObjectKey) -> Vec<String> {
             "Nothing is known of {key} here: it was deleted, or its owner has not arrived from a peer yet."
         )];
     };
-    let mut said =
+    let mut sentences =
         vec!["Nothing owns it: it is placed once, and not replaced when it ends or its node is lost.".to_owned()];
     match &solo.pod {
-        Some(pod) => said.extend(of_pod(view, key, pod)),
+        Some(pod) => sentences.extend(of_pod(view, key, pod)),
         None => {
             let home = volumes::home(view, key, key, &solo.needs);
-            said.extend(waits(view, &solo.needs, 0, &home));
+            sentences.extend(waits(view, &solo.needs, 0, &home));
         }
     }
-    said
+    sentences
 }
 
 fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
@@ -53,25 +53,25 @@ fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
     let owner = workload.filter(|workload| workload.key != set.key);
     let of = owner.map_or_else(String::new, |owner| format!(" of {} {}", owner.kind.short_name(), owner.key.name()));
     if let Some(owner) = workload.filter(|workload| workload.kind.pod_name == PodName::Node) {
-        let mut said = vec![format!("Each node that matches DaemonSet {} runs one by itself.", owner.key.name())];
-        said.extend(slot.pod.iter().flat_map(|pod| of_pod(view, &slot.key, pod)));
-        return said;
+        let mut sentences = vec![format!("Each node that matches DaemonSet {} runs one by itself.", owner.key.name())];
+        sentences.extend(slot.pod.iter().flat_map(|pod| of_pod(view, &slot.key, pod)));
+        return sentences;
     }
     let kind = short_name(set.key.kind().as_str());
-    let mut said = vec![format!("It fills slot {} of {kind} {}{of}.", slot.number, set.key.name())];
+    let mut sentences = vec![format!("It fills slot {} of {kind} {}{of}.", slot.number, set.key.name())];
     if let Some(owner) = owner.filter(|owner| owner.current != set.key) {
         let owner = owner.kind.short_name();
-        said.push(format!("Its template is not the {owner}'s latest: it goes when enough pods of that serve."));
+        sentences.push(format!("Its template is not the {owner}'s latest: it goes when enough pods of that serve."));
     }
     let needs = &set.spec.template.needs;
-    let home = workload.map_or(Home::Anywhere, |of| volumes::home(view, &of.key, &slot.key, needs));
+    let home = workload.map_or(VolumeConstraint::Anywhere, |of| volumes::home(view, &of.key, &slot.key, needs));
     let Some(pod) = &slot.pod else {
-        said.extend(waits(view, needs, slot.number, &home));
-        return said;
+        sentences.extend(waits(view, needs, slot.number, &home));
+        return sentences;
     };
-    said.extend(of_pod(view, &slot.key, pod));
+    sentences.extend(of_pod(view, &slot.key, pod));
     if let Some(from) = slot.sole.and_then(|sole| sole.placement.moved()) {
-        said.push(match pod.claimed {
+        sentences.push(match pod.claimed {
             true => {
                 "It was to move to a node with none of these pods, and stays because no pod got ready there.".to_owned()
             }
@@ -79,13 +79,13 @@ fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
         });
     } else if pod.claimed {
         let node = view.node_name(&pod.node);
-        said.push(format!(
+        sentences.push(format!(
             "{node} was lost for a while; its pod was never interrupted, so {node} claimed the slot back."
         ));
     } else if let Some(displaced) = slot.sole.and_then(|sole| sole.placement.displaces).filter(|of| of.node != pod.node)
     {
         let node = view.node_name(&displaced.node);
-        said.push(format!("It replaces a pod on {node}, which was lost. If that one still serves when {node} is back, it stays instead."));
+        sentences.push(format!("It replaces a pod on {node}, which was lost. If that one still serves when {node} is back, it stays instead."));
     }
     let policy = workload.map_or(set.spec.partition, |workload| workload.spec.refill_policy());
     let condition = refill::condition(view, slot, needs);
@@ -94,29 +94,30 @@ fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
     // A pod is not in the way of the one that replaces it.
     let leaving = workload.filter(|_| leaves).and_then(|workload| Leaving::of(slot, set, &workload.key));
     let room = Room::new(view, leaving.into_iter().collect());
-    if let Home::On(node) = &home
+    if let VolumeConstraint::On(node) = &home
         && leaves
     {
-        said.push(cause::waits_for_volumes(&view.node_name(node)));
+        sentences.push(cause::waits_for_volumes(&view.node_name(node)));
     } else if let Some(nodes) = data_nodes.filter(|nodes| leaves && !nodes.is_empty()) {
         let names: Vec<String> = nodes.iter().map(|node| view.node_name(node)).collect();
-        said.push(cause::waits_for_data(&names));
+        sentences.push(cause::waits_for_data(&names));
     } else if leaves && room.verdicts(needs, slot.number).all(|(_, refusal)| refusal.is_some()) {
-        said.push(format!("It would be replaced, and no other node will do: {}", room.explain(needs, slot.number)));
+        sentences
+            .push(format!("It would be replaced, and no other node will do: {}", room.explain(needs, slot.number)));
     } else {
-        said.extend(of_condition(view, policy, &condition));
+        sentences.extend(of_condition(view, policy, &condition));
     }
     let spread: Vec<String> = room.spread_of(set).map(|(node, count)| format!("{} {count}", node.name)).collect();
     if spread.len() > 1 {
-        said.push(format!("Pods are spread by ReplicaSet first: {} has {}.", set.key.name(), spread.join(", ")));
+        sentences.push(format!("Pods are spread by ReplicaSet first: {} has {}.", set.key.name(), spread.join(", ")));
     }
-    said
+    sentences
 }
 
 fn of_pod(view: &View, slot: &ObjectKey, pod: &PodView) -> Vec<String> {
     let name = view.node_name(&pod.node);
     let node = view.nodes.get(&pod.node);
-    let mut said = vec![match node {
+    let mut sentences = vec![match node {
         None if view.left.contains(&pod.node) => format!("It ran on {name}, which has left the cluster."),
         None => format!("It was placed on {name}, of which nothing else is known here yet."),
         Some(node) if node.lost => {
@@ -125,13 +126,13 @@ fn of_pod(view: &View, slot: &ObjectKey, pod: &PodView) -> Vec<String> {
         }
         Some(_) => format!("It runs on {name}."),
     }];
-    said.push(match pod.status.as_deref() {
+    sentences.push(match pod.status.as_deref() {
         None => format!("{name} has not said anything of it yet."),
         Some(status) => {
             format!("{name} says: {}.", of_status(&pod_name(&view.cluster, slot, &pod.write), status))
         }
     });
-    said
+    sentences
 }
 
 fn of_status(name: &str, status: &PodStatus) -> String {
@@ -159,12 +160,12 @@ fn of_status(name: &str, status: &PodStatus) -> String {
 pub fn explain_workload(view: &View, key: &ObjectKey) -> Vec<String> {
     let Some(workload) = view.workload(key) else { return Vec::new() };
     let slots = || workload.sets.iter().flat_map(|set| set.slots.iter().map(move |slot| (set, slot)));
-    let mut said = (workload.kind.explain)(view, workload);
+    let mut sentences = (workload.kind.explain)(view, workload);
     let room = Room::new(view, Vec::new());
     for (set, slot) in slots().filter(|(_, slot)| !is_fine(view, slot)).take(MAX_PODS_EXPLAINED) {
         let value = slot.value.unwrap_or(WriteId([0; 32]));
         let name = pod_name(&view.cluster, &slot.key, &value);
-        said.push(match &slot.pod {
+        sentences.push(match &slot.pod {
             Some(pod) => format!("{name}: {}", of_pod(view, &slot.key, pod).join(" ")),
             None => {
                 let needs = &set.spec.template.needs;
@@ -173,7 +174,7 @@ pub fn explain_workload(view: &View, key: &ObjectKey) -> Vec<String> {
             }
         });
     }
-    said
+    sentences
 }
 
 /// Whether a slot needs no explanation: its pod is ready, has succeeded, or is not wanted.
@@ -230,33 +231,33 @@ fn of_policy(view: &View, policy: PartitionPolicy) -> String {
 }
 
 /// Explains why a pod is pending, node by node.
-fn waits(view: &View, needs: &PodNeeds, index: u32, home: &Home) -> Vec<String> {
+fn waits(view: &View, needs: &PodNeeds, index: u32, home: &VolumeConstraint) -> Vec<String> {
     let room = Room::new(view, Vec::new());
-    let mut said = vec!["It waits for a node.".to_owned()];
-    said.extend(of_priority(view, needs));
+    let mut sentences = vec!["It waits for a node.".to_owned()];
+    sentences.extend(of_priority(view, needs));
     match home {
-        Home::Anywhere => {}
-        Home::On(node) => {
-            said.push(cause::waits_for_volumes(&view.node_name(node)));
-            said.push(room.explain_on(*node, needs, index));
-            return said;
+        VolumeConstraint::Anywhere => {}
+        VolumeConstraint::On(node) => {
+            sentences.push(cause::waits_for_volumes(&view.node_name(node)));
+            sentences.push(room.explain_on(*node, needs, index));
+            return sentences;
         }
-        Home::Among(nodes) => {
-            said.push(room.explain_with_data(needs, index, nodes));
-            return said;
+        VolumeConstraint::Among(nodes) => {
+            sentences.push(room.explain_with_data(needs, index, nodes));
+            return sentences;
         }
-        Home::Nowhere(why) => {
-            said.push(format!("No node will do: {why}."));
-            return said;
+        VolumeConstraint::Nowhere(why) => {
+            sentences.push(format!("No node will do: {why}."));
+            return sentences;
         }
     }
     for (node, verdict) in room.verdicts(needs, index) {
-        said.push(match verdict {
+        sentences.push(match verdict {
             Some(reason) => format!("{}: no, {reason}.", node.name),
             None => format!("{}: it would do; the leader places it there or on another in a moment.", node.name),
         });
     }
-    said
+    sentences
 }
 
 /// Explains a pending pod's priority, if it has one.

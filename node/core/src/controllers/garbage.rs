@@ -12,7 +12,7 @@ use crate::view::{SoloView, View};
 pub(super) fn collect(builder: &mut PlanBuilder<'_>) {
     builder.ending.extend(builder.view.orphans.iter().cloned());
     if let Some(at) = builder.view.next_orphan {
-        builder.look_again(at);
+        builder.requeue_at(at);
     }
     for (key, finalizers) in builder.view.terminating.iter().filter(|(key, _)| !has_pods(builder.view, key)) {
         if finalizers.is_empty() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use skein_crdt_state::ObjectKey;
 
 use super::Step;
-use super::announced::Announced;
+use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
 use super::deployment::new_slots;
 use super::kind::WorkloadKind;
@@ -92,7 +92,7 @@ impl Tally {
     }
 }
 
-fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditions, workload: &'v WorkloadView) {
     let Some(job) = Job::of(workload) else { return };
     if job.spec.terminating {
         // `garbage` deletes it once its pods are gone.
@@ -105,7 +105,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
         return;
     }
     if let Some(end) = &job.spec.end {
-        return after_its_end(builder, job, end);
+        return clean_up_finished(builder, job, end);
     }
     let mut tally = Tally::default();
     for slot in &job.set.slots {
@@ -115,17 +115,17 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
         }
         tally.add(slot, news.as_ref().or(slot.past.as_ref().map(|past| &past.ended)));
     }
-    tell_of_second_runs(builder, announced, job);
+    report_duplicate_runs(builder, announced, job);
     if let Some(end) = judge::end(builder, job, &tally) {
         builder.objects.push(Step::Edit { key: job.key.clone(), edits: vec![end.edit()] });
         builder.event(job.key, !end.is_complete, event_reason(&end), end.message.clone(), SOURCE);
-        return put_to_rest(builder, job, |slot| !tally.is_over(slot));
+        return suspend_slots(builder, job, |slot| !tally.is_over(slot));
     }
     if job.spec.is_suspended {
-        return put_to_rest(builder, job, |slot| !tally.is_over(slot));
+        return suspend_slots(builder, job, |slot| !tally.is_over(slot));
     }
     // A pod of a node that was lost may have claimed its slot back after another has done its work.
-    put_to_rest(builder, job, |slot| tally.is_over(slot));
+    suspend_slots(builder, job, |slot| tally.is_over(slot));
     run(builder, job, &tally);
 }
 
@@ -135,19 +135,19 @@ fn event_reason(end: &JobEnd) -> &str {
 }
 
 /// Stops a finished Job's pods and deletes it after its TTL.
-fn after_its_end(builder: &mut PlanBuilder<'_>, job: Job<'_>, end: &JobEnd) {
-    put_to_rest(builder, job, |_| true);
+fn clean_up_finished(builder: &mut PlanBuilder<'_>, job: Job<'_>, end: &JobEnd) {
+    suspend_slots(builder, job, |_| true);
     let Some(ttl_ms) = job.spec.ttl_ms else { return };
     let until_ms = end.at_ms.saturating_add(ttl_ms);
     if until_ms <= builder.view.now.wall_ms {
         builder.ending.insert(job.key.clone());
     } else {
-        builder.look_again_at(until_ms);
+        builder.requeue_at_wall_time(until_ms);
     }
 }
 
 /// Stops unfinished pods and suspends their slots. Finished pods are kept for their logs while their node is a member.
-fn put_to_rest(builder: &mut PlanBuilder<'_>, job: Job<'_>, of: impl Fn(&SlotView) -> bool) {
+fn suspend_slots(builder: &mut PlanBuilder<'_>, job: Job<'_>, of: impl Fn(&SlotView) -> bool) {
     let left = &builder.view.left;
     let stays = |slot: &SlotView| slot.has_ended() && slot.pod.as_ref().is_some_and(|pod| !left.contains(&pod.node));
     let rested = job.set.slots.iter().filter(|slot| !slot.rests && !stays(slot) && of(slot));
@@ -190,7 +190,7 @@ fn run<'v>(builder: &mut PlanBuilder<'v>, job: Job<'v>, tally: &Tally) {
 }
 
 /// Both sides of a partition may have run an index. One success counts; the other is reported in an event.
-fn tell_of_second_runs(builder: &mut PlanBuilder<'_>, announced: &mut Announced, job: Job<'_>) {
+fn report_duplicate_runs(builder: &mut PlanBuilder<'_>, announced: &mut ReportedConditions, job: Job<'_>) {
     let twice = job.set.slots.iter().filter(|slot| slot.past.as_ref().is_some_and(|past| past.done_twice));
     let twice: BTreeSet<u32> = twice.map(|slot| slot.number).collect();
     let message = if twice.is_empty() {
@@ -198,5 +198,5 @@ fn tell_of_second_runs(builder: &mut PlanBuilder<'_>, announced: &mut Announced,
     } else {
         format!("index {} succeeded on both sides of a partition; it counts once", write_indexes(&twice))
     };
-    announced.complain(builder, job.key, "RanTwice", &message, SOURCE);
+    announced.warn_once(builder, job.key, "RanTwice", &message, SOURCE);
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::{Map, Value, json};
 use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, Store};
 
-use super::announced::Announced;
+use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
 use super::{cron_job, daemon_set, deployment, job, replica_set, stateful_set};
 use crate::model::REVISION_KIND;
@@ -43,7 +43,7 @@ pub struct WorkloadKind {
     /// Adds slot-specific fields to a pod's template, if the kind has any.
     pub(crate) given: Option<fn(&Origin<'_>, &mut Value)>,
     /// Plans the writes.
-    pub(super) reconcile: for<'v> fn(&mut PlanBuilder<'v>, &mut Announced, &'v WorkloadView),
+    pub(super) reconcile: for<'v> fn(&mut PlanBuilder<'v>, &mut ReportedConditions, &'v WorkloadView),
     /// Explains its state and what blocks it, other than pod failures.
     pub(super) explain: fn(&View, &WorkloadView) -> Vec<String>,
     /// Computes its Kubernetes status.

@@ -177,7 +177,7 @@ pub(super) fn slots<'v>(
             Condition::Held => here |= pod_is_here(builder.view, slot),
             Condition::HeldUntil(at) => {
                 here |= pod_is_here(builder.view, slot);
-                builder.look_again(at);
+                builder.requeue_at(at);
             }
             Condition::Lost | Condition::EngineDown if allowed == Allowed::All => fill(builder, set, slot, true),
             Condition::Lost | Condition::EngineDown => lost.push((set, slot)),

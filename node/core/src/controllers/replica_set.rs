@@ -1,6 +1,6 @@
 //! Standalone ReplicaSets: one slot per replica.
 
-use super::announced::Announced;
+use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
 use super::deployment::new_slots;
 use super::explain::readiness;
@@ -31,7 +31,7 @@ pub(super) static KIND: WorkloadKind = WorkloadKind {
     status,
 };
 
-fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditions, workload: &'v WorkloadView) {
     let Some(set) = workload.sets.first() else { return };
     if set.spec.terminating {
         // `garbage` deletes it once its pods are gone.
@@ -42,7 +42,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     }
     let valid = set.spec.selector.matches(&set.spec.template.labels);
     let complaint = if valid { "" } else { "the selector does not match the template's labels: no pods are made" };
-    announced.complain(builder, &set.key, "InvalidTemplate", complaint, SOURCE);
+    announced.warn_once(builder, &set.key, "InvalidTemplate", complaint, SOURCE);
     let wanted = set.spec.replicas as usize;
     for slot in set.slots.iter().rev().take(set.slots.len().saturating_sub(wanted)) {
         builder.end_slot(slot, set, &set.key);

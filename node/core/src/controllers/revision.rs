@@ -3,11 +3,11 @@
 use skein_crdt_state::{Edit, ObjectKey, Scalar, path};
 
 use super::Step;
-use super::announced::Announced;
+use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
 use super::history::{self, History, annotation};
 use crate::model::needs::PodNeeds;
-use crate::model::templated::Templated;
+use crate::model::templated::RevisionedSpec;
 use crate::model::workload::{CHANGE_CAUSE_ANNOTATION, REVISION_ANNOTATION};
 use crate::view::{PodSetView, WorkloadView};
 
@@ -30,9 +30,9 @@ impl<'v> Revision<'v> {
 /// The current revision; also maintains the history. If the newest template is invalid, warns and returns the previous revision, if any.
 pub(super) fn in_force<'v>(
     builder: &mut PlanBuilder<'v>,
-    announced: &mut Announced,
+    announced: &mut ReportedConditions,
     workload: &'v WorkloadView,
-    spec: &'v Templated,
+    spec: &'v RevisionedSpec,
 ) -> Option<Revision<'v>> {
     let valid = spec.selector.matches(&spec.template.labels);
     let complaint = if valid {
@@ -40,7 +40,7 @@ pub(super) fn in_force<'v>(
     } else {
         "the selector does not match the template's labels: the last valid template stays in force"
     };
-    announced.complain(builder, &workload.key, "InvalidTemplate", complaint, workload.kind.controller);
+    announced.warn_once(builder, &workload.key, "InvalidTemplate", complaint, workload.kind.controller);
     let current = workload.sets.iter().find(|set| set.key == workload.current);
     if current.is_none() && valid {
         create(builder, workload, spec);
@@ -61,7 +61,7 @@ pub(super) fn before(workload: &WorkloadView) -> Option<&PodSetView> {
 }
 
 /// Makes the ControllerRevision of a workload's template. Its slots come in the same plan.
-fn create(builder: &mut PlanBuilder<'_>, workload: &WorkloadView, spec: &Templated) {
+fn create(builder: &mut PlanBuilder<'_>, workload: &WorkloadView, spec: &RevisionedSpec) {
     let text = |path: String, text: &str| Edit::set(&path, Scalar::str(text));
     let label = |name: &str| {
         let mut path = "metadata.labels".to_owned();

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_crdt_state::ObjectKey;
 use skein_gossip::injected::{self, Bug};
 
-use super::announced::Announced;
+use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
 use super::deployment::new_slot;
 use super::kind::WorkloadKind;
@@ -57,7 +57,7 @@ struct StatefulSet<'v> {
     /// The ordinals of terminating pods.
     lingering: BTreeSet<u32>,
     /// Whether all reachable nodes have reported their pods.
-    are_all_heard: bool,
+    have_all_reported: bool,
 }
 
 /// Whether a pod is missing or surplus, in which case terminating pods matter.
@@ -68,7 +68,7 @@ fn awaits_ends(workload: &WorkloadView) -> bool {
     filled < spec.replicas as usize || slots().any(|slot| !spec.ordinals().contains(&slot.number))
 }
 
-fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workload: &'v WorkloadView) {
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditions, workload: &'v WorkloadView) {
     let Some(spec) = workload.spec.of_kind::<StatefulSetSpec>() else { return };
     if spec.common.terminating {
         // `garbage` deletes it once its pods are gone.
@@ -81,9 +81,9 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
     if places.is_empty() && spec.replicas > 0 {
         builder.begins(&workload.key, spec.common.born);
     }
-    let are_all_heard =
-        *builder.are_all_heard.get_or_init(|| builder.view.nodes.values().all(|node| node.reported || !node.alive));
-    let all = StatefulSet { key: &workload.key, spec, latest, before, places, lingering, are_all_heard };
+    let have_all_reported =
+        *builder.have_all_reported.get_or_init(|| builder.view.nodes.values().all(|node| node.reported || !node.alive));
+    let all = StatefulSet { key: &workload.key, spec, latest, before, places, lingering, have_all_reported };
     let sets: Vec<&PodSetView> = workload.sets.iter().collect();
     refill::note_data(builder, all.key, spec.common.data_nodes.as_ref(), &sets);
     let all_serve = all.fill(builder);
@@ -91,7 +91,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut Announced, workl
         all.shrink(builder);
         all.update(builder);
     }
-    all.let_claims_go(builder);
+    all.delete_unused_claims(builder);
 }
 
 /// Slots by ordinal. A partition may leave two for one ordinal: the ready pod wins, else the older.
@@ -140,7 +140,7 @@ impl<'v> StatefulSet<'v> {
     /// Whether an ordinal's pod is ready. If not, plans any step towards that.
     fn serves_or_starts(&self, builder: &mut PlanBuilder<'v>, ordinal: u32) -> bool {
         let template = self.before.filter(|_| !self.spec.is_updated(ordinal)).unwrap_or(self.latest);
-        let may_start = !self.lingering.contains(&ordinal) && self.are_all_heard;
+        let may_start = !self.lingering.contains(&ordinal) && self.have_all_reported;
         let data_nodes = self.spec.common.data_nodes.as_ref();
         let Some((set, slot)) = self.places.get(&ordinal).copied() else {
             if may_start && self.has_claims(builder, ordinal) && builder.claim_new_slots(1) == 1 {
@@ -172,7 +172,7 @@ impl<'v> StatefulSet<'v> {
         match builder.view.availability(slot.pod.as_ref(), self.spec.common.min_ready_seconds) {
             Availability::Yes => true,
             Availability::From(at) => {
-                builder.look_again(at);
+                builder.requeue_at(at);
                 false
             }
             Availability::No => false,
@@ -180,7 +180,7 @@ impl<'v> StatefulSet<'v> {
     }
 
     /// Whether a slot's pod may still run on an unreachable node, so that its name is not free.
-    fn is_out_of_reach(&self, view: &View, slot: &SlotView) -> bool {
+    fn is_unreachable(&self, view: &View, slot: &SlotView) -> bool {
         self.spec.common.partition == PartitionPolicy::Hold
             && slot.pod.as_ref().is_some_and(|pod| view.is_lost(&pod.node) && !view.is_gone(&pod.node))
     }
@@ -193,7 +193,7 @@ impl<'v> StatefulSet<'v> {
         }
         let surplus = self.places.iter().rev().filter(|(ordinal, _)| !wanted.contains(*ordinal));
         for (_, (set, slot)) in surplus {
-            if !self.is_out_of_reach(builder.view, slot) {
+            if !self.is_unreachable(builder.view, slot) {
                 builder.end_slot(slot, set, self.key);
             }
             if self.spec.is_ordered {
@@ -214,7 +214,7 @@ impl<'v> StatefulSet<'v> {
                 continue;
             }
             if let Some((set, slot)) = place.filter(|(set, _)| set.key != *self.latest.key)
-                && !self.is_out_of_reach(builder.view, slot)
+                && !self.is_unreachable(builder.view, slot)
             {
                 builder.end_slot(slot, set, self.key);
             }

@@ -24,7 +24,7 @@ pub(super) struct Unchanged {
     lingering: BTreeSet<String>,
     volume_claims: VolumeClaims,
     quotas: Arc<BTreeMap<String, Vec<Quota>>>,
-    pub(super) workloads: Resting,
+    pub(super) workloads: IdleWorkloads,
 }
 
 /// The node state that affects scheduled pods.
@@ -93,11 +93,11 @@ impl Unchanged {
 
 /// Workloads whose last reconcile was a no-op.
 #[derive(Debug, Default)]
-pub(super) struct Resting(BTreeMap<ObjectKey, Rested>);
+pub(super) struct IdleWorkloads(BTreeMap<ObjectKey, IdleWorkload>);
 
 /// A workload whose last reconcile was a no-op.
 #[derive(Debug)]
-struct Rested {
+struct IdleWorkload {
     /// Its state at that time.
     workload: Arc<WorkloadView>,
     /// The workloads it controlled at that time.
@@ -105,15 +105,15 @@ struct Rested {
     until: Option<Instant>,
 }
 
-impl Rested {
-    fn is_as_it_was(&self, workload: &Arc<WorkloadView>, made: &[Arc<WorkloadView>]) -> bool {
+impl IdleWorkload {
+    fn is_unchanged(&self, workload: &Arc<WorkloadView>, made: &[Arc<WorkloadView>]) -> bool {
         Arc::ptr_eq(&self.workload, workload)
             && self.made.len() == made.len()
             && self.made.iter().zip(made).all(|(before, now)| Arc::ptr_eq(before, now))
     }
 }
 
-impl Resting {
+impl IdleWorkloads {
     /// Reconciles a workload unless the result is known to be only a requeue.
     pub(super) fn unless_unchanged<'v>(
         &mut self,
@@ -124,17 +124,17 @@ impl Resting {
         let now = builder.view.now.mono;
         let holds = |until: Option<Instant>| until.is_none_or(|until| until > now);
         let made = builder.view.made_by(&workload.key);
-        let known = self.0.get(&workload.key).filter(|known| known.is_as_it_was(workload, made) && holds(known.until));
+        let known = self.0.get(&workload.key).filter(|known| known.is_unchanged(workload, made) && holds(known.until));
         if let Some(known) = known {
-            known.until.iter().for_each(|at| builder.look_again(*at));
+            known.until.iter().for_each(|at| builder.requeue_at(*at));
             return;
         }
         let (size, next) = (builder.size(), builder.next.take());
         plan(builder);
         let until = std::mem::replace(&mut builder.next, next);
-        until.iter().for_each(|at| builder.look_again(*at));
+        until.iter().for_each(|at| builder.requeue_at(*at));
         if builder.size() == size && holds(until) {
-            let rested = Rested { workload: workload.clone(), made: made.to_vec(), until };
+            let rested = IdleWorkload { workload: workload.clone(), made: made.to_vec(), until };
             self.0.insert(workload.key.clone(), rested);
         } else {
             self.0.remove(&workload.key);

@@ -23,7 +23,7 @@ pub(super) const WRITES_PER_CLAIM: usize = 3;
 
 /// Where a pod's claims and quotas allow it to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Home {
+pub(super) enum VolumeConstraint {
     /// Anywhere: it has none, or they have no data yet.
     Anywhere,
     /// Only on the node that has its data.
@@ -34,23 +34,23 @@ pub(super) enum Home {
     Nowhere(String),
 }
 
-impl Home {
+impl VolumeConstraint {
     /// The one node to try for a pod, if its volumes limit the choice.
     pub(super) fn node_for(&self, room: &mut Room<'_>, ask: &Ask<'_>) -> Option<NodeId> {
         match self {
-            Home::On(node) => Some(*node),
-            Home::Among(nodes) => room.best_among(nodes, ask),
-            Home::Anywhere | Home::Nowhere(_) => None,
+            VolumeConstraint::On(node) => Some(*node),
+            VolumeConstraint::Among(nodes) => room.best_among(nodes, ask),
+            VolumeConstraint::Anywhere | VolumeConstraint::Nowhere(_) => None,
         }
     }
 
     /// Why a pod is unschedulable; `None` if volumes are not the cause.
     pub(super) fn why_not(&self, room: &Room<'_>, needs: &PodNeeds, index: u32) -> Option<String> {
         match self {
-            Home::Anywhere => None,
-            Home::On(node) => Some(room.explain_on(*node, needs, index)),
-            Home::Among(nodes) => Some(room.explain_with_data(needs, index, nodes)),
-            Home::Nowhere(why) => Some(why.clone()),
+            VolumeConstraint::Anywhere => None,
+            VolumeConstraint::On(node) => Some(room.explain_on(*node, needs, index)),
+            VolumeConstraint::Among(nodes) => Some(room.explain_with_data(needs, index, nodes)),
+            VolumeConstraint::Nowhere(why) => Some(why.clone()),
         }
     }
 }
@@ -71,12 +71,12 @@ pub(super) struct Volumes<'v> {
 }
 
 /// Where the pod in a slot of a workload can run. `workload`: of a pod that nothing owns the pod itself.
-pub(super) fn home(view: &View, workload: &ObjectKey, slot: &ObjectKey, needs: &PodNeeds) -> Home {
+pub(super) fn home(view: &View, workload: &ObjectKey, slot: &ObjectKey, needs: &PodNeeds) -> VolumeConstraint {
     let volumes = Volumes::new(view);
     let refusal = if is_charged(view, Some(slot)) { Quotas::new(view).refusal(workload, needs) } else { None };
     refusal.map_or_else(
         || volumes.home(workload, &volumes.claimed(workload, slot.name(), needs), Some(slot)),
-        Home::Nowhere,
+        VolumeConstraint::Nowhere,
     )
 }
 
@@ -114,10 +114,11 @@ impl<'v> Volumes<'v> {
     }
 
     /// Where a pod with these claims can run. `slot`: its slot, if that exists yet.
-    pub(super) fn home(&self, workload: &ObjectKey, claimed: &[NameKey], slot: Option<&ObjectKey>) -> Home {
+    pub(super) fn home(&self, workload: &ObjectKey, claimed: &[NameKey], slot: Option<&ObjectKey>) -> VolumeConstraint {
         let (mut nodes, mut choices) = (BTreeSet::new(), Vec::new());
         for name in claimed {
-            let nowhere = |why: &str| Home::Nowhere(format!("persistentvolumeclaim \"{}\" {why}", name.name()));
+            let nowhere =
+                |why: &str| VolumeConstraint::Nowhere(format!("persistentvolumeclaim \"{}\" {why}", name.name()));
             let Some(known) = self.view.volume_claims.get(name) else {
                 return nowhere(&self.why_missing(workload, name));
             };
@@ -137,20 +138,22 @@ impl<'v> Volumes<'v> {
         }
         if nodes.len() > 1 {
             let names: Vec<String> = nodes.iter().map(|node| self.view.node_name(node)).collect();
-            return Home::Nowhere(format!("its volumes are on different nodes: {}", names.join(", ")));
+            return VolumeConstraint::Nowhere(format!("its volumes are on different nodes: {}", names.join(", ")));
         }
         let only = nodes.first().copied();
         if choices.is_empty() {
-            return only.map_or(Home::Anywhere, Home::On);
+            return only.map_or(VolumeConstraint::Anywhere, VolumeConstraint::On);
         }
         let will_do =
             |node: &&NodeView| only.is_none_or(|only| only == node.id) && self.has_one_of_each(node, &choices);
         let among: BTreeSet<NodeId> = self.view.nodes.values().filter(will_do).map(|node| node.id).collect();
         match only {
-            _ if among.is_empty() => Home::Nowhere("no node matches the node affinity of its volumes".to_owned()),
-            Some(node) => Home::On(node),
-            None if among.len() == self.view.nodes.len() => Home::Anywhere,
-            None => Home::Among(among),
+            _ if among.is_empty() => {
+                VolumeConstraint::Nowhere("no node matches the node affinity of its volumes".to_owned())
+            }
+            Some(node) => VolumeConstraint::On(node),
+            None if among.len() == self.view.nodes.len() => VolumeConstraint::Anywhere,
+            None => VolumeConstraint::Among(among),
         }
     }
 

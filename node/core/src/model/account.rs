@@ -189,8 +189,8 @@ mod tests {
     }
 
     #[test]
-    fn the_pod_says_whether_it_gets_a_token_and_then_the_account() {
-        let says = |automount| Account { automount, ..Account::default() };
+    fn the_pods_automount_setting_overrides_the_accounts() {
+        let account_with = |automount| Account { automount, ..Account::default() };
         for (pod, account, gets) in [
             (None, None, true),
             (None, Some(true), true),
@@ -199,7 +199,7 @@ mod tests {
             (Some(false), Some(true), false),
         ] {
             let spec = json!({"automountServiceAccountToken": pod, "containers": [{"name": "a"}]});
-            let spec = admitted(spec, Some(&says(account)));
+            let spec = admitted(spec, Some(&account_with(account)));
             assert_eq!(volume_of(&spec).is_some(), gets, "{pod:?} {account:?}");
         }
         let mut spec = json!({"containers": [{"name": "a"}]});

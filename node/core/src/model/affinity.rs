@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_said_admits_all_and_an_empty_term_none() {
+    fn no_affinity_admits_all_nodes_and_an_empty_term_none() {
         assert!(NodeAffinity::of(&Value::Null).admits("h1", &labels(&[])));
         assert!(!required(json!([{}])).admits("h1", &labels(&[])));
         assert!(!required(json!([])).admits("h1", &labels(&[])));

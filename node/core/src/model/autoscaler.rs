@@ -41,7 +41,7 @@ pub enum Metric {
         /// The container; `None` for all.
         container: Option<String>,
         /// The target.
-        goal: Goal,
+        goal: MetricTarget,
     },
     /// An unsupported metric type.
     Foreign(String),
@@ -58,7 +58,7 @@ pub enum Resource {
 
 /// The target for average usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Goal {
+pub enum MetricTarget {
     /// A percentage of the requests.
     Percent(u64),
     /// An absolute value per pod.
@@ -71,7 +71,7 @@ pub struct Rules {
     /// The stabilization window, in milliseconds.
     pub window_ms: u64,
     /// `selectPolicy`.
-    pub takes: Takes,
+    pub select_policy: SelectPolicy,
     /// The rate limits.
     pub policies: Vec<Policy>,
     /// The tolerance around the target, in thousandths.
@@ -80,7 +80,7 @@ pub struct Rules {
 
 /// Selects among several scaling policies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Takes {
+pub enum SelectPolicy {
     /// The policy that allows the largest change.
     Most,
     /// The policy that allows the smallest change.
@@ -162,8 +162,8 @@ impl Metric {
         };
         let target = &source["target"];
         let goal = match target["averageUtilization"].as_u64() {
-            Some(percent) => Some(Goal::Percent(percent)),
-            None => resource.amount(&target["averageValue"]).map(Goal::Average),
+            Some(percent) => Some(MetricTarget::Percent(percent)),
+            None => resource.amount(&target["averageValue"]).map(MetricTarget::Average),
         };
         let Some(goal) = goal else { return Metric::Foreign(kind.to_owned()) };
         Metric::Use { resource, container: source["container"].as_str().map(str::to_owned), goal }
@@ -176,10 +176,10 @@ impl Rules {
         let tolerance = Quantity::deserialize(&value["tolerance"]).ok().map(Quantity::millis);
         Rules {
             window_ms: value["stabilizationWindowSeconds"].as_u64().unwrap_or(window_s).min(MAX_SECONDS) * 1000,
-            takes: match value["selectPolicy"].as_str() {
-                Some("Disabled") => Takes::Nothing,
-                Some("Min") => Takes::Least,
-                _ => Takes::Most,
+            select_policy: match value["selectPolicy"].as_str() {
+                Some("Disabled") => SelectPolicy::Nothing,
+                Some("Min") => SelectPolicy::Least,
+                _ => SelectPolicy::Most,
             },
             policies: if own.is_empty() { policies } else { own },
             tolerance_permille: tolerance.unwrap_or(TOLERANCE_PERMILLE),

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn of_what_two_sides_noted_apart_the_latest_counts() {
+    fn the_latest_of_concurrent_notes_wins() {
         let (one, other) = (Runs { scheduled_ms: 3, succeeded_ms: 1 }, Runs { scheduled_ms: 2, succeeded_ms: 2 });
         assert_eq!(one.later(other), Runs { scheduled_ms: 3, succeeded_ms: 2 });
     }

@@ -9,14 +9,14 @@ use super::needs::PodNeeds;
 use super::partition::PartitionPolicy;
 use super::spec::WorkloadSpec;
 use super::taint::{Effect, Taint};
-use super::templated::{Templated, bound};
+use super::templated::{RevisionedSpec, bound};
 use super::workload::IntOrPercent;
 
 /// A DaemonSet.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DaemonSetSpec {
     /// The fields shared with StatefulSets.
-    pub common: Templated,
+    pub common: RevisionedSpec,
     /// On how many nodes its pod may be missing during an update.
     pub max_unavailable: IntOrPercent,
     /// On how many nodes there may be a new pod beside the old one meanwhile.
@@ -29,7 +29,7 @@ impl DaemonSetSpec {
     pub fn of(state: &ObjectState) -> Self {
         DaemonSetSpec {
             // Its pods never move, so there is nothing to hold back.
-            common: Templated::of(state, PartitionPolicy::Alive),
+            common: RevisionedSpec::of(state, PartitionPolicy::Alive),
             max_unavailable: bound(state, "maxUnavailable").unwrap_or(IntOrPercent::Int(1)),
             max_surge: bound(state, "maxSurge").unwrap_or(IntOrPercent::Int(0)),
         }
@@ -77,7 +77,7 @@ pub fn runs_on<'a>(
     let fits = (needs.node_name.is_empty() || needs.node_name == name)
         && needs.node_selector.iter().all(|(key, value)| labels.get(key) == Some(value))
         && needs.node_affinity.admits(name, labels);
-    let repels = |taint: &Taint| {
+    let is_untolerated = |taint: &Taint| {
         let counts = match taint.effect {
             Effect::NoExecute => true,
             Effect::NoSchedule => !is_there,
@@ -85,7 +85,7 @@ pub fn runs_on<'a>(
         };
         counts && !needs.tolerations.iter().any(|one| one.covers(&taint.key, &taint.value, taint.effect))
     };
-    fits && !taints.into_iter().any(repels)
+    fits && !taints.into_iter().any(is_untolerated)
 }
 
 #[cfg(test)]

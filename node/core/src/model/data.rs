@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_lets_pods_write_to_their_machine_is_warned_unless_the_manifest_says_what_is_to_become_of_them() {
+    fn host_data_without_a_partition_policy_warns() {
         let workload = |metadata: Value| json!({"metadata": metadata, "spec": {"template": {"spec": pod(&json!({"path": "/srv/db"}), false)}}});
         assert!(warning("Deployment.apps", &workload(json!({}))).is_some());
         assert_eq!(warning("DaemonSet.apps", &workload(json!({}))), None);

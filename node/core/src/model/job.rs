@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn enough_has_succeeded_if_all_named_indexes_have_or_as_many_as_the_rule_says() {
+    fn a_success_rule_needs_all_its_indexes_or_its_count() {
         let met = |rule: &Value, done: &[u32]| SuccessRule::of(rule).is_met(&done.iter().copied().collect(), 4);
         assert!(met(&json!({"succeededIndexes": "0,2-3"}), &[0, 2, 3]));
         assert!(!met(&json!({"succeededIndexes": "0,2-3"}), &[0, 1, 2]));

@@ -87,7 +87,7 @@ pub struct PersistentVolume {
     /// Whether that claim was deleted, or has another volume.
     pub is_released: bool,
     /// Whether the object is deleted on release. Its data never is.
-    pub goes_with_claim: bool,
+    pub deletes_on_release: bool,
     /// For a local directory, the node of its first use.
     pub node: Option<NodeId>,
     class: String,
@@ -117,7 +117,7 @@ impl PersistentVolume {
             affinity: NodeAffinity::of_volume(&spec["nodeAffinity"]),
             is_released: claim.as_ref().is_some_and(has_left),
             claim,
-            goes_with_claim: spec["persistentVolumeReclaimPolicy"] == "Delete",
+            deletes_on_release: spec["persistentVolumeReclaimPolicy"] == "Delete",
             node: volume_claim::node(state),
             class: text(&spec["storageClassName"]),
             bytes: bytes(&spec["capacity"]),

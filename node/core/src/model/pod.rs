@@ -517,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_slot_says_lies_over_the_template() {
+    fn slot_metadata_overrides_the_template() {
         let template = PodTemplateSpec::of(&json!({
             "metadata": {"labels": {"app": "web", "tier": "front"}}, "spec": {"containers": [{"name": "a"}]}
         }))

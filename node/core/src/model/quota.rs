@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_in_kubernetes_words() {
+    fn a_refusal_uses_the_kubernetes_message() {
         let mut quota = Quota::of("q", &json!({"hard": {"cpu": "1", "limits.memory": "1Gi", "pods": "9"}}));
         let charge = pod(&json!({"limits": {"cpu": "400m", "memory": "64Mi"}}));
         quota.count(&charge, 2);

@@ -11,7 +11,7 @@ const MINUTE_MS: u64 = 60_000;
 /// The search horizon: leap days are at most eight years apart.
 const FARTHEST_MS: u64 = 9 * 366 * 24 * 60 * MINUTE_MS;
 /// The macros and their expansions.
-const WORDS: [(&str, &str); 7] = [
+const MACROS: [(&str, &str); 7] = [
     ("@yearly", "0 0 1 1 *"),
     ("@annually", "0 0 1 1 *"),
     ("@monthly", "0 0 1 * *"),
@@ -61,7 +61,7 @@ struct Fields {
 
 /// The largest unit of a time that does not match.
 #[derive(Debug, Clone, Copy)]
-enum Misfit {
+enum Mismatch {
     Month,
     Day,
     Hour,
@@ -96,13 +96,13 @@ impl Schedule {
         let mut at = until_ms - until_ms % MINUTE_MS;
         while at > after_ms {
             let local = self.local(at);
-            let begins = match fields.misfit(local) {
+            let begins = match fields.mismatch(local) {
                 None => return Some(at),
-                Some(Misfit::Month) => self.midnight(local.first_of_month()).unwrap_or(0),
-                Some(Misfit::Day) => self.midnight(local).unwrap_or(0),
+                Some(Mismatch::Month) => self.midnight(local.first_of_month()).unwrap_or(0),
+                Some(Mismatch::Day) => self.midnight(local).unwrap_or(0),
                 // Zone transitions fall on quarter hours, so none is skipped.
-                Some(Misfit::Hour) => at.saturating_sub(minute(local) % 15 * MINUTE_MS),
-                Some(Misfit::Minute) => at,
+                Some(Mismatch::Hour) => at.saturating_sub(minute(local) % 15 * MINUTE_MS),
+                Some(Mismatch::Minute) => at,
             };
             at = begins.min(at).saturating_sub(MINUTE_MS);
         }
@@ -124,12 +124,12 @@ impl Schedule {
         while at < until_ms {
             let local = self.local(at);
             let day_after = |day: DateTime| day.tomorrow().ok().and_then(|day| self.midnight(day)).unwrap_or(u64::MAX);
-            let ends = match fields.misfit(local) {
+            let ends = match fields.mismatch(local) {
                 None => return Some(at),
-                Some(Misfit::Month) => day_after(local.last_of_month()),
-                Some(Misfit::Day) => day_after(local),
-                Some(Misfit::Hour) => at.saturating_add((60 - minute(local)) * MINUTE_MS),
-                Some(Misfit::Minute) => at,
+                Some(Mismatch::Month) => day_after(local.last_of_month()),
+                Some(Mismatch::Day) => day_after(local),
+                Some(Mismatch::Hour) => at.saturating_add((60 - minute(local)) * MINUTE_MS),
+                Some(Mismatch::Minute) => at,
             };
             at = ends.max(at.saturating_add(MINUTE_MS));
         }
@@ -162,7 +162,7 @@ impl Times {
             let step_ms = distance_ms.div_ceil(MINUTE_MS).checked_mul(MINUTE_MS)?.max(MINUTE_MS);
             return Some(Times::Every { first_ms: born_ms - born_ms % MINUTE_MS, step_ms });
         }
-        let text = WORDS.iter().find(|(word, _)| *word == text).map_or(text, |(_, fields)| *fields);
+        let text = MACROS.iter().find(|(word, _)| *word == text).map_or(text, |(_, fields)| *fields);
         let fields: Vec<&str> = text.split_whitespace().collect();
         let [minutes, hours, days, months, weekdays] = fields[..] else { return None };
         let (days, any_day) = read_field(days, 1, 31, &[])?;
@@ -179,19 +179,19 @@ impl Times {
 }
 
 impl Fields {
-    fn misfit(&self, at: DateTime) -> Option<Misfit> {
+    fn mismatch(&self, at: DateTime) -> Option<Mismatch> {
         let fits = |bits: u64, value: i8| bits & (1_u64 << value.unsigned_abs()) != 0;
         let day = fits(self.days, at.day());
         let weekday = fits(self.weekdays, at.weekday().to_sunday_zero_offset());
         let fits_day = if self.must_fit_both { day && weekday } else { day || weekday };
         if !fits(self.months, at.month()) {
-            Some(Misfit::Month)
+            Some(Mismatch::Month)
         } else if !fits_day {
-            Some(Misfit::Day)
+            Some(Mismatch::Day)
         } else if !fits(self.hours, at.hour()) {
-            Some(Misfit::Hour)
+            Some(Mismatch::Hour)
         } else if !fits(self.minutes, at.minute()) {
-            Some(Misfit::Minute)
+            Some(Mismatch::Minute)
         } else {
             None
         }

@@ -10,7 +10,7 @@ use skein_gossip::NodeId;
 use super::needs::text_map;
 use super::partition::PartitionPolicy;
 use super::spec::WorkloadSpec;
-use super::templated::{Templated, bound};
+use super::templated::{RevisionedSpec, bound};
 use super::volume_claim::{VOLUME_CLAIM_KIND, has_network_claims};
 use super::workload::{IntOrPercent, number, replicas};
 
@@ -18,7 +18,7 @@ use super::workload::{IntOrPercent, number, replicas};
 #[derive(Debug, Clone, PartialEq)]
 pub struct StatefulSetSpec {
     /// The fields shared with DaemonSets.
-    pub common: Templated,
+    pub common: RevisionedSpec,
     /// How many pods are wanted.
     pub replicas: u32,
     /// The first ordinal.
@@ -32,9 +32,9 @@ pub struct StatefulSetSpec {
     /// The volume claim templates.
     pub claims: Vec<ClaimTemplate>,
     /// Whether claims are deleted with the StatefulSet.
-    pub claims_go_with_it: bool,
+    pub deletes_claims_on_delete: bool,
     /// Whether claims are deleted on scale-down.
-    pub claims_go_with_pods: bool,
+    pub deletes_claims_on_scale_down: bool,
 }
 
 /// A volume claim template.
@@ -91,15 +91,15 @@ impl StatefulSetSpec {
             PartitionPolicy::Hold
         };
         StatefulSetSpec {
-            common: Templated::of(state, unnamed),
+            common: RevisionedSpec::of(state, unnamed),
             replicas,
             start: count("spec.ordinals.start"),
             is_ordered: state.get("spec.podManagementPolicy").and_then(Scalar::as_str) != Some("Parallel"),
             updated_from: count("spec.updateStrategy.rollingUpdate.partition"),
             max_unavailable: max_unavailable.rounded_down(replicas).max(1),
             claims,
-            claims_go_with_it: deletes("whenDeleted"),
-            claims_go_with_pods: deletes("whenScaled"),
+            deletes_claims_on_delete: deletes("whenDeleted"),
+            deletes_claims_on_scale_down: deletes("whenScaled"),
         }
     }
 

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taint_is_borne_for_the_shortest_time_that_is_said() {
+    fn the_shortest_matching_toleration_applies() {
         let list = tolerations(&json!([
             {"key": "a", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 60},
             {"key": "a", "operator": "Exists"},

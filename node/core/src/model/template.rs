@@ -89,7 +89,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_hash_depends_on_what_a_template_says_alone() {
+    fn the_hash_depends_only_on_template_content() {
         let plain =
             json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "a", "image": "i"}]}});
         let same = json!({

@@ -16,7 +16,7 @@ use super::workload::{
 
 /// The common part of their specs.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Templated {
+pub struct RevisionedSpec {
     /// The pod selector, which must match the template.
     pub selector: Selector,
     /// The template.
@@ -43,7 +43,7 @@ pub struct Templated {
     pub born: Hlc,
 }
 
-impl Templated {
+impl RevisionedSpec {
     /// Parses the common fields. `unnamed`: the default partition policy.
     #[must_use]
     pub fn of(state: &ObjectState, unnamed: PartitionPolicy) -> Self {
@@ -55,7 +55,7 @@ impl Templated {
         template.add_revision_labels(state.key(), &format!("{}-{template_hash}", state.key().name()));
         let annotations = text_map(json.pointer("/metadata/annotations"));
         let of_template = state.leaves().iter().filter(|(path, _)| path.starts_with("spec.template"));
-        Templated {
+        RevisionedSpec {
             selector: json.pointer("/spec/selector").map(Selector::of).unwrap_or_default(),
             template_hash,
             copied: of_template.map(|(path, leaf)| (path.clone(), leaf.value.clone())).collect(),

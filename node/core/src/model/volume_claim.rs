@@ -185,10 +185,10 @@ mod tests {
     use skein_crdt_state::Kind;
 
     #[test]
-    fn a_folder_says_whose_it_is() {
+    fn a_directory_name_identifies_its_claim() {
         let namespace = ObjectKey::root(&Kind::new("Namespace"), "shop", 1);
         let cluster = ClusterId([1; 16]);
-        let claims = [1, 2].map(|life| namespace.child(&Kind::new(VOLUME_CLAIM_KIND), "data-db-0", life));
+        let claims = [1, 2].map(|number| namespace.child(&Kind::new(VOLUME_CLAIM_KIND), "data-db-0", number));
         let folders = claims.each_ref().map(|claim| folder(claim, &cluster));
         assert_ne!(folders[0], folders[1]);
         let uid = claims[0].uid(&cluster).to_string();

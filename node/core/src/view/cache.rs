@@ -39,14 +39,14 @@ pub struct ViewCache {
     changes: Changes,
     /// How many store changes are accounted for.
     noted: u64,
-    pub(super) nodes: BTreeMap<NodeId, NodeMemory>,
+    pub(super) nodes: BTreeMap<NodeId, CachedNode>,
     /// Parsed Node objects with their versions.
     pub(super) node_specs: BTreeMap<ObjectKey, (u64, Arc<NodeSpec>)>,
     pub(super) node_objects: BTreeMap<NodeId, (ObjectKey, Arc<NodeSpec>)>,
     pub(super) stale_nodes: Vec<ObjectKey>,
     pub(super) claims: Claims,
-    pub(super) workloads: Kept<WorkloadView>,
-    pub(super) pods: Kept<SoloView>,
+    pub(super) workloads: CachedViews<WorkloadView>,
+    pub(super) pods: CachedViews<SoloView>,
     pub(super) volume_claims: VolumeClaims,
     pub(super) policies: Policies,
     /// Total pod requests per node, including nodes not known as members.
@@ -61,10 +61,10 @@ pub struct ViewCache {
 
 /// Cached views of workloads or ownerless pods, ordered by kind, then key.
 #[derive(Debug, Clone)]
-pub(super) struct Kept<T>(BTreeMap<(usize, ObjectKey), (Arc<T>, Memories)>);
+pub(super) struct CachedViews<T>(BTreeMap<(usize, ObjectKey), (Arc<T>, CachedObjects)>);
 
 /// The cached objects of one workload.
-pub(super) type Memories = BTreeMap<ObjectKey, ObjectMemory>;
+pub(super) type CachedObjects = BTreeMap<ObjectKey, CachedObject>;
 
 /// An object as it was parsed.
 #[derive(Debug, Clone)]
@@ -78,7 +78,7 @@ pub(super) enum Parsed {
 
 /// Cached state of a node.
 #[derive(Debug, Clone, Default)]
-pub(super) struct NodeMemory {
+pub(super) struct CachedNode {
     status: Option<(Sequence, Arc<NodeStatus>)>,
     missed_since: Option<Instant>,
     engine_down_since: Option<Instant>,
@@ -91,16 +91,16 @@ pub(super) struct NodeMemory {
 
 /// Cached state of an object.
 #[derive(Debug, Clone)]
-pub(super) struct ObjectMemory {
+pub(super) struct CachedObject {
     version: u64,
     pub(super) parsed: Parsed,
     /// Of a slot or an ownerless pod: its pod.
-    pub(super) pod: Option<PodMemory>,
+    pub(super) pod: Option<CachedPod>,
 }
 
 /// Cached state of a pod.
 #[derive(Debug, Clone)]
-pub(super) struct PodMemory {
+pub(super) struct CachedPod {
     pub(super) write: WriteId,
     pub(super) first_seen: Instant,
     pub(super) uid: Arc<str>,
@@ -125,7 +125,7 @@ impl ViewCache {
 
     /// Forces a full rebuild.
     #[cfg(test)]
-    pub(crate) fn distrust(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.is_warm = false;
     }
 
@@ -191,13 +191,13 @@ impl ViewCache {
     }
 }
 
-impl<T> Default for Kept<T> {
+impl<T> Default for CachedViews<T> {
     fn default() -> Self {
-        Kept(BTreeMap::new())
+        CachedViews(BTreeMap::new())
     }
 }
 
-impl<T> Kept<T> {
+impl<T> CachedViews<T> {
     /// All, in their order.
     pub(super) fn views(&self) -> Vec<Arc<T>> {
         self.0.values().map(|(view, _)| view.clone()).collect()
@@ -209,12 +209,12 @@ impl<T> Kept<T> {
     }
 
     /// Takes one out.
-    pub(super) fn take(&mut self, key: &ObjectKey) -> Option<(Arc<T>, Memories)> {
+    pub(super) fn take(&mut self, key: &ObjectKey) -> Option<(Arc<T>, CachedObjects)> {
         self.0.remove(&place_of(key))
     }
 
     /// Puts one in.
-    pub(super) fn put(&mut self, key: &ObjectKey, view: Arc<T>, memories: Memories) {
+    pub(super) fn put(&mut self, key: &ObjectKey, view: Arc<T>, memories: CachedObjects) {
         self.0.insert(place_of(key), (view, memories));
     }
 
@@ -227,10 +227,10 @@ fn place_of(key: &ObjectKey) -> (usize, ObjectKey) {
     (WorkloadKind::of(key).map_or(0, WorkloadKind::order), key.clone())
 }
 
-impl NodeMemory {
+impl CachedNode {
     /// The last contact time if known, else when the node was first missed.
-    pub(super) fn last_contact(&mut self, told: Option<Instant>, now: Instant) -> Instant {
-        match told {
+    pub(super) fn last_contact(&mut self, known_contact: Option<Instant>, now: Instant) -> Instant {
+        match known_contact {
             Some(contact) => {
                 self.missed_since = None;
                 contact
@@ -240,27 +240,27 @@ impl NodeMemory {
     }
 }
 
-impl ObjectMemory {
+impl CachedObject {
     /// The object's cache entry, parsed again if it changed.
     pub(super) fn refreshed(
-        known: Option<ObjectMemory>,
+        known: Option<CachedObject>,
         object: &ObjectState,
         parse: impl Fn(&ObjectState) -> Parsed,
-    ) -> ObjectMemory {
+    ) -> CachedObject {
         let version = object.version();
         match known {
             Some(memory) if memory.version == version => memory,
-            Some(memory) => ObjectMemory { version, parsed: parse(object), ..memory },
-            None => ObjectMemory { version, parsed: parse(object), pod: None },
+            Some(memory) => CachedObject { version, parsed: parse(object), ..memory },
+            None => CachedObject { version, parsed: parse(object), pod: None },
         }
     }
 }
 
-impl PodMemory {
+impl CachedPod {
     /// An entry for a newly seen pod.
     pub(super) fn new(write: WriteId, now: Instant, uid: String) -> Self {
         let section = format!("pod/{uid}").into();
-        PodMemory { write, first_seen: now, uid: uid.into(), section, status: None, ready: None }
+        CachedPod { write, first_seen: now, uid: uid.into(), section, status: None, ready: None }
     }
 
     /// Its reported status.

@@ -15,11 +15,11 @@ const LONGEST_BACK_OFF: Duration = Duration::from_secs(300);
 
 /// The slots whose pods failed.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Failures(BTreeMap<ObjectKey, InARow>);
+pub(super) struct Failures(BTreeMap<ObjectKey, FailureStreak>);
 
 /// A slot's consecutive pod failures.
 #[derive(Debug, Clone)]
-struct InARow {
+struct FailureStreak {
     write: WriteId,
     count: u32,
     at: Instant,
@@ -44,12 +44,12 @@ impl Failures {
         if !failed {
             return None;
         }
-        let failures = self.0.entry(slot.clone()).or_insert(InARow { write, count: 1, at: now });
+        let failures = self.0.entry(slot.clone()).or_insert(FailureStreak { write, count: 1, at: now });
         if failures.write != write {
             // A long run since the last failure resets the count.
             let count =
                 if now.since(failures.at) > LONGEST_BACK_OFF * 2 { 1 } else { failures.count.saturating_add(1) };
-            *failures = InARow { write, count, at: now };
+            *failures = FailureStreak { write, count, at: now };
         }
         let wait = match failures.count {
             0 | 1 => Duration::ZERO,

@@ -88,9 +88,9 @@ pub(super) fn views(
     let active = store.members().active();
     let view = |id: &NodeId| {
         let me = *id == component.me;
-        let told = if me { Some(now.mono) } else { component.last_contact.get(id).copied() };
+        let known_contact = if me { Some(now.mono) } else { component.last_contact.get(id).copied() };
         let memory = cache.nodes.get_mut(id)?;
-        let last_contact = memory.last_contact(told, now.mono);
+        let last_contact = memory.last_contact(known_contact, now.mono);
         let mut view = memory.view.clone()?;
         view.alive = me || component.alive.contains(id);
         view.lost = !me && (!view.alive || now.mono.since(last_contact) >= LOST_AFTER);

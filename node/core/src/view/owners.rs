@@ -33,7 +33,8 @@ fn is_known_dead(owner: &OwnerReference, store: &Store, namespace: &ObjectKey) -
     let next = store.next_incarnation(&name);
     let over = if store.is_live(&next) { next.incarnation() - 1 } else { next.incarnation().saturating_sub(1) };
     let past = over.saturating_sub(PAST_INCARNATIONS)..=over;
-    past.filter(|life| *life > 0).any(|life| name.with_incarnation(life).uid(&store.cluster()).to_string() == owner.uid)
+    past.filter(|number| *number > 0)
+        .any(|number| name.with_incarnation(number).uid(&store.cluster()).to_string() == owner.uid)
 }
 
 /// The objects that have owner references.
@@ -139,7 +140,7 @@ fn is_stray(store: &Store, key: &ObjectKey) -> bool {
 }
 
 /// Whether a node still reports the note's pod.
-fn is_spoken_of(store: &Store, note: &ObjectKey) -> bool {
+fn is_reported(store: &Store, note: &ObjectKey) -> bool {
     let uid = grace::read_sooner(note).map(|(uid, _)| uid);
     uid.is_some() && store.reports().any(|(_, section, _)| section.strip_prefix("pod/") == uid)
 }
@@ -161,7 +162,7 @@ pub(super) fn orphans(store: &Store, now: Now, cache: &mut ViewCache, changes: &
     let mut terminating = cache.dependents.terminating.clone();
     terminating.retain(|key, _| store.is_live(key));
     let (mut orphans, mut next) = cache.dependents.collectable(now.mono, view);
-    orphans.extend(cache.dependents.sooner.iter().filter(|note| !is_spoken_of(store, note)).cloned());
+    orphans.extend(cache.dependents.sooner.iter().filter(|note| !is_reported(store, note)).cloned());
     if cache.dependents.owners.is_empty() {
         return Found { orphans, next, terminating: terminating.into_iter().collect() };
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
 use skein_gossip::{NodeId, Now};
 
-use super::cache::{Kept, Memories, ObjectMemory, Parsed, PodMemory};
+use super::cache::{CachedObject, CachedObjects, CachedPod, CachedViews, Parsed};
 use super::changes::Changes;
 use super::failures::Failures;
 use super::{PodSetView, PodView, SlotView, SoloView, ViewCache, WorkloadView};
@@ -76,24 +76,24 @@ fn one<T: Workload>(
     now: Now,
     cache: &mut ViewCache,
     root: &ObjectKey,
-    kept: fn(&mut ViewCache) -> &mut Kept<T>,
-    look: impl FnOnce(&mut Look<'_>, &ObjectState) -> Option<T>,
+    kept: fn(&mut ViewCache) -> &mut CachedViews<T>,
+    look: impl FnOnce(&mut WorkloadRefresh<'_>, &ObjectState) -> Option<T>,
 ) {
     let (old, before) = kept(cache).take(root).unzip();
     let (claims, failures) = (&cache.claims, &mut cache.failures);
-    let mut looking = Look {
+    let mut looking = WorkloadRefresh {
         store,
         now,
         claims,
         failures,
         before: before.unwrap_or_default(),
-        after: Memories::new(),
+        after: CachedObjects::new(),
         pods_gone: Vec::new(),
         pods_seen: Vec::new(),
     };
     let object = store.object(root).filter(|_| store.is_live(root));
     let view = object.and_then(|object| look(&mut looking, object)).map(Arc::new);
-    let Look { before, after, mut pods_gone, pods_seen, .. } = looking;
+    let WorkloadRefresh { before, after, mut pods_gone, pods_seen, .. } = looking;
     // Unvisited objects are gone; if the workload is gone, all are.
     let gone = before.values().chain(after.values().filter(|_| view.is_none()));
     pods_gone.extend(gone.filter_map(|memory| Some(memory.pod.as_ref()?.section.clone())));
@@ -130,20 +130,20 @@ fn own_set(store: &Store, workload: &ObjectState) -> PodSetSpec {
 }
 
 /// The state of one workload's refresh.
-struct Look<'a> {
+struct WorkloadRefresh<'a> {
     store: &'a Store,
     now: Now,
     claims: &'a Claims,
     failures: &'a mut Failures,
     /// Its cached objects: not yet visited, and visited.
-    before: Memories,
-    after: Memories,
+    before: CachedObjects,
+    after: CachedObjects,
     /// The report sections of removed pods and of new pods.
     pods_gone: Vec<Arc<str>>,
     pods_seen: Vec<Arc<str>>,
 }
 
-impl Look<'_> {
+impl WorkloadRefresh<'_> {
     fn workload(&mut self, kind: &'static WorkloadKind, object: &ObjectState) -> Option<WorkloadView> {
         let store = self.store;
         let parse = |state: &ObjectState| {
@@ -208,7 +208,7 @@ impl Look<'_> {
 
     /// The parsed object.
     fn parsed(&mut self, object: &ObjectState, parse: impl Fn(&ObjectState) -> Parsed) -> Parsed {
-        let memory = ObjectMemory::refreshed(self.before.remove(object.key()), object, parse);
+        let memory = CachedObject::refreshed(self.before.remove(object.key()), object, parse);
         let parsed = memory.parsed.clone();
         self.after.insert(object.key().clone(), memory);
         parsed
@@ -222,7 +222,7 @@ impl Look<'_> {
             self.pods_gone.push(old.section);
         }
         let pod = memory.pod.get_or_insert_with(|| {
-            let pod = PodMemory::new(won.write, self.now.mono, slot::pod_uid(&self.store.cluster(), slot, &won.write));
+            let pod = CachedPod::new(won.write, self.now.mono, slot::pod_uid(&self.store.cluster(), slot, &won.write));
             self.pods_seen.push(pod.section.clone());
             pod
         });

@@ -11,7 +11,8 @@ use crate::validate;
 
 const LIST: &str = "spec.ephemeralContainers";
 /// Fields forbidden on ephemeral containers, which are neither probed nor accounted.
-const NOT_FOR_THEM: [&str; 6] = ["lifecycle", "livenessProbe", "ports", "readinessProbe", "resources", "startupProbe"];
+const FORBIDDEN_FIELDS: [&str; 6] =
+    ["lifecycle", "livenessProbe", "ports", "readinessProbe", "resources", "startupProbe"];
 
 /// The defaulted ephemeral containers after `new` replaces `old`. Both are rendered pods. As in Kubernetes, the rest of `new` is ignored.
 ///
@@ -35,7 +36,7 @@ pub fn ephemeral_containers(
     }
     defaults::fields(resource.schema, &mut whole);
     let mut problems = validate::create(resource, &whole);
-    problems.retain(|problem| problem.field.starts_with(LIST) && problem.fault != Fault::Unheeded);
+    problems.retain(|problem| problem.field.starts_with(LIST) && problem.fault != Fault::Ignored);
     let all = list(&Value::Object(whole));
     for (i, container) in all.iter().enumerate() {
         check(old, container, &format!("{LIST}[{i}]"), &mut problems);
@@ -70,7 +71,7 @@ pub(super) fn not_on_create(resource: &Resource, pod: &Map<String, Value>) -> Op
 }
 
 fn check(pod: &Value, container: &Value, here: &str, problems: &mut Vec<Problem>) {
-    for field in NOT_FOR_THEM {
+    for field in FORBIDDEN_FIELDS {
         if !validate::is_empty(&container[field]) {
             problems.push(Problem::forbidden(format!("{here}.{field}"), "cannot be set for an Ephemeral Container"));
         }
@@ -117,10 +118,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_right_is_refused_in_kubernetes_words() {
+    fn invalid_input_is_rejected_with_kubernetes_messages() {
         let sound = json!({"name": "debugger", "image": "bb:1"});
         let known = add(json!(null), json!([sound])).unwrap();
-        for (before, after, says) in [
+        for (before, after, expected_message) in [
             (
                 json!(known),
                 json!([]),
@@ -148,7 +149,7 @@ mod tests {
             (json!(null), json!([1]), "ephemeralContainers"),
         ] {
             let message = add(before, after).unwrap_err();
-            assert!(message.contains(says), "{message}");
+            assert!(message.contains(expected_message), "{message}");
         }
     }
 }

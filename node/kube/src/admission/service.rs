@@ -21,7 +21,7 @@ const PARTIAL: [(&str, Has); 9] = [
     ("allocateLoadBalancerNodePorts", is_balanced),
     ("loadBalancerClass", is_balanced),
     ("loadBalancerSourceRanges", is_balanced),
-    ("healthCheckNodePort", asks_for_health),
+    ("healthCheckNodePort", needs_health_check),
 ];
 
 /// Drops fields that do not apply to the new type, unless the same write changes them. So `{"spec": {"type": "ClusterIP"}}` suffices, as in
@@ -72,7 +72,7 @@ fn is_balanced(spec: &Fields) -> bool {
 }
 
 /// Whether the Service needs a health check node port.
-fn asks_for_health(spec: &Fields) -> bool {
+fn needs_health_check(spec: &Fields) -> bool {
     is_balanced(spec) && spec.get("externalTrafficPolicy").is_some_and(|policy| policy == "Local")
 }
 

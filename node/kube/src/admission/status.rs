@@ -56,9 +56,9 @@ pub fn patched_status(
     let (patch, warnings) = if is_apply(content_type) {
         let (applied, warnings) = body::read_yaml(bytes, options.field_validation)?;
         check_type_of(resource.kind_name, &resource.api_version(), &applied)?;
-        let said = ["metadata", "status"].into_iter();
-        let said = said.filter_map(|field| Some((field.to_owned(), applied.get(field)?.clone())));
-        (Patch::Strategic(Value::Object(said.collect())), warnings)
+        let kept_fields = ["metadata", "status"].into_iter();
+        let kept_fields = kept_fields.filter_map(|field| Some((field.to_owned(), applied.get(field)?.clone())));
+        (Patch::Strategic(Value::Object(kept_fields.collect())), warnings)
     } else {
         Patch::read_with(content_type, bytes, options.field_validation)?
     };
@@ -155,14 +155,14 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_named_with_its_place() {
-        for (body, code, says) in [
+        for (body, code, expected_message) in [
             (json!({"metadata": {"name": "db"}}), 400, "(db) does not match"),
             (json!({"metadata": {"uid": "v"}}), 409, "UID in precondition: v"),
             (json!({"status": "fine"}), 400, "status: expected an object"),
             (json!({"status": {"loadBalancer": {"ingress": {}}}}), 400, "status.loadBalancer.ingress: expected a list"),
         ] {
             let error = replaced(&body).unwrap_err();
-            assert!(error.code == code && error.message.contains(says), "{body}: {error:?}");
+            assert!(error.code == code && error.message.contains(expected_message), "{body}: {error:?}");
         }
         let typo = replaced(&json!({"status": {"loadbalancer": {}}})).unwrap();
         assert_eq!((typo.status, typo.warnings.len()), (json!({}), 1));

@@ -68,7 +68,7 @@ fn what_is_stored_has_defaults_and_nothing_of_the_systems() {
 }
 
 #[test]
-fn a_body_may_leave_out_what_the_url_says_and_may_not_contradict_it() {
+fn a_body_may_omit_but_not_contradict_the_url() {
     let bare = json!({"metadata": {"name": "m"}, "data": {}});
     assert!(create(&resource::CONFIG_MAPS, &bare).is_ok());
     for (field, value, wanted) in [
@@ -164,12 +164,12 @@ fn what_skein_does_not_heed_yet_is_taken_with_a_warning() {
     assert_eq!(made.object["spec"]["template"]["spec"]["volumes"][0]["emptyDir"]["sizeLimit"], "500Mi");
     // The warning repeats when the spec changes, not when a label does.
     let old = seen(&resource::DEPLOYMENTS, &made);
-    let told = |patch: &str| {
+    let warnings_of = |patch: &str| {
         let merge = Some("application/merge-patch+json");
         prepare_patch(&resource::DEPLOYMENTS, &old, patch.as_bytes(), merge, &WriteOptions::default()).unwrap().warnings
     };
-    assert_eq!(told(r#"{"metadata": {"labels": {"a": "b"}}}"#), [""; 0]);
-    assert_eq!(told(r#"{"spec": {"replicas": 5}}"#).len(), fields.len());
+    assert_eq!(warnings_of(r#"{"metadata": {"labels": {"a": "b"}}}"#), [""; 0]);
+    assert_eq!(warnings_of(r#"{"spec": {"replicas": 5}}"#).len(), fields.len());
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn the_selector_stays_what_it_was() {
 }
 
 #[test]
-fn a_scale_says_and_sets_the_replicas() {
+fn a_scale_shows_and_sets_the_replicas() {
     let mut object = seen(&resource::DEPLOYMENTS, &create(&resource::DEPLOYMENTS, &web()).unwrap());
     let scale = scale_of(&resource::DEPLOYMENTS, &object).unwrap();
     assert_eq!(

@@ -291,14 +291,14 @@ fn what_two_partitions_apply_under_one_name_is_all_its_own_after_the_heal() {
     let mut world = World::new("kubectl-create");
     world.apply("one", &only(json!({"paused": true})), false).unwrap();
     let path = world.authored.leaves.keys().find(|path| path.starts_with("$applied")).unwrap().clone();
-    let apart = world.authored.leaves[&path].clone();
+    let concurrent = world.authored.leaves[&path].clone();
     world.apply("one", &only(json!({"minReadySeconds": 4, "paused": true})), false).unwrap();
     let others = vec![skein_crdt_state::Contender {
-        value: apart.value,
-        stamp: apart.stamp,
-        author: apart.author,
-        write: apart.write,
-        counter: apart.counter,
+        value: concurrent.value,
+        stamp: concurrent.stamp,
+        author: concurrent.author,
+        write: concurrent.write,
+        counter: concurrent.counter,
     }];
     let note = world.authored.leaves.get_mut(&path).unwrap();
     note.others = others;
@@ -309,7 +309,7 @@ fn what_two_partitions_apply_under_one_name_is_all_its_own_after_the_heal() {
 }
 
 #[test]
-fn whoever_names_a_disputed_field_with_the_value_that_stands_confirms_it() {
+fn writing_the_winning_value_confirms_a_contested_field() {
     let mut world = World::new("kubectl-create");
     let leaf = world.authored.leaves.get_mut("spec.replicas").unwrap();
     let Leaf { value, stamp, author, write, counter, .. } = leaf.clone();
@@ -381,31 +381,31 @@ proptest! {
 
     /// With one manager, the result depends only on its last apply.
     #[test]
-    fn the_last_word_of_one_tool_is_what_counts(words in prop::collection::vec(any_spec(), 1..5)) {
+    fn with_one_manager_only_the_last_apply_counts(configs in prop::collection::vec(any_spec(), 1..5)) {
         let mut world = World::new("kubectl-create");
-        for word in &words {
-            world.apply("one", word, true).unwrap();
+        for config in &configs {
+            world.apply("one", config, true).unwrap();
         }
         let mut fresh = World::new("kubectl-create");
-        fresh.apply("one", words.last().unwrap(), true).unwrap();
+        fresh.apply("one", configs.last().unwrap(), true).unwrap();
         prop_assert_eq!(world.live(), fresh.live());
-        prop_assert_eq!(world.apply("one", words.last().unwrap(), false).unwrap(), 0);
+        prop_assert_eq!(world.apply("one", configs.last().unwrap(), false).unwrap(), 0);
     }
 
     /// Each of two managers keeps its fields, and fields that both omit are removed.
     #[test]
-    fn two_tools_keep_what_each_wants(words in prop::collection::vec((any::<bool>(), any_spec()), 1..8)) {
+    fn two_tools_keep_what_each_wants(configs in prop::collection::vec((any::<bool>(), any_spec()), 1..8)) {
         let mut world = World::new("kubectl-create");
         let mut last = [only(json!({})), only(json!({}))];
-        for (which, word) in &words {
-            world.apply(if *which { "one" } else { "two" }, word, true).unwrap();
-            last[usize::from(*which)] = word.clone();
+        for (which, config) in &configs {
+            world.apply(if *which { "one" } else { "two" }, config, true).unwrap();
+            last[usize::from(*which)] = config.clone();
             let live = world.live();
             let options = ApplyOptions::of_query([("fieldManager", "me")]).unwrap();
-            let applied = Applied::read(&DEPLOYMENTS, "shop", "web", word.to_string().as_bytes(), &options).unwrap();
+            let applied = Applied::read(&DEPLOYMENTS, "shop", "web", config.to_string().as_bytes(), &options).unwrap();
             let mut differs = 0;
             merge::differences(DEPLOYMENTS.schema, &live, &applied.object, &mut |_| differs += 1);
-            prop_assert_eq!(differs, 0, "{} {}", live, word);
+            prop_assert_eq!(differs, 0, "{} {}", live, config);
         }
         for name in ["one", "two"] {
             world.apply(name, &only(json!({})), true).unwrap();

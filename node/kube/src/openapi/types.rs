@@ -61,7 +61,7 @@ fn property(schemas: &mut Map<String, Value>, field: &'static Field, dialect: Di
         value["x-kubernetes-patch-strategy"] = strategy.into();
     }
     match field.support {
-        Support::Full | Support::Partly if field.unheeded.is_some() => {
+        Support::Full | Support::Partly if field.ignored.is_some() => {
             value["description"] = "Taken with a warning: skein does not heed it yet.".into();
         }
         Support::Full | Support::Partly => {}

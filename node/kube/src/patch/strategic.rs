@@ -211,8 +211,8 @@ fn element_order<'a>(
 fn cleaned(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {
-            let said = fields.iter().filter(|(name, value)| !value.is_null() && !is_directive(name));
-            Value::Object(said.map(|(name, value)| (name.clone(), cleaned(value))).collect())
+            let kept_fields = fields.iter().filter(|(name, value)| !value.is_null() && !is_directive(name));
+            Value::Object(kept_fields.map(|(name, value)| (name.clone(), cleaned(value))).collect())
         }
         Value::Array(elements) => elements.iter().map(cleaned).collect(),
         plain => plain.clone(),

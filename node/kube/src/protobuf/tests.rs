@@ -65,7 +65,7 @@ fn a_config_map_is_read_as_kubectl_creates_it() {
 }
 
 #[test]
-fn a_status_is_read_for_whoever_takes_it_and_only_if_its_type_is_known() {
+fn a_status_is_decoded_on_request_and_only_if_its_type_is_known() {
     let balancer = bytes(1, &bytes(1, &bytes(1, b"10.0.0.1")));
     let service = body("v1", "Service", &[bytes(1, &metadata("web")), bytes(3, &balancer)].concat());
     assert!(decode(&service).unwrap().get("status").is_none());

@@ -72,7 +72,7 @@ pub static ENDPOINT: TypeSchema = TypeSchema {
         Field::new("deprecatedTopology", 5, Ty::Map(&Ty::Str)).key_check(Check::LabelKey).check(Check::LabelValue),
         Field::new("nodeName", 6, Ty::Str).explicit().check(Check::DnsSubdomain),
         Field::new("zone", 7, Ty::Str).explicit(),
-        Field::new("hints", 8, Ty::Object(&ENDPOINT_HINTS)).unheeded("skein leads to all ready endpoints alike"),
+        Field::new("hints", 8, Ty::Object(&ENDPOINT_HINTS)).ignored("skein leads to all ready endpoints alike"),
     ],
 };
 

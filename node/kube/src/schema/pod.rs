@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_says_of_each_field_what_becomes_of_it() {
+    fn the_support_of_each_field_is_documented() {
         for of in [
             &POD_SPEC,
             &POD_DNS_CONFIG,
@@ -166,7 +166,7 @@ mod tests {
                     let word = found.iter().find(|(name, _)| name == field.name).map(|(_, word)| word.as_str());
                     match field.support {
                         Support::NotYet => word != Some("refused"),
-                        _ if field.unheeded.is_some() => word != Some("no effect"),
+                        _ if field.ignored.is_some() => word != Some("no effect"),
                         _ => !matches!(word, Some("honoured" | "no effect")),
                     }
                 })

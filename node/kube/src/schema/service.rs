@@ -29,13 +29,13 @@ pub static SERVICE_SPEC: TypeSchema = TypeSchema {
         Field::new("externalIPs", 5, TEXTS).check(Check::Ip),
         Field::new("sessionAffinity", 7, Ty::Str).default("\"None\"").check(Check::OneOf(&["ClientIP", "None"])),
         Field::new("loadBalancerIP", 8, Ty::Str)
-            .unheeded("each node answers at its own address; for another one use externalIPs"),
+            .ignored("each node answers at its own address; for another one use externalIPs"),
         Field::new("loadBalancerSourceRanges", 9, TEXTS).check(Check::Cidr),
         Field::new("externalName", 10, Ty::Str),
         Field::new("externalTrafficPolicy", 11, Ty::Str).check(Check::OneOf(&["Cluster", "Local"])),
         Field::new("healthCheckNodePort", 12, Ty::Int32)
             .check(Check::Range(0, 65535))
-            .unheeded("skein does not answer there; let a balancer look at the port that the node serves"),
+            .ignored("skein does not answer there; let a balancer look at the port that the node serves"),
         Field::new("publishNotReadyAddresses", 13, Ty::Bool),
         Field::new("sessionAffinityConfig", 14, Ty::Object(&SESSION_AFFINITY_CONFIG)),
         Field::new("ipFamilies", 19, TEXTS).check(Check::OneOf(&["IPv4", "IPv6"])),
@@ -47,9 +47,9 @@ pub static SERVICE_SPEC: TypeSchema = TypeSchema {
         Field::new("allocateLoadBalancerNodePorts", 20, Ty::Bool).explicit(),
         Field::new("loadBalancerClass", 21, Ty::Str)
             .explicit()
-            .unheeded("the nodes answer on the ports of the Service all the same"),
+            .ignored("the nodes answer on the ports of the Service all the same"),
         Field::new("internalTrafficPolicy", 22, Ty::Str).check(Check::OneOf(&["Cluster", "Local"])),
-        Field::new("trafficDistribution", 23, Ty::Str).unheeded("skein leads to all ready pods alike"),
+        Field::new("trafficDistribution", 23, Ty::Str).ignored("skein leads to all ready pods alike"),
     ],
 };
 

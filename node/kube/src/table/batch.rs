@@ -43,13 +43,13 @@ fn status(job: &Value) -> &'static str {
         let mut conditions = elements(&job["status"]["conditions"]);
         conditions.any(|condition| condition["type"] == kind && condition["status"] == "True")
     };
-    let words = [
+    let statuses = [
         ("Complete", "Complete"),
         ("Failed", "Failed"),
         ("Suspended", "Suspended"),
         ("SuccessCriteriaMet", "SuccessCriteriaMet"),
     ];
-    match words.into_iter().find(|(kind, _)| holds(kind)) {
+    match statuses.into_iter().find(|(kind, _)| holds(kind)) {
         Some((_, word)) => word,
         None if job["metadata"]["deletionTimestamp"].is_string() => "Terminating",
         // A condition may report that no controller runs the Job.

@@ -37,7 +37,7 @@ fn a_pod_that_runs_shows_its_containers_and_restarts() {
 }
 
 #[test]
-fn a_pods_status_is_what_its_first_troubled_container_says() {
+fn a_pods_status_comes_from_its_first_failing_container() {
     let waiting = |reason: &str| {
         json!({"phase": "Pending", "containerStatuses": [
             {"state": {"waiting": {"reason": reason}}}, {"state": {"running": {}}},
@@ -128,7 +128,7 @@ fn what_is_only_stored_has_kubernetes_columns_too() {
 }
 
 #[test]
-fn every_kind_has_a_table_for_an_object_that_says_nothing() {
+fn every_kind_has_a_table_for_an_empty_object() {
     for resource in resource::SERVED {
         let table = render(resource, &[&json!({})], IncludeObject::None, true, TableVersion::V1, NOW_MS);
         let columns = table["columnDefinitions"].as_array().unwrap();
@@ -138,7 +138,7 @@ fn every_kind_has_a_table_for_an_object_that_says_nothing() {
 }
 
 #[test]
-fn a_pod_that_initialises_says_how_far_it_is() {
+fn an_initialising_pod_shows_its_progress() {
     let initialising = |statuses: Value| {
         let mut pod = pod(&json!({"phase": "Pending", "initContainerStatuses": statuses,
             "containerStatuses": [{"state": {"waiting": {"reason": "PodInitializing"}}}]}));

@@ -54,7 +54,7 @@ pub(super) fn spec(spec: &Value, claims: &Value, path: &str, problems: &mut Vec<
         resources(&container["resources"], &format!("{here}.resources"), problems);
         probes(container, &here, problems);
         hooks(container, spec, &here, problems);
-        powers(&container["securityContext"], &format!("{here}.securityContext"), problems);
+        security_context(&container["securityContext"], &format!("{here}.securityContext"), problems);
         if container["stdinOnce"] == true && container["stdin"] != true {
             problems.push(Problem::forbidden(format!("{here}.stdinOnce"), "only with stdin"));
         }
@@ -264,7 +264,7 @@ fn hooks(container: &Value, spec: &Value, path: &str, problems: &mut Vec<Problem
 }
 
 /// Rejects contradictory security settings.
-fn powers(context: &Value, path: &str, problems: &mut Vec<Problem>) {
+fn security_context(context: &Value, path: &str, problems: &mut Vec<Problem>) {
     if context["allowPrivilegeEscalation"] != false {
         return;
     }

@@ -61,7 +61,7 @@ fn annotations(annotations: &Value, kind: &str, problems: &mut Vec<Problem>) {
     if names.len() > MAX_NAMES {
         problems.push(Problem::too_many(field(NAMES_ANNOTATION), names.len(), MAX_NAMES));
     }
-    for name in names.into_iter().filter(|name| !is_further_name(name)) {
+    for name in names.into_iter().filter(|name| !is_valid_alias(name)) {
         let why = format!(
             "must be names of letters, digits, '-' and '_', with at most 63 of them between two dots and {MAX_NAME_BYTES} in all, \
              separated by commas"
@@ -75,7 +75,7 @@ fn annotations(annotations: &Value, kind: &str, problems: &mut Vec<Problem>) {
 }
 
 /// Whether a name is a valid alias. Clients written for other systems may use names that Kubernetes rejects.
-fn is_further_name(name: &str) -> bool {
+fn is_valid_alias(name: &str) -> bool {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len()) && label.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
     };
@@ -89,7 +89,7 @@ pub(super) fn change(
     known: &[Problem],
     problems: &mut Vec<Problem>,
 ) {
-    problems.retain(|problem| problem.fault == Fault::Unheeded || !known.contains(problem));
+    problems.retain(|problem| problem.fault == Fault::Ignored || !known.contains(problem));
     let class = |service: &Map<String, Value>| {
         let spec = service.get("spec").filter(|spec| spec["type"] == "LoadBalancer")?;
         Some(spec["loadBalancerClass"].clone())

@@ -42,8 +42,8 @@ fn the_policy_quorum_is_refused_where_pods_get_no_leases() {
     workload["metadata"]["annotations"] = json!({"skein.dev/partition": "quorum"});
     assert_eq!(wrong(&resource::DEPLOYMENTS, workload.clone()), Vec::<String>::new());
     let pod = json!({"metadata": workload["metadata"], "spec": workload["spec"]["template"]["spec"]});
-    for said in [wrong(&resource::PODS, pod), wrong(&resource::DAEMON_SETS, workload)] {
-        assert!(said.concat().contains("quorum needs a StatefulSet"), "{said:?}");
+    for errors in [wrong(&resource::PODS, pod), wrong(&resource::DAEMON_SETS, workload)] {
+        assert!(errors.concat().contains("quorum needs a StatefulSet"), "{errors:?}");
     }
 }
 
@@ -328,7 +328,7 @@ fn breaks_container<const N: usize>(cases: [(&str, Value, &str); N]) {
 }
 
 #[test]
-fn what_says_nothing_is_no_reason_to_refuse() {
+fn empty_values_are_not_rejected() {
     let pod = json!({
         "metadata": {"name": "p"},
         "spec": {"volumes": [], "securityContext": {}, "hostPID": false, "hostname": "", "serviceAccountName": "default",

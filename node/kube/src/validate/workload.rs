@@ -81,12 +81,12 @@ fn unscheduled(pod: &Value, problems: &mut Vec<Problem>) {
     let why = "each node starts its pod of a DaemonSet by itself, whatever other pods there are";
     for kind in ["podAffinity", "podAntiAffinity"] {
         if !is_empty(&pod["affinity"][kind]["requiredDuringSchedulingIgnoredDuringExecution"]) {
-            problems.push(Problem::unheeded(format!("spec.template.spec.affinity.{kind}"), why));
+            problems.push(Problem::ignored(format!("spec.template.spec.affinity.{kind}"), why));
         }
     }
     let mut constraints = pod["topologySpreadConstraints"].as_array().into_iter().flatten();
     if constraints.any(|constraint| constraint["whenUnsatisfiable"] == "DoNotSchedule") {
-        problems.push(Problem::unheeded("spec.template.spec.topologySpreadConstraints", why));
+        problems.push(Problem::ignored("spec.template.spec.topologySpreadConstraints", why));
     }
 }
 

@@ -34,10 +34,10 @@ impl Daemon {
 
     /// Removes the member with this name or id.
     pub(super) async fn remove_member(&self, peer: String) -> Result<Removal, AdminError> {
-        let found = self.ask(move |node, _| member_called(node, &peer)).await.map_err(stopped)?;
-        let Called { id, name, removed } = found.map_err(AdminError)?;
+        let found = self.ask(move |node, _| find_member(node, &peer)).await.map_err(stopped)?;
+        let NamedMember { id, name, removed } = found.map_err(AdminError)?;
         if let Some(knows_keys) = removed {
-            self.keeper.has_removed(id);
+            self.key_manager.has_removed(id);
             return Ok(Removal { name, again: true, knows_keys, warnings: Vec::new() });
         }
         let request = core::WriteRequest {
@@ -50,14 +50,14 @@ impl Daemon {
         };
         let written = self.core.write(request).await.map_err(|_| stopped(Stopped))?;
         let reply = written.map_err(|error| AdminError(error.to_string()))?;
-        self.keeper.has_removed(id);
+        self.key_manager.has_removed(id);
         Ok(Removal { name, again: false, knows_keys: true, warnings: reply.warnings })
     }
 }
 
 /// A node that a user named.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::daemon) struct Called {
+pub(in crate::daemon) struct NamedMember {
     pub(in crate::daemon) id: NodeId,
     pub(in crate::daemon) name: String,
     /// If it was removed, whether it knows the keys that are in force.
@@ -65,7 +65,7 @@ pub(in crate::daemon) struct Called {
 }
 
 /// Finds a member by name or id. If no active member has the name, removed ones are searched.
-pub(in crate::daemon) fn member_called(node: &Node, text: &str) -> Result<Called, String> {
+pub(in crate::daemon) fn find_member(node: &Node, text: &str) -> Result<NamedMember, String> {
     let members = node.store().members();
     let by_id = text.parse().ok().and_then(|id: NodeId| members.get(&id));
     let named = |member: &&Member| member.name == text;
@@ -87,7 +87,7 @@ pub(in crate::daemon) fn member_called(node: &Node, text: &str) -> Result<Called
                 rotations.iter().any(|rotation| rotation.by != member.id && rotation.stamp > at)
             };
             let removed = removed.map(|at| !changed_since(at));
-            Ok(Called { id: member.id, name: member.name.clone(), removed })
+            Ok(NamedMember { id: member.id, name: member.name.clone(), removed })
         }
         _ => Err(format!("several nodes are called \"{text}\"; say which by its id, see skein peers")),
     }

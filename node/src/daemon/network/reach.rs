@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_refuses_a_connection_has_answered() {
+    async fn a_refused_connection_counts_as_reachable() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         assert!(answers(address).await);

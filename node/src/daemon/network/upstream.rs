@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_says_whom_it_asks() {
+    fn upstream_servers_are_read_from_resolv_conf() {
         let own = "# by hand\nsearch lan\nnameserver 192.0.2.53\n nameserver\tfe80::1%lo \nnameserver fd00::53 # spare\n\
                    nameserver here\nnameserver fe80::1%gone9\nnameserver 192.0.2.54\noptions rotate\n";
         assert_eq!(found(own, "nameserver 192.0.2.9"), ["192.0.2.53:53", "[fe80::1%1]:53", "[fd00::53]:53"]);

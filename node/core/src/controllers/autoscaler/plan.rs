@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use skein_crdt_state::{Edit, Kind, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
 
-use super::{Asks, Past, Pod, Uses, decide};
+use super::{Pod, Requests, ScalingHistory, Uses, decide};
 use crate::controllers::Notes;
 use crate::model::autoscaler::{AUTOSCALER_KIND, Autoscaler};
 use crate::model::needs::{is_sidecar, requests};
@@ -40,7 +40,7 @@ pub(in crate::controllers) struct Scalers(BTreeMap<ObjectKey, Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    past: Past,
+    past: ScalingHistory,
     /// The last scale time in milliseconds since the Unix epoch; 0 if never under this leader.
     scaled_ms: u64,
 }
@@ -85,13 +85,13 @@ fn one(
     let Some(workload) = target(view, key, &scaler) else {
         let (kind, name) = &scaler.target;
         let message = format!("unable to get the target's current scale: there is no {kind} {name} that can be scaled");
-        complain(view, key, known, "FailedGetScale", &message, scaled);
+        warn_once(view, key, known, "FailedGetScale", &message, scaled);
         let condition =
             json!({"type": "AbleToScale", "status": "False", "reason": "FailedGetScale", "message": message});
         return json!({"currentReplicas": 0, "desiredReplicas": 0, "conditions": [condition]});
     };
-    let asks: BTreeMap<&ObjectKey, Asks> =
-        workload.sets.iter().map(|set| (&set.key, asks_of(store, &set.key))).collect();
+    let asks: BTreeMap<&ObjectKey, Requests> =
+        workload.sets.iter().map(|set| (&set.key, requests_of(store, &set.key))).collect();
     let pod = |(set, pod): (&ObjectKey, &PodView)| {
         Some(Pod { uses: uses.get(&*pod.uid), asks: asks.get(set)?, serves: view.is_ready(pod) })
     };
@@ -99,7 +99,7 @@ fn one(
     let replicas = workload.spec.pods();
     let decision = decide(&scaler, replicas, &pods, now_ms, &mut known.past);
     match &decision.lacks {
-        Some((reason, message)) => complain(view, key, known, reason, message, scaled),
+        Some((reason, message)) => warn_once(view, key, known, reason, message, scaled),
         None => known.past.complaint.clear(),
     }
     if decision.replicas != replicas {
@@ -113,7 +113,7 @@ fn one(
 }
 
 /// Emits a warning about a failing autoscaler once.
-fn complain(view: &View, key: &ObjectKey, known: &mut Known, reason: &str, message: &str, scaled: &mut Scaled) {
+fn warn_once(view: &View, key: &ObjectKey, known: &mut Known, reason: &str, message: &str, scaled: &mut Scaled) {
     if known.past.complaint != message {
         message.clone_into(&mut known.past.complaint);
         scaled.events.push(event(view, key, true, reason, message.to_owned()));
@@ -146,7 +146,7 @@ fn pods(workload: &WorkloadView) -> impl Iterator<Item = (&ObjectKey, &PodView)>
 }
 
 /// The requests of a template's containers.
-fn asks_of(store: &Store, set: &ObjectKey) -> Asks {
+fn requests_of(store: &Store, set: &ObjectKey) -> Requests {
     let json = store.object(set).map(|object| object.to_json()).unwrap_or_default();
     let containers = json.pointer("/spec/template/spec/containers").and_then(Value::as_array).into_iter().flatten();
     let init = json.pointer("/spec/template/spec/initContainers").and_then(Value::as_array).into_iter().flatten();

@@ -27,8 +27,8 @@ fn metric(name: &str, target: &Value) -> Value {
 }
 
 /// `uses`: each pod's millicores, out of 1000 requested; `None` if not measured.
-fn decide_by(scaler: &Autoscaler, uses: &[Option<u64>], now_ms: u64, past: &mut Past) -> Decision {
-    let asks: Asks = [("web".to_owned(), [("cpu".to_owned(), 1000), ("memory".to_owned(), 100)].into())].into();
+fn decide_by(scaler: &Autoscaler, uses: &[Option<u64>], now_ms: u64, past: &mut ScalingHistory) -> Decision {
+    let asks: Requests = [("web".to_owned(), [("cpu".to_owned(), 1000), ("memory".to_owned(), 100)].into())].into();
     let used = |millis: &u64| -> Uses {
         [("web".to_owned(), Use { cpu_nanocores: millis * 1_000_000, memory_bytes: 100 })].into()
     };
@@ -39,7 +39,7 @@ fn decide_by(scaler: &Autoscaler, uses: &[Option<u64>], now_ms: u64, past: &mut 
 
 fn at_once(uses: &[Option<u64>]) -> u32 {
     let quick = json!({"behavior": {"scaleDown": {"stabilizationWindowSeconds": 0}}});
-    decide_by(&scaler(&quick), uses, MINUTE, &mut Past::default()).replicas
+    decide_by(&scaler(&quick), uses, MINUTE, &mut ScalingHistory::default()).replicas
 }
 
 #[test]
@@ -56,18 +56,22 @@ fn what_is_not_measured_speaks_against_a_change() {
     assert_eq!(at_once(&[Some(1000), None]), 2, "together they would use what they should");
     assert_eq!(at_once(&[Some(100), Some(100), None]), 3, "the third may use all");
     assert_eq!(at_once(&[None, None]), 2);
-    let none = decide_by(&scaler(&json!({})), &[None], MINUTE, &mut Past::default());
+    let none = decide_by(&scaler(&json!({})), &[None], MINUTE, &mut ScalingHistory::default());
     assert_eq!(none.lacks.as_ref().unwrap().0, "FailedGetResourceMetric");
     assert_eq!(none.status(1, 0)["conditions"][1]["status"], "False");
     let metrics = json!([metric("cpu", &json!({"averageUtilization": 50})), {"type": "Pods", "pods": {}}]);
-    let partly =
-        decide_by(&scaler(&json!({ "metrics": metrics })), &[Some(0), Some(0)], 10 * MINUTE, &mut Past::default());
+    let partly = decide_by(
+        &scaler(&json!({ "metrics": metrics })),
+        &[Some(0), Some(0)],
+        10 * MINUTE,
+        &mut ScalingHistory::default(),
+    );
     assert_eq!((partly.replicas, partly.lacks), (2, None), "the other metric may need them");
 }
 
 #[test]
 fn fewer_pods_come_once_no_more_were_needed_for_five_minutes() {
-    let (scaler, mut past) = (scaler(&json!({})), Past::default());
+    let (scaler, mut past) = (scaler(&json!({})), ScalingHistory::default());
     let mut decide =
         |millis: u64, minute: u64| decide_by(&scaler, &[Some(millis); 4], (10 + minute) * MINUTE, &mut past).replicas;
     assert_eq!([decide(100, 0), decide(400, 1), decide(100, 2), decide(100, 4)], [4; 4]);
@@ -82,23 +86,23 @@ fn pods_come_and_go_as_fast_as_the_policies_allow() {
         scaler(&json!({"behavior": {"scaleUp": of, "scaleDown": of}}))
     };
     let two = rules(json!({"type": "Pods", "value": 2, "periodSeconds": 60}));
-    let mut past = Past::default();
+    let mut past = ScalingHistory::default();
     let up = decide_by(&two, &[Some(1000); 3], MINUTE, &mut past);
     assert_eq!((up.replicas, up.limit.unwrap().0), (5, "ScaleUpLimit"));
     past.scaled(3, 5, MINUTE);
     assert_eq!(decide_by(&two, &[Some(1000); 5], MINUTE + 15_000, &mut past).replicas, 5, "two came in this minute");
     assert_eq!(decide_by(&two, &[Some(1000); 5], 2 * MINUTE, &mut past).replicas, 7);
     let half = rules(json!({"type": "Percent", "value": 50, "periodSeconds": 60}));
-    assert_eq!(decide_by(&half, &[Some(0); 5], MINUTE, &mut Past::default()).replicas, 2);
+    assert_eq!(decide_by(&half, &[Some(0); 5], MINUTE, &mut ScalingHistory::default()).replicas, 2);
     let never = scaler(&json!({"behavior": {"scaleUp": {"selectPolicy": "Disabled"}}}));
-    assert_eq!(decide_by(&never, &[Some(1000); 3], MINUTE, &mut Past::default()).replicas, 3);
+    assert_eq!(decide_by(&never, &[Some(1000); 3], MINUTE, &mut ScalingHistory::default()).replicas, 3);
 }
 
 #[test]
 fn who_is_beyond_the_bounds_is_brought_back_and_who_was_switched_off_stays_off() {
     let few = scaler(&json!({"maxReplicas": 2}));
-    assert_eq!(decide_by(&few, &[Some(500); 4], MINUTE, &mut Past::default()).replicas, 2);
-    let off = decide_by(&few, &[], MINUTE, &mut Past::default());
+    assert_eq!(decide_by(&few, &[Some(500); 4], MINUTE, &mut ScalingHistory::default()).replicas, 2);
+    let off = decide_by(&few, &[], MINUTE, &mut ScalingHistory::default());
     assert_eq!((off.replicas, off.lacks.unwrap().0), (0, "ScalingDisabled"));
 }
 

@@ -17,15 +17,15 @@ pub(super) fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {
     };
     let ready = pods().filter(|pod| view.is_ready(pod)).count();
     let (wanted, others): (Vec<&NodeView>, Vec<&NodeView>) = view.nodes.values().partition(is_wanted);
-    let mut said = vec![format!("{ready} of {} nodes that match run a pod of it that is ready.", wanted.len())];
+    let mut sentences = vec![format!("{ready} of {} nodes that match run a pod of it that is ready.", wanted.len())];
     let without: Vec<&NodeView> = wanted.into_iter().filter(|node| !has_pod(node)).collect();
     if !without.is_empty() {
-        said.push(format!("Each node starts its own; these have not yet: {}.", named(&without)));
+        sentences.push(format!("Each node starts its own; these have not yet: {}.", named(&without)));
     }
     if !others.is_empty() {
-        said.push(format!("Not for {}: their labels or taints are not as its pods ask.", named(&others)));
+        sentences.push(format!("Not for {}: their labels or taints are not as its pods ask.", named(&others)));
     }
-    said
+    sentences
 }
 
 fn named(nodes: &[&NodeView]) -> String {

@@ -8,14 +8,14 @@ use crate::view::{PodSetView, View, WorkloadView};
 
 pub(super) fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {
     let Some(deployment) = Deployment::of(workload) else { return Vec::new() };
-    let mut said = vec![readiness(view, workload)];
+    let mut sentences = vec![readiness(view, workload)];
     if deployment.spec.paused {
-        said.push("It is paused: a new template waits for kubectl rollout resume.".to_owned());
+        sentences.push("It is paused: a new template waits for kubectl rollout resume.".to_owned());
     }
     if is_held_by_ports(&Room::new(view, Vec::new()), deployment) {
-        said.push(cause::PORTS_ARE_HELD.to_owned());
+        sentences.push(cause::PORTS_ARE_HELD.to_owned());
     }
-    said
+    sentences
 }
 
 /// Whether a rolling update is deadlocked: new pods need the old pods' host ports, and no old pod may stop before a new one is ready.

@@ -186,12 +186,12 @@ fn shrink<'v>(
     let hopes: Vec<Instant> = kept
         .iter()
         .filter(|slot| !is_available(builder, deployment, slot))
-        .filter_map(|slot| hope(builder.view, slot.pod.as_ref()?))
+        .filter_map(|slot| expected_by(builder.view, slot.pod.as_ref()?))
         .collect();
     for slot in set.slots[kept.len()..].iter().rev() {
         let available = is_available(builder, deployment, slot);
         if available && tally.available() <= floor && !hopes.is_empty() {
-            hopes.iter().for_each(|at| builder.look_again(*at));
+            hopes.iter().for_each(|at| builder.requeue_at(*at));
             continue;
         }
         tally.remove(builder, deployment, set, slot);
@@ -210,7 +210,7 @@ fn is_available(builder: &PlanBuilder<'_>, deployment: Deployment<'_>, slot: &Sl
 }
 
 /// Until when an unavailable pod is expected to become available.
-fn hope(view: &View, pod: &PodView) -> Option<Instant> {
+fn expected_by(view: &View, pod: &PodView) -> Option<Instant> {
     let until = pod.first_seen + PATIENCE;
     (until > view.now.mono && !view.is_lost(&pod.node) && !pod.has_ended() && !pod.is_failing()).then_some(until)
 }
@@ -220,7 +220,7 @@ pub(super) fn wait_for_min_ready(builder: &mut PlanBuilder<'_>, deployment: Depl
     for slot in deployment.replica_sets.iter().flat_map(|set| &set.slots) {
         if let Availability::From(at) = builder.view.availability(slot.pod.as_ref(), deployment.spec.min_ready_seconds)
         {
-            builder.look_again(at);
+            builder.requeue_at(at);
         }
     }
 }

@@ -36,12 +36,12 @@ pub(super) fn give(of: &Origin<'_>, template: &mut Value) {
     spec.insert("hostname".into(), format!("{}-{index}", job.name()).into());
     for list in ["containers", "initContainers"] {
         let containers = spec.get_mut(list).and_then(Value::as_array_mut);
-        containers.into_iter().flatten().for_each(|container| tell_index(container, index));
+        containers.into_iter().flatten().for_each(|container| set_index_variable(container, index));
     }
 }
 
 /// Adds the index variable unless the user defined it.
-fn tell_index(container: &mut Value, index: &str) {
+fn set_index_variable(container: &mut Value, index: &str) {
     let Some(fields) = container.as_object_mut() else { return };
     let Some(variables) = fields.entry("env").or_insert_with(|| json!([])).as_array_mut() else { return };
     if variables.iter().all(|variable| variable["name"] != INDEX_VARIABLE) {
@@ -57,7 +57,7 @@ mod tests {
     use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState};
 
     #[test]
-    fn a_pod_of_a_job_is_found_by_the_job_and_one_without_an_index_is_told_none() {
+    fn job_pods_get_selector_labels_and_an_index_only_if_indexed() {
         let job = ObjectKey::root(&Kind::new("Namespace"), "shop", 1).child(&Kind::new("Job.batch"), "sum", 1);
         let slot = job.child(&Kind::new("Slot.skein.dev"), "3", 1);
         let workload = ObjectState::empty(job);
@@ -67,8 +67,8 @@ mod tests {
         assert_eq!(template["metadata"]["labels"].as_object().unwrap().len(), 4);
         assert_eq!(template["spec"], json!({"containers": [{"name": "a"}]}));
         let mut container = json!({"name": "a"});
-        tell_index(&mut container, "3");
-        tell_index(&mut container, "4");
+        set_index_variable(&mut container, "3");
+        set_index_variable(&mut container, "4");
         assert_eq!(container["env"], json!([{"name": "JOB_COMPLETION_INDEX", "value": "3"}]));
     }
 }

@@ -100,7 +100,7 @@ pub(super) fn end(builder: &mut PlanBuilder<'_>, job: Job<'_>, tally: &Tally) ->
     if due_ms.is_some_and(|due_ms| due_ms <= now_ms) {
         return failed("DeadlineExceeded", "Job was active longer than specified deadline");
     }
-    due_ms.iter().for_each(|due_ms| builder.look_again_at(*due_ms));
+    due_ms.iter().for_each(|due_ms| builder.requeue_at_wall_time(*due_ms));
     let completions = spec.completions.unwrap_or(0);
     if spec.max_failed_indexes.is_some_and(|most| tally.given_up.len() > most as usize) {
         return failed("MaxFailedIndexesExceeded", "Job has exceeded the specified maximal number of failed indexes");
@@ -140,17 +140,17 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_is_about_an_end_says_what_follows() {
+    fn the_first_matching_failure_rule_applies() {
         let rules = [
             json!({"action": "Ignore", "onExitCodes": {"operator": "In", "values": [3]}}),
             json!({"action": "FailJob", "onExitCodes": {"containerName": "main", "operator": "NotIn", "values": [4]}}),
         ];
         let rules = rules.each_ref().map(FailureRule::of);
-        let told = |code| action(&rules, &ended(code), || "shop/j-0".to_owned());
-        assert_eq!(told(3).0, FailureAction::Ignore);
-        assert_eq!(told(4), (FailureAction::Count, String::new()));
+        let action_for = |code| action(&rules, &ended(code), || "shop/j-0".to_owned());
+        assert_eq!(action_for(3).0, FailureAction::Ignore);
+        assert_eq!(action_for(4), (FailureAction::Count, String::new()));
         let why = "Container main for pod shop/j-0 failed with exit code 5 matching FailJob rule at index 1";
-        assert_eq!(told(5), (FailureAction::FailJob, why.to_owned()));
+        assert_eq!(action_for(5), (FailureAction::FailJob, why.to_owned()));
     }
 
     #[test]

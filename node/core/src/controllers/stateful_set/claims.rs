@@ -31,7 +31,7 @@ impl StatefulSet<'_> {
             }
             has_all = false;
             let mut edits = template.edits.clone();
-            if self.spec.claims_go_with_it {
+            if self.spec.deletes_claims_on_delete {
                 edits.push(made_by(self.key, &builder.view.cluster));
             }
             builder.objects.push(Step::Create { name, edits });
@@ -40,8 +40,8 @@ impl StatefulSet<'_> {
     }
 
     /// Deletes the claims of scaled-down, terminated pods if the retention policy requires it.
-    pub(super) fn let_claims_go(&self, builder: &mut PlanBuilder<'_>) {
-        if !self.spec.claims_go_with_pods {
+    pub(super) fn delete_unused_claims(&self, builder: &mut PlanBuilder<'_>) {
+        if !self.spec.deletes_claims_on_scale_down {
             return;
         }
         let (view, namespace) = (builder.view, self.key.owner());

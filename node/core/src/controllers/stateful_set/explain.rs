@@ -7,7 +7,7 @@ use crate::view::{SlotView, View, WorkloadView};
 
 pub(super) fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {
     let Some(spec) = workload.spec.of_kind::<StatefulSetSpec>() else { return Vec::new() };
-    let mut said = vec![readiness(view, workload)];
+    let mut sentences = vec![readiness(view, workload)];
     let name = |ordinal: u32| format!("{}-{ordinal}", workload.key.name());
     let slot = |ordinal: u32| {
         let mut slots = workload.sets.iter().flat_map(|set| &set.slots);
@@ -18,19 +18,21 @@ pub(super) fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {
         let is_old = |ordinal: &u32| slot(*ordinal).is_some_and(|slot| !slot.key.is_within(&workload.current));
         let old: Vec<String> = spec.ordinals().filter(is_old).map(name).collect();
         if !old.is_empty() && spec.common.is_on_delete {
-            said.push(format!("{} keep their template until somebody deletes them (OnDelete).", old.join(", ")));
+            sentences.push(format!("{} keep their template until somebody deletes them (OnDelete).", old.join(", ")));
         }
-        return said;
+        return sentences;
     };
     let ends = lingering(view, &workload.key);
     if ends.contains(&first) {
-        said.push(format!("{} starts once the pod that had its name before has ended.", name(first)));
+        sentences.push(format!("{} starts once the pod that had its name before has ended.", name(first)));
     } else if spec.common.partition == PartitionPolicy::Quorum && !view.quorate {
-        said.push(format!("{} starts only where more than half of the voters are, which is not here.", name(first)));
+        sentences
+            .push(format!("{} starts only where more than half of the voters are, which is not here.", name(first)));
     }
     let others = spec.ordinals().filter(|ordinal| *ordinal > first && slot(*ordinal).is_none()).count();
     if spec.is_ordered && others > 0 {
-        said.push(format!("Once {} serves {others} more will start (podManagementPolicy: OrderedReady).", name(first)));
+        sentences
+            .push(format!("Once {} serves {others} more will start (podManagementPolicy: OrderedReady).", name(first)));
     }
-    said
+    sentences
 }

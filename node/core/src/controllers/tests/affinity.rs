@@ -81,8 +81,8 @@ fn lose(world: &mut World, nodes: &[usize]) {
 #[track_caller]
 pub(super) fn waits_for(world: &mut World, reason: &str) {
     let (slot, message) = world.unschedulable.clone().pop_first().expect("a pod waits");
-    let said = format!("{message} {}", explain(&world.view(), &slot.parse().unwrap()).join(" "));
-    assert!(said.contains(reason), "{said}");
+    let explanation = format!("{message} {}", explain(&world.view(), &slot.parse().unwrap()).join(" "));
+    assert!(explanation.contains(reason), "{explanation}");
 }
 
 #[test]
@@ -161,9 +161,9 @@ fn preferences_are_followed_and_keep_no_pod_waiting() {
 #[test]
 fn with_the_hash_among_its_label_keys_a_rollout_passes_its_old_pods() {
     let mut world = World::new(2);
-    let mut apart = term("web", HOST);
-    apart["matchLabelKeys"] = json!(["pod-template-hash"]);
-    let mut spec = required("podAntiAffinity", &apart);
+    let mut anti_affinity = term("web", HOST);
+    anti_affinity["matchLabelKeys"] = json!(["pod-template-hash"]);
+    let mut spec = required("podAntiAffinity", &anti_affinity);
     let web = deploy(&mut world, "web", 2, &spec);
     spec["hostname"] = json!("new");
     world.apply(&web, &app("web", 2, &spec));
@@ -206,7 +206,7 @@ fn pods_are_spread_over_zones_however_many_nodes_each_has() {
 }
 
 #[test]
-fn a_zone_that_takes_no_pods_holds_the_others_back_as_the_policies_say() {
+fn an_unusable_zone_limits_the_others_according_to_the_policies() {
     let cordoned = |spec: Value| {
         let mut world = zones("ab-");
         world.edit(&node(1), &[Edit::set("spec.unschedulable", Scalar::Bool(true))]);

@@ -41,11 +41,11 @@ fn end(world: &mut World, minute: u64, phase: Phase) {
     let job = format!("sum-{}", FIRST + minute);
     let of_job = |slot: &ObjectKey| slot.owner().is_some_and(|owner| owner.name() == job);
     let (slot, pod) = world.pods().into_iter().find(|(slot, _)| of_job(slot)).expect("it has a pod");
-    world.say_pod(&slot, &pod, phase, false);
+    world.report_pod(&slot, &pod, phase, false);
     world.settle();
 }
 
-fn said(world: &World, reason: &str) -> usize {
+fn event_count(world: &World, reason: &str) -> usize {
     world.events.iter().filter(|event| event.reason == reason).count()
 }
 
@@ -61,9 +61,9 @@ fn there_is_one_job_for_each_time_and_those_that_nobody_was_there_for_are_not_ma
     assert_eq!(jobs(&world), [0]);
     pass(&mut world, MINUTE * 10);
     assert_eq!((jobs(&world), world.pods().len()), (vec![0, 10], 2));
-    let said = explain_workload(&world.view(), &key).join("\n");
-    assert!(said.contains("Its last Job was for 2023-11-14T22:24:00Z."), "{said}");
-    assert!(said.contains("The next is for 2023-11-14T22:25:00Z."), "{said}");
+    let explanation = explain_workload(&world.view(), &key).join("\n");
+    assert!(explanation.contains("Its last Job was for 2023-11-14T22:24:00Z."), "{explanation}");
+    assert!(explanation.contains("The next is for 2023-11-14T22:25:00Z."), "{explanation}");
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn both_sides_of_a_partition_make_the_same_job() {
 }
 
 #[test]
-fn a_time_that_comes_while_a_job_runs_does_what_the_policy_says() {
+fn overlapping_runs_follow_the_concurrency_policy() {
     let after_two = |policy: &str| {
         let mut world = World::new(2);
         cron_job(&mut world, &json!({ "concurrencyPolicy": policy }));
@@ -108,7 +108,7 @@ fn a_time_that_comes_while_a_job_runs_does_what_the_policy_says() {
     assert_eq!(jobs(&after_two("Allow")), [0, 1]);
     assert_eq!(jobs(&after_two("Replace")), [1]);
     let mut waiting = after_two("Forbid");
-    assert_eq!((jobs(&waiting), said(&waiting, "JobAlreadyActive")), (vec![0], 1));
+    assert_eq!((jobs(&waiting), event_count(&waiting, "JobAlreadyActive")), (vec![0], 1));
     end(&mut waiting, 0, Phase::Succeeded);
     assert_eq!(jobs(&waiting), [0, 1], "its time was not forgotten");
 }
@@ -131,7 +131,7 @@ fn what_is_too_late_is_left_out_and_who_is_suspended_makes_none() {
     world.settle();
     // It is 22:13:20 when worlds begin, and 22:21 now.
     pass(&mut world, Duration::from_secs(460));
-    assert_eq!((jobs(&world), said(&world, "MissSchedule")), (vec![], 1));
+    assert_eq!((jobs(&world), event_count(&world, "MissSchedule")), (vec![], 1));
     world.edit(&key, &[Edit::set("spec.suspend", Scalar::Bool(true))]);
     pass(&mut world, Duration::from_secs(550));
     assert_eq!(jobs(&world), Vec::<u64>::new());
@@ -156,12 +156,12 @@ fn nothing_is_made_up_for_a_time_before_the_cluster_could_run_it() {
 }
 
 #[test]
-fn a_schedule_that_says_nothing_is_complained_about_once() {
+fn an_invalid_schedule_is_reported_once() {
     let mut world = World::new(1);
     let key = cron_job(&mut world, &json!({"timeZone": "Mars/Olympus"}));
     pass(&mut world, MINUTE);
     pass(&mut world, MINUTE);
-    assert_eq!((jobs(&world), said(&world, "UnknownTimeZone")), (vec![], 1));
-    let said = explain_workload(&world.view(), &key).join("\n");
-    assert!(said.contains("It makes none: there is no time zone \"Mars/Olympus\""), "{said}");
+    assert_eq!((jobs(&world), event_count(&world, "UnknownTimeZone")), (vec![], 1));
+    let explanation = explain_workload(&world.view(), &key).join("\n");
+    assert!(explanation.contains("It makes none: there is no time zone \"Mars/Olympus\""), "{explanation}");
 }

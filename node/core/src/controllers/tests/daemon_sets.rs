@@ -100,14 +100,14 @@ fn a_pod_that_somebody_deletes_comes_back_on_its_node_with_the_newest_template()
 }
 
 #[test]
-fn people_are_told_which_nodes_do_not_match() {
+fn explains_which_nodes_do_not_match() {
     let selector = json!({"spec": {"template": {"spec": {"nodeSelector": {"disk": "ssd"}}}}});
     let mut world = World::new(2);
     let key = world.create_in("DaemonSet.apps", "agent", &agent("agent:1", selector));
     world.live(|_| true);
-    let said = explain_workload(&world.view(), &key);
-    assert_eq!(said[0], "0 of 0 nodes that match run a pod of it that is ready.");
-    assert!(said[1].starts_with("Not for n"), "{said:?}");
+    let explanation = explain_workload(&world.view(), &key);
+    assert_eq!(explanation[0], "0 of 0 nodes that match run a pod of it that is ready.");
+    assert!(explanation[1].starts_with("Not for n"), "{explanation:?}");
 }
 
 #[test]

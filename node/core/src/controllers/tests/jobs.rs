@@ -25,7 +25,7 @@ fn active(world: &mut World) -> Vec<u32> {
 fn end(world: &mut World, index: u32, phase: Phase) {
     let found = world.pods().into_iter().find(|(slot, _)| slot.name() == index.to_string());
     let (slot, pod) = found.expect("it has a pod");
-    world.say_pod(&slot, &pod, phase, false);
+    world.report_pod(&slot, &pod, phase, false);
     world.settle();
 }
 
@@ -50,8 +50,8 @@ fn each_index_runs_until_it_has_succeeded_and_no_more_run_than_may() {
     }
     assert_eq!(how_it_ended(&world, &key), Some((true, "CompletionsReached".to_owned())));
     assert_eq!((active(&mut world), world.pods().len()), (vec![], 4), "their logs stay");
-    let said = explain_workload(&world.view(), &key).join("\n");
-    assert!(said.starts_with("4 of 4 pods have succeeded, 1 have failed."), "{said}");
+    let explanation = explain_workload(&world.view(), &key).join("\n");
+    assert!(explanation.starts_with("4 of 4 pods have succeeded, 1 have failed."), "{explanation}");
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn what_an_index_has_done_outlives_its_node() {
 }
 
 #[test]
-fn a_job_fails_with_one_failure_more_than_it_bears_and_what_runs_of_it_ends() {
+fn a_job_over_its_backoff_limit_fails_and_stops_its_pods() {
     let mut world = World::new(2);
     let key = job(&mut world, &json!({"completions": 2, "parallelism": 2, "backoffLimit": 1}));
     world.settle();
@@ -148,7 +148,7 @@ fn a_job_goes_when_its_time_after_the_end_is_over() {
 }
 
 #[test]
-fn an_index_that_both_sides_have_run_counts_once_and_people_are_told() {
+fn an_index_run_on_both_sides_counts_once_and_is_reported() {
     let mut a = World::new(4);
     let more = json!({"metadata": {"annotations": {"skein.dev/partition": "full"}}, "spec": {"completions": 2}});
     let key = a.create_in("Job.batch", "sum", &deployment(0, "sum:1", more));

@@ -102,7 +102,7 @@ fn a_minority_still_places_what_is_new() {
 }
 
 #[test]
-fn a_pods_own_toleration_says_how_long_it_waits() {
+fn a_toleration_sets_how_long_a_pod_waits() {
     let mut world = World::new(3);
     let tolerance = |seconds: i64| {
         json!({"spec": {"template": {"spec": {"tolerations": [
@@ -167,7 +167,7 @@ fn a_node_that_only_others_reach_keeps_what_it_claims() {
 }
 
 #[test]
-fn two_leaders_that_fill_a_slot_apart_do_not_fight_after_the_merge() {
+fn leaders_that_fill_a_slot_concurrently_agree_after_the_merge() {
     let mut a = running(4, 4, "full");
     let mut b = a.fork(3);
     a.lose(&[2, 3]);
@@ -256,7 +256,7 @@ fn a_cordoned_node_gets_no_new_pods_and_keeps_its_own() {
 #[test]
 fn an_engine_that_stays_silent_loses_its_pods_and_one_that_restarts_does_not() {
     let mut world = running(2, 2, "alive");
-    world.say_node(1, |capacity| capacity.ready = false);
+    world.report_node(1, |capacity| capacity.ready = false);
     for _ in 0..2 {
         world.pass(Duration::from_secs(10));
         world.settle();
@@ -270,7 +270,7 @@ fn an_engine_that_stays_silent_loses_its_pods_and_one_that_restarts_does_not() {
 }
 
 #[test]
-fn nodes_that_come_and_go_are_said_once() {
+fn node_readiness_changes_are_reported_once() {
     let mut world = running(3, 1, "alive");
     world.lose(&[2]);
     world.pass(GRACE);
@@ -278,6 +278,6 @@ fn nodes_that_come_and_go_are_said_once() {
     world.settle();
     world.find(&[2]);
     world.settle();
-    let said: Vec<&str> = world.events.iter().filter(|e| e.kind == "Node").map(|e| e.reason.as_str()).collect();
-    assert_eq!(said, ["NodeNotReady", "NodeReady"]);
+    let reasons: Vec<&str> = world.events.iter().filter(|e| e.kind == "Node").map(|e| e.reason.as_str()).collect();
+    assert_eq!(reasons, ["NodeNotReady", "NodeReady"]);
 }

@@ -73,7 +73,7 @@ fn the_node_is_taken_whose_victims_matter_least_and_then_are_fewest() {
 fn no_pod_goes_for_an_equal_in_vain_or_for_one_that_never_preempts() {
     let mut polite = asks(1, "high");
     polite["preemptionPolicy"] = json!("Never");
-    for (spec, said) in [
+    for (spec, expected_reason) in [
         (asks(1, "mid"), "Its priority is 10: it preempts pods of lower priority"),
         (asks(5, "high"), "1 Insufficient cpu"),
         (asks(1, "polite"), "preemptionPolicy=Never"),
@@ -85,12 +85,12 @@ fn no_pod_goes_for_an_equal_in_vain_or_for_one_that_never_preempts() {
         deploy(&mut world, "mid", 1, &asks(4, "mid"));
         deploy(&mut world, "web", 1, &spec);
         assert!(preempted(&world).is_empty(), "{spec}");
-        waits_for(&mut world, said);
+        waits_for(&mut world, expected_reason);
     }
 }
 
 #[test]
-fn no_pod_goes_while_a_node_that_is_here_has_not_said_what_room_it_has() {
+fn no_pod_is_removed_until_all_reachable_nodes_report_capacity() {
     let mut world = cluster(2);
     deploy(&mut world, "low", 2, &asks(4, "low"));
     world.create_in("Deployment.apps", "web", &app("web", 1, &asks(4, "high")));

@@ -41,7 +41,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn plans_come_to_rest_with_exactly_what_was_asked_for_or_say_why_not(
+    fn plans_converge_on_the_desired_state_or_report_why_not(
         nodes in prop::collection::vec((1..8_u64).prop_map(|cores| (cores * 1000, 4_u64 << 30)), 1..6),
         replicas in prop::collection::vec(0..8_u32, 1..4),
         cpu in 1..2000_u64,
@@ -80,7 +80,7 @@ proptest! {
             if bits % 5 == 0 {
                 let pods = world.pods();
                 if let Some((slot, pod)) = pods.get(usize::from(bits) / 5 % pods.len().max(1)) {
-                    world.say_pod(slot, pod, Phase::Running, false);
+                    world.report_pod(slot, pod, Phase::Running, false);
                 }
             }
             let before = world.counts().1;
@@ -99,7 +99,7 @@ proptest! {
     }
 
     #[test]
-    fn the_same_plan_follows_from_the_same_state_whoever_makes_it(
+    fn every_leader_makes_the_same_plan_from_the_same_state(
         replicas in 0..9_u32,
         rounds in 0..6_usize,
         lost in any::<bool>(),

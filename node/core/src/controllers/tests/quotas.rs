@@ -57,7 +57,7 @@ fn a_stateful_set_makes_no_claim_beyond_a_quota() {
         world.apply(&key, &quota("requests.storage", amount));
         world.settle();
         assert_eq!((world.view().volume_claims.len(), world.pods().len()), (expected, expected));
-        let told = world.unschedulable.values().filter(|why| why.contains("is forbidden: exceeded quota: q"));
-        assert_eq!(told.count(), 3 - expected);
+        let over_quota = world.unschedulable.values().filter(|why| why.contains("is forbidden: exceeded quota: q"));
+        assert_eq!(over_quota.count(), 3 - expected);
     }
 }

@@ -25,8 +25,8 @@ fn ten_replicas_on_five_nodes_are_two_each_after_one_plan() {
     web(&mut world, 10);
     assert_eq!(world.settle(), 1);
     assert_eq!(world.spread(), [2; 5]);
-    let said: Vec<&str> = world.events.iter().map(|event| event.message.as_str()).collect();
-    assert!(said.iter().any(|message| message.ends_with("from 0 to 10")), "{said:?}");
+    let messages: Vec<&str> = world.events.iter().map(|event| event.message.as_str()).collect();
+    assert!(messages.iter().any(|message| message.ends_with("from 0 to 10")), "{messages:?}");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn recreate_waits_until_the_old_pods_have_stopped() {
 }
 
 #[test]
-fn a_deployment_whose_selector_does_not_match_keeps_its_last_template_and_says_so() {
+fn a_deployment_with_a_mismatched_selector_keeps_its_last_template_and_warns() {
     let mut world = World::new(2);
     let key = web(&mut world, 2);
     world.settle_running();
@@ -219,7 +219,7 @@ fn a_pod_that_was_refused_goes_elsewhere_and_one_that_fails_again_and_again_wait
     for _ in 0..3 {
         let (slot, pod) = world.pods().remove(0);
         seen.push(pod.node);
-        world.say_pod(&slot, &pod, Phase::Failed, false);
+        world.report_pod(&slot, &pod, Phase::Failed, false);
         world.settle();
     }
     assert_ne!(seen[0], seen[1]);
@@ -236,7 +236,7 @@ fn where_there_is_one_node_a_pod_that_failed_is_replaced_there() {
     web(&mut world, 1);
     world.settle();
     let (slot, old) = world.pods().remove(0);
-    world.say_pod(&slot, &old, Phase::Failed, false);
+    world.report_pod(&slot, &old, Phase::Failed, false);
     world.settle();
     let (_, new) = world.pods().remove(0);
     assert_eq!((new.node, new.write == old.write), (old.node, false));
@@ -256,7 +256,7 @@ fn a_pod_that_nobody_owns_is_placed_once() {
 }
 
 #[test]
-fn what_cannot_be_placed_says_for_each_node_why_not_and_one_event_does() {
+fn an_unschedulable_pod_gets_per_node_reasons_and_one_event() {
     let mut world = World::with(&[(1000, 1 << 30), (4000, 1 << 30)]);
     let big = json!({"spec": {"template": {"spec": {"containers": [
         {"name": "web", "image": "i", "resources": {"requests": {"cpu": "3", "memory": "64Mi"}}}]}}}});

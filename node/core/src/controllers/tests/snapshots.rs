@@ -24,7 +24,7 @@ enum Event {
     Own { name: usize, owner: Index },
     Plan,
     Run { bits: u16 },
-    Say { pod: Index, phase: usize, ready: bool },
+    ReportPod { pod: Index, phase: usize, ready: bool },
     Retract { pod: Index },
     Claim { slot: Index },
     Lose { node: usize },
@@ -47,7 +47,7 @@ fn event() -> impl Strategy<Value = Event> {
         1 => (name, index()).prop_map(|(name, owner)| Event::Own { name, owner }),
         8 => Just(Event::Plan),
         6 => any::<u16>().prop_map(|bits| Event::Run { bits }),
-        2 => (index(), 0..3_usize, any::<bool>()).prop_map(|(pod, phase, ready)| Event::Say { pod, phase, ready }),
+        2 => (index(), 0..3_usize, any::<bool>()).prop_map(|(pod, phase, ready)| Event::ReportPod { pod, phase, ready }),
         1 => index().prop_map(|pod| Event::Retract { pod }),
         1 => index().prop_map(|slot| Event::Claim { slot }),
         2 => node.clone().prop_map(|node| Event::Lose { node }),
@@ -92,9 +92,11 @@ fn happens(world: &mut World, event: &Event) {
         Event::Own { name, owner } => own(world, *name, owner),
         Event::Plan => drop(world.round()),
         Event::Run { bits } => world.run_pods(|slot| bits >> (slot.name().len() + slot.segments().len()) & 1 == 1),
-        Event::Say { pod, phase, ready } => {
+        Event::ReportPod { pod, phase, ready } => {
             let phase = [Phase::Pending, Phase::Running, Phase::Failed][*phase];
-            some_pod(world, pod, |world, slot, pod| world.say_pod(slot, pod, phase, *ready && phase == Phase::Running));
+            some_pod(world, pod, |world, slot, pod| {
+                world.report_pod(slot, pod, phase, *ready && phase == Phase::Running)
+            });
         }
         Event::Retract { pod } => some_pod(world, pod, |world, _, pod| world.retract_pod(pod)),
         Event::Claim { slot } => claim(world, slot),
@@ -115,7 +117,7 @@ fn happens(world: &mut World, event: &Event) {
             let key = world.store.current_incarnation(&node_object(*node));
             key.iter().for_each(|key| world.delete(key));
         }
-        Event::Engine { node, ready } => world.say_node(*node, |capacity| capacity.ready = *ready),
+        Event::Engine { node, ready } => world.report_node(*node, |capacity| capacity.ready = *ready),
     }
 }
 
@@ -159,7 +161,7 @@ fn some_pod(world: &mut World, which: &Index, act: impl FnOnce(&mut World, &Obje
 }
 
 /// A snapshot's nodes and slots, without local first-seen times.
-fn said(view: &View) -> impl PartialEq + std::fmt::Debug + use<> {
+fn contents(view: &View) -> impl PartialEq + std::fmt::Debug + use<> {
     let nodes = view.nodes.values().map(|node| (node.name.clone(), node.used.clone(), node.taints.len(), node.lost));
     let pod = |pod: &crate::view::PodView| (pod.node, pod.write, pod.status.clone(), pod.claimed);
     let slots = view.slots().map(|(_, slot)| (slot.key.clone(), slot.pod.as_ref().map(pod), slot.value, slot.sole));
@@ -186,12 +188,12 @@ proptest! {
         for (node, known) in first.nodes.values_mut().zip(view.nodes.values()) {
             node.lost = known.lost;
         }
-        prop_assert_eq!(said(&view), said(&first));
+        prop_assert_eq!(contents(&view), contents(&first));
     }
 }
 
 #[test]
-fn a_plan_that_is_cut_off_still_says_what_could_not_be_placed() {
+fn a_truncated_plan_still_lists_unschedulable_pods() {
     // Each takes 110 pods.
     let mut world = World::with(&[(1_000_000, 1 << 40); 12]);
     world.settle();

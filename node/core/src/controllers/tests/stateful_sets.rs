@@ -46,8 +46,12 @@ fn pods_come_one_after_the_other_and_all_at_once_if_that_is_asked_for() {
         let key = world.create_in("StatefulSet.apps", "db", &database("db:1", more));
         world.live(|slot| slot.name() != "1");
         assert_eq!(world.names(), names);
-        let said = explain_workload(&world.view(), &key).join("\n");
-        assert_eq!(said.contains("Once db-1 serves 1 more will start"), policy == "OrderedReady", "{said}");
+        let explanation = explain_workload(&world.view(), &key).join("\n");
+        assert_eq!(
+            explanation.contains("Once db-1 serves 1 more will start"),
+            policy == "OrderedReady",
+            "{explanation}"
+        );
     }
 }
 
@@ -150,7 +154,7 @@ fn scaling_down_waits_while_a_pod_that_stays_is_not_ready_unless_pods_are_parall
         let (mut world, key) = running(json!({"spec": {"podManagementPolicy": policy}}));
         let is_ready = |slot: &ObjectKey| slot.name() != "0";
         let (slot, first) = world.pods().into_iter().find(|(slot, _)| !is_ready(slot)).unwrap();
-        world.say_pod(&slot, &first, Phase::Running, false);
+        world.report_pod(&slot, &first, Phase::Running, false);
         world.edit(&key, &[Edit::set("spec.replicas", Scalar::Int(1))]);
         world.live(is_ready);
         assert_eq!(world.names().len(), count, "{policy}");
@@ -161,7 +165,7 @@ fn scaling_down_waits_while_a_pod_that_stays_is_not_ready_unless_pods_are_parall
 fn a_pod_that_has_failed_is_made_again_under_its_name() {
     let (mut world, _) = running(json!({}));
     let (slot, failed) = world.pods().remove(0);
-    world.say_pod(&slot, &failed, Phase::Failed, false);
+    world.report_pod(&slot, &failed, Phase::Failed, false);
     world.settle();
     assert_eq!(world.names(), ["db-0", "db-1", "db-2"]);
     assert!(world.pods().iter().all(|(_, pod)| pod.uid != failed.uid));

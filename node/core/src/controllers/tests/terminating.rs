@@ -43,7 +43,7 @@ fn a_workload_goes_after_its_pods_have_stopped() {
         world.settle();
         assert_eq!((world.counts(), world.store.is_live(&key)), ((0, 0), true), "its pods are being stopped");
         for (slot, pod) in &pods {
-            world.say_pod(slot, pod, Phase::Succeeded, false);
+            world.report_pod(slot, pod, Phase::Succeeded, false);
             world.settle();
             assert!(world.store.is_live(&key), "a pod that has ended is listed until its node has removed it");
             world.retract_pod(pod);
@@ -121,7 +121,7 @@ fn a_note_that_a_pod_is_to_end_sooner_goes_with_the_pod() {
     let key = world.create_in("Pod", "solo", &spec);
     world.settle();
     let pod = world.view().pods[0].pod.clone().unwrap();
-    world.say_pod(&key, &pod, Phase::Running, true);
+    world.report_pod(&key, &pod, Phase::Running, true);
     world.delete(&key);
     let Some(WriteOp::Create { name, edits }) = grace::sooner(&key, &pod.uid, 1) else { panic!("a pod") };
     let note = name.with_incarnation(1);

@@ -46,7 +46,7 @@ fn nodes(world: &mut World) -> BTreeSet<NodeId> {
 fn pods_that_share_a_claim_go_to_the_node_with_its_data_and_stay_there() {
     let mut world = World::new(4);
     // The node that leads is not the one that is lost.
-    world.say_node(0, |capacity| capacity.max_pods = 0);
+    world.report_node(0, |capacity| capacity.max_pods = 0);
     let key = claim(&mut world, "data", &json!({"accessModes": ["ReadWriteOnce"]}));
     world.create_in("Deployment.apps", "db", &with_claim(3));
     world.settle_running();
@@ -58,8 +58,8 @@ fn pods_that_share_a_claim_go_to_the_node_with_its_data_and_stay_there() {
     world.pass(Duration::from_secs(60));
     world.settle();
     assert!(world.pods().is_empty());
-    let said = explain(&world.view(), &slot).join("\n");
-    assert!(said.contains(&format!("Its volumes are on n{n}, so it can run there alone")), "{said}");
+    let explanation = explain(&world.view(), &slot).join("\n");
+    assert!(explanation.contains(&format!("Its volumes are on n{n}, so it can run there alone")), "{explanation}");
     let removed = world.store.remove(world.now, home);
     world.log.extend(removed);
     world.settle();
@@ -68,7 +68,7 @@ fn pods_that_share_a_claim_go_to_the_node_with_its_data_and_stay_there() {
 }
 
 #[test]
-fn a_pod_whose_claim_is_missing_or_gets_no_volume_waits_and_says_so() {
+fn a_pod_with_a_missing_or_unbindable_claim_is_pending_with_a_reason() {
     let mut world = World::new(2);
     world.create_in("Deployment.apps", "db", &with_claim(1));
     world.settle();
@@ -160,13 +160,13 @@ fn a_claim_is_bound_to_the_smallest_volume_that_matches() {
         let mut spec = manual();
         spec[field] = value;
         let key = claim(&mut world, "data", &spec);
-        let said = why(&mut world, &key);
-        assert!(said.contains(expected), "{spec}: {said}");
+        let explanation = why(&mut world, &key);
+        assert!(explanation.contains(expected), "{spec}: {explanation}");
     }
 }
 
 #[test]
-fn of_two_claims_that_were_bound_to_one_volume_apart_the_earlier_keeps_it() {
+fn the_earlier_of_two_concurrent_bindings_keeps_the_volume() {
     let mut one = World::new(2);
     volume(&mut one, "disk", &json!({}));
     one.settle();
@@ -211,7 +211,7 @@ fn a_released_volume_is_kept_from_other_claims_and_remembers_its_node() {
 #[test]
 fn a_class_that_waits_for_the_first_consumer_binds_a_volume_where_the_pod_fits() {
     let mut world = World::new(3);
-    world.say_node(1, |capacity| capacity.max_pods = 0);
+    world.report_node(1, |capacity| capacity.max_pods = 0);
     let class = NameKey::root(&Kind::new(STORAGE_CLASS_KIND), "manual");
     world.create(&class, &json!({"volumeBindingMode": "WaitForFirstConsumer"}));
     for node in ["n1", "n2"] {

@@ -95,7 +95,8 @@ impl World {
             world.log.push(admitted);
         }
         for (n, (cpu_millis, memory_bytes)) in nodes.iter().enumerate() {
-            world.say_node(n, |capacity| (capacity.cpu_millis, capacity.memory_bytes) = (*cpu_millis, *memory_bytes));
+            world
+                .report_node(n, |capacity| (capacity.cpu_millis, capacity.memory_bytes) = (*cpu_millis, *memory_bytes));
         }
         world.create(&NameKey::root(&Kind::new("Namespace"), "default"), &json!({"spec": {}}));
         world.touch();
@@ -139,7 +140,7 @@ impl World {
     }
 
     /// Reports a node's capacity.
-    pub(crate) fn say_node(&mut self, n: usize, change: impl FnOnce(&mut Capacity)) {
+    pub(crate) fn report_node(&mut self, n: usize, change: impl FnOnce(&mut Capacity)) {
         let mut capacity =
             Capacity { ready: true, max_pods: 110, cpu_millis: 4000, memory_bytes: 4 << 30, ..Capacity::default() };
         change(&mut capacity);
@@ -151,7 +152,7 @@ impl World {
             speaks: crate::node::SPEAKS,
             ..NodeStatus::default()
         };
-        self.say(n, "node", &postcard::to_stdvec(&status).unwrap());
+        self.publish(n, "node", &postcard::to_stdvec(&status).unwrap());
     }
 
     /// A node claims slots.
@@ -165,10 +166,10 @@ impl World {
             speaks: crate::node::SPEAKS,
             ..NodeStatus::default()
         };
-        self.say(n, "node", &postcard::to_stdvec(&status).unwrap());
+        self.publish(n, "node", &postcard::to_stdvec(&status).unwrap());
     }
 
-    fn say(&mut self, n: usize, section: &str, body: &[u8]) {
+    fn publish(&mut self, n: usize, section: &str, body: &[u8]) {
         if self.id(n) == self.store.me() {
             let envelope = self.store.set_report(self.now, section, body).unwrap();
             self.log.extend(envelope);
@@ -266,7 +267,7 @@ impl World {
         self.cache.note(&changes);
         let component = self.component();
         let mut distrustful = self.cache.clone();
-        distrustful.distrust();
+        distrustful.invalidate();
         let again = View::build(&self.store, &component, self.now, &mut distrustful);
         let view = View::build(&self.store, &component, self.now, &mut self.cache);
         assert!(
@@ -287,10 +288,10 @@ impl World {
         let mut again = reconcile(&view, &mut Notes::default());
         let plan = reconcile(&view, &mut self.notes);
         again.items.retain(|step| !matches!(step, Step::Event(_)));
-        let said = plan.items.iter().filter(|step| !matches!(step, Step::Event(_)));
+        let non_events = plan.items.iter().filter(|step| !matches!(step, Step::Event(_)));
         // A truncated plan repeats earlier messages, which a new leader lacks.
         assert!(
-            plan.is_cut || said.eq(&again.items),
+            plan.is_cut || non_events.eq(&again.items),
             "not looking at what is quiet changes a plan:\n{plan:#?}\n{again:#?}"
         );
         assert_eq!((plan.next, plan.is_cut), (again.next, again.is_cut));
@@ -337,7 +338,7 @@ impl World {
     pub(crate) fn run_pods(&mut self, mut ready: impl FnMut(&ObjectKey) -> bool) {
         for (slot, pod) in self.pods() {
             let is_ready = pod.status.as_ref().is_some_and(|status| status.ready) || ready(&slot);
-            self.say_pod(&slot, &pod, Phase::Running, is_ready);
+            self.report_pod(&slot, &pod, Phase::Running, is_ready);
         }
     }
 
@@ -347,7 +348,7 @@ impl World {
     }
 
     /// Reports a pod's status.
-    pub(crate) fn say_pod(&mut self, slot: &ObjectKey, pod: &PodView, phase: Phase, ready: bool) {
+    pub(crate) fn report_pod(&mut self, slot: &ObjectKey, pod: &PodView, phase: Phase, ready: bool) {
         let n = self.keys.iter().position(|keys| keys.node_id() == pod.node).unwrap();
         let same = pod.status.as_ref().is_some_and(|status| (status.phase, status.ready) == (phase, ready));
         if same {
@@ -361,21 +362,21 @@ impl World {
             ready_changed_ms: self.now.wall_ms,
             ..PodStatus::default()
         };
-        self.say(n, &format!("pod/{}", pod.uid), &postcard::to_stdvec(&status).unwrap());
+        self.publish(n, &format!("pod/{}", pod.uid), &postcard::to_stdvec(&status).unwrap());
     }
 
     /// Reports the state of a pod's only container, which has not run yet.
-    pub(crate) fn say_container(&mut self, slot: &ObjectKey, pod: &PodView, container: ContainerStatus) {
+    pub(crate) fn report_container(&mut self, slot: &ObjectKey, pod: &PodView, container: ContainerStatus) {
         let n = self.keys.iter().position(|keys| keys.node_id() == pod.node).unwrap();
         let (slot, write) = (slot.to_string(), pod.write.to_string());
         let status = PodStatus { slot, write, containers: vec![container], ..PodStatus::default() };
-        self.say(n, &format!("pod/{}", pod.uid), &postcard::to_stdvec(&status).unwrap());
+        self.publish(n, &format!("pod/{}", pod.uid), &postcard::to_stdvec(&status).unwrap());
     }
 
     /// Retracts a pod's report.
     pub(crate) fn retract_pod(&mut self, pod: &PodView) {
         let n = self.keys.iter().position(|keys| keys.node_id() == pod.node).unwrap();
-        self.say(n, &format!("pod/{}", pod.uid), &[]);
+        self.publish(n, &format!("pod/{}", pod.uid), &[]);
     }
 
     /// Rounds in which everything that is started gets ready, until nothing changes any more.

@@ -18,7 +18,7 @@ impl<'v> Volumes<'v> {
     pub(in crate::controllers) fn reconcile(&mut self) -> Vec<Step> {
         let view = self.view;
         let volumes = &view.policies.volumes;
-        let over = volumes.values().filter(|volume| volume.is_released && volume.goes_with_claim);
+        let over = volumes.values().filter(|volume| volume.is_released && volume.deletes_on_release);
         let mut steps: Vec<Step> = over.map(|volume| Step::Delete { key: volume.key.clone() }).collect();
         if !volumes.is_empty() {
             let mut claims: Vec<&VolumeClaimView> = view.volume_claims.values().collect();
@@ -116,7 +116,7 @@ impl<'v> Volumes<'v> {
         };
         let claim =
             volume.claim.as_ref().map(|claim| format!("{}/{}", claim.namespace().unwrap_or_default(), claim.name()));
-        let said = match claim {
+        let summary = match claim {
             Some(claim) if volume.is_released => {
                 format!("The claim {claim} has released it. Its data is kept; remove its claimRef to use it again.")
             }
@@ -124,18 +124,18 @@ impl<'v> Volumes<'v> {
             None if volume.source.is_none() => format!("No claim gets it: {UNSUPPORTED}."),
             None => "It is available; `skein why pvc/NAME` says why a claim is not bound to it.".to_owned(),
         };
-        std::iter::once(said).chain(self.explain_node(key, volume.node)).collect()
+        std::iter::once(summary).chain(self.explain_node(key, volume.node)).collect()
     }
 
     fn explain_claim(&self, known: &VolumeClaimView) -> Vec<String> {
         if let Ok(Some(volume)) = self.volume_of(known) {
-            let said = format!("It is bound to the PersistentVolume {}.", volume.key.name());
-            return std::iter::once(said).chain(self.explain_node(&volume.key, volume.node)).collect();
+            let summary = format!("It is bound to the PersistentVolume {}.", volume.key.name());
+            return std::iter::once(summary).chain(self.explain_node(&volume.key, volume.node)).collect();
         }
-        if let Some(said) = self.explain_node(&known.key, known.claim.node) {
-            return vec![said];
+        if let Some(summary) = self.explain_node(&known.key, known.claim.node) {
+            return vec![summary];
         }
-        let said = match self.choices(known) {
+        let summary = match self.choices(known) {
             Ok(_) => "It waits for its first pod, and gets a volume where that is placed.".to_owned(),
             Err(why) => format!("It gets no volume: {why}."),
         };
@@ -143,7 +143,7 @@ impl<'v> Volumes<'v> {
             self.view.policies.volumes.iter().filter_map(|(name, volume)| {
                 Some(format!("{name}: no, {}.", volume.mismatch(&known.key, &known.claim)?))
             });
-        std::iter::once(said).chain(verdicts.take(MAX_EXPLAINED)).collect()
+        std::iter::once(summary).chain(verdicts.take(MAX_EXPLAINED)).collect()
     }
 
     fn explain_node(&self, key: &ObjectKey, noted: Option<NodeId>) -> Option<String> {

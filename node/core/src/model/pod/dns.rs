@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_asks_the_cluster_first_unless_it_says_otherwise() {
+    fn the_default_dns_policy_is_cluster_first() {
         let dns = spec(&json!({})).dns("shop");
         assert_eq!((dns.servers, dns.options), (vec!["169.254.1.1".to_owned()], vec!["ndots:5".to_owned()]));
         assert_eq!(dns.searches, ["shop.svc.cluster.local", "svc.cluster.local", "cluster.local"]);

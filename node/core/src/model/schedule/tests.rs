@@ -24,7 +24,7 @@ fn times(schedule: &str, zone: &str, after: &str, count: usize) -> Vec<String> {
 }
 
 #[test]
-fn fields_and_words_are_read_as_kubernetes_reads_them() {
+fn fields_and_macros_parse_as_in_kubernetes() {
     for (schedule, after, next) in [
         ("*/15 * * * *", "2024-03-01T10:15:00Z", "2024-03-01T10:30:00Z"),
         ("5/20 1-3 * * *", "2024-03-01T01:25:00Z", "2024-03-01T01:45:00Z"),
@@ -61,7 +61,7 @@ fn times_are_those_of_the_zone_also_when_its_clocks_are_changed() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_and_says_what_it_is() {
+fn invalid_input_is_rejected_with_a_reason() {
     for wrong in ["", "* * * *", "* * * * * *", "60 * * * *", "* * 0 * *", "5-1 * * * *", "*/0 * * * *", "* * * * 7"] {
         let error = Schedule::read(wrong, None, 0).unwrap_err();
         assert_eq!(error, ScheduleError::NoSchedule(wrong.to_owned()));

@@ -53,7 +53,7 @@ pub(super) fn spread(constraints: &Value, path: &str, problems: &mut Vec<Problem
 
 fn bound(terms: &Value, path: &str, problems: &mut Vec<Problem>) {
     if list(terms).count() > MAX_TERMS {
-        problems.push(Problem::unheeded(path, &format!("skein heeds the first {MAX_TERMS} entries and no more")));
+        problems.push(Problem::ignored(path, &format!("skein heeds the first {MAX_TERMS} entries and no more")));
     }
 }
 
@@ -157,7 +157,7 @@ mod tests {
             problems.iter().map(|problem| (problem.fault, problem.field.clone())).collect::<Vec<_>>()
         };
         assert_eq!(wrong("DoNotSchedule", MAX_TERMS), []);
-        assert_eq!(wrong("DoNotSchedule", MAX_TERMS + 1), [(Fault::Unheeded, "c".to_owned())]);
+        assert_eq!(wrong("DoNotSchedule", MAX_TERMS + 1), [(Fault::Ignored, "c".to_owned())]);
         assert_eq!(wrong("ScheduleAnyway", 1), [(Fault::Invalid, "c[0].minDomains".to_owned())]);
     }
 

@@ -32,7 +32,7 @@ fn images_the_deadline_and_further_tolerations_may_change() {
 }
 
 #[test]
-fn all_else_is_refused_in_kubernetes_words() {
+fn all_else_is_rejected_with_the_kubernetes_message() {
     for (pointer, value, expected) in [
         (
             "/spec/containers/0/image",

@@ -55,7 +55,7 @@ fn what_is_for_other_types_is_refused_by_name() {
 }
 
 #[test]
-fn annotations_say_what_kubernetes_has_no_field_for() {
+fn skein_annotations_are_validated() {
     let balanced = json!({"type": "LoadBalancer", "ports": [{"port": 80}]});
     let inner = json!({"ports": [{"port": 80}]});
     let (label, many) = ("a".repeat(64), ["a"; 33].join(","));

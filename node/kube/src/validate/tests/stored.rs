@@ -211,11 +211,11 @@ fn what_was_stored_before_anything_ran_it_may_still_be_scaled() {
         let (old, new) = (ready(&resource::STATEFUL_SETS, old.clone()), ready(&resource::STATEFUL_SETS, new.clone()));
         update(&resource::STATEFUL_SETS, &old, &new).iter().map(|problem| problem.fault).collect()
     };
-    assert_eq!(faults(&new), [Fault::Unheeded]);
+    assert_eq!(faults(&new), [Fault::Ignored]);
     set(&mut new, "/spec/template/spec/runtimeClassName", json!("kata"));
-    assert_eq!(faults(&new), [Fault::Unheeded], "it is no other field");
+    assert_eq!(faults(&new), [Fault::Ignored], "it is no other field");
     set(&mut new, "/spec/template/spec/hostnameOverride", json!("a"));
-    assert_eq!(faults(&new), [Fault::Unheeded, Fault::NotYet]);
+    assert_eq!(faults(&new), [Fault::Ignored, Fault::NotYet]);
 }
 
 #[test]
@@ -450,7 +450,7 @@ fn an_ingress_leads_to_services() {
 }
 
 #[test]
-fn roles_say_what_and_bindings_say_who() {
+fn roles_and_bindings_are_validated() {
     breaks(
         &resource::ROLES,
         &role(),

@@ -20,7 +20,7 @@ pub(super) struct NetworkDirectory {
     /// Where the network's process finds its files.
     pub(super) directory: PathBuf,
     /// Whether a node of another cluster left its contents.
-    pub(super) was_others: bool,
+    pub(super) is_from_other_cluster: bool,
     _lock: Flock<File>,
 }
 
@@ -41,15 +41,15 @@ impl NetworkDirectory {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let mut file = options.open(directory.join(OWNER)).map_err(unusable)?;
-        let mut said = String::new();
-        file.read_to_string(&mut said).map_err(unusable)?;
-        let (before, dir) = said.split_once(' ').unwrap_or_default();
+        let mut contents = String::new();
+        file.read_to_string(&mut contents).map_err(unusable)?;
+        let (before, dir) = contents.split_once(' ').unwrap_or_default();
         let mut lock = Flock::lock(file, FlockArg::LockExclusiveNonblock)
             .map_err(|_| format!("another node on this machine has it, the one in {dir}"))?;
-        let was_others = !before.is_empty() && *before != cluster.to_string();
+        let is_from_other_cluster = !before.is_empty() && *before != cluster.to_string();
         let now = format!("{cluster} {}", data_dir.display());
         lock.rewind().and_then(|()| lock.set_len(0)).and_then(|()| lock.write_all(now.as_bytes())).map_err(unusable)?;
-        Ok(NetworkDirectory { directory, was_others, _lock: lock })
+        Ok(NetworkDirectory { directory, is_from_other_cluster, _lock: lock })
     }
 }
 
@@ -65,12 +65,12 @@ mod tests {
             NetworkDirectory::take_in(run.path().join("n"), &ClusterId([cluster; 16]), Path::new(dir))
         };
         let first = take(1, "/var/lib/skein").unwrap();
-        assert!(!first.was_others);
+        assert!(!first.is_from_other_cluster);
         assert_eq!(fs::metadata(&first.directory).unwrap().mode() & 0o777, 0o700);
         assert_eq!(take(2, "/b").unwrap_err(), "another node on this machine has it, the one in /var/lib/skein");
         drop(first);
-        assert!(!take(1, "/var/lib/skein").unwrap().was_others);
-        assert!(take(2, "/b").unwrap().was_others);
-        assert!(!take(2, "/b").unwrap().was_others);
+        assert!(!take(1, "/var/lib/skein").unwrap().is_from_other_cluster);
+        assert!(take(2, "/b").unwrap().is_from_other_cluster);
+        assert!(!take(2, "/b").unwrap().is_from_other_cluster);
     }
 }

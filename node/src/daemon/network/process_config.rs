@@ -18,15 +18,15 @@ const OTHERS_LIMIT: usize = 8;
 
 /// The process's configuration. Absent parts keep their previous value.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Told {
+pub(super) struct ProcessConfig {
     pub(super) mesh: Option<Mesh>,
     pub(super) names: Option<Names>,
     pub(super) api: Option<Api>,
 }
 
-impl Told {
+impl ProcessConfig {
     /// Writes the parts that differ from `before`.
-    pub(super) fn write(&self, before: &Told, directory: &Path) -> io::Result<()> {
+    pub(super) fn write(&self, before: &ProcessConfig, directory: &Path) -> io::Result<()> {
         if let Some(mesh) = self.mesh.as_ref().filter(|_| self.mesh != before.mesh) {
             process::write_mesh(directory, mesh)?;
         }
@@ -124,10 +124,10 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let written = |name: &str| directory.path().join(name).exists();
         let names = names(&plan(&[], &[]), Arc::default(), Vec::new());
-        let told = Told { names: Some(names), ..Told::default() };
-        told.write(&told, directory.path()).unwrap();
+        let process_config = ProcessConfig { names: Some(names), ..ProcessConfig::default() };
+        process_config.write(&process_config, directory.path()).unwrap();
         assert!(!written("names.json"));
-        told.write(&Told::default(), directory.path()).unwrap();
+        process_config.write(&ProcessConfig::default(), directory.path()).unwrap();
         assert!(written("names.json") && !written("mesh.json"));
     }
 }
