@@ -127,14 +127,13 @@ pub fn reconcile(view: &View, notes: &mut Notes) -> Plan {
     plan
 }
 
-/// Adds to a plan the move of one pod to a node that has none of its workload, if that is due. Unlike [`reconcile`] it depends on what
-/// this leader has seen before.
+/// Adds a move of one pod to a node that has none of its workload, if due. Unlike [`reconcile`], this depends on the leader's history.
 pub fn rebalance(view: &View, notes: &mut Notes, plan: &mut Plan) {
     notes.rebalancer.plan(view, plan);
 }
 
-/// Whether a workload is planned here. Pods that a leader places which can grant no leases would never start, and after a merge they
-/// could take the slots of those that run.
+/// Whether this leader plans a workload. If it cannot grant leases, pods that need one would never start, and after a merge could displace
+/// running ones.
 fn is_planned(view: &View, workload: &WorkloadView) -> bool {
     let needs_leases = workload.spec.partition() == PartitionPolicy::Quorum && !workload.spec.is_terminating();
     workload.kind.since <= view.release.number

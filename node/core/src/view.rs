@@ -288,7 +288,7 @@ impl View {
         self.nodes.get(node).map_or_else(|| self.left.contains(node), |node| node.lost)
     }
 
-    /// Whether a node is not waited for: it left, or somebody deleted its object while it was away.
+    /// Whether a node is permanently gone: it left, or its object was deleted while it was unreachable.
     #[must_use]
     pub fn is_gone(&self, node: &NodeId) -> bool {
         self.left.contains(node) || self.nodes.get(node).is_some_and(|node| node.given_up && !node.alive)

@@ -62,7 +62,7 @@ pub struct WriteOptions {
 pub struct Checked {
     /// Defaulted, without status, name and system metadata.
     pub object: Value,
-    /// For the client.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
 }
 
@@ -75,7 +75,7 @@ pub struct Prepared {
     pub namespace: String,
     /// The object to store: defaulted, without status, name and system metadata.
     pub object: Value,
-    /// For the client.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
     /// The resourceVersion precondition, if any.
     pub resource_version: Option<String>,

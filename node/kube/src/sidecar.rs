@@ -1,4 +1,4 @@
-//! Which init containers of a pod are sidecars, and so count with its containers. How they are run does not live here.
+//! Identifies sidecars: init containers that count with the pod's regular containers.
 
 use serde_json::Value;
 

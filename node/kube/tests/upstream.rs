@@ -49,7 +49,7 @@ impl Probe<'_> {
     }
 }
 
-/// A text that is base64 as well.
+/// A string that is also valid base64.
 const TEXT: &str = "aaaa";
 const TIME: &str = "2026-01-31T12:00:00Z";
 

@@ -1,4 +1,4 @@
-//! Starts the daemon's parts, connects them, and stops them in order. What they decide does not live here.
+//! Starts the daemon's parts, connects them, and stops them in order.
 
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
@@ -49,7 +49,7 @@ const TENURE: Duration = Duration::from_secs(600);
 /// How long the pod network may take to shut down. It is removed entirely if the node has left its cluster.
 const NETWORK_END_LIMIT: Duration = Duration::from_secs(10);
 
-/// What a daemon has once it has founded, joined or reopened its cluster.
+/// The daemon's state after founding, joining or reopening its cluster.
 pub(super) struct Startup {
     pub(super) keys: Keypair,
     pub(super) seal: Seal,

@@ -41,7 +41,7 @@ pub(super) async fn pods_stop(core: &CoreHandle, limit: Duration) -> Vec<String>
     until_none(left, limit).await
 }
 
-/// Waits for the last pods, and logs what runs on: the engine can fall silent after `skein leave` was answered.
+/// Waits for the last pods and logs any still running: the engine may stop responding after `skein leave` has returned.
 pub(super) async fn wait_or_warn(core: &CoreHandle) {
     let pods = pods_stop(core, LONGEST).await;
     if let Ok(Some(warning)) = core.query(|node, _| node.left_running()).await {

@@ -140,7 +140,7 @@ impl ClusterFile {
     }
 }
 
-/// The node's key, made at the first start, and sealed. One that an earlier version kept in clear is sealed.
+/// The node's sealed key, generated on first start. A plaintext key from an earlier version gets sealed.
 ///
 /// # Errors
 /// When the file cannot be read or written, or holds no key of this directory's.
@@ -302,7 +302,7 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, IdentityError> {
 fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), IdentityError> {
     let failed = |source| IdentityError::File { path: path.to_owned(), source };
     let beside = path.with_extension("new");
-    // What an interrupted write left behind may have another mode.
+    // A file left by an interrupted write may have another mode.
     let _ = fs::remove_file(&beside);
     let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside).map_err(failed)?;
     file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed)?;

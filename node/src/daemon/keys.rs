@@ -348,7 +348,7 @@ impl KeyManager {
         Some(Instant::now() + left.min(EXPIRY_CHECK_INTERVAL))
     }
 
-    /// Whether the core knows all of these rotations.
+    /// Whether the core knows all rotations that this node has received.
     fn knows_all(&self, core_rotations: &[KeyRotation]) -> bool {
         self.identity.epochs().turns().iter().all(|turn| core_rotations.contains(turn))
     }

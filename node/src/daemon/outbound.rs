@@ -15,8 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::api::backend::PeerStream;
 use crate::api::remote_logs;
 
-/// How many streams of a node's API one peer carries at once; further ones are refused. The rest of what the peer serves is kept
-/// for the cluster's keys.
+/// Maximum concurrent API streams to one peer. The rest of the peer's limit is reserved for key requests.
 pub(crate) const STREAMS_TO_PEER: usize = STREAMS_PER_PEER - 32;
 /// How many of them may be logs.
 pub(crate) const LOGS_TO_PEER: usize = STREAMS_TO_PEER / 2;

@@ -176,7 +176,7 @@ pub enum CountOrPercent {
 }
 
 impl CountOrPercent {
-    /// Reads a number from 0 on, or a text such as `25%`.
+    /// Parses a non-negative number, or a string such as `25%`.
     #[must_use]
     pub fn of(value: &serde_json::Value) -> Option<Self> {
         match value {

@@ -4,7 +4,7 @@
 const EPOCH_DAYS: i64 = 719_468;
 const DAY_MS: u64 = 86_400_000;
 
-/// A time as `2026-01-31T12:00:00Z`; what is below the second is cut.
+/// A time as `2026-01-31T12:00:00Z`, truncated to seconds.
 #[must_use]
 pub fn rfc3339(ms: u64) -> String {
     format!("{}Z", to_second(ms))

@@ -24,7 +24,7 @@ use crate::slot::{Displaced, Placement, Value};
 use crate::status::Event;
 use crate::view::{PodSetView, SlotView, View, place};
 
-/// The most pods for which one plan preempts, since each may try all nodes; the rest comes with the next plan, at once.
+/// Maximum preemptions per plan, since each may try all nodes. The next plan follows immediately.
 const MAX_PREEMPTIONS: usize = 64;
 
 /// The object that receives a pending pod's placement.

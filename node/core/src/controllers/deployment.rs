@@ -1,8 +1,7 @@
-//! Deployments: one plan for a Deployment, its ReplicaSets and their slots.
+//! Deployments: one plan covers a Deployment, its ReplicaSets and their slots.
 //!
-//! How many replicas an owned ReplicaSet has is stored nowhere: its live slots are its replicas. So a rollout on one side of
-//! a partition and a rollback on the other merge to slots, which the next plan adds up, and every deletion is weighed
-//! against what all ReplicaSets together have available.
+//! An owned ReplicaSet stores no replica count: its live slots are its replicas. So a concurrent rollout and rollback merge into a set of
+//! slots that the next plan counts, and each deletion is checked against the availability of all ReplicaSets.
 
 use std::collections::BTreeSet;
 

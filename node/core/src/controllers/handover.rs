@@ -1,8 +1,8 @@
-//! When the pod of a slot that was deleted may stop.
+//! Decides when the pod of a deleted slot may stop.
 //!
-//! A leader deletes a slot only when enough other pods serve. But two sides of a partition may each have deleted what the
-//! other counted on: a rollout here and a rollback there merge to no slot at all. So a node asks once more, when it learns
-//! of a deletion, whether anything of the workload serves; if not, its pod runs on until something does.
+//! A leader deletes a slot only when enough other pods are ready. But each side of a partition may delete the slots that the other relied
+//! on: a rollout and a rollback can merge to no slot at all. So a node rechecks on each deletion, and keeps its pod running until another
+//! pod of the workload is ready.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub const HANDOVER_PATIENCE: Duration = Duration::from_secs(30);
 #[must_use]
 pub fn may_stop(store: &Store, claims: &Claims, slot: &ObjectKey, serves: impl Fn(&NodeId, &str) -> bool) -> bool {
     let Some(kind) = WorkloadKind::owning(slot) else { return true };
-    // It outlives what it owns, such as the ReplicaSets of a Deployment.
+    // The workload outlives its children, such as a Deployment's ReplicaSets.
     let Some(workload) = slot.outermost(LINKS).filter(|key| store.is_live(key)) else { return true };
     let Some(object) = store.object(&workload) else { return true };
     let spec = (kind.read)(object);

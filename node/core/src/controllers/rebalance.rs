@@ -1,5 +1,5 @@
-//! Spreading pods again after a machine has come or come back: one pod at a time, from a node that has several of a workload to one
-//! that has none. The pod that is moved serves until its successor is ready, so no disruption budget is touched.
+//! Rebalances pods after a node joins or returns: one at a time, from a node with several of a workload to one with none. The old pod runs
+//! until its replacement is ready, so disruption budgets are unaffected.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use crate::scheduler::{Ask, Leaving, Room};
 use crate::slot::{Displaced, MOVE_PATIENCE, Placement, pod_name};
 use crate::view::{PodSetView, PodView, SlotView, View, WorkloadView, place};
 
-/// The release from which nodes tell a move from the replacement of a lost pod.
+/// The first release that distinguishes a move from the replacement of a lost pod.
 const SINCE: u32 = 2;
 /// How long a node must have been ready before pods are moved to it: a laptop that is opened for a moment gets none.
 const STEADY_FOR: Duration = Duration::from_secs(120);
 /// The time between two searches, each of which reads all pods.
 const SEARCH_EVERY: Duration = Duration::from_secs(15);
-/// The most workloads for which one search asks the scheduler; the next goes on from there.
+/// Maximum workloads tried per search; the next search continues from there.
 const MAX_TRIES: usize = 16;
 
-/// What a leader remembers between searches.
+/// The leader's state between searches.
 #[derive(Debug, Default)]
 pub(super) struct Rebalancer {
     search_at: Instant,

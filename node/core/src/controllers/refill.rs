@@ -1,4 +1,4 @@
-//! When a slot is filled again: its pod's node is lost, its pod failed, its node has a taint that evicts it, or nothing is there.
+//! Decides when to refill a slot: it is vacant, its pod failed, or its node is lost or has an evicting taint.
 //!
 //! Apart from `rebalance` a pod is never moved without one of these reasons, and a node that was lost and is back in time keeps its pods.
 
@@ -29,13 +29,13 @@ pub(super) enum Condition {
     Held,
     /// Its pod is replaced at this instant unless the cause clears.
     HeldUntil(Instant),
-    /// No pod is there.
+    /// It has no pod.
     Vacant,
-    /// Its node left for good, or somebody deleted the lost node's object.
+    /// Its node left, or the lost node's object was deleted.
     Gone,
     /// Its node is lost, for longer than the pod tolerates.
     Lost,
-    /// Its node is there, but the engine has not answered for longer than the pod tolerates.
+    /// Its node is reachable, but the engine has been down longer than the pod tolerates.
     EngineDown,
     /// It ended, or its node refused it.
     Ended,
@@ -188,7 +188,7 @@ pub(super) fn slots<'v>(
             condition => {
                 here = true;
                 let evicted = matches!(condition, Condition::EvictedByTaint(_));
-                // A pod that was being moved here serves on only while the slot displaces one.
+                // During a move, the old pod keeps running only while the slot records a displaced pod.
                 fill(builder, set, slot, !evicted && slot.sole.is_some_and(|sole| sole.placement.moves));
                 if let Some(pending_pod) = builder.pending_pods.last_mut() {
                     pending_pod.evicted = evicted;

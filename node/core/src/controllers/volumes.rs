@@ -18,7 +18,7 @@ use crate::view::{NodeView, SlotView, View, VolumeClaimView, WorkloadView, takes
 
 mod binding;
 
-/// The most writes for each claim of a pod that is placed: the two notes of a binding, and the node.
+/// Maximum writes per claim of a scheduled pod: two binding notes and the node.
 pub(super) const WRITES_PER_CLAIM: usize = 3;
 
 /// Where a pod's claims and quotas allow it to run.
@@ -80,8 +80,8 @@ pub(super) fn home(view: &View, workload: &ObjectKey, slot: &ObjectKey, needs: &
     )
 }
 
-/// Whether a pod for a slot must fit the quotas. One that takes the place of a pod which still counts need not: a lost node's pods are
-/// replaced in a full namespace too.
+/// Whether a slot's new pod must fit the quotas. Replacing a pod that still counts is exempt, so lost pods are replaced even in a full
+/// namespace.
 pub(super) fn is_charged(view: &View, slot: Option<&ObjectKey>) -> bool {
     !view.policies.quotas.is_empty()
         && slot.and_then(|slot| view.slot(slot)).is_none_or(|slot| slot.pod.is_none() || slot.has_ended())

@@ -10,7 +10,7 @@ use super::affinity::list;
 use super::needs::text_map;
 use super::selector::LabelSelector;
 
-/// The most terms or constraints of one list that count; clients are warned of the rest. Each costs a pass over all nodes.
+/// Maximum terms or constraints used per list; clients are warned of the rest. Each costs a pass over all nodes.
 pub const MAX_TERMS: usize = 64;
 /// A placeholder for the pod's index at the end of a label value. It cannot occur in client-written labels.
 pub(crate) const INDEX_MARK: &str = "#";

@@ -122,13 +122,13 @@ impl SourceData {
 pub struct Sources(Option<Arc<BTreeMap<SourceName, Arc<SourceData>>>>);
 
 impl Sources {
-    /// An object, if it is there.
+    /// Looks up an object.
     #[must_use]
     pub fn get(&self, name: &SourceName) -> Option<&SourceData> {
         self.0.as_ref()?.get(name).map(|data| &**data)
     }
 
-    /// An account, if it is there.
+    /// Looks up a service account.
     #[must_use]
     pub fn account(&self, name: &str) -> Option<&Account> {
         self.get(&SourceName::new(SourceKind::Account, name))?.account.as_ref()

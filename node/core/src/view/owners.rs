@@ -112,7 +112,7 @@ impl Dependents {
         self.strays.retain(|key, _| is_stray(store, key));
     }
 
-    /// The slots whose ReplicaSet has been missing for long enough, and when to look again for the others.
+    /// The slots whose ReplicaSet has been missing long enough, and when to recheck the others.
     fn collectable(&mut self, now: Instant, view: &View) -> (Vec<ObjectKey>, Option<Instant>) {
         let (mut orphans, mut next) = (Vec::new(), None);
         for (key, since) in &mut self.strays {
@@ -150,7 +150,7 @@ fn is_reported(store: &Store, note: &ObjectKey) -> bool {
 pub(super) struct Found {
     /// Objects whose owners are all gone or in foreground deletion.
     pub(super) orphans: Vec<ObjectKey>,
-    /// When to look again for those whose owners are not known yet.
+    /// When to recheck objects with unknown owners.
     pub(super) next: Option<Instant>,
     /// Objects in foreground deletion that no dependent blocks.
     pub(super) terminating: Vec<(ObjectKey, Arc<[String]>)>,

@@ -18,7 +18,7 @@ const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 pub struct GateChanges {
     /// The conditions by their types; `None`: removed.
     pub conditions: BTreeMap<String, Option<Value>>,
-    /// For the client.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
 }
 

@@ -95,7 +95,7 @@ mod tests {
     use crate::status::Status;
     use crate::structure::FieldValidation;
 
-    /// A Service after somebody has changed these fields of its spec.
+    /// A Service after an update of these spec fields.
     fn changed(old: &Value, fields: &Value) -> Result<Value, Status> {
         let old = json!({"metadata": {"name": "s", "namespace": "shop"}, "spec": old});
         let mut new = old.clone();

@@ -20,7 +20,7 @@ pub struct WrittenStatus {
     pub resource_version: Option<String>,
     /// Whether it is valid only for the version read, as with a patch that uses list indexes.
     pub rests_on_old: bool,
-    /// For the client.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
 }
 

@@ -26,7 +26,7 @@ fn create(resource: &Resource, body: &Value) -> Result<Prepared, Status> {
     prepare_create(resource, "shop", body.to_string().as_bytes(), None, &WriteOptions::default(), "x2x4x")
 }
 
-/// An object as clients see it, from what was prepared.
+/// Renders a prepared object.
 fn seen(resource: &Resource, prepared: &Prepared) -> Value {
     let mut object = prepared.object.clone();
     object["apiVersion"] = resource.api_version().into();
@@ -412,7 +412,7 @@ fn an_autoscaler_of_the_first_version_is_stored_in_the_second() {
         assert_eq!(changed.object.pointer(percent), Some(&json!(50)));
         assert_eq!(changed.object["spec"].get("targetCPUUtilizationPercentage"), None);
     }
-    // What is stored is compared with what is to be stored, whichever version was asked for.
+    // The comparison uses the storage version, whichever version was requested.
     let same =
         prepare_patch(v1, &stored, b"{}", Some("application/merge-patch+json"), &WriteOptions::default()).unwrap();
     assert_eq!(same.object, storable(v1, &stored));

@@ -177,7 +177,7 @@ fn an_element_that_is_left_out_goes_with_its_defaults_and_others_stay() {
     world.apply("mesh", &sidecar(json!([{"name": "proxy", "image": "p:1"}])), false).unwrap();
     let proxy = world.live()["spec"]["template"]["spec"]["containers"][1].clone();
     assert_eq!((proxy.get("livenessProbe"), &proxy["image"]), (None, &json!("p:1")));
-    // Somebody else's field within it keeps the element.
+    // Another manager's field keeps the element from being pruned.
     world.update("debugger", |new| new["spec"]["template"]["spec"]["containers"][1]["image"] = "p:2".into());
     world.apply("mesh", &sidecar(json!([])), false).unwrap();
     assert_eq!(world.live()["spec"]["template"]["spec"]["containers"][1]["image"], "p:2");

@@ -22,7 +22,7 @@ pub static NAMESPACES: Resource = Resource {
     schema: &schema::cluster::NAMESPACE,
 };
 
-/// Nodes. They come by joining and go by leaving, so nobody creates or deletes them here.
+/// Nodes. They join and leave, and cannot be created or deleted here.
 pub static NODES: Resource = Resource {
     stored_kind: kind::NODE_KIND,
     group: "",

@@ -1,4 +1,4 @@
-//! Metadata, selectors, and what comes with deletions: the types of `meta/v1`.
+//! The types of `meta/v1`: metadata, selectors and delete options.
 
 use super::{Check, Field, Ty, TypeSchema};
 

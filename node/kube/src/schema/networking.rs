@@ -101,7 +101,7 @@ pub static INGRESS_CLASS_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// An object with what a class's controller wants to know.
+/// A reference to an IngressClass's parameters.
 pub static INGRESS_CLASS_PARAMETERS: TypeSchema = TypeSchema {
     name: "io.k8s.api.networking.v1.IngressClassParametersReference",
     fields: &[

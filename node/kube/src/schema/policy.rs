@@ -75,7 +75,7 @@ pub static SCOPE_SELECTOR: TypeSchema = TypeSchema {
     fields: &[Field::new("matchExpressions", 1, Ty::List(&Ty::Object(&SCOPED_REQUIREMENT)))],
 };
 
-/// One condition of what a quota counts.
+/// One requirement of a quota's scope selector.
 pub static SCOPED_REQUIREMENT: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ScopedResourceSelectorRequirement",
     fields: &[

@@ -140,7 +140,7 @@ pub static SUBJECT_REVIEW: TypeSchema = TypeSchema {
     fields: &[Field::new("metadata", 1, Ty::Object(&OBJECT_META)), Field::new("status", 2, Ty::Any).system()],
 };
 
-/// A pod that should go somewhere else.
+/// An Eviction.
 pub static EVICTION: TypeSchema = TypeSchema {
     name: "io.k8s.api.policy.v1.Eviction",
     fields: &[

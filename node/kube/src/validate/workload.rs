@@ -1,4 +1,4 @@
-//! Deployments, ReplicaSets, StatefulSets and DaemonSets: selector, template and strategy must go together.
+//! Validation of Deployments, ReplicaSets, StatefulSets and DaemonSets: selector, template and strategy.
 
 use serde_json::{Map, Value};
 

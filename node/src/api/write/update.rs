@@ -27,7 +27,7 @@ use crate::api::{derived, limits, quotas, selected, services};
 pub struct After {
     /// Its current state; after a deletion its last state, after a dry run the state it would have.
     pub object: Rendered,
-    /// For the client.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
 }
 

@@ -60,7 +60,7 @@ impl Daemon {
 pub(in crate::daemon) struct NamedMember {
     pub(in crate::daemon) id: NodeId,
     pub(in crate::daemon) name: String,
-    /// If it was removed, whether it knows the keys that are in force.
+    /// If it was removed, whether it knows the current keys.
     pub(in crate::daemon) removed: Option<bool>,
 }
 

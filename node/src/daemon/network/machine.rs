@@ -53,7 +53,7 @@ impl Machine {
 
 /// The networks in the main routing table, except the pod network's own.
 fn networks(routes: &str) -> Vec<Ipv4Net> {
-    /// `RTF_REJECT`: nobody has these addresses.
+    /// `RTF_REJECT`: an unreachable route.
     const REJECT: u32 = 0x200;
     let number = |text: &str| u32::from_str_radix(text, 16).ok();
     // Addresses are in native byte order.

@@ -1,4 +1,4 @@
-//! Going from one template to the next: how many slots each ReplicaSet gains or loses now.
+//! Rollouts: how many slots each ReplicaSet gains or loses.
 //!
 //! Bounds of `RollingUpdate`: never more live slots than replicas + maxSurge, never an available pod deleted when only
 //! replicas - maxUnavailable are. Surplus slots go from the highest number down, never the least ready: both sides of a

@@ -22,7 +22,7 @@ pub(super) fn status(standing: &mut Standing<'_>) -> Status {
         }
     }
     let wanted = u64::from(spec.replicas);
-    // As in Kubernetes the new template is the current one once all pods have it and serve.
+    // As in Kubernetes, the new revision becomes current once all pods are updated and ready.
     let is_done = updated.replicas == wanted && updated.ready == wanted;
     let (current, current_replicas) = match before {
         Some((_, name, replicas)) if !is_done => (name, replicas),

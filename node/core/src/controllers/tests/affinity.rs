@@ -22,7 +22,7 @@ pub(super) fn deploy(world: &mut World, name: &str, replicas: u32, spec: &Value)
     key
 }
 
-/// The numbers of the nodes that are here and have a workload's pods, one for each pod.
+/// The node number of each of a workload's pods on reachable nodes.
 pub(super) fn hosts(world: &mut World, workload: &ObjectKey) -> Vec<usize> {
     let pods = world.pods().into_iter().filter(|(slot, _)| slot.is_within(workload));
     let mut hosts: Vec<usize> =
@@ -44,7 +44,7 @@ fn preferred(kind: &str, term: &Value) -> Value {
     json!({"affinity": {kind: {"preferredDuringSchedulingIgnoredDuringExecution": [weighted]}}})
 }
 
-/// Pods of `web` must be spread over zones, unless `more` says otherwise.
+/// Requires `web` pods to spread over zones; `more` overrides fields.
 fn spread(more: &Value) -> Value {
     let mut constraint = term("web", "zone");
     (constraint["maxSkew"], constraint["whenUnsatisfiable"]) = (json!(1), json!("DoNotSchedule"));

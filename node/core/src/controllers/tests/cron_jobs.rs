@@ -30,7 +30,7 @@ fn jobs(world: &World) -> Vec<u64> {
     jobs.map(|job| job.key().name().strip_prefix("sum-").unwrap().parse::<u64>().unwrap() - FIRST).collect()
 }
 
-/// Time passes, and the leader does what is due.
+/// Advances time and reconciles.
 fn pass(world: &mut World, time: Duration) {
     world.pass(time);
     world.settle();

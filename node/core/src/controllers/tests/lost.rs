@@ -64,7 +64,7 @@ fn a_minority_runs_at_least_one_of_each_workload_under_alive_and_all_under_full(
             &deployment(1, "web:1", json!({"metadata": {"annotations": {"skein.dev/partition": policy}}})),
         );
         world.settle_running();
-        // Only node 0 is left, and whatever it runs is taken from it so that the count is of what was moved.
+        // Only node 0 is left. Remove its pods, so that only moved ones are counted.
         let mine = world.id(0);
         let slots: Vec<_> =
             world.pods().into_iter().filter(|(_, pod)| pod.node == mine).map(|(slot, _)| slot).collect();

@@ -1,4 +1,4 @@
-//! Priorities: which pod is placed first, and which go for it. Nodes have four cores.
+//! Priority ordering and preemption. Nodes have four cores.
 
 use serde_json::{Value, json};
 use skein_crdt_state::{Kind, NameKey, ObjectKey};

@@ -1,4 +1,4 @@
-//! Deployments and ReplicaSets while all nodes are here.
+//! Deployments and ReplicaSets with all nodes reachable.
 
 use std::time::Duration;
 
@@ -333,7 +333,7 @@ fn when_a_merge_leaves_no_slot_the_pods_that_serve_run_on_until_others_do() {
     a.apply(&key, &deployment(1, "web:2", limits.clone()));
     a.round();
     a.run_all();
-    // Both pods serve. Here the rollout ends, there it is taken back.
+    // Both pods are ready. One side completes the rollout, the other rolls back.
     let both = a.pods();
     let mut b = a.fork(1);
     b.apply(&key, &deployment(1, "web:1", limits));

@@ -23,7 +23,7 @@ fn running(more: Value) -> (World, ObjectKey) {
     (world, key)
 }
 
-/// Somebody deletes a pod, and its node ends it.
+/// Deletes a pod and lets its node stop it.
 fn delete_pod(world: &mut World, number: &str) {
     let (slot, pod) = world.pods().into_iter().find(|(slot, _)| slot.name() == number).unwrap();
     world.edit(&slot, &[place(&Placement::default())]);
@@ -116,7 +116,7 @@ fn under_hold_the_pod_of_a_lost_node_is_started_elsewhere_only_once_the_node_is_
     world.pass(Duration::from_secs(60));
     world.settle();
     assert_eq!(world.names().len(), 2);
-    // Nor once somebody has deleted it: it may run on there.
+    // Nor after its deletion, since it may still run there.
     world.edit(&slot, &[place(&Placement::default())]);
     world.settle();
     assert_eq!(world.names().len(), 2);

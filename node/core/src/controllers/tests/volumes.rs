@@ -1,4 +1,4 @@
-//! Claims of volumes: data is where the first pod that uses it was placed, and pods go there.
+//! Volume claims: the first pod determines the node, and later pods follow.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -121,7 +121,7 @@ fn claims_go_with_their_pods_or_their_stateful_set_if_that_is_asked_for() {
     assert_eq!(world.store.live(&Kind::new("PersistentVolumeClaim")).count(), 0);
 }
 
-/// A PersistentVolume of the class `manual`: a folder of 1Gi, unless `more` says otherwise.
+/// A PersistentVolume of the class `manual`: by default a 1Gi directory.
 fn volume(world: &mut World, name: &str, more: &Value) -> ObjectKey {
     let mut spec = json!({"storageClassName": "manual", "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/srv"}});
     spec.as_object_mut().unwrap().extend(more.as_object().cloned().unwrap());

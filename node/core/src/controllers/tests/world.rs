@@ -22,7 +22,7 @@ use crate::view::{Availability, Component, PodView, Release, View, ViewCache};
 
 const NONCE: [u8; 32] = [7; 32];
 
-/// One side: what one leader knows, and the nodes that it can reach.
+/// One partition: a leader's state and the nodes it can reach.
 pub(crate) struct World {
     pub(crate) store: Store,
     pub(crate) keys: Vec<Keypair>,
@@ -327,14 +327,14 @@ impl World {
         (0..100).find(|_| self.round().writes_nothing()).expect("the plans come to an end")
     }
 
-    /// Pods that are placed on nodes that are here, by uid, with what they fill.
+    /// The pods on reachable nodes with their slots, by uid.
     pub(crate) fn pods(&mut self) -> Vec<(ObjectKey, PodView)> {
         let view = self.view();
         let slots = view.slots().filter_map(|(_, slot)| Some((slot.key.clone(), slot.pod.clone()?)));
         slots.filter(|(_, pod)| self.here.contains(&pod.node)).collect()
     }
 
-    /// The agents here run what they should; `ready` says which of the pods get ready now.
+    /// Runs the pods on reachable nodes; `ready` selects those that become ready.
     pub(crate) fn run_pods(&mut self, mut ready: impl FnMut(&ObjectKey) -> bool) {
         for (slot, pod) in self.pods() {
             let is_ready = pod.status.as_ref().is_some_and(|status| status.ready) || ready(&slot);
@@ -342,7 +342,7 @@ impl World {
         }
     }
 
-    /// The agents here run what they should, and all of it is ready.
+    /// Runs the pods on reachable nodes and makes all ready.
     pub(crate) fn run_all(&mut self) {
         self.run_pods(|_| true);
     }
@@ -410,7 +410,7 @@ impl World {
         wrote
     }
 
-    /// Plans until nothing changes any more, while nodes end what is not wanted and run what is; `ready` says which pods get ready.
+    /// Reconciles to a fixed point while nodes start and stop pods; `ready` selects those that become ready.
     pub(crate) fn live(&mut self, ready: impl Fn(&ObjectKey) -> bool) {
         let mut known = self.pods();
         for _ in 0..200 {

@@ -15,7 +15,7 @@ use super::or_default;
 
 /// The name of the notes, without [`NOTE_PREFIX`].
 const NOTE: &str = "conditions";
-/// How many conditions of a slot's other pods outlast a write; the oldest go. After a partition such a pod may still serve.
+/// How many conditions of a slot's other pods a write keeps, newest first. After a partition such a pod may still run.
 const MAX_OF_OTHER_PODS: usize = 32;
 
 /// A condition that must be true for a pod to be ready.

@@ -73,9 +73,8 @@ fn ranks(strategy: Merge, elements: &[Value]) -> BTreeMap<String, usize> {
     ranks
 }
 
-/// Interleaves the elements that the order names, in that order, with the others in theirs. An other goes before the
-/// first named element that was behind it in the old list, so new elements come before it and known ones stay around
-/// it.
+/// Interleaves the ordered elements with the unlisted ones. An unlisted element precedes the first listed one that followed it in the old
+/// list, so new elements come before it and existing ones stay around it.
 fn in_order(strategy: Merge, merged: Vec<Value>, order: &[Value], old_ranks: &BTreeMap<String, usize>) -> Vec<Value> {
     let order = ranks(strategy, order);
     let (mut named, mut others) = (Vec::new(), Vec::new());

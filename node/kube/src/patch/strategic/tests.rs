@@ -22,7 +22,7 @@ fn containers_are_merged_by_name() {
         {"name": "b", "image": "b:1"},
         {"name": "a", "image": "a:2", "env": [{"name": "Y", "value": "2"}]},
     ]}));
-    // The patch's own order holds where it gives none; what it does not name comes after what is new.
+    // Without an explicit order the patch's order applies; unlisted elements follow new ones.
     let expected = json!([
         {"name": "b", "image": "b:1"},
         {"name": "a", "image": "a:2", "env": [{"name": "Y", "value": "2"}, {"name": "X", "value": "1"}]},
