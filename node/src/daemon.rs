@@ -56,7 +56,7 @@ use enter::{NodeStorage, enter};
 use identity::{ClusterFile, IdentityError};
 use token::{JoinToken, ParseTokenError};
 
-/// The most addresses that are remembered of one peer.
+/// Maximum addresses that are remembered of one peer.
 pub(crate) const MAX_ADDRESSES: usize = 16;
 
 /// The options of `skein up` and `skein join`.

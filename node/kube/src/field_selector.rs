@@ -5,7 +5,7 @@ use skein_values::kind;
 
 use crate::resource::Resource;
 
-/// The most conditions of one selector.
+/// Maximum conditions of one selector.
 pub const MAX_CONDITIONS: usize = 64;
 
 /// Conditions on fields that must all hold; none selects everything.

@@ -1,6 +1,6 @@
 //! Content negotiation from the Accept header.
 
-/// The most entries of an Accept header that are read.
+/// Maximum entries of an Accept header that are read.
 const MAX_ENTRIES: usize = 32;
 
 /// One entry of an Accept header.

@@ -12,11 +12,11 @@ use crate::structure::FieldValidation;
 
 pub mod strategic;
 
-/// The most operations of a JSON patch.
+/// Maximum operations of a JSON patch.
 pub const MAX_OPERATIONS: usize = 10_000;
-/// The most operations of a JSON patch that copy or move: each may double the object.
+/// Maximum operations of a JSON patch that copy or move: each may double the object.
 pub const MAX_COPIES: usize = 100;
-/// The most steps of a JSON patch's path.
+/// Maximum steps of a JSON patch's path.
 const MAX_POINTER_STEPS: usize = 64;
 /// The maximum object size after a JSON patch, in values and string bytes.
 const MAX_OBJECT_WEIGHT: usize = 4 * 1024 * 1024;

@@ -14,7 +14,7 @@ use skein_gossip::NodeId;
 const PREFIX: &str = "skein1-";
 /// The longest token that is read, in characters.
 const MAX_TOKEN: usize = 4096;
-/// The most peers that a token names.
+/// Maximum peers that a token names.
 pub const MAX_TOKEN_PEERS: usize = 4;
 
 /// A bearer token for joining, valid until it expires: the cluster, a secret and member addresses.

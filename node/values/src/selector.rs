@@ -6,7 +6,7 @@ use serde_json::Value;
 
 pub mod lenient;
 
-/// The most conditions of one selector.
+/// Maximum conditions of one selector.
 pub const MAX_CONDITIONS: usize = 256;
 
 /// Conditions on labels that must all hold; none selects everything.

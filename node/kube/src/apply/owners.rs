@@ -26,7 +26,7 @@ const APPLIED: &str = "$applied";
 const RELEASED: &str = "$released";
 /// The suffix for a manager that applied through the scale subresource. It cannot occur in a real name.
 pub(super) const BY_SCALE: &str = "\u{1f}scale";
-/// The most entries of `managedFields` that are taken from a client.
+/// Maximum entries of `managedFields` that are taken from a client.
 const MAX_ENTRIES: usize = 256;
 /// Maximum managers per note type on an object. Notes of managers that own nothing are dropped first, then new managers are rejected.
 /// Concurrent writes on different peers can exceed it.

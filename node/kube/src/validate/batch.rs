@@ -11,7 +11,7 @@ const FIXED: [&str; 6] =
     ["selector", "completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"];
 /// The longest name of a CronJob: its Jobs' names are eleven characters longer.
 const MAX_CRON_JOB_NAME: usize = 52;
-/// The most pods that an indexed Job may run at a time.
+/// Maximum pods that an indexed Job may run at a time.
 const MAX_INDEXED_PARALLELISM: i64 = 100_000;
 
 pub(super) fn job(object: &Value, problems: &mut Vec<Problem>) {

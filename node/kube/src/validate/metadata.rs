@@ -8,7 +8,7 @@ use crate::status::Problem;
 
 /// The partition policy annotation.
 pub(crate) const PARTITION_ANNOTATION: &str = "skein.dev/partition";
-/// The most bytes that all annotations of an object may have together.
+/// Maximum bytes that all annotations of an object may have together.
 const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
 
 pub(super) fn check(resource: &Resource, object: &Value, problems: &mut Vec<Problem>) {

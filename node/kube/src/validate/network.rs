@@ -9,7 +9,7 @@ use super::{elements, is_empty, workload};
 use crate::check;
 use crate::status::Problem;
 
-/// The most endpoints and ports of a slice, and the most addresses of one of them.
+/// Maximum endpoints and ports of a slice, and the most addresses of one of them.
 const MAX_ENDPOINTS: usize = 1000;
 const MAX_PORTS: usize = 100;
 const MAX_ADDRESSES: usize = 100;

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use crate::quantity::Quantity;
 use crate::status::Problem;
 
-/// The most bytes that a ConfigMap may hold.
+/// Maximum bytes that a ConfigMap may hold.
 const MAX_CONFIG_BYTES: usize = 1024 * 1024;
 
 /// An event must be in its involved object's namespace.

@@ -20,7 +20,7 @@ const SOURCES: &str = "must specify one of: `fieldRef`, `resourceFieldRef`, `con
 /// Maximum nameservers and search domains per pod.
 const MAX_NAME_SERVERS: usize = 3;
 const MAX_SEARCHES: usize = 32;
-/// The most readiness gates of a pod.
+/// Maximum readiness gates of a pod.
 const MAX_READINESS_GATES: usize = 16;
 /// The conditions of a pod that no client writes.
 const BUILT_IN_CONDITIONS: [&str; 4] = ["ContainersReady", "Initialized", "PodScheduled", "Ready"];

@@ -16,7 +16,7 @@ pub const LAN_NAME_ANNOTATION: &str = "skein.dev/lan-name";
 const NAMES_ANNOTATION: &str = "skein.dev/names";
 /// The annotation of a Service that passes every port.
 const ALL_PORTS_ANNOTATION: &str = "skein.dev/all-ports";
-/// The most addresses: one of each family.
+/// Maximum addresses: one of each family.
 const MAX_ADDRESSES: usize = 2;
 /// Maximum number of aliases.
 const MAX_NAMES: usize = 32;
