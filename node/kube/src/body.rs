@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused_with_the_reason() {
+    fn a_malformed_body_is_rejected_with_a_reason() {
         for (kind, body, wanted) in [
             (None, "{\"metadata\":", "EOF"),
             (None, "[]", "a list"),
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_field_that_is_named_twice_the_last_counts_unless_that_is_refused() {
+    fn the_last_duplicate_field_wins_unless_strict() {
         let body = br#"{"data": {"a": "1", "b": "2", "a": "3"}}"#;
         let last = json!({"data": {"a": "3", "b": "2"}});
         let warning = vec!["duplicate field \"data.a\"".to_owned()];

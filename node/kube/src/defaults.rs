@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_set_stays() {
+    fn defaults_do_not_override_set_fields() {
         let set = json!({"spec": {"replicas": 0, "strategy": {"type": "Recreate"}, "template": {"spec": {"containers": []}}}});
         let spec = filled(&resource::DEPLOYMENTS, set)["spec"].clone();
         assert_eq!((&spec["replicas"], &spec["strategy"]), (&json!(0), &json!({"type": "Recreate"})));

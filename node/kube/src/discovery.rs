@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_measured_comes_last_and_has_no_name_that_is_taken() {
+    fn metrics_come_last_and_their_names_do_not_clash() {
         for (accept, name) in [("application/json", "/name"), (KUBECTL_1_29, "/metadata/name")] {
             let body = groups(&parse_accept(accept)).body;
             let list = body.get("groups").or_else(|| body.get("items")).unwrap().as_array().unwrap().clone();
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_versions_the_one_that_is_stored_is_preferred() {
+    fn the_storage_version_is_preferred() {
         for (name, preferred, other) in
             [("autoscaling", "v2", "v1"), ("batch", "v1", "v1beta1"), ("policy", "v1", "v1beta1")]
         {

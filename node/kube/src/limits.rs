@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn who_changes_something_else_is_asked_nothing() {
+    fn unchanged_resources_are_not_checked() {
         let range = range(&json!({"type": "Container", "default": {"cpu": "1"}, "max": {"cpu": "1"}}));
         let old = deployment(&json!({"limits": {"cpu": "2"}}));
         let (mut same, mut plain) = (old.clone(), deployment(&Value::Null));

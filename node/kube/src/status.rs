@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_valid_is_listed_field_by_field() {
+    fn validation_errors_are_listed_per_field() {
         let problems =
             [Problem::invalid("metadata.name", &"BAD".into(), "no"), Problem::required("spec.containers[0].image", "")];
         let status = Status::invalid("apps", "Deployment", "BAD", &problems).to_value();

@@ -170,7 +170,7 @@ mod tests {
     use crate::schema::workload::DEPLOYMENT;
 
     #[test]
-    fn what_is_there_twice_is_there_once_and_the_last_counts() {
+    fn duplicates_collapse_to_the_last() {
         let container = json!({
             "name": "a", "env": [{"name": "A", "value": "1"}, {"name": "B"}, {"name": "A", "value": "2"}],
             "ports": [{"containerPort": 80}, {"containerPort": 80}, {"containerPort": 80, "hostPort": 8080}],

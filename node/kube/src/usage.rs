@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_sidecar_uses_is_shown() {
+    fn sidecar_usage_is_shown() {
         let pod = json!({
             "metadata": {"name": "web"},
             "spec": {"initContainers": [{"name": "proxy", "restartPolicy": "Always"}]},

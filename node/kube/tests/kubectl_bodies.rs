@@ -69,7 +69,7 @@ fn reviews_are_answered() {
 }
 
 #[test]
-fn what_was_created_shows_in_a_table() {
+fn created_objects_show_in_a_table() {
     let mut web = prepared(&resource::DEPLOYMENTS, "default", posted!("deployment")).object;
     web["metadata"] = json!({"name": "web", "creationTimestamp": "2026-01-31T12:00:00Z"});
     let version = skein_kube::negotiate::TableVersion::V1;
@@ -97,7 +97,7 @@ fn a_job_and_a_cron_job_are_created() {
 }
 
 #[test]
-fn what_is_stored_for_others_is_created() {
+fn stored_only_kinds_are_created() {
     assert_eq!(prepared(&resource::SERVICE_ACCOUNTS, "default", posted!("serviceaccount")).object, json!({}));
     let quota = prepared(&resource::RESOURCE_QUOTAS, "default", posted!("quota")).object;
     assert_eq!(quota, json!({"spec": {"hard": {"cpu": "1", "memory": "1Gi", "pods": "2"}}}));

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_ran_out_in_sleep_is_due_at_once_and_sleep_is_noticed_within_a_second() {
+    fn timers_expired_during_suspend_fire_within_a_second() {
         let clock = Clock::start();
         assert!(clock.deadline(Instant::ZERO) <= tokio::time::Instant::now());
         let in_an_hour = clock.now().mono + Duration::from_secs(3600);

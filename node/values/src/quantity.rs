@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_amount_is_refused() {
+    fn an_invalid_quantity_is_rejected() {
         for text in ["", "-", ".", "1.2.3", "abc", "1 Mi", "1MiB", "1e", "1e99", "０1", "1e1.5", &"9".repeat(60)] {
             assert!(text.parse::<Quantity>().is_err(), "{text}");
         }

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_selector_is_refused() {
+    fn an_invalid_selector_is_rejected() {
         for text in ["=a", "a in b", "a in (b", "a b", "app=web,", "a=b=c", "!", "a>b", "a=(b)", ",a"] {
             assert!(LabelSelector::parse(text).is_err(), "{text}");
         }

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_pod_mounts_there_itself_is_left_and_a_copied_volume_is_used() {
+    fn an_existing_mount_is_kept_and_a_copied_volume_is_reused() {
         let there = json!([{"name": "own", "mountPath": MOUNT_PATH}]);
         let own = json!({"containers": [{"name": "a", "volumeMounts": there}], "volumes": [{"name": "own"}]});
         assert_eq!(admitted(own.clone(), None)["volumes"], own["volumes"]);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_spec_stays_as_it_is() {
+    fn an_invalid_spec_is_unchanged() {
         for odd in [json!(null), json!([]), json!("x")] {
             assert_eq!(admitted(odd.clone(), None), odd);
         }

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_noted_of_nodes_is_read_back() {
+    fn data_nodes_round_trip() {
         let (one, edit) = (NodeId([3; 32]), note(&NodeId([3; 32]), true));
         assert_eq!(node_of(&edit.path), Some(one));
         assert!(edit.path.starts_with(NOTE_PREFIX));

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_beyond_the_bound_and_nonsense_are_passed_over() {
+    fn excess_and_invalid_terms_are_ignored() {
         let affinity = json!({"podAffinity": 3, "podAntiAffinity": {REQUIRED: vec![json!({}); MAX_TERMS + 1]}});
         let read = InterPod::of(&json!({"spec": {"affinity": affinity, "topologySpreadConstraints": "x"}}), "shop");
         assert_eq!(read.terms().count(), MAX_TERMS);

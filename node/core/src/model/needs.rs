@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_asks_for_nothing() {
+    fn invalid_fields_request_nothing() {
         let needs =
             PodNeeds::of(&json!({"containers": [3, {"resources": {"requests": {"cpu": []}}}], "tolerations": 1}));
         assert_eq!(needs, PodNeeds::default());

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_taint_is_passed_over() {
+    fn invalid_taints_are_skipped() {
         let taints =
             Taint::list(&json!([{"key": "a", "effect": "NoSchedule"}, {"key": "b", "effect": "Sometimes"}, 7]));
         assert_eq!(taints.iter().map(ToString::to_string).collect::<Vec<_>>(), ["{a: }"]);

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_added_can_be_taken_off_again_however_much_it_was() {
+    fn any_added_usage_can_be_subtracted() {
         let mut used = Used::default();
         let all = [needs(0, 0, 80), needs(u64::MAX, u64::MAX, 80), needs(u64::MAX, 7, 81)];
         all.iter().for_each(|needs| used.add(needs));
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_a_part_of_what_is_there() {
+    fn free_capacity_is_a_fraction_of_the_total() {
         let used = Used::default();
         assert_eq!(used.left_with(&needs(500, 1 << 30, 1), 1000, 4 << 30), 62);
         assert_eq!(used.left_with(&needs(500, 1 << 62, 1), 1000, u64::MAX), 62);

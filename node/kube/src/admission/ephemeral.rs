@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_added_gets_its_defaults_and_is_sent_back_as_it_is() {
+    fn ephemeral_containers_are_defaulted_and_round_trip() {
         let debugger = json!({"name": "debugger", "image": "bb", "stdin": true, "targetContainerName": "web"});
         let first = add(json!(null), json!([debugger])).unwrap();
         assert_eq!((&first[0]["imagePullPolicy"], &first[0]["stdin"]), (&json!("Always"), &json!(true)));

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_gate_names_is_dropped_with_a_warning_and_what_is_wrong_is_refused() {
+    fn ungated_conditions_are_dropped_with_a_warning_and_invalid_ones_rejected() {
         let dropped = patched(&json!({"type": "Ready", "status": "True"})).unwrap();
         assert_eq!((dropped.conditions.len(), dropped.warnings.len()), (0, 1));
         for (condition, code) in [

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn who_changes_the_address_need_not_change_the_list_that_it_is_in() {
+    fn cluster_ips_follows_cluster_ip() {
         let spec = changed(&on_nodes(30080), &json!({"clusterIP": "10.1.0.8"})).unwrap();
         assert_eq!(spec["clusterIPs"], json!(["10.1.0.8"]));
         let spec = changed(&on_nodes(30080), &json!({"clusterIP": ""})).unwrap();
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_release_took_is_no_reason_to_refuse_a_change() {
+    fn errors_accepted_by_an_earlier_release_do_not_block_updates() {
         let odd =
             json!({"type": "ClusterIP", "clusterIP": "x", "externalTrafficPolicy": "Local", "ports": [{"port": 80}]});
         let spec = changed(&odd, &json!({"selector": {"app": "web"}})).unwrap();

@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_place() {
+    fn errors_name_their_field_path() {
         for (body, code, expected_message) in [
             (json!({"metadata": {"name": "db"}}), 400, "(db) does not match"),
             (json!({"metadata": {"uid": "v"}}), 409, "UID in precondition: v"),

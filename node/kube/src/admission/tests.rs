@@ -47,7 +47,7 @@ fn seen(resource: &Resource, prepared: &Prepared) -> Value {
 }
 
 #[test]
-fn what_is_stored_has_defaults_and_nothing_of_the_systems() {
+fn stored_objects_have_defaults_and_no_system_fields() {
     let mut body = web();
     body["status"] = json!({"replicas": 7});
     body["metadata"]["uid"] = json!("");
@@ -149,7 +149,7 @@ fn rules_about_other_pods_are_kept_and_only_a_daemon_set_is_warned() {
 }
 
 #[test]
-fn what_skein_does_not_heed_yet_is_taken_with_a_warning() {
+fn ignored_fields_are_accepted_with_a_warning() {
     let mut body = web();
     let spec = &mut body["spec"]["template"]["spec"];
     spec["volumes"] = json!([{"name": "cache", "emptyDir": {"sizeLimit": "500Mi"}}]);
@@ -224,7 +224,7 @@ fn yaml_is_taken_too() {
 }
 
 #[test]
-fn what_nodes_report_is_not_created() {
+fn node_reported_objects_cannot_be_created() {
     let error = create(&resource::NODES, &json!({"metadata": {"name": "a"}})).unwrap_err();
     assert_eq!((error.code, error.reason), (405, "MethodNotAllowed"));
 }

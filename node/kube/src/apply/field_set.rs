@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_set_is_refused() {
+    fn an_invalid_field_set_is_rejected() {
         for wrong in [json!([]), json!({"spec": {}}), json!({"f:a": 1}), json!({"k:[]": {}}), json!({"é": {}})] {
             assert_eq!(FieldSet::from_fields_v1(&wrong), None, "{wrong}");
         }
@@ -290,7 +290,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_taken_away_and_added_again_is_the_same(one in any_set(), other in any_set()) {
+        fn removing_and_adding_back_restores_a_set(one in any_set(), other in any_set()) {
             let mut again = one.without(&other);
             again.each(&mut |path| assert!(one.contains(path) && !other.contains(path)));
             again.add(&other);

@@ -102,7 +102,7 @@ fn only(spec: Value) -> Value {
 }
 
 #[test]
-fn what_others_own_is_a_conflict_unless_it_is_the_same_or_forced() {
+fn changing_another_managers_field_conflicts_unless_forced() {
     let mut world = World::new("kubectl-create");
     world.apply("kubectl", &web("a:1", 3), false).unwrap();
     assert_eq!(world.owners_of(".spec.replicas"), ["kubectl/Apply", "kubectl-create/Update"]);
@@ -287,7 +287,7 @@ fn all_owners_can_be_taken_away_at_once() {
 }
 
 #[test]
-fn what_two_partitions_apply_under_one_name_is_all_its_own_after_the_heal() {
+fn a_manager_owns_its_applies_from_both_partitions_after_the_heal() {
     let mut world = World::new("kubectl-create");
     world.apply("one", &only(json!({"paused": true})), false).unwrap();
     let path = world.authored.leaves.keys().find(|path| path.starts_with("$applied")).unwrap().clone();
@@ -324,7 +324,7 @@ fn writing_the_winning_value_confirms_a_contested_field() {
 }
 
 #[test]
-fn what_is_no_apply_is_refused_as_kubernetes_refuses_it() {
+fn an_invalid_apply_is_rejected_as_in_kubernetes() {
     let error = ApplyOptions::of_query([("force", "true")]).unwrap_err();
     assert_eq!((error.code, error.reason), (422, "Invalid"));
     assert_eq!(
@@ -394,7 +394,7 @@ proptest! {
 
     /// Each of two managers keeps its fields, and fields that both omit are removed.
     #[test]
-    fn two_tools_keep_what_each_wants(configs in prop::collection::vec((any::<bool>(), any_spec()), 1..8)) {
+    fn two_managers_keep_their_own_fields(configs in prop::collection::vec((any::<bool>(), any_spec()), 1..8)) {
         let mut world = World::new("kubectl-create");
         let mut last = [only(json!({})), only(json!({}))];
         for (which, config) in &configs {
@@ -440,7 +440,7 @@ fn a_version_that_an_object_is_not_stored_in_is_applied_onto_what_it_shows() {
 }
 
 #[test]
-fn one_tool_too_many_takes_the_place_of_one_that_owns_nothing_or_is_refused() {
+fn an_excess_manager_replaces_an_empty_one_or_is_rejected() {
     let mut world = World::new("kubectl-create");
     let sets = |fields: &[(usize, &str)]| {
         let annotations: serde_json::Map<String, Value> =

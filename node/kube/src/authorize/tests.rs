@@ -344,7 +344,7 @@ fn actions() -> Vec<Action<'static>> {
 
 proptest! {
     #[test]
-    fn what_is_covered_allows_nothing_that_is_not_held(
+    fn covered_rules_allow_nothing_beyond_the_held_ones(
         held in proptest::collection::vec(any_rule(), 0..4),
         wanted in proptest::collection::vec(any_rule(), 0..3),
     ) {

@@ -155,7 +155,7 @@ fn the_documented_example_puts_the_new_container_first() {
 }
 
 #[test]
-fn what_is_applied_is_not_taken_for_a_patch() {
+fn an_apply_is_not_a_patch() {
     let error = Patch::read(Some("application/apply-patch+yaml"), b"{}").unwrap_err();
     assert_eq!(error.code, 415);
     assert!(!error.message.contains("apply-patch"), "{}", error.message);

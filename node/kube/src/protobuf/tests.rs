@@ -127,7 +127,7 @@ fn an_object_of_any_type_within_another_is_json() {
 }
 
 #[test]
-fn what_is_damaged_or_not_served_is_refused() {
+fn damaged_bodies_and_unknown_kinds_are_rejected() {
     let whole = body("v1", "Namespace", &bytes(1, &metadata("shop")));
     assert!(decode(&whole).is_ok());
     assert_eq!(decode(&whole[1..]), Err(ProtobufError::Magic));

@@ -94,7 +94,7 @@ fn a_service_shows_where_it_is_reached_from_outside() {
 }
 
 #[test]
-fn what_is_only_stored_has_kubernetes_columns_too() {
+fn stored_only_kinds_have_kubernetes_columns() {
     let unserved = json!([{"type": "Supported", "status": "False", "reason": "NotImplemented"}]);
     let job = json!({"metadata": {"name": "j"}, "spec": {"completions": 3}, "status": {"conditions": unserved}});
     assert_eq!(cells("jobs", "batch", &job)[..4], ["j", "Unsupported", "0/3", ""]);

@@ -375,7 +375,7 @@ fn services_and_config_maps_have_rules_of_their_own() {
 }
 
 #[test]
-fn what_is_not_honoured_may_ask_for_what_is_so_anyway() {
+fn an_unsupported_field_accepts_its_supported_value() {
     let container = |context: Value| {
         let containers = json!([{"name": "a", "image": "a", "securityContext": context}]);
         wrong(&resource::PODS, json!({"metadata": {"name": "p"}, "spec": {"containers": containers}}))
@@ -409,7 +409,7 @@ fn secrets_have_rules_of_their_own() {
 }
 
 #[test]
-fn what_may_not_change_may_not_change() {
+fn immutable_fields_cannot_change() {
     let changed = |resource: &Resource, old: Value, new: Value| {
         let found = update(resource, &ready(resource, old), &ready(resource, new));
         found.iter().map(|p| format!("{}: {}", p.field, p.message)).collect::<Vec<_>>().join(", ")
@@ -451,7 +451,7 @@ fn set(object: &mut Value, pointer: &str, value: Value) {
 }
 
 #[test]
-fn what_the_agent_honours_is_valid() {
+fn fields_the_agent_supports_are_valid() {
     let container = json!({
         "name": "a", "image": "a", "command": ["a"], "args": ["b"], "workingDir": "/", "tty": true, "stdin": true,
         "ports": [{"name": "http", "containerPort": 80, "hostPort": 8080, "hostIP": "127.0.0.1"}],

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_on_which_somebody_listens_is_in_use_and_that_of_the_clusters_names_is_not() {
+    fn listening_ports_are_in_use_except_cluster_dns() {
         let tcp = "  sl  local_address rem_address   st tx_queue\n\
             0: 00000000:0050 00000000:0000 0A 00000000:00000000\n\
             1: 0100007F:1F90 00000000:0000 0A 00000000:00000000\n\

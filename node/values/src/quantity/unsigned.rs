@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_quantity_is_an_error() {
+    fn an_invalid_quantity_is_an_error() {
         for text in ["", "abc", "1.5.5", "-1", "1e99", "9999999999999999999999999999999999999999", "1 Mi"] {
             assert!(text.parse::<Quantity>().is_err(), "{text}");
         }

@@ -52,7 +52,7 @@ fn there_are_as_many_pods_as_use_what_they_should() {
 }
 
 #[test]
-fn what_is_not_measured_speaks_against_a_change() {
+fn missing_metrics_count_against_a_change() {
     assert_eq!(at_once(&[Some(1000), None]), 2, "together they would use what they should");
     assert_eq!(at_once(&[Some(100), Some(100), None]), 3, "the third may use all");
     assert_eq!(at_once(&[None, None]), 2);
@@ -99,7 +99,7 @@ fn pods_come_and_go_as_fast_as_the_policies_allow() {
 }
 
 #[test]
-fn who_is_beyond_the_bounds_is_brought_back_and_who_was_switched_off_stays_off() {
+fn replicas_are_clamped_to_the_bounds_and_zero_stays_zero() {
     let few = scaler(&json!({"maxReplicas": 2}));
     assert_eq!(decide_by(&few, &[Some(500); 4], MINUTE, &mut ScalingHistory::default()).replicas, 2);
     let off = decide_by(&few, &[], MINUTE, &mut ScalingHistory::default());

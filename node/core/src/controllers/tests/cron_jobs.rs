@@ -50,7 +50,7 @@ fn event_count(world: &World, reason: &str) -> usize {
 }
 
 #[test]
-fn there_is_one_job_for_each_time_and_those_that_nobody_was_there_for_are_not_made_up() {
+fn each_scheduled_time_gets_one_job_and_missed_ones_are_skipped() {
     let mut world = World::new(2);
     let key = cron_job(&mut world, &json!({}));
     world.settle();
@@ -125,7 +125,7 @@ fn as_many_jobs_that_have_ended_stay_as_were_asked_for() {
 }
 
 #[test]
-fn what_is_too_late_is_left_out_and_who_is_suspended_makes_none() {
+fn late_runs_are_skipped_and_a_suspended_cron_job_creates_none() {
     let mut world = World::new(2);
     let key = cron_job(&mut world, &json!({"schedule": "*/10 * * * *", "startingDeadlineSeconds": 30}));
     world.settle();

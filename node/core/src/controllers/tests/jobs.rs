@@ -55,7 +55,7 @@ fn each_index_runs_until_it_has_succeeded_and_no_more_run_than_may() {
 }
 
 #[test]
-fn what_an_index_has_done_outlives_its_node() {
+fn an_index_result_outlives_its_node() {
     let mut world = World::new(3);
     let key = job(&mut world, &json!({"completions": 2, "parallelism": 2}));
     world.settle();

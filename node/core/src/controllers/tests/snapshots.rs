@@ -174,7 +174,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_shared_with_the_snapshot_before_is_what_is_there(events in prop::collection::vec(event(), 1..60)) {
+    fn incremental_snapshots_equal_full_ones(events in prop::collection::vec(event(), 1..60)) {
         let mut world = World::new(NODES);
         world.settle();
         for event in &events {

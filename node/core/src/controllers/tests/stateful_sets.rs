@@ -83,7 +83,7 @@ fn pods_below_the_partition_keep_their_template_also_when_they_are_made_again() 
 }
 
 #[test]
-fn where_that_is_asked_for_a_pod_gets_its_new_template_when_somebody_deletes_it() {
+fn on_delete_updates_a_pod_when_it_is_deleted() {
     let on_delete = json!({"spec": {"updateStrategy": {"type": "OnDelete"}}});
     let (mut world, key) = running(on_delete.clone());
     world.apply(&key, &database("db:2", on_delete));

@@ -51,7 +51,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_variables_and_mounted_volumes_name_is_found_and_what_nobody_mounts_is_not() {
+    fn sources_of_variables_and_mounted_volumes_only_are_found() {
         let pod = PodTemplateSpec::of(&json!({"spec": {
             "initContainers": [{"name": "i", "envFrom": [{"configMapRef": {"name": "a"}}, {"secretRef": {"name": "b"}}]}],
             "containers": [{"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/v"}, {"name": "p", "mountPath": "/p"}],

@@ -53,7 +53,7 @@ fn an_element_is_deleted_by_its_key_and_the_order_is_kept() {
 }
 
 #[test]
-fn what_others_put_into_a_list_stays_where_it_was() {
+fn unlisted_elements_keep_their_position() {
     let old = template(json!({"containers": [{"name": "a"}, {"name": "theirs"}, {"name": "b"}]}));
     let patch = json!({"spec": {"template": {"spec": {
         "$setElementOrder/containers": [{"name": "a"}, {"name": "b"}, {"name": "c"}],
@@ -161,7 +161,7 @@ fn a_port_is_added_in_a_second_protocol_or_changes_its_only_one() {
 }
 
 #[test]
-fn what_is_deleted_and_named_again_is_new() {
+fn a_deleted_and_readded_element_is_new() {
     let old = template(json!({"containers": [{"name": "a", "image": "a:1", "tty": true}]}));
     let patch = template(json!({"containers": [{"name": "a", "image": "a:2"}, {"name": "a", "$patch": "delete"}]}));
     let expected = json!([{"name": "a", "image": "a:2"}]);
@@ -200,7 +200,7 @@ fn nulls_and_directives_in_what_is_new_leave_no_trace() {
 }
 
 #[test]
-fn a_patch_that_makes_no_sense_is_refused_with_the_place() {
+fn a_malformed_patch_is_rejected_with_its_path() {
     let refused = |patch: Value| merge(&workload::DEPLOYMENT, &json!({}), &patch).unwrap_err().to_string();
     assert!(
         refused(json!({"spec": {"$patch": "remove"}})).starts_with("spec.$patch: \"remove\" is no patch directive")

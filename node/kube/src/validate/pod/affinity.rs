@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn of_the_fields_of_a_node_its_name_can_be_asked_for() {
+    fn the_name_is_the_only_selectable_node_field() {
         let of = |requirement: Value| {
             wrong(&json!({"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{"matchFields": [requirement]}]}}}))
         };

@@ -33,7 +33,7 @@ fn an_address_stands_first_in_the_list_of_addresses() {
 }
 
 #[test]
-fn what_is_for_other_types_is_refused_by_name() {
+fn fields_of_other_types_are_rejected_by_name() {
     let balanced = |field: &str, value: Value| json!({"type": "LoadBalancer", field: value});
     for (field, value, message) in [
         ("externalTrafficPolicy", json!("Local"), "may only be set for externally-accessible services"),

@@ -179,7 +179,7 @@ fn sets_keep_what_their_pods_are_called_by() {
 }
 
 #[test]
-fn what_nothing_runs_may_ask_for_what_skein_does_not_do() {
+fn stored_only_kinds_may_use_unsupported_fields() {
     let beside = json!([{"name": "b", "image": "b:1", "restartPolicy": "Never"}]);
     let asked = [
         ("/spec/template/spec/initContainers", beside),
@@ -202,7 +202,7 @@ fn what_nothing_runs_may_ask_for_what_skein_does_not_do() {
 }
 
 #[test]
-fn what_was_stored_before_anything_ran_it_may_still_be_scaled() {
+fn an_object_stored_before_its_controller_existed_can_be_scaled() {
     let mut old = workload();
     set(&mut old, "/spec/template/spec/runtimeClassName", json!("gvisor"));
     let mut new = old.clone();
@@ -303,7 +303,7 @@ fn limits_must_be_consistent() {
 }
 
 #[test]
-fn what_extends_kubernetes_is_consistent() {
+fn extension_resources_are_validated() {
     let spec = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/data"}});
     breaks(
         &resource::PERSISTENT_VOLUMES,
