@@ -85,7 +85,9 @@ fn of_slot(view: &View, set: &PodSetView, slot: &SlotView) -> Vec<String> {
     } else if let Some(displaced) = slot.sole.and_then(|sole| sole.placement.displaces).filter(|of| of.node != pod.node)
     {
         let node = view.node_name(&displaced.node);
-        sentences.push(format!("It replaces a pod on {node}, which was lost. If that one still serves when {node} is back, it stays instead."));
+        sentences.push(format!(
+            "It replaces a pod on {node}, which was lost. If that one still serves when {node} is back, it stays instead."
+        ));
     }
     let policy = workload.map_or(set.spec.partition, |workload| workload.spec.refill_policy());
     let condition = refill::condition(view, slot, needs);
