@@ -1,7 +1,7 @@
-//! The controllers: pure functions from what is to what must be written, level-triggered and idempotent.
+//! The controllers: pure functions from the current state to the writes it needs, level-triggered and idempotent.
 //!
-//! [`reconcile`] is run by the leader of a component. What it writes merges whatever another leader writes; nothing here
-//! is needed for correctness of a single pod, that is the agents' word.
+//! The leader of a component runs [`reconcile`]. Its writes merge with those of any other leader. The correctness of a single pod depends
+//! only on the agents.
 
 use skein_crdt_state::{Edit, NameKey, ObjectKey};
 use skein_gossip::Instant;
@@ -32,7 +32,7 @@ mod stateful_set;
 mod unchanged;
 mod volumes;
 
-use announced::Announced;
+use announced::ReportedConditions;
 use autoscaler::Scalers;
 pub use autoscaler::{Use, Uses};
 pub(crate) use autoscaler::{autoscale, nodes_to_measure};
@@ -46,27 +46,26 @@ use rebalance::Rebalancer;
 pub(crate) use replica_set::status as replica_set_status;
 use unchanged::Unchanged;
 
-/// The most objects that one plan writes; the rest comes with the next, at once.
+/// Maximum writes per plan. The next plan follows immediately with the rest.
 pub const MAX_WRITES: usize = 500;
-/// How long the messages about pods that cannot be placed may be in one plan, in bytes: they go into one report. Pods
-/// beyond that wait silently until these have found a node.
+/// Maximum bytes of unschedulable messages per plan, since they share one report. Further pods get no message until these are scheduled.
 pub const MAX_UNSCHEDULABLE_BYTES: usize = 48 * 1024;
 
-/// What must be written, in this order.
+/// An ordered list of writes.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
-    /// The steps. They need not all succeed: the next plan starts from what is there then.
+    /// The steps. Some may fail: the next plan starts from the resulting state.
     pub items: Vec<Step>,
-    /// When to look again although nothing changes.
+    /// When to reconcile again even if nothing changes.
     pub next: Option<Instant>,
-    /// Whether there is more to write than a plan may hold: the rest comes with the next, at once.
+    /// Whether the plan was truncated. The next one follows immediately.
     pub is_cut: bool,
 }
 
-/// What the leader keeps from plan to plan. A node that starts to lead has nothing.
+/// State kept between plans. A new leader starts empty.
 #[derive(Debug, Default)]
 pub struct Notes {
-    announced: Announced,
+    announced: ReportedConditions,
     unchanged: Unchanged,
     scalers: Scalers,
     rebalancer: Rebalancer,
@@ -84,19 +83,19 @@ pub enum Step {
     },
     /// Edit an object.
     Edit {
-        /// Which.
+        /// The object.
         key: ObjectKey,
         /// The fields to set or unset.
         edits: Vec<Edit>,
     },
     /// End an object's incarnation.
     Delete {
-        /// Which.
+        /// The object.
         key: ObjectKey,
     },
     /// Something worth a Kubernetes event.
     Event(Event),
-    /// A pod that cannot be placed. Each plan names all of them: one that is not named any more can be placed or is gone.
+    /// An unschedulable pod. Each plan lists all of them, so an unlisted pod is schedulable or gone.
     Unschedulable {
         /// The slot's or ownerless pod's key.
         slot: ObjectKey,
@@ -105,11 +104,10 @@ pub enum Step {
     },
 }
 
-/// What must be written so that what is becomes what is wanted.
+/// Computes the writes that bring the current state to the desired state.
 ///
-/// `notes` are what this leader said already, which changes which events a plan has, and what need not be looked at again,
-/// which changes nothing. Carrying a plan out and reconciling again ends, while nothing else changes, with a plan that
-/// [writes nothing](Plan::writes_nothing).
+/// `notes` deduplicates events and skips unchanged workloads; it never affects the writes. Without other changes, repeatedly applying and
+/// reconciling converges on a plan that [writes nothing](Plan::writes_nothing).
 #[must_use]
 pub fn reconcile(view: &View, notes: &mut Notes) -> Plan {
     let mut builder = PlanBuilder::new(view);
@@ -121,7 +119,7 @@ pub fn reconcile(view: &View, notes: &mut Notes) -> Plan {
     let announced = &mut notes.announced;
     announced.nodes(&mut builder);
     for node in view.nodes.values().filter(|node| !node.lost && node.id != view.me) {
-        builder.look_again(node.last_contact + LOST_AFTER);
+        builder.requeue_at(node.last_contact + LOST_AFTER);
     }
     let mut plan = builder.finish();
     announced.unschedulable(view, &mut plan);
@@ -129,14 +127,13 @@ pub fn reconcile(view: &View, notes: &mut Notes) -> Plan {
     plan
 }
 
-/// Adds to a plan the move of one pod to a node that has none of its workload, if that is due. Unlike [`reconcile`] it depends on what
-/// this leader has seen before.
+/// Adds a move of one pod to a node that has none of its workload, if due. Unlike [`reconcile`], this depends on the leader's history.
 pub fn rebalance(view: &View, notes: &mut Notes, plan: &mut Plan) {
     notes.rebalancer.plan(view, plan);
 }
 
-/// Whether a workload is planned here. Pods that a leader places which can grant no leases would never start, and after a merge they
-/// could take the slots of those that run.
+/// Whether this leader plans a workload. If it cannot grant leases, pods that need one would never start, and after a merge could displace
+/// running ones.
 fn is_planned(view: &View, workload: &WorkloadView) -> bool {
     let needs_leases = workload.spec.partition() == PartitionPolicy::Quorum && !workload.spec.is_terminating();
     workload.kind.since <= view.release.number
@@ -162,14 +159,14 @@ fn workloads(builder: &mut PlanBuilder<'_>, notes: &mut Notes) {
 pub(crate) mod tests;
 
 impl Plan {
-    /// Whether carrying it out changes no object.
+    /// Whether the plan changes no object.
     #[must_use]
     pub fn writes_nothing(&self) -> bool {
         !self.items.iter().any(|step| matches!(step, Step::Create { .. } | Step::Edit { .. } | Step::Delete { .. }))
     }
 
-    /// Looks again at `at` or before.
-    pub(crate) fn look_again(&mut self, at: Instant) {
+    /// Requeues no later than `at`.
+    pub(crate) fn requeue_at(&mut self, at: Instant) {
         self.next = Some(self.next.map_or(at, |next| next.min(at)));
     }
 }

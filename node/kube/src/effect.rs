@@ -1,11 +1,10 @@
-//! What writing an object of a kind brings about, where that is less than its author may think: kinds that are stored and
-//! that nothing acts on yet. The status that says the same of a workload is made where objects are shown.
+//! Warnings for kinds that are stored but not acted on. The matching workload status is produced when objects are rendered.
 
 use skein_values::kind;
 
 use crate::resource::Resource;
 
-/// What a client is told that creates such an object.
+/// The warning for creating such an object.
 #[must_use]
 pub fn warning_of_create(resource: &Resource) -> Option<String> {
     let kind = resource.kind_name;
@@ -24,7 +23,7 @@ pub fn warning_of_create(resource: &Resource) -> Option<String> {
     Some(format!("skein stores this {kind} but {nothing}"))
 }
 
-/// What a client is told that creates such an object in a cluster none of whose nodes has a pod network.
+/// The warning for creating an object that needs a pod network when no node has one.
 #[must_use]
 pub fn warning_without_network(resource: &Resource) -> Option<String> {
     let nothing = match resource.kind_name {
@@ -37,7 +36,7 @@ pub fn warning_without_network(resource: &Resource) -> Option<String> {
     Some(format!("skein stores this {kind}, but no node of this cluster has a pod network yet: {nothing}"))
 }
 
-/// Whether skein itself says how objects of a resource are, whatever clients write of it.
+/// Whether skein derives this resource's status, regardless of client writes.
 #[must_use]
 pub fn derives_status(resource: &Resource) -> bool {
     const DERIVED: [&str; 14] = [
@@ -59,7 +58,7 @@ pub fn derives_status(resource: &Resource) -> bool {
     DERIVED.contains(&resource.stored_kind)
 }
 
-/// Whether anything comes of an object but that it is there.
+/// Whether skein acts on this resource rather than only storing it.
 #[must_use]
 pub fn is_acted_on(resource: &Resource) -> bool {
     warning_of_create(resource).is_none()
@@ -71,9 +70,9 @@ mod tests {
     use crate::resource;
 
     #[test]
-    fn who_creates_what_nothing_acts_on_is_told() {
-        let said = warning_of_create(&resource::REPLICATION_CONTROLLERS).unwrap_or_default();
-        assert_eq!(said, "skein stores this ReplicationController but has no controller for it yet; nothing is run");
+    fn creating_a_stored_only_kind_warns() {
+        let warning = warning_of_create(&resource::REPLICATION_CONTROLLERS).unwrap_or_default();
+        assert_eq!(warning, "skein stores this ReplicationController but has no controller for it yet; nothing is run");
         let plain = [
             &resource::DEPLOYMENTS,
             &resource::CONFIG_MAPS,
@@ -82,13 +81,13 @@ mod tests {
             &resource::LEASES,
         ];
         assert!(plain.iter().all(|resource| warning_of_create(resource).is_none()));
-        let said = warning_without_network(&resource::NETWORK_POLICIES).unwrap_or_default();
-        assert!(said.ends_with("no node of this cluster has a pod network yet: nothing is cut off"), "{said}");
+        let warning = warning_without_network(&resource::NETWORK_POLICIES).unwrap_or_default();
+        assert!(warning.ends_with("no node of this cluster has a pod network yet: nothing is cut off"), "{warning}");
         assert!(plain.iter().all(|resource| warning_without_network(resource).is_none()));
     }
 
     #[test]
-    fn the_document_says_of_each_kind_what_comes_of_it() {
+    fn the_effect_of_each_kind_is_documented() {
         let text = include_str!("../../../docs/kinds.md");
         let cells = text.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
         let mut documented: Vec<(&str, bool)> = cells

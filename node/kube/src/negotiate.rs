@@ -1,6 +1,6 @@
-//! Negotiation: in which form a client wants its answer, read from its Accept header.
+//! Content negotiation from the Accept header.
 
-/// The most entries of an Accept header that are read.
+/// Maximum entries of an Accept header that are read.
 const MAX_ENTRIES: usize = 32;
 
 /// One entry of an Accept header.
@@ -23,7 +23,7 @@ impl AcceptEntry {
     }
 }
 
-/// The form of an answer.
+/// A response format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form {
     /// Objects as they are, as JSON.
@@ -43,7 +43,7 @@ pub enum TableVersion {
     V1Beta1,
 }
 
-/// Reads an Accept header. Total; what cannot be read is passed over.
+/// Parses an Accept header, skipping invalid entries.
 #[must_use]
 pub fn parse_accept(header: &str) -> Vec<AcceptEntry> {
     let entry = |text: &str| {
@@ -56,8 +56,7 @@ pub fn parse_accept(header: &str) -> Vec<AcceptEntry> {
     header.split(',').take(MAX_ENTRIES).filter_map(entry).collect()
 }
 
-/// The first form that the client names and that is spoken here; no header means plain JSON. `None`: it takes nothing that
-/// is spoken here. Whoever prefers protobuf and takes JSON too gets JSON.
+/// The first accepted format that is supported, if any. No header means JSON. A client that prefers protobuf but accepts JSON gets JSON.
 #[must_use]
 pub fn form(accept: &[AcceptEntry]) -> Option<Form> {
     if accept.is_empty() {
@@ -87,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_get_the_first_form_that_is_spoken_here() {
+    fn clients_get_the_first_supported_format() {
         let kubectl = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
         assert_eq!(asked(kubectl), Some(Form::Table(TableVersion::V1)));
         assert_eq!(asked(""), Some(Form::Object));
@@ -98,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_takes_nothing_that_is_spoken_here_is_told() {
+    fn a_client_that_accepts_no_supported_format_is_rejected() {
         assert_eq!(asked("application/vnd.kubernetes.protobuf"), None);
         assert_eq!(asked("application/json;as=Table;v=v9;g=meta.k8s.io"), None);
     }

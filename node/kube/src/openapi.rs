@@ -1,8 +1,7 @@
-//! OpenAPI: what a client may read about fields, generated from the schema.
+//! OpenAPI documents, generated from the schema.
 //!
-//! Version 3 says of each resource that the server validates fields, so that kubectl leaves it to the server. Version 2 is
-//! for older clients; it exists as JSON and as the protobuf that they ask for, which `document` writes. Types and paths
-//! live in the modules below.
+//! Version 3 declares server-side field validation, so kubectl skips its own. Version 2 serves older clients, as JSON and as protobuf (see
+//! `document`). Types and paths are in the submodules.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +14,10 @@ mod document;
 mod operations;
 mod types;
 
-/// The content type of version 2 as protobuf. (Clients ask for it with an `@` before `v1.0`, but fail to read an answer that
-/// says so.)
+/// The content type of version 2 as protobuf. Clients request it with an `@` before `v1.0` but cannot parse that in a response.
 pub const V2_CONTENT_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 
-/// The two versions of OpenAPI, which write the same in different words.
+/// The OpenAPI version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Dialect {
     V2,
@@ -108,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_server_says_that_it_validates() {
+    fn the_server_advertises_field_validation() {
         let apps = document("apps", "v1").unwrap();
         let patch = &apps["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
         assert_eq!(patch["x-kubernetes-group-version-kind"]["kind"], "Deployment");
@@ -163,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn each_field_says_how_it_is_patched_as_kubernetes_has_it() {
+    fn patch_strategies_match_kubernetes() {
         // All fields that Kubernetes marks, but for those of a status.
         const MARKED: &[(&str, &str, &str, &str)] = &[
             ("apps", "io.k8s.api.apps.v1.DeploymentSpec", "strategy", "retainKeys"),
@@ -195,9 +193,9 @@ mod tests {
             for schemas in [&third["components"]["schemas"], &second["definitions"]] {
                 let property = &schemas[of]["properties"][field];
                 assert!(property.is_object(), "{of}.{field}");
-                let said = ["x-kubernetes-patch-strategy", "x-kubernetes-patch-merge-key"];
-                let said = said.map(|name| property[name].as_str().unwrap_or_default());
-                assert_eq!(said.join(" ").trim(), *expected, "{of}.{field}");
+                let extensions = ["x-kubernetes-patch-strategy", "x-kubernetes-patch-merge-key"];
+                let extensions = extensions.map(|name| property[name].as_str().unwrap_or_default());
+                assert_eq!(extensions.join(" ").trim(), *expected, "{of}.{field}");
             }
         }
     }

@@ -1,8 +1,8 @@
-//! Which init containers of a pod are sidecars, and so count with its containers. How they are run does not live here.
+//! Identifies sidecars: init containers that count with the pod's regular containers.
 
 use serde_json::Value;
 
-/// Whether an init container goes on beside the pod's containers.
+/// Whether an init container is a sidecar.
 pub(crate) fn is_sidecar(container: &Value) -> bool {
     container["restartPolicy"] == "Always"
 }

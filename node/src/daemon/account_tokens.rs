@@ -1,5 +1,5 @@
-//! Signs the tokens of accounts that this node's pods are given. Every member has the key, so a pod gets its token whatever its
-//! node can reach. Tokens that clients ask for are made by the API.
+//! Signs service account tokens for this node's pods. Every member has the key, so this works during a partition. The API issues the tokens
+//! that clients request.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::pki::ServerIdentity;
 use crate::pki::token::{API_AUDIENCE, AccountClaims, BoundObject, Claims};
 use crate::runtime::TokenSigner;
 
-/// What signs them: the key that is the cluster's at that time.
+/// Signs tokens with the current cluster key.
 #[derive(Debug)]
 pub(crate) struct AccountTokens {
     identity: Arc<ServerIdentity>,
@@ -31,13 +31,13 @@ impl TokenSigner for AccountTokens {
 
 fn claims(token: &TokenSpec, now_s: u64) -> Claims {
     let user = format!("system:serviceaccount:{}:{}", token.namespace, token.account);
-    let life = |name: &str, uid: &str| BoundObject { name: name.to_owned(), uid: uid.to_owned() };
+    let bound_object = |name: &str, uid: &str| BoundObject { name: name.to_owned(), uid: uid.to_owned() };
     Claims {
         aud: vec![if token.audience.is_empty() { API_AUDIENCE } else { &token.audience }.to_owned()],
         account: Some(AccountClaims {
             namespace: token.namespace.clone(),
-            serviceaccount: life(&token.account, &token.account_uid),
-            pod: Some(life(&token.pod, &token.pod_uid)),
+            serviceaccount: bound_object(&token.account, &token.account_uid),
+            pod: Some(bound_object(&token.pod, &token.pod_uid)),
             secret: None,
         }),
         ..Claims::of_user(&user, Vec::new(), now_s, token.seconds)
@@ -65,14 +65,14 @@ mod tests {
     }
 
     #[test]
-    fn a_pods_token_says_whose_it_is_and_ends_with_the_pod() {
+    fn a_token_identifies_its_pod_and_is_bound_to_it() {
         let secrets = ClusterSecrets::found("home").unwrap();
         let identity = Arc::new(ServerIdentity::new(Epochs::founded(secrets.clone()), [], []).unwrap());
         let signed = AccountTokens::new(identity.clone()).sign(&token("")).unwrap();
         let claims = TokenKey::of(&secrets).verify(&signed, now_ms() / 1000).unwrap();
         assert_eq!((claims.sub.as_str(), claims.exp - claims.iat), ("system:serviceaccount:shop:robot", 3607));
         assert_eq!(claims.aud, [API_AUDIENCE]);
-        // After a rotation the next one is of the new key.
+        // After a rotation, tokens use the new key.
         let new = ClusterSecrets::found("home").unwrap();
         let turn = KeyRotation { epoch: new.epoch(), lapse_ms: 0 };
         identity

@@ -1,4 +1,4 @@
-//! Autoscalers: whoever leads asks the nodes what pods use, and the core decides by that.
+//! The autoscaling loop: the leader collects pod usage from the nodes and passes it to the core.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,13 +6,13 @@ use std::time::Duration;
 use super::backend::Daemon;
 use crate::api::usage;
 
-/// How often it is looked what pods use, as in Kubernetes.
-const LOOK_EVERY: Duration = Duration::from_secs(15);
+/// The metrics polling interval, as in Kubernetes.
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Runs until the daemon stops. Without an autoscaler nobody is asked.
+/// Runs until the daemon stops. Polls only if there is an autoscaler.
 pub(super) async fn run(daemon: Arc<Daemon>) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Ok(nodes) = daemon.core.query(|node, now| node.nodes_to_measure(now)).await else { return };
         let Some(nodes) = nodes else { continue };
         let uses = usage::by_pod(&*daemon, nodes).await;

@@ -1,6 +1,5 @@
-//! How a data directory comes to belong to a cluster: it goes on with the one that it has, joins one, or founds one. Each way ends
-//! with the file that names the cluster: what is on disk before it counts for nothing without it, so that a start which is cut short
-//! at any moment is followed by one that begins again or by one that has all.
+//! Resumes, joins or creates the data directory's cluster. The cluster file is written last and is the commit point, so after an
+//! interrupted start the next one either starts over or finds complete state.
 
 use std::path::Path;
 
@@ -19,7 +18,7 @@ use crate::pki::epochs::Epochs;
 use crate::pki::seal::Seal;
 use crate::pki::{ClusterSecrets, file};
 
-/// What a node has once it belongs to a cluster.
+/// A node's state once it belongs to a cluster.
 pub(super) struct Entry {
     pub(super) file: ClusterFile,
     pub(super) cluster: ClusterId,
@@ -27,15 +26,14 @@ pub(super) struct Entry {
     pub(super) book: AddressBook,
 }
 
-/// Where a node keeps what it has.
+/// A node's persistent storage.
 pub(super) struct NodeStorage<'a> {
     pub(super) dir: &'a Path,
     pub(super) seal: &'a Seal,
     pub(super) database: &'a mut Database,
 }
 
-/// Goes on with a known cluster, with the one that has let this node in, or founds one. `rows` is what the disk holds, before and
-/// after.
+/// Resumes a known cluster, completes a join, or creates a cluster. `rows` mirrors the disk before and after.
 pub(super) fn enter(
     config: &DaemonConfig,
     place: NodeStorage<'_>,
@@ -72,13 +70,13 @@ pub(super) fn enter(
     Ok(Entry { file: cluster_file, cluster, epochs, book: AddressBook::new() })
 }
 
-/// What this node is to be called.
+/// The name for this node.
 pub(super) fn node_name(config: &DaemonConfig) -> Result<String, DaemonError> {
     config.name.clone().or_else(machine::name).ok_or(DaemonError::Name)
 }
 
-/// Keeps what a member has given. The statements by which this node knows the others, and itself as one of them, are on disk before
-/// the directory belongs to the cluster: without them it would be a node that knows nobody.
+/// Persists a join response. The signed membership messages are written before the cluster file, since without them the node would know no
+/// members.
 fn begin_as_admitted(
     place: NodeStorage<'_>,
     rows: &mut Rows,
@@ -89,8 +87,9 @@ fn begin_as_admitted(
     let NodeStorage { dir, seal, database } = place;
     let cluster_file = ClusterFile::new(&cluster, name, None);
     let Admitted { members, epochs, peers } = admitted;
-    let row = |said: &skein_crdt_state::Envelope| (tables::MEMBERS.to_owned(), said.digest().to_vec(), said.encode());
-    disk::begin_with(dir, database, rows, members.iter().map(|said| row(said)).collect())?;
+    let row =
+        |signed: &skein_crdt_state::Envelope| (tables::MEMBERS.to_owned(), signed.digest().to_vec(), signed.encode());
+    disk::begin_with(dir, database, rows, members.iter().map(|signed| row(signed)).collect())?;
     identity::store_addresses(dir, &peers)?;
     file::store(dir, seal, &epochs)?;
     cluster_file.store(dir)?;
@@ -117,11 +116,12 @@ mod tests {
         let keys = Keypair::from_secret([1; 32]);
         let cluster = members::cluster_id(&keys.node_id(), &[7; 32]);
         let body = Body::Founding { nonce: [7; 32], name: "a".into(), stamp: Hlc(1) };
-        let said = Arc::new(Envelope::seal(&keys, &cluster, Sequence { boot: 1, number: 1 }, &body));
+        let signed = Arc::new(Envelope::seal(&keys, &cluster, Sequence { boot: 1, number: 1 }, &body));
         let epochs = Epochs::founded(ClusterSecrets::found("home").unwrap());
         let begin = || {
             let (mut database, mut rows) = disk::open(dir).unwrap();
-            let admitted = Admitted { members: vec![said.clone()], epochs: epochs.clone(), peers: AddressBook::new() };
+            let admitted =
+                Admitted { members: vec![signed.clone()], epochs: epochs.clone(), peers: AddressBook::new() };
             let place = NodeStorage { dir, seal, database: &mut database };
             begin_as_admitted(place, &mut rows, cluster, "b", admitted).map(|_| rows)
         };
@@ -166,7 +166,7 @@ mod tests {
         let founded = start("n1");
         ClusterFile { name: "rpi_node1".to_owned(), ..founded.clone() }.store(&dir).unwrap();
         assert_eq!(start("rpi-node1"), ClusterFile { name: "rpi-node1".to_owned(), ..founded });
-        // From then on it keeps it.
+        // The name is kept from then on.
         assert_eq!(start("other").name, "rpi-node1");
     }
 }

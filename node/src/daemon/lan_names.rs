@@ -1,5 +1,5 @@
-//! Announces the names that Services have on the LAN, by multicast DNS: each node leads them to its own addresses, so that a name goes on with
-//! the nodes that live. Which names are announced is decided in [`crate::lan_names`].
+//! Announces Services' LAN names by multicast DNS. Each node resolves them to its own addresses, so a name survives node failures.
+//! [`crate::lan_names`] selects the names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -17,55 +17,55 @@ use super::identity::AddressBook;
 use crate::core_handle::CoreHandle;
 use crate::lan_names::{self, Names};
 
-/// A host's name is announced with a service. This one is looked for by nobody: what counts is the name.
+/// A placeholder service type, needed to announce a host name.
 const SERVICE: &str = "_skein-name._tcp.local.";
-/// How often it is looked which names there are.
-const LOOK_EVERY: Duration = Duration::from_secs(3);
-/// For how long others remember what a node answered, in seconds: a lost one cannot take it back.
+/// How often to poll for names.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// The record TTL in seconds. Short, because a lost node cannot withdraw its records.
 const REMEMBERED_S: u32 = ServiceInfo::MIN_TTL;
-/// How long it is listened for another machine that has a name, in milliseconds.
+/// How long to probe for a name conflict, in milliseconds.
 const LISTEN_MS: u64 = 1500;
-/// How long a name is left to a machine that has it, before that is asked again.
+/// The delay before probing a conflicting name again.
 const LEFT_FOR: Duration = Duration::from_secs(60);
-/// The reason of an event about a Service that does not have its name.
+/// The event reason for a name conflict.
 const TAKEN: &str = "LanNameTaken";
 
-/// Announces names for as long as the core runs. `book` says where members were found.
+/// Announces names while the core runs. `book` holds members' discovered addresses.
 pub(super) async fn run(core: CoreHandle, book: Arc<Mutex<AddressBook>>) {
     let mut announcer = Announcer { core, book, responder: None, announced: BTreeSet::new(), left: BTreeMap::new() };
-    let mut told = BTreeMap::new();
+    let mut reported = BTreeMap::new();
     let mut complaint = String::new();
     loop {
         let looked = announcer.core.query(|node, _| (lan_names::of(node), node.leadership().mine)).await;
         let Ok((names, leads)) = looked else { return };
         // One event is enough.
-        if leads && names.refused != told {
-            let news = names.refused.iter().filter(|(service, why)| told.get(*service) != Some(*why));
-            announcer.tell(news.map(|(service, why)| (service.clone(), why.clone())).collect()).await;
-            told.clone_from(&names.refused);
+        if leads && names.refused != reported {
+            let news = names.refused.iter().filter(|(service, why)| reported.get(*service) != Some(*why));
+            announcer.emit_events(news.map(|(service, why)| (service.clone(), why.clone())).collect()).await;
+            reported.clone_from(&names.refused);
         }
-        let said = match announcer.follow(&names).await {
+        let problem = match announcer.follow(&names).await {
             Ok(()) => String::new(),
             Err(error) => {
                 announcer.begin_again(&error);
                 error.to_string()
             }
         };
-        if !said.is_empty() && said != complaint {
-            warn!("names of Services cannot be announced on the LAN; it is tried again: {said}");
+        if !problem.is_empty() && problem != complaint {
+            warn!("names of Services cannot be announced on the LAN; it is tried again: {problem}");
         }
-        complaint = said;
-        tokio::time::sleep(LOOK_EVERY).await;
+        complaint = problem;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 struct Announcer {
     core: CoreHandle,
     book: Arc<Mutex<AddressBook>>,
-    /// Only there once there is a name to announce.
+    /// Started when there is a name to announce.
     responder: Option<ServiceDaemon>,
     announced: BTreeSet<String>,
-    /// The names that other machines have, and when those are asked again.
+    /// Names held by other machines, with the next probe time.
     left: BTreeMap<String, Instant>,
 }
 
@@ -87,7 +87,7 @@ impl Announcer {
         let gone: Vec<String> =
             self.announced.iter().filter(|name| !names.announced.contains_key(*name)).cloned().collect();
         for name in gone {
-            // Who remembers it is told, which nobody has to wait for.
+            // No need to wait for the goodbye packet.
             drop(responder.unregister(&format!("{name}.{SERVICE}"))?);
             self.announced.remove(&name);
         }
@@ -107,18 +107,18 @@ impl Announcer {
         Ok(())
     }
 
-    /// Something did not work. One that was only busy goes on.
+    /// Resets the responder after an error, unless it was only busy.
     fn begin_again(&mut self, error: &mdns_sd::Error) {
         if *error != mdns_sd::Error::Again {
             if let Some(responder) = self.responder.take() {
-                // Its thread ends by this, or has ended.
+                // Stops its thread, if still running.
                 let _ = responder.shutdown();
             }
             self.announced.clear();
         }
     }
 
-    /// Leaves a name to the machine that has it, and says so once.
+    /// Yields a name to the machine that holds it, and reports that once.
     async fn leave(&mut self, name: &str, address: IpAddr, names: &Names) {
         if self.left.insert(name.to_owned(), Instant::now() + LEFT_FOR).is_some() {
             return;
@@ -126,21 +126,21 @@ impl Announcer {
         let why = format!("it is not found as {name}.local: a machine that is no node has the name, at {address}");
         warn!("a name of a Service is not announced: {why}");
         let service = names.announced.get(name).cloned();
-        self.tell(service.map(|service| (service, why)).into_iter().collect()).await;
+        self.emit_events(service.map(|service| (service, why)).into_iter().collect()).await;
     }
 
-    /// Tells events about Services.
-    async fn tell(&self, news: Vec<(NameIn, String)>) {
-        let told = self.core.query(move |node, now| {
+    /// Emits events about Services.
+    async fn emit_events(&self, news: Vec<(NameIn, String)>) {
+        let emitted = self.core.query(move |node, now| {
             for (service, why) in news {
                 node.tell_of_service(now, &service, TAKEN, why);
             }
         });
-        // A core that has ended tells nothing any more.
-        let _ = told.await;
+        // A stopped core emits no events.
+        let _ = emitted.await;
     }
 
-    /// Where members are: as they say themselves, and where they were found.
+    /// Members' reported and discovered addresses.
     async fn members(&self) -> BTreeSet<IpAddr> {
         let reported = self.core.query(|node, _| {
             let own: Vec<SocketAddr> =
@@ -154,7 +154,7 @@ impl Announcer {
     }
 }
 
-/// Answers at the links that lead out of this machine.
+/// Starts the responder on the external interfaces.
 fn begin() -> mdns_sd::Result<ServiceDaemon> {
     let responder = ServiceDaemon::new()?;
     let not_ours = IfPredicate::new(|interface| interface.is_loopback() || is_container_bridge(&interface.name));
@@ -164,14 +164,14 @@ fn begin() -> mdns_sd::Result<ServiceDaemon> {
 
 fn announce(responder: &ServiceDaemon, name: &str) -> mdns_sd::Result<()> {
     let nothing: &[(&str, &str)] = &[];
-    let mut told = ServiceInfo::new(SERVICE, name, &format!("{name}.local."), "", 0, nothing)?.enable_addr_auto();
+    let mut record = ServiceInfo::new(SERVICE, name, &format!("{name}.local."), "", 0, nothing)?.enable_addr_auto();
     // Services answer at the nodes' IPv4 addresses alone.
-    told.set_interfaces(vec![IfKind::IPv4]);
-    told.set_host_ttl(REMEMBERED_S)?;
-    told.set_other_ttl(REMEMBERED_S)?;
+    record.set_interfaces(vec![IfKind::IPv4]);
+    record.set_host_ttl(REMEMBERED_S)?;
+    record.set_other_ttl(REMEMBERED_S)?;
     // Other nodes have the same name on purpose.
-    told.set_requires_probe(false);
-    responder.register(told)
+    record.set_requires_probe(false);
+    responder.register(record)
 }
 
 /// The address of a machine on the LAN that has a name and is no member.

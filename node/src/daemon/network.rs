@@ -1,13 +1,12 @@
-//! This machine's part of the pod network: it is found out what the machine has for one, the core is told, and what the core plans is made so in
-//! the kernel and in the network's process. What the network shall be is decided in skein-core; how the kernel is spoken with lives in
-//! skein-network.
+//! This machine's part of the pod network: inspects the host, reports to the core, and applies the core's plan to the kernel and the
+//! network process. Planning is in skein-core, kernel access in skein-network.
 //!
-//! All of it outlives the daemon, and goes when the node leaves its cluster.
+//! The network outlives the daemon and is removed when the node leaves its cluster.
 
 mod machine;
-mod place;
+mod process_config;
 mod reach;
-mod told;
+mod runtime_dir;
 mod upstream;
 
 use std::collections::BTreeSet;
@@ -41,42 +40,42 @@ use tracing::{info, warn};
 use zeroize::Zeroizing;
 
 use self::machine::Machine;
-use self::place::NetworkDirectory;
-use self::told::Told;
+use self::process_config::ProcessConfig;
+use self::runtime_dir::NetworkDirectory;
 use super::{DaemonConfig, PodRange};
 use crate::core_handle::CoreHandle;
 use crate::runtime::{LinkRequest, RuntimeHandle};
 
 /// The hidden command that serves the network of a directory, see [`run_process`].
 pub const PROCESS_COMMAND: &str = "run-network";
-/// The program that it is a command of: this one, also after an upgrade has replaced its file.
+/// This executable, even after an upgrade has replaced its file.
 const OWN_PROGRAM: &str = "/proc/self/exe";
-/// What the tunnel's key is derived for.
+/// The derivation context of the tunnel key.
 const KEY_PURPOSE: &[u8] = b"skein pod network 1\0";
-/// How often it is looked whether all is still as it was made, and whether the machine has changed.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// How long the engine may take to say what it is, and which ports it has.
+/// How often to check for drift and host changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The timeout for querying the engine's information and ports.
 const ENGINE_LIMIT: Duration = Duration::from_secs(1);
-/// How many looks may fail from the beginning on, until pods have the container engine's network instead.
+/// How many initial attempts may fail before pods fall back to the engine's network.
 const FIRST_TRIES: u32 = 3;
-/// How many links may be asked for that nobody has looked at yet; who asks for one more waits.
+/// The capacity of the link request queue; further senders wait.
 pub(super) const LINKS_WAITING: usize = 64;
 
-/// Serves the network of a directory, as the daemon's files there say. Returns only if that cannot begin: why, for a person.
+/// Runs the network process from the daemon's files in a directory. Returns only if startup fails, with the reason.
 #[must_use]
 pub fn run_process(directory: &Path) -> String {
     let Err(error) = process::run(directory);
     error.to_string()
 }
 
-/// What the core wants of the pod network. Only the last counts.
+/// The desired state of the pod network. Only the latest value matters.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Wanted {
     plan: Option<Arc<Plan>>,
     names: Option<Arc<Zone>>,
 }
 
-/// Carries on what a node asks of its host's pod network.
+/// Forwards a network action from the core.
 pub(super) fn carry_out(action: Action, wanted: &watch::Sender<Wanted>, runtime: &RuntimeHandle) {
     match action {
         Action::Plan(plan) => wanted.send_modify(|wanted| wanted.plan = Some(plan)),
@@ -85,7 +84,7 @@ pub(super) fn carry_out(action: Action, wanted: &watch::Sender<Wanted>, runtime:
     }
 }
 
-/// What the pod network is connected with.
+/// The pod network's dependencies.
 pub(super) struct Parts {
     pub(super) core: CoreHandle,
     pub(super) runtime: RuntimeHandle,
@@ -97,30 +96,30 @@ pub(super) struct Parts {
 /// The pod network of this machine, while the daemon runs.
 pub(super) struct Network {
     parts: Parts,
-    place: NetworkDirectory,
+    runtime_dir: NetworkDirectory,
     secret: SecretKey,
     /// Where the tunnel listens.
     port: u16,
-    /// Which port peers are told.
-    told_port: u16,
-    /// What a new cluster takes addresses from, if its user has said so.
+    /// The port advertised to peers.
+    advertised_port: u16,
+    /// The configured address range for a new cluster.
     range: Option<PodRange>,
-    /// What the core was told last.
+    /// The host state last sent to the core.
     machine: Machine,
     /// See [`Host::names_port`].
     names_port: u16,
     firewall: Firewall,
-    /// What the network's process was told last.
-    told: Told,
+    /// The configuration last sent to the network process.
+    process_config: ProcessConfig,
     /// Pods whose links are to be made; no more than the runtime starts at once.
     waiting: Vec<LinkRequest>,
-    /// How many looks have failed; `None`: it has worked.
+    /// Failed attempts so far; `None` after the first success.
     tries: Option<u32>,
     complaint: String,
 }
 
 impl Network {
-    /// Finds out whether this machine can have a pod network. The input is for the core, which must hear it before all else.
+    /// Detects whether this machine supports a pod network. The core must receive the returned input first.
     pub(super) async fn begin(
         config: &DaemonConfig,
         keys: &Keypair,
@@ -151,25 +150,25 @@ impl Network {
         if !missing.is_empty() {
             return Err(missing.join("; "));
         }
-        let place = NetworkDirectory::take(cluster, &config.data_dir)?;
+        let runtime_dir = NetworkDirectory::take(cluster, &config.data_dir)?;
         let mut firewall = Firewall::default();
-        if place.was_others {
-            take_away(&place.directory, &mut firewall).await;
+        if runtime_dir.is_from_other_cluster {
+            tear_down(&runtime_dir.directory, &mut firewall).await;
         }
         let port = Some(config.listen.port()).filter(|port| *port > 0).unwrap_or(tunnel::PORT);
         let machine = look(&parts.runtime).await.unwrap_or_else(|_| Machine::look());
         let names_port = names::free_port();
         Ok(Network {
             parts,
-            place,
+            runtime_dir,
             secret: secret(keys, cluster),
             port,
-            told_port: config.advertise.first().map_or(port, |address| address.port()),
+            advertised_port: config.advertise.first().map_or(port, |address| address.port()),
             range: config.pod_range,
             machine,
             names_port,
             firewall,
-            told: Told::default(),
+            process_config: ProcessConfig::default(),
             waiting: Vec::new(),
             tries: Some(0),
             complaint: String::new(),
@@ -179,7 +178,7 @@ impl Network {
     fn host(&self) -> Host {
         Host {
             key: self.secret.public(),
-            port: self.told_port,
+            port: self.advertised_port,
             mtu: self.machine.mtu,
             names_port: self.names_port,
             networks: self.machine.networks.clone(),
@@ -188,7 +187,7 @@ impl Network {
         }
     }
 
-    /// Keeps it as the core wants it, until the daemon stops or the node has left its cluster.
+    /// Reconciles the network until the daemon stops or the node leaves its cluster.
     pub(super) async fn run(self) {
         let reach = reach::watch(self.parts.core.clone(), self.parts.wanted.clone());
         tokio::select! {
@@ -199,23 +198,23 @@ impl Network {
 
     async fn keep(mut self) {
         let stop = self.parts.stop.clone();
-        let mut tick = interval(LOOK_EVERY);
+        let mut tick = interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let unwatched = |error: &io::Error| {
-            warn!("a reload of the firewall is noticed only after up to {} s: {error}", LOOK_EVERY.as_secs());
+            warn!("a reload of the firewall is noticed only after up to {} s: {error}", POLL_INTERVAL.as_secs());
         };
-        let mut monitor = Monitor::open(&self.place.directory).inspect_err(unwatched).ok();
+        let mut monitor = Monitor::open(&self.runtime_dir.directory).inspect_err(unwatched).ok();
         loop {
             let damaged = OptionFuture::from(monitor.as_mut().map(Monitor::damaged));
-            let is_look = tokio::select! {
+            let is_check = tokio::select! {
                 () = stop.cancelled() => break,
                 _ = tick.tick() => {
-                    if self.look_around().await.is_break() {
+                    if self.check_host().await.is_break() {
                         return;
                     }
                     true
                 }
-                // Until the network has worked once, looks count as tries and keep their pace.
+                // Until the first success, checks count as attempts and keep their interval.
                 Some(()) = damaged, if self.tries.is_none() => true,
                 Some(request) = self.parts.links.recv() => {
                     self.waiting.push(request);
@@ -226,12 +225,12 @@ impl Network {
             while let Ok(request) = self.parts.links.try_recv() {
                 self.waiting.push(request);
             }
-            if self.make(is_look).await.is_break() {
+            if self.make(is_check).await.is_break() {
                 return;
             }
         }
         if self.has_left().await {
-            take_away(&self.place.directory, &mut self.firewall).await;
+            tear_down(&self.runtime_dir.directory, &mut self.firewall).await;
         }
     }
 
@@ -240,18 +239,18 @@ impl Network {
             let me = node.store().members().get(&node.me());
             me.is_some_and(|member| member.ended.is_some())
         });
-        // A core that has ended has not said so.
+        // A stopped core does not mean that the node left.
         ended.await.unwrap_or(false)
     }
 
-    /// Tells the core what has changed of the machine. Ends the network when there can be none any more.
-    async fn look_around(&mut self) -> ControlFlow<()> {
+    /// Reports host changes to the core. Shuts the network down if it is no longer supported.
+    async fn check_host(&mut self) -> ControlFlow<()> {
         if self.is_empty() {
             if let Some(why) = self.parts.runtime.lacks_network() {
                 return self.give_up(why).await;
             }
             if self.has_left().await {
-                take_away(&self.place.directory, &mut self.firewall).await;
+                tear_down(&self.runtime_dir.directory, &mut self.firewall).await;
                 return ControlFlow::Break(());
             }
         }
@@ -259,7 +258,7 @@ impl Network {
             && machine != self.machine
         {
             self.machine = machine;
-            // A core that has ended needs nothing.
+            // Not needed if the core has stopped.
             let _ = self.parts.core.input(Input::Network(Ok(Box::new(self.host())))).await;
         }
         ControlFlow::Continue(())
@@ -275,13 +274,13 @@ impl Network {
 
     async fn give_up(&mut self, why: String) -> ControlFlow<()> {
         warn!("pods here have the container engine's network from now on, not one that all nodes share: {why}");
-        take_away(&self.place.directory, &mut self.firewall).await;
+        tear_down(&self.runtime_dir.directory, &mut self.firewall).await;
         let _ = self.parts.core.input(Input::Network(Err(why))).await;
         ControlFlow::Break(())
     }
 
-    /// Makes all as the last plan says, and answers who waits for a pod's link. `is_look`: what is thought to be there may be gone.
-    async fn make(&mut self, is_look: bool) -> ControlFlow<()> {
+    /// Applies the latest plan and answers pending link requests. `is_check`: also check for drift.
+    async fn make(&mut self, is_check: bool) -> ControlFlow<()> {
         let wanted = self.parts.wanted.borrow_and_update().clone();
         let Some(plan) = wanted.plan else { return ControlFlow::Continue(()) };
         let whole = complete(&plan, &machine::links(), |uid| self.parts.runtime.network_namespace(uid));
@@ -289,12 +288,12 @@ impl Network {
         let linked = linked.map(|failed| -> Vec<(Name, String)> {
             failed.into_iter().map(|(name, error)| (name, error.to_string())).collect()
         });
-        let served = self.serve(&whole, wanted.names, is_look).await;
+        let served = self.serve(&whole, wanted.names, is_check).await;
         let outcome = linked.clone().map(drop).and(served);
         match (self.tries, &outcome) {
-            // Whoever waits may yet get what the machine cannot have.
+            // Keep requests waiting: their pods may still fall back to the engine's network.
             (Some(tries), Err(why)) => {
-                let tries = tries + u32::from(is_look);
+                let tries = tries + u32::from(is_check);
                 self.tries = Some(tries);
                 if tries >= FIRST_TRIES && self.is_empty() {
                     return self.give_up(why.clone()).await;
@@ -303,35 +302,36 @@ impl Network {
             _ => {
                 self.tries = None;
                 for request in std::mem::take(&mut self.waiting) {
-                    let said = linked.clone().and_then(|failed| answer(&request.uid, &plan, &whole, &failed));
-                    // Whoever waited may have given up.
-                    let _ = request.done.send(said);
+                    let link_result = linked.clone().and_then(|failed| answer(&request.uid, &plan, &whole, &failed));
+                    // The requester may have given up.
+                    let _ = request.done.send(link_result);
                 }
             }
         }
-        self.complain(outcome.err().unwrap_or_default());
+        self.warn_once(outcome.err().unwrap_or_default());
         ControlFlow::Continue(())
     }
 
-    /// Makes the packet filter, and sees to the network's process.
-    async fn serve(&mut self, plan: &Plan, names: Option<Arc<Zone>>, is_look: bool) -> Result<(), String> {
+    /// Configures the packet filter and the network process.
+    async fn serve(&mut self, plan: &Plan, names: Option<Arc<Zone>>, is_check: bool) -> Result<(), String> {
         self.firewall.apply(plan).await.map_err(|error| error.to_string())?;
-        // The first look lets pods through the rules of others.
-        let (is_first, is_look) = (self.tries.is_some(), is_look || self.tries.is_some());
-        if is_look && self.firewall.restore_rules().await.map_err(|error| error.to_string())? && !is_first {
+        // The first check lets pod traffic through other programs' rules.
+        let (is_first, is_check) = (self.tries.is_some(), is_check || self.tries.is_some());
+        if is_check && self.firewall.restore_rules().await.map_err(|error| error.to_string())? && !is_first {
             info!("somebody had taken the pod network's rules out of the packet filter; they are there again");
         }
         let mesh = Mesh { secret: self.secret.clone(), port: self.port, peers: plan.peers.clone() };
         let upstream = self.machine.upstream.clone();
-        let told = Told {
+        let process_config = ProcessConfig {
             mesh: Some(mesh),
-            names: names.map(|names| told::names(plan, names, upstream)),
-            api: told::api(plan),
+            names: names.map(|names| process_config::names(plan, names, upstream)),
+            api: process_config::api(plan),
         };
-        if told == self.told && !is_look {
+        if process_config == self.process_config && !is_check {
             return Ok(());
         }
-        let (directory, before, now) = (self.place.directory.clone(), self.told.clone(), told.clone());
+        let (directory, before, now) =
+            (self.runtime_dir.directory.clone(), self.process_config.clone(), process_config.clone());
         let done = spawn_blocking(move || {
             now.write(&before, &directory)?;
             process::ensure(&directory, &[OWN_PROGRAM, PROCESS_COMMAND])
@@ -340,21 +340,21 @@ impl Network {
             self.look_for_port().await;
             return Err(error.to_string());
         }
-        self.told = told;
+        self.process_config = process_config;
         Ok(())
     }
 
-    /// Another program may have taken the port for names since it was found to be free.
+    /// Another program may have taken the DNS port since it was found free.
     async fn look_for_port(&mut self) {
         let port = names::free_port();
         if std::mem::replace(&mut self.names_port, port) != port {
-            // A core that has ended needs nothing.
+            // Not needed if the core has stopped.
             let _ = self.parts.core.input(Input::Network(Ok(Box::new(self.host())))).await;
         }
     }
 
-    /// Says what is wrong once.
-    fn complain(&mut self, why: String) {
+    /// Logs a problem once.
+    fn warn_once(&mut self, why: String) {
         if why != self.complaint && !why.is_empty() {
             warn!("the pod network is not as it should be; it is tried again: {why}");
         }
@@ -362,8 +362,8 @@ impl Network {
     }
 }
 
-/// Takes all away that was made here, as far as that goes.
-async fn take_away(directory: &Path, firewall: &mut Firewall) {
+/// Removes the pod network, best effort.
+async fn tear_down(directory: &Path, firewall: &mut Firewall) {
     let directory = directory.to_owned();
     let ended =
         spawn_blocking(move || process::stop(&directory)).await.map_err(io::Error::other).and_then(|ended| ended);
@@ -377,7 +377,7 @@ async fn take_away(directory: &Path, firewall: &mut Firewall) {
     }
 }
 
-/// The tunnel's key: the node's own as long as it is in this cluster, and no way back from it to the key of the node.
+/// The tunnel key, derived one-way from the node key and stable within a cluster.
 fn secret(keys: &Keypair, cluster: &ClusterId) -> SecretKey {
     let (seed, mut key) = (Zeroizing::new(keys.secret()), Zeroizing::new([0_u8; 32]));
     let purpose = [KEY_PURPOSE, &cluster.0].concat();
@@ -386,7 +386,7 @@ fn secret(keys: &Keypair, cluster: &ClusterId) -> SecretKey {
     SecretKey::from(*key)
 }
 
-/// What the machine has now.
+/// Inspects the host.
 async fn look(runtime: &RuntimeHandle) -> Result<Machine, String> {
     let published = timeout(ENGINE_LIMIT, runtime.published_ports()).await.map_err(|error| error.to_string())??;
     let mut machine = spawn_blocking(Machine::look).await.map_err(|error| error.to_string())?;
@@ -394,8 +394,7 @@ async fn look(runtime: &RuntimeHandle) -> Result<Machine, String> {
     Ok(machine)
 }
 
-/// The plan with what this machine alone knows: where its pods' networks are, and by which interfaces neighbours are reached. Pods that
-/// nothing holds, yet or any more, are left out.
+/// Adds local details to the plan: pods' network namespaces and the interfaces to neighbours. Omits pods without a namespace.
 fn complete(plan: &Plan, links: &BTreeSet<String>, namespace: impl Fn(&str) -> Option<PathBuf>) -> Plan {
     let mut whole = plan.clone();
     whole.pods.retain_mut(|pod| match namespace(&pod.netns.to_string_lossy()) {
@@ -412,7 +411,7 @@ fn complete(plan: &Plan, links: &BTreeSet<String>, namespace: impl Fn(&str) -> O
     whole
 }
 
-/// An IPv6 link-local address means nothing without an interface, and which one it is nobody says: it is tried on all of them.
+/// An IPv6 link-local address needs an interface. The right one is unknown, so all are tried.
 fn by_links(endpoint: Endpoint, links: &BTreeSet<String>) -> Vec<Endpoint> {
     match endpoint.address {
         IpAddr::V6(address) if address.is_unicast_link_local() => {
@@ -422,7 +421,7 @@ fn by_links(endpoint: Endpoint, links: &BTreeSet<String>) -> Vec<Endpoint> {
     }
 }
 
-/// Whether a pod has its link now. `whole` is what was made of the plan, `failed` has those that got none.
+/// Whether a pod has its link. `whole` is the completed plan; `failed` lists the pods whose link failed.
 fn answer(uid: &str, plan: &Plan, whole: &Plan, failed: &[(Name, String)]) -> Result<(), String> {
     let pod = plan.pods.iter().find(|pod| pod.netns == Path::new(uid)).ok_or("the pod is not wanted here any more")?;
     if let Some((_, why)) = failed.iter().find(|(name, _)| *name == pod.name) {
@@ -482,10 +481,11 @@ mod tests {
         assert_eq!(endpoints, [Some("eth0"), Some("eth1"), None]);
 
         let failed = [(Name::new("shop/c").unwrap(), "no veth".to_owned())];
-        let said = ["a", "b", "c", "d"].map(|uid| answer(uid, &plan, &whole, &failed));
-        let words: Vec<&str> = said.iter().map(|said| said.as_ref().err().map_or("", String::as_str)).collect();
+        let link_result = ["a", "b", "c", "d"].map(|uid| answer(uid, &plan, &whole, &failed));
+        let errors: Vec<&str> =
+            link_result.iter().map(|link_result| link_result.as_ref().err().map_or("", String::as_str)).collect();
         let expected = ["", "what holds the pod's network has ended", "no veth", "the pod is not wanted here any more"];
-        assert_eq!(words, expected);
+        assert_eq!(errors, expected);
     }
 
     #[test]

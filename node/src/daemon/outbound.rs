@@ -1,5 +1,5 @@
-//! How many streams this node opens to one peer for its API. A peer serves so many for each node and closes further ones at once,
-//! and too many on a connection end it: logs that clients follow must leave room for commands, and both for the cluster's keys.
+//! Limits API streams per peer. A peer closes streams beyond its per-node limit, and too many end the connection. Log streams must leave
+//! room for commands, and both for key requests.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,20 +15,19 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::api::backend::PeerStream;
 use crate::api::remote_logs;
 
-/// How many streams of a node's API one peer carries at once; further ones are refused. The rest of what the peer serves is kept
-/// for the cluster's keys.
+/// Maximum concurrent API streams to one peer. The rest of the peer's limit is reserved for key requests.
 pub(crate) const STREAMS_TO_PEER: usize = STREAMS_PER_PEER - 32;
 /// How many of them may be logs.
 pub(crate) const LOGS_TO_PEER: usize = STREAMS_TO_PEER / 2;
-/// Of how many peers it is remembered that nothing is open to them.
+/// Maximum number of idle peer entries kept.
 const MAX_IDLE: usize = 64;
 
-/// There is no room for one more stream to a peer.
+/// The peer's stream limit is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("too many streams are open from here to that node; try again, or ask another peer")]
-pub(crate) struct Crowded;
+pub(crate) struct StreamLimitReached;
 
-/// What is open to each peer.
+/// Open streams per peer.
 #[derive(Debug, Default)]
 pub(crate) struct Outbound(Mutex<BTreeMap<NodeId, ToPeer>>);
 
@@ -38,7 +37,7 @@ struct ToPeer {
     logs: Arc<Semaphore>,
 }
 
-/// Room for one stream.
+/// A permit for one stream.
 #[derive(Debug)]
 pub(crate) struct Room {
     _one: OwnedSemaphorePermit,
@@ -46,11 +45,11 @@ pub(crate) struct Room {
 }
 
 impl Outbound {
-    /// Room for a stream to a peer that begins like this.
+    /// Acquires a permit for a stream with this header.
     ///
     /// # Errors
-    /// When there is none.
-    pub(crate) fn room(&self, peer: NodeId, header: &[u8]) -> Result<Room, Crowded> {
+    /// When the limit is reached.
+    pub(crate) fn room(&self, peer: NodeId, header: &[u8]) -> Result<Room, StreamLimitReached> {
         let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if peers.len() > MAX_IDLE {
             peers.retain(|_, to| to.all.available_permits() < STREAMS_TO_PEER);
@@ -60,13 +59,13 @@ impl Outbound {
             logs: Arc::new(Semaphore::new(LOGS_TO_PEER)),
         });
         let log = remote_logs::takes(header).then(|| to.logs.clone().try_acquire_owned());
-        let log = log.transpose().map_err(|_| Crowded)?;
-        let one = to.all.clone().try_acquire_owned().map_err(|_| Crowded)?;
+        let log = log.transpose().map_err(|_| StreamLimitReached)?;
+        let one = to.all.clone().try_acquire_owned().map_err(|_| StreamLimitReached)?;
         Ok(Room { _one: one, _log: log })
     }
 }
 
-/// A stream that holds its room until it is dropped.
+/// A stream that holds its permit until dropped.
 pub(crate) struct Held {
     stream: PeerStream,
     _room: Room,
@@ -115,7 +114,7 @@ mod tests {
         let outbound = Outbound::default();
         let all = |header| std::iter::from_fn(|| outbound.room(peer(1), header).ok()).collect::<Vec<_>>();
         let logs = all(LOG);
-        assert_eq!((logs.len(), outbound.room(peer(1), LOG).err()), (LOGS_TO_PEER, Some(Crowded)));
+        assert_eq!((logs.len(), outbound.room(peer(1), LOG).err()), (LOGS_TO_PEER, Some(StreamLimitReached)));
         let sessions = all(SESSION);
         assert_eq!(sessions.len(), STREAMS_TO_PEER - LOGS_TO_PEER);
         const { assert!(STREAMS_PER_PEER - STREAMS_TO_PEER >= 16) };

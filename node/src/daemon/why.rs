@@ -1,5 +1,4 @@
-//! What `skein why` says of an object: of a pod why it is where it is, of everything what was set concurrently on two sides and who
-//! wrote last. The reasons are the core's.
+//! `skein why`: explains a pod's placement, and any object's concurrent edits and last writer. The core supplies the reasons.
 
 use std::sync::Arc;
 
@@ -30,36 +29,36 @@ pub(super) fn why(node: &mut Node, now: Now, namespace: &str, named: &str) -> Re
     let key = node.projection().get(&object).ok_or_else(|| missing(resource, namespace, name))?.key.clone();
     let key =
         key.ok_or_else(|| format!("the {} \"{name}\" is reported by a node and not stored", resource.singular))?;
-    let mut said = Vec::new();
+    let mut sentences = Vec::new();
     if [&PODS, &resource::PERSISTENT_VOLUME_CLAIMS, &resource::PERSISTENT_VOLUMES].contains(&resource) {
         let view = node.view(now);
-        said.extend(skein_core::controllers::explain(&view, &key));
+        sentences.extend(skein_core::controllers::explain(&view, &key));
     } else if WorkloadKind::of(&key).is_some() {
         let view = node.view(now);
-        said.extend(skein_core::controllers::explain_workload(&view, &key));
+        sentences.extend(skein_core::controllers::explain_workload(&view, &key));
     }
-    said.extend(node.explain_quorum(&key));
-    said.extend(of_network(node, &object));
+    sentences.extend(node.explain_quorum(&key));
+    sentences.extend(of_network(node, &object));
     let stored = |key: &ObjectKey| node.store().object(key).cloned();
     let disputes: Vec<String> = stored(&key).map(|object| disputes(node, &object)).unwrap_or_default();
     if *resource != PODS {
-        said.extend(stored(&key).map(|object| last_write(node, resource, &object)));
+        sentences.extend(stored(&key).map(|object| last_write(node, resource, &object)));
         if disputes.is_empty() {
-            said.push("None of its fields was set apart to different values.".to_owned());
+            sentences.push("None of its fields was set apart to different values.".to_owned());
         }
     }
-    said.extend(disputes);
+    sentences.extend(disputes);
     let owners = key.owner().into_iter().flat_map(|owner| owner.lineage().collect::<Vec<_>>());
     for owner in owners.filter_map(|owner| stored(&owner)) {
         let kind = owner.key().kind().as_str().split('.').next().unwrap_or_default();
         let of = format!("{kind} {}", owner.key().name());
-        said.extend(disputes_of(node, &owner).map(|sentence| format!("Of its {of}: {sentence}")));
+        sentences.extend(disputes_of(node, &owner).map(|sentence| format!("Of its {of}: {sentence}")));
     }
-    Ok(said)
+    Ok(sentences)
 }
 
-/// Whether the node that it is, or is on, has no part of the pod network or a blocked tunnel; of a Service, which ports of this node do not
-/// lead to it, and whether another one has its name on the LAN.
+/// Network problems. For a node or pod: no pod network, or a blocked tunnel. For a Service: unavailable ports on this node, and LAN name
+/// conflicts.
 fn of_network(node: &Node, object: &ApiRef) -> Vec<String> {
     if object.kind.as_str() == SERVICE_KIND {
         let is_its = |service: &(Arc<str>, Arc<str>)| (&service.0, &service.1) == (&object.namespace, &object.name);
@@ -75,7 +74,7 @@ fn of_network(node: &Node, object: &ApiRef) -> Vec<String> {
         let mut members = node.store().members().iter().filter(|member| member.is_active());
         members.find(|member| *member.name == *object.name).map(|member| member.id)
     } else {
-        // Where no node has one it is no pod's trouble.
+        // Not specific to this pod if no node has a pod network.
         node.projection().where_is(object).filter(|_| node.projection().network().is_some()).map(|at| at.node)
     };
     let lacks = at.map(|at| match at == node.me() {
@@ -121,7 +120,7 @@ fn name_of(node: &Node, id: &NodeId) -> String {
     node.store().members().get(id).map_or_else(|| id.short(), |member| member.name.clone())
 }
 
-/// The resource that people call so: by its plural, singular, short name or kind.
+/// Finds a resource by plural, singular, short name or kind.
 fn called(text: &str) -> Option<&'static Resource> {
     let text = text.to_ascii_lowercase();
     let is_called = |resource: &&Resource| {
@@ -152,7 +151,7 @@ mod tests {
     use skein_crdt_state::Kind;
 
     #[test]
-    fn a_node_says_why_it_has_no_part_of_the_pod_network() {
+    fn a_node_without_a_pod_network_reports_why() {
         let (mut node, clock) = founder();
         let object = ApiRef { kind: Kind::new(NODE_KIND), namespace: "".into(), name: "n1".into() };
         assert_eq!(of_network(&node, &object), [] as [&str; 0]);

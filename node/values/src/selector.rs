@@ -6,7 +6,7 @@ use serde_json::Value;
 
 pub mod lenient;
 
-/// The most conditions of one selector.
+/// Maximum conditions of one selector.
 pub const MAX_CONDITIONS: usize = 256;
 
 /// Conditions on labels that must all hold; none selects everything.
@@ -108,7 +108,7 @@ impl Condition {
     }
 }
 
-/// As a query writes it: what Scale and `kubectl get -l` need.
+/// The query string form, used by Scale and `kubectl get -l`.
 impl std::fmt::Display for LabelSelector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         for (i, Condition { key, test }) in self.conditions.iter().enumerate() {
@@ -129,7 +129,7 @@ impl std::fmt::Display for LabelSelector {
     }
 }
 
-/// The first condition and what follows its comma; commas within parentheses do not part.
+/// Splits at the first comma outside parentheses.
 fn split_condition(text: &str) -> Result<(&str, &str), SelectorError> {
     let mut inside = false;
     for (at, c) in text.char_indices() {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_selector_is_refused() {
+    fn an_invalid_selector_is_rejected() {
         for text in ["=a", "a in b", "a in (b", "a b", "app=web,", "a=b=c", "!", "a>b", "a=(b)", ",a"] {
             assert!(LabelSelector::parse(text).is_err(), "{text}");
         }

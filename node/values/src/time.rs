@@ -1,11 +1,10 @@
-//! Times as Kubernetes writes them (RFC 3339 in UTC), and spans as kubectl shows them. No clock is read here: all times
-//! are milliseconds since the Unix epoch that somebody else read.
+//! Kubernetes timestamps (RFC 3339 in UTC) and kubectl durations. No clock is read here: callers pass milliseconds since the Unix epoch.
 
 /// Days from 0000-03-01 to the Unix epoch.
 const EPOCH_DAYS: i64 = 719_468;
 const DAY_MS: u64 = 86_400_000;
 
-/// A time as `2026-01-31T12:00:00Z`; what is below the second is cut.
+/// A time as `2026-01-31T12:00:00Z`, truncated to seconds.
 #[must_use]
 pub fn rfc3339(ms: u64) -> String {
     format!("{}Z", to_second(ms))
@@ -146,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_is_refused() {
+    fn an_invalid_time_is_rejected() {
         for text in ["", "now", "2026-13-01T00:00:00Z", "2026-02-29T00:00:00Z", "2026-01-01", "2026-01-01T00:00:00"] {
             assert_eq!(parse_rfc3339(text), None, "{text}");
         }

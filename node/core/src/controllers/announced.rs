@@ -1,4 +1,4 @@
-//! What was said already: a plan names conditions as they are, and an event is for when one becomes another.
+//! Event deduplication: a plan lists current conditions, and an event is emitted only on a transition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,19 +12,19 @@ use crate::slot;
 use crate::status::Event;
 use crate::view::View;
 
-/// The most pods of which one plan says again that they cannot be placed; their conditions say it of all.
-const MAX_NEWS: usize = 50;
+/// Maximum scheduling failure events per plan. Every unschedulable pod still gets its condition.
+const MAX_EVENTS: usize = 50;
 
-/// What was said already. A node that starts to lead has said nothing, and says once again what is wrong.
+/// The conditions already reported. A new leader starts empty and reports each problem once more.
 #[derive(Debug, Default)]
-pub(super) struct Announced {
+pub(super) struct ReportedConditions {
     nodes: BTreeMap<NodeId, bool>,
     unschedulable: BTreeMap<ObjectKey, String>,
     complaints: BTreeMap<ObjectKey, String>,
 }
 
-impl Announced {
-    /// Says that nodes became ready or not.
+impl ReportedConditions {
+    /// Emits events for changes in node readiness.
     pub(super) fn nodes(&mut self, builder: &mut PlanBuilder<'_>) {
         let view = builder.view;
         for node in view.nodes.values() {
@@ -40,8 +40,8 @@ impl Announced {
         self.nodes.retain(|id, _| view.nodes.contains_key(id));
     }
 
-    /// Says what is wrong with an object, once. An empty message: nothing any more.
-    pub(super) fn complain(
+    /// Emits a warning about an object once. An empty message clears it.
+    pub(super) fn warn_once(
         &mut self,
         builder: &mut PlanBuilder<'_>,
         about: &ObjectKey,
@@ -51,13 +51,13 @@ impl Announced {
     ) {
         if message.is_empty() {
             self.complaints.remove(about);
-        } else if self.complaints.get(about).is_none_or(|said| said != message) {
+        } else if self.complaints.get(about).is_none_or(|previous| previous != message) {
             self.complaints.insert(about.clone(), message.to_owned());
             builder.event(about, true, reason, message.to_owned(), source);
         }
     }
 
-    /// Says which pods cannot be placed, as the steps of a plan name them.
+    /// Emits events for the plan's unschedulable pods.
     pub(super) fn unschedulable(&mut self, view: &View, plan: &mut Plan) {
         if plan.is_cut {
             self.repeat(plan);
@@ -66,20 +66,20 @@ impl Announced {
         let mut news = Vec::new();
         for step in &plan.items {
             let Step::Unschedulable { slot, message } = step else { continue };
-            if self.unschedulable.get(slot).is_none_or(|said| said != message) {
+            if self.unschedulable.get(slot).is_none_or(|previous| previous != message) {
                 news.push((slot.clone(), message.clone()));
             }
             now.insert(slot.clone(), message.clone());
         }
         self.unschedulable = now;
-        let events = news.iter().take(MAX_NEWS).map(|(slot, message)| {
+        let events = news.iter().take(MAX_EVENTS).map(|(slot, message)| {
             let value = view.slot(slot).and_then(|slot| slot.value);
             Step::Event(failed_scheduling(view, slot, value, message))
         });
         plan.items.extend(events);
     }
 
-    /// A plan that was cut off has not tried all: what was said of the others stands, as far as one report may be long.
+    /// Repeats the previous messages for pods that a truncated plan did not try, up to the report size limit.
     fn repeat(&self, plan: &mut Plan) {
         let mut tried: BTreeSet<&ObjectKey> = BTreeSet::new();
         let mut bytes = 0;
@@ -93,26 +93,26 @@ impl Announced {
                 Step::Create { .. } | Step::Event(_) => {}
             }
         }
-        let said = self.unschedulable.iter().filter(|(slot, _)| !tried.contains(slot));
-        let fitting = said.take_while(|(slot, message)| {
+        let previous = self.unschedulable.iter().filter(|(slot, _)| !tried.contains(slot));
+        let fitting = previous.take_while(|(slot, message)| {
             bytes += unschedulable_bytes(slot, message);
             bytes <= MAX_UNSCHEDULABLE_BYTES
         });
         let again: Vec<Step> = fitting
             .map(|(slot, message)| Step::Unschedulable { slot: slot.clone(), message: message.clone() })
             .collect();
-        // Before the events: of these some may be left out when a plan is carried out.
+        // Insert before the events, some of which may be dropped when the plan is applied.
         let events = plan.items.iter().position(|step| matches!(step, Step::Event(_))).unwrap_or(plan.items.len());
         plan.items.splice(events..events, again);
     }
 
-    /// Lets go of what is about objects that are gone.
+    /// Drops entries of deleted objects.
     pub(super) fn sweep(&mut self, view: &View) {
         self.complaints.retain(|key, _| view.workload(key).is_some());
     }
 }
 
-/// How long a message about a pod that cannot be placed is in a report, in bytes.
+/// The size of an unschedulable message in a report, in bytes.
 pub(super) fn unschedulable_bytes(slot: &ObjectKey, message: &str) -> usize {
     slot.to_string().len() + message.len() + 16
 }

@@ -1,8 +1,8 @@
-//! When the pod of a slot that was deleted may stop.
+//! Decides when the pod of a deleted slot may stop.
 //!
-//! A leader deletes a slot only when enough other pods serve. But two sides of a partition may each have deleted what the
-//! other counted on: a rollout here and a rollback there merge to no slot at all. So a node asks once more, when it learns
-//! of a deletion, whether anything of the workload serves; if not, its pod runs on until something does.
+//! A leader deletes a slot only when enough other pods are ready. But each side of a partition may delete the slots that the other relied
+//! on: a rollout and a rollback can merge to no slot at all. So a node rechecks on each deletion, and keeps its pod running until another
+//! pod of the workload is ready.
 
 use std::time::Duration;
 
@@ -12,20 +12,19 @@ use skein_gossip::NodeId;
 use super::kind::{LINKS, WorkloadKind};
 use crate::slot::{self, Claims, SLOT_KIND};
 
-/// How long a pod runs on at most when nothing else of its workload serves: what it holds, such as a port of the host, may
-/// be what the others wait for.
+/// How long a pod keeps running while no other pod of its workload is ready. Bounded because the others may need its resources, such as a
+/// host port.
 pub const HANDOVER_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Whether the pod of a slot that is over may stop now. `serves` says whether the pod with this uid on this node is ready,
-/// as far as is known here.
+/// Whether the pod of a deleted slot may stop. `serves` tests whether the pod with a given uid and node is known to be ready.
 #[must_use]
 pub fn may_stop(store: &Store, claims: &Claims, slot: &ObjectKey, serves: impl Fn(&NodeId, &str) -> bool) -> bool {
     let Some(kind) = WorkloadKind::owning(slot) else { return true };
-    // It outlives what it owns, such as the ReplicaSets of a Deployment.
+    // The workload outlives its children, such as a Deployment's ReplicaSets.
     let Some(workload) = slot.outermost(LINKS).filter(|key| store.is_live(key)) else { return true };
     let Some(object) = store.object(&workload) else { return true };
     let spec = (kind.read)(object);
-    // One that goes after its pods needs none of them.
+    // A terminating workload needs no pods.
     if spec.is_terminating() || !spec.must_serve() {
         return true;
     }

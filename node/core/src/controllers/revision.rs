@@ -1,13 +1,13 @@
-//! Templates of workloads that keep each in a ControllerRevision, with the slots whose pods are made from it.
+//! ControllerRevisions: each stores one template of a workload and owns the slots created from it.
 
 use skein_crdt_state::{Edit, ObjectKey, Scalar, path};
 
 use super::Step;
-use super::announced::Announced;
+use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
 use super::history::{self, History, annotation};
 use crate::model::needs::PodNeeds;
-use crate::model::templated::Templated;
+use crate::model::templated::RevisionedSpec;
 use crate::model::workload::{CHANGE_CAUSE_ANNOTATION, REVISION_ANNOTATION};
 use crate::view::{PodSetView, WorkloadView};
 
@@ -16,24 +16,23 @@ use crate::view::{PodSetView, WorkloadView};
 pub(super) struct Revision<'v> {
     /// Its ControllerRevision, which may be made in this plan.
     pub(super) key: &'v ObjectKey,
-    /// What its pods ask of a node.
+    /// Its pods' scheduling requirements.
     pub(super) needs: &'v PodNeeds,
 }
 
 impl<'v> Revision<'v> {
-    /// That of slots which are there.
+    /// The revision of an existing pod set.
     pub(super) fn of(set: &'v PodSetView) -> Self {
         Revision { key: &set.key, needs: &set.spec.template.needs }
     }
 }
 
-/// The template in force. Keeps the past ones, and says so if the newest makes no sense; then the one before stays in force, and
-/// `None` means that there is none.
+/// The current revision; also maintains the history. If the newest template is invalid, warns and returns the previous revision, if any.
 pub(super) fn in_force<'v>(
     builder: &mut PlanBuilder<'v>,
-    announced: &mut Announced,
+    announced: &mut ReportedConditions,
     workload: &'v WorkloadView,
-    spec: &'v Templated,
+    spec: &'v RevisionedSpec,
 ) -> Option<Revision<'v>> {
     let valid = spec.selector.matches(&spec.template.labels);
     let complaint = if valid {
@@ -41,7 +40,7 @@ pub(super) fn in_force<'v>(
     } else {
         "the selector does not match the template's labels: the last valid template stays in force"
     };
-    announced.complain(builder, &workload.key, "InvalidTemplate", complaint, workload.kind.controller);
+    announced.warn_once(builder, &workload.key, "InvalidTemplate", complaint, workload.kind.controller);
     let current = workload.sets.iter().find(|set| set.key == workload.current);
     if current.is_none() && valid {
         create(builder, workload, spec);
@@ -55,14 +54,14 @@ pub(super) fn in_force<'v>(
     }
 }
 
-/// The newest template that is not the one in force, of those whose slots are there; else the newest of all.
+/// The newest non-current revision that has slots, else the newest of all.
 pub(super) fn before(workload: &WorkloadView) -> Option<&PodSetView> {
     let others = workload.sets.iter().filter(|set| set.key != workload.current);
     others.max_by_key(|set| (!set.slots.is_empty(), set.spec.revision, set.spec.born, &set.key))
 }
 
 /// Makes the ControllerRevision of a workload's template. Its slots come in the same plan.
-fn create(builder: &mut PlanBuilder<'_>, workload: &WorkloadView, spec: &Templated) {
+fn create(builder: &mut PlanBuilder<'_>, workload: &WorkloadView, spec: &RevisionedSpec) {
     let text = |path: String, text: &str| Edit::set(&path, Scalar::str(text));
     let label = |name: &str| {
         let mut path = "metadata.labels".to_owned();

@@ -1,5 +1,5 @@
-//! Where pods can run by the volumes that they claim: a volume is a folder of one machine, that on which the first pod that uses it is
-//! placed, or a directory of a server. Which claim gets which PersistentVolume lives in `binding`.
+//! Volume constraints on scheduling. A volume is a directory on the node of its first pod, or on a server. See `binding` for how claims get
+//! PersistentVolumes.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,44 +18,44 @@ use crate::view::{NodeView, SlotView, View, VolumeClaimView, WorkloadView, takes
 
 mod binding;
 
-/// The most writes for each claim of a pod that is placed: the two notes of a binding, and the node.
+/// Maximum writes per claim of a scheduled pod: two binding notes and the node.
 pub(super) const WRITES_PER_CLAIM: usize = 3;
 
-/// Where a pod can run by its claims, and whether its quotas let it.
+/// Where a pod's claims and quotas allow it to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Home {
+pub(super) enum VolumeConstraint {
     /// Anywhere: it has none, or they have no data yet.
     Anywhere,
-    /// On the node that has its data alone.
+    /// Only on the node that has its data.
     On(NodeId),
     /// On these nodes, which can reach its PersistentVolumes.
     Among(BTreeSet<NodeId>),
-    /// Nowhere for now; why, in words for a person.
+    /// Nowhere for now, with a human-readable reason.
     Nowhere(String),
 }
 
-impl Home {
+impl VolumeConstraint {
     /// The one node to try for a pod, if its volumes limit the choice.
     pub(super) fn node_for(&self, room: &mut Room<'_>, ask: &Ask<'_>) -> Option<NodeId> {
         match self {
-            Home::On(node) => Some(*node),
-            Home::Among(nodes) => room.best_among(nodes, ask),
-            Home::Anywhere | Home::Nowhere(_) => None,
+            VolumeConstraint::On(node) => Some(*node),
+            VolumeConstraint::Among(nodes) => room.best_among(nodes, ask),
+            VolumeConstraint::Anywhere | VolumeConstraint::Nowhere(_) => None,
         }
     }
 
-    /// Why a pod has no node; `None`: its volumes have no part in that.
+    /// Why a pod is unschedulable; `None` if volumes are not the cause.
     pub(super) fn why_not(&self, room: &Room<'_>, needs: &PodNeeds, index: u32) -> Option<String> {
         match self {
-            Home::Anywhere => None,
-            Home::On(node) => Some(room.explain_on(*node, needs, index)),
-            Home::Among(nodes) => Some(room.explain_with_data(needs, index, nodes)),
-            Home::Nowhere(why) => Some(why.clone()),
+            VolumeConstraint::Anywhere => None,
+            VolumeConstraint::On(node) => Some(room.explain_on(*node, needs, index)),
+            VolumeConstraint::Among(nodes) => Some(room.explain_with_data(needs, index, nodes)),
+            VolumeConstraint::Nowhere(why) => Some(why.clone()),
         }
     }
 }
 
-/// Which nodes have the data of claims, with what a plan adds to that.
+/// The locations of claims' data, including this plan's bindings.
 #[derive(Debug)]
 pub(super) struct Volumes<'v> {
     view: &'v View,
@@ -66,22 +66,22 @@ pub(super) struct Volumes<'v> {
     taken: BTreeSet<&'v ObjectKey>,
     /// The claims of the pods that this plan places.
     used: BTreeSet<NameKey>,
-    /// The slots and ownerless pods that use each claim; found once a claim is for one pod.
+    /// The slots and ownerless pods that use each claim; computed lazily for single-pod claims.
     users: OnceCell<BTreeMap<NameKey, Vec<&'v ObjectKey>>>,
 }
 
 /// Where the pod in a slot of a workload can run. `workload`: of a pod that nothing owns the pod itself.
-pub(super) fn home(view: &View, workload: &ObjectKey, slot: &ObjectKey, needs: &PodNeeds) -> Home {
+pub(super) fn home(view: &View, workload: &ObjectKey, slot: &ObjectKey, needs: &PodNeeds) -> VolumeConstraint {
     let volumes = Volumes::new(view);
     let refusal = if is_charged(view, Some(slot)) { Quotas::new(view).refusal(workload, needs) } else { None };
     refusal.map_or_else(
         || volumes.home(workload, &volumes.claimed(workload, slot.name(), needs), Some(slot)),
-        Home::Nowhere,
+        VolumeConstraint::Nowhere,
     )
 }
 
-/// Whether a pod for a slot must fit the quotas. One that takes the place of a pod which still counts need not: a lost node's pods are
-/// replaced in a full namespace too.
+/// Whether a slot's new pod must fit the quotas. Replacing a pod that still counts is exempt, so lost pods are replaced even in a full
+/// namespace.
 pub(super) fn is_charged(view: &View, slot: Option<&ObjectKey>) -> bool {
     !view.policies.quotas.is_empty()
         && slot.and_then(|slot| view.slot(slot)).is_none_or(|slot| slot.pod.is_none() || slot.has_ended())
@@ -99,7 +99,7 @@ impl<'v> Volumes<'v> {
         }
     }
 
-    /// The names of what the pod in a place of a workload claims.
+    /// The claims of the pod in a workload's slot.
     pub(super) fn claimed(&self, workload: &ObjectKey, place: &str, needs: &PodNeeds) -> Vec<NameKey> {
         // Without quotas no pod of a StatefulSet comes before its claims.
         if needs.volume_claims.is_empty() && self.view.volume_claims.is_empty() && self.view.policies.quotas.is_empty()
@@ -113,11 +113,12 @@ impl<'v> Volumes<'v> {
         needs.volume_claims.iter().chain(own).map(|name| namespace.name_of_child(&kind, name)).collect()
     }
 
-    /// Where a pod can run that claims these. `slot`: what it fills, if that is there yet.
-    pub(super) fn home(&self, workload: &ObjectKey, claimed: &[NameKey], slot: Option<&ObjectKey>) -> Home {
+    /// Where a pod with these claims can run. `slot`: its slot, if that exists yet.
+    pub(super) fn home(&self, workload: &ObjectKey, claimed: &[NameKey], slot: Option<&ObjectKey>) -> VolumeConstraint {
         let (mut nodes, mut choices) = (BTreeSet::new(), Vec::new());
         for name in claimed {
-            let nowhere = |why: &str| Home::Nowhere(format!("persistentvolumeclaim \"{}\" {why}", name.name()));
+            let nowhere =
+                |why: &str| VolumeConstraint::Nowhere(format!("persistentvolumeclaim \"{}\" {why}", name.name()));
             let Some(known) = self.view.volume_claims.get(name) else {
                 return nowhere(&self.why_missing(workload, name));
             };
@@ -137,20 +138,22 @@ impl<'v> Volumes<'v> {
         }
         if nodes.len() > 1 {
             let names: Vec<String> = nodes.iter().map(|node| self.view.node_name(node)).collect();
-            return Home::Nowhere(format!("its volumes are on different nodes: {}", names.join(", ")));
+            return VolumeConstraint::Nowhere(format!("its volumes are on different nodes: {}", names.join(", ")));
         }
         let only = nodes.first().copied();
         if choices.is_empty() {
-            return only.map_or(Home::Anywhere, Home::On);
+            return only.map_or(VolumeConstraint::Anywhere, VolumeConstraint::On);
         }
         let will_do =
             |node: &&NodeView| only.is_none_or(|only| only == node.id) && self.has_one_of_each(node, &choices);
         let among: BTreeSet<NodeId> = self.view.nodes.values().filter(will_do).map(|node| node.id).collect();
         match only {
-            _ if among.is_empty() => Home::Nowhere("no node matches the node affinity of its volumes".to_owned()),
-            Some(node) => Home::On(node),
-            None if among.len() == self.view.nodes.len() => Home::Anywhere,
-            None => Home::Among(among),
+            _ if among.is_empty() => {
+                VolumeConstraint::Nowhere("no node matches the node affinity of its volumes".to_owned())
+            }
+            Some(node) => VolumeConstraint::On(node),
+            None if among.len() == self.view.nodes.len() => VolumeConstraint::Anywhere,
+            None => VolumeConstraint::Among(among),
         }
     }
 
@@ -176,7 +179,7 @@ impl<'v> Volumes<'v> {
             && self.node_of(&volume.key, volume.node).is_none_or(|home| home == node.id)
     }
 
-    /// What was on a node that left is gone with it.
+    /// Data on a node that left is lost.
     fn node_of(&self, key: &ObjectKey, noted: Option<NodeId>) -> Option<NodeId> {
         self.bound.get(key).copied().or(noted).filter(|node| !self.view.left.contains(node))
     }
@@ -214,7 +217,7 @@ impl<'v> Volumes<'v> {
         found
     }
 
-    /// A pod that claims these was placed: what has no data yet has it there from now on.
+    /// Binds a scheduled pod's unbound claims to its node.
     pub(super) fn bind(&mut self, claimed: &[NameKey], node: NodeId) -> Vec<Step> {
         let (view, mut steps) = (self.view, Vec::new());
         self.used.extend(claimed.iter().cloned());

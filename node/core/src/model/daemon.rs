@@ -1,4 +1,4 @@
-//! DaemonSets as their controller and the nodes read them.
+//! Parsed DaemonSets, for the controller and the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +9,14 @@ use super::needs::PodNeeds;
 use super::partition::PartitionPolicy;
 use super::spec::WorkloadSpec;
 use super::taint::{Effect, Taint};
-use super::templated::{Templated, bound};
+use super::templated::{RevisionedSpec, bound};
 use super::workload::IntOrPercent;
 
 /// A DaemonSet.
 #[derive(Debug, Clone, PartialEq)]
 pub struct DaemonSetSpec {
-    /// What it shares with others.
-    pub common: Templated,
+    /// The fields shared with StatefulSets.
+    pub common: RevisionedSpec,
     /// On how many nodes its pod may be missing during an update.
     pub max_unavailable: IntOrPercent,
     /// On how many nodes there may be a new pod beside the old one meanwhile.
@@ -28,14 +28,14 @@ impl DaemonSetSpec {
     #[must_use]
     pub fn of(state: &ObjectState) -> Self {
         DaemonSetSpec {
-            // Its pods go nowhere else, so there is nothing to hold back.
-            common: Templated::of(state, PartitionPolicy::Alive),
+            // Its pods never move, so there is nothing to hold back.
+            common: RevisionedSpec::of(state, PartitionPolicy::Alive),
             max_unavailable: bound(state, "maxUnavailable").unwrap_or(IntOrPercent::Int(1)),
             max_surge: bound(state, "maxSurge").unwrap_or(IntOrPercent::Int(0)),
         }
     }
 
-    /// How many pods may be missing, and how many too many, on so many nodes. Not both are zero unless there are no nodes.
+    /// `maxUnavailable` and `maxSurge` for this many nodes. Both are zero only if there are no nodes.
     #[must_use]
     pub fn bounds(&self, nodes: u32) -> (u32, u32) {
         let (missing, surge) = (self.max_unavailable.rounded_up(nodes), self.max_surge.rounded_up(nodes));
@@ -65,8 +65,7 @@ impl WorkloadSpec for DaemonSetSpec {
     }
 }
 
-/// Whether a node runs a pod of its own that asks for `needs`; cordoned or not. `is_there`: it does already, so that only what moves pods
-/// away counts.
+/// Whether a node, cordoned or not, should run a daemon pod with `needs`. `is_there`: it already does, so only causes of eviction count.
 #[must_use]
 pub fn runs_on<'a>(
     needs: &PodNeeds,
@@ -78,7 +77,7 @@ pub fn runs_on<'a>(
     let fits = (needs.node_name.is_empty() || needs.node_name == name)
         && needs.node_selector.iter().all(|(key, value)| labels.get(key) == Some(value))
         && needs.node_affinity.admits(name, labels);
-    let repels = |taint: &Taint| {
+    let is_untolerated = |taint: &Taint| {
         let counts = match taint.effect {
             Effect::NoExecute => true,
             Effect::NoSchedule => !is_there,
@@ -86,7 +85,7 @@ pub fn runs_on<'a>(
         };
         counts && !needs.tolerations.iter().any(|one| one.covers(&taint.key, &taint.value, taint.effect))
     };
-    fits && !taints.into_iter().any(repels)
+    fits && !taints.into_iter().any(is_untolerated)
 }
 
 #[cfg(test)]

@@ -1,17 +1,17 @@
-//! Schedules of CronJobs as Kubernetes reads them: five fields, a word that stands for five, or a fixed distance.
+//! CronJob schedules as in Kubernetes: five fields, a macro, or a fixed interval.
 //!
-//! Of `*/2` as the day of the month together with a weekday cron makes the days that are both, Kubernetes those that are either. So the
-//! fields are read here, and only the time zones are a library's.
+//! Given `*/2` as the day of the month and a weekday, cron requires both to match and Kubernetes either. So fields are parsed here, and
+//! only time zones come from a library.
 
 use jiff::civil::DateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{SignedDuration, Timestamp};
 
 const MINUTE_MS: u64 = 60_000;
-/// How far a time is looked for: from one February 29 to the next it is eight years at most.
+/// The search horizon: leap days are at most eight years apart.
 const FARTHEST_MS: u64 = 9 * 366 * 24 * 60 * MINUTE_MS;
-/// What the words stand for.
-const WORDS: [(&str, &str); 7] = [
+/// The macros and their expansions.
+const MACROS: [(&str, &str); 7] = [
     ("@yearly", "0 0 1 1 *"),
     ("@annually", "0 0 1 1 *"),
     ("@monthly", "0 0 1 * *"),
@@ -23,20 +23,20 @@ const WORDS: [(&str, &str); 7] = [
 const MONTHS: &[&str] = &["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const WEEKDAYS: &[&str] = &["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
-/// When something is to be done.
+/// A parsed schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Schedule {
     times: Times,
     zone: TimeZone,
 }
 
-/// Why a schedule says nothing.
+/// Why a schedule is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScheduleError {
-    /// It is none.
+    /// A syntax error.
     #[error("the schedule {0:?} is neither five fields nor a word such as @daily")]
     NoSchedule(String),
-    /// Nobody knows its time zone.
+    /// An unknown time zone.
     #[error("there is no time zone {0:?}; one is called as in Europe/Zurich")]
     NoZone(String),
 }
@@ -47,7 +47,7 @@ enum Times {
     Every { first_ms: u64, step_ms: u64 },
 }
 
-/// A bit for each value that fits.
+/// Bit sets of matching values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Fields {
     minutes: u64,
@@ -55,13 +55,13 @@ struct Fields {
     days: u64,
     months: u64,
     weekdays: u64,
-    /// Whether a day must fit both as one of the month and as one of the week; else one of them is enough.
+    /// Whether both the day of the month and the weekday must match, rather than either.
     must_fit_both: bool,
 }
 
-/// What of a moment does not fit, the greatest first.
+/// The largest unit of a time that does not match.
 #[derive(Debug, Clone, Copy)]
-enum Misfit {
+enum Mismatch {
     Month,
     Day,
     Hour,
@@ -69,11 +69,10 @@ enum Misfit {
 }
 
 impl Schedule {
-    /// Reads a schedule. Without a zone its times are those of UTC: the machines of a cluster need not stand in one. A fixed distance
-    /// counts from `born_ms`.
+    /// Parses a schedule. The default zone is UTC, since nodes may be in different zones. A fixed interval counts from `born_ms`.
     ///
     /// # Errors
-    /// When it makes no sense.
+    /// When it is invalid.
     pub fn read(text: &str, zone: Option<&str>, born_ms: u64) -> Result<Self, ScheduleError> {
         let zone = match zone.filter(|zone| !zone.is_empty()) {
             None => TimeZone::UTC,
@@ -83,7 +82,7 @@ impl Schedule {
         Ok(Schedule { times, zone })
     }
 
-    /// The latest of its times that is later than one moment and not later than another, in milliseconds since the Unix epoch.
+    /// The latest scheduled time in `(after_ms, until_ms]`, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn latest(&self, after_ms: u64, until_ms: u64) -> Option<u64> {
         let fields = match &self.times {
@@ -97,13 +96,13 @@ impl Schedule {
         let mut at = until_ms - until_ms % MINUTE_MS;
         while at > after_ms {
             let local = self.local(at);
-            let begins = match fields.misfit(local) {
+            let begins = match fields.mismatch(local) {
                 None => return Some(at),
-                Some(Misfit::Month) => self.midnight(local.first_of_month()).unwrap_or(0),
-                Some(Misfit::Day) => self.midnight(local).unwrap_or(0),
-                // Clocks are changed at quarters of an hour, so none is passed over.
-                Some(Misfit::Hour) => at.saturating_sub(minute(local) % 15 * MINUTE_MS),
-                Some(Misfit::Minute) => at,
+                Some(Mismatch::Month) => self.midnight(local.first_of_month()).unwrap_or(0),
+                Some(Mismatch::Day) => self.midnight(local).unwrap_or(0),
+                // Zone transitions fall on quarter hours, so none is skipped.
+                Some(Mismatch::Hour) => at.saturating_sub(minute(local) % 15 * MINUTE_MS),
+                Some(Mismatch::Minute) => at,
             };
             at = begins.min(at).saturating_sub(MINUTE_MS);
         }
@@ -125,25 +124,25 @@ impl Schedule {
         while at < until_ms {
             let local = self.local(at);
             let day_after = |day: DateTime| day.tomorrow().ok().and_then(|day| self.midnight(day)).unwrap_or(u64::MAX);
-            let ends = match fields.misfit(local) {
+            let ends = match fields.mismatch(local) {
                 None => return Some(at),
-                Some(Misfit::Month) => day_after(local.last_of_month()),
-                Some(Misfit::Day) => day_after(local),
-                Some(Misfit::Hour) => at.saturating_add((60 - minute(local)) * MINUTE_MS),
-                Some(Misfit::Minute) => at,
+                Some(Mismatch::Month) => day_after(local.last_of_month()),
+                Some(Mismatch::Day) => day_after(local),
+                Some(Mismatch::Hour) => at.saturating_add((60 - minute(local)) * MINUTE_MS),
+                Some(Mismatch::Minute) => at,
             };
             at = ends.max(at.saturating_add(MINUTE_MS));
         }
         None
     }
 
-    /// What clocks in its zone show.
+    /// The local time in its zone.
     fn local(&self, at_ms: u64) -> DateTime {
         let at = i64::try_from(at_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
         self.zone.to_datetime(at.unwrap_or(Timestamp::MAX))
     }
 
-    /// When a day begins. `None`: beyond all calendars.
+    /// The start of a day; `None` if out of range.
     fn midnight(&self, day: DateTime) -> Option<u64> {
         let begins = self.zone.to_timestamp(day.date().at(0, 0, 0, 0)).ok()?;
         u64::try_from(begins.as_millisecond()).ok()
@@ -159,11 +158,11 @@ impl Times {
         if let Some(distance) = text.strip_prefix("@every ") {
             let distance: SignedDuration = distance.trim().parse().ok()?;
             let distance_ms = u64::try_from(distance.as_millis()).ok()?;
-            // Jobs are called by the minute, so there is one a minute at most.
+            // Jobs are named by minute, so at most one runs per minute.
             let step_ms = distance_ms.div_ceil(MINUTE_MS).checked_mul(MINUTE_MS)?.max(MINUTE_MS);
             return Some(Times::Every { first_ms: born_ms - born_ms % MINUTE_MS, step_ms });
         }
-        let text = WORDS.iter().find(|(word, _)| *word == text).map_or(text, |(_, fields)| *fields);
+        let text = MACROS.iter().find(|(word, _)| *word == text).map_or(text, |(_, fields)| *fields);
         let fields: Vec<&str> = text.split_whitespace().collect();
         let [minutes, hours, days, months, weekdays] = fields[..] else { return None };
         let (days, any_day) = read_field(days, 1, 31, &[])?;
@@ -180,19 +179,19 @@ impl Times {
 }
 
 impl Fields {
-    fn misfit(&self, at: DateTime) -> Option<Misfit> {
+    fn mismatch(&self, at: DateTime) -> Option<Mismatch> {
         let fits = |bits: u64, value: i8| bits & (1_u64 << value.unsigned_abs()) != 0;
         let day = fits(self.days, at.day());
         let weekday = fits(self.weekdays, at.weekday().to_sunday_zero_offset());
         let fits_day = if self.must_fit_both { day && weekday } else { day || weekday };
         if !fits(self.months, at.month()) {
-            Some(Misfit::Month)
+            Some(Mismatch::Month)
         } else if !fits_day {
-            Some(Misfit::Day)
+            Some(Mismatch::Day)
         } else if !fits(self.hours, at.hour()) {
-            Some(Misfit::Hour)
+            Some(Mismatch::Hour)
         } else if !fits(self.minutes, at.minute()) {
-            Some(Misfit::Minute)
+            Some(Mismatch::Minute)
         } else {
             None
         }

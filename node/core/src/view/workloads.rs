@@ -1,5 +1,4 @@
-//! The workloads of a snapshot, and pods that nothing owns, each with its slots and pods. A workload is looked at as a whole when
-//! something of it became different.
+//! The workloads and ownerless pods of a snapshot. A workload is rebuilt as a whole when any part of it changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,7 +6,7 @@ use std::sync::Arc;
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
 use skein_gossip::{NodeId, Now};
 
-use super::cache::{Kept, Memories, ObjectMemory, Parsed, PodMemory};
+use super::cache::{CachedObject, CachedObjects, CachedPod, CachedViews, Parsed};
 use super::changes::Changes;
 use super::failures::Failures;
 use super::{PodSetView, PodView, SlotView, SoloView, ViewCache, WorkloadView};
@@ -24,7 +23,7 @@ use crate::view::takes_room;
 
 /// A workload in a snapshot, or a pod that nothing owns.
 pub(super) trait Workload {
-    /// Its pods that were placed, each with what it asks of its node.
+    /// Its scheduled pods with their requirements.
     fn pods(&self) -> impl Iterator<Item = (&PodView, &PodNeeds)>;
 }
 
@@ -43,7 +42,7 @@ impl Workload for SoloView {
     }
 }
 
-/// The workloads that have to be looked at again.
+/// The workloads to refresh.
 pub(super) fn to_refresh(
     store: &Store,
     cache: &ViewCache,
@@ -55,7 +54,7 @@ pub(super) fn to_refresh(
         let kinds: Vec<Kind> = names.map(Kind::new).collect();
         let there = kinds.iter().flat_map(|kind| store.live(kind)).map(|object| object.key());
         let known = cache.workloads.keys().chain(cache.pods.keys());
-        // A ReplicaSet that a Deployment owns has more links.
+        // The key of a Deployment's ReplicaSet has more segments.
         return there.chain(known).filter(|key| key.segments().len() == LINKS).cloned().collect();
     }
     let of_objects = changes.objects.iter().chain(claimed).filter_map(|key| key.outermost(LINKS));
@@ -63,7 +62,7 @@ pub(super) fn to_refresh(
     of_objects.chain(of_pods).collect()
 }
 
-/// Looks at a workload again.
+/// Refreshes a workload.
 pub(super) fn refresh(store: &Store, now: Now, cache: &mut ViewCache, root: &ObjectKey) {
     if let Some(kind) = WorkloadKind::of(root) {
         one(store, now, cache, root, |cache| &mut cache.workloads, |look, object| look.workload(kind, object));
@@ -77,25 +76,25 @@ fn one<T: Workload>(
     now: Now,
     cache: &mut ViewCache,
     root: &ObjectKey,
-    kept: fn(&mut ViewCache) -> &mut Kept<T>,
-    look: impl FnOnce(&mut Look<'_>, &ObjectState) -> Option<T>,
+    kept: fn(&mut ViewCache) -> &mut CachedViews<T>,
+    look: impl FnOnce(&mut WorkloadRefresh<'_>, &ObjectState) -> Option<T>,
 ) {
     let (old, before) = kept(cache).take(root).unzip();
     let (claims, failures) = (&cache.claims, &mut cache.failures);
-    let mut looking = Look {
+    let mut looking = WorkloadRefresh {
         store,
         now,
         claims,
         failures,
         before: before.unwrap_or_default(),
-        after: Memories::new(),
+        after: CachedObjects::new(),
         pods_gone: Vec::new(),
         pods_seen: Vec::new(),
     };
     let object = store.object(root).filter(|_| store.is_live(root));
     let view = object.and_then(|object| look(&mut looking, object)).map(Arc::new);
-    let Look { before, after, mut pods_gone, pods_seen, .. } = looking;
-    // What was not looked at again is gone; with the workload itself all is.
+    let WorkloadRefresh { before, after, mut pods_gone, pods_seen, .. } = looking;
+    // Unvisited objects are gone; if the workload is gone, all are.
     let gone = before.values().chain(after.values().filter(|_| view.is_none()));
     pods_gone.extend(gone.filter_map(|memory| Some(memory.pod.as_ref()?.section.clone())));
     cache.sections.extend(pods_seen.into_iter().map(|section| (section, root.clone())));
@@ -106,7 +105,7 @@ fn one<T: Workload>(
     }
 }
 
-/// Counts what pods take of their nodes: no more as they were, but as they are.
+/// Updates node usage: subtracts the old pods and adds the new.
 fn account<T: Workload>(cache: &mut ViewCache, old: Option<&T>, new: Option<&T>) {
     for (pod, needs) in old.into_iter().flat_map(Workload::pods).filter(|(pod, _)| takes_room(pod)) {
         let Some(used) = cache.used.get_mut(&pod.node) else { continue };
@@ -120,7 +119,7 @@ fn account<T: Workload>(cache: &mut ViewCache, old: Option<&T>, new: Option<&T>)
     }
 }
 
-/// What a workload wants whose slots are its own, with the labels that its kind gives to pods.
+/// The pod set spec of a workload that owns its slots, with its kind's pod labels.
 fn own_set(store: &Store, workload: &ObjectState) -> PodSetSpec {
     let (mut spec, mut given) = (PodSetSpec::of(workload), serde_json::Value::Null);
     complete_template(store, &workload.key().child(&Kind::new(SLOT_KIND), INDEX_MARK, 1), &mut given);
@@ -130,21 +129,21 @@ fn own_set(store: &Store, workload: &ObjectState) -> PodSetSpec {
     spec
 }
 
-/// One workload being looked at.
-struct Look<'a> {
+/// The state of one workload's refresh.
+struct WorkloadRefresh<'a> {
     store: &'a Store,
     now: Now,
     claims: &'a Claims,
     failures: &'a mut Failures,
-    /// What is kept of its objects: what was not looked at again yet, and what was.
-    before: Memories,
-    after: Memories,
-    /// The sections of pods that are not wanted any more, and of those that are seen for the first time.
+    /// Its cached objects: not yet visited, and visited.
+    before: CachedObjects,
+    after: CachedObjects,
+    /// The report sections of removed pods and of new pods.
     pods_gone: Vec<Arc<str>>,
     pods_seen: Vec<Arc<str>>,
 }
 
-impl Look<'_> {
+impl WorkloadRefresh<'_> {
     fn workload(&mut self, kind: &'static WorkloadKind, object: &ObjectState) -> Option<WorkloadView> {
         let store = self.store;
         let parse = |state: &ObjectState| {
@@ -182,7 +181,7 @@ impl Look<'_> {
     fn slot(&mut self, set: &ObjectKey, object: &ObjectState) -> Option<SlotView> {
         let key = object.key();
         let of_set = key.kind().as_str() == SLOT_KIND && key.is_within(set);
-        // Those of single nodes have none.
+        // Per-node slots have no number.
         let of_node = || key.name().parse::<NodeId>().ok().map(|_| 0);
         let number = key.name().parse().ok().or_else(of_node).filter(|_| of_set)?;
         let parse = |state: &ObjectState| Parsed::Slot(slot::values(state).into(), Past::of(state).map(Arc::new));
@@ -207,15 +206,15 @@ impl Look<'_> {
         Some(SoloView { key: object.key().clone(), needs, has_finalizers: has_finalizers(object), pod })
     }
 
-    /// What an object parses to.
+    /// The parsed object.
     fn parsed(&mut self, object: &ObjectState, parse: impl Fn(&ObjectState) -> Parsed) -> Parsed {
-        let memory = ObjectMemory::refreshed(self.before.remove(object.key()), object, parse);
+        let memory = CachedObject::refreshed(self.before.remove(object.key()), object, parse);
         let parsed = memory.parsed.clone();
         self.after.insert(object.key().clone(), memory);
         parsed
     }
 
-    /// The pod that is wanted of those that a slot's values name.
+    /// The winning pod among a slot's values.
     fn pod(&mut self, slot: &ObjectKey, values: &[Value]) -> Option<PodView> {
         let memory = self.after.get_mut(slot)?;
         let won = slot::winner(values, self.claims.on(slot))?;
@@ -223,7 +222,7 @@ impl Look<'_> {
             self.pods_gone.push(old.section);
         }
         let pod = memory.pod.get_or_insert_with(|| {
-            let pod = PodMemory::new(won.write, self.now.mono, slot::pod_uid(&self.store.cluster(), slot, &won.write));
+            let pod = CachedPod::new(won.write, self.now.mono, slot::pod_uid(&self.store.cluster(), slot, &won.write));
             self.pods_seen.push(pod.section.clone());
             pod
         });

@@ -1,4 +1,4 @@
-//! Containers that are added to a pod while it runs: they may be added, and neither changed nor taken away.
+//! Ephemeral containers: they can be added, but not changed or removed.
 
 use serde_json::{Map, Value};
 
@@ -10,14 +10,14 @@ use crate::structure::{FieldValidation, normalise};
 use crate::validate;
 
 const LIST: &str = "spec.ephemeralContainers";
-/// What a container that is added cannot have: it is neither looked at nor counted.
-const NOT_FOR_THEM: [&str; 6] = ["lifecycle", "livenessProbe", "ports", "readinessProbe", "resources", "startupProbe"];
+/// Fields forbidden on ephemeral containers, which are neither probed nor accounted.
+const FORBIDDEN_FIELDS: [&str; 6] =
+    ["lifecycle", "livenessProbe", "ports", "readinessProbe", "resources", "startupProbe"];
 
-/// All containers that were added to a pod once `new` takes the place of `old`, with their defaults. Both are pods as clients
-/// see them; of the new one only these containers count, as with Kubernetes.
+/// The defaulted ephemeral containers after `new` replaces `old`. Both are rendered pods. As in Kubernetes, the rest of `new` is ignored.
 ///
 /// # Errors
-/// 422 when one is not valid, or one that is there would be changed or go.
+/// 422 when one is invalid, or an existing one is changed or removed.
 pub fn ephemeral_containers(
     resource: &Resource,
     old: &Value,
@@ -26,7 +26,7 @@ pub fn ephemeral_containers(
 ) -> Result<(Vec<Value>, Vec<String>), Status> {
     let list = |pod: &Value| pod["spec"]["ephemeralContainers"].as_array().cloned().unwrap_or_default();
     let (before, mut whole) = (list(old), old.as_object().cloned().unwrap_or_default());
-    // Checked as a part of the pod, so that paths read as they should and what the pod has can be referred to.
+    // Validate within the pod, so that field paths are right and references resolve.
     if let Some(spec) = whole.get_mut("spec").and_then(Value::as_object_mut) {
         spec.insert("ephemeralContainers".to_owned(), list(new).into());
     }
@@ -36,7 +36,7 @@ pub fn ephemeral_containers(
     }
     defaults::fields(resource.schema, &mut whole);
     let mut problems = validate::create(resource, &whole);
-    problems.retain(|problem| problem.field.starts_with(LIST) && problem.fault != Fault::Unheeded);
+    problems.retain(|problem| problem.field.starts_with(LIST) && problem.fault != Fault::Ignored);
     let all = list(&Value::Object(whole));
     for (i, container) in all.iter().enumerate() {
         check(old, container, &format!("{LIST}[{i}]"), &mut problems);
@@ -63,7 +63,7 @@ pub fn ephemeral_containers(
     Err(Status::invalid(resource.group, resource.kind_name, name, &problems))
 }
 
-/// What is added while a pod runs cannot be there before.
+/// Ephemeral containers cannot be set on create.
 pub(super) fn not_on_create(resource: &Resource, pod: &Map<String, Value>) -> Option<Problem> {
     let added = pod.get("spec").map(|spec| &spec["ephemeralContainers"]);
     let is_there = resource.stored_kind == "Pod" && added.is_some_and(|list| !validate::is_empty(list));
@@ -71,7 +71,7 @@ pub(super) fn not_on_create(resource: &Resource, pod: &Map<String, Value>) -> Op
 }
 
 fn check(pod: &Value, container: &Value, here: &str, problems: &mut Vec<Problem>) {
-    for field in NOT_FOR_THEM {
+    for field in FORBIDDEN_FIELDS {
         if !validate::is_empty(&container[field]) {
             problems.push(Problem::forbidden(format!("{here}.{field}"), "cannot be set for an Ephemeral Container"));
         }
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_added_gets_its_defaults_and_is_sent_back_as_it_is() {
+    fn ephemeral_containers_are_defaulted_and_round_trip() {
         let debugger = json!({"name": "debugger", "image": "bb", "stdin": true, "targetContainerName": "web"});
         let first = add(json!(null), json!([debugger])).unwrap();
         assert_eq!((&first[0]["imagePullPolicy"], &first[0]["stdin"]), (&json!("Always"), &json!(true)));
@@ -118,10 +118,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_right_is_refused_in_kubernetes_words() {
+    fn invalid_input_is_rejected_with_kubernetes_messages() {
         let sound = json!({"name": "debugger", "image": "bb:1"});
         let known = add(json!(null), json!([sound])).unwrap();
-        for (before, after, says) in [
+        for (before, after, expected_message) in [
             (
                 json!(known),
                 json!([]),
@@ -149,7 +149,7 @@ mod tests {
             (json!(null), json!([1]), "ephemeralContainers"),
         ] {
             let message = add(before, after).unwrap_err();
-            assert!(message.contains(says), "{message}");
+            assert!(message.contains(expected_message), "{message}");
         }
     }
 }

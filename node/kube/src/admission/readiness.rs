@@ -1,4 +1,4 @@
-//! What counts of a write of a pod's status: the conditions that its readiness gates name. Where they are kept does not live here.
+//! Extracts readiness gate conditions from a pod status write. They are stored elsewhere.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ use crate::structure::{FieldValidation, normalise_part};
 const MAX_CONDITION_BYTES: usize = 2048;
 const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 
-/// What a client changes.
+/// A client's changes to gate conditions.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct GateChanges {
     /// The conditions by their types; `None`: removed.
     pub conditions: BTreeMap<String, Option<Value>>,
-    /// For the client.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
 }
 
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_gate_names_is_dropped_with_a_warning_and_what_is_wrong_is_refused() {
+    fn ungated_conditions_are_dropped_with_a_warning_and_invalid_ones_rejected() {
         let dropped = patched(&json!({"type": "Ready", "status": "True"})).unwrap();
         assert_eq!((dropped.conditions.len(), dropped.warnings.len()), (0, 1));
         for (condition, code) in [

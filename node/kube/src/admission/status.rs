@@ -1,4 +1,4 @@
-//! What controllers write of an object's status. Of such a write the status counts and nothing else.
+//! Writes to the status subresource. All other fields are ignored.
 
 use serde_json::{Value, json};
 
@@ -14,20 +14,20 @@ use crate::{body, convert};
 /// A status that a client has written.
 #[derive(Debug, Clone, PartialEq)]
 pub struct WrittenStatus {
-    /// All of it; an empty object: none.
+    /// The whole status; an empty object clears it.
     pub status: Value,
-    /// The version that the object must have, if the client named one.
+    /// The resourceVersion precondition, if any.
     pub resource_version: Option<String>,
-    /// Whether it holds for what was read and for nothing else, as a patch that goes by places in lists.
+    /// Whether it is valid only for the version read, as with a patch that uses list indexes.
     pub rests_on_old: bool,
-    /// For the client.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
 }
 
-/// Reads a replacement of `old`, which is the object as it is shown in the version that it is stored in.
+/// Decodes a replacement of `old`, which is rendered in its storage version.
 ///
 /// # Errors
-/// 400 when it cannot be read or is about another object, 409 when another life is meant.
+/// 400 when it is undecodable or names another object, 409 on a uid mismatch.
 pub fn replaced_status(
     resource: &Resource,
     old: &Value,
@@ -42,8 +42,7 @@ pub fn replaced_status(
     checked(resource, old, new, written, options.field_validation)
 }
 
-/// Reads a patch of `old`, which is the object as it is shown in the version that it is stored in. Nobody owns fields of a status, so what is applied
-/// is laid onto what is there.
+/// Decodes a patch of `old`, which is rendered in its storage version. Status fields have no managers, so an apply is a plain merge.
 ///
 /// # Errors
 /// As [`replaced_status`], and 415 or 422 when the patch cannot be read or applied.
@@ -57,9 +56,9 @@ pub fn patched_status(
     let (patch, warnings) = if is_apply(content_type) {
         let (applied, warnings) = body::read_yaml(bytes, options.field_validation)?;
         check_type_of(resource.kind_name, &resource.api_version(), &applied)?;
-        let said = ["metadata", "status"].into_iter();
-        let said = said.filter_map(|field| Some((field.to_owned(), applied.get(field)?.clone())));
-        (Patch::Strategic(Value::Object(said.collect())), warnings)
+        let kept_fields = ["metadata", "status"].into_iter();
+        let kept_fields = kept_fields.filter_map(|field| Some((field.to_owned(), applied.get(field)?.clone())));
+        (Patch::Strategic(Value::Object(kept_fields.collect())), warnings)
     } else {
         Patch::read_with(content_type, bytes, options.field_validation)?
     };
@@ -88,7 +87,7 @@ fn checked(
     if !asked.is_empty() && asked != has {
         return Err(Status::uid_conflict(resource, name, asked, has));
     }
-    // It is kept in the words of the version that the object is stored in.
+    // Convert it to the storage version.
     let stored = resource::of_kind(&resource.kind()).unwrap_or(resource);
     let field = stored.schema.field("status").ok_or_else(Status::no_such_resource)?;
     let mut status = new["status"].take();
@@ -155,15 +154,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_place() {
-        for (body, code, says) in [
+    fn errors_name_their_field_path() {
+        for (body, code, expected_message) in [
             (json!({"metadata": {"name": "db"}}), 400, "(db) does not match"),
             (json!({"metadata": {"uid": "v"}}), 409, "UID in precondition: v"),
             (json!({"status": "fine"}), 400, "status: expected an object"),
             (json!({"status": {"loadBalancer": {"ingress": {}}}}), 400, "status.loadBalancer.ingress: expected a list"),
         ] {
             let error = replaced(&body).unwrap_err();
-            assert!(error.code == code && error.message.contains(says), "{body}: {error:?}");
+            assert!(error.code == code && error.message.contains(expected_message), "{body}: {error:?}");
         }
         let typo = replaced(&json!({"status": {"loadbalancer": {}}})).unwrap();
         assert_eq!((typo.status, typo.warnings.len()), (json!({}), 1));

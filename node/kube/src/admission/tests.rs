@@ -26,7 +26,7 @@ fn create(resource: &Resource, body: &Value) -> Result<Prepared, Status> {
     prepare_create(resource, "shop", body.to_string().as_bytes(), None, &WriteOptions::default(), "x2x4x")
 }
 
-/// An object as clients see it, from what was prepared.
+/// Renders a prepared object.
 fn seen(resource: &Resource, prepared: &Prepared) -> Value {
     let mut object = prepared.object.clone();
     object["apiVersion"] = resource.api_version().into();
@@ -47,7 +47,7 @@ fn seen(resource: &Resource, prepared: &Prepared) -> Value {
 }
 
 #[test]
-fn what_is_stored_has_defaults_and_nothing_of_the_systems() {
+fn stored_objects_have_defaults_and_no_system_fields() {
     let mut body = web();
     body["status"] = json!({"replicas": 7});
     body["metadata"]["uid"] = json!("");
@@ -68,7 +68,7 @@ fn what_is_stored_has_defaults_and_nothing_of_the_systems() {
 }
 
 #[test]
-fn a_body_may_leave_out_what_the_url_says_and_may_not_contradict_it() {
+fn a_body_may_omit_but_not_contradict_the_url() {
     let bare = json!({"metadata": {"name": "m"}, "data": {}});
     assert!(create(&resource::CONFIG_MAPS, &bare).is_ok());
     for (field, value, wanted) in [
@@ -149,7 +149,7 @@ fn rules_about_other_pods_are_kept_and_only_a_daemon_set_is_warned() {
 }
 
 #[test]
-fn what_skein_does_not_heed_yet_is_taken_with_a_warning() {
+fn ignored_fields_are_accepted_with_a_warning() {
     let mut body = web();
     let spec = &mut body["spec"]["template"]["spec"];
     spec["volumes"] = json!([{"name": "cache", "emptyDir": {"sizeLimit": "500Mi"}}]);
@@ -162,14 +162,14 @@ fn what_skein_does_not_heed_yet_is_taken_with_a_warning() {
     }
     assert_eq!(made.warnings.len(), fields.len(), "{:?}", made.warnings);
     assert_eq!(made.object["spec"]["template"]["spec"]["volumes"][0]["emptyDir"]["sizeLimit"], "500Mi");
-    // It is said again when what is asked for changes, and not with each label.
+    // The warning repeats when the spec changes, not when a label does.
     let old = seen(&resource::DEPLOYMENTS, &made);
-    let told = |patch: &str| {
+    let warnings_of = |patch: &str| {
         let merge = Some("application/merge-patch+json");
         prepare_patch(&resource::DEPLOYMENTS, &old, patch.as_bytes(), merge, &WriteOptions::default()).unwrap().warnings
     };
-    assert_eq!(told(r#"{"metadata": {"labels": {"a": "b"}}}"#), [""; 0]);
-    assert_eq!(told(r#"{"spec": {"replicas": 5}}"#).len(), fields.len());
+    assert_eq!(warnings_of(r#"{"metadata": {"labels": {"a": "b"}}}"#), [""; 0]);
+    assert_eq!(warnings_of(r#"{"spec": {"replicas": 5}}"#).len(), fields.len());
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn one_port_under_two_names_and_a_variable_that_is_there_twice_are_stored_as_the
     let stored = skein_crdt_state::layout::unflatten(leaves.iter());
     let container = &stored["spec"]["template"]["spec"]["containers"][0];
     assert_eq!((&container["ports"], &container["env"]), (&ports, &env));
-    // Who changes only a label has heard it.
+    // A label change does not repeat the warning.
     let old = seen(&resource::DEPLOYMENTS, &made);
     for (field, value, warnings) in [("labels", json!({"a": "b"}), 0), ("replicas", json!(5), 1)] {
         let mut new = old.clone();
@@ -224,7 +224,7 @@ fn yaml_is_taken_too() {
 }
 
 #[test]
-fn what_nodes_report_is_not_created() {
+fn node_reported_objects_cannot_be_created() {
     let error = create(&resource::NODES, &json!({"metadata": {"name": "a"}})).unwrap_err();
     assert_eq!((error.code, error.reason), (405, "MethodNotAllowed"));
 }
@@ -295,7 +295,7 @@ fn the_selector_stays_what_it_was() {
 }
 
 #[test]
-fn a_scale_says_and_sets_the_replicas() {
+fn a_scale_shows_and_sets_the_replicas() {
     let mut object = seen(&resource::DEPLOYMENTS, &create(&resource::DEPLOYMENTS, &web()).unwrap());
     let scale = scale_of(&resource::DEPLOYMENTS, &object).unwrap();
     assert_eq!(
@@ -412,7 +412,7 @@ fn an_autoscaler_of_the_first_version_is_stored_in_the_second() {
         assert_eq!(changed.object.pointer(percent), Some(&json!(50)));
         assert_eq!(changed.object["spec"].get("targetCPUUtilizationPercentage"), None);
     }
-    // What is stored is compared with what is to be stored, whichever version was asked for.
+    // The comparison uses the storage version, whichever version was requested.
     let same =
         prepare_patch(v1, &stored, b"{}", Some("application/merge-patch+json"), &WriteOptions::default()).unwrap();
     assert_eq!(same.object, storable(v1, &stored));

@@ -1,4 +1,4 @@
-//! Tools that apply and update one object, and what becomes of it and of its owners.
+//! Tests of field ownership across applies and updates.
 #![allow(clippy::unwrap_used, clippy::needless_pass_by_value)]
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use skein_gossip::NodeId;
 use super::*;
 use crate::resource::DEPLOYMENTS;
 
-/// One Deployment as it is stored, and the tools that write it.
+/// A stored Deployment and its field managers.
 struct World {
     authored: Authored,
     layout: Layout,
@@ -102,7 +102,7 @@ fn only(spec: Value) -> Value {
 }
 
 #[test]
-fn what_others_own_is_a_conflict_unless_it_is_the_same_or_forced() {
+fn changing_another_managers_field_conflicts_unless_forced() {
     let mut world = World::new("kubectl-create");
     world.apply("kubectl", &web("a:1", 3), false).unwrap();
     assert_eq!(world.owners_of(".spec.replicas"), ["kubectl/Apply", "kubectl-create/Update"]);
@@ -137,7 +137,7 @@ fn an_update_takes_a_field_from_those_who_applied_it() {
     assert_eq!(world.owners_of(".spec.replicas"), ["one/Apply", "two/Apply"]);
     world.update("kubectl", |new| new["spec"]["replicas"] = 9.into());
     assert_eq!(world.owners_of(".spec.replicas"), ["kubectl/Update"]);
-    // It says again what is there: it owns it again, though nothing of the field is written.
+    // Applying the current value regains ownership without writing the field.
     assert_eq!(world.apply("one", &only(json!({"replicas": 9})), false), Ok(1));
     assert_eq!(world.owners_of(".spec.replicas"), ["one/Apply", "kubectl/Update"]);
 }
@@ -159,7 +159,7 @@ fn a_field_that_is_left_out_goes_unless_others_own_it() {
     world.apply("two", &only(json!({})), false).unwrap();
     assert_eq!(world.live()["metadata"].get("labels"), None);
     assert_eq!(world.live()["spec"].get("minReadySeconds"), None);
-    // What others made is not touched by somebody who never had it.
+    // A manager does not prune fields that it never owned.
     assert_eq!(world.live()["spec"]["replicas"], 3);
 }
 
@@ -177,7 +177,7 @@ fn an_element_that_is_left_out_goes_with_its_defaults_and_others_stay() {
     world.apply("mesh", &sidecar(json!([{"name": "proxy", "image": "p:1"}])), false).unwrap();
     let proxy = world.live()["spec"]["template"]["spec"]["containers"][1].clone();
     assert_eq!((proxy.get("livenessProbe"), &proxy["image"]), (None, &json!("p:1")));
-    // Somebody else's field within it keeps the element.
+    // Another manager's field keeps the element from being pruned.
     world.update("debugger", |new| new["spec"]["template"]["spec"]["containers"][1]["image"] = "p:2".into());
     world.apply("mesh", &sidecar(json!([])), false).unwrap();
     assert_eq!(world.live()["spec"]["template"]["spec"]["containers"][1]["image"], "p:2");
@@ -235,7 +235,7 @@ fn managed_fields_read_as_kubernetes_writes_them() {
     assert!(theirs.contains("f:progressDeadlineSeconds") && !theirs.contains("\"f:image\""), "{theirs}");
 }
 
-/// What kubectl does since it can: the fields of the old manager become the new one's.
+/// kubectl's migration moves the old manager's fields to the new one.
 #[test]
 fn a_migration_from_client_side_apply_ends_without_a_conflict() {
     let mut world = World::new("kubectl-client-side-apply");
@@ -250,10 +250,10 @@ fn a_migration_from_client_side_apply_ends_without_a_conflict() {
     world.write("kubectl", Operation::Update, &json!({}), &json!({}), edits);
     let now = world.managed_fields();
     assert_eq!((now.as_array().unwrap().len(), &now[0]["fieldsV1"]), (1, &entries[0]["fieldsV1"]));
-    // What only the old manager had is the new one's to leave out, and what it had is no conflict.
+    // The new manager can prune or change the old one's fields without conflict.
     world.apply("kubectl", &web("b:1", 4), false).unwrap();
     assert_eq!(world.owners_of(".spec.replicas"), ["kubectl/Apply"]);
-    // Who gave a field up and writes it again owns it again.
+    // Writing a released field regains ownership.
     world.update("kubectl-client-side-apply", |new| new["spec"]["replicas"] = 8.into());
     assert_eq!(world.owners_of(".spec.replicas"), ["kubectl-client-side-apply/Update"]);
     let same = world.managed_fields();
@@ -287,18 +287,18 @@ fn all_owners_can_be_taken_away_at_once() {
 }
 
 #[test]
-fn what_two_partitions_apply_under_one_name_is_all_its_own_after_the_heal() {
+fn a_manager_owns_its_applies_from_both_partitions_after_the_heal() {
     let mut world = World::new("kubectl-create");
     world.apply("one", &only(json!({"paused": true})), false).unwrap();
     let path = world.authored.leaves.keys().find(|path| path.starts_with("$applied")).unwrap().clone();
-    let apart = world.authored.leaves[&path].clone();
+    let concurrent = world.authored.leaves[&path].clone();
     world.apply("one", &only(json!({"minReadySeconds": 4, "paused": true})), false).unwrap();
     let others = vec![skein_crdt_state::Contender {
-        value: apart.value,
-        stamp: apart.stamp,
-        author: apart.author,
-        write: apart.write,
-        counter: apart.counter,
+        value: concurrent.value,
+        stamp: concurrent.stamp,
+        author: concurrent.author,
+        write: concurrent.write,
+        counter: concurrent.counter,
     }];
     let note = world.authored.leaves.get_mut(&path).unwrap();
     note.others = others;
@@ -309,7 +309,7 @@ fn what_two_partitions_apply_under_one_name_is_all_its_own_after_the_heal() {
 }
 
 #[test]
-fn whoever_names_a_disputed_field_with_the_value_that_stands_confirms_it() {
+fn writing_the_winning_value_confirms_a_contested_field() {
     let mut world = World::new("kubectl-create");
     let leaf = world.authored.leaves.get_mut("spec.replicas").unwrap();
     let Leaf { value, stamp, author, write, counter, .. } = leaf.clone();
@@ -324,7 +324,7 @@ fn whoever_names_a_disputed_field_with_the_value_that_stands_confirms_it() {
 }
 
 #[test]
-fn what_is_no_apply_is_refused_as_kubernetes_refuses_it() {
+fn an_invalid_apply_is_rejected_as_in_kubernetes() {
     let error = ApplyOptions::of_query([("force", "true")]).unwrap_err();
     assert_eq!((error.code, error.reason), (422, "Invalid"));
     assert_eq!(
@@ -379,33 +379,33 @@ fn any_spec() -> impl Strategy<Value = Value> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// One tool alone: whatever it applied before, the object is what it would be had it applied its last word alone.
+    /// With one manager, the result depends only on its last apply.
     #[test]
-    fn the_last_word_of_one_tool_is_what_counts(words in prop::collection::vec(any_spec(), 1..5)) {
+    fn with_one_manager_only_the_last_apply_counts(configs in prop::collection::vec(any_spec(), 1..5)) {
         let mut world = World::new("kubectl-create");
-        for word in &words {
-            world.apply("one", word, true).unwrap();
+        for config in &configs {
+            world.apply("one", config, true).unwrap();
         }
         let mut fresh = World::new("kubectl-create");
-        fresh.apply("one", words.last().unwrap(), true).unwrap();
+        fresh.apply("one", configs.last().unwrap(), true).unwrap();
         prop_assert_eq!(world.live(), fresh.live());
-        prop_assert_eq!(world.apply("one", words.last().unwrap(), false).unwrap(), 0);
+        prop_assert_eq!(world.apply("one", configs.last().unwrap(), false).unwrap(), 0);
     }
 
-    /// Of two tools each keeps what it wants, and what both let go is gone.
+    /// Each of two managers keeps its fields, and fields that both omit are removed.
     #[test]
-    fn two_tools_keep_what_each_wants(words in prop::collection::vec((any::<bool>(), any_spec()), 1..8)) {
+    fn two_managers_keep_their_own_fields(configs in prop::collection::vec((any::<bool>(), any_spec()), 1..8)) {
         let mut world = World::new("kubectl-create");
         let mut last = [only(json!({})), only(json!({}))];
-        for (which, word) in &words {
-            world.apply(if *which { "one" } else { "two" }, word, true).unwrap();
-            last[usize::from(*which)] = word.clone();
+        for (which, config) in &configs {
+            world.apply(if *which { "one" } else { "two" }, config, true).unwrap();
+            last[usize::from(*which)] = config.clone();
             let live = world.live();
             let options = ApplyOptions::of_query([("fieldManager", "me")]).unwrap();
-            let applied = Applied::read(&DEPLOYMENTS, "shop", "web", word.to_string().as_bytes(), &options).unwrap();
+            let applied = Applied::read(&DEPLOYMENTS, "shop", "web", config.to_string().as_bytes(), &options).unwrap();
             let mut differs = 0;
             merge::differences(DEPLOYMENTS.schema, &live, &applied.object, &mut |_| differs += 1);
-            prop_assert_eq!(differs, 0, "{} {}", live, word);
+            prop_assert_eq!(differs, 0, "{} {}", live, config);
         }
         for name in ["one", "two"] {
             world.apply(name, &only(json!({})), true).unwrap();
@@ -440,7 +440,7 @@ fn a_version_that_an_object_is_not_stored_in_is_applied_onto_what_it_shows() {
 }
 
 #[test]
-fn one_tool_too_many_takes_the_place_of_one_that_owns_nothing_or_is_refused() {
+fn an_excess_manager_replaces_an_empty_one_or_is_rejected() {
     let mut world = World::new("kubectl-create");
     let sets = |fields: &[(usize, &str)]| {
         let annotations: serde_json::Map<String, Value> =

@@ -155,7 +155,7 @@ fn the_documented_example_puts_the_new_container_first() {
 }
 
 #[test]
-fn what_is_applied_is_not_taken_for_a_patch() {
+fn an_apply_is_not_a_patch() {
     let error = Patch::read(Some("application/apply-patch+yaml"), b"{}").unwrap_err();
     assert_eq!(error.code, 415);
     assert!(!error.message.contains("apply-patch"), "{}", error.message);
@@ -257,7 +257,7 @@ proptest! {
         let mut replace = pod.clone();
         replace["$patch"] = "replace".into();
         prop_assert_eq!(&to(&other, &replace), &pod);
-        // Whatever was there before, all that the patch says holds afterwards, and saying it again changes nothing.
+        // The result contains the patch, and applying it again changes nothing.
         let merged = to(&other, &pod);
         prop_assert_eq!(&to(&merged, &pod), &merged);
     }

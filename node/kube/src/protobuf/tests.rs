@@ -31,7 +31,7 @@ fn body(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
     [MAGIC.to_vec(), bytes(1, &meta), bytes(2, raw), bytes(3, b""), bytes(4, b"")].concat()
 }
 
-/// What kubectl sends of metadata: every text that is no pointer, and a creation time that is not set.
+/// Metadata as kubectl sends it: all non-pointer strings and an unset creation time.
 fn metadata(name: &str) -> Vec<u8> {
     [
         bytes(1, name.as_bytes()),
@@ -65,7 +65,7 @@ fn a_config_map_is_read_as_kubectl_creates_it() {
 }
 
 #[test]
-fn a_status_is_read_for_whoever_takes_it_and_only_if_its_type_is_known() {
+fn a_status_is_decoded_on_request_and_only_if_its_type_is_known() {
     let balancer = bytes(1, &bytes(1, &bytes(1, b"10.0.0.1")));
     let service = body("v1", "Service", &[bytes(1, &metadata("web")), bytes(3, &balancer)].concat());
     assert!(decode(&service).unwrap().get("status").is_none());
@@ -127,7 +127,7 @@ fn an_object_of_any_type_within_another_is_json() {
 }
 
 #[test]
-fn what_is_damaged_or_not_served_is_refused() {
+fn damaged_bodies_and_unknown_kinds_are_rejected() {
     let whole = body("v1", "Namespace", &bytes(1, &metadata("shop")));
     assert!(decode(&whole).is_ok());
     assert_eq!(decode(&whole[1..]), Err(ProtobufError::Magic));

@@ -1,14 +1,14 @@
-//! Whom Kubernetes asks besides itself: webhooks that judge or change what is written, and servers of other API groups.
+//! Admission webhooks and APIServices.
 
 use super::meta::{LABEL_SELECTOR, OBJECT_META};
 use super::{Check, Field, Ty, TypeSchema};
 
 const OPERATIONS: &[&str] = &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 
-/// What the elements of two lists are.
+/// The element types of two lists.
 static EACH_RULE: Ty = Ty::Object(&RULE);
 static EACH_CONDITION: Ty = Ty::Object(&MATCH_CONDITION);
-/// What both kinds of webhooks have.
+/// Fields common to both webhook types.
 const NAME: Field = Field::new("name", 1, Ty::Str).required().check(Check::DnsSubdomain);
 const CLIENT: Field = Field::new("clientConfig", 2, Ty::Object(&CLIENT_CONFIG)).required();
 const RULES: Field = Field::new("rules", 3, Ty::List(&EACH_RULE));
@@ -32,7 +32,7 @@ const fn conditions(tag: u32) -> Field {
     Field::new("matchConditions", tag, Ty::List(&EACH_CONDITION)).keyed(&["name"])
 }
 
-/// Webhooks that say yes or no to writes.
+/// Kubernetes' `ValidatingWebhookConfiguration`.
 pub static VALIDATING_WEBHOOK_CONFIGURATION: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.ValidatingWebhookConfiguration",
     fields: &[
@@ -41,7 +41,7 @@ pub static VALIDATING_WEBHOOK_CONFIGURATION: TypeSchema = TypeSchema {
     ],
 };
 
-/// Webhooks that change what is written.
+/// Kubernetes' `MutatingWebhookConfiguration`.
 pub static MUTATING_WEBHOOK_CONFIGURATION: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.MutatingWebhookConfiguration",
     fields: &[
@@ -50,7 +50,7 @@ pub static MUTATING_WEBHOOK_CONFIGURATION: TypeSchema = TypeSchema {
     ],
 };
 
-/// One that says yes or no.
+/// Kubernetes' `ValidatingWebhook`.
 pub static VALIDATING_WEBHOOK: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.ValidatingWebhook",
     fields: &[
@@ -68,7 +68,7 @@ pub static VALIDATING_WEBHOOK: TypeSchema = TypeSchema {
     ],
 };
 
-/// One that changes what is written.
+/// Kubernetes' `MutatingWebhook`.
 pub static MUTATING_WEBHOOK: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.MutatingWebhook",
     fields: &[
@@ -90,7 +90,7 @@ pub static MUTATING_WEBHOOK: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which writes a webhook is asked about.
+/// Kubernetes' `RuleWithOperations`.
 pub static RULE: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.RuleWithOperations",
     fields: &[
@@ -115,7 +115,7 @@ pub static MATCH_CONDITION: TypeSchema = TypeSchema {
     ],
 };
 
-/// Where a webhook is.
+/// Kubernetes' `WebhookClientConfig`.
 pub static CLIENT_CONFIG: TypeSchema = TypeSchema {
     name: "io.k8s.api.admissionregistration.v1.WebhookClientConfig",
     fields: &[
@@ -146,7 +146,7 @@ pub static API_SERVICE: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which group, and who serves it.
+/// Kubernetes' `APIServiceSpec`.
 pub static API_SERVICE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIServiceSpec",
     fields: &[

@@ -1,4 +1,4 @@
-//! Volumes that outlive their pods, as administrators and drivers write them. Claims of them live in `claim`.
+//! PersistentVolumes and CSI types. Claims are in `claim`.
 
 use super::affinity::NODE_SELECTOR;
 use super::event::OBJECT_REFERENCE;
@@ -9,7 +9,7 @@ use super::{Check, Field, Ty, TypeSchema};
 
 const ACCESS_MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 const FIXED_SOURCE: &str = "spec.persistentvolumesource is immutable after creation";
-/// What a reference to a Secret holds.
+/// The type of a Secret reference.
 static SECRET: Ty = Ty::Object(&SECRET_REFERENCE);
 
 /// A volume.
@@ -22,7 +22,7 @@ pub static PERSISTENT_VOLUME: TypeSchema = TypeSchema {
     ],
 };
 
-/// Where a volume is, how large, and what becomes of it.
+/// Kubernetes' `PersistentVolumeSpec`.
 pub static PERSISTENT_VOLUME_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PersistentVolumeSpec",
     fields: &[
@@ -104,13 +104,13 @@ pub static SECRET_REFERENCE: TypeSchema = TypeSchema {
     fields: &[Field::new("name", 1, Ty::Str), Field::new("namespace", 2, Ty::Str)],
 };
 
-/// From which nodes a volume can be reached.
+/// Kubernetes' `VolumeNodeAffinity`.
 pub static VOLUME_NODE_AFFINITY: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.VolumeNodeAffinity",
     fields: &[Field::new("required", 1, Ty::Object(&NODE_SELECTOR))],
 };
 
-/// How much room a class of volumes has in a part of the cluster.
+/// Kubernetes' `CSIStorageCapacity`.
 pub static CSI_STORAGE_CAPACITY: TypeSchema = TypeSchema {
     name: "io.k8s.api.storage.v1.CSIStorageCapacity",
     fields: &[
@@ -125,7 +125,7 @@ pub static CSI_STORAGE_CAPACITY: TypeSchema = TypeSchema {
     ],
 };
 
-/// A driver of volumes.
+/// Kubernetes' `CSIDriver`.
 pub static CSI_DRIVER: TypeSchema = TypeSchema {
     name: "io.k8s.api.storage.v1.CSIDriver",
     fields: &[
@@ -134,7 +134,7 @@ pub static CSI_DRIVER: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a driver can do and wants to know.
+/// Kubernetes' `CSIDriverSpec`.
 pub static CSI_DRIVER_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.storage.v1.CSIDriverSpec",
     fields: &[

@@ -1,4 +1,4 @@
-//! Pods and what they are made from: the pod's own fields. Those of its containers live in `container`.
+//! Pods and pod templates. Container fields are in `container`.
 
 use super::affinity::{AFFINITY, TOPOLOGY_SPREAD_CONSTRAINT};
 use super::container::{CONTAINER, EPHEMERAL_CONTAINER};
@@ -23,7 +23,7 @@ pub static POD: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a workload makes its pods from.
+/// Kubernetes' `PodTemplateSpec`.
 pub static POD_TEMPLATE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PodTemplateSpec",
     fields: &[
@@ -32,7 +32,7 @@ pub static POD_TEMPLATE_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a pod runs, and how.
+/// Kubernetes' `PodSpec`.
 pub static POD_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PodSpec",
     fields: &[
@@ -87,7 +87,7 @@ pub static POD_SPEC: TypeSchema = TypeSchema {
     ],
 };
 
-/// How a pod asks for addresses.
+/// Kubernetes' `PodDNSConfig`.
 pub static POD_DNS_CONFIG: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PodDNSConfig",
     fields: &[
@@ -109,7 +109,7 @@ pub static POD_OS: TypeSchema = TypeSchema {
     fields: &[Field::new("name", 1, Ty::Str).required().check(Check::OneOf(&["linux"]))],
 };
 
-/// A taint that a pod puts up with.
+/// Kubernetes' `Toleration`.
 pub static TOLERATION: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.Toleration",
     fields: &[
@@ -126,7 +126,7 @@ mod tests {
     use super::super::{Support, affinity, container, security, volume};
     use super::*;
 
-    /// The lines below a heading: field and word.
+    /// The rows below a heading: field and support level.
     fn documented(heading: &str) -> Vec<(String, String)> {
         let text = include_str!("../../../../docs/pod-fields.md");
         let section = text.split("\n## ").find(|section| section.lines().next() == Some(heading)).unwrap_or_default();
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_document_says_of_each_field_what_becomes_of_it() {
+    fn the_support_of_each_field_is_documented() {
         for of in [
             &POD_SPEC,
             &POD_DNS_CONFIG,
@@ -166,7 +166,7 @@ mod tests {
                     let word = found.iter().find(|(name, _)| name == field.name).map(|(_, word)| word.as_str());
                     match field.support {
                         Support::NotYet => word != Some("refused"),
-                        _ if field.unheeded.is_some() => word != Some("no effect"),
+                        _ if field.ignored.is_some() => word != Some("no effect"),
                         _ => !matches!(word, Some("honoured" | "no effect")),
                     }
                 })

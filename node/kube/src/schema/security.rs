@@ -1,4 +1,4 @@
-//! What a pod and its containers may do on their node.
+//! Pod and container security contexts.
 
 use super::{Check, Field, Ty, TypeSchema};
 
@@ -27,7 +27,7 @@ pub static POD_SECURITY_CONTEXT: TypeSchema = TypeSchema {
     ],
 };
 
-/// For one container; what it says counts more than what its pod says.
+/// Kubernetes' `SecurityContext`.
 pub static SECURITY_CONTEXT: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.SecurityContext",
     fields: &[
@@ -46,13 +46,13 @@ pub static SECURITY_CONTEXT: TypeSchema = TypeSchema {
     ],
 };
 
-/// Powers of the superuser that a container has beyond the usual, or lacks.
+/// Kubernetes' `Capabilities`.
 pub static CAPABILITIES: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.Capabilities",
     fields: &[Field::new("add", 1, Ty::List(&Ty::Str)), Field::new("drop", 2, Ty::List(&Ty::Str))],
 };
 
-/// Which calls of the kernel a container may make.
+/// Kubernetes' `SeccompProfile`.
 pub static SECCOMP_PROFILE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.SeccompProfile",
     fields: &[
@@ -61,7 +61,7 @@ pub static SECCOMP_PROFILE: TypeSchema = TypeSchema {
     ],
 };
 
-/// Which files and powers a container may use, on machines with AppArmor.
+/// Kubernetes' `AppArmorProfile`.
 pub static APP_ARMOR_PROFILE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.AppArmorProfile",
     fields: &[Field::new("type", 1, Ty::Str).required(), Field::new("localhostProfile", 2, Ty::Str).explicit()],

@@ -1,4 +1,4 @@
-//! Volumes of a pod: where they come from, and where containers see them.
+//! Pod volumes and volume mounts.
 
 use super::container::RESOURCE_FIELD_SELECTOR;
 use super::persistent::NFS;
@@ -9,11 +9,11 @@ const HOST_PATH_TYPES: &[&str] =
 
 const PROPAGATIONS: &[&str] = &["Bidirectional", "HostToContainer", "None"];
 
-/// What the elements of such a list are.
+/// The element type of these lists.
 static KEY: Ty = Ty::Object(&KEY_TO_PATH);
 /// Which keys become files; empty: all.
 const KEYS: Field = Field::new("items", 2, Ty::List(&KEY));
-/// Whether the pod does without the source.
+/// Whether the source is optional.
 const OPTIONAL: Field = Field::new("optional", 4, Ty::Bool).explicit();
 /// The name of the source.
 const SOURCE_NAME: Field = Field::new("name", 1, Ty::Str).within(1).required();
@@ -66,7 +66,7 @@ pub static VOLUME: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a claim was given.
+/// Kubernetes' `PersistentVolumeClaimVolumeSource`.
 pub static CLAIMED: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PersistentVolumeClaimVolumeSource",
     fields: &[Field::new("claimName", 1, Ty::Str).required(), Field::new("readOnly", 2, Ty::Bool)],
@@ -81,7 +81,7 @@ pub static HOST_PATH: TypeSchema = TypeSchema {
     ],
 };
 
-/// A directory that begins empty and goes with the pod.
+/// An initially empty directory that is deleted with the pod.
 pub static EMPTY_DIR: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.EmptyDirVolumeSource",
     fields: &[
@@ -102,7 +102,7 @@ pub static CONFIG_MAP: TypeSchema = TypeSchema {
     fields: &[SOURCE_NAME, KEYS, default_mode(3), OPTIONAL],
 };
 
-/// Which key becomes which file.
+/// Kubernetes' `KeyToPath`.
 pub static KEY_TO_PATH: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.KeyToPath",
     fields: &[
@@ -112,13 +112,13 @@ pub static KEY_TO_PATH: TypeSchema = TypeSchema {
     ],
 };
 
-/// What a pod is, as files.
+/// Kubernetes' `DownwardAPIVolumeSource`.
 pub static DOWNWARD_API: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.DownwardAPIVolumeSource",
     fields: &[Field::new("items", 1, Ty::List(&Ty::Object(&DOWNWARD_API_FILE))), default_mode(2)],
 };
 
-/// One file that says something of the pod.
+/// Kubernetes' `DownwardAPIVolumeFile`.
 pub static DOWNWARD_API_FILE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.DownwardAPIVolumeFile",
     fields: &[
@@ -172,13 +172,13 @@ pub static SECRET_PROJECTION: TypeSchema =
 pub static CONFIG_MAP_PROJECTION: TypeSchema =
     TypeSchema { name: "io.k8s.api.core.v1.ConfigMapProjection", fields: &[SOURCE_NAME, KEYS, OPTIONAL] };
 
-/// What a pod is, among several sources.
+/// Kubernetes' `DownwardAPIProjection`.
 pub static DOWNWARD_API_PROJECTION: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.DownwardAPIProjection",
     fields: &[Field::new("items", 1, Ty::List(&Ty::Object(&DOWNWARD_API_FILE)))],
 };
 
-/// Where a container sees a volume.
+/// Kubernetes' `VolumeMount`.
 pub static VOLUME_MOUNT: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.VolumeMount",
     fields: &[

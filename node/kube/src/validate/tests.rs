@@ -21,7 +21,7 @@ fn ready(resource: &Resource, mut object: Value) -> Map<String, Value> {
     fields.clone()
 }
 
-/// Fields and messages of what is wrong.
+/// The fields and messages of validation errors.
 fn wrong(resource: &Resource, object: Value) -> Vec<String> {
     create(resource, &ready(resource, object)).iter().map(|p| format!("{}: {}", p.field, p.message)).collect()
 }
@@ -42,8 +42,8 @@ fn the_policy_quorum_is_refused_where_pods_get_no_leases() {
     workload["metadata"]["annotations"] = json!({"skein.dev/partition": "quorum"});
     assert_eq!(wrong(&resource::DEPLOYMENTS, workload.clone()), Vec::<String>::new());
     let pod = json!({"metadata": workload["metadata"], "spec": workload["spec"]["template"]["spec"]});
-    for said in [wrong(&resource::PODS, pod), wrong(&resource::DAEMON_SETS, workload)] {
-        assert!(said.concat().contains("quorum needs a StatefulSet"), "{said:?}");
+    for errors in [wrong(&resource::PODS, pod), wrong(&resource::DAEMON_SETS, workload)] {
+        assert!(errors.concat().contains("quorum needs a StatefulSet"), "{errors:?}");
     }
 }
 
@@ -328,7 +328,7 @@ fn breaks_container<const N: usize>(cases: [(&str, Value, &str); N]) {
 }
 
 #[test]
-fn what_says_nothing_is_no_reason_to_refuse() {
+fn empty_values_are_not_rejected() {
     let pod = json!({
         "metadata": {"name": "p"},
         "spec": {"volumes": [], "securityContext": {}, "hostPID": false, "hostname": "", "serviceAccountName": "default",
@@ -375,7 +375,7 @@ fn services_and_config_maps_have_rules_of_their_own() {
 }
 
 #[test]
-fn what_is_not_honoured_may_ask_for_what_is_so_anyway() {
+fn an_unsupported_field_accepts_its_supported_value() {
     let container = |context: Value| {
         let containers = json!([{"name": "a", "image": "a", "securityContext": context}]);
         wrong(&resource::PODS, json!({"metadata": {"name": "p"}, "spec": {"containers": containers}}))
@@ -409,7 +409,7 @@ fn secrets_have_rules_of_their_own() {
 }
 
 #[test]
-fn what_may_not_change_may_not_change() {
+fn immutable_fields_cannot_change() {
     let changed = |resource: &Resource, old: Value, new: Value| {
         let found = update(resource, &ready(resource, old), &ready(resource, new));
         found.iter().map(|p| format!("{}: {}", p.field, p.message)).collect::<Vec<_>>().join(", ")
@@ -432,7 +432,7 @@ fn what_may_not_change_may_not_change() {
     assert!(changed(&resource::SECRETS, secret("a"), secret("b")).contains("type: Invalid value"));
 }
 
-/// Sets a value, making the way to it.
+/// Sets a value, creating missing parents.
 fn set(object: &mut Value, pointer: &str, value: Value) {
     let mut at = object;
     for step in pointer.split('/').skip(1) {
@@ -451,7 +451,7 @@ fn set(object: &mut Value, pointer: &str, value: Value) {
 }
 
 #[test]
-fn what_the_agent_honours_is_valid() {
+fn fields_the_agent_supports_are_valid() {
     let container = json!({
         "name": "a", "image": "a", "command": ["a"], "args": ["b"], "workingDir": "/", "tty": true, "stdin": true,
         "ports": [{"name": "http", "containerPort": 80, "hostPort": 8080, "hostIP": "127.0.0.1"}],

@@ -22,7 +22,7 @@ pub(super) fn deploy(world: &mut World, name: &str, replicas: u32, spec: &Value)
     key
 }
 
-/// The numbers of the nodes that are here and have a workload's pods, one for each pod.
+/// The node number of each of a workload's pods on reachable nodes.
 pub(super) fn hosts(world: &mut World, workload: &ObjectKey) -> Vec<usize> {
     let pods = world.pods().into_iter().filter(|(slot, _)| slot.is_within(workload));
     let mut hosts: Vec<usize> =
@@ -44,7 +44,7 @@ fn preferred(kind: &str, term: &Value) -> Value {
     json!({"affinity": {kind: {"preferredDuringSchedulingIgnoredDuringExecution": [weighted]}}})
 }
 
-/// Pods of `web` must be spread over zones, unless `more` says otherwise.
+/// Requires `web` pods to spread over zones; `more` overrides fields.
 fn spread(more: &Value) -> Value {
     let mut constraint = term("web", "zone");
     (constraint["maxSkew"], constraint["whenUnsatisfiable"]) = (json!(1), json!("DoNotSchedule"));
@@ -77,12 +77,12 @@ fn lose(world: &mut World, nodes: &[usize]) {
     world.live(|_| true);
 }
 
-/// A pod waits, and its condition or `skein why` says this.
+/// Asserts that a pod is pending with this reason in its condition or `skein why`.
 #[track_caller]
 pub(super) fn waits_for(world: &mut World, reason: &str) {
     let (slot, message) = world.unschedulable.clone().pop_first().expect("a pod waits");
-    let said = format!("{message} {}", explain(&world.view(), &slot.parse().unwrap()).join(" "));
-    assert!(said.contains(reason), "{said}");
+    let explanation = format!("{message} {}", explain(&world.view(), &slot.parse().unwrap()).join(" "));
+    assert!(explanation.contains(reason), "{explanation}");
 }
 
 #[test]
@@ -161,9 +161,9 @@ fn preferences_are_followed_and_keep_no_pod_waiting() {
 #[test]
 fn with_the_hash_among_its_label_keys_a_rollout_passes_its_old_pods() {
     let mut world = World::new(2);
-    let mut apart = term("web", HOST);
-    apart["matchLabelKeys"] = json!(["pod-template-hash"]);
-    let mut spec = required("podAntiAffinity", &apart);
+    let mut anti_affinity = term("web", HOST);
+    anti_affinity["matchLabelKeys"] = json!(["pod-template-hash"]);
+    let mut spec = required("podAntiAffinity", &anti_affinity);
     let web = deploy(&mut world, "web", 2, &spec);
     spec["hostname"] = json!("new");
     world.apply(&web, &app("web", 2, &spec));
@@ -206,7 +206,7 @@ fn pods_are_spread_over_zones_however_many_nodes_each_has() {
 }
 
 #[test]
-fn a_zone_that_takes_no_pods_holds_the_others_back_as_the_policies_say() {
+fn an_unusable_zone_limits_the_others_according_to_the_policies() {
     let cordoned = |spec: Value| {
         let mut world = zones("ab-");
         world.edit(&node(1), &[Edit::set("spec.unschedulable", Scalar::Bool(true))]);

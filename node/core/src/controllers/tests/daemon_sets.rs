@@ -41,7 +41,7 @@ fn each_node_that_matches_runs_one_and_needs_no_leader_once_it_has_the_template(
     assert!(!world.run_daemons(), "it is there");
     let name = world.names().remove(0);
     assert!(name.starts_with("agent-") && name.len() <= "agent-".len() + 8, "{name}");
-    // Whoever does not match any more ends its own.
+    // A node that no longer matches stops its own pod.
     world.apply(&key, &agent("agent:1", json!({"spec": {"template": {"spec": {"nodeSelector": {"number": "2"}}}}})));
     world.run_daemons();
     assert_eq!(world.spread(), [0, 0, 0]);
@@ -100,14 +100,14 @@ fn a_pod_that_somebody_deletes_comes_back_on_its_node_with_the_newest_template()
 }
 
 #[test]
-fn people_are_told_which_nodes_do_not_match() {
+fn explains_which_nodes_do_not_match() {
     let selector = json!({"spec": {"template": {"spec": {"nodeSelector": {"disk": "ssd"}}}}});
     let mut world = World::new(2);
     let key = world.create_in("DaemonSet.apps", "agent", &agent("agent:1", selector));
     world.live(|_| true);
-    let said = explain_workload(&world.view(), &key);
-    assert_eq!(said[0], "0 of 0 nodes that match run a pod of it that is ready.");
-    assert!(said[1].starts_with("Not for n"), "{said:?}");
+    let explanation = explain_workload(&world.view(), &key);
+    assert_eq!(explanation[0], "0 of 0 nodes that match run a pod of it that is ready.");
+    assert!(explanation[1].starts_with("Not for n"), "{explanation:?}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What happens to the pods of nodes that are lost, by partition policy, and of nodes that repel them.
+//! Pods on lost nodes under each partition policy, and eviction by taints.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ fn a_minority_runs_at_least_one_of_each_workload_under_alive_and_all_under_full(
             &deployment(1, "web:1", json!({"metadata": {"annotations": {"skein.dev/partition": policy}}})),
         );
         world.settle_running();
-        // Only node 0 is left, and whatever it runs is taken from it so that the count is of what was moved.
+        // Only node 0 is left. Remove its pods, so that only moved ones are counted.
         let mine = world.id(0);
         let slots: Vec<_> =
             world.pods().into_iter().filter(|(_, pod)| pod.node == mine).map(|(slot, _)| slot).collect();
@@ -102,7 +102,7 @@ fn a_minority_still_places_what_is_new() {
 }
 
 #[test]
-fn a_pods_own_toleration_says_how_long_it_waits() {
+fn a_toleration_sets_how_long_a_pod_waits() {
     let mut world = World::new(3);
     let tolerance = |seconds: i64| {
         json!({"spec": {"template": {"spec": {"tolerations": [
@@ -167,7 +167,7 @@ fn a_node_that_only_others_reach_keeps_what_it_claims() {
 }
 
 #[test]
-fn two_leaders_that_fill_a_slot_apart_do_not_fight_after_the_merge() {
+fn leaders_that_fill_a_slot_concurrently_agree_after_the_merge() {
     let mut a = running(4, 4, "full");
     let mut b = a.fork(3);
     a.lose(&[2, 3]);
@@ -231,7 +231,7 @@ fn a_taint_moves_pods_away_and_keeps_new_ones_out() {
     world.settle();
     assert_eq!(world.spread()[1], 0);
     assert_eq!(world.pods().len(), 3);
-    // Where nothing else will do the pods go all the same, and wait.
+    // The pods are evicted even if no other node fits, and stay pending.
     for n in ["n0", "n2"] {
         let node = world.store.current_incarnation(&NameKey::root(&Kind::new("Node"), n)).unwrap();
         world.edit(&node, &[taint("NoExecute")]);
@@ -256,7 +256,7 @@ fn a_cordoned_node_gets_no_new_pods_and_keeps_its_own() {
 #[test]
 fn an_engine_that_stays_silent_loses_its_pods_and_one_that_restarts_does_not() {
     let mut world = running(2, 2, "alive");
-    world.say_node(1, |capacity| capacity.ready = false);
+    world.report_node(1, |capacity| capacity.ready = false);
     for _ in 0..2 {
         world.pass(Duration::from_secs(10));
         world.settle();
@@ -270,7 +270,7 @@ fn an_engine_that_stays_silent_loses_its_pods_and_one_that_restarts_does_not() {
 }
 
 #[test]
-fn nodes_that_come_and_go_are_said_once() {
+fn node_readiness_changes_are_reported_once() {
     let mut world = running(3, 1, "alive");
     world.lose(&[2]);
     world.pass(GRACE);
@@ -278,6 +278,6 @@ fn nodes_that_come_and_go_are_said_once() {
     world.settle();
     world.find(&[2]);
     world.settle();
-    let said: Vec<&str> = world.events.iter().filter(|e| e.kind == "Node").map(|e| e.reason.as_str()).collect();
-    assert_eq!(said, ["NodeNotReady", "NodeReady"]);
+    let reasons: Vec<&str> = world.events.iter().filter(|e| e.kind == "Node").map(|e| e.reason.as_str()).collect();
+    assert_eq!(reasons, ["NodeNotReady", "NodeReady"]);
 }

@@ -1,5 +1,5 @@
-//! What is taken over from the snapshot before is what a look at everything shows, and what is not looked at since it was quiet
-//! changes no plan. The world checks both at every step; here it is driven through anything.
+//! Incremental snapshots equal full ones, and skipping unchanged workloads changes no plan. The fixture checks both at every step; these
+//! tests drive it with random events.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::view::View;
 
 const NODES: usize = 4;
 
-/// Something that happens.
+/// A random test step.
 #[derive(Debug, Clone)]
 enum Event {
     Apply { name: usize, kind: usize, replicas: u32, image: u32 },
@@ -24,7 +24,7 @@ enum Event {
     Own { name: usize, owner: Index },
     Plan,
     Run { bits: u16 },
-    Say { pod: Index, phase: usize, ready: bool },
+    ReportPod { pod: Index, phase: usize, ready: bool },
     Retract { pod: Index },
     Claim { slot: Index },
     Lose { node: usize },
@@ -47,7 +47,7 @@ fn event() -> impl Strategy<Value = Event> {
         1 => (name, index()).prop_map(|(name, owner)| Event::Own { name, owner }),
         8 => Just(Event::Plan),
         6 => any::<u16>().prop_map(|bits| Event::Run { bits }),
-        2 => (index(), 0..3_usize, any::<bool>()).prop_map(|(pod, phase, ready)| Event::Say { pod, phase, ready }),
+        2 => (index(), 0..3_usize, any::<bool>()).prop_map(|(pod, phase, ready)| Event::ReportPod { pod, phase, ready }),
         1 => index().prop_map(|pod| Event::Retract { pod }),
         1 => index().prop_map(|slot| Event::Claim { slot }),
         2 => node.clone().prop_map(|node| Event::Lose { node }),
@@ -92,9 +92,11 @@ fn happens(world: &mut World, event: &Event) {
         Event::Own { name, owner } => own(world, *name, owner),
         Event::Plan => drop(world.round()),
         Event::Run { bits } => world.run_pods(|slot| bits >> (slot.name().len() + slot.segments().len()) & 1 == 1),
-        Event::Say { pod, phase, ready } => {
+        Event::ReportPod { pod, phase, ready } => {
             let phase = [Phase::Pending, Phase::Running, Phase::Failed][*phase];
-            some_pod(world, pod, |world, slot, pod| world.say_pod(slot, pod, phase, *ready && phase == Phase::Running));
+            some_pod(world, pod, |world, slot, pod| {
+                world.report_pod(slot, pod, phase, *ready && phase == Phase::Running)
+            });
         }
         Event::Retract { pod } => some_pod(world, pod, |world, _, pod| world.retract_pod(pod)),
         Event::Claim { slot } => claim(world, slot),
@@ -115,11 +117,11 @@ fn happens(world: &mut World, event: &Event) {
             let key = world.store.current_incarnation(&node_object(*node));
             key.iter().for_each(|key| world.delete(key));
         }
-        Event::Engine { node, ready } => world.say_node(*node, |capacity| capacity.ready = *ready),
+        Event::Engine { node, ready } => world.report_node(*node, |capacity| capacity.ready = *ready),
     }
 }
 
-/// Somebody writes an owner into an object: one of the objects that are there, or one that nobody knows.
+/// Adds an owner reference to an existing or unknown object.
 fn own(world: &mut World, name: usize, owner: &Index) {
     let keys: Vec<ObjectKey> = world.store.objects().map(|object| object.key().clone()).collect();
     let owner = owner.get(&keys);
@@ -158,8 +160,8 @@ fn some_pod(world: &mut World, which: &Index, act: impl FnOnce(&mut World, &Obje
     }
 }
 
-/// What a snapshot says of nodes and slots, without the times at which this node first saw something.
-fn said(view: &View) -> impl PartialEq + std::fmt::Debug + use<> {
+/// A snapshot's nodes and slots, without local first-seen times.
+fn contents(view: &View) -> impl PartialEq + std::fmt::Debug + use<> {
     let nodes = view.nodes.values().map(|node| (node.name.clone(), node.used.clone(), node.taints.len(), node.lost));
     let pod = |pod: &crate::view::PodView| (pod.node, pod.write, pod.status.clone(), pod.claimed);
     let slots = view.slots().map(|(_, slot)| (slot.key.clone(), slot.pod.as_ref().map(pod), slot.value, slot.sole));
@@ -172,7 +174,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_is_shared_with_the_snapshot_before_is_what_is_there(events in prop::collection::vec(event(), 1..60)) {
+    fn incremental_snapshots_equal_full_ones(events in prop::collection::vec(event(), 1..60)) {
         let mut world = World::new(NODES);
         world.settle();
         for event in &events {
@@ -180,18 +182,18 @@ proptest! {
             world.plan();
         }
         let view = world.view();
-        // Since when an owner is not known is this leader's own sighting.
+        // The time since an owner has been unknown is local to this leader.
         let mut first = world.first_view();
         first.orphans.clone_from(&view.orphans);
         for (node, known) in first.nodes.values_mut().zip(view.nodes.values()) {
             node.lost = known.lost;
         }
-        prop_assert_eq!(said(&view), said(&first));
+        prop_assert_eq!(contents(&view), contents(&first));
     }
 }
 
 #[test]
-fn a_plan_that_is_cut_off_still_says_what_could_not_be_placed() {
+fn a_truncated_plan_still_lists_unschedulable_pods() {
     // Each takes 110 pods.
     let mut world = World::with(&[(1_000_000, 1 << 40); 12]);
     world.settle();

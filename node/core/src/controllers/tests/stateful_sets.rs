@@ -23,7 +23,7 @@ fn running(more: Value) -> (World, ObjectKey) {
     (world, key)
 }
 
-/// Somebody deletes a pod, and its node ends it.
+/// Deletes a pod and lets its node stop it.
 fn delete_pod(world: &mut World, number: &str) {
     let (slot, pod) = world.pods().into_iter().find(|(slot, _)| slot.name() == number).unwrap();
     world.edit(&slot, &[place(&Placement::default())]);
@@ -46,8 +46,12 @@ fn pods_come_one_after_the_other_and_all_at_once_if_that_is_asked_for() {
         let key = world.create_in("StatefulSet.apps", "db", &database("db:1", more));
         world.live(|slot| slot.name() != "1");
         assert_eq!(world.names(), names);
-        let said = explain_workload(&world.view(), &key).join("\n");
-        assert_eq!(said.contains("Once db-1 serves 1 more will start"), policy == "OrderedReady", "{said}");
+        let explanation = explain_workload(&world.view(), &key).join("\n");
+        assert_eq!(
+            explanation.contains("Once db-1 serves 1 more will start"),
+            policy == "OrderedReady",
+            "{explanation}"
+        );
     }
 }
 
@@ -79,7 +83,7 @@ fn pods_below_the_partition_keep_their_template_also_when_they_are_made_again() 
 }
 
 #[test]
-fn where_that_is_asked_for_a_pod_gets_its_new_template_when_somebody_deletes_it() {
+fn on_delete_updates_a_pod_when_it_is_deleted() {
     let on_delete = json!({"spec": {"updateStrategy": {"type": "OnDelete"}}});
     let (mut world, key) = running(on_delete.clone());
     world.apply(&key, &database("db:2", on_delete));
@@ -112,7 +116,7 @@ fn under_hold_the_pod_of_a_lost_node_is_started_elsewhere_only_once_the_node_is_
     world.pass(Duration::from_secs(60));
     world.settle();
     assert_eq!(world.names().len(), 2);
-    // Nor once somebody has deleted it: it may run on there.
+    // Nor after its deletion, since it may still run there.
     world.edit(&slot, &[place(&Placement::default())]);
     world.settle();
     assert_eq!(world.names().len(), 2);
@@ -150,7 +154,7 @@ fn scaling_down_waits_while_a_pod_that_stays_is_not_ready_unless_pods_are_parall
         let (mut world, key) = running(json!({"spec": {"podManagementPolicy": policy}}));
         let is_ready = |slot: &ObjectKey| slot.name() != "0";
         let (slot, first) = world.pods().into_iter().find(|(slot, _)| !is_ready(slot)).unwrap();
-        world.say_pod(&slot, &first, Phase::Running, false);
+        world.report_pod(&slot, &first, Phase::Running, false);
         world.edit(&key, &[Edit::set("spec.replicas", Scalar::Int(1))]);
         world.live(is_ready);
         assert_eq!(world.names().len(), count, "{policy}");
@@ -161,7 +165,7 @@ fn scaling_down_waits_while_a_pod_that_stays_is_not_ready_unless_pods_are_parall
 fn a_pod_that_has_failed_is_made_again_under_its_name() {
     let (mut world, _) = running(json!({}));
     let (slot, failed) = world.pods().remove(0);
-    world.say_pod(&slot, &failed, Phase::Failed, false);
+    world.report_pod(&slot, &failed, Phase::Failed, false);
     world.settle();
     assert_eq!(world.names(), ["db-0", "db-1", "db-2"]);
     assert!(world.pods().iter().all(|(_, pod)| pod.uid != failed.uid));

@@ -1,4 +1,4 @@
-//! A small cluster for tests: the real store, the real view, and agents that do what they are told.
+//! A small test cluster: the real store and view, with fake agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::view::{Availability, Component, PodView, Release, View, ViewCache};
 
 const NONCE: [u8; 32] = [7; 32];
 
-/// One side: what one leader knows, and the nodes that it can reach.
+/// One partition: a leader's state and the nodes it can reach.
 pub(crate) struct World {
     pub(crate) store: Store,
     pub(crate) keys: Vec<Keypair>,
@@ -95,14 +95,15 @@ impl World {
             world.log.push(admitted);
         }
         for (n, (cpu_millis, memory_bytes)) in nodes.iter().enumerate() {
-            world.say_node(n, |capacity| (capacity.cpu_millis, capacity.memory_bytes) = (*cpu_millis, *memory_bytes));
+            world
+                .report_node(n, |capacity| (capacity.cpu_millis, capacity.memory_bytes) = (*cpu_millis, *memory_bytes));
         }
         world.create(&NameKey::root(&Kind::new("Namespace"), "default"), &json!({"spec": {}}));
         world.touch();
         world
     }
 
-    /// The same cluster as another node knows it, from now on apart.
+    /// A copy of the cluster on another node, partitioned from this one.
     pub(crate) fn fork(&self, me: usize) -> Self {
         let mut store = new_store(&self.keys, me, 200);
         for envelope in &self.log {
@@ -124,7 +125,7 @@ impl World {
         }
     }
 
-    /// Learns all that the other side wrote and said.
+    /// Merges the other side's writes and reports.
     pub(crate) fn learn(&mut self, other: &World) {
         for envelope in &other.log {
             if !self.log.contains(envelope) {
@@ -138,8 +139,8 @@ impl World {
         self.keys[n].node_id()
     }
 
-    /// A node says what it has.
-    pub(crate) fn say_node(&mut self, n: usize, change: impl FnOnce(&mut Capacity)) {
+    /// Reports a node's capacity.
+    pub(crate) fn report_node(&mut self, n: usize, change: impl FnOnce(&mut Capacity)) {
         let mut capacity =
             Capacity { ready: true, max_pods: 110, cpu_millis: 4000, memory_bytes: 4 << 30, ..Capacity::default() };
         change(&mut capacity);
@@ -151,7 +152,7 @@ impl World {
             speaks: crate::node::SPEAKS,
             ..NodeStatus::default()
         };
-        self.say(n, "node", &postcard::to_stdvec(&status).unwrap());
+        self.publish(n, "node", &postcard::to_stdvec(&status).unwrap());
     }
 
     /// A node claims slots.
@@ -165,10 +166,10 @@ impl World {
             speaks: crate::node::SPEAKS,
             ..NodeStatus::default()
         };
-        self.say(n, "node", &postcard::to_stdvec(&status).unwrap());
+        self.publish(n, "node", &postcard::to_stdvec(&status).unwrap());
     }
 
-    fn say(&mut self, n: usize, section: &str, body: &[u8]) {
+    fn publish(&mut self, n: usize, section: &str, body: &[u8]) {
         if self.id(n) == self.store.me() {
             let envelope = self.store.set_report(self.now, section, body).unwrap();
             self.log.extend(envelope);
@@ -202,7 +203,7 @@ impl World {
         self.create(&Self::namespace().name_of_child(&Kind::new(kind), name), object)
     }
 
-    /// Makes an object what it should be.
+    /// Updates an object to this value.
     pub(crate) fn apply(&mut self, key: &ObjectKey, object: &Value) {
         let old = self.store.object(key).unwrap().leaves().clone();
         let new = layout().flatten(key.kind(), object, &old).unwrap();
@@ -219,7 +220,7 @@ impl World {
         self.log.extend(envelope);
     }
 
-    /// Time passes; those who are here stay in touch.
+    /// Advances time; reachable nodes stay in contact.
     pub(crate) fn pass(&mut self, time: Duration) {
         self.now.mono += time;
         self.now.wall_ms += u64::try_from(time.as_millis()).unwrap();
@@ -260,13 +261,13 @@ impl World {
         }
     }
 
-    /// What the leader sees. It is the same whether all is looked at or only what became different.
+    /// The leader's view. Asserts that incremental and full builds agree.
     pub(crate) fn view(&mut self) -> View {
         let changes = self.store.drain_changes();
         self.cache.note(&changes);
         let component = self.component();
         let mut distrustful = self.cache.clone();
-        distrustful.distrust();
+        distrustful.invalidate();
         let again = View::build(&self.store, &component, self.now, &mut distrustful);
         let view = View::build(&self.store, &component, self.now, &mut self.cache);
         assert!(
@@ -276,22 +277,21 @@ impl World {
         view
     }
 
-    /// What a leader sees that has never looked before: it has its own times for when something was first seen.
+    /// The view of a new leader, which has its own first-seen times.
     pub(crate) fn first_view(&self) -> View {
         View::build(&self.store, &self.component(), self.now, &mut ViewCache::default())
     }
 
-    /// The plan that the leader makes now, not carried out. It is the same whether the leader knows what need not be looked
-    /// at or not.
+    /// The current plan, not applied. Asserts that skipping unchanged workloads does not affect it.
     pub(crate) fn plan(&mut self) -> Plan {
         let view = self.view();
         let mut again = reconcile(&view, &mut Notes::default());
         let plan = reconcile(&view, &mut self.notes);
         again.items.retain(|step| !matches!(step, Step::Event(_)));
-        let said = plan.items.iter().filter(|step| !matches!(step, Step::Event(_)));
-        // What a plan that was cut off repeats, only who said it before can.
+        let non_events = plan.items.iter().filter(|step| !matches!(step, Step::Event(_)));
+        // A truncated plan repeats earlier messages, which a new leader lacks.
         assert!(
-            plan.is_cut || said.eq(&again.items),
+            plan.is_cut || non_events.eq(&again.items),
             "not looking at what is quiet changes a plan:\n{plan:#?}\n{again:#?}"
         );
         assert_eq!((plan.next, plan.is_cut), (again.next, again.is_cut));
@@ -327,28 +327,28 @@ impl World {
         (0..100).find(|_| self.round().writes_nothing()).expect("the plans come to an end")
     }
 
-    /// Pods that are placed on nodes that are here, by uid, with what they fill.
+    /// The pods on reachable nodes with their slots, by uid.
     pub(crate) fn pods(&mut self) -> Vec<(ObjectKey, PodView)> {
         let view = self.view();
         let slots = view.slots().filter_map(|(_, slot)| Some((slot.key.clone(), slot.pod.clone()?)));
         slots.filter(|(_, pod)| self.here.contains(&pod.node)).collect()
     }
 
-    /// The agents here run what they should; `ready` says which of the pods get ready now.
+    /// Runs the pods on reachable nodes; `ready` selects those that become ready.
     pub(crate) fn run_pods(&mut self, mut ready: impl FnMut(&ObjectKey) -> bool) {
         for (slot, pod) in self.pods() {
             let is_ready = pod.status.as_ref().is_some_and(|status| status.ready) || ready(&slot);
-            self.say_pod(&slot, &pod, Phase::Running, is_ready);
+            self.report_pod(&slot, &pod, Phase::Running, is_ready);
         }
     }
 
-    /// The agents here run what they should, and all of it is ready.
+    /// Runs the pods on reachable nodes and makes all ready.
     pub(crate) fn run_all(&mut self) {
         self.run_pods(|_| true);
     }
 
-    /// A pod's node says how it is.
-    pub(crate) fn say_pod(&mut self, slot: &ObjectKey, pod: &PodView, phase: Phase, ready: bool) {
+    /// Reports a pod's status.
+    pub(crate) fn report_pod(&mut self, slot: &ObjectKey, pod: &PodView, phase: Phase, ready: bool) {
         let n = self.keys.iter().position(|keys| keys.node_id() == pod.node).unwrap();
         let same = pod.status.as_ref().is_some_and(|status| (status.phase, status.ready) == (phase, ready));
         if same {
@@ -362,21 +362,21 @@ impl World {
             ready_changed_ms: self.now.wall_ms,
             ..PodStatus::default()
         };
-        self.say(n, &format!("pod/{}", pod.uid), &postcard::to_stdvec(&status).unwrap());
+        self.publish(n, &format!("pod/{}", pod.uid), &postcard::to_stdvec(&status).unwrap());
     }
 
-    /// A pod's node says what its only container does, which has not run yet.
-    pub(crate) fn say_container(&mut self, slot: &ObjectKey, pod: &PodView, container: ContainerStatus) {
+    /// Reports the state of a pod's only container, which has not run yet.
+    pub(crate) fn report_container(&mut self, slot: &ObjectKey, pod: &PodView, container: ContainerStatus) {
         let n = self.keys.iter().position(|keys| keys.node_id() == pod.node).unwrap();
         let (slot, write) = (slot.to_string(), pod.write.to_string());
         let status = PodStatus { slot, write, containers: vec![container], ..PodStatus::default() };
-        self.say(n, &format!("pod/{}", pod.uid), &postcard::to_stdvec(&status).unwrap());
+        self.publish(n, &format!("pod/{}", pod.uid), &postcard::to_stdvec(&status).unwrap());
     }
 
-    /// A node says nothing more of a pod.
+    /// Retracts a pod's report.
     pub(crate) fn retract_pod(&mut self, pod: &PodView) {
         let n = self.keys.iter().position(|keys| keys.node_id() == pod.node).unwrap();
-        self.say(n, &format!("pod/{}", pod.uid), &[]);
+        self.publish(n, &format!("pod/{}", pod.uid), &[]);
     }
 
     /// Rounds in which everything that is started gets ready, until nothing changes any more.
@@ -392,7 +392,7 @@ impl World {
         panic!("it does not settle");
     }
 
-    /// The nodes that are here see to their own pods of DaemonSets; whether one of them wrote anything.
+    /// Reachable nodes reconcile their DaemonSet pods. Returns whether any wrote.
     pub(crate) fn run_daemons(&mut self) -> bool {
         let kind = Kind::new("DaemonSet.apps");
         let workloads: Vec<Arc<ObjectState>> = self.store.live(&kind).cloned().collect();
@@ -410,7 +410,7 @@ impl World {
         wrote
     }
 
-    /// Plans until nothing changes any more, while nodes end what is not wanted and run what is; `ready` says which pods get ready.
+    /// Reconciles to a fixed point while nodes start and stop pods; `ready` selects those that become ready.
     pub(crate) fn live(&mut self, ready: impl Fn(&ObjectKey) -> bool) {
         let mut known = self.pods();
         for _ in 0..200 {
@@ -429,7 +429,7 @@ impl World {
         panic!("it does not settle");
     }
 
-    /// What the pods on nodes that are here are called, in the order of their names.
+    /// The sorted names of pods on reachable nodes.
     pub(crate) fn names(&mut self) -> Vec<String> {
         let cluster = self.store.cluster();
         let mut names: Vec<String> =
@@ -455,7 +455,7 @@ impl World {
     }
 }
 
-/// A Deployment as people write it.
+/// A Deployment manifest.
 pub(crate) fn deployment(replicas: u32, image: &str, more: Value) -> Value {
     let mut object = json!({
         "spec": {

@@ -1,4 +1,4 @@
-//! Which ConfigMaps, Secrets and claims of volumes a pod names.
+//! The ConfigMaps, Secrets and volume claims that a pod references.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub(super) fn sources(spec: &PodSpec) -> BTreeSet<SourceName> {
     named
 }
 
-/// What the variables of one container name.
+/// The objects that a container's environment references.
 pub(super) fn of(container: &Container) -> BTreeSet<SourceName> {
     let mut named = BTreeSet::new();
     of_container(container, &mut named);
@@ -51,7 +51,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_variables_and_mounted_volumes_name_is_found_and_what_nobody_mounts_is_not() {
+    fn sources_of_variables_and_mounted_volumes_only_are_found() {
         let pod = PodTemplateSpec::of(&json!({"spec": {
             "initContainers": [{"name": "i", "envFrom": [{"configMapRef": {"name": "a"}}, {"secretRef": {"name": "b"}}]}],
             "containers": [{"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/v"}, {"name": "p", "mountPath": "/p"}],

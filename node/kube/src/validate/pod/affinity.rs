@@ -1,4 +1,4 @@
-//! Affinity and topology spread: what their fields must hold together.
+//! Cross-field validation of affinity and topology spread.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::validate::{is_empty, workload};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
-/// The one field of a node that can be asked for.
+/// The only selectable node field.
 const NAME: &str = "metadata.name";
 /// How many terms or constraints of one list the scheduler reads.
 const MAX_TERMS: usize = 64;
@@ -53,11 +53,11 @@ pub(super) fn spread(constraints: &Value, path: &str, problems: &mut Vec<Problem
 
 fn bound(terms: &Value, path: &str, problems: &mut Vec<Problem>) {
     if list(terms).count() > MAX_TERMS {
-        problems.push(Problem::unheeded(path, &format!("skein heeds the first {MAX_TERMS} entries and no more")));
+        problems.push(Problem::ignored(path, &format!("skein heeds the first {MAX_TERMS} entries and no more")));
     }
 }
 
-/// Checks how a term or a constraint says which pods it is about.
+/// Checks the pod selector of a term or constraint.
 fn pod_selector(term: &Value, path: &str, problems: &mut Vec<Problem>) {
     for field in ["labelSelector", "namespaceSelector"] {
         workload::selector_expressions(&term[field], &format!("{path}.{field}"), problems);
@@ -157,7 +157,7 @@ mod tests {
             problems.iter().map(|problem| (problem.fault, problem.field.clone())).collect::<Vec<_>>()
         };
         assert_eq!(wrong("DoNotSchedule", MAX_TERMS), []);
-        assert_eq!(wrong("DoNotSchedule", MAX_TERMS + 1), [(Fault::Unheeded, "c".to_owned())]);
+        assert_eq!(wrong("DoNotSchedule", MAX_TERMS + 1), [(Fault::Ignored, "c".to_owned())]);
         assert_eq!(wrong("ScheduleAnyway", 1), [(Fault::Invalid, "c[0].minDomains".to_owned())]);
     }
 
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn of_the_fields_of_a_node_its_name_can_be_asked_for() {
+    fn the_name_is_the_only_selectable_node_field() {
         let of = |requirement: Value| {
             wrong(&json!({"nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{"matchFields": [requirement]}]}}}))
         };

@@ -1,8 +1,8 @@
-//! Tests of what may change of a pod that exists.
+//! Tests of pod updates.
 
 use super::*;
 
-/// What a change of a pod is refused with.
+/// The errors of a pod update.
 fn change(pointer: &str, value: Value) -> Vec<String> {
     let env = json!([{"name": "A", "value": "b"}]);
     let container = json!({"name": "a", "image": "a:1", "imagePullPolicy": "Never", "env": env});
@@ -32,7 +32,7 @@ fn images_the_deadline_and_further_tolerations_may_change() {
 }
 
 #[test]
-fn all_else_is_refused_in_kubernetes_words() {
+fn all_else_is_rejected_with_the_kubernetes_message() {
     for (pointer, value, expected) in [
         (
             "/spec/containers/0/image",

@@ -1,11 +1,11 @@
-//! What Services of each type may have.
+//! Tests of Service validation by type.
 
 use serde_json::{Value, json};
 
 use super::wrong;
 use crate::resource::SERVICES;
 
-/// What is wrong with a Service that has one port and these fields.
+/// The errors of a Service with one port and these fields.
 fn service(fields: &Value) -> String {
     let mut spec = json!({"ports": [{"port": 80}]});
     spec.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
@@ -33,7 +33,7 @@ fn an_address_stands_first_in_the_list_of_addresses() {
 }
 
 #[test]
-fn what_is_for_other_types_is_refused_by_name() {
+fn fields_of_other_types_are_rejected_by_name() {
     let balanced = |field: &str, value: Value| json!({"type": "LoadBalancer", field: value});
     for (field, value, message) in [
         ("externalTrafficPolicy", json!("Local"), "may only be set for externally-accessible services"),
@@ -55,7 +55,7 @@ fn what_is_for_other_types_is_refused_by_name() {
 }
 
 #[test]
-fn annotations_say_what_kubernetes_has_no_field_for() {
+fn skein_annotations_are_validated() {
     let balanced = json!({"type": "LoadBalancer", "ports": [{"port": 80}]});
     let inner = json!({"ports": [{"port": 80}]});
     let (label, many) = ("a".repeat(64), ["a"; 33].join(","));

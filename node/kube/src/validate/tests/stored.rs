@@ -1,4 +1,4 @@
-//! Tests of the kinds that Kubernetes has beside the commonest: a sound object of each, and what breaks it.
+//! Tests of the less common kinds: a valid object of each, and changes that invalidate it.
 
 use serde_json::{Value, json};
 
@@ -49,7 +49,7 @@ fn binding() -> Value {
     json!({"metadata": {"name": "a"}, "roleRef": {"kind": "Role", "name": "a"}, "subjects": [{"kind": "User", "name": "ann"}]})
 }
 
-/// Each change to a sound object gives these problems, by the beginnings of their texts.
+/// Asserts that each change to a valid object gives errors with these prefixes.
 fn breaks<const N: usize>(resource: &Resource, sound: &Value, changes: [(&str, Value, &str); N]) {
     assert_eq!(wrong(resource, sound.clone()), Vec::<String>::new(), "{}", resource.plural);
     for (pointer, value, expected) in changes {
@@ -60,7 +60,7 @@ fn breaks<const N: usize>(resource: &Resource, sound: &Value, changes: [(&str, V
     }
 }
 
-/// What a change of a sound object is refused with.
+/// The errors of an update to a valid object.
 fn change(resource: &Resource, sound: &Value, pointer: &str, value: Value) -> Vec<String> {
     let mut object = sound.clone();
     set(&mut object, pointer, value);
@@ -124,7 +124,7 @@ fn a_cron_job_has_a_schedule() {
             ),
         ],
     );
-    // What it makes Jobs from may change, other than that of a Job.
+    // Unlike a Job's template, a CronJob's is mutable.
     let found = change(&resource::CRON_JOBS, &cron_job(), "/spec/jobTemplate/spec/completions", json!(2));
     assert_eq!(found, Vec::<String>::new());
     assert_eq!(wrong(&resource::CRON_JOBS_V1BETA1, cron_job()), Vec::<String>::new());
@@ -179,7 +179,7 @@ fn sets_keep_what_their_pods_are_called_by() {
 }
 
 #[test]
-fn what_nothing_runs_may_ask_for_what_skein_does_not_do() {
+fn stored_only_kinds_may_use_unsupported_fields() {
     let beside = json!([{"name": "b", "image": "b:1", "restartPolicy": "Never"}]);
     let asked = [
         ("/spec/template/spec/initContainers", beside),
@@ -202,7 +202,7 @@ fn what_nothing_runs_may_ask_for_what_skein_does_not_do() {
 }
 
 #[test]
-fn what_was_stored_before_anything_ran_it_may_still_be_scaled() {
+fn an_object_stored_before_its_controller_existed_can_be_scaled() {
     let mut old = workload();
     set(&mut old, "/spec/template/spec/runtimeClassName", json!("gvisor"));
     let mut new = old.clone();
@@ -211,11 +211,11 @@ fn what_was_stored_before_anything_ran_it_may_still_be_scaled() {
         let (old, new) = (ready(&resource::STATEFUL_SETS, old.clone()), ready(&resource::STATEFUL_SETS, new.clone()));
         update(&resource::STATEFUL_SETS, &old, &new).iter().map(|problem| problem.fault).collect()
     };
-    assert_eq!(faults(&new), [Fault::Unheeded]);
+    assert_eq!(faults(&new), [Fault::Ignored]);
     set(&mut new, "/spec/template/spec/runtimeClassName", json!("kata"));
-    assert_eq!(faults(&new), [Fault::Unheeded], "it is no other field");
+    assert_eq!(faults(&new), [Fault::Ignored], "it is no other field");
     set(&mut new, "/spec/template/spec/hostnameOverride", json!("a"));
-    assert_eq!(faults(&new), [Fault::Unheeded, Fault::NotYet]);
+    assert_eq!(faults(&new), [Fault::Ignored, Fault::NotYet]);
 }
 
 #[test]
@@ -303,7 +303,7 @@ fn limits_must_be_consistent() {
 }
 
 #[test]
-fn what_extends_kubernetes_is_consistent() {
+fn extension_resources_are_validated() {
     let spec = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/data"}});
     breaks(
         &resource::PERSISTENT_VOLUMES,
@@ -450,7 +450,7 @@ fn an_ingress_leads_to_services() {
 }
 
 #[test]
-fn roles_say_what_and_bindings_say_who() {
+fn roles_and_bindings_are_validated() {
     breaks(
         &resource::ROLES,
         &role(),
