@@ -25,7 +25,7 @@ impl<K> Default for LogThrottle<K> {
 
 impl<K: Ord> LogThrottle<K> {
     /// Records an occurrence. If it should be logged now, returns how many were suppressed since the last time.
-    pub fn say(&mut self, now: Instant, key: K) -> Option<u64> {
+    pub fn should_log(&mut self, now: Instant, key: K) -> Option<u64> {
         if let Some((at, suppressed)) = self.logged.get_mut(&key) {
             if now.since(*at) < LOG_EVERY {
                 *suppressed += 1;
@@ -56,19 +56,19 @@ mod tests {
     #[test]
     fn a_repeat_is_logged_once_a_minute_with_its_count() {
         let mut once = LogThrottle::default();
-        assert_eq!(once.say(at(0), ("10.0.0.1", "token")), Some(0));
-        assert!((1..50).all(|second| once.say(at(second), ("10.0.0.1", "token")).is_none()));
-        assert_eq!(once.say(at(50), ("10.0.0.1", "stream")), Some(0), "another reason");
-        assert_eq!(once.say(at(50), ("10.0.0.2", "token")), Some(0), "another source");
-        assert_eq!(once.say(at(61), ("10.0.0.1", "token")), Some(49));
+        assert_eq!(once.should_log(at(0), ("10.0.0.1", "token")), Some(0));
+        assert!((1..50).all(|second| once.should_log(at(second), ("10.0.0.1", "token")).is_none()));
+        assert_eq!(once.should_log(at(50), ("10.0.0.1", "stream")), Some(0), "another reason");
+        assert_eq!(once.should_log(at(50), ("10.0.0.2", "token")), Some(0), "another source");
+        assert_eq!(once.should_log(at(61), ("10.0.0.1", "token")), Some(49));
     }
 
     #[test]
     fn many_sources_are_not_all_logged() {
         let mut once = LogThrottle::default();
-        let logged = (0..10_000).filter(|source| once.say(at(0), *source).is_some()).count();
+        let logged = (0..10_000).filter(|source| once.should_log(at(0), *source).is_some()).count();
         assert_eq!((logged, once.logged.len()), (MAX_TRACKED, MAX_TRACKED));
-        assert_eq!(once.say(at(60), 0), Some(0));
-        assert_eq!(once.say(at(60), 20_000), Some(0), "a minute later there is room again");
+        assert_eq!(once.should_log(at(60), 0), Some(0));
+        assert_eq!(once.should_log(at(60), 20_000), Some(0), "a minute later there is room again");
     }
 }

@@ -114,11 +114,11 @@ impl CoreHandle {
     pub async fn check_introduction(
         &self,
         stranger: NodeId,
-        said: Vec<Arc<Envelope>>,
+        proof: Vec<Arc<Envelope>>,
     ) -> Result<Result<Vec<Arc<Envelope>>, AdmissionError>, Stopped> {
         let (waiter, answered) = oneshot::channel();
         let id = self.wait(Waiter::Admit(waiter));
-        self.input(Input::Introduced { id, stranger, said }).await?;
+        self.input(Input::Introduced { id, stranger, proof }).await?;
         answered.await.map_err(|_| Stopped)
     }
 

@@ -129,7 +129,7 @@ impl Guard {
         if let Some(counter) = Refusal::ALL.iter().position(|known| *known == refusal) {
             self.refusals[counter].add(1);
         }
-        if let Some(unsaid) = lock(&self.log_throttle).say(now, (source.to_string(), refusal.name())) {
+        if let Some(unsaid) = lock(&self.log_throttle).should_log(now, (source.to_string(), refusal.name())) {
             tracing::warn!(%source, reason = refusal.name(), unsaid, "refused");
         }
     }
@@ -139,7 +139,7 @@ impl Guard {
         if let Some(counter) = Offence::ALL.iter().position(|known| *known == offence) {
             self.offence_counts[counter].add(1);
         }
-        if let Some(unsaid) = lock(&self.log_throttle).say(now, (peer.to_string(), offence.name())) {
+        if let Some(unsaid) = lock(&self.log_throttle).should_log(now, (peer.to_string(), offence.name())) {
             let reason = offence.name();
             tracing::warn!(%peer, reason, what, unsaid, "a member broke the protocol, its connection was dropped");
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein_core::controllers::{Notes, Plan, Step, reconcile};
+use skein_core::controllers::{ControllerState, Plan, Step, reconcile};
 use skein_core::model::{CRON_JOB_KIND, DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND, NAMESPACE_KIND, NODE_KIND};
 use skein_core::node::SPEAKS;
 use skein_core::slot::{self, PLACEMENT_LEAF, Placement, SLOT_KIND};
@@ -47,7 +47,7 @@ pub(super) struct Cluster {
     last_contact: BTreeMap<NodeId, Instant>,
     peers: Vec<Peer>,
     cache: ViewCache,
-    notes: Notes,
+    notes: ControllerState,
     /// The node and report section of each slot's pod.
     pods: BTreeMap<ObjectKey, (NodeId, String)>,
     /// Pods placed or deleted since the agents last reported.
@@ -73,7 +73,7 @@ impl Cluster {
             last_contact: BTreeMap::new(),
             peers: keys.into_iter().map(|keys| Peer { keys, published: 0 }).collect(),
             cache: ViewCache::default(),
-            notes: Notes::default(),
+            notes: ControllerState::default(),
             pods: BTreeMap::new(),
             placed: Vec::new(),
             ended: Vec::new(),
@@ -181,7 +181,7 @@ impl Cluster {
     /// Resets the leader's memory, as after an election.
     pub(super) fn forget(&mut self) {
         self.cache = ViewCache::default();
-        self.notes = Notes::default();
+        self.notes = ControllerState::default();
     }
 
     /// Who is here.

@@ -22,14 +22,14 @@ pub(super) struct Introduction {
 }
 
 impl World {
-    pub(super) fn introduce(&mut self, from: usize, to: &NodeId, said: Vec<Arc<Envelope>>) {
+    pub(super) fn introduce(&mut self, from: usize, to: &NodeId, proof: Vec<Arc<Envelope>>) {
         let Some(to) = self.host_of(to).filter(|to| self.links.is_whole(from, *to)) else { return };
         self.trace.line(self.now_us, format_args!("h{from} introduces itself to h{to}"));
         let id = INTRODUCTIONS + self.introductions.len() as u64;
         self.introductions.push(Introduction { of: from, start: self.hosts[from].start });
         let stranger = self.hosts[from].keys.node_id();
         let (start, delay) = (self.hosts[to].start, self.latency_us(from, to));
-        self.after(delay, Event::Hear { host: to, start, input: Box::new(Input::Introduced { id, stranger, said }) });
+        self.after(delay, Event::Hear { host: to, start, input: Box::new(Input::Introduced { id, stranger, proof }) });
     }
 
     pub(super) fn acquainted(&mut self, to: usize, id: RequestId, answer: Result<Vec<Arc<Envelope>>, AdmissionError>) {
@@ -37,10 +37,10 @@ impl World {
         let Some(Introduction { of, start }) = made else { return };
         let (of, start) = (*of, *start);
         match answer {
-            Ok(said) if self.links.is_whole(of, to) => {
+            Ok(proof) if self.links.is_whole(of, to) => {
                 let peer = self.hosts[to].keys.node_id();
                 let delay = self.latency_us(to, of);
-                self.after(delay, Event::Hear { host: of, start, input: Box::new(Input::Acquainted { peer, said }) });
+                self.after(delay, Event::Hear { host: of, start, input: Box::new(Input::Acquainted { peer, proof }) });
             }
             Ok(_) => {}
             Err(error) => self.trace.line(self.now_us, format_args!("h{to} answers h{of}: {error}")),

@@ -64,7 +64,7 @@ pub struct Plan {
 
 /// State kept between plans. A new leader starts empty.
 #[derive(Debug, Default)]
-pub struct Notes {
+pub struct ControllerState {
     announced: ReportedConditions,
     unchanged: Unchanged,
     scalers: Scalers,
@@ -109,7 +109,7 @@ pub enum Step {
 /// `notes` deduplicates events and skips unchanged workloads; it never affects the writes. Without other changes, repeatedly applying and
 /// reconciling converges on a plan that [writes nothing](Plan::writes_nothing).
 #[must_use]
-pub fn reconcile(view: &View, notes: &mut Notes) -> Plan {
+pub fn reconcile(view: &View, notes: &mut ControllerState) -> Plan {
     let mut builder = PlanBuilder::new(view);
     notes.unchanged.begin(view);
     garbage::collect(&mut builder);
@@ -128,7 +128,7 @@ pub fn reconcile(view: &View, notes: &mut Notes) -> Plan {
 }
 
 /// Adds a move of one pod to a node that has none of its workload, if due. Unlike [`reconcile`], this depends on the leader's history.
-pub fn rebalance(view: &View, notes: &mut Notes, plan: &mut Plan) {
+pub fn rebalance(view: &View, notes: &mut ControllerState, plan: &mut Plan) {
     notes.rebalancer.plan(view, plan);
 }
 
@@ -141,8 +141,8 @@ fn is_planned(view: &View, workload: &WorkloadView) -> bool {
 }
 
 /// Plans all workloads.
-fn workloads(builder: &mut PlanBuilder<'_>, notes: &mut Notes) {
-    let Notes { announced, unchanged, .. } = notes;
+fn workloads(builder: &mut PlanBuilder<'_>, notes: &mut ControllerState) {
+    let ControllerState { announced, unchanged, .. } = notes;
     for workload in &builder.view.workloads {
         if builder.is_full() {
             return builder.cut_off();

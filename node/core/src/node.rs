@@ -10,7 +10,7 @@ use skein_gossip::membership::Membership;
 use skein_gossip::{Instant, NodeId, Now, Rng, Timers, injected, random};
 
 use crate::agent::Agent;
-use crate::controllers::Notes;
+use crate::controllers::ControllerState;
 use crate::election::Election;
 use crate::lease::Grantor;
 use crate::project::Projection;
@@ -63,7 +63,7 @@ pub use config::NodeConfig;
 pub use credentials::{MAX_CREDENTIALS_BYTES, MAX_INTRODUCTION, MAX_REMOVALS_BYTES, credentials, removals};
 pub use durability::MAX_PENDING_WRITES;
 pub(crate) use frame::Frame;
-pub use inspect::{Inspected, inspect, push_frame, question_frame};
+pub use inspect::{Inspected, decision_request_frame, inspect, push_frame};
 pub use interface::{Effect, Input, Lane, MAX_CONTROL_BYTES};
 pub use meta::{founding_record, founding_row, is_format_2_row, is_founding_row, read_vote};
 pub use release::SPEAKS;
@@ -99,7 +99,7 @@ pub struct Node {
     is_stopping: bool,
     projection: Projection,
     view_cache: ViewCache,
-    notes: Notes,
+    notes: ControllerState,
     peers: Peers,
     claims: Claims,
     claims_by_node: BTreeMap<NodeId, BTreeSet<crate::status::Claim>>,

@@ -14,7 +14,7 @@ use skein_gossip::NodeId;
 use crate::model::needs::PodNeeds;
 use crate::view::images::{Images, Wanted};
 use crate::view::used::Used;
-use crate::view::{NodeView, PodSetView, SlotView, View, takes_room};
+use crate::view::{NodeView, PodSetView, SlotView, View, uses_resources};
 
 mod domains;
 mod existing;
@@ -77,7 +77,7 @@ impl<'a> Leaving<'a> {
     /// The pod of a slot; `None`: it has none that takes room.
     #[must_use]
     pub fn of(slot: &'a SlotView, set: &'a PodSetView, workload: &'a ObjectKey) -> Option<Self> {
-        let pod = slot.pod.as_ref().filter(|pod| takes_room(pod))?;
+        let pod = slot.pod.as_ref().filter(|pod| uses_resources(pod))?;
         Some(Leaving { key: &slot.key, node: pod.node, needs: &set.spec.template.needs, group: &set.key, workload })
     }
 }
@@ -383,7 +383,7 @@ impl<'a> Room<'a> {
     fn count<'b>(&self, sets: impl IntoIterator<Item = &'b PodSetView>, leaving: &[&Leaving<'_>]) -> Vec<u32> {
         let mut counts = vec![0_u32; self.nodes.len()];
         let pods = sets.into_iter().flat_map(|set| set.slots.iter().filter_map(|slot| slot.pod.as_ref()));
-        for pod in pods.filter(|pod| takes_room(pod)) {
+        for pod in pods.filter(|pod| uses_resources(pod)) {
             if let Some(i) = index_of(&self.nodes, &pod.node) {
                 counts[i] += 1;
             }

@@ -102,7 +102,7 @@ pub struct View {
     /// Scheduler inputs other than nodes and pods.
     pub policies: Policies,
     /// The pods that nothing owns, in the order of their keys.
-    pub pods: Vec<Arc<SoloView>>,
+    pub pods: Vec<Arc<OwnerlessPodView>>,
     /// Slot keys of terminating pods. Tracked only for workloads in foreground deletion and those whose kind requires it. For one-at-a-time
     /// kinds, includes pods on lost nodes and pods whose slot has been refilled.
     pub lingering: BTreeSet<String>,
@@ -216,7 +216,7 @@ pub struct SlotView {
 
 /// A pod that nothing owns.
 #[derive(Debug, Clone, PartialEq)]
-pub struct SoloView {
+pub struct OwnerlessPodView {
     /// Its key.
     pub key: ObjectKey,
     /// Its scheduling requirements.
@@ -370,6 +370,6 @@ pub fn place(placement: &Placement) -> Edit {
 
 /// Whether a scheduled pod uses node resources; a terminated one does not.
 #[must_use]
-pub fn takes_room(pod: &PodView) -> bool {
+pub fn uses_resources(pod: &PodView) -> bool {
     !pod.has_ended()
 }

@@ -131,7 +131,7 @@ impl Resource {
 
     /// Whether a deletion returns the deleted object instead of a Status, as typed clients require.
     #[must_use]
-    pub fn shows_what_is_deleted(&self) -> bool {
+    pub fn returns_deleted_object(&self) -> bool {
         const SHOWN: [&str; 7] = [
             kind::VOLUME_KIND,
             kind::VOLUME_CLAIM_KIND,

@@ -19,7 +19,7 @@ pub struct Usage {
 
 /// The measurement window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Taken {
+pub struct SampleWindow {
     /// Its end, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// Its length, in milliseconds.
@@ -28,7 +28,7 @@ pub struct Taken {
 
 /// The NodeMetrics of a Node object.
 #[must_use]
-pub fn of_node(node: &Value, taken: Taken, usage: Usage) -> Value {
+pub fn of_node(node: &Value, taken: SampleWindow, usage: Usage) -> Value {
     let mut object = head(&NODE_METRICS, node, taken);
     object["usage"] = amounts(usage);
     object
@@ -37,7 +37,7 @@ pub fn of_node(node: &Value, taken: Taken, usage: Usage) -> Value {
 /// The PodMetrics of a Pod object, from usage by container name. `None` while a running container is unmeasured, since partial usage would
 /// mislead.
 #[must_use]
-pub fn of_pod(pod: &Value, taken: Taken, usage: &BTreeMap<&str, Usage>) -> Option<Value> {
+pub fn of_pod(pod: &Value, taken: SampleWindow, usage: &BTreeMap<&str, Usage>) -> Option<Value> {
     let names = |of: &Value| -> Vec<String> {
         of.as_array().into_iter().flatten().filter_map(|item| item["name"].as_str().map(str::to_owned)).collect()
     };
@@ -71,7 +71,7 @@ pub fn list(resource: &Resource, items: &[Value]) -> Value {
     })
 }
 
-fn head(resource: &Resource, of: &Value, taken: Taken) -> Value {
+fn head(resource: &Resource, of: &Value, taken: SampleWindow) -> Value {
     let mut metadata = json!({"name": of["metadata"]["name"], "creationTimestamp": rfc3339(taken.at_ms)});
     for field in ["namespace", "labels"] {
         if !of["metadata"][field].is_null() {
@@ -102,7 +102,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const TAKEN: Taken = Taken { at_ms: 1_795_478_400_000, window_ms: 15_040 };
+    const TAKEN: SampleWindow = SampleWindow { at_ms: 1_795_478_400_000, window_ms: 15_040 };
 
     fn usage(cpu_nanocores: u64, memory_bytes: u64) -> Usage {
         Usage { cpu_nanocores, memory_bytes }

@@ -67,7 +67,7 @@ impl Default for AnonymousLimiter {
 
 impl AnonymousLimiter {
     /// Whether to log a request from this address; if so, how many were suppressed since the last entry.
-    fn say(&mut self, elapsed: Duration, address: IpAddr) -> Option<u64> {
+    fn should_log(&mut self, elapsed: Duration, address: IpAddr) -> Option<u64> {
         let minute = elapsed.as_secs() / 60;
         if minute != self.minute {
             (self.minute, self.written) = (minute, 0);
@@ -77,7 +77,7 @@ impl AnonymousLimiter {
             return None;
         }
         let now = skein_gossip::Instant(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
-        let suppressed = self.once.say(now, address)?;
+        let suppressed = self.once.should_log(now, address)?;
         self.written += 1;
         Some(suppressed + std::mem::take(&mut self.suppressed))
     }
@@ -112,7 +112,7 @@ impl Audit {
             Some(address) => {
                 let mut strangers = self.strangers.lock().unwrap_or_else(PoisonError::into_inner);
                 let elapsed = strangers.started.elapsed();
-                let Some(suppressed) = strangers.say(elapsed, address) else { return };
+                let Some(suppressed) = strangers.should_log(elapsed, address) else { return };
                 entry.truncated(suppressed)
             }
         };
@@ -231,14 +231,14 @@ mod tests {
         let mut strangers = AnonymousLimiter::default();
         let at = Duration::from_secs;
         let one = IpAddr::from([10, 0, 0, 1]);
-        assert_eq!(strangers.say(at(0), one), Some(0));
-        assert!((0..50).all(|second| strangers.say(at(second), one).is_none()));
-        assert_eq!(strangers.say(at(60), one), Some(50));
+        assert_eq!(strangers.should_log(at(0), one), Some(0));
+        assert!((0..50).all(|second| strangers.should_log(at(second), one).is_none()));
+        assert_eq!(strangers.should_log(at(60), one), Some(50));
         let many = |minute: u64, strangers: &mut AnonymousLimiter| {
-            (0..=255).filter(|n| strangers.say(at(60 * minute), IpAddr::from([10, 0, 1, *n])).is_some()).count()
+            (0..=255).filter(|n| strangers.should_log(at(60 * minute), IpAddr::from([10, 0, 1, *n])).is_some()).count()
         };
         assert_eq!(many(2, &mut strangers), ANONYMOUS_PER_MINUTE as usize);
-        let suppressed = strangers.say(at(180), IpAddr::from([10, 0, 2, 1]));
+        let suppressed = strangers.should_log(at(180), IpAddr::from([10, 0, 2, 1]));
         assert_eq!(suppressed, Some(256 - u64::from(ANONYMOUS_PER_MINUTE)));
     }
 

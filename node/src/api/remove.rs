@@ -354,7 +354,7 @@ async fn mark_deleted(
 
 /// The response to a deletion: the deleted object or a status.
 fn deleted(shell: &Shell, target: &Target, current: &Rendered, options: &DeleteOptions, warnings: &[String]) -> Answer {
-    let mut answer = if target.resource.shows_what_is_deleted() {
+    let mut answer = if target.resource.returns_deleted_object() {
         object_answer(shell, target.resource, StatusCode::OK, &at_its_end(target, current, options))
     } else {
         status_answer(StatusCode::OK, &status::deleted(target.resource, target.name(), uid_of(current)))

@@ -202,8 +202,11 @@ impl Shell {
     pub fn refuse(&self, source: &dyn std::fmt::Display, reason: &'static str) {
         self.metrics.api_refusals.increment(reason);
         let now = skein_gossip::Instant(u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX));
-        let to_log =
-            self.refusal_log.lock().unwrap_or_else(PoisonError::into_inner).say(now, (source.to_string(), reason));
+        let to_log = self
+            .refusal_log
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .should_log(now, (source.to_string(), reason));
         if let Some(unsaid) = to_log {
             tracing::warn!(%source, reason, unsaid, "refused by the API");
         }

@@ -35,8 +35,8 @@ pub async fn write(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) 
             continue;
         }
         let named = lock(shell, target, &current, version)?;
-        let retries = written.rests_on_old && named.is_none() && race < RACES_LIMIT;
-        let if_heads = if written.rests_on_old { Some(current.heads.clone()) } else { named };
+        let retries = written.depends_on_old && named.is_none() && race < RACES_LIMIT;
+        let if_heads = if written.depends_on_old { Some(current.heads.clone()) } else { named };
         match keep(shell, asked, target, (&current, &authored), written, if_heads).await {
             Err(status) if status.reason == "Conflict" && retries => {
                 until_shown_again(shell, target, Some(&current.heads)).await?;

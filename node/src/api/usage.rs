@@ -11,7 +11,7 @@ use skein_gossip::NodeId;
 use skein_kube::negotiate::{self, parse_accept};
 use skein_kube::resource::{MEASURED, NODE_METRICS, NODES, PODS, Resource};
 use skein_kube::status::Status;
-use skein_kube::usage::{self, Taken, Usage};
+use skein_kube::usage::{self, SampleWindow, Usage};
 
 use super::answer::{Answer, json_answer};
 use super::backend::{ApiRef, Backend, NodeUsage, Rendered, Used};
@@ -130,8 +130,8 @@ fn pod_metrics(pod: &Value, answer: &NodeUsage) -> Option<Value> {
     usage::of_pod(pod, taken(answer), &used)
 }
 
-fn taken(answer: &NodeUsage) -> Taken {
-    Taken { at_ms: answer.at_ms, window_ms: answer.window_ms }
+fn taken(answer: &NodeUsage) -> SampleWindow {
+    SampleWindow { at_ms: answer.at_ms, window_ms: answer.window_ms }
 }
 
 fn amounts(used: Used) -> Usage {

@@ -180,8 +180,8 @@ impl AdmissionService {
             Some(JoinRequest::Client { cluster, secret, user }) => {
                 self.respond(stranger, from, &self.client(stranger, cluster, secret, &user).await)
             }
-            Some(JoinRequest::Introduce { cluster, said }) => {
-                self.respond(stranger, from, &self.check_introduction(stranger, cluster, said).await)
+            Some(JoinRequest::Introduce { cluster, proof }) => {
+                self.respond(stranger, from, &self.check_introduction(stranger, cluster, proof).await)
             }
             Some(JoinRequest::Find { number }) => encode(&self.host.find(number)),
             Some(JoinRequest::Begin { number, hello }) => encode(&self.host.begin(stranger, number, &hello)),
@@ -208,7 +208,7 @@ impl AdmissionService {
         // Keyed by address, since a non-member can generate any number of ids.
         let key = (from.ip().to_canonical(), reason);
         let suppressed =
-            self.log_throttle.lock().unwrap_or_else(PoisonError::into_inner).say(self.clock.now().mono, key);
+            self.log_throttle.lock().unwrap_or_else(PoisonError::into_inner).should_log(self.clock.now().mono, key);
         if let Some(unsaid) = suppressed {
             warn!(%stranger, %from, reason, %error, unsaid, "a machine was not admitted");
         }

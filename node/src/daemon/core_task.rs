@@ -130,10 +130,10 @@ fn carry_out(shell: &Shell, node: &Node, held: &mut Held, effect: Effect) {
                 let _ = waiter.send(result);
             }
         }
-        Effect::Introduce { to, said } => {
+        Effect::Introduce { to, proof } => {
             let (net, core, cluster) = (shell.net.clone(), shell.handle.clone(), node.store().cluster());
             let addresses = addresses_of(shell, node, &to);
-            tokio::spawn(introduction::make(net, core, cluster, (to, addresses), said));
+            tokio::spawn(introduction::make(net, core, cluster, (to, addresses), proof));
         }
         Effect::Admitted(id, result) | Effect::Acquainted(id, result) => {
             if let Some(Waiter::Admit(waiter)) = shell.handle.answer(id) {
@@ -197,10 +197,10 @@ fn set_members(shell: &Shell, members: &BTreeSet<NodeId>) {
 fn addresses_of(shell: &Shell, node: &Node, peer: &NodeId) -> Vec<std::net::SocketAddr> {
     let report = node.store().report(peer, "node");
     let status = report.and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok());
-    let said = status.into_iter().flat_map(|status| status.peer_addresses).filter_map(|text| text.parse().ok());
+    let proof = status.into_iter().flat_map(|status| status.peer_addresses).filter_map(|text| text.parse().ok());
     let mut book = shell.book.lock().unwrap_or_else(PoisonError::into_inner);
     let known = book.entry(*peer).or_default();
-    let mut addresses: Vec<std::net::SocketAddr> = said.collect();
+    let mut addresses: Vec<std::net::SocketAddr> = proof.collect();
     addresses.extend(known.iter().filter(|at| !addresses.contains(at)).copied().collect::<Vec<_>>());
     addresses.truncate(super::MAX_ADDRESSES);
     known.clone_from(&addresses);

@@ -20,16 +20,16 @@ pub(super) async fn make(
     core: CoreHandle,
     cluster: ClusterId,
     (peer, addresses): (NodeId, Vec<SocketAddr>),
-    said: Vec<Arc<Envelope>>,
+    proof: Vec<Arc<Envelope>>,
 ) {
-    let question = Bytes::from(JoinRequest::Introduce { cluster, said }.encode());
+    let question = Bytes::from(JoinRequest::Introduce { cluster, proof }.encode());
     let answer = match net.admission(peer, addresses, question).await {
         Ok(answer) => answer,
         Err(error) => return debug!(%peer, %error, "not introduced"),
     };
     match wire::read::<Result<Vec<Arc<Envelope>>, AdmissionError>>(&answer) {
         // Not needed if the core has stopped.
-        Some(Ok(said)) => drop(core.input(Input::Acquainted { peer, said }).await),
+        Some(Ok(proof)) => drop(core.input(Input::Acquainted { peer, proof }).await),
         Some(Err(error)) => debug!(%peer, %error, "not introduced"),
         None => {
             warn!(%peer, "a peer's answer to an introduction cannot be read; run the same version of skein on both machines");

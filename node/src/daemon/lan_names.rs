@@ -133,7 +133,7 @@ impl Announcer {
     async fn emit_events(&self, news: Vec<(NameIn, String)>) {
         let emitted = self.core.query(move |node, now| {
             for (service, why) in news {
-                node.tell_of_service(now, &service, TAKEN, why);
+                node.emit_service_event(now, &service, TAKEN, why);
             }
         });
         // A stopped core emits no events.

@@ -77,7 +77,7 @@ impl Inviter {
             JoinRequest::Begin { number: 7, hello },
             JoinRequest::Prove { session, proof },
             JoinRequest::Client { cluster, secret, user: "alice".into() },
-            JoinRequest::Introduce { cluster: founder().cluster(), said: admitted_by_founder() },
+            JoinRequest::Introduce { cluster: founder().cluster(), proof: admitted_by_founder() },
         ];
         questions.iter().map(JoinRequest::encode).collect()
     }
@@ -103,8 +103,8 @@ impl Inviter {
         match question {
             JoinRequest::Admit { .. } => "admit",
             JoinRequest::Client { .. } => "client",
-            JoinRequest::Introduce { said, .. } => {
-                let members = self.members.members_with(&said);
+            JoinRequest::Introduce { proof, .. } => {
+                let members = self.members.members_with(&proof);
                 assert!(!members.is_known(&STRANGER), "nobody has ever admitted this one");
                 if members.iter().count() > 1 { "introduced" } else { "unproved" }
             }

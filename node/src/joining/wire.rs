@@ -58,7 +58,7 @@ pub(crate) enum JoinRequest {
         /// The cluster of which it is a member.
         cluster: ClusterId,
         /// The signed messages that prove it.
-        said: Vec<Arc<Envelope>>,
+        proof: Vec<Arc<Envelope>>,
     },
 }
 
@@ -110,7 +110,7 @@ impl JoinRequest {
                 word.len() <= MAX_MESSAGE_BYTES
             }
             JoinRequest::Client { user, .. } => user.len() <= MAX_USER,
-            JoinRequest::Introduce { said, .. } => said.len() <= MAX_INTRODUCTION,
+            JoinRequest::Introduce { proof, .. } => proof.len() <= MAX_INTRODUCTION,
             JoinRequest::Admit { .. } | JoinRequest::Find { .. } => true,
         };
         (rest.is_empty() && is_sane).then_some(question)

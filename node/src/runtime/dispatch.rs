@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skein_core::model::account::is_given;
+use skein_core::model::account::is_injected;
 use skein_core::runtime::network::PodNetwork;
 use skein_core::runtime::{
     ContainerInfo, ContainerRef, ContainerSpec, ContainerState, ProbeAction, PullPolicy, RuntimeAction, RuntimeEvent,
@@ -299,7 +299,7 @@ impl<E: Engine> Work<E> {
             RuntimeAction::WriteVolumes { uid, volumes } => {
                 let pod = uid.clone();
                 // Automatically added volumes are skipped if the runtime cannot mount.
-                let is_missed = self.volumes.is_some() || volumes.iter().any(|volume| !is_given(&volume.name));
+                let is_missed = self.volumes.is_some() || volumes.iter().any(|volume| !is_injected(&volume.name));
                 let written = match is_missed {
                     true => self.with_volumes(move |store| store.write(&pod, &volumes)).await,
                     false => Ok(()),

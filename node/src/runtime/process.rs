@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use skein_core::model::account::{MOUNT_PATH, is_given};
+use skein_core::model::account::{MOUNT_PATH, is_injected};
 use skein_core::runtime::{
     Capacity, ContainerInfo, ContainerRef, ContainerSpec, Exit, Login, ProbeAction, PullPolicy, RuntimeEvent, Security,
 };
@@ -390,7 +390,7 @@ fn beyond(spec: &ContainerSpec) -> Option<&'static str> {
         Security { host_pid: spec.security.host_pid, host_ipc: spec.security.host_ipc, ..Security::default() };
     match spec {
         // An automatically mounted token is skipped.
-        spec if spec.mounts.iter().any(|mount| !is_given(&mount.volume) || mount.path != MOUNT_PATH) => {
+        spec if spec.mounts.iter().any(|mount| !is_injected(&mount.volume) || mount.path != MOUNT_PATH) => {
             Some("mount volumes")
         }
         spec if !spec.host_aliases.is_empty() => Some("honour hostAliases"),

@@ -6,7 +6,7 @@ use super::Step;
 use super::builder::{PendingPod, PlanBuilder, Target, set_text};
 use crate::model::terminating::set_finalizers;
 use crate::model::{PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
-use crate::view::{SoloView, View};
+use crate::view::{OwnerlessPodView, View};
 
 /// Deletes objects whose owners are gone.
 pub(super) fn collect(builder: &mut PlanBuilder<'_>) {
@@ -54,7 +54,7 @@ pub(super) fn solo_pods<'v>(builder: &mut PlanBuilder<'v>) {
     builder.pending_pods.extend(pending_pods);
 }
 
-fn pending_pod(pod: &SoloView) -> PendingPod<'_> {
+fn pending_pod(pod: &OwnerlessPodView) -> PendingPod<'_> {
     PendingPod {
         target: Target::There(pod.key.clone()),
         needs: &pod.needs,

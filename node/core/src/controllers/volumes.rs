@@ -14,7 +14,7 @@ use crate::model::stateful::StatefulSetSpec;
 use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VolumeClaim};
 use crate::scheduler::quotas::{Quotas, claim_refusal};
 use crate::scheduler::{Ask, Room};
-use crate::view::{NodeView, SlotView, View, VolumeClaimView, WorkloadView, takes_room};
+use crate::view::{NodeView, SlotView, View, VolumeClaimView, WorkloadView, uses_resources};
 
 mod binding;
 
@@ -194,11 +194,11 @@ impl<'v> Volumes<'v> {
         let view = self.view;
         let mut users: BTreeMap<NameKey, Vec<&'v ObjectKey>> = BTreeMap::new();
         for (slot, claims) in view.workloads.iter().flat_map(|workload| self.claims_of(workload)) {
-            if slot.pod.as_ref().is_some_and(takes_room) {
+            if slot.pod.as_ref().is_some_and(uses_resources) {
                 claims.into_iter().for_each(|claim| users.entry(claim).or_default().push(&slot.key));
             }
         }
-        for solo in view.pods.iter().filter(|solo| solo.pod.as_ref().is_some_and(takes_room)) {
+        for solo in view.pods.iter().filter(|solo| solo.pod.as_ref().is_some_and(uses_resources)) {
             let claims = self.claimed(&solo.key, solo.key.name(), &solo.needs);
             claims.into_iter().for_each(|claim| users.entry(claim).or_default().push(&solo.key));
         }

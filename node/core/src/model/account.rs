@@ -56,7 +56,7 @@ pub fn name_of(spec: &Value) -> &str {
 
 /// Whether this is the name of the injected volume. Runtimes that cannot mount skip it.
 #[must_use]
-pub fn is_given(volume: &str) -> bool {
+pub fn is_injected(volume: &str) -> bool {
     volume.starts_with(VOLUME_PREFIX)
 }
 
@@ -82,7 +82,7 @@ pub fn admit(spec: &mut Value, maker: &ObjectKey, account: Option<&Account>, has
 /// Mounts the volume in each container that has no mount at that path.
 fn mount_token(fields: &mut Map<String, Value>, maker: &ObjectKey) {
     let volumes = fields.get("volumes").and_then(Value::as_array).into_iter().flatten();
-    let known = volumes.filter_map(|volume| volume.get("name")?.as_str()).find(|name| is_given(name));
+    let known = volumes.filter_map(|volume| volume.get("name")?.as_str()).find(|name| is_injected(name));
     let known = known.map(str::to_owned);
     let name = known.clone().unwrap_or_else(|| format!("{VOLUME_PREFIX}{}", suffix(maker)));
     let mount = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
@@ -157,7 +157,7 @@ mod tests {
 
     fn volume_of(spec: &Value) -> Option<&str> {
         let volumes = spec["volumes"].as_array().into_iter().flatten();
-        volumes.filter_map(|volume| volume["name"].as_str()).find(|name| is_given(name))
+        volumes.filter_map(|volume| volume["name"].as_str()).find(|name| is_injected(name))
     }
 
     #[test]

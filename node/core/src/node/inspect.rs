@@ -44,7 +44,7 @@ pub fn push_frame(envelopes: Vec<Arc<Envelope>>) -> Vec<u8> {
 
 /// Encodes a decision request with an arbitrary payload. `None` if the epoch's key is missing.
 #[must_use]
-pub fn question_frame(
+pub fn decision_request_frame(
     keyring: &Keyring,
     epoch: EpochId,
     cluster: &ClusterId,

@@ -59,14 +59,14 @@ pub enum Input {
         /// The authenticated peer.
         stranger: NodeId,
         /// The signed membership records.
-        said: Vec<Arc<Envelope>>,
+        proof: Vec<Arc<Envelope>>,
     },
     /// A peer's reply to this node's introduction: why this node is not a member.
     Acquainted {
         /// The authenticated peer.
         peer: NodeId,
         /// The signed membership records.
-        said: Vec<Arc<Envelope>>,
+        proof: Vec<Arc<Envelope>>,
     },
     /// The user wants this node to leave the cluster for good.
     Leave(RequestId),
@@ -149,7 +149,7 @@ pub enum Effect {
         /// The recipient.
         to: NodeId,
         /// The signed membership records.
-        said: Vec<Arc<Envelope>>,
+        proof: Vec<Arc<Envelope>>,
     },
     /// The reply to an introduction: empty for a member, the reason for a former member, otherwise an error.
     Acquainted(RequestId, Result<Vec<Arc<Envelope>>, AdmissionError>),

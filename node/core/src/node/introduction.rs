@@ -65,7 +65,7 @@ impl Node {
         self.introductions.refused.retain(|peer, _| members.is_active(peer));
         if self.introductions.is_due(now.mono, peer) {
             let proof = introduction(members, &self.me);
-            self.effects.push_back(Effect::Introduce { to: peer, said: proof });
+            self.effects.push_back(Effect::Introduce { to: peer, proof });
         }
     }
 

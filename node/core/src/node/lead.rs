@@ -9,7 +9,7 @@ use skein_gossip::{Instant, NodeId, Now};
 
 use super::spread::batches;
 use super::{Node, Wait};
-use crate::controllers::{Notes, Plan, Step, Uses, autoscale, nodes_to_measure, rebalance, reconcile};
+use crate::controllers::{ControllerState, Plan, Step, Uses, autoscale, nodes_to_measure, rebalance, reconcile};
 use crate::model::autoscaler::{AUTOSCALER_KIND, AUTOSCALING};
 use crate::slot::{self, PLACEMENT_LEAF, SLOT_KIND, pod_name, pod_uid};
 use crate::status::Event;
@@ -71,7 +71,7 @@ impl Node {
             return self.want_reconcile(now);
         }
         self.reconcile_wanted = false;
-        self.notes = Notes::default();
+        self.notes = ControllerState::default();
         self.timers.clear(&Wait::Reconcile);
         if !self.reported_unschedulable.is_empty() {
             self.reported_unschedulable.clear();

@@ -394,11 +394,11 @@ impl Node {
     fn tell_refusal(&mut self, now: Now, refusal: &PortRefusal) {
         let PortRefusal { service, port, why } = refusal;
         let message = format!("port {port} of {} does not lead to it: {why}", self.config.name);
-        self.tell_of_service(now, service, "PortInUse", message);
+        self.emit_service_event(now, service, "PortInUse", message);
     }
 
     /// Emits an event about a Service, for `kubectl describe`.
-    pub fn tell_of_service(&mut self, now: Now, (namespace, name): &NameIn, reason: &str, message: String) {
+    pub fn emit_service_event(&mut self, now: Now, (namespace, name): &NameIn, reason: &str, message: String) {
         let namespace = NameKey::root(&Kind::new(crate::model::NAMESPACE_KIND), namespace);
         let service = self.store.next_incarnation(&namespace).name_of_child(&Kind::new(SERVICE_KIND), name);
         self.network_event(now, &self.store.next_incarnation(&service), reason, message);

@@ -14,7 +14,7 @@ use super::catch_up::RESYNCING;
 use super::meta::{self, META, Meta};
 use super::{Effect, Node, NodeConfig, Peers, durability, rng_for};
 use crate::agent::{Agent, AgentConfig};
-use crate::controllers::Notes;
+use crate::controllers::ControllerState;
 use crate::election::{Election, ElectionConfig, VoteRecord};
 use crate::project::{Projection, Sources};
 use crate::request::LOST_STATE;
@@ -129,7 +129,7 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         is_stopping: false,
         projection: Projection::with_built_in(config.built_in.clone()),
         view_cache: ViewCache::default(),
-        notes: Notes::default(),
+        notes: ControllerState::default(),
         peers: Peers::default(),
         claims: Claims::default(),
         claims_by_node: BTreeMap::new(),

@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use skein_crdt_state::ObjectKey;
 
-use super::{Leaving, Room, index_of, takes_room};
+use super::{Leaving, Room, index_of, uses_resources};
 use crate::model::inter_pod::{InterPod, Replica};
 use crate::model::needs::PodNeeds;
-use crate::view::{PodSetView, PodView, SoloView, View, WorkloadView};
+use crate::view::{OwnerlessPodView, PodSetView, PodView, View, WorkloadView};
 
 /// Pods of the view that ask for the same.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Group<'a> {
     Owned(&'a WorkloadView, &'a PodSetView),
-    Solo(&'a SoloView),
+    Solo(&'a OwnerlessPodView),
 }
 
 /// A pod of the view that takes room.
@@ -130,7 +130,7 @@ impl<'a> Room<'a> {
     /// The pods of a group that stay, each with the number of its node.
     pub(super) fn pods_of(&self, group: Group<'a>) -> impl Iterator<Item = (ExistingPod<'a>, usize)> {
         group.places().filter_map(move |(key, index, pod)| {
-            let view = pod.filter(|pod| takes_room(pod) && !self.is_leaving(key))?;
+            let view = pod.filter(|pod| uses_resources(pod) && !self.is_leaving(key))?;
             Some((ExistingPod { group, key, index, view }, index_of(&self.nodes, &view.node)?))
         })
     }

@@ -13,7 +13,7 @@ use super::{Ask, NodeRoom, Room, filter};
 use crate::model::budget::Counted;
 use crate::model::needs::PodNeeds;
 use crate::slot::PodName;
-use crate::view::{PodView, SoloView};
+use crate::view::{OwnerlessPodView, PodView};
 
 /// How many nodes on which preemption would help are compared. More are looked at only while each breaks a budget.
 const MAX_CANDIDATES: usize = 100;
@@ -26,7 +26,7 @@ pub struct Victim<'a> {
     /// The pod.
     pub pod: &'a PodView,
     /// Further details, for a bare pod.
-    pub solo: Option<&'a SoloView>,
+    pub solo: Option<&'a OwnerlessPodView>,
 }
 
 /// State cached between preemptions. Each part is computed lazily.

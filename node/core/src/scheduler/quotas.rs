@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use skein_crdt_state::{Edit, ObjectKey};
 
-use super::takes_room;
+use super::uses_resources;
 use crate::model::POD_KIND;
 use crate::model::needs::PodNeeds;
 use crate::model::quantity::Quantity;
@@ -55,7 +55,7 @@ fn with_pods(view: &View, namespace: &str, mut quotas: Vec<Quota>) -> Vec<Quota>
         count(&mut quotas, &Charge::of_pod(&set.spec.template.needs), i64::try_from(pods).unwrap_or(i64::MAX));
     }
     for solo in view.pods.iter().filter(|solo| solo.key.namespace() == Some(namespace)) {
-        count(&mut quotas, &Charge::of_pod(&solo.needs), solo.pod.as_ref().is_none_or(takes_room).into());
+        count(&mut quotas, &Charge::of_pod(&solo.needs), solo.pod.as_ref().is_none_or(uses_resources).into());
     }
     quotas
 }

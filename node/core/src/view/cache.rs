@@ -15,7 +15,7 @@ use super::failures::Failures;
 use super::lingering::ReportIndex;
 use super::nodes::NodeSpec;
 use super::owners::Dependents;
-use super::{NodeView, Policies, SoloView, VolumeClaims, WorkloadView};
+use super::{NodeView, OwnerlessPodView, Policies, VolumeClaims, WorkloadView};
 use crate::controllers::WorkloadKind;
 use crate::model::needs::PodNeeds;
 use crate::model::spec::Spec;
@@ -46,7 +46,7 @@ pub struct ViewCache {
     pub(super) stale_nodes: Vec<ObjectKey>,
     pub(super) claims: Claims,
     pub(super) workloads: CachedViews<WorkloadView>,
-    pub(super) pods: CachedViews<SoloView>,
+    pub(super) pods: CachedViews<OwnerlessPodView>,
     pub(super) volume_claims: VolumeClaims,
     pub(super) policies: Policies,
     /// Total pod requests per node, including nodes not known as members.

@@ -9,7 +9,7 @@ use skein_gossip::{NodeId, Now};
 use super::cache::{CachedObject, CachedObjects, CachedPod, CachedViews, Parsed};
 use super::changes::Changes;
 use super::failures::Failures;
-use super::{PodSetView, PodView, SlotView, SoloView, ViewCache, WorkloadView};
+use super::{OwnerlessPodView, PodSetView, PodView, SlotView, ViewCache, WorkloadView};
 use crate::controllers::{LINKS, WorkloadKind, complete_template};
 use crate::model::POD_KIND;
 use crate::model::inter_pod::INDEX_MARK;
@@ -19,7 +19,7 @@ use crate::model::volume_claim::has_network_claims;
 use crate::model::workload::PodSetSpec;
 use crate::slot::past::Past;
 use crate::slot::{self, Claims, SLOT_KIND, Value};
-use crate::view::takes_room;
+use crate::view::uses_resources;
 
 /// A workload in a snapshot, or a pod that nothing owns.
 pub(super) trait Workload {
@@ -36,7 +36,7 @@ impl Workload for WorkloadView {
     }
 }
 
-impl Workload for SoloView {
+impl Workload for OwnerlessPodView {
     fn pods(&self) -> impl Iterator<Item = (&PodView, &PodNeeds)> {
         self.pod.iter().map(|pod| (pod, &*self.needs))
     }
@@ -107,14 +107,14 @@ fn one<T: Workload>(
 
 /// Updates node usage: subtracts the old pods and adds the new.
 fn account<T: Workload>(cache: &mut ViewCache, old: Option<&T>, new: Option<&T>) {
-    for (pod, needs) in old.into_iter().flat_map(Workload::pods).filter(|(pod, _)| takes_room(pod)) {
+    for (pod, needs) in old.into_iter().flat_map(Workload::pods).filter(|(pod, _)| uses_resources(pod)) {
         let Some(used) = cache.used.get_mut(&pod.node) else { continue };
         used.remove(needs);
         if used.pods() == 0 {
             cache.used.remove(&pod.node);
         }
     }
-    for (pod, needs) in new.into_iter().flat_map(Workload::pods).filter(|(pod, _)| takes_room(pod)) {
+    for (pod, needs) in new.into_iter().flat_map(Workload::pods).filter(|(pod, _)| uses_resources(pod)) {
         cache.used.entry(pod.node).or_default().add(needs);
     }
 }
@@ -196,14 +196,14 @@ impl WorkloadRefresh<'_> {
         Some(SlotView { key: key.clone(), number, pod, value, sole, not_before, rests, past })
     }
 
-    fn solo(&mut self, object: &ObjectState) -> Option<SoloView> {
+    fn solo(&mut self, object: &ObjectState) -> Option<OwnerlessPodView> {
         let parse = |state: &ObjectState| {
             let needs = PodNeeds::of_pod(&state.to_json(), state.key().namespace().unwrap_or_default());
             Parsed::Pod(needs.into(), slot::values(state).into())
         };
         let Parsed::Pod(needs, values) = self.parsed(object, parse) else { return None };
         let pod = self.pod(object.key(), &values);
-        Some(SoloView { key: object.key().clone(), needs, has_finalizers: has_finalizers(object), pod })
+        Some(OwnerlessPodView { key: object.key().clone(), needs, has_finalizers: has_finalizers(object), pod })
     }
 
     /// The parsed object.

@@ -19,7 +19,7 @@ pub struct WrittenStatus {
     /// The resourceVersion precondition, if any.
     pub resource_version: Option<String>,
     /// Whether it is valid only for the version read, as with a patch that uses list indexes.
-    pub rests_on_old: bool,
+    pub depends_on_old: bool,
     /// Warnings for the client.
     pub warnings: Vec<String>,
 }
@@ -38,7 +38,7 @@ pub fn replaced_status(
     let (new, warnings) = body::read_with_status(content_type, bytes, options.field_validation)?;
     let resource_version =
         Some(text(new["metadata"].get("resourceVersion")).to_owned()).filter(|text| !text.is_empty());
-    let written = WrittenStatus { status: json!({}), resource_version, rests_on_old: false, warnings };
+    let written = WrittenStatus { status: json!({}), resource_version, depends_on_old: false, warnings };
     checked(resource, old, new, written, options.field_validation)
 }
 
@@ -64,8 +64,8 @@ pub fn patched_status(
     };
     let shown = convert::from_stored(resource, old);
     let new = patch.apply_to(for_status(resource.schema), shown.as_ref().unwrap_or(old))?;
-    let (resource_version, rests_on_old) = (patch.resource_version(), matches!(patch, Patch::Json(_)));
-    let written = WrittenStatus { status: json!({}), resource_version, rests_on_old, warnings };
+    let (resource_version, depends_on_old) = (patch.resource_version(), matches!(patch, Patch::Json(_)));
+    let written = WrittenStatus { status: json!({}), resource_version, depends_on_old, warnings };
     checked(resource, old, new, written, options.field_validation)
 }
 
@@ -146,7 +146,7 @@ mod tests {
             let written = patched_status(&SERVICES, &old(), bytes.as_bytes(), Some(&form), &options).unwrap();
             assert_eq!(written.status["conditions"][0]["type"], "Ready", "{form}");
             assert_eq!(written.status["loadBalancer"], old()["status"]["loadBalancer"], "{form}");
-            assert_eq!(written.rests_on_old, form.contains("json-patch"));
+            assert_eq!(written.depends_on_old, form.contains("json-patch"));
         }
         let apply = Some("application/apply-patch+yaml");
         let nothing = patched_status(&SERVICES, &old(), b"kind: Service", apply, &WriteOptions::default()).unwrap();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use skein_core::node::{Effect, Input, question_frame};
+use skein_core::node::{Effect, Input, decision_request_frame};
 use skein_core::request::{Durability, WriteOp, WriteRequest};
 use skein_crdt_state::{Body, Edit, Envelope, Hlc, Kind, NameKey, ObjectKey, ObjectState, Operation, Scalar, Sequence};
 
@@ -96,7 +96,7 @@ impl Target for Questions {
     fn execute(&mut self, input: &[u8]) -> String {
         self.token += 1;
         let (epoch, now) = (self.cluster.nodes[0].store().current_epoch(), self.cluster.now());
-        let frame = question_frame(&keyring(), epoch, &cluster_id(), &id(HOSTILE), self.token, input);
+        let frame = decision_request_frame(&keyring(), epoch, &cluster_id(), &id(HOSTILE), self.token, input);
         let Some(frame) = frame else { return "no key".into() };
         self.cluster.nodes[0].handle(now, Input::Frame { from: id(HOSTILE), bytes: frame.into() });
         drained(&mut self.cluster, 0)

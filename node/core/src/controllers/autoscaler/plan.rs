@@ -8,7 +8,7 @@ use skein_crdt_state::{Edit, Kind, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
 
 use super::{Pod, Requests, ScalingHistory, Uses, decide};
-use crate::controllers::Notes;
+use crate::controllers::ControllerState;
 use crate::model::autoscaler::{AUTOSCALER_KIND, Autoscaler};
 use crate::model::needs::{is_sidecar, requests};
 use crate::model::{DEPLOYMENT_KIND, REPLICA_SET_KIND, STATEFUL_SET_KIND};
@@ -57,7 +57,12 @@ pub(crate) fn nodes_to_measure(view: &View, store: &Store) -> Option<BTreeSet<No
 }
 
 /// Computes the replica count of each autoscaled workload. `uses` is keyed by pod uid.
-pub(crate) fn autoscale(view: &View, store: &Store, uses: &BTreeMap<String, Uses>, notes: &mut Notes) -> Scaled {
+pub(crate) fn autoscale(
+    view: &View,
+    store: &Store,
+    uses: &BTreeMap<String, Uses>,
+    notes: &mut ControllerState,
+) -> Scaled {
     let Scalers(known) = &mut notes.scalers;
     known.retain(|key, _| store.is_live(key));
     let (mut scaled, mut bytes) = (Scaled::default(), 0);

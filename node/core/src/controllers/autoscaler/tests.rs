@@ -5,7 +5,7 @@
 use skein_crdt_state::{Edit, Scalar};
 
 use super::*;
-use crate::controllers::Notes;
+use crate::controllers::ControllerState;
 use crate::controllers::tests::world::{World, deployment};
 use crate::model::autoscaler::AUTOSCALER_KIND;
 
@@ -122,7 +122,7 @@ fn a_workload_gets_the_pods_that_its_autoscaler_asks_for() {
     assert_eq!(nodes_to_measure(&view, &world.store).unwrap().len(), 2);
     let busy = || -> Uses { [("web".to_owned(), Use { cpu_nanocores: 100_000_000, memory_bytes: 0 })].into() };
     let uses: BTreeMap<String, Uses> = world.pods().into_iter().map(|(_, pod)| (pod.uid.to_string(), busy())).collect();
-    let mut notes = Notes::default();
+    let mut notes = ControllerState::default();
     let scaled = autoscale(&view, &world.store, &uses, &mut notes);
     assert_eq!(scaled.edits, [(web.clone(), Edit::set("spec.replicas", Scalar::Int(4)))]);
     assert_eq!((scaled.events.len(), scaled.events[0].reason.as_str()), (1, "SuccessfulRescale"));

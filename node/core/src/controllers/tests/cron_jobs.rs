@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use skein_crdt_state::{Edit, Kind, ObjectKey, Scalar};
 
 use super::world::World;
-use crate::controllers::{Notes, Step, explain_workload, reconcile};
+use crate::controllers::{ControllerState, Step, explain_workload, reconcile};
 use crate::status::Phase;
 use crate::view::View;
 
@@ -148,7 +148,7 @@ fn nothing_is_made_up_for_a_time_before_the_cluster_could_run_it() {
     let mut view = world.view();
     let makes_a_job = |view: &View| {
         let is_job = |step: &Step| matches!(step, Step::Edit { key, .. } if key.kind().as_str() == "Job.batch");
-        reconcile(view, &mut Notes::default()).items.iter().any(is_job)
+        reconcile(view, &mut ControllerState::default()).items.iter().any(is_job)
     };
     assert!(makes_a_job(&view));
     view.release.since_ms = view.now.wall_ms;

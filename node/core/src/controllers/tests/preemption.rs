@@ -5,7 +5,7 @@ use skein_crdt_state::{Kind, NameKey, ObjectKey};
 
 use super::affinity::{HOST, app, deploy, hosts, required, term, waits_for};
 use super::world::World;
-use crate::controllers::{Notes, Step, reconcile};
+use crate::controllers::{ControllerState, Step, reconcile};
 use crate::model::budget::BUDGET_KIND;
 use crate::model::priority::PRIORITY_CLASS_KIND;
 
@@ -97,7 +97,7 @@ fn no_pod_is_removed_until_all_reachable_nodes_report_capacity() {
     let mut view = world.view();
     for reported in [false, true] {
         view.nodes.get_mut(&world.id(1)).unwrap().reported = reported;
-        let plan = reconcile(&view, &mut Notes::default());
+        let plan = reconcile(&view, &mut ControllerState::default());
         let preempts = |step: &Step| matches!(step, Step::Event(event) if event.reason == "Preempted");
         assert_eq!(plan.items.iter().any(preempts), reported);
     }

@@ -13,7 +13,7 @@ use skein_crdt_state::{
 };
 use skein_gossip::{Instant, Keypair, NodeId, Now};
 
-use crate::controllers::{Host, Notes, Plan, Step, own_pod, reconcile};
+use crate::controllers::{ControllerState, Host, Plan, Step, own_pod, reconcile};
 use crate::node::SPEAKS;
 use crate::runtime::Capacity;
 use crate::slot::pod_name;
@@ -33,7 +33,7 @@ pub(crate) struct World {
     pub(crate) events: Vec<Event>,
     pub(crate) unschedulable: BTreeMap<String, String>,
     cache: ViewCache,
-    notes: Notes,
+    notes: ControllerState,
     numbers: BTreeMap<(NodeId, u64), u64>,
     boot: u64,
 }
@@ -82,7 +82,7 @@ impl World {
             events: Vec::new(),
             unschedulable: BTreeMap::new(),
             cache: ViewCache::default(),
-            notes: Notes::default(),
+            notes: ControllerState::default(),
             numbers: BTreeMap::new(),
             boot: 1,
             keys,
@@ -119,7 +119,7 @@ impl World {
             events: Vec::new(),
             unschedulable: BTreeMap::new(),
             cache: ViewCache::default(),
-            notes: Notes::default(),
+            notes: ControllerState::default(),
             numbers: self.numbers.clone(),
             boot: self.boot,
         }
@@ -285,7 +285,7 @@ impl World {
     /// The current plan, not applied. Asserts that skipping unchanged workloads does not affect it.
     pub(crate) fn plan(&mut self) -> Plan {
         let view = self.view();
-        let mut again = reconcile(&view, &mut Notes::default());
+        let mut again = reconcile(&view, &mut ControllerState::default());
         let plan = reconcile(&view, &mut self.notes);
         again.items.retain(|step| !matches!(step, Step::Event(_)));
         let non_events = plan.items.iter().filter(|step| !matches!(step, Step::Event(_)));

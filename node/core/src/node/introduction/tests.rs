@@ -57,7 +57,7 @@ fn shown(host: &mut Host, to: NodeId, at_ms: &[u64]) -> Vec<Vec<Arc<Envelope>>> 
     for ms in at_ms {
         host.node.handle(now(*ms), Input::Unwelcome(to));
         while let Some(effect) = host.node.poll_effect() {
-            if let Effect::Introduce { to: peer, said: proof } = effect {
+            if let Effect::Introduce { to: peer, proof } = effect {
                 assert_eq!(peer, to);
                 shown.push(proof);
             }
@@ -67,7 +67,7 @@ fn shown(host: &mut Host, to: NodeId, at_ms: &[u64]) -> Vec<Vec<Arc<Envelope>>> 
 }
 
 fn asked(host: &mut Host, stranger: u16, proof: &[Arc<Envelope>]) -> Answer {
-    host.node.handle(now(0), Input::Introduced { id: 7, stranger: id(stranger), said: proof.to_vec() });
+    host.node.handle(now(0), Input::Introduced { id: 7, stranger: id(stranger), proof: proof.to_vec() });
     let mut answer = None;
     while let Some(effect) = host.node.poll_effect() {
         if let Effect::Acquainted(7, proof) = effect {
@@ -82,7 +82,7 @@ fn meet(stranger: &mut Host, n: u16, peer: &mut Host) -> Answer {
     let proof = shown(stranger, peer.node.me(), &[0, 3_000]).pop().unwrap();
     let answer = asked(peer, n, &proof);
     if let Ok(proof) = &answer {
-        stranger.input(Input::Acquainted { peer: peer.node.me(), said: proof.clone() });
+        stranger.input(Input::Acquainted { peer: peer.node.me(), proof: proof.clone() });
     }
     answer
 }

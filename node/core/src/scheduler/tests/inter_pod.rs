@@ -6,7 +6,7 @@ use proptest::sample::select;
 use super::plain::pod_view;
 use super::*;
 use crate::model::inter_pod::{SpreadConstraint, Term};
-use crate::view::SoloView;
+use crate::view::OwnerlessPodView;
 
 const TEMPLATES: usize = 4;
 
@@ -102,7 +102,9 @@ fn view_of(nodes: &[NodeView], pods: &[On]) -> View {
     let mut view = view(nodes.to_vec());
     for (n, On { key, needs, node }) in pods.iter().cloned().enumerate() {
         view.nodes.get_mut(&node.id).unwrap().used.add(&needs);
-        view.pods.push(SoloView { key, needs, has_finalizers: false, pod: Some(pod_view(n, node.id, false)) }.into());
+        view.pods.push(
+            OwnerlessPodView { key, needs, has_finalizers: false, pod: Some(pod_view(n, node.id, false)) }.into(),
+        );
     }
     view
 }

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use skein_crdt_state::{ObjectState, WriteId};
 
-use super::super::{Leaving, NodeRoom, Wanted, filter, score, takes_room};
+use super::super::{Leaving, NodeRoom, Wanted, filter, score, uses_resources};
 use super::*;
 use crate::controllers::WorkloadKind;
 use crate::model::workload::PodSetSpec;
@@ -112,7 +112,7 @@ fn view_of(nodes: Vec<NodeView>, there: &[There]) -> View {
     for (n, there) in there.iter().enumerate() {
         let (node, set) = (*there.node.get(&ids), &mut sets[there.set]);
         let pod = pod_view(n, node, there.ended);
-        if takes_room(&pod) {
+        if uses_resources(&pod) {
             view.nodes.get_mut(&node).unwrap().used.add(&set.spec.template.needs);
         }
         let key = set.key.child(&Kind::new("Slot.skein.dev"), &n.to_string(), 1);
