@@ -42,7 +42,7 @@ struct Story {
 
 type Step = fn(&mut Story) -> Outcome<String>;
 
-const STEPS: [(&str, Step); 7] = [
+const STEPS: [(&str, Step); 8] = [
     ("six pods run on the released version", deployed),
     ("the first host is upgraded", |story| changes(story, 1, true)),
     ("the second host is upgraded", |story| changes(story, 2, true)),
@@ -50,6 +50,7 @@ const STEPS: [(&str, Step); 7] = [
     ("it is upgraded again", |story| changes(story, 2, true)),
     ("the last host is upgraded", |story| changes(story, 3, true)),
     ("everything that was acknowledged is at every peer, and the cluster still scales", kept),
+    ("the released version now refuses the disk of a killed host, and harms nothing", cannot_go_back),
 ];
 
 #[test]
@@ -132,4 +133,22 @@ fn kept(story: &mut Story) -> Outcome<String> {
     let gone: Vec<_> = story.containers.iter().filter(|(id, since)| now.get(*id) != Some(*since)).collect();
     ensure(gone.is_empty(), || format!("these were replaced: {gone:#?}"))?;
     Ok(format!("{} objects and {} fields", story.written.created.len(), story.written.patched.len()))
+}
+
+fn cannot_go_back(story: &mut Story) -> Outcome<String> {
+    let daemon = story.cluster.daemon(2);
+    let new = daemon.start().clone();
+    let has_log = || ensure(new.directory().join("state.wal").exists(), || "there is no state.wal".to_owned());
+    eventually("the new store format", PATIENCE, has_log)?;
+    // Once this write is acknowledged, so is the earlier commit that marks the format.
+    story.cluster.api(2).create(&core(NAMESPACE, "configmaps"), &config_map("last", "k", "v"))?;
+    story.written.created.push("last".into());
+    let daemon = story.cluster.daemon(2);
+    daemon.kill9();
+    daemon.start_again(&new.clone().of_program(&story.released))?;
+    eventually("its exit", PATIENCE, || ensure(!daemon.is_running(), || "it still runs".to_owned()))?;
+    let refusal = daemon.log_end(1);
+    daemon.start_again(&new)?;
+    daemon.wait_ready()?;
+    same_state(story).map(|()| refusal)
 }

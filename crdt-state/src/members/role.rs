@@ -70,7 +70,7 @@ impl Members {
             match body {
                 Body::Founding { .. } => open.push((name.0, Role::Member)),
                 Body::Admission { role, .. } if counts(name) => {
-                    admitted_by_author.entry(name.2).or_default().push((name.0, *role))
+                    admitted_by_author.entry(name.2).or_default().push((name.0, *role));
                 }
                 _ => {}
             }

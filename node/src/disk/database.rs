@@ -1,10 +1,11 @@
 //! The stored rows: a redb file, plus the latest commits in the write-ahead log. A redb commit rewrites a dozen scattered pages, so
-//! redb takes many commits at once.
+//! redb takes many commits at once, in the background.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread::JoinHandle;
 
 use redb::backends::FileBackend;
 use redb::{DatabaseError, ReadableDatabase, ReadableTable, TableDefinition, TableError};
@@ -13,21 +14,26 @@ use super::wal::{self, Generation, Wal};
 use super::{DiskError, FILE_NAME, LOG_NAME, Rows, open_private};
 
 const RECORDS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("records");
-/// Holds the log's generation while the log is in use.
-const LOG: TableDefinition<'static, (), Generation> = TableDefinition::new("log");
+/// Has one row while the log is in use.
+const LOG: TableDefinition<'static, (), LogStart> = TableDefinition::new("log");
 /// How much of the file is kept in memory, in bytes.
 const CACHE_BYTES: usize = 8 * 1024 * 1024;
 
+/// The generation and the number of the first log entry that redb lacks.
+type LogStart = (Generation, u64);
 /// New values by [`row_key`]; `None` removes a row.
 pub(super) type Updates = BTreeMap<Vec<u8>, Option<Arc<[u8]>>>;
 
 /// A data directory's rows, locked against other daemons. After an error it must be opened again.
 pub struct Database {
-    redb: redb::Database,
+    redb: Arc<redb::Database>,
     log_path: PathBuf,
     wal: Option<Wal>,
-    /// What the log holds and redb does not.
+    next_entry: u64,
+    /// Logged updates that were not handed to redb yet.
     logged: Updates,
+    /// Writes the previous segment to redb. If the current one fills first, commits wait.
+    absorbing: Option<JoinHandle<Result<(), redb::Error>>>,
 }
 
 pub(super) fn row_key(table: &str, key: &[u8]) -> Vec<u8> {
@@ -50,12 +56,20 @@ impl Database {
     /// Replays the log over an open redb file.
     pub(super) fn over(dir: &Path, redb: redb::Database) -> Result<Self, DiskError> {
         let (path, log_path) = (dir.join(FILE_NAME), dir.join(LOG_NAME));
-        let generation = generation(&redb).map_err(|error| DiskError::Unusable { path, reason: error.to_string() })?;
-        let logged = generation.map(|generation| replay(&log_path, &generation)).transpose();
+        let start = log_start(&redb).map_err(|error| DiskError::Unusable { path, reason: error.to_string() })?;
+        let logged = start.map(|start| replay(&log_path, start)).transpose();
         let logged = logged.map_err(|error| DiskError::Log { path: log_path.clone(), reason: error.to_string() })?;
-        Ok(Database { redb, log_path, wal: None, logged: logged.unwrap_or_default() })
+        Ok(Database {
+            redb: Arc::new(redb),
+            log_path,
+            wal: None,
+            next_entry: 0,
+            absorbing: None,
+            logged: logged.unwrap_or_default(),
+        })
     }
 
+    /// All rows, before the first commit.
     pub(super) fn rows(&self) -> Result<Rows, redb::Error> {
         let mut rows = BTreeMap::new();
         match self.redb.begin_read()?.open_table(RECORDS) {
@@ -78,53 +92,94 @@ impl Database {
     /// Makes updates durable, all or none. With `use_log`, later commits may go to the log; without, redb alone holds everything
     /// afterwards.
     pub(super) fn commit(&mut self, updates: Updates, use_log: bool) -> Result<(), redb::Error> {
-        if let Some(wal) = self.wal.as_mut().filter(|_| use_log)
-            && wal.append(&postcard::to_stdvec(&updates).map_err(io::Error::other)?)?
-        {
+        if use_log && self.append(&updates)? {
             self.logged.extend(updates);
             return Ok(());
         }
+        join(&mut self.absorbing)?;
         // Without room for the log, commits are only slower.
-        let wal = use_log.then(|| Wal::begin(&self.log_path).ok()).flatten();
-        let transaction = self.redb.begin_write()?;
-        {
-            let (mut table, mut log) = (transaction.open_table(RECORDS)?, transaction.open_table(LOG)?);
-            for (key, value) in self.logged.iter().chain(&updates) {
-                match value {
-                    Some(value) => drop(table.insert(&key[..], &value[..])?),
-                    None => drop(table.remove(&key[..])?),
-                }
-            }
-            match &wal {
-                Some(wal) => drop(log.insert((), wal.generation())?),
-                None => drop(log.remove(())?),
+        self.wal = use_log.then(|| Wal::begin(&self.log_path).ok()).flatten();
+        self.logged.extend(updates);
+        let start = self.wal.as_ref().map(|wal| (wal.generation(), self.next_entry));
+        absorb(&self.redb, &std::mem::take(&mut self.logged), start)
+    }
+
+    /// Writes updates to the log; `false` if it cannot take them.
+    fn append(&mut self, updates: &Updates) -> Result<bool, redb::Error> {
+        let Some(wal) = &mut self.wal else { return Ok(false) };
+        let payload = postcard::to_stdvec(&(self.next_entry, updates)).map_err(io::Error::other)?;
+        if !wal::can_hold(&payload) {
+            return Ok(false);
+        }
+        if !wal.has_room_for(&payload) {
+            join(&mut self.absorbing)?;
+            wal.rotate();
+            let (redb, full) = (self.redb.clone(), std::mem::take(&mut self.logged));
+            let start = Some((wal.generation(), self.next_entry));
+            let thread = std::thread::Builder::new().name("skein-redb".into());
+            self.absorbing = Some(thread.spawn(move || absorb(&redb, &full, start))?);
+        }
+        wal.append(&payload)?;
+        self.next_entry += 1;
+        Ok(true)
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        // The thread holds the file's lock. What it fails to write is still in the log.
+        let _ = join(&mut self.absorbing);
+    }
+}
+
+fn join(thread: &mut Option<JoinHandle<Result<(), redb::Error>>>) -> Result<(), redb::Error> {
+    let Some(thread) = thread.take() else { return Ok(()) };
+    thread.join().map_err(|_| io::Error::other("the database's thread panicked"))?
+}
+
+/// Commits updates to redb, together with where the log goes on after them.
+fn absorb(redb: &redb::Database, updates: &Updates, start: Option<LogStart>) -> Result<(), redb::Error> {
+    let transaction = redb.begin_write()?;
+    {
+        let (mut table, mut log) = (transaction.open_table(RECORDS)?, transaction.open_table(LOG)?);
+        for (key, value) in updates {
+            match value {
+                Some(value) => drop(table.insert(&key[..], &value[..])?),
+                None => drop(table.remove(&key[..])?),
             }
         }
-        transaction.commit()?;
-        (self.wal, self.logged) = (wal, Updates::new());
-        Ok(())
+        match start {
+            Some(start) => drop(log.insert((), start)?),
+            None => drop(log.remove(())?),
+        }
     }
+    Ok(transaction.commit()?)
 }
 
-fn generation(redb: &redb::Database) -> Result<Option<Generation>, redb::Error> {
+fn log_start(redb: &redb::Database) -> Result<Option<LogStart>, redb::Error> {
     match redb.begin_read()?.open_table(LOG) {
         Err(TableError::TableDoesNotExist(_)) => Ok(None),
-        table => Ok(table?.get(())?.map(|generation| generation.value())),
+        table => Ok(table?.get(())?.map(|start| start.value())),
     }
 }
 
-fn replay(path: &Path, generation: &Generation) -> io::Result<Updates> {
-    let (log, mut updates) = (std::fs::read(path)?, Updates::new());
-    for payload in wal::read(&log, generation)? {
-        updates.extend(postcard::from_bytes::<Updates>(payload).map_err(io::Error::other)?);
+/// A missing last entry looks like a torn write, which was never acknowledged. Any other gap is damage.
+fn replay(path: &Path, (generation, first): LogStart) -> io::Result<Updates> {
+    let (log, mut all) = (std::fs::read(path)?, Updates::new());
+    for (payload, expected) in wal::read(&log, generation)?.into_iter().zip(first..) {
+        let (number, updates): (u64, Updates) = postcard::from_bytes(payload).map_err(io::Error::other)?;
+        if number != expected {
+            return Err(io::Error::other(format!("entry {expected} is damaged")));
+        }
+        all.extend(updates);
     }
-    Ok(updates)
+    Ok(all)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::wal::{BLOCK_BYTES, LOG_BYTES};
+    use super::wal::{BLOCK_BYTES, SEGMENT_BYTES};
     use super::*;
 
     fn put(key: u8, value: Option<Vec<u8>>) -> Updates {
@@ -155,7 +210,8 @@ mod tests {
         for commits in 1..16 {
             let mut database = Database::open(dir.path()).unwrap();
             for n in 0..commits {
-                let bytes = [1, LOG_BYTES / 3, 5000, LOG_BYTES / 3, 9, LOG_BYTES / 2, LOG_BYTES][usize::from(n % 7)];
+                let bytes = [1, SEGMENT_BYTES / 3, 5000, SEGMENT_BYTES / 3, 9, SEGMENT_BYTES / 2, SEGMENT_BYTES]
+                    [usize::from(n % 7)];
                 let update = put(n % 5, ((n + commits) % 4 > 0).then(|| vec![commits; bytes]));
                 expected.extend(update.clone());
                 database.commit(update, true).unwrap();
@@ -165,6 +221,21 @@ mod tests {
             expected.retain(|_, value| value.is_some());
             assert!(rows.into_iter().flat_map(|(_, key, value)| put(key[0], Some(value))).eq(expected.clone()));
         }
+    }
+
+    #[test]
+    fn a_crash_before_redb_has_absorbed_a_segment_loses_neither_segment() {
+        let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut database = Database::open(dir.path()).unwrap();
+        database.commit(Updates::new(), true).unwrap();
+        let _blocks_the_thread = database.redb.begin_write().unwrap();
+        (0..4).for_each(|key| database.commit(put(key, Some(vec![key; SEGMENT_BYTES / 3])), true).unwrap());
+        for name in [FILE_NAME, LOG_NAME] {
+            std::fs::copy(dir.path().join(name), copy.path().join(name)).unwrap();
+        }
+        assert_eq!(keys(copy.path()).unwrap(), [0, 1, 2, 3]);
+        alter_log(copy.path(), |log| log[SEGMENT_BYTES / 2] ^= 1);
+        assert!(matches!(keys(copy.path()), Err(DiskError::Log { .. })), "the first segment's last entry");
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub(super) fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {
     match &spec.schedule {
         Err(error) => sentences.push(format!("It makes none: {error}.")),
         Ok(_) if spec.is_suspended => {
-            sentences.push("It is suspended: it makes one once spec.suspend is false.".to_owned())
+            sentences.push("It is suspended: it makes one once spec.suspend is false.".to_owned());
         }
         Ok(schedule) => sentences.push(schedule.next(now_ms).map_or_else(
             || "Its schedule has no further time.".to_owned(),

@@ -95,7 +95,7 @@ fn happens(world: &mut World, event: &Event) {
         Event::ReportPod { pod, phase, ready } => {
             let phase = [Phase::Pending, Phase::Running, Phase::Failed][*phase];
             some_pod(world, pod, |world, slot, pod| {
-                world.report_pod(slot, pod, phase, *ready && phase == Phase::Running)
+                world.report_pod(slot, pod, phase, *ready && phase == Phase::Running);
             });
         }
         Event::Retract { pod } => some_pod(world, pod, |world, _, pod| world.retract_pod(pod)),
