@@ -11,7 +11,7 @@ use skein_node::runtime::RuntimeKind;
 use crate::demo::page;
 use crate::units;
 
-/// The hidden verb that holds one container of the `process` runtime. Known to the daemon; never typed.
+/// The hidden subcommand that supervises one container of the `process` runtime. Only the daemon runs it.
 pub(crate) const SHIM_VERB: &str = "__shim";
 const RUNTIMES: &str = "docker|process|auto";
 const ROLES: &str = "member|observer|client";
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_wrong_usage() {
+    fn invalid_arguments_are_usage_errors() {
         let wrong: [&[&str]; 17] = [
             &["invite", "--role", "king"],
             &["invite", "--uses", "0"],

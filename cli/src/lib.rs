@@ -1,5 +1,5 @@
-//! `skein`: the one binary, daemon and client. Which verb was asked for is decided here; what it does lives in `verbs`. It is a
-//! library so that `skein-injected`, whose daemons break a rule on purpose, is the same program and never takes its place.
+//! `skein`: one binary for the daemon and the client. This file parses the subcommand (*verb*) and `verbs` runs it. It is a
+//! library so that `skein-injected`, the test build with injected bugs, can share the code as a separate binary.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -32,7 +32,7 @@ pub fn main() -> ExitCode {
     logging::install_panic_hook();
     let mut argv = std::env::args_os().skip(1);
     let verb = argv.next();
-    // Before any thread is started and before arguments cost anything: there is one shim for every container.
+    // Every container has a shim process, so keep it cheap: dispatch before starting threads or parsing arguments.
     if verb.as_ref().is_some_and(|verb| verb == args::SHIM_VERB) {
         let Some(dir) = argv.next() else { return ExitCode::from(failure::USAGE) };
         std::process::exit(skein_node::runtime::shim_main(Path::new(&dir)));

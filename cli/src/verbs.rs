@@ -20,12 +20,12 @@ mod join;
 mod seal;
 
 /// How long the daemon's background tasks may take to finish.
-const END_LIMIT: Duration = Duration::from_secs(3);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs the requested verb.
 ///
 /// # Errors
-/// What is wrong, and what to do next.
+/// When the verb fails. The error says why and what to do next.
 pub(crate) fn run(args: Args) -> Result<(), Failure> {
     let data_dir = args.data_dir;
     let client = || settings::data_dir(data_dir.clone()).map(|dir| Client::of(&dir));
@@ -36,40 +36,40 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
             let joining = join::Joining::of(flags)?;
             up(daemon, data_dir, Some(joining))
         }
-        Verb::Invite(flags) => alone(invite::invite(client()?, flags)),
-        Verb::Leave { yes } => alone(cluster::leave(client()?, yes)),
-        Verb::Remove(flags) => alone(cluster::remove(client()?, &flags)),
-        Verb::Rotate { grace } => alone(cluster::rotate(client()?, grace)),
+        Verb::Invite(flags) => run_single_threaded(invite::invite(client()?, flags)),
+        Verb::Leave { yes } => run_single_threaded(cluster::leave(client()?, yes)),
+        Verb::Remove(flags) => run_single_threaded(cluster::remove(client()?, &flags)),
+        Verb::Rotate { grace } => run_single_threaded(cluster::rotate(client()?, grace)),
         Verb::Seal(flags) => seal::change(flags, &settings::data_dir(data_dir.clone())?),
-        Verb::Token(verb) => alone(cluster::token(client()?, verb)),
-        Verb::Kubeconfig(flags) => alone(cluster::kubeconfig(client()?, flags)),
-        Verb::Revoke { user } => alone(cluster::revoke(client()?, &user)),
-        Verb::Peers => alone(cluster::peers(client()?)),
-        Verb::Leader => alone(cluster::leader(client()?)),
-        Verb::Why(flags) => alone(cluster::why(client()?, flags)),
-        Verb::Get(flags) => alone(get::get(client()?, flags)),
-        Verb::Demo(flags) => alone(demo::run(flags)),
-        Verb::Serve(flags) => alone(demo::page::serve(flags)),
+        Verb::Token(verb) => run_single_threaded(cluster::token(client()?, verb)),
+        Verb::Kubeconfig(flags) => run_single_threaded(cluster::kubeconfig(client()?, flags)),
+        Verb::Revoke { user } => run_single_threaded(cluster::revoke(client()?, &user)),
+        Verb::Peers => run_single_threaded(cluster::peers(client()?)),
+        Verb::Leader => run_single_threaded(cluster::leader(client()?)),
+        Verb::Why(flags) => run_single_threaded(cluster::why(client()?, flags)),
+        Verb::Get(flags) => run_single_threaded(get::get(client()?, flags)),
+        Verb::Demo(flags) => run_single_threaded(demo::run(flags)),
+        Verb::Serve(flags) => run_single_threaded(demo::page::serve(flags)),
     }
 }
 
 fn up(flags: crate::args::DaemonFlags, data_dir: Option<PathBuf>, join: Option<join::Joining>) -> Result<(), Failure> {
     let settings = settings::resolve(flags, settings::data_dir(data_dir)?)?;
-    let runtime = started(Builder::new_multi_thread())?;
+    let runtime = build_runtime(Builder::new_multi_thread())?;
     let result = runtime.block_on(Box::pin(daemon::run(settings, join)));
-    runtime.shutdown_timeout(END_LIMIT);
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     result
 }
 
 /// Runs a future on a single-threaded runtime.
-fn alone(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    let runtime = started(Builder::new_current_thread())?;
+fn run_single_threaded(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let runtime = build_runtime(Builder::new_current_thread())?;
     let result = runtime.block_on(work);
-    // Nothing that is still read matters any more.
+    // Do not wait for pending blocking reads.
     runtime.shutdown_background();
     result
 }
 
-fn started(mut builder: Builder) -> Result<Runtime, Failure> {
+fn build_runtime(mut builder: Builder) -> Result<Runtime, Failure> {
     builder.enable_all().build().map_err(|error| Failure::new(format!("cannot create threads or timers: {error}")))
 }

@@ -1,8 +1,8 @@
 //! One object's state: immutable, shared, and identified by its heads.
 //!
-//! Made by [`crate::validation`] from what a peer sent, or by `ObjectState::edit` from what was asked here. Who wins a leaf is
-//! decided here: among concurrent values the latest term of those that were decided, then the greatest hybrid logical clock, ties
-//! by hash (Automerge's own pick is the greater operation counter, by which 200 old edits beat a newer one).
+//! Built by [`crate::validation`] from a peer's change, or from a local one that `ObjectState::edit` authored. Field conflicts are
+//! resolved here: the later leader term wins, then the later hybrid logical clock, then the hash. Automerge's own rule, the higher
+//! operation counter, would let 200 old edits beat a newer one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -86,14 +86,14 @@ pub struct StoredChange {
     pub touches_spec: bool,
     /// The commit message, naming the user and field manager.
     pub message: String,
-    /// Whether it was decided, and in which term: see [`Message::decided`](crate::Message::decided).
+    /// For a conditional write, the term in which it was decided: see [`Message::decided`](crate::Message::decided).
     pub decided: Option<u64>,
     /// Whether it holds the whole object: see [`Message::snapshot`](crate::Message::snapshot).
     pub snapshot: bool,
 }
 
 impl StoredChange {
-    /// The Automerge chunk: the end of what was signed, so that a history is in memory once.
+    /// The Automerge chunk. Borrowed from the end of the signed body, to avoid a second copy of the history.
     #[must_use]
     pub fn chunk(&self) -> &[u8] {
         self.envelope.end_of_body(self.chunk_bytes)
@@ -129,7 +129,7 @@ pub struct ObjectState {
 /// What a local edit needs besides the edits.
 #[derive(Debug, Clone)]
 pub struct Authorship {
-    /// The Automerge actor of this start of this node.
+    /// This node's Automerge actor id, which is new after each restart.
     pub actor: Vec<u8>,
     /// The stamp.
     pub stamp: Hlc,
@@ -147,7 +147,7 @@ impl ObjectState {
         ObjectState { key, heads, version: 0, leaves, blobs, changes, last, base, born, newest, generation: 0 }
     }
 
-    /// The object.
+    /// The object's key.
     #[must_use]
     pub fn key(&self) -> &ObjectKey {
         &self.key
@@ -171,7 +171,7 @@ impl ObjectState {
         &self.leaves
     }
 
-    /// A field with its history.
+    /// A field with its origin and any concurrent values.
     #[must_use]
     pub fn leaf(&self, path: &str) -> Option<&Leaf> {
         self.leaves.get(path)
@@ -214,14 +214,14 @@ impl ObjectState {
         self.generation
     }
 
-    /// What is kept of the history, by hash: at least its heads and births, the changes that hold a value, the oldest, the newest,
+    /// The retained changes, by hash: at least the heads, those that created the object or hold a value, the oldest, the newest,
     /// and each actor's last.
     #[must_use]
     pub fn changes(&self) -> &BTreeMap<WriteId, Arc<StoredChange>> {
         &self.changes
     }
 
-    /// The changes that created it: more than one if it was created concurrently. A snapshot is built on nothing and creates nothing.
+    /// The changes that created it: several after concurrent creations. Snapshots also lack dependencies, but do not count.
     pub fn births(&self) -> impl Iterator<Item = WriteId> {
         self.changes.values().filter(|change| change.deps.is_empty() && !change.snapshot).map(|change| change.id)
     }
@@ -255,7 +255,7 @@ impl ObjectState {
         self.changes.get(&self.last.get(actor)?.id)
     }
 
-    /// A copy with a linear change and its resulting leaves.
+    /// A copy with a linear change (one that depends on all current heads) and its resulting leaves.
     pub(crate) fn followed_by(&self, leaves: BTreeMap<LeafPath, Leaf>, change: &Arc<StoredChange>) -> Self {
         let (changes, last, base) = (self.changes.clone(), self.last.clone(), self.base.clone());
         let mut next = ObjectState { changes, last, base, ..ObjectState::empty(self.key.clone()) };

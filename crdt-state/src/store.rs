@@ -104,7 +104,7 @@ pub enum StoreChange {
     Members,
     /// The rotations or the keyring changed.
     Epochs,
-    /// An edit was lost to a deletion that had not seen it: the object, and who deleted it.
+    /// An edit was lost to a concurrent deletion. Holds the object and the deleting node.
     EditLost(ObjectKey, NodeId),
 }
 
@@ -112,7 +112,7 @@ pub enum StoreChange {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EditError {
     /// The object or one of its owners is deleted.
-    #[error("{0} is over: it or one of its owners was deleted")]
+    #[error("{0} no longer exists: it or one of its owners was deleted")]
     Over(ObjectKey),
     /// The edit would fail peers' validation.
     #[error("{key}: {reason}")]
@@ -122,14 +122,14 @@ pub enum EditError {
         /// The validation error.
         reason: ValidationError,
     },
-    /// The name is not one that a key may hold.
+    /// The name is not valid in a key.
     #[error("\"{0}\" cannot be a name: at most 253 bytes without white space, /, @ and :")]
     BadName(String),
     /// A value is too long.
-    #[error("a value of {0} bytes; at most {MAX_BLOB_BYTES} are taken")]
+    #[error("a value of {0} bytes; at most {MAX_BLOB_BYTES} are allowed")]
     ValueTooLong(usize),
     /// A report's section is too long.
-    #[error("a report of {0} bytes; at most {MAX_REPORT_BYTES} are taken")]
+    #[error("a report of {0} bytes; at most {MAX_REPORT_BYTES} are allowed")]
     ReportTooLong(usize),
 }
 
@@ -148,18 +148,23 @@ pub struct Store {
     members: Members,
     rotations: Rotations,
     locked: epochs::Locked,
+    /// The digest of the desired state.
     wanted: DigestTable,
+    /// The digest of the reports.
     reported: DigestTable,
     changed: BTreeSet<StoreChange>,
     /// How many changes were drained so far.
     drained: u64,
+    /// Creations that were concurrent with a deletion, for the caller to recreate.
     unseen: Vec<Unseen>,
     lost_changes: restore::LostChanges,
     /// The time and status of the last report signed with this node's key by an unknown run.
     foreign: Option<(Hlc, Arc<[u8]>)>,
+    /// The last state of deleted objects whose tombstone has not arrived yet.
     ended: BTreeMap<ObjectKey, unseen::Last>,
     awaited: unseen::Awaited,
     compaction: compaction::Compaction,
+    /// The threshold for replacing tombstones with a floor.
     fold_after: usize,
     batch: Option<batch::Batch>,
     has_format_2: bool,
@@ -237,7 +242,7 @@ impl Store {
         self.objects.contains_key(key) && self.incarnations.is_live(key)
     }
 
-    /// Whether an incarnation or an owner has ended. Also true for a malformed key.
+    /// Whether this incarnation or one of its owners is deleted. Also true for a malformed key.
     #[must_use]
     pub fn is_over(&self, key: &ObjectKey) -> bool {
         !key.check() || !self.incarnations.is_live(key)
@@ -269,7 +274,7 @@ impl Store {
         below.take_while(move |(key, _)| key.is_within(&owner)).map(|(_, object)| object)
     }
 
-    /// The key that a creation of this name takes now.
+    /// The key that an object of this name would get if created now.
     #[must_use]
     pub fn next_incarnation(&self, name: &NameKey) -> ObjectKey {
         name.with_incarnation(self.incarnations.next(name, || self.objects.contains_key(&name.with_incarnation(1))))
@@ -317,7 +322,7 @@ impl Store {
         &self.reported
     }
 
-    /// The names of which an incarnation was deleted, each with the highest such incarnation. Those below a dead owner are not among them.
+    /// Each name's deletion number, except for names under a deleted owner.
     pub fn deletions(&self) -> impl Iterator<Item = (&NameKey, u32)> {
         self.incarnations.deletions()
     }
@@ -386,7 +391,7 @@ impl Store {
         self.edit_as_of(now, None, key, edits, message)
     }
 
-    /// The same; the edits count as written at `as_of`, if it is given.
+    /// Like [`Store::edit`], but timestamps the edits with `as_of`, if given.
     fn edit_as_of(
         &mut self,
         now: Now,
@@ -430,7 +435,7 @@ impl Store {
         if !Message::parse(&by.message).snapshot {
             return state.edit(edits, &by);
         }
-        // It stands by itself, so it is the first change of an actor of its own.
+        // A snapshot has no dependencies, so it must be the first change of a new actor.
         by.actor = object::actor(&self.me(), self.identity.nonce ^ by.stamp.0);
         snapshot::author(state, edits, &by)
     }
@@ -438,7 +443,7 @@ impl Store {
     /// Sets a section of this node's report; an empty body retracts it. `None` if unchanged.
     ///
     /// # Errors
-    /// When the section is too long; the one before stays.
+    /// When the section is too long; its previous contents are kept.
     pub fn set_report(&mut self, now: Now, section: &str, body: &[u8]) -> Result<Option<Arc<Envelope>>, EditError> {
         if body.len() > MAX_REPORT_BYTES || section.len() > MAX_SECTION_BYTES {
             return Err(EditError::ReportTooLong(body.len()));
@@ -461,6 +466,7 @@ impl Store {
         opened.envelope().clone()
     }
 
+    /// Signs a body. Does not encrypt it.
     fn seal(&mut self, body: &Body) -> Arc<Envelope> {
         let sequence = self.next_sequence();
         Arc::new(Envelope::seal(&self.identity.keys, &self.identity.cluster, sequence, body))

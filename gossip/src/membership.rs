@@ -24,13 +24,13 @@ use crate::NodeId;
 /// Timeouts for small and large clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MembershipConfig {
-    /// Up to `large_above` members.
+    /// The timeouts for at most `large_above` members.
     pub small: Timeouts,
-    /// Above it.
+    /// The timeouts for more members.
     pub large: Timeouts,
     /// The number of members above which the cluster is large; it is small again at four fifths of it.
     pub large_above: usize,
-    /// How often a whole roster goes to one random member of a small cluster; half as often in a large one.
+    /// How often the roster (every member's state) is sent to one random member; half as often in a large cluster.
     pub roster_every: Duration,
     /// Enables Lifeguard's local health: a node that misses its deadlines, hears no peer or is suspected waits longer before it
     /// suspects others. Without it timeouts never stretch, and a node that wakes late decides immediately on the frames read so far.
@@ -69,10 +69,10 @@ pub enum Input {
     Timeout,
     /// There is a link to this peer now. Frames are only sent over links.
     LinkUp(NodeId),
-    /// The last link to this peer is gone: a reason to look, not a verdict.
+    /// The last link to this peer closed. This triggers a probe; it does not mark the peer down.
     LinkDown(NodeId),
     /// All nodes that were admitted and neither left nor were removed. Frames from and about others are ignored, and a
-    /// node that is in the set no longer is down at once.
+    /// node that drops out of the set is marked down immediately.
     Members(BTreeSet<NodeId>),
     /// Announce a shutdown. Later inputs are ignored.
     Leave,
@@ -88,11 +88,11 @@ pub enum Output {
         /// The frame, at most [`MAX_FRAME`] bytes.
         bytes: Vec<u8>,
     },
-    /// The member is here: it was not known, down, or under suspicion before.
+    /// The member is alive, after being unknown, down or suspected.
     Alive(NodeId),
-    /// The member did not answer, and has some time left to speak up. Until then it counts as alive.
+    /// The member missed a probe. It counts as alive until the suspicion times out.
     Suspect(NodeId),
-    /// The member is down, or left, or is no member any more.
+    /// The member is down, has shut down or is no longer a member.
     Down(NodeId),
     /// There should be a link to this member: dial it now.
     Dial(NodeId),
@@ -112,7 +112,7 @@ pub enum PeerState {
 /// Counts of ignored input, for metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// Frames from nodes that are no members.
+    /// Frames from non-members.
     pub strangers: u64,
     /// Frames whose sender is not the peer of the connection.
     pub forged: u64,
@@ -120,7 +120,7 @@ pub struct Counters {
     pub malformed: u64,
     /// Outgoing frames dropped because they were not polled.
     pub dropped: u64,
-    /// How often this node found itself late.
+    /// How often this node missed its own deadline by more than a round trip.
     pub late: u64,
     /// How often this node was declared down, and came back.
     pub rejoins: u64,

@@ -1,8 +1,8 @@
 //! Simulates a cluster in one thread and in virtual time: the daemon's own pure code, with links, disks, clocks and a container runtime
 //! whose faults the seed determines.
 //!
-//! A seed is a bug report: the same seed gives the same run, byte for byte. What the nodes decide does not live here; what
-//! they promise is checked in [`checks`], one file for each promise.
+//! The same seed gives the same run, byte for byte, so a seed reproduces a bug. The nodes' logic is in `skein-core`;
+//! [`checks`] has one file for each invariant that is checked.
 
 pub mod checks;
 pub mod clock;

@@ -14,8 +14,8 @@ use crate::world::{Event, World};
 pub(crate) const FORM_US: u64 = 5_000_000;
 /// How long it must stay settled.
 const QUIET_US: u64 = 3_000_000;
-/// How often it is asked whether it has settled.
-const ASK_US: u64 = 500_000;
+/// The interval between convergence checks.
+const POLL_INTERVAL_US: u64 = 500_000;
 
 /// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct Violation {
 pub enum End {
     /// Everything held.
     Clean,
-    /// A promise was broken.
+    /// An invariant was violated.
     Broken(Violation),
     /// It did not settle in time; holds the check that still failed.
     Late(Violation),
@@ -98,39 +98,39 @@ pub trait Observer {
         let _ = line;
     }
 
-    /// The world, after each thing that happened in it.
+    /// Called with the world after each event.
     fn look(&mut self, world: &World) {
         let _ = world;
     }
 }
 
-/// Runs a cluster. A panic inside is an end like others, [`End::Crashed`].
+/// Runs a cluster. A panic is caught and reported as [`End::Crashed`].
 #[must_use]
 pub fn run(knobs: &Knobs) -> Outcome {
-    let mut runner = Runner { observer: None, mended_us: 0 };
+    let mut runner = Runner { observer: None, healed_us: 0 };
     runner.run(knobs)
 }
 
 /// Runs a cluster with an observer.
 pub fn run_watched(knobs: &Knobs, observer: &mut dyn Observer) -> Outcome {
-    let mut runner = Runner { observer: Some(observer), mended_us: 0 };
+    let mut runner = Runner { observer: Some(observer), healed_us: 0 };
     runner.run(knobs)
 }
 
 struct Runner<'a> {
     observer: Option<&'a mut dyn Observer>,
     /// When faults stopped; 0: not yet.
-    mended_us: u64,
+    healed_us: u64,
 }
 
 impl Runner<'_> {
     fn run(&mut self, knobs: &Knobs) -> Outcome {
         let followed = self.observer.is_some();
-        let mut world = match caught(|| World::new(knobs.clone(), followed)) {
+        let mut world = match catch_panic(|| World::new(knobs.clone(), followed)) {
             Ok(world) => world,
-            Err(panic) => return crashed_at_once(panic),
+            Err(panic) => return crashed_during_setup(panic),
         };
-        let end = match caught(|| self.live(&mut world)) {
+        let end = match catch_panic(|| self.simulate(&mut world)) {
             Ok(end) => end,
             Err(panic) => {
                 world.trace.line(world.now_us, format_args!("PANIC {panic}"));
@@ -140,12 +140,12 @@ impl Runner<'_> {
         if let Some(observer) = &mut self.observer {
             world.trace.take().iter().for_each(|line| observer.line(line));
         }
-        let mended_us = if self.mended_us == 0 { world.now_us } else { self.mended_us };
+        let healed_us = if self.healed_us == 0 { world.now_us } else { self.healed_us };
         Outcome {
             end,
             hash: world.trace.hash(),
             last: world.trace.last().map(Line::to_string).collect(),
-            settled_ms: (world.now_us - mended_us) / 1000,
+            settled_ms: (world.now_us - healed_us) / 1000,
             lines: world.trace.lines(),
             acknowledged: world.oracle.acknowledged().count(),
             absences: world.absences,
@@ -158,8 +158,8 @@ impl Runner<'_> {
         }
     }
 
-    fn live(&mut self, world: &mut World) -> End {
-        // The cluster forms before anything breaks: how it forms under fire is a matter of its own.
+    fn simulate(&mut self, world: &mut World) -> End {
+        // Let the cluster form before injecting faults; formation under faults is not tested here.
         self.advance(world, FORM_US);
         world.after(0, Event::Look);
         faults::begin(world);
@@ -182,14 +182,14 @@ impl Runner<'_> {
         if world.violation.is_none() {
             faults::mend(world);
         }
-        self.mended_us = world.now_us;
+        self.healed_us = world.now_us;
         if world.knobs.removal_every_ms > 0 {
             self.run_rejoin_attempts(world);
         }
         self.settle(world)
     }
 
-    /// Those that were removed try to come back, and must be out in everybody's eyes by the end of it.
+    /// Removed nodes try to rejoin. Afterwards every member must still consider them removed.
     fn run_rejoin_attempts(&mut self, world: &mut World) {
         removals::restart_removed(world);
         self.advance(world, world.now_us + removals::REJOIN_ATTEMPTS_US);
@@ -202,45 +202,45 @@ impl Runner<'_> {
 
     fn settle(&mut self, world: &mut World) -> End {
         let deadline = world.now_us + world.knobs.settle_ms * 1000;
-        let mut calm: Option<QuietPeriod> = None;
+        let mut quiet_period: Option<QuietPeriod> = None;
         loop {
-            self.advance(world, world.now_us + ASK_US);
+            self.advance(world, world.now_us + POLL_INTERVAL_US);
             if let Some(violation) = world.violation.clone() {
                 return End::Broken(violation);
             }
             checks::mended(world);
-            let amiss = checks::unsettled(world).or_else(|| {
-                let what = calm.as_ref()?.broken(world)?;
+            let failing = checks::unsettled(world).or_else(|| {
+                let what = quiet_period.as_ref()?.broken(world)?;
                 Some(Violation { check: "quiet", what, at_us: world.now_us })
             });
-            match amiss {
+            match failing {
                 None => {
-                    let since_us = calm.get_or_insert_with(|| QuietPeriod::now(world)).since_us();
+                    let since_us = quiet_period.get_or_insert_with(|| QuietPeriod::now(world)).since_us();
                     if world.now_us - since_us >= QUIET_US {
                         break;
                     }
                 }
-                Some(amiss) if world.now_us >= deadline => return End::Late(amiss),
-                Some(_) => calm = None,
+                Some(failing) if world.now_us >= deadline => return End::Late(failing),
+                Some(_) => quiet_period = None,
             }
         }
         checks::broken(world).map_or(End::Clean, End::Broken)
     }
 
-    /// Lets everything happen that is due until then, or until something is broken.
+    /// Runs all events up to `until_us`, stopping at a violation.
     fn advance(&mut self, world: &mut World, until_us: u64) {
         while world.step(until_us) {
             let panic_at_us = world.knobs.panic_at_ms * 1000;
             assert!(panic_at_us == 0 || world.now_us < panic_at_us, "the knob panic_at_ms asks for it");
-            self.show(world);
+            self.notify_observer(world);
         }
         if world.violation.is_none() {
             world.now_us = world.now_us.max(until_us);
         }
-        self.show(world);
+        self.notify_observer(world);
     }
 
-    fn show(&mut self, world: &mut World) {
+    fn notify_observer(&mut self, world: &mut World) {
         if let Some(observer) = &mut self.observer {
             world.trace.take().iter().for_each(|line| observer.line(line));
             observer.look(world);
@@ -249,14 +249,14 @@ impl Runner<'_> {
 }
 
 /// Catches a panic and returns its message. The world may be inconsistent afterwards, so only its trace is read.
-fn caught<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
         text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "a panic without a text".to_owned())
     })
 }
 
-fn crashed_at_once(what: String) -> Outcome {
+fn crashed_during_setup(what: String) -> Outcome {
     Outcome {
         end: End::Crashed(Violation { check: "panic", what, at_us: 0 }),
         hash: crate::trace::Trace::default().hash(),

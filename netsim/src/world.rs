@@ -37,40 +37,41 @@ mod network;
 mod pods;
 mod watchdog;
 
-/// How often it is looked whether all that must hold does, in microseconds.
-const LOOK_US: u64 = 250_000;
+/// The interval between invariant checks, in microseconds.
+const CHECK_INTERVAL_US: u64 = 250_000;
 
-/// A queued event. Hosts are given by number. Events for an earlier daemon start or connection are dropped.
+/// A queued event. Hosts are given by number. `start`, `power` and `life` are generation numbers of the daemon, the host's power
+/// cycle and the connection. Events for an earlier generation are dropped.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "the fields are the hosts, starts and lives that the variants speak of")]
+#[expect(missing_docs, reason = "the enum's documentation explains the fields")]
 pub enum Event {
-    /// A frame arrives, if its connection still stands.
+    /// A frame arrives, if its connection is still open.
     Deliver { to: usize, from: usize, life: u64, lane: Lane, bytes: Arc<[u8]> },
     /// A dial succeeds, if it can.
     Connect { from: usize, to: usize },
-    /// What was stalled in a direction is sent again.
+    /// Stalled frames are retransmitted in one direction.
     Resend { from: usize, to: usize, life: u64 },
-    /// A connection that nothing seems to pass on is looked at.
+    /// A silent connection is checked for a timeout.
     Doubt { a: usize, b: usize, life: u64 },
     /// A connection ends for no reason.
     Reset { a: usize, b: usize, life: u64 },
-    /// A daemon hears something.
+    /// A daemon receives an input.
     Hear { host: usize, start: u64, input: Box<Input> },
     /// A daemon's deadline.
     Timeout { host: usize, start: u64 },
     /// A batch is on the disk.
     Synced { host: usize, start: u64, batch: u64 },
-    /// The engine has carried something out.
+    /// The container runtime has completed an action.
     Performed { host: usize, start: u64, power: u64, action: Box<RuntimeAction> },
-    /// A pod's network is made, or has another address.
+    /// A pod's network was created, or its address changed.
     Attached { host: usize, start: u64, power: u64, network: Box<PodNetwork> },
     /// A lease may have ended.
     Watchdog { host: usize },
-    /// A paused machine goes on.
+    /// A paused machine resumes.
     Resume { host: usize },
-    /// A host asks to be let in, once more if nobody answered.
+    /// A host requests admission, or retries.
     Join { host: usize },
-    /// A host was let in.
+    /// A host was admitted.
     Admitted { host: usize, messages: Vec<Arc<Envelope>> },
     /// A host is asked to leave.
     Leave { host: usize },
@@ -82,17 +83,17 @@ pub enum Event {
     Removal(Act),
     /// A user does something.
     User,
-    /// A user of another kind of workload than Deployments does something.
+    /// A user acts on a workload other than a Deployment.
     Worker,
-    /// What a container was started for is done.
+    /// A container runs to completion.
     Done { host: usize, power: u64, id: ContainerRef },
     /// A client competes for the lock.
     Candidate,
     /// A user rotates the cluster's secrets.
     Rotate,
-    /// Members take the keys that they lack from those to whom they have a link.
+    /// Members fetch missing keys from connected peers.
     TakeKeys,
-    /// It is looked whether all that must hold does.
+    /// The invariants are checked.
     Look,
 }
 
@@ -101,13 +102,13 @@ pub enum Event {
 pub struct RandomStreams {
     /// Latencies and losses.
     pub network: Rng,
-    /// What breaks.
+    /// Fault injection.
     pub faults: Rng,
     /// What users do.
     pub users: Rng,
-    /// What users of other kinds of workloads than Deployments do.
+    /// User actions on workloads other than Deployments.
     pub workers: Rng,
-    /// What those do who want a lock.
+    /// Clients that compete for a lock.
     pub candidates: Rng,
     /// Where secrets are rotated, and when.
     pub rotations: Rng,
@@ -115,11 +116,11 @@ pub struct RandomStreams {
     pub removals: Rng,
     /// Long absences.
     pub absences: Rng,
-    /// How long engines take.
+    /// Container runtime latency.
     pub engines: Rng,
     /// How long disks take.
     pub disks: Rng,
-    /// What the nodes draw themselves.
+    /// The nodes' own randomness.
     pub nodes: Rng,
 }
 
@@ -144,7 +145,7 @@ impl RandomStreams {
 
 /// The whole simulation state.
 pub struct World {
-    /// What the run is like.
+    /// The run's parameters.
     pub knobs: Knobs,
     /// True time, in microseconds.
     pub now_us: u64,
@@ -158,15 +159,15 @@ pub struct World {
     pub workload: Workload,
     /// Users' requests and their replies.
     pub oracle: Oracle,
-    /// What is checked while it runs.
+    /// The state of the continuous invariant checks.
     pub watch: Watch,
-    /// All chance.
+    /// All sources of randomness.
     pub chance: RandomStreams,
-    /// What is broken already.
+    /// The first invariant violation, if any.
     pub violation: Option<Violation>,
-    /// The next frames with news that a host sends to another and that are lost, by (from, to).
+    /// How many of the next frames with state updates to drop, by (from, to).
     pub lose_news: BTreeMap<(usize, usize), usize>,
-    /// Whether faults and users are at work.
+    /// Whether faults and user actions are still being generated.
     pub busy: bool,
     /// Whether frames are checked. Fault-free benchmarks turn this off.
     pub is_watched: bool,
@@ -176,15 +177,15 @@ pub struct World {
     pub(crate) absent: Option<usize>,
     /// How many long absences there were.
     pub(crate) absences: usize,
-    /// A change whose way is followed.
+    /// A change whose propagation is being measured.
     pub spread: Option<Spread>,
     cluster: ClusterId,
     nonce: [u8; 32],
     merge_cache: MergeCache,
     numbers: BTreeMap<NodeId, usize>,
-    /// Who asked to be let in under which request, and where.
+    /// The joining host and the host that it asked, by admission request.
     asked: BTreeMap<RequestId, (usize, usize)>,
-    /// How many tokens hosts made once the founder's counted no more.
+    /// How many join tokens were created after the founder's became invalid.
     tokens_made: u64,
     introductions: Vec<introductions::Introduction>,
     /// The sequence and time of each admission, by (host, admitter).
@@ -249,7 +250,7 @@ impl World {
         world
     }
 
-    /// Puts something into the queue.
+    /// Schedules an event at an absolute time.
     pub fn at(&mut self, at_us: u64, event: Event) {
         self.sequence += 1;
         self.queue.insert((at_us.max(self.now_us), self.sequence), event);
@@ -258,12 +259,12 @@ impl World {
         }
     }
 
-    /// Puts something into the queue for a while from now.
+    /// Schedules an event after a delay.
     pub fn after(&mut self, delay_us: u64, event: Event) {
         self.at(self.now_us + delay_us, event);
     }
 
-    /// Lets the next thing happen, unless it is later than `until_us`; whether it did.
+    /// Runs the next event, unless it is after `until_us` or an invariant was violated. Returns whether it ran.
     pub fn step(&mut self, until_us: u64) -> bool {
         match self.queue.first_key_value() {
             Some(((at, _), _)) if *at <= until_us && self.violation.is_none() => {}
@@ -275,7 +276,7 @@ impl World {
         true
     }
 
-    /// Lets everything happen until a time, unless something is broken.
+    /// Runs all events up to `until_us`, stopping at a violation.
     pub fn run_to(&mut self, until_us: u64) {
         while self.step(until_us) {}
         if self.violation.is_none() {
@@ -283,7 +284,7 @@ impl World {
         }
     }
 
-    /// Notes the first thing that is broken.
+    /// Traces a violation, and keeps it if it is the first.
     pub fn violate(&mut self, check: &'static str, what: String) {
         self.trace.line(self.now_us, format_args!("VIOLATION {check}: {what}"));
         if self.violation.is_none() {
@@ -345,7 +346,7 @@ impl World {
                 self.input(host, Input::Timeout);
             }
             Event::Synced { host, start, batch } if self.hosts[host].start == start => self.synced(host, batch),
-            // What the engine was at when the power went is not done any more.
+            // Runtime actions in flight during a power cut are lost.
             Event::Performed { host, start, power, action } if self.hosts[host].power == power => {
                 self.performed(host, start, *action);
             }
@@ -378,7 +379,7 @@ impl World {
     }
 
     fn look(&mut self) {
-        self.after(LOOK_US, Event::Look);
+        self.after(CHECK_INTERVAL_US, Event::Look);
         self.note_removals();
         let found = checks::look(self);
         self.note(found);
@@ -391,12 +392,12 @@ impl World {
         }
     }
 
-    /// Stops a machine as it stands.
+    /// Freezes a machine.
     pub fn pause(&mut self, number: usize) {
         self.hosts[number].paused = true;
     }
 
-    /// Lets a paused machine go on, with all that happened meanwhile.
+    /// Resumes a paused machine and delivers its backlog of events.
     pub fn resume(&mut self, number: usize) {
         self.hosts[number].paused = false;
         self.check_quorum(number);
@@ -407,7 +408,7 @@ impl World {
 }
 
 impl Event {
-    /// The host that must not stand still for it.
+    /// The host whose pause would delay this event.
     fn concerns(&self) -> Option<usize> {
         match self {
             Event::Deliver { to: host, .. }
@@ -437,7 +438,7 @@ fn host(number: usize, knobs: &Knobs, chance: &mut RandomStreams) -> Host {
     Host::new(number, knobs.seed, clock, distance)
 }
 
-/// Something that a daemon of a start hears.
+/// An event that delivers a runtime event to one generation of a host's daemon.
 #[must_use]
 pub fn hears(host: usize, start: u64, event: RuntimeEvent) -> Event {
     Event::Hear { host, start, input: Box::new(Input::Runtime(event)) }

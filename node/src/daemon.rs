@@ -80,7 +80,7 @@ pub struct DaemonConfig {
     pub name: Option<String>,
     /// The join token. Without one, a cluster is created or resumed.
     pub join: Option<String>,
-    /// Give up the cluster that the data directory belongs to, if it is another one.
+    /// When joining, archive the data directory's current cluster state once this node is admitted.
     pub discard: bool,
     /// Unseals the data directory; by default the key file beside it.
     pub opener: Option<Opener>,
@@ -159,47 +159,49 @@ pub async fn run(config: DaemonConfig) -> Result<(), DaemonError> {
     let token = config.join.as_deref().map(str::parse::<JoinToken>).transpose()?;
     let name = enter::node_name(&config)?;
     check_name(&name).map_err(|error| StartError::Name(error.to_string()))?;
-    let Known { goes_on, given_up } = known_cluster(&config, token.as_ref())?;
-    // It also shows that no other daemon runs on this directory.
+    let KnownCluster { to_resume, to_discard } = known_cluster(&config, token.as_ref())?;
+    // This also fails if another daemon uses the directory.
     let (mut database, mut rows) = disk::open(&config.data_dir)?;
     let (net, events) = start_net(&config, &keys, &access).await?;
-    let admitted = match token.filter(|_| goes_on.is_none()) {
+    let admitted = match token.filter(|_| to_resume.is_none()) {
         Some(token) => tokio::select! {
             admitted = admission::join(&net, &token, &name) => Some((token.cluster, admitted?)),
             () = stop.cancelled() => return Ok(()),
         },
         None => None,
     };
-    if let Some(cluster) = given_up {
+    if let Some(cluster) = to_discard {
         drop(database);
         let when = skein_kube::time::rfc3339(api::shell::now_ms()).replace(':', "-");
         let folder = identity::archive_cluster_data(&config.data_dir, &when)?;
         warn!(%cluster, folder = %folder.display(), "this data directory belonged to another cluster, whose data is kept in a folder of its own");
         (database, rows) = disk::open(&config.data_dir)?;
     }
-    let place = NodeStorage { dir: &config.data_dir, seal: &seal, database: &mut database };
-    let entry = enter(&config, place, &mut rows, goes_on, admitted, &keys)?;
+    let storage = NodeStorage { dir: &config.data_dir, seal: &seal, database: &mut database };
+    let entry = enter(&config, storage, &mut rows, to_resume, admitted, &keys)?;
     assemble(config, Startup { keys, seal, entry, database, rows, access, net, stop }, events).await
 }
 
 /// A data directory's existing cluster membership.
-struct Known {
+struct KnownCluster {
     /// The cluster to resume.
-    goes_on: Option<ClusterFile>,
+    to_resume: Option<ClusterFile>,
     /// The cluster to discard once another has admitted this node.
-    given_up: Option<String>,
+    to_discard: Option<String>,
 }
 
-fn known_cluster(config: &DaemonConfig, token: Option<&JoinToken>) -> Result<Known, DaemonError> {
+fn known_cluster(config: &DaemonConfig, token: Option<&JoinToken>) -> Result<KnownCluster, DaemonError> {
     let dir = &config.data_dir;
     let file = ClusterFile::load(dir)?;
-    let (Some(file), Some(token)) = (&file, token) else { return Ok(Known { goes_on: file, given_up: None }) };
+    let (Some(file), Some(token)) = (&file, token) else {
+        return Ok(KnownCluster { to_resume: file, to_discard: None });
+    };
     if config.discard {
-        return Ok(Known { goes_on: None, given_up: Some(file.cluster.clone()) });
+        return Ok(KnownCluster { to_resume: None, to_discard: Some(file.cluster.clone()) });
     }
     // A token for the current cluster just resumes it.
     if token.cluster.to_string() == file.cluster {
-        return Ok(Known { goes_on: Some(file.clone()), given_up: None });
+        return Ok(KnownCluster { to_resume: Some(file.clone()), to_discard: None });
     }
     Err(DaemonError::OtherCluster { dir: dir.clone(), found: file.cluster.clone(), wanted: token.cluster })
 }
@@ -232,7 +234,7 @@ fn stop_on_signals(stop: CancellationToken) -> Result<(), DaemonError> {
     Ok(())
 }
 
-/// Whether a path can be a data directory: for messages before anything is started.
+/// Whether a data directory belongs to a cluster, for messages before anything is started.
 #[must_use]
 pub fn belongs_to_a_cluster(dir: &Path) -> bool {
     ClusterFile::load(dir).is_ok_and(|file| file.is_some())

@@ -20,9 +20,9 @@ use crate::steps::say;
 use crate::wait::eventually;
 
 /// How long all members may take to show up as ready at all peers.
-const FORMED: Duration = Duration::from_secs(60);
-/// How long new keys may take to a member that hears the others.
-const KEYS_TRAVEL: Duration = Duration::from_secs(10);
+const FORM_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long new keys may take to reach a connected member.
+const KEY_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The members' daemons and the lab below them; all gone when dropped.
 pub struct Cluster {
@@ -37,7 +37,7 @@ impl Cluster {
     /// show all members as ready.
     ///
     /// # Errors
-    /// When a daemon does not start or the members do not find each other: the ends of their logs.
+    /// When a daemon does not start or the members do not find each other. The latter error includes their log tails.
     pub fn form(lab: Lab, members: usize) -> Outcome<Self> {
         Self::form_of(lab, members, Start::on)
     }
@@ -47,7 +47,7 @@ impl Cluster {
     /// # Errors
     /// As [`Cluster::form`].
     pub fn form_of(lab: Lab, members: usize, start: impl Fn(&Host) -> Start) -> Outcome<Self> {
-        // Building it is no part of forming.
+        // Build the binary first, so that the build is not timed.
         daemon::binary()?;
         let begun = Instant::now();
         let founder = start(lab.host(1));
@@ -71,7 +71,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The cluster that another process formed on `lab` and let go; its daemons stay when this is dropped.
+    /// Opens the cluster that another process formed on `lab` and detached. Dropping it leaves the daemons running.
     ///
     /// # Errors
     /// When the lab holds no daemon, or no kubeconfig.
@@ -104,13 +104,13 @@ impl Cluster {
         Ok(lab)
     }
 
-    /// From now on daemons, engines and hosts stay when this is dropped and when this process ends.
+    /// Detaches daemons, engines and hosts, so that they outlive this value and this process.
     pub fn let_go(&mut self) {
         self.daemons.values_mut().for_each(Daemon::let_go);
         self.lab.let_go();
     }
 
-    /// The hosts below.
+    /// The lab that it runs on.
     pub fn lab(&self) -> &Lab {
         &self.lab
     }
@@ -123,7 +123,7 @@ impl Cluster {
     /// A member's daemon.
     ///
     /// # Panics
-    /// When that host is no member: the test is wrong.
+    /// When that host is not a member, which is a bug in the test.
     pub fn daemon(&mut self, number: usize) -> &mut Daemon {
         self.daemons.get_mut(&number).unwrap_or_else(|| panic!("host {number} is no member"))
     }
@@ -155,7 +155,7 @@ impl Cluster {
     /// As [`Lab::power_on`], or when the daemon does not get ready.
     pub fn power_on(&mut self, number: usize) -> Outcome<Duration> {
         self.lab.power_on(number)?;
-        // Its engine may be another process than the one that it knew.
+        // The engine may have restarted, so rebuild the daemon's start options.
         let start = Start::on(self.lab.host(number));
         let daemon = self.daemon(number);
         daemon.start_again(&start)?;
@@ -168,7 +168,7 @@ impl Cluster {
     /// As [`Lab::power_off_all`].
     pub fn power_off_all(&mut self) -> Outcome<()> {
         let outcome = self.lab.power_off_all();
-        // They are dead, and collected here.
+        // They are already dead; this reaps them.
         self.daemons.values_mut().for_each(Daemon::kill9);
         outcome
     }
@@ -209,8 +209,8 @@ impl Cluster {
         &self.credentials
     }
 
-    /// Takes the administrator's credentials again from a member, since a removal ends those of before, and waits until these hosts
-    /// answer to them.
+    /// Fetches new administrator credentials from a member, since removing a node revokes the old ones, and waits until `hosts`
+    /// accept them.
     ///
     /// # Errors
     /// When the member gives none, or a host does not know them in time.
@@ -219,13 +219,13 @@ impl Cluster {
         self.credentials = Credentials::from_kubeconfig(&kubeconfig)?;
         for number in hosts {
             write_kubeconfig(&self.lab, *number, &kubeconfig)?;
-            let look = || self.api(*number).get("/api/v1/namespaces/default").map(|_| ());
-            eventually(&format!("h{number} to take the new keys over"), KEYS_TRAVEL, look)?;
+            let check = || self.api(*number).get("/api/v1/namespaces/default").map(|_| ());
+            eventually(&format!("h{number} to take the new keys over"), KEY_PROPAGATION_TIMEOUT, check)?;
         }
         Ok(())
     }
 
-    /// The API of a member, spoken to from its own host.
+    /// A client for a member's API, connecting from that member's host.
     pub fn api(&self, number: usize) -> Api {
         let host = self.lab.host(number);
         Api::new(&host.netns, host.api_socket(), &self.credentials)
@@ -241,7 +241,7 @@ impl Cluster {
         let kubectl = kubectl.ok_or_else(|| Failure::new("the test needs kubectl; `tests/run` installs it"))?;
         let host = self.lab.host(number);
         let mut command = host.netns.command(kubectl);
-        // Its cache of what the server offers is the host's own, and nothing of this machine's settings is seen.
+        // Give each host its own discovery cache, and hide this machine's kubectl settings.
         command.env("HOME", &host.directory).env("KUBECONFIG", kubeconfig_path(&self.lab, number));
         Ok(command)
     }
@@ -323,7 +323,7 @@ impl Cluster {
         Ok(running)
     }
 
-    /// The ids of a workload's containers that run on `hosts`, each with where and since when: unchanged as long as nobody touches them.
+    /// The host, pid and start time of a workload's running containers, by id. Any restart changes the result.
     ///
     /// # Errors
     /// When an engine does not answer.
@@ -339,7 +339,7 @@ impl Cluster {
     /// Fails unless exactly `count` containers of a workload run on `hosts`.
     ///
     /// # Errors
-    /// How many run where.
+    /// When the count differs. The error lists the count per host.
     pub fn exactly(&self, count: usize, hosts: &[usize], namespace: &str, workload: &str) -> Outcome<()> {
         let running = self.running(hosts, namespace, workload)?;
         let on = |number: &usize| running.iter().filter(|(host, _)| host == number).count();
@@ -349,7 +349,7 @@ impl Cluster {
         })
     }
 
-    /// The hash of everything that a member holds, as it reports it itself.
+    /// The state hash that a member reports.
     ///
     /// # Errors
     /// When it does not answer or reports none.
@@ -362,7 +362,7 @@ impl Cluster {
     /// One of a member's metrics.
     ///
     /// # Errors
-    /// When it does not answer, or has no such number.
+    /// When it does not answer, or has no such metric.
     pub fn metric(&self, number: usize, name: &str) -> Outcome<f64> {
         let metrics = self.api(number).get_text("/metrics")?;
         let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
@@ -383,12 +383,12 @@ impl Cluster {
 
     fn wait_formed(&mut self) -> Outcome<()> {
         let members = self.members();
-        let look =
+        let check =
             |daemon: &mut Daemon| ensure(daemon.is_running(), || format!("a daemon ended: {}", daemon.log_end(5)));
         for number in members.clone() {
-            look(self.daemon(number))?;
+            check(self.daemon(number))?;
             let api = self.api(number);
-            eventually(&format!("h{number} shows {} nodes as ready", members.len()), FORMED, || {
+            eventually(&format!("h{number} shows {} nodes as ready", members.len()), FORM_TIMEOUT, || {
                 let nodes = api.get("/api/v1/nodes")?;
                 let ready = ready_nodes(&nodes);
                 ensure(ready.len() == members.len(), || format!("ready are {ready:?}"))
@@ -405,8 +405,8 @@ impl Cluster {
         self.api(1).create("/api/v1/namespaces", &manifests::namespace(name))?;
         for number in self.members() {
             let path = format!("/api/v1/namespaces/{name}");
-            let look = || ensure(self.api(number).exists(&path)?, || "it is not there".to_owned());
-            eventually(&format!("namespace {name} at h{number}"), Duration::from_secs(10), look)?;
+            let check = || ensure(self.api(number).exists(&path)?, || "it is not there".to_owned());
+            eventually(&format!("namespace {name} at h{number}"), Duration::from_secs(10), check)?;
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! N hosts on one bridge, 10.99.0.1 and on, with or without an engine each: built, found again, switched off and on. Their
-//! cables are cut and healed in `links`. Daemons are not the lab's business: see `daemon` and `cluster`.
+//! Creates, reopens and power-cycles hosts on one bridge, from 10.99.0.1 up, each with an optional Docker engine.
+//! `links` partitions and heals their network. Daemons are managed in `daemon` and `cluster`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -21,28 +21,28 @@ mod links;
 
 pub use self::cable::SelfGiven;
 
-/// The hosts' network, its last number the host's.
+/// The first three octets of every address; the fourth is the host's number.
 const NETWORK: [u8; 3] = [10, 99, 0];
-/// The port that peers meet on.
+/// The port for peer traffic.
 pub const PEER_PORT: u16 = 7311;
 /// The port of the API.
 pub const API_PORT: u16 = 7443;
-/// The greatest number of hosts: more would not fit the machine, and names would not fit an interface's.
+/// The maximum number of hosts, limited by machine resources and the length of interface names.
 pub const MAX_HOSTS: usize = 40;
 
-/// Hosts, until it is dropped, unless it was let go.
+/// A set of hosts. Dropping it destroys them, unless [`Lab::let_go`] was called.
 pub struct Lab {
     directory: PathBuf,
     lan: Netns,
     hosts: Vec<Host>,
-    stands: bool,
+    detached: bool,
 }
 
 /// One machine.
 pub struct Host {
-    /// `h1` and on.
+    /// `h1`, `h2` and so on.
     pub name: String,
-    /// Its number, 1 and on, which is also the last part of its address.
+    /// Its number, from 1, which is also the last octet of its address.
     pub number: usize,
     /// Its network.
     pub netns: Netns,
@@ -57,7 +57,7 @@ impl Host {
         address(self.number)
     }
 
-    /// Where its daemon meets its peers.
+    /// Where its daemon listens for peers.
     pub fn peer_socket(&self) -> SocketAddr {
         SocketAddr::new(self.address(), PEER_PORT)
     }
@@ -76,19 +76,19 @@ impl Host {
     }
 
     /// Starts its engine, if it ever had one and it does not run. Does not wait for it.
-    fn begin_engine(&mut self, stands: bool) -> Outcome<()> {
+    fn spawn_engine(&mut self, detached: bool) -> Outcome<()> {
         if self.engine.is_some() || !Engine::was_started(&self.directory) {
             return Ok(());
         }
         let engine = self.engine.insert(Engine::start(&self.netns, &self.directory)?);
-        if stands {
+        if detached {
             engine.let_go();
         }
         Ok(())
     }
 
     /// Simulates a power cut after the engine and its containers were killed: only the disk survives.
-    fn lose_what_ran(&mut self) {
+    fn clear_volatile_state(&mut self) {
         if let Some(mut engine) = self.engine.take() {
             engine.kill9();
         }
@@ -107,13 +107,13 @@ impl Lab {
         Self::build(count, 0)
     }
 
-    /// Builds `count` hosts with an engine each, and `bare` more behind them without.
+    /// Builds `count` hosts with an engine each, followed by `bare` hosts without one.
     ///
     /// # Errors
     /// As [`Lab::with_engines`].
     pub fn build(count: usize, bare: usize) -> Outcome<Self> {
         check(count, bare)?;
-        Self::raise(leftovers::make_directory()?, count, bare)
+        Self::provision(leftovers::make_directory()?, count, bare)
     }
 
     /// As [`Lab::build`], in a directory that was chosen for it. [`Lab::let_go`] makes it outlive this process.
@@ -123,10 +123,10 @@ impl Lab {
     pub fn build_in(directory: &Path, count: usize, bare: usize) -> Outcome<Self> {
         check(count, bare)?;
         leftovers::claim(directory)?;
-        Self::raise(directory.to_owned(), count, bare)
+        Self::provision(directory.to_owned(), count, bare)
     }
 
-    /// The lab that another process built in `directory` and let go. It stays when this is dropped.
+    /// Opens the lab that another process built in `directory` and detached. Dropping it leaves the lab running.
     ///
     /// # Errors
     /// When none of its namespaces is there.
@@ -140,22 +140,22 @@ impl Lab {
             let directory = directory.join(&name);
             Host { engine: Engine::find(&directory), name, number, netns, directory }
         });
-        Ok(Self { directory: directory.to_owned(), lan, hosts: hosts.collect(), stands: true })
+        Ok(Self { directory: directory.to_owned(), lan, hosts: hosts.collect(), detached: true })
     }
 
-    /// From now on it stays when this is dropped and when this process ends.
+    /// Detaches the lab, so that it outlives this value and this process.
     pub fn let_go(&mut self) {
         self.hosts.iter_mut().filter_map(|host| host.engine.as_mut()).for_each(Engine::let_go);
         leftovers::release(&self.directory);
-        self.stands = true;
+        self.detached = true;
     }
 
-    fn raise(directory: PathBuf, count: usize, bare: usize) -> Outcome<Self> {
+    fn provision(directory: PathBuf, count: usize, bare: usize) -> Outcome<Self> {
         let begun = Instant::now();
         let lan = Netns::create(leftovers::namespace_name(&directory, "lan"));
         let lan = lan.inspect_err(|_| leftovers::remove(&directory))?;
-        // From here on dropping the lab takes away what there is of it.
-        let mut lab = Self { directory, lan, hosts: Vec::new(), stands: false };
+        // From here on, dropping the lab cleans up a partial build.
+        let mut lab = Self { directory, lan, hosts: Vec::new(), detached: false };
         netns::ip(&format!("-n {} link add br0 type bridge", lab.lan.name()))?;
         netns::ip(&format!("-n {} link set br0 up", lab.lan.name()))?;
         for number in 1..=count + bare {
@@ -191,7 +191,7 @@ impl Lab {
         &self.hosts
     }
 
-    /// The host with that number, 1 and on.
+    /// The host with that number, counted from 1.
     ///
     /// # Panics
     /// When there is none: the test is wrong.
@@ -209,25 +209,25 @@ impl Lab {
         &self.lan
     }
 
-    /// Switches a host off as a power cut would: no packet, and all that ran on it is gone. What is on its disk stays.
+    /// Simulates a power cut: disconnects the host and kills its processes. Its disk survives.
     ///
     /// # Errors
-    /// When iproute2 fails, or when something outlived it.
+    /// When iproute2 fails, or a process survives.
     pub fn power_off(&mut self, number: usize) -> Outcome<()> {
         self.cut(number)?;
         let host = &mut self.hosts[number - 1];
         let left = leftovers::kill_all([&host.netns]);
-        host.lose_what_ran();
+        host.clear_volatile_state();
         ensure(left.is_empty(), || format!("{} was killed and still runs: {left:?}", host.name))
     }
 
-    /// Switches all hosts off in the same instant, as a power cut of the whole house would. Their cables stay in.
+    /// Cuts the power of all hosts at once. Their links stay up.
     ///
     /// # Errors
-    /// When something outlived it.
+    /// When a process survives.
     pub fn power_off_all(&mut self) -> Outcome<()> {
         let left = leftovers::kill_all(self.hosts.iter().map(|host| &host.netns));
-        self.hosts.iter_mut().for_each(Host::lose_what_ran);
+        self.hosts.iter_mut().for_each(Host::clear_volatile_state);
         ensure(left.is_empty(), || format!("all hosts were killed, and these still run: {left:?}"))
     }
 
@@ -245,8 +245,8 @@ impl Lab {
     /// # Errors
     /// When an engine does not start.
     pub fn power_on_all(&mut self) -> Outcome<()> {
-        let stands = self.stands;
-        self.hosts.iter_mut().try_for_each(|host| host.begin_engine(stands))?;
+        let detached = self.detached;
+        self.hosts.iter_mut().try_for_each(|host| host.spawn_engine(detached))?;
         self.hosts.iter_mut().filter_map(|host| host.engine.as_mut()).try_for_each(Engine::wait_ready)
     }
 
@@ -267,9 +267,9 @@ impl Lab {
     /// # Errors
     /// When it does not start.
     pub fn start_engine(&mut self, number: usize) -> Outcome<()> {
-        let stands = self.stands;
+        let detached = self.detached;
         let host = &mut self.hosts[number - 1];
-        host.begin_engine(stands)?;
+        host.spawn_engine(detached)?;
         host.engine.as_mut().map_or(Ok(()), Engine::wait_ready)
     }
 
@@ -277,7 +277,7 @@ impl Lab {
         let name = format!("h{number}");
         let netns = Netns::create(leftovers::namespace_name(&self.directory, &name))?;
         let (lan, own, port, address) = (self.lan.name(), netns.name(), port(number), address(number));
-        // Both ends are made where they belong, so that their names meet no others.
+        // Create each end of the veth pair in its own namespace, to avoid name collisions.
         netns::ip(&format!("link add {port} netns {lan} type veth peer name eth0 netns {own}"))?;
         netns::ip(&format!("-n {lan} link set {port} master br0 up"))?;
         netns::ip(&format!("-n {own} link set eth0 address {}", card(number)))?;
@@ -292,7 +292,7 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        if self.stands {
+        if self.detached {
             return;
         }
         if std::env::var_os("SKEIN_LAB_KEEP").is_some() && std::thread::panicking() {
@@ -305,7 +305,7 @@ impl Drop for Lab {
     }
 }
 
-/// Runs a command in the namespace of a host and returns its output, whatever its exit code.
+/// Runs a command and returns its output, whatever its exit code.
 ///
 /// # Errors
 /// When it cannot be started.

@@ -82,7 +82,7 @@ pub(crate) struct Driver {
     report: mpsc::Sender<Report>,
     peers: BTreeMap<NodeId, Peer>,
     advertise: Vec<SocketAddr>,
-    /// The IP addresses that the configuration named.
+    /// The configured listen and advertise IP addresses.
     asked: BTreeSet<IpAddr>,
     admission_limiter: AdmissionLimiter,
     /// Whether to report non-members found by mDNS.
@@ -183,8 +183,8 @@ impl Driver {
         }
     }
 
-    /// Dials if needed. `beside` dials despite an existing link that is suspect.
-    fn dial(&mut self, peer: NodeId, addrs: &[SocketAddr], beside: bool) {
+    /// Dials unless a dial is in progress or the link is healthy. `force` dials even with a healthy link.
+    fn dial(&mut self, peer: NodeId, addrs: &[SocketAddr], force: bool) {
         let (now_ms, me) = (self.shared.now_ms(), self.shared.me);
         if self.shared.is_refused(&peer) {
             return;
@@ -196,7 +196,7 @@ impl Driver {
         let entry = self.entry(peer);
         entry.remember(addrs);
         let healthy = entry.link().is_some_and(|link| !link.is_doubted(now_ms));
-        if entry.dialing.is_some() || peer == me || (healthy && !beside) {
+        if entry.dialing.is_some() || peer == me || (healthy && !force) {
             return;
         }
         let targets: Vec<_> = entry.addrs.iter().flat_map(|addr| dial_addresses(*addr)).collect();
@@ -243,7 +243,7 @@ impl Driver {
                 }
             }
             SwarmEvent::IncomingConnectionError { send_back_addr, error, .. } => {
-                self.not_connected(&send_back_addr, error);
+                self.inbound_failed(&send_back_addr, error);
             }
             SwarmEvent::OutgoingConnectionError { peer_id: Some(peer_id), connection_id, error } => {
                 let Ok(peer) = ids::node_id(&peer_id) else { return };
@@ -273,7 +273,7 @@ impl Driver {
                 }
             }
             SwarmEvent::Behaviour(BehaviourEvent::Identify(identify::Event::Received { peer_id, info, .. })) => {
-                // As many as a host may sensibly have.
+                // Cap the addresses accepted from one peer.
                 for addr in info.listen_addrs.iter().take(16) {
                     self.introduced(&peer_id, addr).await;
                 }
@@ -303,7 +303,7 @@ impl Driver {
     }
 
     /// An inbound connection failed. Local denials are already counted, except for the per-peer limit.
-    fn not_connected(&self, from: &libp2p::Multiaddr, error: ListenError) {
+    fn inbound_failed(&self, from: &libp2p::Multiaddr, error: ListenError) {
         let refusal = match error {
             ListenError::Denied { cause } => match cause.downcast::<connection_limits::Exceeded>() {
                 Ok(_) => Refusal::Connections,
@@ -316,7 +316,7 @@ impl Driver {
         }
     }
 
-    /// A connection is gone, or given up.
+    /// Forgets a connection that closed or was abandoned.
     async fn closed(&mut self, peer: NodeId, id: ConnectionId) {
         let Some(entry) = self.peers.get_mut(&peer) else { return };
         let was_linked = entry.link().is_some();
@@ -369,14 +369,14 @@ impl Driver {
         let LinksEvent { peer, connection, kind } = event;
         match kind {
             StreamEvent::Inbound { protocol: Protocol::Lane(lane), stream } => {
-                self.lane_from(peer, connection, lane, stream).await;
+                self.inbound_lane_opened(peer, connection, lane, stream).await;
             }
             StreamEvent::Inbound { protocol: Protocol::Stream, stream } => self.stream_from(peer, connection, stream),
             StreamEvent::Inbound { protocol: Protocol::Admission, stream } => {
                 self.admission_from(peer, connection, stream);
             }
             StreamEvent::Opened { purpose: Purpose::Lane(lane), stream } => {
-                self.lane_to(peer, connection, lane, stream).await;
+                self.outbound_lane_opened(peer, connection, lane, stream).await;
             }
             StreamEvent::Opened { purpose: Purpose::Stream { header, reply }, stream } => {
                 tokio::spawn(async move {
@@ -396,7 +396,7 @@ impl Driver {
                 // It does not know us as a member yet. The next tick tries again.
                 if let Some(connection) = self.peers.get_mut(&peer).and_then(|entry| entry.connection(connection)) {
                     connection.lane_refused(lane);
-                    // Once for both lanes.
+                    // Both lanes are refused; report it only once.
                     if lane == Lane::Control {
                         self.emit(NetEvent::Unwelcome { peer }).await;
                     }
@@ -419,7 +419,7 @@ impl Driver {
         }
     }
 
-    async fn lane_from(&mut self, peer: NodeId, id: ConnectionId, lane: Lane, stream: libp2p::Stream) {
+    async fn inbound_lane_opened(&mut self, peer: NodeId, id: ConnectionId, lane: Lane, stream: libp2p::Stream) {
         let Some(entry) = self.peers.get(&peer) else { return };
         let Some(connection) = entry.find(id) else { return };
         let reader = self.reader(peer, connection, entry.flows.clone());
@@ -429,7 +429,7 @@ impl Driver {
         }
     }
 
-    async fn lane_to(&mut self, peer: NodeId, id: ConnectionId, lane: Lane, stream: libp2p::Stream) {
+    async fn outbound_lane_opened(&mut self, peer: NodeId, id: ConnectionId, lane: Lane, stream: libp2p::Stream) {
         let (shared, report) = (self.shared.clone(), self.report.clone());
         let Some(connection) = self.peers.get_mut(&peer).and_then(|entry| entry.connection(id)) else { return };
         connection.write(lane, move |queue| async move {
@@ -478,7 +478,7 @@ impl Driver {
                 if self.peers.get(&peer).is_none_or(|entry| entry.find(connection).is_none()) {
                     return;
                 }
-                self.broke(peer, offence, what).await;
+                self.count_offence(peer, offence, what).await;
                 self.close(peer, connection).await;
                 self.emit(NetEvent::Violation { peer, what }).await;
             }
@@ -488,13 +488,13 @@ impl Driver {
     /// Frames read before the disconnect may repeat the offence; those are not counted.
     async fn offence(&mut self, peer: NodeId, offence: Offence, what: &str) {
         if self.peers.get(&peer).is_some_and(|entry| !entry.connections.is_empty()) {
-            self.broke(peer, offence, what).await;
+            self.count_offence(peer, offence, what).await;
             self.disconnect(peer).await;
         }
     }
 
     /// Counts an offence, and bans the member temporarily after too many.
-    async fn broke(&mut self, peer: NodeId, offence: Offence, what: &str) {
+    async fn count_offence(&mut self, peer: NodeId, offence: Offence, what: &str) {
         self.shared.counters.violations.add(1);
         if let Some(length) = self.shared.guard.offence(self.shared.now(), peer, offence, what) {
             self.disconnect(peer).await;
@@ -527,7 +527,7 @@ impl Driver {
             if entry.link().is_some_and(|link| link.is_doubted(now_ms)) {
                 doubted.push(*peer);
             }
-            // One of the two closes duplicates first, so that they do not close one each.
+            // The lower id closes duplicates first. Otherwise each side might close a different connection, leaving none.
             let lifetime = if me < *peer { DUPLICATE_LIFETIME } else { DUPLICATE_LIMIT };
             surplus.extend(entry.surplus(now_ms, lifetime).map(|id| (*peer, id)));
         }
@@ -548,7 +548,7 @@ impl Driver {
         }
     }
 
-    /// Lets the writers finish what is queued, then closes all.
+    /// Flushes the queued frames, then closes all connections.
     async fn shut_down(&mut self) {
         self.shared.clear_routes();
         for connection in self.peers.values_mut().flat_map(|entry| &mut entry.connections) {
@@ -558,7 +558,7 @@ impl Driver {
             while !self.peers.values().flat_map(|entry| &entry.connections).all(Connection::is_flushed) {
                 tokio::select! {
                     event = self.swarm.select_next_some() => {
-                        // A lane that opens now may have a goodbye in its queue.
+                        // A lane that opens now may have a shutdown announcement queued.
                         if let SwarmEvent::Behaviour(BehaviourEvent::Links(event)) = event {
                             self.stream_event(event).await;
                         }

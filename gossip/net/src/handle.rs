@@ -57,8 +57,8 @@ impl NetHandle {
         self.command(Command::Dial { peer, addrs });
     }
 
-    /// Queues a frame for a member. Frames may be lost: without a link, with a full queue, or when longer than the lane
-    /// takes, they are dropped and counted.
+    /// Queues a frame for a member. The frame is dropped and counted if there is no link, the queue is full or it exceeds
+    /// the lane's size limit.
     pub fn send(&self, peer: NodeId, lane: Lane, bytes: Bytes) {
         self.shared.send(&peer, lane, bytes);
     }
@@ -102,7 +102,7 @@ impl NetHandle {
         }
     }
 
-    /// Asks a peer, by its name and at these addresses, to be admitted: one request, one reply. Must not be awaited by
+    /// Sends an admission request to `peer` at these addresses and returns its reply. Must not be awaited by
     /// the task that reads the events.
     ///
     /// # Errors
@@ -182,7 +182,7 @@ pub enum OpenError {
     /// The header is longer than 16 KB.
     #[error("the header of a stream has {0} bytes, at most 16384 are allowed")]
     HeaderTooLong(usize),
-    /// Too many opens are waiting.
+    /// The command queue is full.
     #[error("too many streams are being opened, try again")]
     Busy,
 }
@@ -210,7 +210,7 @@ pub enum AdmissionError {
     /// The request is longer than 64 KB.
     #[error("an admission request has {0} bytes, at most 65536 are allowed")]
     TooLong(usize),
-    /// Too much is waiting.
+    /// The command queue is full.
     #[error("too many admissions are under way, try again")]
     Busy,
 }

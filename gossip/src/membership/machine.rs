@@ -19,31 +19,31 @@ mod suspicion;
 
 /// How often members without a link are dialled, and members with a link that are not alive are greeted.
 const TICK: Duration = Duration::from_secs(1);
-/// How many members are dialled in one tick, in turn. So up to this many missing members are dialled every second, and
+/// How many members are dialled per tick, round-robin. So up to this many missing members are dialled every second, and
 /// a large cluster dials each of them more rarely.
 pub const DIALS_PER_TICK: usize = 20;
-/// How many members are greeted at once, in turn or at random, so that a heal of a large cluster makes no storm.
+/// How many members this node greets (announces itself to) at once. Limits the burst when a large cluster's partition heals.
 pub const GREETINGS_AT_ONCE: usize = 64;
-/// How many members hear a goodbye directly.
-const GOODBYES: usize = 32;
+/// How many members are notified directly of a shutdown.
+const LEAVE_FANOUT: usize = 32;
 /// The most queued outputs. Beyond it frames are dropped and counted; membership notifications never are.
 pub const MAX_OUTPUTS: usize = 8192;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Wait {
-    /// One of foca's, by its number in `swim_waits`.
+    /// A foca timer, by its key in `swim_waits`.
     Swim(u64),
     Tick,
     Roster,
-    /// A member was silent for long, or its link was lost: it has one round trip before others are asked.
+    /// A member went silent or lost its link: it has one round trip to answer before it is probed indirectly.
     Unheard(NodeId),
-    /// Others were asked to reach a member, and it has not spoken up yet.
+    /// An indirect probe of a member is still unanswered.
     Asked(NodeId),
-    /// A member that was suspected for its lost link has had its time.
+    /// The suspicion of a member that lost its link times out.
     Verdict(NodeId),
 }
 
-/// The membership of one node. See the module.
+/// One node's failure detector.
 pub struct Membership {
     config: MembershipConfig,
     swim: Swim,
@@ -73,7 +73,7 @@ pub struct Membership {
     suspects: BTreeMap<NodeId, Member<Identity>>,
     /// Members that this node itself suspected.
     accused: BTreeSet<NodeId>,
-    /// How often members came back from a suspicion lately.
+    /// How often members recently refuted a suspicion.
     refutations: Refutations,
     /// The peer that suspects us and is owed a refutation.
     answer_to: Option<NodeId>,
@@ -123,7 +123,7 @@ impl Membership {
         }
     }
 
-    /// Takes one input. Total: nothing that a peer sends makes it fail.
+    /// Handles one input. Never fails, whatever a peer sends.
     pub fn handle(&mut self, now: Now, input: Input) {
         let now = now.mono;
         if self.left {
@@ -144,7 +144,7 @@ impl Membership {
         self.settle(now);
     }
 
-    /// The next thing to do or to know, in order.
+    /// The next output, in order.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -184,7 +184,7 @@ impl Membership {
         self.links.contains(peer)
     }
 
-    /// How much this node doubts itself: 0 not at all, 4 the most.
+    /// Lifeguard's local health score, from 0 (healthy) to 4.
     #[must_use]
     pub fn doubt(&self) -> u32 {
         self.health.score()
@@ -199,9 +199,9 @@ impl Membership {
     fn start(&mut self, now: Instant) {
         self.started = true;
         // Nodes that start together must not tick together.
-        let tick = self.random_part(TICK);
+        let tick = self.random_up_to(TICK);
         self.timers.set(Wait::Tick, now + tick);
-        let roster = self.random_part(self.config.roster_every);
+        let roster = self.random_up_to(self.config.roster_every);
         self.timers.set(Wait::Roster, now + roster);
     }
 
@@ -209,8 +209,8 @@ impl Membership {
         if self.large { self.config.large } else { self.config.small }
     }
 
-    /// A node that wakes late has a pile of unread frames, among them the answers that it is about to miss. It reads
-    /// for one round trip before any of its timers fires, and trusts itself less for a while.
+    /// A node that wakes late may have probe replies among its unread frames. It therefore reads for one round trip
+    /// before any timer fires, and worsens its local health score.
     fn notice_lateness(&mut self, now: Instant) {
         let Some(due) = self.timers.next() else { return };
         let (late, round_trip) = (now.since(due), self.timeouts().round_trip);
@@ -296,12 +296,12 @@ impl Membership {
             self.swim.rise_above(packet.header.dst.bump);
         }
         let kept = self.check_news(from, &packet.members);
-        let sound = if kept.len() == packet.members.len() {
+        let is_valid = if kept.len() == packet.members.len() {
             self.swim.packet(packet.bytes())
         } else {
             self.swim.packet(&packet.rewritten(&kept))
         };
-        if !sound {
+        if !is_valid {
             self.counters.malformed += 1;
         }
         let sender = Member::new(packet.header.src, packet.header.src_incarnation, State::Alive);
@@ -347,7 +347,7 @@ impl Membership {
             self.swim.learn(news);
         }
         if wants_reply {
-            // By now this node may have taken another identity, since the other took it for dead.
+            // This node may have just taken a new identity, because the peer had declared it down.
             let me = self.swim.own();
             if !members.iter().any(|member| member.id() == me.id() && member.state() == State::Alive) {
                 better.push(me);
@@ -430,11 +430,11 @@ impl Membership {
 
     fn leave(&mut self) {
         let goodbye = Member::down(self.swim.me());
-        let hearers: Vec<_> = self.links.intersection(&self.alive).copied().take(GOODBYES).collect();
+        let recipients: Vec<_> = self.links.intersection(&self.alive).copied().take(LEAVE_FANOUT).collect();
         self.swim.leave();
         for frame in wire::write_roster(&[goodbye], false) {
-            for hearer in &hearers {
-                self.send(*hearer, frame.clone());
+            for recipient in &recipients {
+                self.send(*recipient, frame.clone());
             }
         }
         self.left = true;
@@ -442,19 +442,19 @@ impl Membership {
 
     fn tick(&mut self, now: Instant) {
         self.timers.set(Wait::Tick, now + TICK);
-        let unlinked = in_turn(self.unlinked.iter(), self.dial_after, DIALS_PER_TICK);
+        let unlinked = round_robin(self.unlinked.iter(), self.dial_after, DIALS_PER_TICK);
         self.dial_after = unlinked.last().copied().unwrap_or(self.dial_after);
         for peer in unlinked {
             self.push(Output::Dial(peer));
         }
-        let missing = in_turn(self.absent.intersection(&self.links), self.greet_after, GREETINGS_AT_ONCE);
+        let missing = round_robin(self.absent.intersection(&self.links), self.greet_after, GREETINGS_AT_ONCE);
         self.greet_after = missing.last().copied().unwrap_or(self.greet_after);
         missing.into_iter().for_each(|peer| self.greet(peer));
     }
 
     fn send_roster(&mut self, now: Instant) {
         let every = self.config.roster_every * if self.large { 2 } else { 1 };
-        let jitter = self.random_part(every / 4);
+        let jitter = self.random_up_to(every / 4);
         self.timers.set(Wait::Roster, now + every + jitter);
         let linked: Vec<_> = self.members.intersection(&self.links).copied().collect();
         let Some(to) = linked.choose(&mut self.rng).copied() else { return };
@@ -477,7 +477,7 @@ impl Membership {
         if let Some(accuser) = self.answer_to.take() {
             self.answer(accuser);
         }
-        // Bad news does not wait for the next probe to ride on.
+        // Gossip suspicions and failures now instead of piggybacking them on the next probe.
         let touched = std::mem::take(&mut self.swim.effects.touched);
         if !touched.is_empty() {
             match self.find_changes(now, &touched) {
@@ -509,7 +509,7 @@ impl Membership {
     /// Compares foca's state of these members with the last one reported. Returns the worst change.
     fn find_changes(&mut self, now: Instant, touched: &BTreeSet<NodeId>) -> Option<State> {
         let mut worst = None;
-        // Mostly it is a single one, and members are many.
+        // Fast path: usually only one of many members changed.
         let one = touched.first().filter(|_| touched.len() == 1);
         for member in self.swim.members() {
             let node = member.id().node;
@@ -570,14 +570,14 @@ impl Membership {
         }
     }
 
-    fn random_part(&mut self, of: Duration) -> Duration {
+    fn random_up_to(&mut self, of: Duration) -> Duration {
         let micros = u64::try_from(of.as_micros()).unwrap_or(u64::MAX).max(1);
         Duration::from_micros(self.rng.random_range(0..micros))
     }
 }
 
 /// The first `limit` nodes after `after`, starting over at the end.
-fn in_turn<'a>(nodes: impl Iterator<Item = &'a NodeId>, after: NodeId, limit: usize) -> Vec<NodeId> {
+fn round_robin<'a>(nodes: impl Iterator<Item = &'a NodeId>, after: NodeId, limit: usize) -> Vec<NodeId> {
     let (mut later, mut earlier) = (Vec::new(), Vec::new());
     for node in nodes {
         if *node > after { later.push(*node) } else { earlier.push(*node) }

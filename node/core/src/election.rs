@@ -34,26 +34,26 @@ use candidate::{Campaign, PreVoteRound};
 use leader::LeaderState;
 use wire::{Claim, Frame, State};
 
-/// The most outputs that wait for the router; it drains them after each input, so this is only reached by a mistake of
-/// ours. Then the oldest frames are dropped, which the protocol survives; a `Persist` never is.
+/// The maximum of queued outputs. The caller drains them after each input, so only a bug can reach it. The oldest frames
+/// are then dropped, which the protocol tolerates; a `Persist` never is.
 const MAX_OUTPUTS: usize = 8192;
 
 /// Election timing, on the node's monotonic clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ElectionConfig {
-    /// Between two heartbeats of a leader.
+    /// The leader's heartbeat interval.
     pub heartbeat: Duration,
     /// How long a leader may be silent before its followers elect another.
     pub silence: Duration,
-    /// How much later each next one in rank campaigns.
+    /// The delay between the campaigns of consecutively ranked candidates.
     pub stagger: Duration,
     /// How long a candidate waits for answers.
     pub campaign: Duration,
     /// How long a node waits after startup if it knows other members but sees none.
     pub boot_patience: Duration,
-    /// How long a leader may go without answers from half of those that it sees alive.
+    /// How long a leader may go without replies from half of the live nodes.
     pub deaf: Duration,
-    /// One leader's time at the front.
+    /// How long a leader serves before it hands over.
     pub tenure: Duration,
 }
 
@@ -104,23 +104,23 @@ impl VoteRecord {
 pub enum Input {
     /// A peer's frame.
     Frame {
-        /// The author, as the connection has proved it.
+        /// The sender, authenticated by the connection.
         from: NodeId,
         /// The payload of the peer's [`Output::Send`].
         bytes: Vec<u8>,
     },
     /// The members that the failure detector sees alive now, this node included.
     Alive(BTreeSet<NodeId>),
-    /// The nodes that were admitted and did not leave. Until the first of these all that are alive count as members.
+    /// The current members. Until this input first arrives, all live nodes count as members.
     Members(BTreeSet<NodeId>),
-    /// Those among the members that only observe: they neither vote nor lead, and are not asked.
+    /// The members that are observers: they neither vote nor lead.
     Observers(BTreeSet<NodeId>),
-    /// A peer, or this node itself, knows the same decisions as this leader has known at some time since it wrote this set, and has them on
-    /// disk: the answer to [`Output::Compare`].
+    /// The reply to [`Output::Compare`]: a peer, or this node, has the same Lease decisions on disk as this leader had at some point
+    /// since it wrote this voter set (invariant 19).
     Alike {
         /// The peer.
         peer: NodeId,
-        /// Which set.
+        /// The voter set's version.
         at: SetVersion,
         /// Whether its stored decisions are intact.
         whole: bool,
@@ -133,10 +133,10 @@ pub enum Input {
     Timeout,
     /// The daemon is shutting down: hand over if leading, and campaign no more.
     StepDown,
-    /// The node does not leave after all.
+    /// Cancels [`Input::Retire`].
     Stay,
     /// The node is about to leave the cluster: hand over if leading, campaign no more, and ask the leader to go on without
-    /// this node's vote. It must be heard until [`Election::is_retired`], or most of a small cluster's votes leave with it.
+    /// this node's vote. It must stay connected until [`Election::is_retired`], or a small cluster may lose its majority.
     Retire,
 }
 
@@ -152,20 +152,20 @@ pub enum Output {
         /// The record that must be on disk before the frame that depends on it is sent.
         after: Option<u64>,
     },
-    /// Write this record to disk in place of the last, then give [`Input::Persisted`]. Of several that wait only the last
+    /// Replace the vote record on disk, then reply with [`Input::Persisted`]. If several are queued, only the last
     /// needs writing.
     Persist {
-        /// Names the record; rises by one each time.
+        /// The record's sequence number.
         seq: u64,
         /// The record.
         record: VoteRecord,
     },
-    /// This leader is about to change the voters: compare what was decided with one of them, which may be this node itself. It is asked
-    /// for again until there is an [`Input::Alike`].
+    /// Before this leader changes the voters, compare its Lease decisions with those of one voter, possibly itself. Repeated
+    /// until [`Input::Alike`] arrives.
     Compare {
         /// The voter to compare with.
         peer: NodeId,
-        /// For which set.
+        /// The voter set's version.
         at: SetVersion,
     },
     /// The leader changed.
@@ -185,16 +185,16 @@ pub struct Leadership {
     pub mine: bool,
     /// When its tenure is over, by this node's clock.
     pub tenure_ends: Option<Instant>,
-    /// The voters in short.
+    /// A summary of the voter set.
     pub voters: VoterSummary,
 }
 
 /// A summary of the voter set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct VoterSummary {
-    /// Which set.
+    /// The voter set's version.
     pub at: SetVersion,
-    /// How many they are.
+    /// The number of voters.
     pub count: usize,
     /// Their total weight.
     pub weight: u32,
@@ -213,13 +213,13 @@ pub struct Election {
     booted: Option<Instant>,
     restored_term: u64,
     record: VoteRecord,
-    /// The last record handed out, and the last that is on disk.
+    /// The sequence numbers of the last record submitted to disk, and of the last one persisted.
     seq: u64,
     persisted: u64,
     alive: BTreeSet<NodeId>,
     members: BTreeSet<NodeId>,
     observers: BTreeSet<NodeId>,
-    /// Those that were removed: they have no vote any more.
+    /// Removed nodes, which can no longer vote.
     removed: BTreeSet<NodeId>,
     role: Role,
     followed: Option<Followed>,
@@ -229,6 +229,7 @@ pub struct Election {
     mute: BTreeSet<NodeId>,
     disk_refuses: bool,
     peers: BTreeMap<NodeId, Peer>,
+    /// When this node, as leader, last sought a new term.
     renewed: Option<Instant>,
     stopping: bool,
     retiring: bool,
@@ -312,7 +313,7 @@ impl Election {
         }
     }
 
-    /// Takes one input. Bytes that are no frame of ours are dropped.
+    /// Handles one input. Malformed frames are dropped.
     pub fn handle(&mut self, now: Now, input: Input) {
         let now = now.mono;
         if self.booted.is_none() {
@@ -416,7 +417,7 @@ impl Election {
 
     /// The offence that this frame proves, if any.
     ///
-    /// A node raises its term, on its disk too, before it asks for votes in it: so no vote for it is honest in a later one.
+    /// A candidate persists its term before it requests votes, so a vote for it in a later term must be forged.
     #[must_use]
     pub fn offence_in(&self, bytes: &[u8]) -> Option<(Offence, &'static str)> {
         match Frame::decode(bytes) {
@@ -450,17 +451,17 @@ impl Election {
                 self.on_heartbeat(now, claim, beat, set, tenure_ends);
             }
             Frame::Ack { term, beat, state, stand, better } => {
-                let state = self.witness(from, state);
+                let state = self.check_for_lost_vote(from, state);
                 self.on_ack(now, from, (term, beat), state, stand, better);
             }
             Frame::PreVote { term, set } => self.on_pre_vote(now, from, term, set),
             Frame::PreVoteReply { term, granted, state, leader } => {
-                let state = self.witness(from, state);
+                let state = self.check_for_lost_vote(from, state);
                 self.on_pre_vote_reply(now, from, term, granted, state, leader);
             }
             Frame::Vote { term, set, handover } => self.on_vote(now, from, term, set, handover),
             Frame::VoteReply { term, granted, state, leader } => {
-                let state = self.witness(from, state);
+                let state = self.check_for_lost_vote(from, state);
                 self.on_vote_reply(now, from, term, granted, state, leader);
             }
             Frame::Set(set) => self.on_set(now, set),
@@ -486,7 +487,7 @@ impl Election {
 
     /// Compares a peer's vote record with what it reported before restarting. A peer that has lost a vote is notified and no longer counts
     /// as a voter.
-    fn witness(&mut self, from: NodeId, mut state: State) -> State {
+    fn check_for_lost_vote(&mut self, from: NodeId, mut state: State) -> State {
         let Some(peer) = self.peers.get_mut(&from) else { return state };
         if state.vote_counts && peer.boot != state.boot && state.restored < peer.term {
             let term = peer.term;
@@ -498,7 +499,7 @@ impl Election {
         state
     }
 
-    /// A peer remembers a term of this node's that its disk does not.
+    /// A peer saw this node in a later term than its disk recorded, so a vote may have been lost.
     fn on_amnesia(&mut self, now: Instant, term: u64) {
         if term <= self.restored_term || self.record.vote_lost {
             return;
@@ -514,7 +515,7 @@ impl Election {
         }
     }
 
-    /// Takes over a newer set; it raises the term, and ends a campaign that an older one carried.
+    /// Adopts a newer voter set, and its term if later. A campaign based on the old set restarts.
     fn on_set(&mut self, now: Instant, set: VoterSet) {
         if set.at <= self.record.voters.at {
             return;
@@ -527,7 +528,7 @@ impl Election {
         self.persist();
         match self.role {
             Role::Follower => {}
-            // A leader's voters changed without it: its term is spoilt, so it asks for another.
+            // Another node changed the voters, so this leader needs a new term.
             Role::Leader(_) => self.renew(now),
             _ => self.pre_vote(now),
         }
@@ -541,7 +542,7 @@ impl Election {
         self.follow(now, None);
     }
 
-    /// The nodes whose majority elects: alive, admitted, no observers, with a disk that takes votes, and not the leader that fell silent.
+    /// The nodes whose majority elects: live members, except observers, peers that cannot persist votes and a silent leader.
     fn electorate(&self) -> BTreeSet<NodeId> {
         let counts = |node: &&NodeId| {
             let is_heard = self.silent != Some(**node) && !self.mute.contains(*node);
@@ -571,15 +572,15 @@ impl Election {
 
     /// Sends a frame once this node's vote record is on disk.
     fn send(&mut self, to: NodeId, frame: &Frame) {
-        let is_due = self.persisted < self.seq && !injected::is(Bug::VoteBeforeDisk);
-        if is_due && self.disk_refuses {
+        let awaits_disk = self.persisted < self.seq && !injected::is(Bug::VoteBeforeDisk);
+        if awaits_disk && self.disk_refuses {
             return self.send_now(to, &Frame::Mute);
         }
-        let after = is_due.then_some(self.seq);
+        let after = awaits_disk.then_some(self.seq);
         self.push(Output::Send { to, bytes: frame.encode(), after });
     }
 
-    /// Sends a frame that promises nothing.
+    /// Sends a frame that does not depend on the vote record, without waiting for the disk.
     fn send_now(&mut self, to: NodeId, frame: &Frame) {
         self.push(Output::Send { to, bytes: frame.encode(), after: None });
     }

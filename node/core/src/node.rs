@@ -94,7 +94,7 @@ pub struct Node {
     membership: Membership,
     election: Election,
     agent: Agent,
-    /// Set while it leads, once a majority has confirmed it.
+    /// Grants the leases of `quorum` pods. Set while this node leads, once a majority has confirmed it.
     grantor: Option<Grantor>,
     is_stopping: bool,
     projection: Projection,
@@ -117,13 +117,14 @@ pub struct Node {
     reach: reach::Reach,
     departure: departure::Departure,
     outbox: disk::Outbox,
+    /// The disk batch that holds each vote record, by the record's sequence number.
     election_batches: BTreeMap<u64, u64>,
     effects: VecDeque<Effect>,
     reconcile_wanted: bool,
     /// The members that the parts of this node know of.
     known_members: BTreeSet<NodeId>,
     reports: spread::UnpushedReports,
-    /// How many exchanges new links have started since the last periodic one.
+    /// How many anti-entropy exchanges were triggered by new links since the last periodic one.
     link_exchanges: u32,
     introductions: introduction::Introductions,
     /// The nodes that this leader has reported as needing an upgrade.
@@ -146,7 +147,7 @@ impl Node {
         start::start(config, now, records)
     }
 
-    /// Handles one input. Total: it neither blocks nor panics, whatever a peer sent.
+    /// Handles one input. Never blocks or panics, whatever a peer sent.
     pub fn handle(&mut self, now: Now, input: Input) {
         injected::inject(self.config.injected);
         self.route(now, input);
@@ -158,7 +159,7 @@ impl Node {
         self.effects.pop_front()
     }
 
-    /// When to give it [`Input::Timeout`] at the latest.
+    /// The deadline for the next [`Input::Timeout`].
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         [self.timers.next(), self.membership.poll_timeout(), self.election.poll_timeout(), self.agent.poll_timeout()]
@@ -168,7 +169,7 @@ impl Node {
     }
 }
 
-/// A generator for one of a node's parts: each has its own, so that one drawing more does not shift the others.
+/// A random generator for one part of a node. Each part has its own, so extra draws in one do not affect the others.
 pub(crate) fn rng_for(seed: u64, part: u64) -> Rng {
     random::from_seed(seed ^ part.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }

@@ -1,7 +1,7 @@
 //! The schema: for each type of the API its fields with their types, list keys, defaults, checks and protobuf tags.
 //!
 //! It is plain data, split by family below, and the one source of validation, defaulting, the layout of leaves, merge
-//! keys of patches, protobuf and OpenAPI. What these do with it does not live here.
+//! keys of patches, protobuf and OpenAPI. Each of those has its own module.
 
 use std::collections::BTreeMap;
 
@@ -38,9 +38,9 @@ pub mod workload;
 /// The version of the layout. It is wire format: a change to list keys of fields that can be stored needs a new one. A new
 /// kind needs none: nobody has stored an object of it.
 pub const LAYOUT_VERSION: u16 = 1;
-/// The tag of a field that only JSON has; protobuf has none as high.
+/// The placeholder tag of a JSON-only field, above any valid protobuf tag.
 const NO_TAG: u32 = u32::MAX;
-/// The same for the second one of a type.
+/// The placeholder tag of a type's second JSON-only field.
 const NO_TAG_EITHER: u32 = u32::MAX - 1;
 
 /// The maps stored as external values, which keeps them out of the object's history. `kubectl apply` copies a whole Secret into an
@@ -109,7 +109,7 @@ pub enum Support {
     Full,
     /// Some values are supported, and validation rejects the others. A list is stored whole, regardless of its keys.
     Partly,
-    /// It is known, and refused unless it is empty or nothing acts on the kind that has it. Its lists are stored as a whole.
+    /// Unsupported: rejected unless it is empty or its kind is only stored. Its lists are stored whole.
     NotYet,
     /// The system sets it; what a client sends is dropped.
     System,
@@ -124,7 +124,7 @@ pub enum Check {
     OneOf(&'static [&'static str]),
     /// An inclusive range.
     Range(i64, i64),
-    /// A number of a port.
+    /// A port number.
     Port,
     /// A port's number or name.
     PortOrName,
@@ -140,9 +140,9 @@ pub enum Check {
     LabelKey,
     /// A label's value.
     LabelValue,
-    /// An annotation's key: a label's key in any case.
+    /// An annotation key: like a label key, but case-insensitive.
     AnnotationKey,
-    /// A variable's name.
+    /// An environment variable name.
     EnvName,
     /// A key of a ConfigMap.
     ConfigKey,
@@ -185,11 +185,11 @@ pub struct Field {
     pub ty: Ty,
     /// The keys of a list whose elements merge one by one.
     pub keys: &'static [&'static str],
-    /// Whether several elements may have the same keys, as Kubernetes takes them. Such a list merges as a whole.
+    /// Whether Kubernetes allows elements with duplicate keys. Such a list merges as a whole.
     pub repeats: bool,
     /// How a strategic merge patch treats it.
     pub merge: Merge,
-    /// A strategic merge patch names all fields that stay (`$retainKeys`), of a list those of each element.
+    /// Whether a strategic merge patch lists the fields to keep (`$retainKeys`). For a list, this applies to each element.
     pub retain_keys: bool,
     /// The default as JSON.
     pub default: Option<&'static str>,
@@ -197,7 +197,7 @@ pub struct Field {
     pub required: bool,
     /// The error message, if the field is immutable.
     pub immutable: Option<&'static str>,
-    /// Whether a zero in protobuf was meant: the field is a pointer for Go's clients.
+    /// Whether a protobuf zero is a value rather than unset, because the field is a pointer in Go.
     pub explicit_zero: bool,
     /// The constraint on its value.
     pub check: Check,

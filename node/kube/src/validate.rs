@@ -48,7 +48,7 @@ pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> 
         kind::DAEMON_SET_KIND => workload::daemon_set(&object, &mut problems),
         kind::JOB_KIND => batch::job(&object, &mut problems),
         kind::CRON_JOB_KIND => batch::cron_job(&object, &mut problems),
-        _ => stored_only(resource, &object, &mut problems),
+        _ => check_other_kind(resource, &object, &mut problems),
     }
     // Unsupported fields do not matter on kinds that are only stored. A volume of an unsupported type is stored too, and its status shows
     // that it cannot be bound.
@@ -58,7 +58,7 @@ pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> 
     problems
 }
 
-fn stored_only(resource: &Resource, object: &Value, problems: &mut Vec<Problem>) {
+fn check_other_kind(resource: &Resource, object: &Value, problems: &mut Vec<Problem>) {
     match resource.stored_kind {
         kind::EVENT_KIND => objects::event(object, problems),
         kind::AUTOSCALER_KIND => policy::autoscaler(object, problems),
@@ -107,7 +107,12 @@ pub fn update(resource: &Resource, old: &Map<String, Value>, new: &Map<String, V
         kind::JOB_KIND => batch::job_change(old, new, &mut problems),
         kind::VOLUME_CLAIM_KIND => objects::claim_change(old, new, &mut problems),
         kind::STORAGE_CLASS_KIND => {
-            stay(&["provisioner", "parameters", "reclaimPolicy", "volumeBindingMode"], old, new, &mut problems);
+            forbid_updates(
+                &["provisioner", "parameters", "reclaimPolicy", "volumeBindingMode"],
+                old,
+                new,
+                &mut problems,
+            );
         }
         kind::PRIORITY_CLASS_KIND if old.get("value") != new.get("value") => {
             problems.push(Problem::forbidden("value", "may not be changed in an update."));
@@ -152,7 +157,7 @@ fn fields(of: &'static TypeSchema, object: &Map<String, Value>, path: &str, prob
                 if let Some(why) = field.ignored.filter(|_| !is_empty(value)) {
                     problems.push(Problem::ignored(here.as_str(), why));
                 }
-                held(field, &field.ty, value, &here, problems);
+                check_value(field, &field.ty, value, &here, problems);
             }
         }
     }
@@ -168,23 +173,23 @@ fn is_opaque(ty: &Ty, value: &Value) -> bool {
 }
 
 /// Validates a field's value recursively.
-fn held(field: &'static Field, ty: &'static Ty, value: &Value, path: &str, problems: &mut Vec<Problem>) {
+fn check_value(field: &'static Field, ty: &'static Ty, value: &Value, path: &str, problems: &mut Vec<Problem>) {
     match (ty, value) {
         (Ty::Object(of), Value::Object(object)) => fields(of, object, path, problems),
         (Ty::List(of), Value::Array(elements)) => {
             for (i, element) in elements.iter().enumerate() {
-                held(field, of, element, &format!("{path}[{i}]"), problems);
+                check_value(field, of, element, &format!("{path}[{i}]"), problems);
             }
             duplicates(field, elements, path, problems);
         }
         (Ty::Map(of), Value::Object(entries)) => {
             for (key, entry) in entries {
                 let here = format!("{path}[{key}]");
-                // Kubernetes names the map alone where labels and annotations are wrong; the message has the key or the value.
+                // For labels and annotations Kubernetes reports the map's path; the message names the key or value.
                 let is_labels = matches!(field.key_check, Check::LabelKey | Check::AnnotationKey);
                 let named = if is_labels { path } else { &here };
                 check::value(field.key_check, &key.as_str().into(), named, problems);
-                held(field, of, entry, named, problems);
+                check_value(field, of, entry, named, problems);
             }
         }
         // An empty string or zero is unset where Go clients cannot distinguish them. Required fields were already checked.
@@ -194,7 +199,7 @@ fn held(field: &'static Field, ty: &'static Ty, value: &Value, path: &str, probl
     }
 }
 
-/// Elements of a keyed list must differ in their keys, unless Kubernetes takes such lists.
+/// Elements of a keyed list must have distinct keys, unless Kubernetes allows duplicates there.
 fn duplicates(field: &Field, elements: &[Value], path: &str, problems: &mut Vec<Problem>) {
     if field.keys.is_empty() || field.repeats {
         return;
@@ -241,8 +246,8 @@ fn unchanged(
     }
 }
 
-/// Checks that these fields of a class are unchanged.
-fn stay(fields: &[&str], old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
+/// Checks that these top-level fields are unchanged.
+fn forbid_updates(fields: &[&str], old: &Map<String, Value>, new: &Map<String, Value>, problems: &mut Vec<Problem>) {
     for field in fields.iter().filter(|field| old.get(**field) != new.get(**field)) {
         problems.push(Problem::forbidden(*field, &format!("updates to {field} are forbidden.")));
     }

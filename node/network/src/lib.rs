@@ -26,12 +26,12 @@ mod tests {
 
     /// Never called: that it compiles is the test.
     #[expect(dead_code)]
-    fn a_daemon_with_several_threads_can_wait_for_all_of_it(plan: &Plan, firewall: &mut Firewall) {
-        fn any_thread<T: Send>(_: &T) {}
-        any_thread(&crate::links::apply(plan));
-        any_thread(&crate::links::remove());
-        any_thread(&firewall.apply(plan));
-        any_thread(&firewall.restore_rules());
-        any_thread(&crate::requirements::missing());
+    fn futures_are_send(plan: &Plan, firewall: &mut Firewall) {
+        fn assert_send<T: Send>(_: &T) {}
+        assert_send(&crate::links::apply(plan));
+        assert_send(&crate::links::remove());
+        assert_send(&firewall.apply(plan));
+        assert_send(&firewall.restore_rules());
+        assert_send(&crate::requirements::missing());
     }
 }

@@ -41,8 +41,8 @@ const NAMES: &str = "names.json";
 /// The file with the API's endpoints.
 const API: &str = "api.json";
 /// The process's name and `argv[0]`, set because the path that starts it is uninformative.
-const CALLED: (&CStr, &str) = (c"skein-network", "skein");
-/// Settings of the program's allocator. With huge pages, and with freed memory kept, the process's threads hold some 40 MB.
+const PROCESS_NAME: (&CStr, &str) = (c"skein-network", "skein");
+/// Allocator settings that turn off huge pages and release freed memory. Without them the process holds about 40 MB.
 const ALLOCATOR: [(&str, &str); 2] = [("MIMALLOC_ALLOW_THP", "0"), ("MIMALLOC_PURGE_DELAY", "0")];
 /// The process's error log since its start.
 pub(crate) const LOG: &str = "process.log";
@@ -56,7 +56,7 @@ const START_LIMIT: Duration = Duration::from_secs(5);
 /// Writes the tunnel's configuration.
 ///
 /// # Errors
-/// When the file cannot be written. The process goes on with what it had.
+/// When the file cannot be written. The process keeps its previous configuration.
 pub fn write_mesh(directory: &Path, mesh: &Mesh) -> io::Result<()> {
     write(directory, MESH, mesh)
 }
@@ -64,7 +64,7 @@ pub fn write_mesh(directory: &Path, mesh: &Mesh) -> io::Result<()> {
 /// Writes the DNS configuration.
 ///
 /// # Errors
-/// When the file cannot be written. The process goes on with what it had.
+/// When the file cannot be written. The process keeps its previous configuration.
 pub fn write_names(directory: &Path, names: &Names) -> io::Result<()> {
     write(directory, NAMES, names)
 }
@@ -72,12 +72,12 @@ pub fn write_names(directory: &Path, names: &Names) -> io::Result<()> {
 /// Writes the API's endpoints, for failover when this node's API is down.
 ///
 /// # Errors
-/// When the file cannot be written. The process goes on with what it had.
+/// When the file cannot be written. The process keeps its previous configuration.
 pub fn write_api(directory: &Path, api: &Api) -> io::Result<()> {
     write(directory, API, api)
 }
 
-/// Replaces a file atomically. Only root reads it: there are keys in one.
+/// Replaces a file atomically. Only its owner can read it, because the tunnel's file holds keys.
 fn write(directory: &Path, name: &str, content: &impl Serialize) -> io::Result<()> {
     let new = directory.join(format!("{name}.new"));
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
@@ -85,14 +85,14 @@ fn write(directory: &Path, name: &str, content: &impl Serialize) -> io::Result<(
     std::fs::rename(new, directory.join(name))
 }
 
-/// Sees to it that a process with this program's code serves `directory`. `command` is this program and what makes it call
-/// [`run`]; the directory comes after that. Call it at the start, and again every few seconds.
+/// Ensures that a process of the current [`REVISION`] serves `directory`. `command` is the program and arguments that call
+/// [`run`]; the directory is appended. Call it at startup and then every few seconds.
 ///
 /// # Errors
-/// When no process can be started, or it ends at once: then with its output.
+/// When the process cannot be spawned, exits early or times out. The last two errors include its output.
 pub fn ensure(directory: &Path, command: &[&str]) -> io::Result<()> {
     let running = seat::taken(directory)?;
-    let current = running.iter().any(|about| about.split(' ').nth(1) == Some(REVISION));
+    let current = running.iter().any(|holder| holder.split(' ').nth(1) == Some(REVISION));
     // With two running, the older is about to exit. The next call checks the result.
     if current || running.len() > 1 {
         return Ok(());
@@ -100,7 +100,7 @@ pub fn ensure(directory: &Path, command: &[&str]) -> io::Result<()> {
     let (program, arguments) = command.split_first().ok_or_else(|| io::Error::other("no program was named"))?;
     let log = directory.join(LOG);
     let mut child = Command::new(program)
-        .arg0(CALLED.1)
+        .arg0(PROCESS_NAME.1)
         .args(arguments)
         .arg(directory)
         .envs(ALLOCATOR)
@@ -110,7 +110,7 @@ pub fn ensure(directory: &Path, command: &[&str]) -> io::Result<()> {
         .spawn()?;
     let begun = Instant::now();
     let id = child.id().to_string();
-    while !seat::taken(directory)?.iter().any(|about| about.split(' ').next() == Some(&id)) {
+    while !seat::taken(directory)?.iter().any(|holder| holder.split(' ').next() == Some(&id)) {
         if child.try_wait()?.is_some() || begun.elapsed() > START_LIMIT {
             let output = std::fs::read_to_string(&log).unwrap_or_default();
             return Err(io::Error::other(format!("the network's process does not start: {}", output.trim())));
@@ -128,8 +128,8 @@ pub fn ensure(directory: &Path, command: &[&str]) -> io::Result<()> {
 /// # Errors
 /// When the directory cannot be read or written.
 pub fn stop(directory: &Path) -> io::Result<()> {
-    for about in seat::taken(directory)? {
-        if let Some(id) = about.split(' ').next().and_then(|id| id.parse().ok()) {
+    for holder in seat::taken(directory)? {
+        if let Some(id) = holder.split(' ').next().and_then(|id| id.parse().ok()) {
             // It holds its lock, so the pid is valid. If it exits meanwhile, that is fine.
             let _ = kill(Pid::from_raw(id), Signal::SIGTERM);
         }
@@ -146,51 +146,51 @@ pub fn stop(directory: &Path) -> io::Result<()> {
 /// Serves the network that the files in `directory` ask for. The process ends when a successor has taken over.
 ///
 /// # Errors
-/// When it cannot begin: two processes serve there already, or the tunnel's port or device cannot be opened.
+/// When two processes already serve the directory, or the tunnel's port or device cannot be opened.
 pub fn run(directory: &Path) -> io::Result<Infallible> {
-    // It outlives the daemon, and the terminal that this one was started from.
+    // Detach, to outlive the daemon and its terminal.
     let _ = nix::unistd::setsid();
-    let _ = nix::sys::prctl::set_name(CALLED.0);
+    let _ = nix::sys::prctl::set_name(PROCESS_NAME.0);
     let seat = Arc::new(Seat::take(directory, &format!("{} {REVISION}", std::process::id()))?);
     // Before the files are read, so that no change is missed.
     let changes = Inotify::init(InitFlags::IN_CLOEXEC)?;
     changes.add_watch(directory, AddWatchFlags::IN_MOVED_TO)?;
 
-    let succeeds = seat.is_other_taken();
+    let is_successor = seat.is_other_taken();
     let mut serving = Serving {
         directory: directory.to_owned(),
         seat: Arc::clone(&seat),
-        succeeds,
+        is_successor,
         names: Arc::default(),
         tunnel: None,
-        own: Arc::default(),
+        userspace: Arc::default(),
     };
-    let (own, names) = (Arc::clone(&serving.own), Arc::clone(&serving.names));
+    let (userspace, names) = (Arc::clone(&serving.userspace), Arc::clone(&serving.names));
     thread::Builder::new().name("successor".to_owned()).spawn({
         let seat = Arc::clone(&seat);
-        move || listen(&seat, &own, &names)
+        move || listen(&seat, &userspace, &names)
     })?;
-    serving.follow_names()?;
-    serving.follow_mesh()?;
+    serving.reload_dns()?;
+    serving.reload_tunnel()?;
     roaming::watch(directory.join(MESH))?;
     api::watch(directory.join(API))?;
-    if succeeds {
-        if let Some(own) = serving.own.get() {
-            own.take_over();
+    if is_successor {
+        if let Some(userspace) = serving.userspace.get() {
+            userspace.take_over();
         }
         seat.send_control(&Control::End);
-        let own = serving.own.get().cloned();
+        let userspace = serving.userspace.get().cloned();
         thread::Builder::new().name("settle".to_owned()).spawn(move || {
             while seat.is_other_taken() {
                 thread::sleep(SETTLE);
             }
-            own.iter().for_each(Userspace::settle);
+            userspace.iter().for_each(Userspace::settle);
         })?;
     }
     loop {
         changes.read_events()?;
-        for (file, followed) in [(NAMES, serving.follow_names()), (MESH, serving.follow_mesh())] {
-            if let Err(error) = followed {
+        for (file, reloaded) in [(NAMES, serving.reload_dns()), (MESH, serving.reload_tunnel())] {
+            if let Err(error) = reloaded {
                 tracing::error!("cannot follow a change of {file}: {error}");
             }
         }
@@ -198,24 +198,24 @@ pub fn run(directory: &Path) -> io::Result<Infallible> {
 }
 
 /// Handles messages from the predecessor or successor, until a successor has taken over.
-fn listen(seat: &Seat, own: &OnceLock<Userspace>, names: &Arc<OnceLock<Server>>) {
-    let mut room = Vec::new();
+fn listen(seat: &Seat, userspace: &OnceLock<Userspace>, names: &Arc<OnceLock<Server>>) {
+    let mut buffer = Vec::new();
     loop {
-        match (seat.hear(&mut room), own.get()) {
+        match (seat.hear(&mut buffer), userspace.get()) {
             (Ok(Incoming::Control(Control::End)), _) => {
-                let (own, names) = (own.get().cloned(), Arc::clone(names));
+                let (userspace, names) = (userspace.get().cloned(), Arc::clone(names));
                 // A separate thread accepts the successor's forwarded packets until exit.
                 thread::spawn(move || {
                     thread::sleep(SETTLE);
                     names.get().into_iter().for_each(Server::leave);
-                    own.iter().for_each(Userspace::leave);
+                    userspace.iter().for_each(Userspace::leave);
                     thread::sleep(DRAIN);
                     std::process::exit(0);
                 });
             }
-            (Ok(Incoming::Control(control)), Some(own)) => own.hear(control),
-            (Ok(Incoming::Packet(from, packet)), Some(own)) => own.take(from, packet),
-            (Ok(Incoming::Opened(packet)), Some(own)) => own.deliver_decrypted(packet),
+            (Ok(Incoming::Control(control)), Some(userspace)) => userspace.hear(control),
+            (Ok(Incoming::Packet(from, packet)), Some(userspace)) => userspace.take(from, packet),
+            (Ok(Incoming::Opened(packet)), Some(userspace)) => userspace.deliver_decrypted(packet),
             (Ok(_), None) => {}
             (Err(error), _) => tracing::warn!("the other network process: {error}"),
         }
@@ -226,20 +226,20 @@ fn listen(seat: &Seat, own: &OnceLock<Userspace>, names: &Arc<OnceLock<Server>>)
 struct Serving {
     directory: PathBuf,
     seat: Arc<Seat>,
-    /// Whether another process was at work when this one came.
-    succeeds: bool,
+    /// Whether another process was running when this one started.
+    is_successor: bool,
     names: Arc<OnceLock<Server>>,
     tunnel: Option<Box<dyn Tunnel>>,
     /// The userspace tunnel, if used.
-    own: Arc<OnceLock<Userspace>>,
+    userspace: Arc<OnceLock<Userspace>>,
 }
 
 impl Serving {
     /// Applies the DNS configuration, if its file exists yet.
-    fn follow_names(&self) -> io::Result<()> {
+    fn reload_dns(&self) -> io::Result<()> {
         let Some(names) = read::<Names>(&self.directory, NAMES)? else { return Ok(()) };
         match self.names.get().map(|server| server.set(&names)) {
-            Some(Err(error)) if error.kind() == io::ErrorKind::Unsupported => self.succeed(),
+            Some(Err(error)) if error.kind() == io::ErrorKind::Unsupported => self.spawn_successor(),
             Some(other) => other,
             None => {
                 let _ = self.names.set(Server::start(&names)?);
@@ -249,12 +249,12 @@ impl Serving {
     }
 
     /// Applies the tunnel's configuration, if its file exists yet.
-    fn follow_mesh(&mut self) -> io::Result<()> {
+    fn reload_tunnel(&mut self) -> io::Result<()> {
         let Some(mesh) = read::<Mesh>(&self.directory, MESH)? else { return Ok(()) };
         if let Some(tunnel) = &mut self.tunnel {
             return match tunnel.set(&mesh) {
                 // The key or port changed, so a new process must take over.
-                Err(error) if error.kind() == io::ErrorKind::Unsupported => self.succeed(),
+                Err(error) if error.kind() == io::ErrorKind::Unsupported => self.spawn_successor(),
                 other => other,
             };
         }
@@ -266,25 +266,25 @@ impl Serving {
             }
             Err(error) => error,
         };
-        let own = Userspace::start(&mesh, Arc::clone(&self.seat), self.succeeds).map_err(|error| {
+        let userspace = Userspace::start(&mesh, Arc::clone(&self.seat), self.is_successor).map_err(|error| {
             let port = mesh.port;
             io::Error::other(format!(
                 "cannot open the tunnel at UDP port {port}: {error} (and not in the kernel: {refused})"
             ))
         })?;
-        self.tunnel = Some(Box::new(own.clone()));
-        let _ = self.own.set(own);
+        self.tunnel = Some(Box::new(userspace.clone()));
+        let _ = self.userspace.set(userspace);
         Ok(())
     }
 
     /// Starts this same executable as a successor.
-    fn succeed(&self) -> io::Result<()> {
-        // A predecessor is about to end. A successor read the files later than this process, and ends it.
+    fn spawn_successor(&self) -> io::Result<()> {
+        // Wait for the other process. A predecessor will exit soon; a successor has newer configuration and will stop this one.
         while self.seat.is_other_taken() {
             thread::sleep(SETTLE);
         }
         let mut child = Command::new("/proc/self/exe")
-            .arg0(CALLED.1)
+            .arg0(PROCESS_NAME.1)
             .args(std::env::args_os().skip(1))
             .stdin(Stdio::null())
             .spawn()?;

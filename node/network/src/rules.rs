@@ -13,16 +13,16 @@ use std::fmt::Write as _;
 
 use crate::plan::{Plan, Service};
 
-/// The table's family and name, as commands have them.
+/// The table's family and name, as written in `nft` commands.
 pub const TABLE: &str = "ip skein";
 
 /// Permanent maps and sets: keyword, name and type.
 const NAMED: [(&str, &str, &str); 7] = [
     // Which chain a connection to an address and port goes to.
     ("map", SERVICES, "ipv4_addr . inet_proto . inet_service : verdict"),
-    // The same for Services that pass every port.
+    // The same for Services that forward all ports.
     ("map", WHOLE, "ipv4_addr . inet_proto : verdict"),
-    // The same for the ports of all addresses that the host has.
+    // The same for node ports, on any of the host's addresses.
     ("map", NODE_PORTS, "inet_proto . inet_service : verdict"),
     // External addresses without endpoints.
     ("map", REFUSED, "ipv4_addr . inet_proto . inet_service : verdict"),
@@ -51,7 +51,7 @@ struct Chain {
 /// The table of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Table {
-    /// Only the names of chains and sets are known, not what they hold.
+    /// Whether it was read from `nft list`, so that only the names of chains and sets are known.
     listed: bool,
     chains: BTreeMap<String, Chain>,
     /// The elements of the static maps and sets: the key, and for maps the value.
@@ -65,7 +65,7 @@ impl Table {
     pub fn of(plan: &Plan) -> Self {
         let mut table = Self::default();
         base::add(&mut table, &plan.node);
-        // Host ports first: of two that want a port the first one has it.
+        // Host ports go first, because the first entry for a port wins.
         services::add_host_ports(&mut table, &plan.host_ports);
         services::add(&mut table, plan);
         policies::add(&mut table, &plan.policies);
@@ -105,7 +105,7 @@ impl Table {
     /// table is not `old`.
     pub fn change_from(&self, old: &Self) -> String {
         let mut text = String::new();
-        // A table that was built by this very program has all that is always there.
+        // A table that this process built already has the static parts.
         let known = !old.listed && !old.chains.is_empty();
         if !known {
             self.declare(&mut text);
@@ -116,7 +116,7 @@ impl Table {
         }
         let new: Vec<_> = self.chains.iter().filter(|(name, _)| !old.chains.contains_key(*name)).collect();
         for (name, chain) in new.iter().filter(|(_, chain)| chain.hook.is_empty() || known) {
-            line(&mut text, format_args!("add chain {TABLE} {name}{}", hooked(chain)));
+            line(&mut text, format_args!("add chain {TABLE} {name}{}", hook_clause(chain)));
         }
         for (name, chain) in &self.chains {
             match old.chains.get(name) {
@@ -129,7 +129,7 @@ impl Table {
             }
         }
         self.change_elements(old, &mut text);
-        self.clear_away(old, &mut text);
+        self.delete_unused(old, &mut text);
         text
     }
 
@@ -140,7 +140,7 @@ impl Table {
             line(text, format_args!("add {kind} {TABLE} {name} {{ type {of}; }}"));
         }
         for (name, chain) in self.chains.iter().filter(|(_, chain)| !chain.hook.is_empty()) {
-            line(text, format_args!("add chain {TABLE} {name}{}", hooked(chain)));
+            line(text, format_args!("add chain {TABLE} {name}{}", hook_clause(chain)));
         }
     }
 
@@ -170,7 +170,7 @@ impl Table {
     }
 
     /// Deletes what is no longer referenced. Chains that reference each other must all be flushed first.
-    fn clear_away(&self, old: &Self, text: &mut String) {
+    fn delete_unused(&self, old: &Self, text: &mut String) {
         let gone: Vec<_> = old.chains.keys().filter(|name| !self.chains.contains_key(*name)).collect();
         for verb in ["flush", "delete"] {
             for name in &gone {
@@ -182,7 +182,7 @@ impl Table {
         }
     }
 
-    /// Adds a regular chain. The first one of a name stays.
+    /// Adds a regular chain, unless one of that name exists.
     fn chain(&mut self, name: String, rules: Vec<String>) {
         self.chains.entry(name).or_insert(Chain { hook: "", rules });
     }
@@ -210,7 +210,7 @@ pub fn endpoints_of(service: &Service) -> String {
     text
 }
 
-fn hooked(chain: &Chain) -> String {
+fn hook_clause(chain: &Chain) -> String {
     if chain.hook.is_empty() { String::new() } else { format!(" {{ type {}; policy accept; }}", chain.hook) }
 }
 

@@ -25,15 +25,15 @@ use crate::runtime::RuntimeHandle;
 
 /// The most frames that wait for the disk; beyond that the oldest are dropped, as a network may.
 const MAX_HELD: usize = 10_000;
-/// How late a timer is when the machine slept, or this program stood still.
-const STOOD_STILL: Duration = Duration::from_secs(5);
+/// A timer this late means that the machine was suspended or the process stalled.
+const STALL_THRESHOLD: Duration = Duration::from_secs(5);
 /// How many inputs are handled before the effects are carried out.
 const INPUTS_AT_ONCE: usize = 64;
 
-/// Who may connect; the network asks it for each connection.
+/// The current members, against which the transport checks each connection.
 pub(crate) type Access = Arc<RwLock<BTreeSet<NodeId>>>;
 
-/// What the task needs besides the core.
+/// The IO handles that execute the core's effects.
 pub(crate) struct Shell {
     pub(crate) clock: Clock,
     pub(crate) handle: CoreHandle,
@@ -42,9 +42,9 @@ pub(crate) struct Shell {
     pub(crate) runtime: RuntimeHandle,
     pub(crate) access: Access,
     pub(crate) book: Arc<Mutex<AddressBook>>,
-    /// Takes the rotations that the core knows of.
+    /// Publishes the key rotations that the core knows of.
     pub(crate) turns: watch::Sender<Option<Vec<KeyRotation>>>,
-    /// Takes what the pod network shall be.
+    /// Publishes the desired state of the pod network.
     pub(crate) network: watch::Sender<Wanted>,
 }
 
@@ -73,8 +73,8 @@ pub(crate) async fn run(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, sh
             () = sleep_until(deadline) => {}
         }
         let now = shell.clock.now();
-        if node.poll_timeout().is_some_and(|at| now.mono.since(at) >= STOOD_STILL) {
-            // What this node believed then is over before anybody is answered by it.
+        if node.poll_timeout().is_some_and(|at| now.mono.since(at) >= STALL_THRESHOLD) {
+            // Fire overdue timers first, so that no request is answered from expired state.
             node.handle(now, Input::Timeout);
         }
         for input in inputs.drain(..) {
@@ -151,8 +151,8 @@ fn carry_out(shell: &Shell, node: &Node, held: &mut Held, effect: Effect) {
             }
         }
         Effect::Rotations(rotations) => {
-            let turn = |rotation: &Rotation| KeyRotation { epoch: rotation.epoch, lapse_ms: rotation.lapse_ms };
-            shell.turns.send_replace(Some(rotations.iter().map(turn).collect()));
+            let convert = |rotation: &Rotation| KeyRotation { epoch: rotation.epoch, lapse_ms: rotation.lapse_ms };
+            shell.turns.send_replace(Some(rotations.iter().map(convert).collect()));
         }
         Effect::Dial(peer) => shell.net.dial(peer, addresses_of(shell, node, &peer)),
         Effect::Members(members) => set_members(shell, &members),
@@ -181,7 +181,7 @@ fn net_lane(lane: Lane) -> skein_net::Lane {
     }
 }
 
-/// Whoever is no member any more is cut off at once.
+/// Updates the member set and disconnects former members immediately.
 fn set_members(shell: &Shell, members: &BTreeSet<NodeId>) {
     let before = {
         let mut access = shell.access.write().unwrap_or_else(PoisonError::into_inner);
@@ -193,21 +193,21 @@ fn set_members(shell: &Shell, members: &BTreeSet<NodeId>) {
     shell.net.access_changed();
 }
 
-/// Where a peer says it is, then where it was last seen.
+/// A peer's advertised addresses, then its previously known ones. Also updates the address book.
 fn addresses_of(shell: &Shell, node: &Node, peer: &NodeId) -> Vec<std::net::SocketAddr> {
     let report = node.store().report(peer, "node");
     let status = report.and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok());
-    let proof = status.into_iter().flat_map(|status| status.peer_addresses).filter_map(|text| text.parse().ok());
+    let advertised = status.into_iter().flat_map(|status| status.peer_addresses).filter_map(|text| text.parse().ok());
     let mut book = shell.book.lock().unwrap_or_else(PoisonError::into_inner);
     let known = book.entry(*peer).or_default();
-    let mut addresses: Vec<std::net::SocketAddr> = proof.collect();
+    let mut addresses: Vec<std::net::SocketAddr> = advertised.collect();
     addresses.extend(known.iter().filter(|at| !addresses.contains(at)).copied().collect::<Vec<_>>());
     addresses.truncate(super::MAX_ADDRESSES);
     known.clone_from(&addresses);
     addresses
 }
 
-/// Frames that may not leave before what they promise is on disk.
+/// Frames held back until the records that they depend on are on disk (invariant 17).
 #[derive(Default)]
 struct Held {
     on_disk: u64,

@@ -8,7 +8,7 @@ use std::str::FromStr;
 pub mod unsigned;
 
 const NANO: i128 = 1_000_000_000;
-/// The longest text that is read.
+/// The maximum input length.
 const MAX_TEXT_BYTES: usize = 64;
 const BINARY: [(&str, u32); 6] = [("Ki", 10), ("Mi", 20), ("Gi", 30), ("Ti", 40), ("Pi", 50), ("Ei", 60)];
 const DECIMAL: [(&str, i32); 10] =

@@ -9,7 +9,7 @@ pub mod lenient;
 /// Maximum conditions of one selector.
 pub const MAX_CONDITIONS: usize = 256;
 
-/// Conditions on labels that must all hold; none selects everything.
+/// Conditions on labels that must all hold. An empty selector matches everything.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LabelSelector {
     conditions: Vec<Condition>,
@@ -18,17 +18,17 @@ pub struct LabelSelector {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Condition {
     key: String,
-    test: Test,
+    test: Operator,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Test {
+enum Operator {
     In(BTreeSet<String>),
     NotIn(BTreeSet<String>),
     Exists,
-    Missing,
-    Above(i64),
-    Below(i64),
+    DoesNotExist,
+    GreaterThan(i64),
+    LessThan(i64),
 }
 
 /// An invalid selector.
@@ -40,7 +40,7 @@ impl LabelSelector {
     /// Reads `app=web,tier in (a, b),!old`.
     ///
     /// # Errors
-    /// When it is no selector.
+    /// When the syntax is invalid or there are too many conditions.
     pub fn parse(text: &str) -> Result<Self, SelectorError> {
         let mut conditions = Vec::new();
         let mut rest = text.trim();
@@ -49,32 +49,32 @@ impl LabelSelector {
                 return Err(SelectorError(format!("more than {MAX_CONDITIONS} conditions")));
             }
             let (condition, after) = split_condition(rest)?;
-            conditions.push(read_condition(condition)?);
+            conditions.push(parse_condition(condition)?);
             rest = after;
         }
         Ok(LabelSelector { conditions })
     }
 
-    /// Reads a `LabelSelector` object. One without conditions selects everything, as Kubernetes has it.
+    /// Parses a `LabelSelector` object. An empty one matches everything, as in Kubernetes.
     ///
     /// # Errors
     /// When a condition cannot be read.
     pub fn of(selector: &Value) -> Result<Self, SelectorError> {
         let mut conditions = Vec::new();
         for (key, value) in selector["matchLabels"].as_object().into_iter().flatten() {
-            let value = value.as_str().ok_or_else(|| SelectorError(format!("the value of {key} is no text")))?;
-            conditions.push(Condition { key: key.clone(), test: Test::In([value.to_owned()].into()) });
+            let value = value.as_str().ok_or_else(|| SelectorError(format!("the value of {key} is not a string")))?;
+            conditions.push(Condition { key: key.clone(), test: Operator::In([value.to_owned()].into()) });
         }
         for expression in selector["matchExpressions"].as_array().into_iter().flatten() {
             let key = expression["key"].as_str().unwrap_or_default().to_owned();
             let values = || expression["values"].as_array().into_iter().flatten();
             let values: BTreeSet<String> = values().filter_map(Value::as_str).map(str::to_owned).collect();
             let test = match expression["operator"].as_str().unwrap_or_default() {
-                "In" => Test::In(values),
-                "NotIn" => Test::NotIn(values),
-                "Exists" => Test::Exists,
-                "DoesNotExist" => Test::Missing,
-                other => return Err(SelectorError(format!("{other:?} is no operator"))),
+                "In" => Operator::In(values),
+                "NotIn" => Operator::NotIn(values),
+                "Exists" => Operator::Exists,
+                "DoesNotExist" => Operator::DoesNotExist,
+                other => return Err(SelectorError(format!("{other:?} is not a valid operator"))),
             };
             conditions.push(Condition { key, test });
         }
@@ -98,12 +98,12 @@ impl Condition {
     fn holds(&self, value: Option<&str>) -> bool {
         let number = || value.and_then(|value| value.parse::<i64>().ok());
         match &self.test {
-            Test::In(values) => value.is_some_and(|value| values.contains(value)),
-            Test::NotIn(values) => value.is_none_or(|value| !values.contains(value)),
-            Test::Exists => value.is_some(),
-            Test::Missing => value.is_none(),
-            Test::Above(limit) => number().is_some_and(|number| number > *limit),
-            Test::Below(limit) => number().is_some_and(|number| number < *limit),
+            Operator::In(values) => value.is_some_and(|value| values.contains(value)),
+            Operator::NotIn(values) => value.is_none_or(|value| !values.contains(value)),
+            Operator::Exists => value.is_some(),
+            Operator::DoesNotExist => value.is_none(),
+            Operator::GreaterThan(limit) => number().is_some_and(|number| number > *limit),
+            Operator::LessThan(limit) => number().is_some_and(|number| number < *limit),
         }
     }
 }
@@ -115,14 +115,14 @@ impl std::fmt::Display for LabelSelector {
             let list = |values: &BTreeSet<String>| values.iter().cloned().collect::<Vec<_>>().join(",");
             f.write_str(if i == 0 { "" } else { "," })?;
             match test {
-                Test::In(values) if values.len() == 1 => write!(f, "{key}={}", list(values))?,
-                Test::In(values) => write!(f, "{key} in ({})", list(values))?,
-                Test::NotIn(values) if values.len() == 1 => write!(f, "{key}!={}", list(values))?,
-                Test::NotIn(values) => write!(f, "{key} notin ({})", list(values))?,
-                Test::Exists => write!(f, "{key}")?,
-                Test::Missing => write!(f, "!{key}")?,
-                Test::Above(limit) => write!(f, "{key}>{limit}")?,
-                Test::Below(limit) => write!(f, "{key}<{limit}")?,
+                Operator::In(values) if values.len() == 1 => write!(f, "{key}={}", list(values))?,
+                Operator::In(values) => write!(f, "{key} in ({})", list(values))?,
+                Operator::NotIn(values) if values.len() == 1 => write!(f, "{key}!={}", list(values))?,
+                Operator::NotIn(values) => write!(f, "{key} notin ({})", list(values))?,
+                Operator::Exists => write!(f, "{key}")?,
+                Operator::DoesNotExist => write!(f, "!{key}")?,
+                Operator::GreaterThan(limit) => write!(f, "{key}>{limit}")?,
+                Operator::LessThan(limit) => write!(f, "{key}<{limit}")?,
             }
         }
         Ok(())
@@ -149,25 +149,26 @@ fn split_condition(text: &str) -> Result<(&str, &str), SelectorError> {
     Ok((text, ""))
 }
 
-fn read_condition(text: &str) -> Result<Condition, SelectorError> {
+fn parse_condition(text: &str) -> Result<Condition, SelectorError> {
     let text = text.trim();
-    let wrong = || SelectorError(format!("{text:?} is no condition such as app=web, app!=web, app in (a,b) or !app"));
-    let condition = |key: &str, test: Test| {
+    let wrong =
+        || SelectorError(format!("{text:?} is not a condition such as app=web, app!=web, app in (a,b) or !app"));
+    let condition = |key: &str, test: Operator| {
         let sane = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/');
         let key = key.trim();
         let is_key = !key.is_empty() && key.chars().all(sane);
         is_key.then(|| Condition { key: key.to_owned(), test }).ok_or_else(wrong)
     };
     if let Some(key) = text.strip_prefix('!') {
-        return condition(key, Test::Missing);
+        return condition(key, Operator::DoesNotExist);
     }
     if let Some(open) = text.find('(') {
         let values = text[open + 1..].strip_suffix(')').ok_or_else(wrong)?;
         let values: BTreeSet<String> = values.split(',').map(|value| value.trim().to_owned()).collect();
         let mut words = text[..open].split_whitespace();
         return match (words.next(), words.next(), words.next()) {
-            (Some(key), Some("in"), None) => condition(key, Test::In(values)),
-            (Some(key), Some("notin"), None) => condition(key, Test::NotIn(values)),
+            (Some(key), Some("in"), None) => condition(key, Operator::In(values)),
+            (Some(key), Some("notin"), None) => condition(key, Operator::NotIn(values)),
             _ => Err(wrong()),
         };
     }
@@ -177,19 +178,19 @@ fn read_condition(text: &str) -> Result<Condition, SelectorError> {
         if sane { Ok([value.to_owned()].into()) } else { Err(wrong()) }
     };
     if let Some((key, value)) = text.split_once("!=") {
-        return condition(key, Test::NotIn(value_of(value)?));
+        return condition(key, Operator::NotIn(value_of(value)?));
     }
     if let Some((key, value)) = text.split_once("==").or_else(|| text.split_once('=')) {
-        return condition(key, Test::In(value_of(value)?));
+        return condition(key, Operator::In(value_of(value)?));
     }
     let number = |value: &str| value.trim().parse::<i64>().map_err(|_| wrong());
     if let Some((key, value)) = text.split_once('>') {
-        return condition(key, Test::Above(number(value)?));
+        return condition(key, Operator::GreaterThan(number(value)?));
     }
     if let Some((key, value)) = text.split_once('<') {
-        return condition(key, Test::Below(number(value)?));
+        return condition(key, Operator::LessThan(number(value)?));
     }
-    condition(text, Test::Exists)
+    condition(text, Operator::Exists)
 }
 
 #[cfg(test)]

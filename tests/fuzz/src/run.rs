@@ -13,12 +13,12 @@ use crate::corpus::{self, Corpus};
 use crate::mutate::mutated;
 use crate::target::Target;
 
-/// No input may keep a target busy for longer. Far more than any takes, since other work may run beside it.
+/// The time limit for one input. Generous, since the machine may be busy.
 pub const TOO_LONG: Duration = Duration::from_secs(5);
 /// How many inputs of a slice are written for later runs.
 const MAX_WRITTEN: usize = 256;
 
-/// When a slice is over: whichever comes first.
+/// The limits of a slice (one batch of executions). It ends when either is reached.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// After so many executions.
@@ -32,11 +32,11 @@ pub struct Limits {
 pub struct Report {
     /// How many inputs were executed.
     pub executions: u64,
-    /// How many kinds of answers there were, in this and the slices before it.
+    /// The number of distinct outcomes, including earlier slices.
     pub kinds: usize,
     /// How long it took.
     pub took: Duration,
-    /// The first input that broke something, where it was written, and what broke.
+    /// The file with the first failing input, and the failure message.
     pub broken: Option<(PathBuf, String)>,
 }
 
@@ -49,12 +49,12 @@ pub struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// Nothing was executed yet. What is found will be kept in the directory.
+    /// A new run that saves its corpus and crashes in `directory`.
     pub fn new(target: &'a mut dyn Target, directory: &'a Path) -> Self {
         Run { target, directory, corpus: Corpus::default(), has_begun: false }
     }
 
-    /// Executes a slice: in the first, what the target begins with and what earlier runs kept, and then mutations of all that is kept.
+    /// Runs one slice of mutated corpus inputs. The first slice starts by running the seeds and the saved corpus.
     ///
     /// # Errors
     /// When the directory cannot be read or written.
@@ -62,7 +62,7 @@ impl<'a> Run<'a> {
         let begun = Instant::now();
         let mut executions = 0;
         if !std::mem::replace(&mut self.has_begun, true) {
-            for input in begins_with(self.target, self.directory)? {
+            for input in initial_inputs(self.target, self.directory)? {
                 executions += 1;
                 match execute(self.target, &input) {
                     Ok(answer) => drop(self.corpus.offer(&input, &answer)),
@@ -108,30 +108,30 @@ impl<'a> Run<'a> {
 }
 
 /// A target's seeds: generated, checked in, and kept by earlier runs.
-fn begins_with(target: &dyn Target, directory: &Path) -> io::Result<Vec<Vec<u8>>> {
+fn initial_inputs(target: &dyn Target, directory: &Path) -> io::Result<Vec<Vec<u8>>> {
     let mut inputs = target.seeds();
     inputs.extend(corpus::distilled(target.name())?);
     inputs.extend(corpus::read(&directory.join(target.name()))?);
     Ok(inputs)
 }
 
-/// Chooses among all that a target begins with what is to come with the source, at most so many inputs.
+/// Selects at most `most` of a target's inputs as the corpus to check in.
 ///
 /// # Errors
 /// When a directory cannot be read or written, or an input breaks the target.
 pub fn distil(target: &mut dyn Target, directory: &Path, most: usize) -> io::Result<()> {
     let mut answered = Vec::new();
-    for input in begins_with(target, directory)? {
+    for input in initial_inputs(target, directory)? {
         let answer = execute(target, &input).map_err(io::Error::other)?;
         answered.push((input, answer));
     }
     corpus::distil(target.name(), &answered, most)
 }
 
-/// Gives a target one input; its answer, or what broke.
+/// Runs one input and returns its outcome.
 ///
 /// # Errors
-/// What broke: a panic, or that it took too long.
+/// When the target panics or exceeds [`TOO_LONG`].
 pub fn execute(target: &mut dyn Target, input: &[u8]) -> Result<String, String> {
     let begun = Instant::now();
     let answer = catch_unwind(AssertUnwindSafe(|| target.execute(input)));
@@ -152,7 +152,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// Panics at inputs that hold two words which no seed has together.
+    /// Panics on `abc`, which no seed contains.
     struct Fragile;
 
     impl Target for Fragile {
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_panics_is_found_written_and_can_be_given_again() {
+    fn a_panicking_input_is_found_saved_and_reproducible() {
         let directory = std::env::temp_dir().join(format!("skein-fuzz-{}", std::process::id()));
         let limits = Limits { executions: 1_000_000, time: Duration::from_secs(60) };
         let report = Run::new(&mut Fragile, &directory).slice(1, limits).unwrap();

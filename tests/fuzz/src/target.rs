@@ -18,11 +18,11 @@ pub trait Target {
     /// Runs one input. The result describes the outcome, which is used to classify inputs.
     fn execute(&mut self, input: &[u8]) -> String;
 
-    /// Forgets what earlier inputs have left behind.
+    /// Resets any state left by earlier inputs.
     fn begin_again(&mut self) {}
 }
 
-/// All of them.
+/// All fuzz targets.
 #[must_use]
 pub fn all() -> Vec<Box<dyn Target>> {
     vec![
