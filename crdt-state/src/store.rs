@@ -498,7 +498,7 @@ impl Store {
             self.record_change(row, opened);
         }
         self.forget_replaced(object);
-        self.hold_object(object);
+        self.index_object(object);
     }
 
     /// Deletes the rows that a snapshot replaces.
@@ -512,7 +512,7 @@ impl Store {
         self.records.extend(replaced.map(gone));
     }
 
-    fn hold_object(&mut self, object: &Arc<ObjectState>) {
+    fn index_object(&mut self, object: &Arc<ObjectState>) {
         let key = object.key().clone();
         self.wanted.set(Item::Object(key.clone()), Some(object.version()));
         self.objects.insert(key.clone(), object.clone());

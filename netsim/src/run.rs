@@ -161,7 +161,7 @@ impl Runner<'_> {
     fn simulate(&mut self, world: &mut World) -> End {
         // Let the cluster form before injecting faults; formation under faults is not tested here.
         self.advance(world, FORM_US);
-        world.after(0, Event::Look);
+        world.after(0, Event::CheckInvariants);
         faults::begin(world);
         removals::begin(world);
         if world.knobs.user_every_ms > 0 {

@@ -98,7 +98,7 @@ impl Scale {
         let (network, tenure_ms) = (plan.network, 3_600_000);
         let knobs = Knobs { user_every_ms: 0, disk_us: 2_000, pull_ms: 50, tenure_ms, queue_max, network, ..calm };
         let mut world = World::new(knobs, false);
-        world.is_watched = false;
+        world.checks_frames = false;
         Scale { world, frames: 0, bytes: 0, deployments: Vec::new() }
     }
 

@@ -33,7 +33,7 @@ impl Script {
             Knobs { user_every_ms: 0, disk_us: 2_000, pull_ms: 50, tenure_ms: 600_000, ..Knobs::calm(1, nodes) };
         let mut script = Script { world: World::new(knobs, false) };
         script.pass(FORM_MS);
-        script.world.after(0, Event::Look);
+        script.world.after(0, Event::CheckInvariants);
         script
     }
 

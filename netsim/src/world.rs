@@ -52,7 +52,7 @@ pub enum Event {
     /// Stalled frames are retransmitted in one direction.
     Resend { from: usize, to: usize, life: u64 },
     /// A silent connection is checked for a timeout.
-    Doubt { a: usize, b: usize, life: u64 },
+    CheckConnection { a: usize, b: usize, life: u64 },
     /// A connection ends for no reason.
     Reset { a: usize, b: usize, life: u64 },
     /// A daemon receives an input.
@@ -92,9 +92,9 @@ pub enum Event {
     /// A user rotates the cluster's secrets.
     Rotate,
     /// Members fetch missing keys from connected peers.
-    TakeKeys,
+    FetchKeys,
     /// The invariants are checked.
-    Look,
+    CheckInvariants,
 }
 
 /// One random stream per purpose, so that extra draws from one do not shift the others.
@@ -166,11 +166,11 @@ pub struct World {
     /// The first invariant violation, if any.
     pub violation: Option<Violation>,
     /// How many of the next frames with state updates to drop, by (from, to).
-    pub lose_news: BTreeMap<(usize, usize), usize>,
+    pub updates_to_drop: BTreeMap<(usize, usize), usize>,
     /// Whether faults and user actions are still being generated.
     pub busy: bool,
     /// Whether frames are checked. Fault-free benchmarks turn this off.
-    pub is_watched: bool,
+    pub checks_frames: bool,
     /// Whether faults have stopped and removed nodes are trying to rejoin.
     pub removed_rejoining: bool,
     /// The host that is cut off for a long absence.
@@ -225,9 +225,9 @@ impl World {
             watch: Watch::default(),
             chance,
             violation: None,
-            lose_news: BTreeMap::new(),
+            updates_to_drop: BTreeMap::new(),
             busy: true,
-            is_watched: true,
+            checks_frames: true,
             removed_rejoining: false,
             absent: None,
             absences: 0,
@@ -334,7 +334,7 @@ impl World {
             Event::Deliver { to, from, life, lane, bytes } => self.deliver(from, to, life, lane, bytes),
             Event::Connect { from, to } => self.connect(from, to),
             Event::Resend { from, to, life } => self.resend(from, to, life),
-            Event::Doubt { a, b, life } => self.look_at(a, b, life),
+            Event::CheckConnection { a, b, life } => self.look_at(a, b, life),
             Event::Reset { a, b, life } => {
                 if self.links.connection(a, b) == Some(life) {
                     self.trace.line(self.now_us, format_args!("the connection of h{a} and h{b} is reset"));
@@ -373,13 +373,13 @@ impl World {
             Event::Done { host, power, id } => self.done(host, power, &id),
             Event::Candidate => workload::compete(self),
             Event::Rotate => self.rotate_somewhere(),
-            Event::TakeKeys => self.take_keys(),
-            Event::Look => self.look(),
+            Event::FetchKeys => self.fetch_keys(),
+            Event::CheckInvariants => self.look(),
         }
     }
 
     fn look(&mut self) {
-        self.after(CHECK_INTERVAL_US, Event::Look);
+        self.after(CHECK_INTERVAL_US, Event::CheckInvariants);
         self.note_removals();
         let found = checks::look(self);
         self.note(found);

@@ -83,7 +83,7 @@ fn what_two_sides_gave_apart_is_given_once_in_the_end_and_only_who_was_told_anot
     let mut script = Script { world: world() };
     script.cut(&LATE, &[0, 1, 2, 3, 4, 5]);
     script.pass(8_000);
-    script.world.after(0, Event::Look);
+    script.world.after(0, Event::CheckInvariants);
     script.world.heal();
     script.cut(&[0, 1, 2, 3, LATE[0]], &[4, 5, LATE[1]]);
     script.until("both sides have let somebody in", 30_000, |world| {

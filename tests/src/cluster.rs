@@ -39,14 +39,14 @@ impl Cluster {
     /// # Errors
     /// When a daemon does not start or the members do not find each other. The latter error includes their log tails.
     pub fn form(lab: Lab, members: usize) -> Outcome<Self> {
-        Self::form_of(lab, members, Start::on)
+        Self::form_with(lab, members, Start::on)
     }
 
     /// As [`Cluster::form`], with daemons configured by `start`.
     ///
     /// # Errors
     /// As [`Cluster::form`].
-    pub fn form_of(lab: Lab, members: usize, start: impl Fn(&Host) -> Start) -> Outcome<Self> {
+    pub fn form_with(lab: Lab, members: usize, start: impl Fn(&Host) -> Start) -> Outcome<Self> {
         // Build the binary first, so that the build is not timed.
         daemon::binary()?;
         let begun = Instant::now();
@@ -105,9 +105,9 @@ impl Cluster {
     }
 
     /// Detaches daemons, engines and hosts, so that they outlive this value and this process.
-    pub fn let_go(&mut self) {
-        self.daemons.values_mut().for_each(Daemon::let_go);
-        self.lab.let_go();
+    pub fn detach(&mut self) {
+        self.daemons.values_mut().for_each(Daemon::detach);
+        self.lab.detach();
     }
 
     /// The lab that it runs on.
@@ -214,7 +214,7 @@ impl Cluster {
     ///
     /// # Errors
     /// When the member gives none, or a host does not know them in time.
-    pub fn take_credentials(&mut self, from: usize, hosts: &[usize]) -> Outcome<()> {
+    pub fn refresh_credentials(&mut self, from: usize, hosts: &[usize]) -> Outcome<()> {
         let kubeconfig = serde_yaml_ng::from_str(&self.daemon(from).start().skein_output(&["kubeconfig"])?)?;
         self.credentials = Credentials::from_kubeconfig(&kubeconfig)?;
         for number in hosts {

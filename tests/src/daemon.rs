@@ -246,7 +246,7 @@ impl Daemon {
     }
 
     /// From now on it stays when this is dropped.
-    pub fn let_go(&mut self) {
+    pub fn detach(&mut self) {
         self.stands = true;
     }
 

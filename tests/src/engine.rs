@@ -113,7 +113,7 @@ impl Engine {
     }
 
     /// From now on it stays when this is dropped.
-    pub fn let_go(&mut self) {
+    pub fn detach(&mut self) {
         self.stands = true;
     }
 

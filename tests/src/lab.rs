@@ -30,7 +30,7 @@ pub const API_PORT: u16 = 7443;
 /// The maximum number of hosts, limited by machine resources and the length of interface names.
 pub const MAX_HOSTS: usize = 40;
 
-/// A set of hosts. Dropping it destroys them, unless [`Lab::let_go`] was called.
+/// A set of hosts. Dropping it destroys them, unless [`Lab::detach`] was called.
 pub struct Lab {
     directory: PathBuf,
     lan: Netns,
@@ -82,7 +82,7 @@ impl Host {
         }
         let engine = self.engine.insert(Engine::start(&self.netns, &self.directory)?);
         if detached {
-            engine.let_go();
+            engine.detach();
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl Lab {
         Self::provision(leftovers::make_directory()?, count, bare)
     }
 
-    /// As [`Lab::build`], in a directory that was chosen for it. [`Lab::let_go`] makes it outlive this process.
+    /// As [`Lab::build`], in a directory that was chosen for it. [`Lab::detach`] makes it outlive this process.
     ///
     /// # Errors
     /// As [`Lab::build`], or when there is something in the directory.
@@ -144,8 +144,8 @@ impl Lab {
     }
 
     /// Detaches the lab, so that it outlives this value and this process.
-    pub fn let_go(&mut self) {
-        self.hosts.iter_mut().filter_map(|host| host.engine.as_mut()).for_each(Engine::let_go);
+    pub fn detach(&mut self) {
+        self.hosts.iter_mut().filter_map(|host| host.engine.as_mut()).for_each(Engine::detach);
         leftovers::release(&self.directory);
         self.detached = true;
     }
@@ -280,7 +280,7 @@ impl Lab {
         // Create each end of the veth pair in its own namespace, to avoid name collisions.
         netns::ip(&format!("link add {port} netns {lan} type veth peer name eth0 netns {own}"))?;
         netns::ip(&format!("-n {lan} link set {port} master br0 up"))?;
-        netns::ip(&format!("-n {own} link set eth0 address {}", card(number)))?;
+        netns::ip(&format!("-n {own} link set eth0 address {}", mac_address(number)))?;
         netns::ip(&format!("-n {own} address add {address}/24 dev eth0"))?;
         netns::ip(&format!("-n {own} link set eth0 up"))?;
         let directory = self.directory.join(&name);
@@ -320,7 +320,7 @@ fn check(count: usize, bare: usize) -> Outcome<()> {
 }
 
 /// The hardware address of a host's network card.
-fn card(number: usize) -> String {
+fn mac_address(number: usize) -> String {
     format!("02:00:00:00:00:{number:02x}")
 }
 

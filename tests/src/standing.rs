@@ -80,7 +80,7 @@ impl Standing {
         let what = format!("up: {count} hosts, {}", this.runtime_name());
         this.timeline().did(&what)?;
         watch::start(&this)?;
-        this.cluster.let_go();
+        this.cluster.detach();
         Ok(this)
     }
 

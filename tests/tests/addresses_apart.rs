@@ -54,7 +54,7 @@ const STEPS: [(&str, Step); 4] = [
 fn addresses_that_were_taken_twice_apart_are_sound_after_the_heal() -> Outcome<()> {
     let _turn = turn::of(module_path!());
     let mut steps = Steps::of("addresses apart");
-    let cluster = Cluster::form_of(Lab::build(4, 0)?, 2, |host| Start::on(host).with("pod-range", RANGE))?;
+    let cluster = Cluster::form_with(Lab::build(4, 0)?, 2, |host| Start::on(host).with("pod-range", RANGE))?;
     cluster.namespace(NAMESPACE)?;
     let story = Story { joined: Vec::new(), cluster, subnet: String::new(), before: BTreeMap::new() };
     let story = std::cell::RefCell::new(story);

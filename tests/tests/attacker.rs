@@ -80,7 +80,7 @@ fn a_hostile_host_is_refused_counted_and_disturbs_nobody() -> Outcome<()> {
     let token = cluster.daemon(1).start().skein_output(&["token", "create"])?;
     let (cluster_id, _) = attacker::parts_of(&token)?;
     cluster.daemon(1).start().skein_output(&["remove", &format!("h{REMOVED}")])?;
-    cluster.take_credentials(1, &SERVING)?;
+    cluster.refresh_credentials(1, &SERVING)?;
     cluster.daemon(CAPTIVE).stop()?;
     let stolen = attacker::key_of(cluster.daemon(CAPTIVE).start().directory())?;
     cluster.agreed_leader(&SERVING, PATIENCE)?;

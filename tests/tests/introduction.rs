@@ -71,7 +71,7 @@ fn known(story: &mut Story) -> Outcome<String> {
     for at in [1, 2] {
         shows(cluster, at, 4, "alive", AFTER_A_HEAL)?;
     }
-    cluster.take_credentials(1, &[1, 2, 4])?;
+    cluster.refresh_credentials(1, &[1, 2, 4])?;
     cluster.kubectl_output(4, &["apply", "-f", "-"], &config_map("from-four", "k", "v").to_string())?;
     let seen = || cluster.api(1).get(&core("default", "configmaps/from-four")).map(|_| ());
     eventually("what it wrote", SOON, seen)?;

@@ -50,7 +50,7 @@ const STEPS: [(&str, Step); 3] = [
 fn applications_find_each_other_and_outlive_what_happens_to_machines() -> Outcome<()> {
     let _turn = turn::of(module_path!());
     let mut steps = Steps::of("the pod network");
-    let cluster = Cluster::form_of(Lab::build(3, 1)?, 3, |host| {
+    let cluster = Cluster::form_with(Lab::build(3, 1)?, 3, |host| {
         // So that a host can get another address.
         Start::on(host).without("listen").without("api")
     })?;

@@ -96,7 +96,7 @@ fn partitioned(story: &mut Story) -> Outcome<String> {
     for (at, of) in others.iter().flat_map(|at| [(*at, leader), (*at, second)]) {
         story.shows_removed(at, of, SOON)?;
     }
-    story.cluster.take_credentials(by, &others)?;
+    story.cluster.refresh_credentials(by, &others)?;
     let (new, took) = story.cluster.agreed_leader(&others, SOON)?;
     // The token names its maker's side alone, so the sixth host is let in by one of the two that were removed.
     let sixth = Start::on(story.cluster.lab().host(6)).join(&token)?;
@@ -202,7 +202,7 @@ fn each_other(story: &mut Story) -> Outcome<String> {
     let both = out.len() == 2;
     let rest: Vec<usize> = [a, b, last].into_iter().filter(|host| !out.contains(host)).collect();
     let (leader, _) = story.cluster.agreed_leader(&rest, AFTER_A_HEAL)?;
-    story.cluster.take_credentials(last, &rest)?;
+    story.cluster.refresh_credentials(last, &rest)?;
     let look = || story.cluster.kubectl_output(last, &["annotate", "deployment", "web", "seen/last=yes"], "");
     eventually("a write at the last one", AFTER_A_HEAL, look)?;
     Ok(format!("{}, h{leader} leads", if both { "both are out" } else { "one was faster" }))

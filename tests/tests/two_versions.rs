@@ -58,7 +58,7 @@ fn hosts_are_upgraded_one_by_one_and_one_goes_back() -> Outcome<()> {
     let _turn = turn::of(module_path!());
     let released = built::released(RELEASED)?;
     let mut steps = Steps::of("two versions");
-    let cluster = Cluster::form_of(Lab::with_engines(3)?, 3, |host| Start::on(host).of_program(&released))?;
+    let cluster = Cluster::form_with(Lab::with_engines(3)?, 3, |host| Start::on(host).of_program(&released))?;
     cluster.namespace(NAMESPACE)?;
     let story = Story { cluster, released, written: Account::default(), containers: BTreeMap::new() };
     let story = RefCell::new(story);

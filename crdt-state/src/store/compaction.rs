@@ -186,7 +186,7 @@ impl Store {
         let Some(object) = self.write_checkpoint(state) else { return Received::Over };
         self.compaction.waiting.remove(object.key());
         self.observe(now, object.newest());
-        self.hold_object(&object);
+        self.index_object(&object);
         Received::Applied
     }
 

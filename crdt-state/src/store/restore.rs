@@ -201,7 +201,7 @@ impl Store {
             }
             if !state.changes().is_empty() {
                 self.observe(now, state.newest());
-                self.hold_object(&state);
+                self.index_object(&state);
             }
         }
     }

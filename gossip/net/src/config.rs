@@ -18,7 +18,7 @@ pub struct NetConfig {
     /// Whether to find members, and be found, by multicast DNS. Has no effect when listening on loopback alone.
     pub mdns: bool,
     /// Whether to report non-members found by mDNS, for a machine looking for a cluster to join. The results are unauthenticated.
-    pub tells_strangers: bool,
+    pub reports_non_members: bool,
 }
 
 impl NetConfig {
@@ -31,7 +31,7 @@ impl NetConfig {
             advertise: Vec::new(),
             agent_version: concat!("skein/", env!("CARGO_PKG_VERSION")).to_owned(),
             mdns: false,
-            tells_strangers: false,
+            reports_non_members: false,
         }
     }
 }

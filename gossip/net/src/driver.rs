@@ -86,7 +86,7 @@ pub(crate) struct Driver {
     asked: BTreeSet<IpAddr>,
     admission_limiter: AdmissionLimiter,
     /// Whether to report non-members found by mDNS.
-    tells_strangers: bool,
+    reports_non_members: bool,
     /// Dials to addresses with an unknown peer id, and their requesters.
     meetings: BTreeMap<ConnectionId, oneshot::Sender<Result<NodeId, AdmissionError>>>,
     neighbours: Option<Neighbours>,
@@ -121,7 +121,7 @@ impl Driver {
             advertise: config.advertise.clone(),
             asked,
             admission_limiter,
-            tells_strangers: config.tells_strangers,
+            reports_non_members: config.reports_non_members,
             meetings: BTreeMap::new(),
             neighbours,
         })
@@ -195,7 +195,7 @@ impl Driver {
         }
         let entry = self.entry(peer);
         entry.remember(addrs);
-        let healthy = entry.link().is_some_and(|link| !link.is_doubted(now_ms));
+        let healthy = entry.link().is_some_and(|link| !link.is_suspect(now_ms));
         if entry.dialing.is_some() || peer == me || (healthy && !force) {
             return;
         }
@@ -524,7 +524,7 @@ impl Driver {
                 stayed.extend(entry.stayed(now_ms).map(|(id, addr)| (*peer, id, addr)));
             }
             silent.extend(entry.silent(now_ms).map(|id| (*peer, id)));
-            if entry.link().is_some_and(|link| link.is_doubted(now_ms)) {
+            if entry.link().is_some_and(|link| link.is_suspect(now_ms)) {
                 doubted.push(*peer);
             }
             // The lower id closes duplicates first. Otherwise each side might close a different connection, leaving none.

@@ -40,7 +40,7 @@ enum Wait {
     /// An indirect probe of a member is still unanswered.
     Asked(NodeId),
     /// The suspicion of a member that lost its link times out.
-    Verdict(NodeId),
+    SuspicionTimeout(NodeId),
 }
 
 /// One node's failure detector.
@@ -235,7 +235,7 @@ impl Membership {
                 Wait::Roster => self.send_roster(now),
                 Wait::Unheard(peer) => self.ask_about(now, peer),
                 Wait::Asked(peer) => self.suspect_lost(now, peer),
-                Wait::Verdict(peer) => self.give_verdict(peer),
+                Wait::SuspicionTimeout(peer) => self.expire_suspicion(peer),
             }
             self.settle(now);
         }
@@ -256,7 +256,7 @@ impl Membership {
             self.health.heard_nobody();
         }
         self.notify_suspects();
-        self.ask_the_silent(now);
+        self.probe_silent_members(now);
     }
 
     fn frame(&mut self, now: Instant, from: NodeId, bytes: &[u8]) {

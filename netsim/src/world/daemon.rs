@@ -279,7 +279,7 @@ impl World {
         if let Some(what) = self.watch.started(info).filter(|_| self.hosts[number].standing == Standing::Member) {
             self.violate("stateful_sets", what);
         }
-        if self.is_watched {
+        if self.checks_frames {
             self.check_quorum(number);
         }
         if info.slot.contains(JOB_KIND) {

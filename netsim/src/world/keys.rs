@@ -42,13 +42,13 @@ impl World {
         self.hand_keys(peer);
         self.input(peer, Input::Rotate(ROTATIONS + RequestId::from(number), epoch, 0));
         if self.epochs == 1 {
-            self.after(TAKE_KEYS_US, Event::TakeKeys);
+            self.after(TAKE_KEYS_US, Event::FetchKeys);
         }
     }
 
     /// Every daemon takes the keys that it lacks from the peers to which it has a link and that take it for a member.
-    pub(super) fn take_keys(&mut self) {
-        self.after(TAKE_KEYS_US, Event::TakeKeys);
+    pub(super) fn fetch_keys(&mut self) {
+        self.after(TAKE_KEYS_US, Event::FetchKeys);
         for number in 0..self.hosts.len() {
             if !self.hosts[number].answers() {
                 continue;

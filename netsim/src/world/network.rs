@@ -21,20 +21,20 @@ impl World {
         let Some(to) = self.host_of(&to) else { return };
         let Some(life) = self.links.connection(from, to) else { return };
         self.watch.traffic.sent(bytes.len());
-        let inspected = if self.is_watched || self.spread.is_some() { inspect(&bytes) } else { Inspected::Other };
+        let inspected = if self.checks_frames || self.spread.is_some() { inspect(&bytes) } else { Inspected::Other };
         if let Some(spread) = &mut self.spread {
             spread.sent(&inspected);
         }
-        let is_watched = self.is_watched && !self.is_removed_rejoining(from);
-        if let Some((check, what)) = self.watch.sends(from, to, &inspected).filter(|_| is_watched) {
+        let checks_frames = self.checks_frames && !self.is_removed_rejoining(from);
+        if let Some((check, what)) = self.watch.sends(from, to, &inspected).filter(|_| checks_frames) {
             self.violate(check, what);
         }
         let peer = self.hosts[to].keys.node_id();
-        if let Some(what) = self.watch.sends_to_removed(self, from, &peer).filter(|_| is_watched) {
+        if let Some(what) = self.watch.sends_to_removed(self, from, &peer).filter(|_| checks_frames) {
             self.violate("removed", what);
         }
         let is_news = matches!(inspected, Inspected::News(_));
-        if let Some(count) = self.lose_news.get_mut(&(from, to)).filter(|count| **count > 0 && is_news) {
+        if let Some(count) = self.updates_to_drop.get_mut(&(from, to)).filter(|count| **count > 0 && is_news) {
             *count -= 1;
             return self.trace.line(self.now_us, format_args!("news from h{from} to h{to} are lost"));
         }
@@ -96,7 +96,7 @@ impl World {
         let Some(life) = self.links.connection(a, b) else { return };
         if self.links.doubt(a, b) {
             let delay = self.chance.network.random_range(SILENCE_US);
-            self.after(delay, Event::Doubt { a, b, life });
+            self.after(delay, Event::CheckConnection { a, b, life });
         }
     }
 

@@ -137,14 +137,14 @@ fn exactly_one_lost_assignment_is_made_up_for() {
         if victim == leader {
             continue;
         }
-        script.world.lose_news.insert((leader, victim), 1);
+        script.world.updates_to_drop.insert((leader, victim), 1);
         let web = script.deploy(leader, "web", 3, 1, "alive");
         script.runs(&web, 3);
-        script.world.lose_news.insert((leader, victim), 1);
+        script.world.updates_to_drop.insert((leader, victim), 1);
         script.deploy(leader, "web", 6, 1, "alive");
         let places = script.runs(&web, 6);
         assert!(places.contains(&victim), "{places:?}");
-        assert_eq!(script.world.lose_news[&(leader, victim)], 0, "nothing was lost");
+        assert_eq!(script.world.updates_to_drop[&(leader, victim)], 0, "nothing was lost");
         script.settles();
     }
 }

@@ -138,12 +138,12 @@ fn who_leaves_unheard_is_let_go_when_it_is_heard() {
     let mut script = Script::new(4);
     let web = script.deploy(0, "web", 4, 1, "alive");
     script.runs(&web, 4);
-    script.world.lose_news.extend((0..3).map(|host| ((3, host), usize::MAX)));
+    script.world.updates_to_drop.extend((0..3).map(|host| ((3, host), usize::MAX)));
     script.world.busy = false;
     script.world.leave(3);
     script.pass(25_000);
     assert!(knows(&script.world, 0, 3), "nobody could hear it");
-    script.world.lose_news.clear();
+    script.world.updates_to_drop.clear();
     script.until("it has left", 60_000, |world| world.hosts[3].standing == Standing::Out);
     script.until("all know", 10_000, |world| (0..3).all(|host| !knows(world, host, 3)));
     script.settles();

@@ -50,9 +50,9 @@ pub struct ElectionConfig {
     /// How long a candidate waits for answers.
     pub campaign: Duration,
     /// How long a node waits after startup if it knows other members but sees none.
-    pub boot_patience: Duration,
+    pub startup_wait: Duration,
     /// How long a leader may go without replies from half of the live nodes.
-    pub deaf: Duration,
+    pub check_quorum_timeout: Duration,
     /// How long a leader serves before it hands over.
     pub tenure: Duration,
 }
@@ -64,8 +64,8 @@ impl Default for ElectionConfig {
             silence: Duration::from_secs(1),
             stagger: Duration::from_millis(150),
             campaign: Duration::from_millis(400),
-            boot_patience: Duration::from_secs(2),
-            deaf: Duration::from_secs(3),
+            startup_wait: Duration::from_secs(2),
+            check_quorum_timeout: Duration::from_secs(3),
             tenure: Duration::from_secs(600),
         }
     }
@@ -117,7 +117,7 @@ pub enum Input {
     Observers(BTreeSet<NodeId>),
     /// The reply to [`Output::Compare`]: a peer, or this node, has the same Lease decisions on disk as this leader had at some point
     /// since it wrote this voter set (invariant 19).
-    Alike {
+    DecisionsMatch {
         /// The peer.
         peer: NodeId,
         /// The voter set's version.
@@ -128,7 +128,7 @@ pub enum Input {
     /// All records up to this one are on disk.
     Persisted(u64),
     /// Whether disk writes fail, in which case this node cannot vote.
-    DiskRefuses(bool),
+    DiskFailing(bool),
     /// The deadline has come.
     Timeout,
     /// The daemon is shutting down: hand over if leading, and campaign no more.
@@ -161,7 +161,7 @@ pub enum Output {
         record: VoteRecord,
     },
     /// Before this leader changes the voters, compare its Lease decisions with those of one voter, possibly itself. Repeated
-    /// until [`Input::Alike`] arrives.
+    /// until [`Input::DecisionsMatch`] arrives.
     Compare {
         /// The voter to compare with.
         peer: NodeId,
@@ -227,7 +227,7 @@ pub struct Election {
     silent: Option<NodeId>,
     /// Peers that cannot persist votes. They are not counted until they report persisted state.
     mute: BTreeSet<NodeId>,
-    disk_refuses: bool,
+    disk_failing: bool,
     peers: BTreeMap<NodeId, Peer>,
     /// When this node, as leader, last sought a new term.
     renewed: Option<Instant>,
@@ -300,7 +300,7 @@ impl Election {
             followed: None,
             silent: None,
             mute: BTreeSet::new(),
-            disk_refuses: false,
+            disk_failing: false,
             peers: BTreeMap::new(),
             renewed: None,
             stopping: false,
@@ -329,13 +329,13 @@ impl Election {
                 self.improve_voters();
             }
             Input::Observers(observers) => self.on_observers(now, observers),
-            Input::Alike { peer, at, whole } => self.on_alike(peer, at, whole),
+            Input::DecisionsMatch { peer, at, whole } => self.on_decisions_match(peer, at, whole),
             Input::Persisted(seq) => {
                 self.persisted = self.persisted.max(seq.min(self.seq));
                 self.count_votes(now);
                 self.improve_voters();
             }
-            Input::DiskRefuses(refuses) => self.disk_refuses = refuses,
+            Input::DiskFailing(refuses) => self.disk_failing = refuses,
             Input::Timeout => {}
             Input::StepDown => self.stop(now),
             Input::Stay => self.retiring = false,
@@ -573,7 +573,7 @@ impl Election {
     /// Sends a frame once this node's vote record is on disk.
     fn send(&mut self, to: NodeId, frame: &Frame) {
         let awaits_disk = self.persisted < self.seq && !injected::is(Bug::VoteBeforeDisk);
-        if awaits_disk && self.disk_refuses {
+        if awaits_disk && self.disk_failing {
             return self.send_now(to, &Frame::Mute);
         }
         let after = awaits_disk.then_some(self.seq);

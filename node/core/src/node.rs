@@ -99,7 +99,7 @@ pub struct Node {
     is_stopping: bool,
     projection: Projection,
     view_cache: ViewCache,
-    notes: ControllerState,
+    controller_state: ControllerState,
     peers: Peers,
     claims: Claims,
     claims_by_node: BTreeMap<NodeId, BTreeSet<crate::status::Claim>>,

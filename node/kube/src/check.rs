@@ -160,7 +160,7 @@ fn text_fault(check: Check, text: &str) -> Option<String> {
             "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', regex used for \
                  validation is '[-A-Za-z0-9]+')",
         ),
-        Check::AmountFromZero => unless(
+        Check::NonNegativeQuantity => unless(
             text.parse::<Quantity>().is_ok_and(|amount| amount.nanos() >= 0),
             "must be greater than or equal to 0",
         ),
@@ -288,7 +288,7 @@ mod tests {
             (Check::EnvName, vec!["A_b.c-1", "1"], vec!["", "a=b", "ü"]),
             (Check::ConfigKey, vec!["a.b_C-1", "...".get(1..2).map_or("", |_| "a..")], vec!["", ".", "..a", "a/b"]),
             (Check::Ip, vec!["1.2.3.4", "::1"], vec!["1.2.3", "x"]),
-            (Check::AmountFromZero, vec!["0", "1Gi"], vec!["-1", "x"]),
+            (Check::NonNegativeQuantity, vec!["0", "1Gi"], vec!["-1", "x"]),
             (
                 Check::PodField,
                 vec!["metadata.name", "metadata.labels['a']"],

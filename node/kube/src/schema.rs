@@ -41,7 +41,7 @@ pub const LAYOUT_VERSION: u16 = 1;
 /// The placeholder tag of a JSON-only field, above any valid protobuf tag.
 const NO_TAG: u32 = u32::MAX;
 /// The placeholder tag of a type's second JSON-only field.
-const NO_TAG_EITHER: u32 = u32::MAX - 1;
+const SECOND_NO_TAG: u32 = u32::MAX - 1;
 
 /// The maps stored as external values, which keeps them out of the object's history. `kubectl apply` copies a whole Secret into an
 /// annotation.
@@ -157,7 +157,7 @@ pub enum Check {
     /// A path that begins with `/`.
     AbsolutePath,
     /// A non-negative quantity.
-    AmountFromZero,
+    NonNegativeQuantity,
     /// The permissions of a file.
     FileMode,
     /// A relative path that stays inside its directory.
@@ -313,7 +313,7 @@ impl Field {
     }
 
     /// Marks it unsupported, except for this value, which matches skein's behaviour.
-    pub(crate) const fn not_yet_but(mut self, json: &'static str) -> Self {
+    pub(crate) const fn unsupported_except(mut self, json: &'static str) -> Self {
         self.supported_value = Some(json);
         self.not_yet()
     }

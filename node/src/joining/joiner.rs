@@ -41,7 +41,7 @@ type Found = Option<(NodeId, Vec<SocketAddr>, ClusterId)>;
 /// # Errors
 /// When no member is found, or the code is wrong or no longer valid.
 pub async fn redeem(code: &Code, keys: &Keypair, addresses: &[SocketAddr]) -> Result<JoinToken, JoinError> {
-    let config = NetConfig { mdns: true, tells_strangers: true, ..NetConfig::new(keys.clone(), Vec::new()) };
+    let config = NetConfig { mdns: true, reports_non_members: true, ..NetConfig::new(keys.clone(), Vec::new()) };
     let started = Net::start(config, |_| false).await;
     let (net, events) = started.map_err(|error| JoinError::NotFound(error.to_string()))?;
     let search = Search::new(net.clone(), code.number(), addresses.to_vec());

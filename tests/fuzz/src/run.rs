@@ -88,7 +88,7 @@ impl<'a> Run<'a> {
                 Err(what) => return self.broken(begun, executions, &input, what),
             }
             if rng.random_ratio(1, 4096) {
-                self.target.begin_again();
+                self.target.reset();
             }
         }
         for input in &found {

@@ -19,7 +19,7 @@ pub trait Target {
     fn execute(&mut self, input: &[u8]) -> String;
 
     /// Resets any state left by earlier inputs.
-    fn begin_again(&mut self) {}
+    fn reset(&mut self) {}
 }
 
 /// All fuzz targets.

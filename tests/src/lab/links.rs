@@ -7,7 +7,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use super::{Lab, card, output};
+use super::{Lab, mac_address, output};
 use crate::failure::{Outcome, ensure};
 use crate::netns;
 use crate::wait::eventually;
@@ -142,7 +142,7 @@ impl Lab {
         let (source, whose) = match from {
             From::Anywhere => ("iif eth0".to_owned(), String::new()),
             // By the card's address, which holds for IPv4 and IPv6.
-            From::Host(other) => (format!("ether saddr {}", card(other)), format!(" from h{other}")),
+            From::Host(other) => (format!("ether saddr {}", mac_address(other)), format!(" from h{other}")),
         };
         let (share, words) = match percent {
             None => (String::new(), format!("nothing{whose} arrives")),

@@ -80,7 +80,7 @@ impl Driver {
 
     /// Reports a non-member, if this machine is looking for a cluster to join.
     async fn found_stranger(&mut self, peer: NodeId, addr: SocketAddr) {
-        if self.tells_strangers && peer != self.shared.me && !self.shared.is_member(&peer) {
+        if self.reports_non_members && peer != self.shared.me && !self.shared.is_member(&peer) {
             self.emit(NetEvent::Stranger { peer, addr }).await;
         }
     }

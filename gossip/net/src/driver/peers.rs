@@ -96,7 +96,7 @@ impl Peer {
 
     /// The connections that a newer link has replaced for long enough.
     pub(super) fn surplus(&self, now_ms: u64, lifetime: Duration) -> impl Iterator<Item = ConnectionId> {
-        let link = self.link().filter(|link| link.age(now_ms) > lifetime && !link.is_doubted(now_ms));
+        let link = self.link().filter(|link| link.age(now_ms) > lifetime && !link.is_suspect(now_ms));
         let keep = link.map(|link| link.id);
         let older = move |connection: &&Connection| keep.is_some_and(|keep| connection.id != keep);
         let old = move |connection: &&Connection| connection.age(now_ms) > lifetime;
@@ -155,7 +155,7 @@ impl Connection {
     }
 
     /// Whether it was silent for so long that another connection should be tried.
-    pub(super) fn is_doubted(&self, now_ms: u64) -> bool {
+    pub(super) fn is_suspect(&self, now_ms: u64) -> bool {
         self.is_silent(now_ms, DOUBT_AFTER)
     }
 

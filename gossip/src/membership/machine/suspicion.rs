@@ -26,7 +26,7 @@ impl Membership {
     /// Random probing has a long tail: a dead node may go unprobed for seconds. Small clusters probe every member that was silent for
     /// two periods. In large ones each node probes its successor every period, unless it was just heard, so every member has one
     /// watcher.
-    pub(super) fn ask_the_silent(&mut self, now: Instant) {
+    pub(super) fn probe_silent_members(&mut self, now: Instant) {
         let period = self.timeouts().period;
         let patience = self.health.stretch(if self.watches_all() { period * SILENT_PERIODS } else { period / 2 });
         let silent = |peer: &NodeId| self.heard_at.get(peer).is_none_or(|at| now.since(*at) > patience);
@@ -105,7 +105,7 @@ impl Membership {
         let suspect = Member::new(*member.id(), member.incarnation(), State::Suspect);
         self.suspects.insert(peer, suspect.clone());
         self.accused.insert(peer);
-        self.timers.set(Wait::Verdict(peer), now + self.suspicion_of(now, peer));
+        self.timers.set(Wait::SuspicionTimeout(peer), now + self.suspicion_of(now, peer));
         self.swim.learn([suspect]);
     }
 
@@ -115,7 +115,7 @@ impl Membership {
         if self.health.doubts_itself() { wait + self.refutations.more_for(now, peer, wait) } else { wait }
     }
 
-    pub(super) fn give_verdict(&mut self, peer: NodeId) {
+    pub(super) fn expire_suspicion(&mut self, peer: NodeId) {
         let Some(suspect) = self.suspects.remove(&peer) else { return };
         if self.known.get(&peer) == Some(&suspect) {
             self.swim.learn([Member::new(*suspect.id(), suspect.incarnation(), State::Down)]);

@@ -93,7 +93,7 @@ impl Election {
     }
 
     /// A voter knows the same decisions.
-    pub(super) fn on_alike(&mut self, peer: NodeId, at: SetVersion, whole: bool) {
+    pub(super) fn on_decisions_match(&mut self, peer: NodeId, at: SetVersion, whole: bool) {
         let Role::Leader(leader_state) = &mut self.role else { return };
         let is_voter = self.record.voters.weights.contains_key(&peer);
         if is_voter && at == self.record.voters.at && at.term == leader_state.term {

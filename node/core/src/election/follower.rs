@@ -100,7 +100,7 @@ impl Election {
         if !matches!(self.role, Role::Follower) {
             return;
         }
-        if let Some(patience) = self.booted.map(|booted| booted + self.config.boot_patience)
+        if let Some(patience) = self.booted.map(|booted| booted + self.config.startup_wait)
             && now < patience
             && self.alive.len() == 1
             && self.members.len() > 1

@@ -105,7 +105,7 @@ impl Election {
         if others().filter(answered).count() * 2 >= others().count() {
             leader_state.heard_half = now;
         }
-        if now.since(leader_state.heard_half) >= self.config.deaf {
+        if now.since(leader_state.heard_half) >= self.config.check_quorum_timeout {
             return self.follow(now, None);
         }
         leader_state.beat += 1;
@@ -184,7 +184,7 @@ impl Election {
         if self.renewed.is_some_and(|at| now.since(at) < RENEWAL_PAUSE) {
             return;
         }
-        if self.disk_refuses && !self.is_quorate(leader_state, now) {
+        if self.disk_failing && !self.is_quorate(leader_state, now) {
             self.renewed = Some(now);
             return self.hand_over(now);
         }
@@ -288,7 +288,7 @@ mod tests {
                         Output::Persist { seq, .. } => inputs.push(Input::Persisted(seq)),
                         Output::Send { to, bytes, .. } => self.sent.extend(Frame::decode(&bytes).map(|f| (to, f))),
                         Output::Compare { peer, at } if self.all_know => {
-                            inputs.push(Input::Alike { peer, at, whole: true });
+                            inputs.push(Input::DecisionsMatch { peer, at, whole: true });
                         }
                         Output::Compare { .. } | Output::Changed(_) => {}
                     }
@@ -353,7 +353,7 @@ mod tests {
     fn a_leader_that_can_write_no_later_vote_down_has_another_ask_for_one_once_nobody_confirms_it() {
         for (is_full, others) in [(true, Stand::Bound), (true, Stand::Backs), (false, Stand::Bound)] {
             let mut fixture = elected();
-            fixture.give(Input::DiskRefuses(is_full));
+            fixture.give(Input::DiskFailing(is_full));
             let term = fixture.machine.record().term;
             for _ in 0..8 {
                 fixture.ms += 250;
@@ -423,7 +423,7 @@ mod tests {
         }
         assert_eq!(fixture.machine.record().voters.at, at(0), "3 is to be a voter, and nobody has compared anything");
         let mut alike = |n: usize, at: SetVersion, whole: bool| {
-            fixture.give(Input::Alike { peer: id(n), at, whole });
+            fixture.give(Input::DecisionsMatch { peer: id(n), at, whole });
             fixture.machine.record().voters.at
         };
         alike(0, at(0), true);

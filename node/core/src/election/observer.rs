@@ -35,7 +35,7 @@ impl Election {
     pub(super) fn may_campaign(&self) -> bool {
         !self.stopping
             && !self.retiring
-            && !self.disk_refuses
+            && !self.disk_failing
             && !self.observers.contains(&self.me)
             && (self.members.is_empty() || self.members.contains(&self.me))
     }

@@ -227,13 +227,13 @@ impl World {
                         None => self.leave(host, index(to), bytes),
                     }
                 }
-                Output::Persist { .. } if self.full.contains(&host) => self.give(host, Input::DiskRefuses(true)),
+                Output::Persist { .. } if self.full.contains(&host) => self.give(host, Input::DiskFailing(true)),
                 Output::Persist { seq, record } => {
                     let delay = self.rng.random_range(self.knobs.disk_us.clone());
                     let boot = self.hosts[host].boot;
                     self.at(delay, Event::Disk { host, boot, seq, record });
                 }
-                Output::Compare { peer, at } => self.give(host, Input::Alike { peer, at, whole: true }),
+                Output::Compare { peer, at } => self.give(host, Input::DecisionsMatch { peer, at, whole: true }),
                 Output::Changed(leadership) => {
                     if leadership.mine && leadership.quorate {
                         let first = *self.quorate.entry(leadership.term).or_insert(id(host));

@@ -200,7 +200,7 @@ impl Node {
         if self.outbox.written(batch) {
             self.status.disk = if self.has_state() { String::new() } else { RESYNCING.to_owned() };
             self.publish_status(now);
-            self.election.handle(now, crate::election::Input::DiskRefuses(false));
+            self.election.handle(now, crate::election::Input::DiskFailing(false));
             self.disk_event(now, false, "DiskTakesWrites", "the disk takes writes again; nothing was lost".into());
         }
         let until = self.election_batches.iter().filter(|(_, of)| **of <= batch).map(|(seq, _)| *seq).max();
@@ -225,7 +225,7 @@ impl Node {
         if is_new {
             reason.clone_into(&mut self.status.disk);
             self.publish_status(now);
-            self.election.handle(now, crate::election::Input::DiskRefuses(true));
+            self.election.handle(now, crate::election::Input::DiskFailing(true));
             self.disk_event(now, true, "DiskRefusesWrites", format!("{reason}; running pods stay, writes are refused"));
         }
     }

@@ -82,7 +82,7 @@ pub(crate) enum Frame {
         known: [u8; 32],
     },
     /// The voter has the same Leases on disk, and rejects earlier terms.
-    Alike {
+    DecisionsMatch {
         /// The set.
         at: SetVersion,
         /// False if corrupt Leases have yet to be refetched.
@@ -121,7 +121,7 @@ impl Frame {
             | Frame::Stale { .. }
             | Frame::QuorumRead { .. }
             | Frame::Compare { .. }
-            | Frame::Alike { .. }
+            | Frame::DecisionsMatch { .. }
             | Frame::LeaseRequest(_)
             | Frame::LeaseGrant(_)
             | Frame::AskReports => false,

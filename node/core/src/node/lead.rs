@@ -71,7 +71,7 @@ impl Node {
             return self.want_reconcile(now);
         }
         self.reconcile_wanted = false;
-        self.notes = ControllerState::default();
+        self.controller_state = ControllerState::default();
         self.timers.clear(&Wait::Reconcile);
         if !self.reported_unschedulable.is_empty() {
             self.reported_unschedulable.clear();
@@ -101,7 +101,7 @@ impl Node {
             return;
         }
         let view = self.view(now);
-        let scaled = autoscale(&view, &self.store, uses, &mut self.notes);
+        let scaled = autoscale(&view, &self.store, uses, &mut self.controller_state);
         let mut envelopes: Vec<Arc<Envelope>> = Vec::new();
         for (key, edit) in scaled.edits {
             let message = "horizontal-pod-autoscaler\tsystem:leader";
@@ -125,8 +125,8 @@ impl Node {
         self.agree_on_release(now);
         self.lead_network(now);
         let view = self.view(now);
-        let mut plan = reconcile(&view, &mut self.notes);
-        rebalance(&view, &mut self.notes, &mut plan);
+        let mut plan = reconcile(&view, &mut self.controller_state);
+        rebalance(&view, &mut self.controller_state, &mut plan);
         let next = plan.next.unwrap_or(Instant(u64::MAX)).min(now.mono + RECONCILE_EVERY);
         let is_cut = plan.is_cut;
         self.carry_out(now, plan);

@@ -154,7 +154,9 @@ impl Node {
             Frame::Compare { at, known } => {
                 self.with_decisions(|decisions, cx| decisions.asked_to_compare(cx, from, at, &known));
             }
-            Frame::Alike { at, whole } => self.election.handle(now, ToElection::Alike { peer: from, at, whole }),
+            Frame::DecisionsMatch { at, whole } => {
+                self.election.handle(now, ToElection::DecisionsMatch { peer: from, at, whole })
+            }
             Frame::LeaseRequest(request) => self.leases_requested(now, from, &request),
             Frame::LeaseGrant(grant) => self.agent.handle(now, agent::Input::Granted(grant)),
             Frame::AskReports => self.send_reports(from),

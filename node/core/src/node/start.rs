@@ -129,7 +129,7 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         is_stopping: false,
         projection: Projection::with_built_in(config.built_in.clone()),
         view_cache: ViewCache::default(),
-        notes: ControllerState::default(),
+        controller_state: ControllerState::default(),
         peers: Peers::default(),
         claims: Claims::default(),
         claims_by_node: BTreeMap::new(),

@@ -133,7 +133,7 @@ pub static SCALING_RULES: TypeSchema = TypeSchema {
         Field::new("stabilizationWindowSeconds", 3, Ty::Int32).explicit().check(Check::Range(0, 3600)),
         Field::new("selectPolicy", 1, Ty::Str).explicit().check(Check::OneOf(&["Disabled", "Max", "Min"])),
         Field::new("policies", 2, Ty::List(&Ty::Object(&SCALING_POLICY))),
-        Field::new("tolerance", 4, Ty::Quantity).check(Check::AmountFromZero),
+        Field::new("tolerance", 4, Ty::Quantity).check(Check::NonNegativeQuantity),
     ],
 };
 

@@ -36,8 +36,8 @@ pub static PERSISTENT_VOLUME_CLAIM_SPEC: TypeSchema = TypeSchema {
 pub static VOLUME_RESOURCE_REQUIREMENTS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.VolumeResourceRequirements",
     fields: &[
-        Field::new("limits", 1, Ty::Map(&Ty::Quantity)).key_check(Check::LabelKey).check(Check::AmountFromZero),
-        Field::new("requests", 2, Ty::Map(&Ty::Quantity)).key_check(Check::LabelKey).check(Check::AmountFromZero),
+        Field::new("limits", 1, Ty::Map(&Ty::Quantity)).key_check(Check::LabelKey).check(Check::NonNegativeQuantity),
+        Field::new("requests", 2, Ty::Map(&Ty::Quantity)).key_check(Check::LabelKey).check(Check::NonNegativeQuantity),
     ],
 };
 

@@ -174,7 +174,7 @@ pub static RESOURCE_FIELD_SELECTOR: TypeSchema = TypeSchema {
     fields: &[
         Field::new("containerName", 1, Ty::Str).check(Check::DnsLabel),
         Field::new("resource", 2, Ty::Str).required().check(Check::OneOf(RESOURCE_FIELDS)),
-        Field::new("divisor", 3, Ty::Quantity).check(Check::AmountFromZero),
+        Field::new("divisor", 3, Ty::Quantity).check(Check::NonNegativeQuantity),
     ],
 };
 
@@ -182,10 +182,12 @@ pub static RESOURCE_FIELD_SELECTOR: TypeSchema = TypeSchema {
 pub static RESOURCE_REQUIREMENTS: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ResourceRequirements",
     fields: &[
-        Field::new("limits", 1, Ty::Map(&Ty::Quantity)).key_check(Check::ComputeResource).check(Check::AmountFromZero),
+        Field::new("limits", 1, Ty::Map(&Ty::Quantity))
+            .key_check(Check::ComputeResource)
+            .check(Check::NonNegativeQuantity),
         Field::new("requests", 2, Ty::Map(&Ty::Quantity))
             .key_check(Check::ComputeResource)
-            .check(Check::AmountFromZero),
+            .check(Check::NonNegativeQuantity),
         Field::new("claims", 3, LIST).not_yet(),
     ],
 };

@@ -29,7 +29,7 @@ pub static PERSISTENT_VOLUME_SPEC: TypeSchema = TypeSchema {
         Field::new("capacity", 1, Ty::Map(&Ty::Quantity))
             .required()
             .key_check(Check::LabelKey)
-            .check(Check::AmountFromZero),
+            .check(Check::NonNegativeQuantity),
         Field::new("gcePersistentDisk", 1, Ty::Any).within(2).not_yet(),
         Field::new("awsElasticBlockStore", 2, Ty::Any).within(2).not_yet(),
         Field::new("hostPath", 3, Ty::Object(&HOST_PATH)).within(2).immutable(FIXED_SOURCE),
@@ -120,8 +120,8 @@ pub static CSI_STORAGE_CAPACITY: TypeSchema = TypeSchema {
             .required()
             .check(Check::DnsSubdomain)
             .immutable("field is immutable"),
-        Field::new("capacity", 4, Ty::Quantity).check(Check::AmountFromZero),
-        Field::new("maximumVolumeSize", 5, Ty::Quantity).check(Check::AmountFromZero),
+        Field::new("capacity", 4, Ty::Quantity).check(Check::NonNegativeQuantity),
+        Field::new("maximumVolumeSize", 5, Ty::Quantity).check(Check::NonNegativeQuantity),
     ],
 };
 

@@ -63,7 +63,7 @@ pub static RESOURCE_QUOTA: TypeSchema = TypeSchema {
 pub static RESOURCE_QUOTA_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.ResourceQuotaSpec",
     fields: &[
-        Field::new("hard", 1, AMOUNTS).key_check(Check::LabelKey).check(Check::AmountFromZero),
+        Field::new("hard", 1, AMOUNTS).key_check(Check::LabelKey).check(Check::NonNegativeQuantity),
         Field::new("scopes", 2, Ty::List(&Ty::Str)).check(Check::OneOf(SCOPES)),
         Field::new("scopeSelector", 3, Ty::Object(&SCOPE_SELECTOR)),
     ],
@@ -105,11 +105,11 @@ pub static LIMIT_RANGE_ITEM: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.LimitRangeItem",
     fields: &[
         Field::new("type", 1, Ty::Str).required(),
-        Field::new("max", 2, AMOUNTS).key_check(Check::LabelKey).check(Check::AmountFromZero),
-        Field::new("min", 3, AMOUNTS).key_check(Check::LabelKey).check(Check::AmountFromZero),
-        Field::new("default", 4, AMOUNTS).key_check(Check::LabelKey).check(Check::AmountFromZero),
-        Field::new("defaultRequest", 5, AMOUNTS).key_check(Check::LabelKey).check(Check::AmountFromZero),
-        Field::new("maxLimitRequestRatio", 6, AMOUNTS).key_check(Check::LabelKey).check(Check::AmountFromZero),
+        Field::new("max", 2, AMOUNTS).key_check(Check::LabelKey).check(Check::NonNegativeQuantity),
+        Field::new("min", 3, AMOUNTS).key_check(Check::LabelKey).check(Check::NonNegativeQuantity),
+        Field::new("default", 4, AMOUNTS).key_check(Check::LabelKey).check(Check::NonNegativeQuantity),
+        Field::new("defaultRequest", 5, AMOUNTS).key_check(Check::LabelKey).check(Check::NonNegativeQuantity),
+        Field::new("maxLimitRequestRatio", 6, AMOUNTS).key_check(Check::LabelKey).check(Check::NonNegativeQuantity),
     ],
 };
 

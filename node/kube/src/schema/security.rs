@@ -17,12 +17,12 @@ pub static POD_SECURITY_CONTEXT: TypeSchema = TypeSchema {
         Field::new("runAsGroup", 6, Ty::Int64).explicit().check(ID),
         Field::new("runAsNonRoot", 3, Ty::Bool).explicit(),
         Field::new("supplementalGroups", 4, Ty::List(&Ty::Int64)).check(ID),
-        Field::new("supplementalGroupsPolicy", 12, Ty::Str).explicit().not_yet_but("\"Merge\""),
+        Field::new("supplementalGroupsPolicy", 12, Ty::Str).explicit().unsupported_except("\"Merge\""),
         Field::new("fsGroup", 5, Ty::Int64).explicit().check(ID),
         Field::new("sysctls", 7, Ty::List(&Ty::Any)).not_yet(),
         Field::new("fsGroupChangePolicy", 9, Ty::Str).explicit().check(Check::OneOf(&["Always", "OnRootMismatch"])),
         Field::new("seccompProfile", 10, Ty::Object(&SECCOMP_PROFILE)),
-        Field::new("appArmorProfile", 11, Ty::Object(&APP_ARMOR_PROFILE)).not_yet_but(RUNTIME_DEFAULT),
+        Field::new("appArmorProfile", 11, Ty::Object(&APP_ARMOR_PROFILE)).unsupported_except(RUNTIME_DEFAULT),
         Field::new("seLinuxChangePolicy", 13, Ty::Str).explicit().not_yet(),
     ],
 };
@@ -40,9 +40,9 @@ pub static SECURITY_CONTEXT: TypeSchema = TypeSchema {
         Field::new("runAsNonRoot", 5, Ty::Bool).explicit(),
         Field::new("readOnlyRootFilesystem", 6, Ty::Bool).explicit(),
         Field::new("allowPrivilegeEscalation", 7, Ty::Bool).explicit(),
-        Field::new("procMount", 9, Ty::Str).explicit().not_yet_but("\"Default\""),
+        Field::new("procMount", 9, Ty::Str).explicit().unsupported_except("\"Default\""),
         Field::new("seccompProfile", 11, Ty::Object(&SECCOMP_PROFILE)),
-        Field::new("appArmorProfile", 12, Ty::Object(&APP_ARMOR_PROFILE)).not_yet_but(RUNTIME_DEFAULT),
+        Field::new("appArmorProfile", 12, Ty::Object(&APP_ARMOR_PROFILE)).unsupported_except(RUNTIME_DEFAULT),
     ],
 };
 

@@ -4,7 +4,7 @@ use super::claim::PERSISTENT_VOLUME_CLAIM_SPEC;
 use super::meta::{LABEL_SELECTOR, OBJECT_META};
 use super::pod::POD_TEMPLATE_SPEC;
 use super::status::{DAEMON_SET_STATUS, STATEFUL_SET_STATUS};
-use super::{Check, Field, NO_TAG, NO_TAG_EITHER, Ty, TypeSchema};
+use super::{Check, Field, NO_TAG, SECOND_NO_TAG, Ty, TypeSchema};
 
 const FROM_ZERO: Check = Check::Range(0, i32::MAX as i64);
 const SELECTOR_STAYS: &str = "field is immutable";
@@ -79,7 +79,7 @@ pub static CLAIM_TEMPLATE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PersistentVolumeClaim",
     fields: &[
         Field::new("apiVersion", NO_TAG, Ty::Str).default("\"v1\""),
-        Field::new("kind", NO_TAG_EITHER, Ty::Str).default("\"PersistentVolumeClaim\""),
+        Field::new("kind", SECOND_NO_TAG, Ty::Str).default("\"PersistentVolumeClaim\""),
         Field::new("metadata", 1, Ty::Object(&OBJECT_META)),
         Field::new("spec", 2, Ty::Object(&PERSISTENT_VOLUME_CLAIM_SPEC)),
         Field::new("status", 3, Ty::Any).system(),

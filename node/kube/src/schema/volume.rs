@@ -86,7 +86,7 @@ pub static EMPTY_DIR: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.EmptyDirVolumeSource",
     fields: &[
         Field::new("medium", 1, Ty::Str).check(Check::OneOf(&["", "Memory"])),
-        Field::new("sizeLimit", 2, Ty::Quantity).check(Check::AmountFromZero),
+        Field::new("sizeLimit", 2, Ty::Quantity).check(Check::NonNegativeQuantity),
     ],
 };
 
@@ -188,6 +188,6 @@ pub static VOLUME_MOUNT: TypeSchema = TypeSchema {
         Field::new("subPath", 4, Ty::Str).check(Check::PathWithin),
         Field::new("mountPropagation", 5, Ty::Str).explicit().check(Check::OneOf(PROPAGATIONS)),
         Field::new("subPathExpr", 6, Ty::Str).check(Check::PathWithin),
-        Field::new("recursiveReadOnly", 7, Ty::Str).explicit().not_yet_but("\"Disabled\""),
+        Field::new("recursiveReadOnly", 7, Ty::Str).explicit().unsupported_except("\"Disabled\""),
     ],
 };

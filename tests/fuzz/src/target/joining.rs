@@ -26,7 +26,7 @@ impl Target for Inviter {
         self.0.hear(input).into()
     }
 
-    fn begin_again(&mut self) {
+    fn reset(&mut self) {
         self.0 = fuzz::Inviter::default();
     }
 }

@@ -47,7 +47,7 @@ impl Target for Frames {
         drained(&mut self.0, 0)
     }
 
-    fn begin_again(&mut self) {
+    fn reset(&mut self) {
         self.0 = Cluster::formed();
     }
 }
@@ -102,7 +102,7 @@ impl Target for Questions {
         drained(&mut self.cluster, 0)
     }
 
-    fn begin_again(&mut self) {
+    fn reset(&mut self) {
         *self = Questions::new();
     }
 }
@@ -180,7 +180,7 @@ impl Target for SignedMessages {
         heard(&mut self.cluster, self.number, &body)
     }
 
-    fn begin_again(&mut self) {
+    fn reset(&mut self) {
         *self = SignedMessages::new();
     }
 }
@@ -218,7 +218,7 @@ impl Target for Chunks {
         heard(&mut self.cluster, self.number, &body)
     }
 
-    fn begin_again(&mut self) {
+    fn reset(&mut self) {
         *self = Chunks::new();
     }
 }
@@ -270,7 +270,7 @@ impl Target for Reports {
         heard(&mut self.cluster, self.number, &body)
     }
 
-    fn begin_again(&mut self) {
+    fn reset(&mut self) {
         *self = Reports::new();
     }
 }

@@ -45,7 +45,7 @@ impl Decisions {
     /// The input by which the leader counts itself in the election, once what it compared is on its disk.
     pub(in super::super) fn own_is_written(&mut self, on_disk: u64, me: NodeId) -> Option<election::Input> {
         let own = self.own.take_if(|own| own.batch <= on_disk)?;
-        Some(election::Input::Alike { peer: me, at: own.at, whole: own.whole })
+        Some(election::Input::DecisionsMatch { peer: me, at: own.at, whole: own.whole })
     }
 
     /// Answers a leader's comparison, unless this node still accepts decisions of earlier terms.
@@ -66,7 +66,7 @@ impl Decisions {
         }
         let whole = has_lost_nothing(cx);
         let after = cx.outbox.barrier(cx.store).filter(|_| !injected::is(Bug::PromiseBeforeDisk));
-        cx.sender.send(from, &Frame::Alike { at, whole }, after);
+        cx.sender.send(from, &Frame::DecisionsMatch { at, whole }, after);
     }
 
     /// The hash of all Leases, cached per state, since there may be many Leases and voters.

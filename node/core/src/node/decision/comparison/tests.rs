@@ -51,11 +51,11 @@ fn a_voter_confirms_matching_leases_and_otherwise_syncs() {
     let (mut voter, mut other) = (Host::founder(1, "member"), Host::start(1, Vec::new()));
     other.write_down();
     let (at, same) = (set_of(&voter), hash(&other));
-    assert!(matches!(answers(&mut voter, at, &same)[..], [Frame::Alike { at: of, whole: true }] if of == at));
+    assert!(matches!(answers(&mut voter, at, &same)[..], [Frame::DecisionsMatch { at: of, whole: true }] if of == at));
     writes_lease(&mut voter);
     assert!(matches!(answers(&mut voter, at, &same)[..], [Frame::Exchange(_)]), "it knows of a Lease");
     let same = hash(&voter);
-    assert!(matches!(answers(&mut voter, at, &same)[..], [Frame::Alike { .. }]));
+    assert!(matches!(answers(&mut voter, at, &same)[..], [Frame::DecisionsMatch { .. }]));
 }
 
 #[test]
