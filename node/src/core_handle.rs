@@ -155,12 +155,6 @@ impl CoreHandle {
         self.sender.send(ToCore::Input(Box::new(input))).await.map_err(|_| Stopped)
     }
 
-    /// The blocking variant, for threads outside the async runtime.
-    pub(crate) fn input_blocking(&self, input: Input) {
-        // Irrelevant once the core has stopped.
-        let _ = self.sender.blocking_send(ToCore::Input(Box::new(input)));
-    }
-
     pub(crate) async fn stop(&self) {
         let _ = self.sender.send(ToCore::Stop).await;
     }

@@ -8,6 +8,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use skein_core::node::{is_format_2_row, is_founding_row};
 use skein_crdt_state::Record;
@@ -26,6 +27,8 @@ pub(crate) const FILE_NAME: &str = "state.redb";
 pub(crate) const LOG_NAME: &str = "state.wal";
 /// The most batches that wait for the disk; then the core blocks, and with it all writers.
 const MAX_WAITING: usize = 1024;
+/// How long no batch must come before the file is shrunk.
+const IDLE: Duration = Duration::from_secs(1);
 
 /// Everything that a disk holds: (table, key, value).
 pub type Rows = Vec<(String, Vec<u8>, Vec<u8>)>;
@@ -167,10 +170,11 @@ fn write_all(dir: &Path, database: Database, incoming: &mpsc::Receiver<Batch>, m
     let mut open = Some(database);
     // The first release would overlook the log, so it is used only once that release refuses this disk.
     let mut use_log = false;
-    while let Ok(first) = incoming.recv() {
+    let mut refuses = false;
+    while let Some(first) = next_batch(incoming, &mut open) {
         let mut batches = vec![first];
         batches.extend(incoming.try_iter().take(MAX_WAITING));
-        if open.is_none() {
+        if refuses {
             // Without what was refused before it a batch may not stand.
             let Some(again) = batches.iter().position(|batch| batch.again) else { continue };
             batches.drain(..again);
@@ -181,12 +185,13 @@ fn write_all(dir: &Path, database: Database, incoming: &mpsc::Receiver<Batch>, m
         let updates = records.map(|record| (row_key(record.table, &record.key), record.value.clone())).collect();
         match write(dir, &mut open, updates, use_log) {
             Ok(()) => {
+                refuses = false;
                 debug!(from, until, "batches on disk");
                 written(Written::Until(until));
             }
             Err(reason) => {
                 error!(from, until, %reason, "the disk refuses writes");
-                open = None;
+                (open, refuses) = (None, true);
                 written(Written::Failed(from, reason));
             }
         }
@@ -194,6 +199,22 @@ fn write_all(dir: &Path, database: Database, incoming: &mpsc::Receiver<Batch>, m
     if let Some(Err(error)) = open.filter(|_| use_log).map(|mut database| database.commit(Updates::new(), false)) {
         debug!(%error, "the log stays until the next start");
     }
+}
+
+/// Waits for a batch, and shrinks the file if none comes for a while. `None`: the daemon stops.
+fn next_batch(incoming: &mpsc::Receiver<Batch>, open: &mut Option<Database>) -> Option<Batch> {
+    match incoming.recv_timeout(IDLE) {
+        Err(mpsc::RecvTimeoutError::Timeout) => {}
+        other => return other.ok(),
+    }
+    let shrunk = open.as_mut().map_or(Ok(()), Database::shrink);
+    let batch = incoming.recv().ok();
+    // Closed only now, so that the file stayed locked during the wait.
+    if let Err(error) = shrunk {
+        debug!(%error, "the database was not shrunk");
+        *open = None;
+    }
+    batch
 }
 
 fn write(dir: &Path, open: &mut Option<Database>, updates: Updates, use_log: bool) -> Result<(), String> {

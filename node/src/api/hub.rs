@@ -6,27 +6,26 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use skein_crdt_state::{Kind, WriteId};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc};
 use tokio_util::sync::CancellationToken;
 
-use super::backend::{ApiRef, ProjectedChange, Rendered};
+use super::backend::{ApiRef, ProjectedChange};
 use crate::metrics::Metrics;
+
+mod snapshot;
+
+pub use snapshot::{Packed, Snapshot};
 
 /// How many changes the log remembers; a client that was away for longer lists again.
 pub const LOG_LIMIT: usize = 4096;
 /// How many changes may wait for one watch; a client that reads no faster is cut off and lists again.
 pub const WATCH_QUEUE_LIMIT: usize = 1024;
 
-/// How many changes the log keeps whatever their age.
-const ALWAYS_KEPT: usize = 256;
-/// Further changes are dropped after [`KEPT_FOR_TICKS`] of these, so that a burst of writes does not hold memory for ever.
-const TICK: Duration = Duration::from_secs(15);
-/// 75 s, as long as Kubernetes' watch cache keeps an event at least.
-const KEPT_FOR_TICKS: usize = 5;
+/// How many of the newest changes stay parsed.
+const PARSED: usize = 16;
 
 const TAG_BITS: u32 = 16;
 const STAMP_BITS: u32 = 47;
@@ -43,9 +42,9 @@ pub struct Entry {
     /// Which object.
     pub object: ApiRef,
     /// Before.
-    pub old: Option<Arc<Rendered>>,
+    pub old: Option<Snapshot>,
     /// After.
-    pub new: Option<Arc<Rendered>>,
+    pub new: Option<Snapshot>,
 }
 
 /// Where a watch begins.
@@ -88,8 +87,6 @@ struct Inner {
     log: VecDeque<Arc<Entry>>,
     /// The position of the next entry.
     next: u64,
-    /// The value of `next` at each of the last ticks, oldest first.
-    at_ticks: VecDeque<u64>,
     /// The cursor of the last entry: the version of a list.
     last_cursor: u64,
     /// The greatest stamp ever given out.
@@ -124,7 +121,6 @@ impl Hub {
             tag,
             log: VecDeque::new(),
             next: 1,
-            at_ticks: VecDeque::from([0; KEPT_FOR_TICKS]),
             last_cursor: stamp,
             highest_stamp: stamp,
             places: BTreeMap::from([(stamp, (0, 1))]),
@@ -136,16 +132,8 @@ impl Hub {
 
     /// Feeds the log until the changes end.
     pub async fn run(&self, mut changes: broadcast::Receiver<Arc<Vec<ProjectedChange>>>) {
-        let mut ticks = tokio::time::interval(TICK);
         loop {
-            let received = tokio::select! {
-                received = changes.recv() => received,
-                _ = ticks.tick() => {
-                    self.lock().tick();
-                    continue;
-                }
-            };
-            match received {
+            match changes.recv().await {
                 Ok(batch) => self.append(&batch),
                 Err(RecvError::Lagged(missed)) => {
                     tracing::warn!(missed, "the watch log fell behind; all watches restart");
@@ -208,8 +196,7 @@ impl Hub {
         let inner = self.lock();
         let seen = |entry: &Arc<Entry>| {
             let versions = [&entry.new, &entry.old].into_iter().flatten();
-            let rendered = versions.into_iter().find(|rendered| rendered.stamp == stamp)?;
-            Some(rendered.heads.clone())
+            versions.map(Snapshot::version).find(|(its, _)| *its == stamp).map(|(_, heads)| heads.to_vec())
         };
         inner.log.iter().rev().filter(|entry| entry.object == *object).find_map(seen)
     }
@@ -281,21 +268,29 @@ impl Inner {
             self.places.insert(cursor, (position, 1));
         }
         self.last_cursor = cursor;
-        let (object, old, new) = (change.object.clone(), change.old.clone(), change.new.clone());
+        let [old, new] = [&change.old, &change.new].map(|rendered| rendered.clone().map(Snapshot::Parsed));
+        let object = change.object.clone();
         let entry = Arc::new(Entry { position, version: version(stamp, self.tag), cursor, object, old, new });
         self.log.push_back(entry.clone());
         if self.log.len() > LOG_LIMIT {
             self.forget_oldest();
         }
         self.hand_out(&entry, metrics);
+        if let Some(index) = self.log.len().checked_sub(PARSED + 1) {
+            self.pack(index);
+        }
     }
 
-    fn tick(&mut self) {
-        self.at_ticks.push_back(self.next);
-        let first_fresh = self.at_ticks.pop_front().unwrap_or_default();
-        while self.log.len() > ALWAYS_KEPT && self.log.front().is_some_and(|entry| entry.position < first_fresh) {
-            self.forget_oldest();
-        }
+    fn pack(&mut self, index: usize) {
+        let entry = &*self.log[index];
+        // If the object changed just before, its old version is packed already.
+        let previous = self.log.range(..index).rev().take(PARSED).find(|it| it.object == entry.object);
+        let pack_old = |old: &Snapshot| {
+            let same = previous.and_then(|it| it.new.as_ref()).filter(|it| it.version() == old.version());
+            same.unwrap_or(old).packed()
+        };
+        let (old, new) = (entry.old.as_ref().map(pack_old), entry.new.as_ref().map(Snapshot::packed));
+        self.log[index] = Arc::new(Entry { object: entry.object.clone(), old, new, ..*entry });
     }
 
     fn forget_oldest(&mut self) {
@@ -352,6 +347,7 @@ impl Inner {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::api::backend::Rendered;
     use serde_json::json;
 
     fn hub() -> Hub {
@@ -367,7 +363,7 @@ mod tests {
     }
 
     fn rendered(stamp: u64) -> Arc<Rendered> {
-        let value = Arc::new(json!({"metadata": {"name": "x"}}));
+        let value = Arc::new(json!({"metadata": {"name": "x", "generation": stamp}}));
         Arc::new(Rendered { value, key: None, heads: vec![WriteId([stamp as u8; 32])], stamp, filled: None })
     }
 
@@ -381,14 +377,16 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_of_changes_leaves_the_log_with_time() {
+    fn older_changes_are_packed_and_read_the_same() {
         let hub = hub();
-        (101..1101).for_each(|stamp| hub.append(&[change("a", None, Some(stamp))]));
-        let resumes = |stamp| hub.subscribe(&pods(), None, Start::After(hub.version_of(stamp)), no_end()).is_ok();
-        (0..KEPT_FOR_TICKS).for_each(|_| hub.lock().tick());
-        assert!(resumes(101));
-        hub.lock().tick();
-        assert_eq!((resumes(101), resumes(1000), hub.lock().log.len()), (false, true, ALWAYS_KEPT));
+        (101..200).for_each(|stamp| hub.append(&[change("a", Some(stamp - 1), Some(stamp))]));
+        let backlog = hub.subscribe(&pods(), None, Start::After(hub.version_of(100)), no_end()).unwrap().backlog;
+        assert_eq!(backlog.iter().filter(|entry| matches!(entry.new, Some(Snapshot::Packed(_)))).count(), 99 - PARSED);
+        for (entry, stamp) in backlog.iter().zip(101..) {
+            let values = [&entry.old, &entry.new].map(|it| it.as_ref().unwrap().value());
+            assert_eq!(values, [stamp - 1, stamp].map(|it| rendered(it).value.clone()));
+            assert_eq!(hub.heads_at(&entry.object, stamp).unwrap(), rendered(stamp).heads);
+        }
     }
 
     #[test]

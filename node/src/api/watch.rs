@@ -18,7 +18,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::answer::{Answer, set_content_type, too_many};
 use super::backend::Rendered;
-use super::hub::{Entry, Refused, Start, Subscription};
+use super::hub::{Entry, Refused, Snapshot, Start, Subscription};
 use super::shell::{Call, Shell};
 use super::user_quotas::Full;
 use crate::metrics::Metrics;
@@ -246,8 +246,8 @@ impl Watch {
     }
 
     fn write_entry(&mut self, entry: &Entry, piece: &mut Vec<u8>) {
-        let selected = |object: &'_ Option<Arc<Rendered>>| {
-            object.as_ref().filter(|object| (self.request.selects)(&object.value)).cloned()
+        let selected = |object: &Option<Snapshot>| {
+            object.as_ref().map(Snapshot::value).filter(|value| (self.request.selects)(value))
         };
         let (event, object) = match (selected(&entry.old), selected(&entry.new)) {
             (None, Some(new)) => ("ADDED", new),
@@ -256,7 +256,7 @@ impl Watch {
             (Some(old), None) => ("DELETED", old),
             (None, None) => return,
         };
-        self.write_event(event, &object.value, entry.version, piece);
+        self.write_event(event, &object, entry.version, piece);
     }
 
     fn write_event(&mut self, event: &str, object: &Value, version: u64, piece: &mut Vec<u8>) {

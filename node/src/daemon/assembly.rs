@@ -124,7 +124,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
         error!(table = %record.table, key = %record.key, reason = %record.reason, "a record on disk is damaged; it is set aside and taken from the peers again");
     }
     let (handle, receiver) = CoreHandle::new();
-    let disk = start_disk(&config.data_dir, database, &handle)?;
+    let (disk, written) = start_disk(&config.data_dir, database)?;
     let key_manager = key_manager(config, &entry, seal, me, &handle, &net, &access)?;
     let (links, links_asked) = mpsc::channel(network::LINKS_WAITING);
     let (runtime, runtime_task) =
@@ -148,6 +148,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
         handle: handle.clone(),
         net: net.clone(),
         disk,
+        written,
         runtime: runtime.clone(),
         access,
         book: book.clone(),
@@ -298,14 +299,14 @@ fn node_config(
     })
 }
 
-fn start_disk(dir: &Path, database: crate::disk::Database, handle: &CoreHandle) -> Result<Disk, DaemonError> {
-    let written = handle.clone();
-    Ok(Disk::start(dir, database, move |done| {
-        written.input_blocking(match done {
-            Written::Until(batch) => Input::Persisted(batch),
-            Written::Failed(batch, reason) => Input::PersistFailed(batch, reason),
-        });
-    })?)
+/// The disk thread must never wait for the core, which may be waiting for it. So its results have a queue of their own, with at most one
+/// for each batch.
+fn start_disk(
+    dir: &Path,
+    database: crate::disk::Database,
+) -> Result<(Disk, mpsc::UnboundedReceiver<Written>), DaemonError> {
+    let (sender, results) = mpsc::unbounded_channel();
+    Ok((Disk::start(dir, database, move |result| drop(sender.send(result)))?, results))
 }
 
 /// Records the container runtime, so that the next start uses the same one.

@@ -19,7 +19,7 @@ use super::identity::AddressBook;
 use super::introduction;
 use super::network::{self, Wanted};
 use crate::core_handle::{CoreHandle, ToCore, Waiter};
-use crate::disk::Disk;
+use crate::disk::{Disk, Written};
 use crate::pki::epochs::KeyRotation;
 use crate::runtime::RuntimeHandle;
 
@@ -39,6 +39,7 @@ pub(crate) struct Shell {
     pub(crate) handle: CoreHandle,
     pub(crate) net: NetHandle,
     pub(crate) disk: Disk,
+    pub(crate) written: mpsc::UnboundedReceiver<Written>,
     pub(crate) runtime: RuntimeHandle,
     pub(crate) access: Access,
     pub(crate) book: Arc<Mutex<AddressBook>>,
@@ -49,7 +50,7 @@ pub(crate) struct Shell {
 }
 
 /// Runs the core until it is told to stop or all handles are gone.
-pub(crate) async fn run(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, shell: Shell) {
+pub(crate) async fn run(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, mut shell: Shell) {
     node.handle(shell.clock.now(), Input::Fences(shell.clock.import(shell.runtime.fences())));
     let mut held = Held::default();
     let mut writes = GroupCommit::default();
@@ -65,6 +66,10 @@ pub(crate) async fn run(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, sh
             node.poll_timeout().map(|at| shell.clock.deadline(at)).into_iter().chain(writes.deadline()).min();
         tokio::select! {
             biased;
+            Some(written) = shell.written.recv() => inputs.push(ToCore::Input(Box::new(match written {
+                Written::Until(batch) => Input::Persisted(batch),
+                Written::Failed(batch, reason) => Input::PersistFailed(batch, reason),
+            }))),
             count = receiver.recv_many(&mut inputs, INPUTS_AT_ONCE) => {
                 if count == 0 {
                     return;

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use redb::backends::FileBackend;
-use redb::{DatabaseError, ReadableDatabase, ReadableTable, TableDefinition, TableError};
+use redb::{DatabaseError, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableError};
 
 use super::wal::{self, Generation, Wal};
 use super::{DiskError, FILE_NAME, LOG_NAME, Rows, open_private};
@@ -18,6 +19,10 @@ const RECORDS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("re
 const LOG: TableDefinition<'static, (), LogStart> = TableDefinition::new("log");
 /// How much of the file is kept in memory, in bytes.
 const CACHE_BYTES: usize = 8 * 1024 * 1024;
+/// How many bytes of file a byte of rows needs, with half-full pages.
+const ROW_OVERHEAD: u64 = 2;
+/// A file of about this size is not worth shrinking.
+const SMALL_BYTES: u64 = 128 * 1024;
 
 /// The generation and the number of the first log entry that redb lacks.
 type LogStart = (Generation, u64);
@@ -30,10 +35,14 @@ pub struct Database {
     log_path: PathBuf,
     wal: Option<Wal>,
     next_entry: u64,
+    /// The size of all keys and values in redb.
+    row_bytes: i64,
+    /// The size of the file after it was last shrunk.
+    shrunk_to: u64,
     /// Logged updates that were not handed to redb yet.
     logged: Updates,
     /// Writes the previous segment to redb. If the current one fills first, commits wait.
-    absorbing: Option<JoinHandle<Result<(), redb::Error>>>,
+    absorbing: Option<JoinHandle<Result<i64, redb::Error>>>,
 }
 
 pub(super) fn row_key(table: &str, key: &[u8]) -> Vec<u8> {
@@ -56,7 +65,8 @@ impl Database {
     /// Replays the log over an open redb file.
     pub(super) fn over(dir: &Path, redb: redb::Database) -> Result<Self, DiskError> {
         let (path, log_path) = (dir.join(FILE_NAME), dir.join(LOG_NAME));
-        let start = log_start(&redb).map_err(|error| DiskError::Unusable { path, reason: error.to_string() })?;
+        let read = log_start(&redb).and_then(|start| Ok((start, row_bytes(&redb)?)));
+        let (start, row_bytes) = read.map_err(|error| DiskError::Unusable { path, reason: error.to_string() })?;
         let logged = start.map(|start| replay(&log_path, start)).transpose();
         let logged = logged.map_err(|error| DiskError::Log { path: log_path.clone(), reason: error.to_string() })?;
         Ok(Database {
@@ -64,6 +74,8 @@ impl Database {
             log_path,
             wal: None,
             next_entry: 0,
+            row_bytes,
+            shrunk_to: SMALL_BYTES,
             absorbing: None,
             logged: logged.unwrap_or_default(),
         })
@@ -96,12 +108,29 @@ impl Database {
             self.logged.extend(updates);
             return Ok(());
         }
-        join(&mut self.absorbing)?;
+        self.row_bytes += join(&mut self.absorbing)?;
         // Without room for the log, commits are only slower.
         self.wal = use_log.then(|| Wal::begin(&self.log_path).ok()).flatten();
         self.logged.extend(updates);
         let start = self.wal.as_ref().map(|wal| (wal.generation(), self.next_entry));
-        absorb(&self.redb, &std::mem::take(&mut self.logged), start)
+        self.row_bytes += absorb(&self.redb, &std::mem::take(&mut self.logged), start)?;
+        Ok(())
+    }
+
+    /// Returns free pages to the file system if they make up most of the file. Commits wait meanwhile, so call it when idle.
+    pub(super) fn shrink(&mut self) -> Result<(), redb::Error> {
+        self.row_bytes += join(&mut self.absorbing)?;
+        let path = self.log_path.with_file_name(FILE_NAME);
+        let file_bytes = || std::fs::metadata(&path).map(|file| file.blocks() * 512);
+        let needed = (self.row_bytes.unsigned_abs() * ROW_OVERHEAD).max(self.shrunk_to);
+        if file_bytes()? <= needed + needed / 2 {
+            return Ok(());
+        }
+        if let Some(Err(error)) = Arc::get_mut(&mut self.redb).map(redb::Database::compact) {
+            return Err(error.into());
+        }
+        self.shrunk_to = file_bytes()?.max(SMALL_BYTES);
+        Ok(())
     }
 
     /// Writes updates to the log; `false` if it cannot take them.
@@ -112,7 +141,7 @@ impl Database {
             return Ok(false);
         }
         if !wal.has_room_for(&payload) {
-            join(&mut self.absorbing)?;
+            self.row_bytes += join(&mut self.absorbing)?;
             wal.rotate();
             let (redb, full) = (self.redb.clone(), std::mem::take(&mut self.logged));
             let start = Some((wal.generation(), self.next_entry));
@@ -132,28 +161,38 @@ impl Drop for Database {
     }
 }
 
-fn join(thread: &mut Option<JoinHandle<Result<(), redb::Error>>>) -> Result<(), redb::Error> {
-    let Some(thread) = thread.take() else { return Ok(()) };
+fn join(thread: &mut Option<JoinHandle<Result<i64, redb::Error>>>) -> Result<i64, redb::Error> {
+    let Some(thread) = thread.take() else { return Ok(0) };
     thread.join().map_err(|_| io::Error::other("the database's thread panicked"))?
 }
 
-/// Commits updates to redb, together with where the log goes on after them.
-fn absorb(redb: &redb::Database, updates: &Updates, start: Option<LogStart>) -> Result<(), redb::Error> {
-    let transaction = redb.begin_write()?;
+/// Commits updates to redb, together with where the log goes on after them. Returns by how many bytes the rows grew.
+fn absorb(redb: &redb::Database, updates: &Updates, start: Option<LogStart>) -> Result<i64, redb::Error> {
+    let (transaction, mut growth) = (redb.begin_write()?, 0);
     {
         let (mut table, mut log) = (transaction.open_table(RECORDS)?, transaction.open_table(LOG)?);
         for (key, value) in updates {
-            match value {
-                Some(value) => drop(table.insert(&key[..], &value[..])?),
-                None => drop(table.remove(&key[..])?),
-            }
+            let old = match value {
+                Some(value) => table.insert(&key[..], &value[..])?,
+                None => table.remove(&key[..])?,
+            };
+            let bytes = |value: &[u8]| (key.len() + value.len()) as i64;
+            growth += value.as_deref().map_or(0, bytes) - old.map_or(0, |old| bytes(old.value()));
         }
         match start {
             Some(start) => drop(log.insert((), start)?),
             None => drop(log.remove(())?),
         }
     }
-    Ok(transaction.commit()?)
+    transaction.commit()?;
+    Ok(growth)
+}
+
+fn row_bytes(redb: &redb::Database) -> Result<i64, redb::Error> {
+    match redb.begin_read()?.open_table(RECORDS) {
+        Err(TableError::TableDoesNotExist(_)) => Ok(0),
+        table => Ok(table?.stats()?.stored_bytes().cast_signed()),
+    }
 }
 
 fn log_start(redb: &redb::Database) -> Result<Option<LogStart>, redb::Error> {
@@ -236,6 +275,19 @@ mod tests {
         assert_eq!(keys(copy.path()).unwrap(), [0, 1, 2, 3]);
         alter_log(copy.path(), |log| log[SEGMENT_BYTES / 2] ^= 1);
         assert!(matches!(keys(copy.path()), Err(DiskError::Log { .. })), "the first segment's last entry");
+    }
+
+    #[test]
+    fn the_file_shrinks_when_most_rows_are_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut database = Database::open(dir.path()).unwrap();
+        database.commit((0..=200).flat_map(|key| put(key, Some(vec![1; 20_000]))).collect(), false).unwrap();
+        database.commit((0..200).flat_map(|key| put(key, None)).collect(), true).unwrap();
+        database.shrink().unwrap();
+        assert!(std::fs::metadata(dir.path().join(FILE_NAME)).unwrap().blocks() * 512 < 400_000);
+        database.commit(put(1, Some(vec![])), true).unwrap();
+        drop(database);
+        assert_eq!(keys(dir.path()).unwrap(), [1, 200]);
     }
 
     #[test]

@@ -22,13 +22,11 @@ const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 /// How many steps the fresh cluster takes: enough for all the ReplicaSets that a Deployment keeps.
 const FRESH: usize = 20;
 /// Of how many of the first and of the last steps the median time is taken.
-const TIMED: usize = 200;
+const TIMED: usize = 1000;
 /// How long a request may take.
 const WITHIN: Duration = Duration::from_secs(30);
 /// How long a daemon is left alone before it is looked at.
 const REST: Duration = Duration::from_secs(3);
-/// How long it takes until the watch log has dropped a burst of changes.
-const WATCH_LOG_EXPIRED: Duration = Duration::from_secs(100);
 const MB: f64 = 1024.0 * 1024.0;
 
 /// A request: method, path and body.
@@ -53,15 +51,14 @@ pub fn run(percent: usize) -> Outcome<String> {
         let first: Figures = took_ms.iter().take(TIMED).copied().collect();
         let last: Figures = took_ms.iter().rev().take(TIMED).copied().collect();
         let pairs = aged.into_iter().zip(fresh).chain([(last.median(), first.median())]);
-        let cells = pairs.map(|(old, new)| format!("{} / {} = {}", short(old), short(new), short(old / new)));
+        let cells = pairs.map(|(old, new)| format!("{} / {} = {:.2}", short(old), short(new), old / new));
         rows.push([format!("{steps} {name}")].into_iter().chain(cells).collect());
     }
     let titles = [
         "aged / fresh",
         "ready, s",
         "leads, s",
-        "resident MB at once",
-        "at rest",
+        "resident MB",
         "after a start",
         "store MB",
         "of it state.redb",
@@ -71,7 +68,7 @@ pub fn run(percent: usize) -> Outcome<String> {
 }
 
 /// A new daemon takes so many steps, is killed and starts again: its figures in the table's order, and each step's milliseconds.
-fn after(steps: usize, step: Step) -> Outcome<([f64; 7], Vec<f64>)> {
+fn after(steps: usize, step: Step) -> Outcome<([f64; 6], Vec<f64>)> {
     let mut cluster = Cluster::form(Lab::build(0, 1)?, 1)?;
     cluster.agreed_leader(&[1], WITHIN)?;
     let api = cluster.api(1);
@@ -86,25 +83,23 @@ fn after(steps: usize, step: Step) -> Outcome<([f64; 7], Vec<f64>)> {
         }
         took_ms.push(began.elapsed().as_secs_f64() * 1e3);
     }
-    // A fresh cluster's watch log has nothing that expires.
-    let expired = if steps > FRESH { WATCH_LOG_EXPIRED } else { Duration::ZERO };
-    let (at_once, at_rest) = (resident_mb(&mut cluster, REST)?, resident_mb(&mut cluster, expired)?);
+    let running = resident_mb(&mut cluster)?;
     let start = cluster.daemon(1).start().clone();
+    // The database has holes, so its length says little.
+    let mb = |name| std::fs::metadata(start.directory().join(name)).map(|file| file.blocks() as f64 * 512.0 / MB);
+    let (database, log) = (mb("state.redb")?, mb("state.wal")?);
     cluster.daemon(1).kill9();
     let began = Instant::now();
     cluster.daemon(1).start_again(&start)?;
     eventually("the daemon is ready", WITHIN, || api.get_text("/readyz"))?;
     let ready = began.elapsed().as_secs_f64();
     cluster.daemon(1).wait_ready()?;
-    let (leads, started) = (began.elapsed().as_secs_f64(), resident_mb(&mut cluster, REST)?);
-    // The database has holes, so its length says little.
-    let mb = |name| std::fs::metadata(start.directory().join(name)).map(|file| file.blocks() as f64 * 512.0 / MB);
-    let (database, log) = (mb("state.redb")?, mb("state.wal")?);
-    Ok(([ready, leads, at_once, at_rest, started, database + log, database], took_ms))
+    let (leads, started) = (began.elapsed().as_secs_f64(), resident_mb(&mut cluster)?);
+    Ok(([ready, leads, running, started, database + log, database], took_ms))
 }
 
-fn resident_mb(cluster: &mut Cluster, after: Duration) -> Outcome<f64> {
-    std::thread::sleep(after);
+fn resident_mb(cluster: &mut Cluster) -> Outcome<f64> {
+    std::thread::sleep(REST);
     Ok(process::resident_bytes(cluster.daemon(1).pid())? as f64 / MB)
 }
 

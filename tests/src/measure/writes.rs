@@ -114,7 +114,7 @@ fn writes(skein: &Skein, etcd: &Etcd, plan: Plan) -> Outcome<String> {
             clients.to_string(),
             short(ours.rates.median()),
             short(other.rates.median()),
-            format!("{} ×", short(ours.rates.median() / other.rates.median())),
+            format!("{:.2} ×", ours.rates.median() / other.rates.median()),
             times(&ours),
             times(&other),
             short(ours.cpu_ms.median()),
