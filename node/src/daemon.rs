@@ -174,7 +174,7 @@ pub async fn run(config: DaemonConfig) -> Result<(), DaemonError> {
         drop(database);
         let when = skein_kube::time::rfc3339(api::shell::now_ms()).replace(':', "-");
         let folder = identity::archive_cluster_data(&config.data_dir, &when)?;
-        warn!(%cluster, folder = %folder.display(), "this data directory belonged to another cluster, whose data is kept in a folder of its own");
+        warn!(%cluster, folder = %folder.display(), "the previous cluster data was moved to a folder of its own");
         (database, rows) = disk::open(&config.data_dir)?;
     }
     let storage = NodeStorage { dir: &config.data_dir, seal: &seal, database: &mut database };

@@ -21,6 +21,14 @@ impl Store {
         self.fold_after = deletions.max(1);
     }
 
+    /// Whether the tombstone of a key's name is this node's.
+    #[must_use]
+    pub fn was_deleted_here(&self, key: &ObjectKey) -> bool {
+        let tombstone = self.incarnations.deletion(&key.name_key());
+        tombstone
+            .is_some_and(|(incarnation, envelope)| incarnation == key.incarnation() && envelope.author() == self.me())
+    }
+
     /// The floors in force.
     pub fn floors(&self) -> impl Iterator<Item = &Floor> {
         self.incarnations.floors.all()
@@ -31,9 +39,17 @@ impl Store {
     }
 
     /// Writes a floor if a family has enough tombstones, and returns it for peers. Children with a number outside `numbers` are
-    /// left alone; for a family numbered by incarnation the range must start at 0.
-    pub fn fold(&mut self, now: Now, family: &Family, numbers: RangeInclusive<u32>) -> Option<Arc<Envelope>> {
-        let ended = *numbers.start()..=self.next_floor(family, &numbers)?;
+    /// left alone; for a family numbered by incarnation the range must start at 0. While `is_partitioned`, children may be
+    /// running unseen, so it takes the square of the usual number of tombstones.
+    pub fn fold(
+        &mut self,
+        now: Now,
+        family: &Family,
+        numbers: RangeInclusive<u32>,
+        is_partitioned: bool,
+    ) -> Option<Arc<Envelope>> {
+        let after = if is_partitioned { self.fold_after.saturating_pow(2) } else { self.fold_after };
+        let ended = *numbers.start()..=self.next_floor(family, &numbers, after)?;
         let owner = family.0.owner()?;
         let stored = self.keys_within(family).filter(|key| key.segments().len() == owner.segments().len() + 1);
         // What an earlier floor spared may not have reached this node yet.
@@ -47,17 +63,17 @@ impl Store {
     }
 
     /// The highest number that a new floor would end; `None` if none is due.
-    fn next_floor(&self, family: &Family, numbers: &RangeInclusive<u32>) -> Option<u32> {
+    fn next_floor(&self, family: &Family, numbers: &RangeInclusive<u32>, after: usize) -> Option<u32> {
         let floors = || self.incarnations.floors.of(family);
         let last = floors().map(|floor| *floor.ended.end()).max();
         let tombstones = self.incarnations.tombstones_of(family).filter(|(number, _)| numbers.contains(number));
         if family.is_by_incarnation() {
             let since = floors().map(|floor| floor.stamp).max();
-            tombstones.filter(|(_, stamp)| Some(*stamp) > since).nth(self.fold_after - 1)?;
+            tombstones.filter(|(_, stamp)| Some(*stamp) > since).nth(after - 1)?;
             return Some(last.map_or(0, |last| last + 1));
         }
         let deleted: BTreeSet<u32> = tombstones.map(|(number, _)| number).collect();
-        let below_recent = deleted.iter().nth_back(self.fold_after).filter(|_| deleted.len() / 2 >= self.fold_after)?;
+        let below_recent = deleted.iter().nth_back(after).filter(|_| deleted.len() / 2 >= after)?;
         last.max(Some(*below_recent))
     }
 

@@ -9,8 +9,8 @@ use crate::keyring::EpochId;
 use skein_gossip::Offence;
 use skein_gossip::injected::{self, Bug};
 
-/// The most retracted sections that are kept of one node; beyond that it starts a new boot, which forgets them.
-const MAX_SECTIONS: usize = 4096;
+/// A node keeps this many times [`FOLD_AFTER`](super::FOLD_AFTER) retracted report sections.
+const RETRACTIONS_PER_DELETION: usize = 8;
 
 /// The result of receiving an envelope.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -242,7 +242,6 @@ impl Store {
         let old: Vec<Arc<str>> = sections
             .filter(|(_, report)| report.sequence.boot < boot)
             .map(|((_, section), _)| section.clone())
-            .take(MAX_SECTIONS)
             .collect();
         for section in old {
             self.reports.remove(&(node, section.clone()));
@@ -264,7 +263,22 @@ impl Store {
     /// Jumps past the boot number that peers remember and republishes all reports. An earlier run on an empty disk may have done the same,
     /// unknown to any reachable peer.
     fn advance_boot(&mut self, now: Now, beyond: Sequence) {
-        self.identity.boot = leap(beyond.boot, self.identity.nonce);
+        self.republish_reports(now, leap(beyond.boot, self.identity.nonce));
+    }
+
+    /// Once this node has retracted very many sections (one for each past pod), moves on to the next boot number, which makes every
+    /// node drop them. Returns the republished reports, or none. The new [`Store::boot`] must reach the disk before anything is sent.
+    pub fn fold_retractions(&mut self, now: Now) -> Vec<Arc<Envelope>> {
+        let me = self.me();
+        let own = self.reports.range((me, Arc::from(""))..).take_while(|((of, _), _)| *of == me);
+        if own.filter(|(_, report)| report.body.is_empty()).count() < self.fold_after * RETRACTIONS_PER_DELETION {
+            return Vec::new();
+        }
+        self.republish_reports(now, self.identity.boot + 1)
+    }
+
+    fn republish_reports(&mut self, now: Now, boot: u64) -> Vec<Arc<Envelope>> {
+        self.identity.boot = boot;
         self.next_number = 1;
         let me = self.me();
         let sections = self.reports.range((me, Arc::from(""))..).take_while(|((of, _), _)| *of == me);
@@ -272,10 +286,9 @@ impl Store {
             sections.map(|((_, section), report)| (section.clone(), report.body.clone())).collect();
         // The "node" section goes last, since it invalidates the earlier boot's reports.
         own.sort_by_key(|(section, _)| &**section == "node");
-        for (section, body) in own.into_iter().filter(|(_, body)| !body.is_empty()) {
-            // It was short enough before.
-            let _ = self.set_report(now, &section, &body);
-        }
+        own.retain(|(_, body)| !body.is_empty());
+        // Each was short enough before.
+        own.iter().filter_map(|(section, body)| self.set_report(now, section, body).ok()?).collect()
     }
 }
 
@@ -299,6 +312,21 @@ mod tests {
     }
 
     /// Changing the sequence number invalidates an envelope, even if the original is known.
+    #[test]
+    fn retracted_reports_do_not_pile_up_at_their_author_or_at_peers() {
+        let (mut a, mut b) = crate::store::fixture::pair(NOW);
+        a.set_fold_after(1);
+        let past = (0..100).flat_map(|n| ["running", ""].map(|body| (format!("pod/{n}"), body)));
+        for (section, body) in [("node".into(), "up"), ("pod/stays".into(), "ready")].into_iter().chain(past) {
+            let report = a.set_report(NOW, &section, body.as_bytes()).unwrap();
+            for envelope in report.into_iter().chain(a.fold_retractions(NOW)) {
+                b.receive(NOW, &envelope);
+                assert!(section == "node" || b.report(&a.me(), "pod/stays").is_some());
+            }
+        }
+        assert!(b.reported().len() < 2 + RETRACTIONS_PER_DELETION && b.reported().root() == a.reported().root());
+    }
+
     #[test]
     fn a_known_envelope_with_an_altered_sequence_is_refused() {
         for limits in [MergeCacheLimits::DAEMON, MergeCacheLimits::SIMULATOR] {

@@ -37,7 +37,7 @@ fn churn(store: &mut Store, family: &Family, numbers: impl Iterator<Item = u32>)
     let one = |number| {
         let key = create(store, number);
         store.delete(NOW, &key);
-        store.fold(NOW, family, 0..=1_000_000);
+        store.fold(NOW, family, 0..=1_000_000, false);
         key
     };
     numbers.map(one).collect()

@@ -38,6 +38,8 @@ pub(crate) struct Outbox {
     refusal: Option<Refusal>,
     /// Whether this start has marked the disk as format 2.
     is_marked: bool,
+    /// The batch that holds the boot number, if that has changed since the start.
+    renumbered_in: Option<u64>,
 }
 
 /// An ongoing disk failure.
@@ -58,7 +60,13 @@ impl Outbox {
 
     /// The batch with the boot number, until it is on disk. Messages that use the number must wait, or a crash could lead to its reuse.
     pub(crate) fn unnumbered(&self) -> Option<u64> {
-        (self.on_disk < FIRST_BATCH).then_some(FIRST_BATCH)
+        Some(self.renumbered_in.unwrap_or(FIRST_BATCH)).filter(|batch| self.on_disk < *batch)
+    }
+
+    /// Persists a new boot number with the next batch.
+    pub(crate) fn renumber(&mut self, boot: u64) {
+        self.add([meta::boot_row_of_format_2(boot)]);
+        self.renumbered_in = Some(self.batch + 1);
     }
 
     /// The current disk error, if any.

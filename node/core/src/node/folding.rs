@@ -1,4 +1,5 @@
-//! The leader folds the tombstones of past ReplicaSets, ControllerRevisions and scheduled Jobs into floors (docs/state.md).
+//! The leader folds the tombstones of past ReplicaSets, ControllerRevisions and scheduled Jobs into floors, and each node the reports of
+//! its past pods (docs/state.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -8,6 +9,7 @@ use skein_crdt_state::{Kind, ObjectKey, Store, StoreChange};
 use skein_gossip::Now;
 
 use super::Node;
+use super::spread::batches;
 use crate::controllers::WorkloadKind;
 use crate::model::cron_job::MINUTE_MS;
 use crate::model::{CRON_JOB_KIND, JOB_KIND};
@@ -26,19 +28,44 @@ impl Node {
         if !self.leadership().mine || self.departure.has_left() {
             return;
         }
+        // Only its own deletions count: a node that receives many tombstones may still lack the live children.
         let family = |change: &StoreChange| match change {
-            StoreChange::Object(key) => family_of(&self.store, now, key).filter(|_| self.store.is_over(key)),
+            StoreChange::Object(key) => family_of(&self.store, now, key).filter(|_| self.store.was_deleted_here(key)),
             _ => None,
         };
         let families: BTreeMap<_, _> = changes.iter().filter_map(family).collect();
         if families.is_empty() || !self.writes_format_2() {
             return;
         }
+        let mut members = self.store.members().active().iter();
+        let is_partitioned =
+            members.any(|node| *node != self.me && !self.peers.alive.contains(node) && self.is_waited_for(now, node));
         for (family, numbers) in families {
-            let floor = self.store.fold(now, &family, numbers);
+            let floor = self.store.fold(now, &family, numbers, is_partitioned);
             self.push(floor.as_slice());
         }
     }
+
+    /// Drops the retracted reports of this node's past pods, if there are enough.
+    pub(super) fn fold_retractions(&mut self, now: Now) {
+        if self.outbox.refusal().is_some() || self.departure.leave_request().is_some() || !self.writes_format_2() {
+            return;
+        }
+        let reports = self.store.fold_retractions(now);
+        if !reports.is_empty() {
+            self.outbox.renumber(self.store.boot());
+            batches(reports).iter().for_each(|batch| self.push(batch));
+        }
+    }
+}
+
+/// The key under which a scheduled Job is written. A leader whose clock ran ahead may have left a floor over minutes that are still
+/// to come; their Jobs take the second incarnation.
+pub(super) fn above_future_floor(store: &Store, now: Now, key: ObjectKey) -> ObjectKey {
+    let is_ended_job = key.kind().as_str() == JOB_KIND && key.incarnation() == 1 && store.is_over(&key);
+    let Some((family, minutes)) = is_ended_job.then(|| family_of(store, now, &key)).flatten() else { return key };
+    let is_ahead = store.floors().any(|floor| floor.family == family && floor.ended.end() >= minutes.end());
+    if is_ahead { key.name_key().with_incarnation(2) } else { key }
 }
 
 /// The family of a child that a controller numbers, and the numbers that the controller can have given out.
@@ -63,6 +90,22 @@ mod tests {
     use super::super::fixture::{Host, now};
     use super::*;
     use crate::model::{DEPLOYMENT_KIND, REPLICA_SET_KIND};
+
+    #[test]
+    fn a_floor_from_a_clock_that_ran_ahead_does_not_stop_a_cron_job() {
+        let (mut store, now) = (Host::founder(1, "member").node.store, now(0));
+        let (namespace, minute) = (ObjectKey::root(&Kind::new("Namespace"), "default", 1), now.wall_ms / MINUTE_MS);
+        let job = |minute: u64| namespace.child(&Kind::new(JOB_KIND), &format!("a-{minute}"), 1);
+        let cron_job = namespace.child(&Kind::new(CRON_JOB_KIND), "a", 1);
+        store.edit(now, &cron_job, &[Edit::set("spec.suspend", Scalar::Bool(true))], "").unwrap();
+        let ahead = Now { wall_ms: now.wall_ms + 1000 * MINUTE_MS, ..now };
+        (900..1000).for_each(|later| drop(store.delete(ahead, &job(minute + later))));
+        let (family, numbers) = family_of(&store, ahead, &job(minute)).unwrap();
+        assert!(store.fold(ahead, &family, numbers.clone(), true).is_none(), "not yet during a partition");
+        store.fold(ahead, &family, numbers, false).unwrap();
+        assert!(store.is_over(&above_future_floor(&store, ahead, job(minute))));
+        assert!(!store.is_over(&above_future_floor(&store, now, job(minute))));
+    }
 
     #[test]
     fn the_leader_folds_what_controllers_number_and_nothing_that_users_name() {

@@ -155,6 +155,7 @@ impl Node {
                 }
                 Step::Create { .. } => {}
                 Step::Edit { key, edits } => {
+                    let key = super::folding::above_future_floor(&self.store, now, key);
                     envelopes.extend(self.store.edit(now, &key, &edits, message).unwrap_or_default());
                     placed.push((key, edits));
                 }

@@ -63,7 +63,7 @@ impl Node {
     }
 
     /// Whether a member was seen lately. One that was not seen since this node started may have been, just before.
-    fn is_waited_for(&self, now: Now, node: &NodeId) -> bool {
+    pub(super) fn is_waited_for(&self, now: Now, node: &NodeId) -> bool {
         let seen = self.peers.seen_ms.get(node).copied().unwrap_or(self.status.started_at_ms);
         self.peers.alive.contains(node) || now.wall_ms.saturating_sub(seen) < WAITS_MS
     }

@@ -155,7 +155,7 @@ impl Node {
                 self.with_decisions(|decisions, cx| decisions.asked_to_compare(cx, from, at, &known));
             }
             Frame::DecisionsMatch { at, whole } => {
-                self.election.handle(now, ToElection::DecisionsMatch { peer: from, at, whole })
+                self.election.handle(now, ToElection::DecisionsMatch { peer: from, at, whole });
             }
             Frame::LeaseRequest(request) => self.leases_requested(now, from, &request),
             Frame::LeaseGrant(grant) => self.agent.handle(now, agent::Input::Granted(grant)),

@@ -122,6 +122,9 @@ impl Node {
                 } else {
                     self.timers.set(Wait::Reports, due);
                 }
+                if body.is_empty() {
+                    self.fold_retractions(now);
+                }
             }
             Ok(None) => {}
             Err(error) => self.effects.push_back(Effect::Notice(format!("this node's report \"{section}\": {error}"))),
