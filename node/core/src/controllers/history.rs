@@ -36,6 +36,8 @@ pub(super) fn reconcile(builder: &mut PlanBuilder<'_>, history: History<'_>, cur
             builder.objects.push(Step::Edit { key: set.key.clone(), edits });
         }
     }
+    // A template that changes before every plan never has a revision yet.
+    let current = current.or_else(|| history.sets.iter().max_by_key(|set| revisions.get(&set.key)));
     // An unfinished rollout may be rolled back, so prune only once it is complete.
     let (Some(current), Some(limit)) = (current, history.limit) else { return };
     let mut old: Vec<&PodSetView> = history.sets.iter().filter(|set| set.key != current.key).collect();

@@ -128,6 +128,18 @@ fn old_replica_sets_beyond_the_limit_are_let_go() {
 }
 
 #[test]
+fn replica_sets_are_pruned_although_the_template_changes_before_every_plan() {
+    let mut world = World::new(2);
+    let limit = json!({"spec": {"revisionHistoryLimit": 2}});
+    let key = world.create_in("Deployment.apps", "web", &deployment(0, "web:0", limit.clone()));
+    for n in 1..20 {
+        world.apply(&key, &deployment(0, &format!("web:{n}"), limit.clone()));
+        world.round();
+    }
+    assert_eq!(world.view().workloads[0].sets.len(), 4);
+}
+
+#[test]
 fn a_paused_deployment_is_scaled_and_not_rolled_out() {
     let mut world = World::new(2);
     let key = web(&mut world, 2);
