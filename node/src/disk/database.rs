@@ -21,6 +21,8 @@ const LOG: TableDefinition<'static, (), LogStart> = TableDefinition::new("log");
 const CACHE_BYTES: usize = 8 * 1024 * 1024;
 /// How many bytes of file a byte of rows needs, with half-full pages.
 const ROW_OVERHEAD: u64 = 2;
+/// So many logged removals are applied before the file is shrunk.
+const MANY_REMOVALS: usize = 64;
 /// A file of about this size is not worth shrinking.
 const SMALL_BYTES: u64 = 128 * 1024;
 
@@ -108,6 +110,10 @@ impl Database {
             self.logged.extend(updates);
             return Ok(());
         }
+        self.commit_to_redb(updates, use_log)
+    }
+
+    fn commit_to_redb(&mut self, updates: Updates, use_log: bool) -> Result<(), redb::Error> {
         self.row_bytes += join(&mut self.absorbing)?;
         // Without room for the log, commits are only slower.
         self.wal = use_log.then(|| Wal::begin(&self.log_path).ok()).flatten();
@@ -119,6 +125,9 @@ impl Database {
 
     /// Returns free pages to the file system if they make up most of the file. Commits wait meanwhile, so call it when idle.
     pub(super) fn shrink(&mut self) -> Result<(), redb::Error> {
+        if self.logged.values().filter(|value| value.is_none()).count() >= MANY_REMOVALS {
+            self.commit_to_redb(Updates::new(), self.wal.is_some())?;
+        }
         self.row_bytes += join(&mut self.absorbing)?;
         let path = self.log_path.with_file_name(FILE_NAME);
         let file_bytes = || std::fs::metadata(&path).map(|file| file.blocks() * 512);
@@ -281,7 +290,7 @@ mod tests {
     fn the_file_shrinks_when_most_rows_are_gone() {
         let dir = tempfile::tempdir().unwrap();
         let mut database = Database::open(dir.path()).unwrap();
-        database.commit((0..=200).flat_map(|key| put(key, Some(vec![1; 20_000]))).collect(), false).unwrap();
+        database.commit((0..=200).flat_map(|key| put(key, Some(vec![1; 20_000]))).collect(), true).unwrap();
         database.commit((0..200).flat_map(|key| put(key, None)).collect(), true).unwrap();
         database.shrink().unwrap();
         assert!(std::fs::metadata(dir.path().join(FILE_NAME)).unwrap().blocks() * 512 < 400_000);
