@@ -55,8 +55,6 @@ const STOP_LIMIT: Duration = Duration::from_secs(3);
 const BACKLOG: u32 = 1024;
 /// How often the server certificate is made again.
 const RENEW_EVERY: Duration = Duration::from_secs(30 * 24 * 3600);
-/// How often the RBAC cache drains its changes while unused.
-const SETTLE_EVERY: Duration = Duration::from_secs(5);
 /// How often events of clients that are too old are looked for.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 /// How long to wait after the system refused to accept a connection (too many open files).
@@ -228,7 +226,7 @@ fn bind_privately(beside: &Path, path: &Path) -> io::Result<UnixListener> {
 async fn feed(shell: Arc<Shell>) {
     let changes = shell.backend.changes();
     let mut renew = tokio::time::interval_at(tokio::time::Instant::now() + RENEW_EVERY, RENEW_EVERY);
-    let mut settle = tokio::time::interval(SETTLE_EVERY);
+    let mut changed = shell.backend.changes();
     let mut sweep = tokio::time::interval(SWEEP_EVERY);
     let log = shell.hub.run(changes);
     tokio::pin!(log);
@@ -236,7 +234,7 @@ async fn feed(shell: Arc<Shell>) {
         tokio::select! {
             () = shell.stop.cancelled() => return,
             () = &mut log => return,
-            _ = settle.tick() => shell.known.settle(),
+            _ = changed.recv() => shell.known.settle(),
             _ = sweep.tick() => events::sweep(&shell, now_ms()).await,
             _ = renew.tick() => if let Err(error) = shell.identity.renew() {
                 tracing::warn!(%error, "the server certificate could not be renewed");

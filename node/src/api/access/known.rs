@@ -55,13 +55,18 @@ pub struct Cache {
 struct State {
     changes: broadcast::Receiver<Arc<Vec<ProjectedChange>>>,
     current: Option<Arc<RbacSnapshot>>,
+    /// How often a relevant change was drained, by any caller.
+    invalidations: u64,
 }
 
 impl Cache {
     /// An empty cache. `changes` must carry all of the backend's changes from now on.
     #[must_use]
     pub fn new(changes: broadcast::Receiver<Arc<Vec<ProjectedChange>>>) -> Self {
-        Cache { state: Mutex::new(State { changes, current: None }), compiling: tokio::sync::Mutex::default() }
+        Cache {
+            state: Mutex::new(State { changes, current: None, invalidations: 0 }),
+            compiling: tokio::sync::Mutex::default(),
+        }
     }
 
     /// The current snapshot.
@@ -76,10 +81,11 @@ impl Cache {
         if let Some(known) = self.current() {
             return Ok(known);
         }
+        let before = self.lock().take_in();
         let known = Arc::new(compile(backend).await?);
         let mut state = self.lock();
         // The snapshot may miss concurrent changes, so it serves this earlier request but is not cached.
-        if state.take_in() {
+        if state.take_in() == before {
             state.current = Some(known.clone());
         }
         Ok(known)
@@ -102,8 +108,8 @@ impl Cache {
 }
 
 impl State {
-    /// Drains pending changes. Returns true if none was relevant; otherwise drops the snapshot.
-    fn take_in(&mut self) -> bool {
+    /// Drains pending changes. Drops the snapshot if one is relevant, and returns the count of invalidations.
+    fn take_in(&mut self) -> u64 {
         let mut same = true;
         loop {
             match self.changes.try_recv() {
@@ -114,8 +120,9 @@ impl State {
         }
         if !same {
             self.current = None;
+            self.invalidations += 1;
         }
-        same
+        self.invalidations
     }
 }
 
