@@ -291,7 +291,7 @@ mod tests {
         let key = ObjectKey::root(&crate::Kind::new("Namespace"), "shop", 1);
         let keys = skein_gossip::Keypair::from_secret([1; 32]);
         let body = crate::Body::Departure { stamp: crate::Hlc(1) };
-        let envelope = Arc::new(Envelope::seal(&keys, &crate::ClusterId([1; 16]), crate::Sequence::default(), &body));
+        let envelope = Arc::new(Envelope::sign(&keys, &crate::ClusterId([1; 16]), crate::Sequence::default(), &body));
         for n in 0..40u8 {
             let text: Arc<str> = "t".repeat(1_000_000).into();
             let blob = Blob { text, salt: [0; 16], epoch: EpochId([1; 16]), envelope: envelope.clone() };

@@ -180,7 +180,7 @@ pub enum EnvelopeError {
 impl Envelope {
     /// Signs a body.
     #[must_use]
-    pub fn seal(keys: &Keypair, cluster: &ClusterId, sequence: Sequence, body: &Body) -> Self {
+    pub fn sign(keys: &Keypair, cluster: &ClusterId, sequence: Sequence, body: &Body) -> Self {
         let envelope = Envelope::unsigned(keys.node_id(), sequence, body);
         Envelope::sign_together(keys, cluster, &[&envelope]);
         envelope
@@ -360,7 +360,7 @@ mod tests {
     fn sealed() -> (ClusterId, Envelope, Body) {
         let (keys, cluster) = (Keypair::from_secret([1; 32]), ClusterId([7; 16]));
         let body = Body::Report { section: "node".into(), stamp: Hlc(5), body: [1, 2, 3].into() };
-        (cluster, Envelope::seal(&keys, &cluster, Sequence { boot: 1, number: 2 }, &body), body)
+        (cluster, Envelope::sign(&keys, &cluster, Sequence { boot: 1, number: 2 }, &body), body)
     }
 
     #[test]
@@ -383,18 +383,18 @@ mod tests {
         let (cluster, _, _) = sealed();
         let keys = Keypair::from_secret([1; 32]);
         let key = ObjectKey::root(&crate::Kind::new("Secret"), "s", 1);
-        let seal = |body: &Body| Envelope::seal(&keys, &cluster, Sequence { boot: 1, number: 3 }, body);
+        let sign = |body: &Body| Envelope::sign(&keys, &cluster, Sequence { boot: 1, number: 3 }, body);
         let keyring = crate::Keyring::new(EpochId([1; 16]), crate::DataKey::new([1; 32]));
         let (place, longest) = (ValueContext { cluster: &cluster, key: &key }, "x".repeat(crate::blob::MAX_BLOB_BYTES));
         let sealed = Sealed::seal(&keyring, keyring.founding(), place, &keys.node_id(), &[2; 16], &longest).unwrap();
         let blob = Body::Blob { key, sealed };
-        assert_eq!(seal(&blob).open(&cluster), Ok(blob));
+        assert_eq!(sign(&blob).open(&cluster), Ok(blob));
         let sequence = Sequence { boot: u64::MAX, number: u64::from(u32::MAX) };
         let seen = vec![Seen { tag: [7; 20], sequence }; crate::members::MAX_SEEN];
         let removal = Body::Removal { node: keys.node_id(), stamp: Hlc(u64::MAX), seen };
-        assert_eq!(seal(&removal).open(&cluster), Ok(removal));
+        assert_eq!(sign(&removal).open(&cluster), Ok(removal));
         let report = Body::Report { section: "node".into(), stamp: Hlc(5), body: vec![0; MAX_BODY_BYTES].into() };
-        assert!(matches!(seal(&report).open(&cluster), Err(EnvelopeError::TooLong(_))));
+        assert!(matches!(sign(&report).open(&cluster), Err(EnvelopeError::TooLong(_))));
     }
 
     proptest! {

@@ -174,7 +174,7 @@ mod tests {
     fn tombstone() -> Arc<Envelope> {
         let body = envelope::Body::Departure { stamp: crate::Hlc(1) };
         let sequence = envelope::Sequence { boot: 1, number: 1 };
-        Arc::new(Envelope::seal(&Keypair::from_secret([1; 32]), &ClusterId([1; 16]), sequence, &body))
+        Arc::new(Envelope::sign(&Keypair::from_secret([1; 32]), &ClusterId([1; 16]), sequence, &body))
     }
 
     #[test]

@@ -112,7 +112,7 @@ mod tests {
         let (keys, epoch) = (Keypair::from_secret([1; 32]), EpochId([stamp as u8; 16]));
         let body = Body::Rotation { epoch, stamp: Hlc(stamp), lapse_ms: 0 };
         let sequence = Sequence { boot: 1, number: stamp };
-        let envelope = Envelope::seal(&keys, &ClusterId([7; 16]), sequence, &body);
+        let envelope = Envelope::sign(&keys, &ClusterId([7; 16]), sequence, &body);
         (Rotation { epoch, stamp: Hlc(stamp), by: keys.node_id(), lapse_ms: 0 }, Arc::new(envelope))
     }
 

@@ -459,17 +459,17 @@ impl Store {
     }
 
     fn publish(&mut self, now: Now, body: Body) -> Arc<Envelope> {
-        let opened = Opened::new(self.seal(&body), body);
+        let opened = Opened::new(self.sign(&body), body);
         self.merge_cache.keep_verified(opened.envelope().digest(), &opened);
         self.take_in(now, &opened);
         self.settle_members();
         opened.envelope().clone()
     }
 
-    /// Signs a body. Does not encrypt it.
-    fn seal(&mut self, body: &Body) -> Arc<Envelope> {
+    /// Signs a body.
+    fn sign(&mut self, body: &Body) -> Arc<Envelope> {
         let sequence = self.next_sequence();
-        Arc::new(Envelope::seal(&self.identity.keys, &self.identity.cluster, sequence, body))
+        Arc::new(Envelope::sign(&self.identity.keys, &self.identity.cluster, sequence, body))
     }
 
     fn next_sequence(&mut self) -> Sequence {

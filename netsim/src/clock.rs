@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_has_come_when_it_is_said_to_and_not_before() {
+    fn a_deadline_expires_on_time_and_not_before() {
         for drift_ppm in [-10_000, -37, 0, 1, 10_000] {
             let clock = Clock { wall_offset_ms: 0, drift_ppm, origin_us: 77, suspended_us: 0 };
             for at in [0, 1, 99, 100, 101, 1_000_003, 86_400_000_000] {

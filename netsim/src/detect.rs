@@ -61,7 +61,7 @@ pub struct Figures {
     /// How many of these were about nodes that are not slow.
     pub alarms_of_well: u64,
     /// How often any node declared a live one down: an alarm that spreads counts once per node.
-    pub words: u64,
+    pub down_verdicts: u64,
     /// How often any node suspected a live one.
     pub suspicions: u64,
     /// How many frames all nodes sent meanwhile.
@@ -126,15 +126,15 @@ fn formed(plan: &Plan) -> Result<Mesh, String> {
 /// A node dies; when which survivor called it down.
 fn death_of(mesh: &mut Mesh, victim: usize) -> Result<Death, String> {
     let (began_us, survivors) = (mesh.now_us, mesh.count() - 1);
-    mesh.words.clear();
+    mesh.observations.clear();
     let mut seen: BTreeSet<usize> = others(mesh, victim).filter(|by| !mesh.sees(*by, victim)).collect();
     let mut after_us = vec![0; seen.len()];
     mesh.die(victim);
     while seen.len() < survivors {
         mesh.run_for(ASK_US);
-        for word in mesh.words.drain(..) {
-            if word.of == victim && word.verdict == Verdict::Down && seen.insert(word.by) {
-                after_us.push(word.at_us - began_us);
+        for observation in mesh.observations.drain(..) {
+            if observation.of == victim && observation.verdict == Verdict::Down && seen.insert(observation.by) {
+                after_us.push(observation.at_us - began_us);
             }
         }
         if mesh.now_us - began_us > PATIENCE_US {
@@ -150,20 +150,20 @@ fn watch(mesh: &mut Mesh, us: u64, figures: &mut Figures) {
     let (began_us, frames, bytes) = (mesh.now_us, mesh.frames, mesh.bytes);
     // Who is called down by whom.
     let mut downs: BTreeSet<(usize, usize)> = BTreeSet::new();
-    mesh.words.clear();
+    mesh.observations.clear();
     while mesh.now_us - began_us < us {
         mesh.run_for(ASK_US.min(began_us + us - mesh.now_us));
-        for word in std::mem::take(&mut mesh.words) {
-            match word.verdict {
-                Verdict::Alive => drop(downs.remove(&(word.of, word.by))),
+        for observation in std::mem::take(&mut mesh.observations) {
+            match observation.verdict {
+                Verdict::Alive => drop(downs.remove(&(observation.of, observation.by))),
                 Verdict::Suspect => figures.suspicions += 1,
                 Verdict::Down => {
-                    if downs.range((word.of, 0)..(word.of + 1, 0)).next().is_none() {
+                    if downs.range((observation.of, 0)..(observation.of + 1, 0)).next().is_none() {
                         figures.alarms += 1;
-                        figures.alarms_of_well += u64::from(!mesh.is_slow(word.of));
+                        figures.alarms_of_well += u64::from(!mesh.is_slow(observation.of));
                     }
-                    figures.words += 1;
-                    downs.insert((word.of, word.by));
+                    figures.down_verdicts += 1;
+                    downs.insert((observation.of, observation.by));
                 }
             }
         }
@@ -180,7 +180,7 @@ fn wait(mesh: &mut Mesh, is_so: impl Fn(&Mesh) -> bool) -> bool {
             return false;
         }
         mesh.run_for(ASK_US);
-        mesh.words.clear();
+        mesh.observations.clear();
     }
     true
 }

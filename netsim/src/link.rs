@@ -27,7 +27,7 @@ pub struct Links {
 /// A connection that stands.
 #[derive(Debug, Default)]
 struct Connection {
-    life: u64,
+    generation: u64,
     /// Whether it is being looked at since nothing seemed to pass.
     doubted: bool,
     /// From the lower number to the higher, and back.
@@ -81,7 +81,7 @@ impl Links {
     /// The incarnation of the connection between two hosts, if any.
     #[must_use]
     pub fn connection(&self, a: usize, b: usize) -> Option<u64> {
-        Some(self.connections.get(&pair(a, b))?.life)
+        Some(self.connections.get(&pair(a, b))?.generation)
     }
 
     /// Connects two hosts; `None` if they were.
@@ -90,7 +90,7 @@ impl Links {
             return None;
         }
         self.next_incarnation += 1;
-        self.connections.insert(pair(a, b), Connection { life: self.next_incarnation, ..Connection::default() });
+        self.connections.insert(pair(a, b), Connection { generation: self.next_incarnation, ..Connection::default() });
         self.neighbours.entry(a).or_default().insert(b);
         self.neighbours.entry(b).or_default().insert(a);
         Some(self.next_incarnation)

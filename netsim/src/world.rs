@@ -40,21 +40,21 @@ mod watchdog;
 /// The interval between invariant checks, in microseconds.
 const CHECK_INTERVAL_US: u64 = 250_000;
 
-/// A queued event. Hosts are given by number. `start`, `power` and `life` are generation numbers of the daemon, the host's power
+/// A queued event. Hosts are given by number. `start`, `power` and `generation` are generation numbers of the daemon, the host's power
 /// cycle and the connection. Events for an earlier generation are dropped.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "the enum's documentation explains the fields")]
 pub enum Event {
     /// A frame arrives, if its connection is still open.
-    Deliver { to: usize, from: usize, life: u64, lane: Lane, bytes: Arc<[u8]> },
+    Deliver { to: usize, from: usize, generation: u64, lane: Lane, bytes: Arc<[u8]> },
     /// A dial succeeds, if it can.
     Connect { from: usize, to: usize },
     /// Stalled frames are retransmitted in one direction.
-    Resend { from: usize, to: usize, life: u64 },
+    Resend { from: usize, to: usize, generation: u64 },
     /// A silent connection is checked for a timeout.
-    CheckConnection { a: usize, b: usize, life: u64 },
+    CheckConnection { a: usize, b: usize, generation: u64 },
     /// A connection ends for no reason.
-    Reset { a: usize, b: usize, life: u64 },
+    Reset { a: usize, b: usize, generation: u64 },
     /// A daemon receives an input.
     Hear { host: usize, start: u64, input: Box<Input> },
     /// A daemon's deadline.
@@ -331,12 +331,12 @@ impl World {
             return self.hosts[host].backlog.push_back(event);
         }
         match event {
-            Event::Deliver { to, from, life, lane, bytes } => self.deliver(from, to, life, lane, bytes),
+            Event::Deliver { to, from, generation, lane, bytes } => self.deliver(from, to, generation, lane, bytes),
             Event::Connect { from, to } => self.connect(from, to),
-            Event::Resend { from, to, life } => self.resend(from, to, life),
-            Event::CheckConnection { a, b, life } => self.look_at(a, b, life),
-            Event::Reset { a, b, life } => {
-                if self.links.connection(a, b) == Some(life) {
+            Event::Resend { from, to, generation } => self.resend(from, to, generation),
+            Event::CheckConnection { a, b, generation } => self.look_at(a, b, generation),
+            Event::Reset { a, b, generation } => {
+                if self.links.connection(a, b) == Some(generation) {
                     self.trace.line(self.now_us, format_args!("the connection of h{a} and h{b} is reset"));
                     self.end_connection(a, b);
                 }

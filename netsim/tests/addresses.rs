@@ -79,7 +79,7 @@ fn networks(world: &World) -> BTreeSet<(usize, String, u32)> {
 }
 
 #[test]
-fn what_two_sides_gave_apart_is_given_once_in_the_end_and_only_who_was_told_another_address_starts_again() {
+fn addresses_assigned_concurrently_end_up_unique_and_only_a_changed_address_causes_a_restart() {
     let mut script = Script { world: world() };
     script.cut(&LATE, &[0, 1, 2, 3, 4, 5]);
     script.pass(8_000);

@@ -19,7 +19,7 @@ fn a_silent_death_among_five_is_seen_by_all_within_four_seconds_and_nobody_is_su
     let figures = run(&Plan { deaths: 30, watch_us: 30 * MINUTE_US, ..plan(5) }).unwrap();
     assert!(slowest_ms(&figures) <= 4_000, "{:?}", figures.deaths);
     assert!(figures.deaths.iter().all(|death| death.first_us <= death.median_us && death.median_us <= death.last_us));
-    assert_eq!((figures.alarms, figures.words, figures.suspicions), (0, 0, 0));
+    assert_eq!((figures.alarms, figures.down_verdicts, figures.suspicions), (0, 0, 0));
     assert!(figures.frames > 0 && figures.bytes > figures.frames);
 }
 
@@ -30,7 +30,7 @@ fn a_large_cluster_sees_a_death_within_eight_seconds_though_frames_are_lost_and_
         let figures = run(&Plan { deaths: 10, watch_us: 5 * MINUTE_US, ..trouble }).unwrap();
         assert!(slowest_ms(&figures) <= 8_000, "{:?}", figures.deaths);
         assert!(figures.suspicions > 0, "with losses there are suspicions");
-        assert_eq!((figures.alarms, figures.words), (0, 0));
+        assert_eq!((figures.alarms, figures.down_verdicts), (0, 0));
     }
 }
 

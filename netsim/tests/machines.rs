@@ -149,7 +149,7 @@ fn renewed(world: &World) -> Vec<(Option<i64>, usize)> {
 }
 
 #[test]
-fn a_cluster_says_what_is_new_once_all_its_machines_are_upgraded_and_locks_work_all_the_time() {
+fn a_cluster_uses_new_messages_once_all_its_machines_are_upgraded_and_locks_work_all_the_time() {
     let mut world = formed(Knobs { upgrades: true, ..Knobs::calm(7, 4) });
     let agreed = |world: &World| world.hosts.iter().map(|host| host.node.as_ref().unwrap().release()).max().unwrap();
     for host in 0..4 {

@@ -44,12 +44,12 @@ fn delete(world: &mut World, peer: usize, name: &NameKey) {
     write(world, peer, WriteOp::Delete { key, if_heads: None });
 }
 
-fn lives(world: &World, name: &NameKey) -> Vec<Option<ObjectKey>> {
+fn incarnations(world: &World, name: &NameKey) -> Vec<Option<ObjectKey>> {
     (0..world.hosts.len()).map(|peer| current(world, peer, name)).collect()
 }
 
 #[test]
-fn what_was_created_apart_from_its_deleter_goes_on_as_the_next_life() {
+fn an_object_created_concurrently_with_a_delete_becomes_the_next_incarnation() {
     let mut world = formed(4);
     let name = in_default(&world, "ConfigMap", "settings");
     cut_off_the_first(&mut world);
@@ -61,7 +61,7 @@ fn what_was_created_apart_from_its_deleter_goes_on_as_the_next_life() {
     pass(&mut world, 1);
     world.heal();
     pass(&mut world, 25);
-    assert_eq!(lives(&world, &name), vec![Some(name.with_incarnation(2)); 4]);
+    assert_eq!(incarnations(&world, &name), vec![Some(name.with_incarnation(2)); 4]);
     for host in &world.hosts {
         let object = host.node.as_ref().unwrap().store().object(&name.with_incarnation(2)).unwrap();
         let paths: Vec<&str> = object.leaves().keys().map(|path| &**path).collect();
@@ -109,34 +109,34 @@ fn what_is_made_again_does_not_replace_what_was_written_after_it() {
 
 /// What such a binding gives nobody was ever allowed to give; one that is made again would give it, in the name of who makes it.
 #[test]
-fn a_binding_whose_role_was_set_apart_is_not_made_again() {
+fn a_binding_whose_role_was_set_concurrently_is_not_recreated() {
     let mut world = formed(4);
     let name = in_default(&world, "RoleBinding.rbac.authorization.k8s.io", "team");
     let create = |world: &mut World, peer: usize, role: &str| {
         let edits = vec![Edit::set("roleRef.name", Scalar::str(role))];
         write(world, peer, WriteOp::Create { name: name.clone(), edits });
     };
-    let apart = |world: &mut World, host: usize| {
+    let isolate = |world: &mut World, host: usize| {
         (0..4).filter(|other| *other != host).for_each(|other| {
             world.cut(host, other);
             world.cut(other, host);
         });
     };
-    apart(&mut world, 1);
+    isolate(&mut world, 1);
     pass(&mut world, 5);
     create(&mut world, 0, "view");
     create(&mut world, 1, "admin");
     pass(&mut world, 2);
     // The deleter has seen one of the two creations, and their authors have synced.
     world.heal();
-    apart(&mut world, 3);
+    isolate(&mut world, 3);
     pass(&mut world, 10);
     let contested = world.hosts[2].node.as_ref().unwrap().store().object(&current(&world, 2, &name).unwrap()).unwrap();
     assert!(skein_core::conflicts::is_contested(contested, "roleRef"));
     delete(&mut world, 3, &name);
     world.heal();
     pass(&mut world, 20);
-    assert_eq!(lives(&world, &name), vec![None; 4]);
+    assert_eq!(incarnations(&world, &name), vec![None; 4]);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn what_its_deleter_had_seen_stays_deleted() {
     pass(&mut world, 1);
     world.heal();
     pass(&mut world, 25);
-    assert_eq!(lives(&world, &name), vec![None; 4]);
+    assert_eq!(incarnations(&world, &name), vec![None; 4]);
 }
 
 /// A machine that loses its power and returns finds its containers ended, and on its disk that they should run. By then they

@@ -56,10 +56,10 @@ fn the_exit_code_tells_how_a_run_ended() {
         (&LATE, 4, "seed 1: not settled: "),
         (&["--set", "panic_at_ms=6000"], 5, "seed 1: crashed: panic: the knob panic_at_ms asks for it"),
     ];
-    for (sets, code, says) in ends {
+    for (sets, code, expected) in ends {
         let output = run("1", sets);
         assert_eq!(output.status.code(), Some(code), "{sets:?}: {}{}", stdout(&output), stderr(&output));
-        assert!(stdout(&output).contains(says), "{sets:?}: {}", stdout(&output));
+        assert!(stdout(&output).contains(expected), "{sets:?}: {}", stdout(&output));
         assert_eq!(last(&output).len(), 64, "{sets:?}: the last line is no hash: {}", last(&output));
         assert_eq!(stderr(&output), "", "{sets:?}");
     }
@@ -84,7 +84,7 @@ fn a_failure_names_what_happened_last_the_knobs_and_the_command_that_replays_it(
 }
 
 #[test]
-fn a_panic_says_where_it_was() {
+fn a_panic_reports_its_location() {
     let text = stdout(&run("1", &["--set", "panic_at_ms=6000"]));
     let line = text.lines().find(|line| line.starts_with("seed 1: crashed")).unwrap();
     assert!(line.contains("src/run.rs:"), "{line}");
@@ -101,10 +101,10 @@ fn wrong_arguments_are_refused_and_say_what_is_right() {
         (&["sweep", "--seeds", "5"], "A..B"),
         (&["sweep", "--seeds", "9..3"], "A..B"),
     ];
-    for (args, says) in wrong {
+    for (args, expected) in wrong {
         let output = netsim(args);
         assert_eq!(output.status.code(), Some(2), "{args:?}");
-        assert!(stderr(&output).contains(says), "{args:?}: {}", stderr(&output));
+        assert!(stderr(&output).contains(expected), "{args:?}: {}", stderr(&output));
         assert_eq!(stdout(&output), "", "{args:?}");
     }
 }

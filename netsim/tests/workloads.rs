@@ -100,8 +100,8 @@ fn pods_that_must_be_spread_are_replaced_when_a_whole_zone_dies() {
 #[test]
 fn a_pod_that_must_have_a_zone_to_itself_is_replaced_in_that_zone() {
     let term = json!({"labelSelector": {"matchLabels": {"app": "a"}}, "topologyKey": "zone"});
-    let apart = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
-    let (mut script, web) = in_zones(&["a", "a", "a", "b", "b"], 2, "affinity", apart);
+    let anti_affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    let (mut script, web) = in_zones(&["a", "a", "a", "b", "b"], 2, "affinity", anti_affinity);
     let before = script.runs(&web, 2);
     assert!(before[0] < 3 && before[1] >= 3, "{before:?}");
     script.world.power_off(before[1]);

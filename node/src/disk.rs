@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_database_that_an_error_has_closed_is_opened_again_for_whoever_asks_again() {
+    fn a_database_closed_by_an_error_is_reopened_on_the_next_request() {
         let dir = tempfile::tempdir().unwrap();
         drop(open(dir.path()).unwrap());
         let (file, is_full) = (open_private(&dir.path().join(FILE_NAME)).unwrap(), Arc::new(AtomicBool::new(false)));
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_was_used_stays_that_of_its_cluster_whoever_founds_on_it() {
+    fn a_used_disk_stays_bound_to_its_cluster_when_another_is_founded_on_it() {
         let dir = tempfile::tempdir().unwrap();
         let (mine, other) = (founding_row(ClusterId([1; 16])), founding_row(ClusterId([2; 16])));
         let (mut database, mut found) = open(dir.path()).unwrap();

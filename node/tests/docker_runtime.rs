@@ -76,7 +76,7 @@ async fn set_up(engine: &Dockerd) -> Runtime {
 }
 
 #[tokio::test]
-async fn a_container_lives_as_its_pod_says() {
+async fn a_container_runs_as_its_pod_specifies() {
     let engine = Dockerd::start();
     let mut runtime = set_up(&engine).await;
     assert_eq!(runtime.handle.kind(), "docker");
@@ -101,9 +101,9 @@ async fn a_container_lives_as_its_pod_says() {
     assert_eq!(name, "/skein_main_pod-a1_a1_0 no map[max-file:3 max-size:10m]");
 
     let log = read(&runtime, &id("a1"), LogOptions { follow: true, ..LogOptions::default() }).await;
-    let mut words: Vec<_> = log.split_inclusive('\n').collect();
-    words.sort_unstable();
-    assert_eq!(words, ["bad\n", "end", "hello world from pod-a1\n"]);
+    let mut log_lines: Vec<_> = log.split_inclusive('\n').collect();
+    log_lines.sort_unstable();
+    assert_eq!(log_lines, ["bad\n", "end", "hello world from pod-a1\n"]);
     let (ended, exit) = runtime.exit().await;
     assert_eq!((ended, exit.code, exit.oom_killed), (id("a1"), Some(7), false));
     assert!(exit.finished_at_ms >= info.started_at_ms);
@@ -132,7 +132,7 @@ async fn a_container_lives_as_its_pod_says() {
 }
 
 #[tokio::test]
-async fn ports_and_probes_reach_the_pod_and_failures_are_told_in_words() {
+async fn ports_and_probes_reach_the_pod_and_failures_are_explained() {
     let engine = Dockerd::start();
     engine.enter_network();
     let mut runtime = set_up(&engine).await;
@@ -497,7 +497,7 @@ async fn a_pods_containers_share_its_volumes_and_see_changes_and_nothing_is_left
 }
 
 #[tokio::test]
-async fn what_a_container_may_do_is_what_its_pod_says() {
+async fn a_container_has_the_privileges_that_its_pod_specifies() {
     let engine = Dockerd::start();
     let mut runtime = set_up(&engine).await;
     let with = |uid: &str, security, line: &str| ContainerSpec { security, ..script(uid, line) };

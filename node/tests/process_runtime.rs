@@ -85,7 +85,7 @@ async fn a_process_runs_with_its_environment_and_its_end_is_told_once() {
 }
 
 #[tokio::test]
-async fn what_cannot_run_says_why_and_leaves_nothing() {
+async fn a_container_that_cannot_run_reports_why_and_leaves_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let mut runtime = open(dir.path()).await;
     let no_command = ContainerSpec { command: Vec::new(), args: Vec::new(), ..shell("b1", "") };
@@ -333,15 +333,16 @@ async fn what_cannot_be_connected_is_refused_with_the_reason() {
     let dir = tempfile::tempdir().unwrap();
     let mut runtime = open(dir.path()).await;
     runtime.run(shell("y1", "while :; do echo tick; sleep 0.1; done")).await;
-    let words = |result: Result<Attached, SessionError>| result.err().unwrap().to_string();
+    let error_of = |result: Result<Attached, SessionError>| result.err().unwrap().to_string();
     let handle = runtime.handle.clone();
-    let exec = async |uid: &str, program: &str, wires| words(handle.exec(&id(uid), vec![program.into()], wires).await);
+    let exec =
+        async |uid: &str, program: &str, wires| error_of(handle.exec(&id(uid), vec![program.into()], wires).await);
     let output = StdStreams { stdout: true, ..StdStreams::default() };
     assert_eq!(exec("y2", "true", output).await, "container not found (\"main\")");
     assert!(exec("y1", "true", StdStreams { tty: true, ..output }).await.contains("no terminals"));
     assert!(exec("y1", "no-such-program", output).await.contains("executable file not found"));
     let input = handle.attach(&id("y1"), StdStreams { stdin: true, ..output }).await;
-    assert!(words(input).contains("no standard input"));
+    assert!(error_of(input).contains("no standard input"));
     let mut attached = handle.attach(&id("y1"), output).await.unwrap();
     // On a busy machine two lines may be there at the first look.
     let Output::Stdout(printed) = attached.output.next().await.unwrap().unwrap() else { panic!("an error") };

@@ -174,7 +174,7 @@ fn push(envelope: Envelope) -> Outcome<Vec<u8>> {
 /// A message signed by `thief` that names `victim` as its author.
 fn forge(thief: &Keypair, victim: NodeId, cluster: ClusterId, body: &Body) -> Outcome<Vec<u8>> {
     let place = Sequence { boot: 1 << 20, number: 1 };
-    let mut bytes = Envelope::seal(thief, &cluster, place, body).encode();
+    let mut bytes = Envelope::sign(thief, &cluster, place, body).encode();
     // The author stands behind the version.
     let author = bytes.get_mut(1..33).ok_or_else(|| Failure::new("an envelope is too short"))?;
     author.copy_from_slice(&victim.0);
@@ -213,7 +213,7 @@ pub fn forged_vote() -> Outcome<Vec<u8>> {
 /// A signed message in which its author admits a node.
 pub fn signed_admission(author: &Keypair, node: NodeId, cluster: ClusterId) -> Vec<u8> {
     let body = Body::Admission { node, name: "intruder".to_owned(), token: [0; 32], stamp: Hlc(1), role: Role::Member };
-    Envelope::seal(author, &cluster, Sequence { boot: 1, number: 1 }, &body).encode()
+    Envelope::sign(author, &cluster, Sequence { boot: 1, number: 1 }, &body).encode()
 }
 
 /// Bytes that mean nothing, the same ones for the same seed.

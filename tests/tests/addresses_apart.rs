@@ -51,7 +51,7 @@ const STEPS: [(&str, Step); 4] = [
 ];
 
 #[test]
-fn addresses_that_were_taken_twice_apart_are_sound_after_the_heal() -> Outcome<()> {
+fn addresses_taken_twice_during_a_partition_are_valid_after_the_heal() -> Outcome<()> {
     let _turn = turn::of(module_path!());
     let mut steps = Steps::of("addresses apart");
     let cluster = Cluster::form_with(Lab::build(4, 0)?, 2, |host| Start::on(host).with("pod-range", RANGE))?;

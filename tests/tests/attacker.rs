@@ -58,7 +58,7 @@ const STEPS: [(&str, Step); 12] = [
     ("an expired token", expired_token),
     ("a used-up token, and the same question from another key", used_up_and_replayed),
     ("a token of another cluster", foreign_token),
-    ("a signed admission of another node", replayed_statement),
+    ("a signed admission of another node", replayed_admission),
     ("guesses at codes that were read aloud", guesses),
     ("the key of a removed node", removed_key),
     ("a member that forges an author", forged_author),
@@ -289,9 +289,9 @@ fn foreign_token(story: &mut Story) -> Outcome<String> {
 }
 
 /// A statement that a member signed is no question: who is admitted, is so by a member that it asked itself.
-fn replayed_statement(story: &mut Story) -> Outcome<String> {
-    let statement = attacker::signed_admission(&story.stolen, stranger(1).node_id(), story.cluster_id);
-    refused_at_the_door(story, &statement, "unreadable")
+fn replayed_admission(story: &mut Story) -> Outcome<String> {
+    let signed_message = attacker::signed_admission(&story.stolen, stranger(1).node_id(), story.cluster_id);
+    refused_at_the_door(story, &signed_message, "unreadable")
 }
 
 /// Guesses at invitations, at each as often as it stands and once more, as fast as one address is answered.

@@ -18,7 +18,7 @@ const REPLICAS: usize = 4;
 /// How long what was just done may take to show.
 const SOON: Duration = Duration::from_secs(30);
 /// How long the partition lasts.
-const APART: Duration = Duration::from_secs(10);
+const PARTITION_DURATION: Duration = Duration::from_secs(10);
 /// How long a number of pods must stay the same to be believed.
 const STEADY: Duration = Duration::from_secs(3);
 
@@ -145,7 +145,7 @@ fn partitioned(laptops: &mut Laptops) -> Outcome<String> {
     for number in BOTH {
         laptops.kubectl(number, &["create", "configmap", &format!("alone-{number}")])?;
     }
-    std::thread::sleep(APART);
+    std::thread::sleep(PARTITION_DURATION);
     Ok(format!("on each machine run {:?}", laptops.running()?))
 }
 

@@ -133,7 +133,7 @@ fn look(injected: &Injected, output: &Output) -> Outcome<()> {
         expected.any(|promise| name.starts_with(promise))
     };
     ensure(broken.iter().all(known), || format!("the judge says that these were broken: {}", broken.join(", ")))?;
-    ensure(injected.prints.iter().any(|words| printed.contains(words)), || {
+    ensure(injected.prints.iter().any(|fragment| printed.contains(fragment)), || {
         "the judge does not say what is wrong".to_owned()
     })
 }

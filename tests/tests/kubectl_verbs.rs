@@ -106,7 +106,7 @@ impl<'a> Bench<'a> {
         }
         let begun = Instant::now();
         let (code, printed) = self.shell(row.script)?;
-        let missing: Vec<&&str> = row.prints.iter().filter(|words| !printed.contains(**words)).collect();
+        let missing: Vec<&&str> = row.prints.iter().filter(|fragment| !printed.contains(**fragment)).collect();
         let works = code == 0 && missing.is_empty();
         ensure(works, || format!("exit {code}, {missing:?} missing: $ {}\n{printed}", row.script))?;
         Ok(format!("{:.1} s", begun.elapsed().as_secs_f64()))

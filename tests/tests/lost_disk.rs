@@ -65,8 +65,8 @@ fn alone(cluster: &mut Cluster) -> Outcome<String> {
     cluster.daemon(1).start_again(&start)?;
     let lost =
         |output: &str| ensure(output.contains("the state of this node is lost"), || format!("it says: {output}"));
-    let says = || lost(&String::from_utf8_lossy(&start.skein(&["peers"])?.stderr));
-    let (_, took) = eventually("h1 to say that its state is lost", WITHIN, says)?;
+    let reports_loss = || lost(&String::from_utf8_lossy(&start.skein(&["peers"])?.stderr));
+    let (_, took) = eventually("h1 to say that its state is lost", WITHIN, reports_loss)?;
     let (ready, text) = call(&cluster.api(1), "GET", "/readyz", &Value::Null)?;
     ensure(ready == 503, || format!("/readyz: {ready} {text}"))?;
     let name = json!({"metadata": {"name": "alone"}});

@@ -217,9 +217,9 @@ fn the_api_is_reached(cluster: &mut Cluster) -> Outcome<String> {
     // The pod's node is on the larger side, and then alone.
     for cut_off in [1, 2] {
         cluster.lab().cut(cut_off)?;
-        let apart = reaches(cluster);
+        let while_partitioned = reaches(cluster);
         cluster.lab().heal(cut_off)?;
-        apart?;
+        while_partitioned?;
     }
     leads_to(cluster, &MEMBERS, "web", 3)?;
     Ok("by its variables and by its name, together and apart".to_owned())

@@ -221,12 +221,12 @@ fn told(story: &mut Story) -> Outcome<String> {
     std::fs::write(&log, "")?;
     let start = daemon.start().clone();
     daemon.start_again(&start)?;
-    let says = || {
+    let is_logged = || {
         let text = log_end(&log, 200);
         let plain = text.contains("was removed from the cluster by") && text.contains("--data-dir ANOTHER");
         ensure(plain, || format!("its log says: {text}"))
     };
-    eventually("its log to say what happened and what to do", SOON, says)?;
+    eventually("its log to say what happened and what to do", SOON, is_logged)?;
     let shown = || {
         let row = story.row(removed, removed)?;
         ensure(row.contains("removed") && row.contains("--data-dir ANOTHER"), || format!("it shows \"{row}\""))

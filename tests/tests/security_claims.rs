@@ -11,7 +11,7 @@ const CONFORMANCE: &str = include_str!("../../docs/conformance.md");
 /// The tests that a text names, as `file::test` between backticks.
 fn named(text: &str) -> Vec<(&str, &str)> {
     let quoted = text.split('`').skip(1).step_by(2);
-    quoted.filter_map(|words| words.split_once(".rs::")).collect()
+    quoted.filter_map(|citation| citation.split_once(".rs::")).collect()
 }
 
 #[test]

@@ -132,9 +132,10 @@ fn released(cluster: &Cluster) -> Outcome<()> {
 }
 
 fn evicted(cluster: &Cluster) -> Outcome<()> {
-    for (name, words) in [("pod/volume", "Usage of EmptyDir volume"), ("pod/layer", "total limit of containers 1Mi")] {
+    for (name, expected) in [("pod/volume", "Usage of EmptyDir volume"), ("pod/layer", "total limit of containers 1Mi")]
+    {
         shows(cluster, name, ".status.reason", "Evicted")?;
-        shows(cluster, name, ".status.message", words)?;
+        shows(cluster, name, ".status.message", expected)?;
     }
     Ok(())
 }

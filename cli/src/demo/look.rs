@@ -91,7 +91,7 @@ impl Snapshot {
 
     /// In one line, for a log.
     pub(crate) fn line(&self) -> String {
-        let words = self.nodes.iter().map(|node| {
+        let node_summaries = self.nodes.iter().map(|node| {
             let all = self.pods.iter().filter(|pod| pod.node == node.name).count();
             let ready = self.ready_on(&[&node.name]);
             let state = if node.state == "alive" { String::new() } else { format!(" {}", node.state) };
@@ -99,7 +99,7 @@ impl Snapshot {
             let pods = if all == ready { format!("{all}") } else { format!("{ready} of {all}") };
             format!("{}{state}{leads}: {pods} ready", node.name)
         });
-        words.collect::<Vec<_>>().join("   ")
+        node_summaries.collect::<Vec<_>>().join("   ")
     }
 
     /// The name suffixes of a node's pods. Unready ones are in brackets.

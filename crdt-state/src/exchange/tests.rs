@@ -68,7 +68,7 @@ fn what_breaks_a_rule_is_the_fault_of_who_sends_it_and_is_passed_on_by_nobody_wh
         assert_eq!(give(store, &made).applied.len(), 1);
     }
     let broken = Body::Change { key: map().with_incarnation(1), layout: 1, chunk: b"no change".to_vec() };
-    let broken = [Arc::new(Envelope::seal(&keys(3), &stores[0].cluster(), Sequence { boot: 1, number: 99 }, &broken))];
+    let broken = [Arc::new(Envelope::sign(&keys(3), &stores[0].cluster(), Sequence { boot: 1, number: 99 }, &broken))];
     let refused = give(&mut stores[0], &broken).refused;
     assert!(matches!(&refused[..], [Refusal { by: None, .. }]), "{refused:?}");
     // Changes to a deleted object are not validated, so they are not relayed.

@@ -32,7 +32,7 @@ fn authorship(n: u8, stamp: u64) -> Authorship {
 
 fn sealed(n: u8, chunk: &[u8]) -> Arc<Envelope> {
     let body = Body::Change { key: key(), layout: 1, chunk: chunk.to_vec() };
-    Arc::new(Envelope::seal(&author_number(n), &ClusterId([1; 16]), Sequence { boot: 1, number: 1 }, &body))
+    Arc::new(Envelope::sign(&author_number(n), &ClusterId([1; 16]), Sequence { boot: 1, number: 1 }, &body))
 }
 
 fn key() -> ObjectKey {

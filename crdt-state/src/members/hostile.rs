@@ -40,7 +40,7 @@ impl World {
     }
 
     fn insert_as(&mut self, by: u64, sequence: Sequence, body: Body) -> bool {
-        let envelope = Arc::new(Envelope::seal(&keys(by), &self.cluster, sequence, &body));
+        let envelope = Arc::new(Envelope::sign(&keys(by), &self.cluster, sequence, &body));
         let is_taken = self.members.insert(&self.cluster, &envelope, body).is_some();
         self.members.settle();
         is_taken
@@ -104,7 +104,7 @@ fn whoever_lets_in_made_up_nodes_by_the_thousand_takes_nobody_with_it_whom_it_le
         let body = world.admission(NodeId(node), 5);
         // Signatures are checked by the store.
         world.next += 1;
-        let envelope = Envelope::seal(&keys(2), &world.cluster, Sequence { boot: 1, number: world.next }, &body);
+        let envelope = Envelope::sign(&keys(2), &world.cluster, Sequence { boot: 1, number: world.next }, &body);
         world.members.insert(&world.cluster, &Arc::new(envelope), body);
     }
     assert!(world.remove(1, 2));
@@ -148,7 +148,7 @@ fn whoever_fills_up_all_statements_can_still_be_removed_and_only_by_members() {
     assert!(world.admit(1, 2) && world.admit(1, 3));
     // Fake nodes cost a member nothing, and need no real keys.
     let flood =
-        Arc::new(Envelope::seal(&keys(2), &world.cluster, Sequence { boot: 9, number: 9 }, &world.admission(id(4), 4)));
+        Arc::new(Envelope::sign(&keys(2), &world.cluster, Sequence { boot: 9, number: 9 }, &world.admission(id(4), 4)));
     let body = world.admission(id(4), 4);
     for n in 0..MAX_RECORDS as u64 {
         let mut node = [0xee; 32];

@@ -127,7 +127,7 @@ mod tests {
     }
 
     fn sign_record(by: u8, number: u64, body: Body) -> SignedRecord {
-        (Arc::new(Envelope::seal(&keys(by), &cluster(), Sequence { boot: 1, number }, &body)), body)
+        (Arc::new(Envelope::sign(&keys(by), &cluster(), Sequence { boot: 1, number }, &body)), body)
     }
 
     fn founding() -> SignedRecord {

@@ -9,7 +9,7 @@ fn keys(n: u8) -> Keypair {
 }
 
 fn sign_record(cluster: &ClusterId, by: u8, number: u64, body: Body) -> (Arc<Envelope>, Body) {
-    (Arc::new(Envelope::seal(&keys(by), cluster, Sequence { boot: 1, number }, &body)), body)
+    (Arc::new(Envelope::sign(&keys(by), cluster, Sequence { boot: 1, number }, &body)), body)
 }
 
 fn admission(cluster: &ClusterId, by: u8, of: u8) -> (Arc<Envelope>, Body) {

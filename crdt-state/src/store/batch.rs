@@ -32,7 +32,7 @@ impl Store {
         if self.batch.is_some() {
             return Opened::new(Arc::new(Envelope::unsigned(self.me(), self.next_sequence(), &body)), body);
         }
-        let opened = Opened::new(self.seal(&body), body);
+        let opened = Opened::new(self.sign(&body), body);
         self.merge_cache.keep_verified(opened.envelope().digest(), &opened);
         opened
     }

@@ -141,7 +141,7 @@ impl Store {
     /// too long; nothing is recorded then.
     fn write_checkpoint(&mut self, state: ObjectState) -> Option<Arc<ObjectState>> {
         let checkpoint = Some(state.to_checkpoint(self.compaction.after)).filter(Checkpoint::fits)?;
-        let (key, signed) = (&checkpoint.key, self.seal(&Body::Checkpoint(checkpoint.clone())));
+        let (key, signed) = (&checkpoint.key, self.sign(&Body::Checkpoint(checkpoint.clone())));
         let (before, after) = (self.state_of(key), state.compacted(&checkpoint, signed.clone(), self.compaction.after));
         let new = after.changes().values().filter(|change| !before.changes().contains_key(&change.id));
         let new = new.map(|change| (&change.id, Some(&change.envelope))).chain([(&checkpoint::ROW, Some(&signed))]);

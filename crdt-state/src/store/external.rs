@@ -110,7 +110,7 @@ impl Store {
         let place = ValueContext { cluster: &self.identity.cluster, key };
         let sealed = Sealed::seal(&self.identity.keyring, epoch, place, &self.me(), &salt, text)?;
         let body = Body::Blob { key: key.clone(), sealed };
-        let opened = Opened::new(self.seal(&body), body);
+        let opened = Opened::new(self.sign(&body), body);
         let envelope = opened.envelope().clone();
         self.merge_cache.keep_verified(envelope.digest(), &opened);
         self.hold(key, id, Blob { text: text.clone(), salt, epoch, envelope: envelope.clone() });

@@ -353,7 +353,7 @@ mod tests {
         let (cluster, thief) = (reader.identity.cluster, keys(3));
         let victim = author.me();
         let forge = |body: &Body| {
-            let mut bytes = Envelope::seal(&thief, &cluster, Sequence { boot: 9, number: 9 }, body).encode();
+            let mut bytes = Envelope::sign(&thief, &cluster, Sequence { boot: 9, number: 9 }, body).encode();
             bytes[1..33].copy_from_slice(&victim.0);
             Arc::new(Envelope::decode(&bytes).unwrap())
         };

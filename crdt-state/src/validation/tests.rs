@@ -25,7 +25,7 @@ fn keys() -> Keypair {
 
 fn envelope(chunk: &[u8]) -> Arc<Envelope> {
     let body = Body::Change { key: key(), layout: 1, chunk: chunk.to_vec() };
-    Arc::new(Envelope::seal(&keys(), &ClusterId([1; 16]), Sequence { boot: 1, number: 1 }, &body))
+    Arc::new(Envelope::sign(&keys(), &ClusterId([1; 16]), Sequence { boot: 1, number: 1 }, &body))
 }
 
 fn authorship() -> Authorship {
@@ -86,7 +86,7 @@ fn settling_a_dispute_with_one_of_its_values_is_a_write_of_its_own() {
     let by_other = Authorship { actor: actor(&other.node_id(), 1), stamp: Hlc::from_millis(900), ..authorship() };
     let sealed = |keys: &Keypair, chunk: &[u8]| {
         let body = Body::Change { key: key(), layout: 1, chunk: chunk.to_vec() };
-        Arc::new(Envelope::seal(keys, &ClusterId([1; 16]), Sequence { boot: 1, number: 1 }, &body))
+        Arc::new(Envelope::sign(keys, &ClusterId([1; 16]), Sequence { boot: 1, number: 1 }, &body))
     };
     let concurrent: Vec<_> = [(keys(), authorship(), 5), (other, by_other, 6)]
         .into_iter()

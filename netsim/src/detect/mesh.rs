@@ -18,7 +18,7 @@ pub const RUNS_US: std::ops::Range<u64> = 1_000_000..5_000_000;
 /// timers are at hand, the frames still lie in its sockets. The other order would be kinder to it.
 const READS_AFTER_US: u64 = 1_000;
 /// How much a node's bump grows per restart.
-const BUMP_OF_A_LIFE: u64 = 1 << 20;
+const BUMP_PER_RUN: u64 = 1 << 20;
 
 /// One node's verdict on another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub struct Mesh {
     /// The time, in microseconds.
     pub now_us: u64,
     /// The verdicts since the caller last drained them.
-    pub words: Vec<Observation>,
+    pub observations: Vec<Observation>,
     /// How many frames were sent so far, lost ones included.
     pub frames: u64,
     /// How many bytes they had, without what the transport adds.
@@ -71,7 +71,7 @@ struct MeshNode {
     machine: Membership,
     distance: Distance,
     runs: bool,
-    lives: u64,
+    start_count: u64,
     is_slow: bool,
     /// It gets no processor before this.
     stalls_until_us: u64,
@@ -129,10 +129,10 @@ impl Mesh {
         let mut rng = skein_gossip::random::from_seed(seed);
         let members: BTreeSet<NodeId> = (0..count).map(id).collect();
         let seat = |number| MeshNode {
-            machine: Membership::new(config, id(number), BUMP_OF_A_LIFE, Rng::from_rng(&mut rng)),
+            machine: Membership::new(config, id(number), BUMP_PER_RUN, Rng::from_rng(&mut rng)),
             distance: Network::Lan.access(&mut rng),
             runs: false,
-            lives: 1,
+            start_count: 1,
             is_slow: false,
             stalls_until_us: 0,
             piled: VecDeque::new(),
@@ -140,7 +140,7 @@ impl Mesh {
         };
         Mesh {
             now_us: 0,
-            words: Vec::new(),
+            observations: Vec::new(),
             frames: 0,
             bytes: 0,
             loss_permille: 0,
@@ -204,8 +204,8 @@ impl Mesh {
 
     /// A node that died starts as a new process; the old links end only now.
     pub fn revive(&mut self, number: usize) {
-        self.seats[number].lives += 1;
-        let bump = BUMP_OF_A_LIFE * self.seats[number].lives;
+        self.seats[number].start_count += 1;
+        let bump = BUMP_PER_RUN * self.seats[number].start_count;
         self.seats[number].machine = Membership::new(self.config, id(number), bump, Rng::from_rng(&mut self.rng));
         for other in (0..self.count()).filter(|other| *other != number) {
             if self.seats[other].runs {
@@ -301,7 +301,7 @@ impl Mesh {
     }
 
     fn note(&mut self, by: usize, of: &NodeId, verdict: Verdict) {
-        self.words.push(Observation { at_us: self.now_us, by, of: number(of), verdict });
+        self.observations.push(Observation { at_us: self.now_us, by, of: number(of), verdict });
     }
 
     fn send(&mut self, from: usize, to: usize, bytes: Vec<u8>) {

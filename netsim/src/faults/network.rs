@@ -59,8 +59,8 @@ pub(super) fn heal(world: &mut World, cuts: &Cuts) {
 pub(super) fn reset(world: &mut World) {
     let all = world.links.all();
     let Some((a, b)) = all.choose(&mut world.chance.faults).copied() else { return };
-    if let Some(life) = world.links.connection(a, b) {
-        world.after(0, Event::Reset { a, b, life });
+    if let Some(generation) = world.links.connection(a, b) {
+        world.after(0, Event::Reset { a, b, generation });
     }
 }
 

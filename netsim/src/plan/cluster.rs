@@ -273,7 +273,7 @@ impl Cluster {
         let sequence = Sequence { boot: 1, number: peer.published };
         let body =
             Body::Report { section: section.into(), stamp: Hlc::from_millis(self.now.wall_ms), body: body.into() };
-        let envelope = Arc::new(Envelope::seal(&peer.keys, &self.store.cluster(), sequence, &body));
+        let envelope = Arc::new(Envelope::sign(&peer.keys, &self.store.cluster(), sequence, &body));
         self.store.receive(self.now, &envelope);
     }
 

@@ -68,18 +68,18 @@ pub(super) fn check(cluster: &Cluster) -> Result<(), String> {
     let some_moved = cluster.constrained.values().any(|constraint| *constraint == Constraint::Preemption);
     for (key, constraint) in &cluster.constrained {
         let nodes = hosts(cluster, key);
-        let are_apart = nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
+        let on_distinct_nodes = nodes.iter().collect::<BTreeSet<_>>().len() == nodes.len();
         let holds = match constraint {
             Constraint::Affinity(to) => {
                 let beside = hosts(cluster, &cluster.deployments[*to]);
-                are_apart && (some_moved || nodes.iter().all(|node| beside.contains(node)))
+                on_distinct_nodes && (some_moved || nodes.iter().all(|node| beside.contains(node)))
             }
             Constraint::Spread => {
                 let mut zones: BTreeMap<usize, usize> = BTreeMap::new();
                 nodes.iter().for_each(|node| *zones.entry(node % ZONES).or_default() += 1);
                 zones.values().all(|pods| (nodes.len() / ZONES..=nodes.len().div_ceil(ZONES)).contains(pods))
             }
-            Constraint::Preemption => are_apart,
+            Constraint::Preemption => on_distinct_nodes,
         };
         if !holds || nodes.len() != constraint.replicas() {
             return Err(format!("{key} is not placed as it asks: its pods are on the nodes {nodes:?}"));

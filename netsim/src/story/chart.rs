@@ -170,8 +170,8 @@ impl<'a> Chart<'a> {
         for idle in &lane.idle {
             let title = match &idle.what {
                 Idle::Paused => "The machine stood still",
-                Idle::Down(said) if said.is_empty() => "Its daemon did not run",
-                Idle::Down(said) => said,
+                Idle::Down(cause) if cause.is_empty() => "Its daemon did not run",
+                Idle::Down(cause) => cause,
             };
             self.rect(out, &format!("idle {}", word(&idle.what).0), idle, (0, height), "", title);
         }
@@ -298,8 +298,8 @@ impl<'a> Chart<'a> {
 fn word(idle: &Idle) -> (&'static str, &'static str) {
     match idle {
         Idle::Paused => ("paused", "paused"),
-        Idle::Down(said) if said.contains("power") => ("power", "no power"),
-        Idle::Down(said) if said.contains("has left") => ("down", "left"),
+        Idle::Down(cause) if cause.contains("power") => ("power", "no power"),
+        Idle::Down(cause) if cause.contains("has left") => ("down", "left"),
         Idle::Down(_) => ("down", "down"),
     }
 }

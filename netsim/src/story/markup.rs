@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_run_says_cannot_become_markup() {
+    fn run_output_cannot_become_markup() {
         assert_eq!(escaped("</script> & \"x\"\n'"), "&lt;/script&gt; &amp; &quot;x&quot; &#39;");
     }
 

@@ -26,7 +26,7 @@ pub struct Recorder {
     /// Whether faults and users were at work at the last look.
     was_busy: bool,
     /// Each lane's latest trace line.
-    said: BTreeMap<usize, String>,
+    latest_lines: BTreeMap<usize, String>,
     idle: BTreeMap<usize, Open<Idle>>,
     follows: BTreeMap<usize, Open<Follows>>,
     pods: BTreeMap<(usize, ContainerRef), Open<Pod>>,
@@ -60,7 +60,7 @@ impl Observer for Recorder {
             return;
         }
         if let Some(lane) = lane {
-            self.said.insert(lane, line.what.clone());
+            self.latest_lines.insert(lane, line.what.clone());
         }
         if self.story.moments.len() < MAX_MOMENTS && !line.what.starts_with("seed ") {
             self.story.moments.push(Moment { at_us: line.at_us, lane, what: line.what.clone() });
@@ -123,7 +123,7 @@ impl Recorder {
         }
         let idle = if host.node.is_none() {
             // Before its first start it is not down.
-            (host.start > 0).then(|| Idle::Down(self.said.get(&lane).cloned().unwrap_or_default()))
+            (host.start > 0).then(|| Idle::Down(self.latest_lines.get(&lane).cloned().unwrap_or_default()))
         } else {
             host.paused.then_some(Idle::Paused)
         };
@@ -131,9 +131,9 @@ impl Recorder {
         let same = |known: &Idle, idle: &Idle| std::mem::discriminant(known) == std::mem::discriminant(idle);
         turn(&mut self.idle, lane, now_us, idle, same, |span| self.story.lanes[lane].idle.push(span));
         let leadership = host.node.as_ref().map(skein_core::node::Node::leadership);
-        let follows = leadership.and_then(|said| {
-            let leader = if said.mine { lane } else { world.host_of(said.leader.as_ref()?)? };
-            Some(Follows { leader, term: said.term, quorate: said.quorate })
+        let follows = leadership.and_then(|status| {
+            let leader = if status.mine { lane } else { world.host_of(status.leader.as_ref()?)? };
+            Some(Follows { leader, term: status.term, quorate: status.quorate })
         });
         let pushed = |span| self.story.lanes[lane].follows.push(span);
         turn(&mut self.follows, lane, now_us, follows, PartialEq::eq, pushed);
@@ -353,7 +353,7 @@ mod tests {
             overrides::set(&mut knobs, pair).unwrap();
         }
         let broken = story(&knobs);
-        let down = |span: &Span<Idle>| matches!(&span.what, Idle::Down(said) if said.contains("killed"));
+        let down = |span: &Span<Idle>| matches!(&span.what, Idle::Down(cause) if cause.contains("killed"));
         assert!(broken.lanes.iter().flat_map(|lane| &lane.idle).any(down), "{:?}", broken.lanes);
         assert!(!broken.cuts.is_empty() && broken.cuts.iter().all(|cut| cut.from_us < cut.to_us));
         assert!(broken.lanes.iter().flat_map(|lane| &lane.pods).all(|pod| pod.to_us <= broken.end_us));

@@ -165,7 +165,7 @@ fn row(plan: &Plan, figures: &Figures) -> String {
         figures.watched_us / 60_000_000,
         hour(figures.alarms),
         hour(figures.alarms_of_well),
-        hour(figures.words),
+        hour(figures.down_verdicts),
         hour(figures.suspicions),
         second(figures.frames),
         second(figures.bytes)

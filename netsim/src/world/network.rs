@@ -19,7 +19,7 @@ impl World {
     /// Sends a frame, which may be lost.
     pub(super) fn send(&mut self, from: usize, to: NodeId, lane: Lane, bytes: Arc<[u8]>) {
         let Some(to) = self.host_of(&to) else { return };
-        let Some(life) = self.links.connection(from, to) else { return };
+        let Some(generation) = self.links.connection(from, to) else { return };
         self.watch.traffic.sent(bytes.len());
         let inspected = if self.checks_frames || self.spread.is_some() { inspect(&bytes) } else { Inspected::Other };
         if let Some(spread) = &mut self.spread {
@@ -44,11 +44,11 @@ impl World {
         }
         let mut at = self.now_us + self.latency_us(from, to);
         if self.busy && self.strikes(faults.loss_permille) {
-            at += self.resend_us(from, to, life);
+            at += self.resend_us(from, to, generation);
             self.links.hold(from, to, at);
         }
         if let Some(at) = self.links.take(from, to, lane, at) {
-            self.at(at, Event::Deliver { to, from, life, lane, bytes });
+            self.at(at, Event::Deliver { to, from, generation, lane, bytes });
         }
     }
 
@@ -63,20 +63,20 @@ impl World {
     }
 
     /// How long it takes until something that was lost has arrived.
-    fn resend_us(&mut self, from: usize, to: usize, life: u64) -> u64 {
+    fn resend_us(&mut self, from: usize, to: usize, generation: u64) -> u64 {
         let mut times = 0;
         while times < MAX_RESENDS && self.strikes(self.knobs.faults.loss_permille) {
             times += 1;
         }
         let delay = RESEND_US << times;
         if times == MAX_RESENDS {
-            self.after(delay, Event::Reset { a: from, b: to, life });
+            self.after(delay, Event::Reset { a: from, b: to, generation });
         }
         delay
     }
 
-    pub(super) fn deliver(&mut self, from: usize, to: usize, life: u64, lane: Lane, bytes: Arc<[u8]>) {
-        if self.links.connection(from, to) != Some(life) {
+    pub(super) fn deliver(&mut self, from: usize, to: usize, generation: u64, lane: Lane, bytes: Arc<[u8]>) {
+        if self.links.connection(from, to) != Some(generation) {
             return;
         }
         if !self.links.passes(from, to) || self.links.is_stalled(from, to) {
@@ -93,15 +93,15 @@ impl World {
 
     /// Something on a connection is not answered: it is looked at in a while.
     pub(super) fn doubt(&mut self, a: usize, b: usize) {
-        let Some(life) = self.links.connection(a, b) else { return };
+        let Some(generation) = self.links.connection(a, b) else { return };
         if self.links.doubt(a, b) {
             let delay = self.chance.network.random_range(SILENCE_US);
-            self.after(delay, Event::CheckConnection { a, b, life });
+            self.after(delay, Event::CheckConnection { a, b, generation });
         }
     }
 
-    pub(super) fn look_at(&mut self, a: usize, b: usize, life: u64) {
-        if self.links.connection(a, b) != Some(life) {
+    pub(super) fn look_at(&mut self, a: usize, b: usize, generation: u64) {
+        if self.links.connection(a, b) != Some(generation) {
             return;
         }
         self.links.trust(a, b);
@@ -123,9 +123,9 @@ impl World {
             return;
         }
         self.links.mend(from, to);
-        if let Some(life) = self.links.connection(from, to).filter(|_| self.links.is_stalled(from, to)) {
+        if let Some(generation) = self.links.connection(from, to).filter(|_| self.links.is_stalled(from, to)) {
             let delay = self.chance.network.random_range(RESEND_US / 4..RESEND_US * 8);
-            self.after(delay, Event::Resend { from, to, life });
+            self.after(delay, Event::Resend { from, to, generation });
         }
     }
 
@@ -136,14 +136,14 @@ impl World {
         }
     }
 
-    pub(super) fn resend(&mut self, from: usize, to: usize, life: u64) {
-        if self.links.connection(from, to) != Some(life) || !self.links.passes(from, to) {
+    pub(super) fn resend(&mut self, from: usize, to: usize, generation: u64) {
+        if self.links.connection(from, to) != Some(generation) || !self.links.passes(from, to) {
             return;
         }
         for (lane, bytes) in self.links.unstall(from, to) {
             self.links.arrived(from, to, lane);
             if let Some(at) = self.links.take(from, to, lane, self.now_us) {
-                self.at(at, Event::Deliver { to, from, life, lane, bytes });
+                self.at(at, Event::Deliver { to, from, generation, lane, bytes });
             }
         }
     }

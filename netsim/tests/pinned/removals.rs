@@ -122,7 +122,7 @@ fn two_that_remove_each_other_apart_are_both_out() {
 
 /// Removed nodes have no vote, so the remaining ones are a majority, however few.
 #[test]
-fn the_last_voter_leads_with_a_majority_though_it_has_removed_all_others_apart() {
+fn the_last_voter_leads_with_a_majority_though_it_removed_all_others_while_partitioned() {
     let mut script = Script::new(5);
     script.cut(&[0], &[1, 2, 3, 4]);
     script.pass(5_000);
@@ -141,7 +141,7 @@ fn the_last_voter_leads_with_a_majority_though_it_has_removed_all_others_apart()
 
 /// A removal holds even if its author is concurrently removed, provided a remaining member knows it.
 #[test]
-fn what_a_remover_said_stands_though_it_is_removed_itself_apart() {
+fn a_removal_stands_though_its_author_is_removed_concurrently() {
     let mut script = Script::new(6);
     script.cut(&[0, 1, 2], &[3, 4, 5]);
     script.pass(5_000);
@@ -156,7 +156,7 @@ fn what_a_remover_said_stands_though_it_is_removed_itself_apart() {
 
 /// Of whom nobody heard before it was out itself, the removals are nobody's.
 #[test]
-fn what_a_remover_said_to_nobody_before_it_was_removed_does_not_count() {
+fn a_removal_that_reached_nobody_before_its_author_was_removed_does_not_count() {
     let mut script = Script::new(5);
     script.cut(&[0], &[1, 2, 3, 4]);
     script.pass(5_000);

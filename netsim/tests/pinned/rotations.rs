@@ -33,7 +33,7 @@ fn epoch(number: u8) -> EpochId {
 }
 
 #[test]
-fn a_rotation_reaches_who_was_apart_and_every_value_is_sealed_again() {
+fn a_rotation_reaches_a_partitioned_node_and_every_value_is_sealed_again() {
     let mut script = Script::new(4);
     keep(&mut script, 0, "before", "old text");
     assert_eq!(sealed_under(&script, 3), BTreeMap::from([(epoch(1), 1)]));

@@ -21,7 +21,7 @@ fn holds_without_deleted_configs(seed: u64) {
 /// A restarted node did not report its pods again, though the new boot voided its reports. A displaced pod that had reclaimed its slot
 /// never looked ready to its replacement's node, and both ran forever.
 #[test]
-fn a_restarted_node_says_again_how_its_pods_are() {
+fn a_restarted_node_reports_its_pods_again() {
     for seed in [2, 3, 4] {
         holds(seed);
     }
@@ -39,7 +39,7 @@ fn settling_a_dispute_with_one_of_its_values_is_a_write() {
 /// A node rejoined with an empty disk and a clock that was behind. It took the boot after that of its departure message, signed two starts
 /// before it left, and so reused sequence numbers.
 #[test]
-fn who_comes_back_with_an_empty_disk_and_a_clock_that_is_behind_says_nothing_twice() {
+fn a_node_with_an_empty_disk_and_a_clock_that_is_behind_reuses_no_sequence_number() {
     holds(7092);
 }
 
@@ -136,7 +136,7 @@ fn removed_voters_stay_where_too_few_have_a_vote_to_change_them() {
 
 /// Two starts with an empty disk and the same knowledge chose the same boot, and so the same sequence numbers.
 #[test]
-fn who_begins_again_twice_knowing_as_little_says_nothing_twice() {
+fn a_node_that_starts_over_twice_with_the_same_knowledge_reuses_no_sequence_number() {
     for seed in [7_100_776, 7_100_829] {
         holds(seed);
     }
@@ -178,7 +178,7 @@ fn who_leaves_does_not_leave_all_to_somebody_who_was_removed() {
 
 /// A removed node relayed its removal, whose author was unknown to the others and then left.
 #[test]
-fn whoever_hears_of_a_removal_hears_what_makes_its_author_a_member() {
+fn a_node_that_learns_of_a_removal_also_learns_of_its_authors_admission() {
     holds(7_100_329);
 }
 
@@ -281,7 +281,7 @@ fn who_leaves_again_is_let_go_though_somebody_let_it_in_since() {
 /// Who left was known to have left by those alone who were out themselves, or took itself for out though the others knew better: what
 /// their users did was not what a user does.
 #[test]
-fn who_is_known_to_have_left_by_nobody_who_counts_says_it_again_and_who_takes_itself_for_out_joins_again() {
+fn a_departure_unknown_to_members_is_resent_and_a_node_that_believes_itself_out_rejoins() {
     for seed in [18_000_409, 18_001_989] {
         holds(seed);
     }
@@ -289,19 +289,19 @@ fn who_is_known_to_have_left_by_nobody_who_counts_says_it_again_and_who_takes_it
 
 /// One of a message's two copies was corrupted, and quarantined after being rewritten; then the other was corrupted.
 #[test]
-fn both_copies_of_a_statement_are_there_again_after_one_was_damaged() {
+fn both_copies_of_a_membership_record_are_restored_after_one_was_damaged() {
     holds(9_000_362);
 }
 
 /// A run with a failing disk reported its pods before persisting its boot number, and crashed: the next run reused the number.
 #[test]
-fn a_start_says_nothing_of_itself_before_its_number_is_on_disk() {
+fn a_starting_node_reports_nothing_before_its_boot_number_is_on_disk() {
     holds(15_000_857);
 }
 
 /// Two starts with an empty disk and a clock that was behind heard of the same earlier start, and both took the boot after it.
 #[test]
-fn who_begins_again_twice_and_hears_as_little_of_itself_says_nothing_twice() {
+fn a_node_that_starts_over_twice_and_learns_as_little_of_itself_reuses_no_sequence_number() {
     holds(9_000_817);
 }
 

@@ -83,14 +83,14 @@ fn is_unset(field: &Field, value: Option<&Value>) -> bool {
 
 /// Moves `stringData` into `data`, overriding equal keys.
 fn secret(object: &mut Map<String, Value>) {
-    let Some(Value::Object(texts)) = object.remove("stringData") else { return };
-    if texts.is_empty() {
+    let Some(Value::Object(string_data)) = object.remove("stringData") else { return };
+    if string_data.is_empty() {
         return;
     }
     let data = object.entry("data").or_insert_with(|| json!({}));
     if let Value::Object(data) = data {
         data.extend(
-            texts.into_iter().map(|(key, text)| (key, BASE64.encode(text.as_str().unwrap_or_default()).into())),
+            string_data.into_iter().map(|(key, text)| (key, BASE64.encode(text.as_str().unwrap_or_default()).into())),
         );
     }
 }

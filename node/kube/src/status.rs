@@ -313,11 +313,13 @@ impl Status {
         let (kind, version) = (resource.kind_name, resource.version);
         let strict = problems.iter().all(|problem| problem.fault != Fault::WrongType);
         let what = if strict { "strict decoding error: " } else { "" };
-        let texts: Vec<&str> = problems.iter().take(MAX_CAUSES).map(|problem| problem.message.as_str()).collect();
+        let messages: Vec<&str> = problems.iter().take(MAX_CAUSES).map(|problem| problem.message.as_str()).collect();
         let more = problems.len().saturating_sub(MAX_CAUSES);
         let more = if more == 0 { String::new() } else { format!(", and {more} more") };
-        let message =
-            format!("{kind} in version \"{version}\" cannot be handled as a {kind}: {what}{}{more}", texts.join(", "));
+        let message = format!(
+            "{kind} in version \"{version}\" cannot be handled as a {kind}: {what}{}{more}",
+            messages.join(", ")
+        );
         let causes = problems.iter().take(MAX_CAUSES).map(Problem::cause).collect();
         Self::new(400, "BadRequest", message).with(Details { causes, ..Details::default() })
     }

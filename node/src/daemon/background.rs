@@ -30,8 +30,8 @@ pub(super) async fn follow_addresses(own: LocalAddresses, core: CoreHandle) {
         if now == reported {
             continue;
         }
-        let texts = |addresses: &[SocketAddr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
-        let (peers, api) = (texts(&now.0), texts(&now.1).into_iter().next().unwrap_or_default());
+        let to_strings = |addresses: &[SocketAddr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let (peers, api) = (to_strings(&now.0), to_strings(&now.1).into_iter().next().unwrap_or_default());
         info!(peers = ?now.0, %api, "this machine has other addresses now");
         let address = now.0.first().map(|address| address.ip().to_string()).unwrap_or_default();
         if core.input(Input::Addresses { address, peers, api }).await.is_err() {

@@ -108,7 +108,7 @@ mod tests {
     use crate::runtime::RuntimeKind;
 
     #[test]
-    fn a_join_that_is_cut_short_at_its_last_step_leaves_the_statements_and_no_cluster_and_one_more_goes_on() {
+    fn a_join_interrupted_at_its_last_step_leaves_membership_records_but_no_cluster_and_can_be_retried() {
         let place = tempfile::tempdir().unwrap();
         let dir = &place.path().join("node");
         std::fs::create_dir(dir).unwrap();
@@ -116,7 +116,7 @@ mod tests {
         let keys = Keypair::from_secret([1; 32]);
         let cluster = members::cluster_id(&keys.node_id(), &[7; 32]);
         let body = Body::Founding { nonce: [7; 32], name: "a".into(), stamp: Hlc(1) };
-        let signed = Arc::new(Envelope::seal(&keys, &cluster, Sequence { boot: 1, number: 1 }, &body));
+        let signed = Arc::new(Envelope::sign(&keys, &cluster, Sequence { boot: 1, number: 1 }, &body));
         let epochs = Epochs::founded(ClusterSecrets::found("home").unwrap());
         let begin = || {
             let (mut database, mut rows) = disk::open(dir).unwrap();

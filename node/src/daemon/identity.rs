@@ -217,8 +217,8 @@ pub fn random_bytes<const N: usize>(path: &Path) -> Result<[u8; N], IdentityErro
 #[must_use]
 pub fn load_addresses(dir: &Path) -> AddressBook {
     let bytes = read(&dir.join(PEERS_FILE)).ok().flatten().unwrap_or_default();
-    let texts: BTreeMap<String, Vec<SocketAddr>> = serde_json::from_slice(&bytes).unwrap_or_default();
-    texts.into_iter().filter_map(|(id, addresses)| Some((id.parse().ok()?, addresses))).collect()
+    let by_id: BTreeMap<String, Vec<SocketAddr>> = serde_json::from_slice(&bytes).unwrap_or_default();
+    by_id.into_iter().filter_map(|(id, addresses)| Some((id.parse().ok()?, addresses))).collect()
 }
 
 /// Saves peer addresses for the next start.
@@ -226,8 +226,8 @@ pub fn load_addresses(dir: &Path) -> AddressBook {
 /// # Errors
 /// When the write fails; the previous file is kept.
 pub fn store_addresses(dir: &Path, book: &AddressBook) -> Result<(), IdentityError> {
-    let texts: BTreeMap<String, &Vec<SocketAddr>> = book.iter().map(|(id, at)| (id.to_string(), at)).collect();
-    write(&dir.join(PEERS_FILE), &serde_json::to_vec_pretty(&texts).unwrap_or_default(), 0o600)
+    let by_id: BTreeMap<String, &Vec<SocketAddr>> = book.iter().map(|(id, at)| (id.to_string(), at)).collect();
+    write(&dir.join(PEERS_FILE), &serde_json::to_vec_pretty(&by_id).unwrap_or_default(), 0o600)
 }
 
 /// Archives the previous cluster's data in a subdirectory and returns its path. The node's key stays. `when` is part of the name.

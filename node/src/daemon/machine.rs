@@ -110,7 +110,7 @@ mod tests {
             let body = postcard::to_stdvec(&status).unwrap().into();
             let body = Body::Report { section: "node".into(), stamp: Hlc(1), body };
             let sequence = Sequence { boot: 1, number: 1 };
-            let signed = Envelope::seal(&Keypair::from_secret([1; 32]), &ClusterId([1; 16]), sequence, &body);
+            let signed = Envelope::sign(&Keypair::from_secret([1; 32]), &ClusterId([1; 16]), sequence, &body);
             vec![(tables::REPORTS.to_owned(), b"node".to_vec(), signed.encode())]
         };
         let auto = |known, rows: &Rows| runtime(RuntimeKind::Auto, known, rows);

@@ -166,7 +166,7 @@ impl World {
     pub(super) fn removal(&self, by: u8, of: u8) -> Envelope {
         let stamp = Hlc(u64::MAX / 2);
         let body = Body::Removal { node: id(of), stamp, seen: Vec::new() };
-        Envelope::seal(&keys(by), &cluster(), Sequence { boot: 1, number: 1 }, &body)
+        Envelope::sign(&keys(by), &cluster(), Sequence { boot: 1, number: 1 }, &body)
     }
 }
 

@@ -27,7 +27,7 @@ fn as_bob(ask: Ask<'_>) -> Ask<'_> {
 }
 
 #[tokio::test]
-async fn who_has_no_role_is_refused_in_kubernetes_words() {
+async fn a_user_without_a_role_is_refused_with_the_kubernetes_message() {
     let world = World::new().await;
     let got = world.user("alice", &[], "GET", PODS).send().await;
     assert_eq!(got.status.as_u16(), 403);
@@ -91,7 +91,7 @@ async fn what_shows_nobody_is_unauthorized() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_the_clusters_authority_says_who_somebody_is() {
+async fn a_certificate_of_the_clusters_authority_identifies_a_user() {
     let world = World::new().await;
     world.bind("alice", "view", "default");
     let alice = issue(&world.secrets, "alice", Some("dev"), now_s(), 600).unwrap();
@@ -194,7 +194,7 @@ async fn an_apply_that_creates_needs_the_right_to_create() {
 }
 
 #[tokio::test]
-async fn who_may_impersonate_acts_as_somebody_else_and_the_log_says_so() {
+async fn permitted_impersonation_acts_as_another_user_and_is_logged() {
     let world = World::new().await;
     world.bind("bob", "view", "default");
     let got = as_bob(world.user("alice", &[], "GET", PODS)).send().await;

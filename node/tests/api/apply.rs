@@ -84,14 +84,14 @@ async fn what_others_own_is_a_conflict_until_it_is_forced() {
         (&forced["spec"]["replicas"], managers(&forced)),
         (&json!(3), vec!["me/Apply".into(), "kubectl-create/Update".into()])
     );
-    for (query, code, words) in [
+    for (query, code, expected) in [
         ("force=true", 422, "fieldManager: Required value: is required for apply patch"),
         ("fieldManager=me&force=perhaps", 400, "neither true nor false"),
         ("fieldManager=me&dryRun=Some", 422, "dryRun"),
     ] {
         let got = apply(&world, query, &web("web:1", 3)).await;
         assert_eq!(got.status.as_u16(), code, "{}", got.text);
-        assert!(got.text.contains(words), "{}", got.text);
+        assert!(got.text.contains(expected), "{}", got.text);
     }
     let merge = world.request("PATCH", &format!("{WEB}?force=true")).patch("merge-patch+json", &json!({})).send().await;
     assert_eq!(merge.status.as_u16(), 422, "{}", merge.text);

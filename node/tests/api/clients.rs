@@ -16,7 +16,7 @@ fn shell(world: &World) -> Arc<Shell> {
     Arc::new(Shell::new(fake, metrics, identity, "home".to_owned(), Box::new(|| "https://127.0.0.1:7443".to_owned())))
 }
 
-fn guest(user: &str) -> Enrollee<'_> {
+fn enrollee(user: &str) -> Enrollee<'_> {
     Enrollee { node: NodeId([7; 32]), token: "00ff", user }
 }
 
@@ -43,9 +43,9 @@ async fn a_name_that_somebody_else_was_given_meanwhile_is_given_to_nobody() {
     check(&shell, "bob").await.unwrap();
     // Both are let in elsewhere before they are here: one with another role, one with the same.
     world.bind("alice", "edit", "default");
-    admit(&shell, guest("bob"), "view").await.unwrap();
+    admit(&shell, enrollee("bob"), "view").await.unwrap();
     for name in ["alice", "bob"] {
-        let status = admit(&shell, guest(name), "view").await.unwrap_err();
+        let status = admit(&shell, enrollee(name), "view").await.unwrap_err();
         assert!(status.message.contains("already"), "{}", status.message);
     }
     let bindings = world.socket("GET", "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings").send().await.text;
@@ -57,8 +57,8 @@ async fn the_audit_log_says_who_let_whom_in_as_what() {
     let world = World::new().await;
     let (shell, dir) = (shell(&world), tempfile::tempdir().unwrap());
     shell.audit.set(Audit::start(dir.path(), world.metrics.clone()).unwrap()).ok();
-    admit(&shell, guest("bob"), "view").await.unwrap();
-    admit(&shell, guest("bob"), "view").await.unwrap_err();
+    admit(&shell, enrollee("bob"), "view").await.unwrap();
+    admit(&shell, enrollee("bob"), "view").await.unwrap_err();
     let mut lines = Vec::new();
     for _ in 0..200 {
         let text = std::fs::read_to_string(dir.path().join(AUDIT_FILE)).unwrap_or_default();

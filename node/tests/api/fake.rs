@@ -68,7 +68,7 @@ struct Inner {
     held_back: BTreeMap<ApiRef, Option<Stored>>,
     /// Objects with conflicting values.
     contested: BTreeSet<ApiRef>,
-    lives: BTreeMap<NameKey, u32>,
+    incarnations: BTreeMap<NameKey, u32>,
     clock: u64,
     /// Each change's message, which names its requester.
     messages: BTreeMap<WriteId, Arc<str>>,
@@ -241,8 +241,8 @@ impl Inner {
         name: &NameKey,
         edits: &[Edit],
     ) -> Result<WriteReply, WriteError> {
-        let life = self.lives.get(name).copied().unwrap_or(1);
-        let key = name.with_incarnation(life);
+        let current_incarnation = self.incarnations.get(name).copied().unwrap_or(1);
+        let key = name.with_incarnation(current_incarnation);
         let shown =
             edits.iter().find(|edit| &*edit.path == SHOWN_NAME_LEAF).and_then(|edit| edit.value.as_ref()?.as_str());
         let object = reference(key.kind().as_str(), key.namespace().unwrap_or_default(), shown.unwrap_or(key.name()));
@@ -301,7 +301,7 @@ impl Inner {
         if self.find(&key).is_none() {
             return Err(WriteError::NotFound(key));
         }
-        self.lives.insert(key.name_key(), key.incarnation() + 1);
+        self.incarnations.insert(key.name_key(), key.incarnation() + 1);
         let gone: Vec<_> =
             self.objects.iter().filter(|(_, stored)| stored.key.is_within(&key)).map(|(o, _)| o.clone()).collect();
         let change = |object: ApiRef| {

@@ -17,7 +17,7 @@ fn names(list: &Value) -> Vec<&str> {
 #[tokio::test]
 async fn health_is_told_check_by_check_to_who_asks_for_it() {
     let world = World::new().await;
-    for (path, says) in [
+    for (path, expected) in [
         ("/readyz?verbose", "[+]ping ok\n[+]state ok\nreadyz check passed\n"),
         ("/livez?verbose=true", "[+]ping ok\nlivez check passed\n"),
         ("/readyz?verbose&exclude=state", "[+]ping ok\n[+]state excluded: ok\nreadyz check passed\n"),
@@ -25,12 +25,12 @@ async fn health_is_told_check_by_check_to_who_asks_for_it() {
         ("/readyz/ping", "ok"),
     ] {
         let got = world.stranger("GET", path).send().await;
-        assert_eq!((got.status.as_u16(), got.text.as_str()), (200, says), "{path}");
+        assert_eq!((got.status.as_u16(), got.text.as_str()), (200, expected), "{path}");
     }
 }
 
 #[tokio::test]
-async fn whoever_wants_metadata_alone_gets_nothing_else_and_bookmarks_of_the_same_kind() {
+async fn a_metadata_only_client_gets_nothing_else_and_bookmarks_of_the_same_kind() {
     let world = World::new().await;
     world.fake.put("ConfigMap", "default", "one", &json!({"data": {"a": "1"}}));
     let one = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";

@@ -84,7 +84,7 @@ async fn a_patch_with_a_field_that_there_is_not_does_the_rest_unless_a_client_is
 }
 
 #[tokio::test]
-async fn whoever_lets_pods_write_to_their_machine_hears_that_they_stay_there() {
+async fn a_client_that_lets_pods_write_to_their_machine_is_warned_that_they_stay_there() {
     let world = World::new().await;
     let mut spec = spec(None);
     spec["volumes"] = json!([{"name": "data", "hostPath": {"path": "/srv/db"}}]);

@@ -95,10 +95,10 @@ impl Case {
             })
             .collect();
         let is_status = status["kind"] == "Status" && status["status"] == "Failure" && status["code"] == code;
-        let says =
+        let has_message =
             status["message"].as_str().is_some_and(|message| !message.is_empty() && message.contains(&self.says));
         let has_causes = self.causes.iter().all(|cause| found.contains(cause));
-        let is_it = code == self.code && status["reason"] == *self.reason && is_status && says && has_causes;
+        let is_it = code == self.code && status["reason"] == *self.reason && is_status && has_message && has_causes;
         (!is_it).then(|| format!("{}: {} {text}", self.what, self.ask))
     }
 }

@@ -22,8 +22,8 @@ async fn create(world: &World, name: &str, spec: &Value) -> Got {
     world.request("POST", SERVICES).json(&service).send().await
 }
 
-fn refused(got: &Got, code: u16, words: &str) {
-    assert!(got.status.as_u16() == code && got.text.contains(words), "{}: {}", got.status, got.text);
+fn refused(got: &Got, code: u16, expected: &str) {
+    assert!(got.status.as_u16() == code && got.text.contains(expected), "{}: {}", got.status, got.text);
 }
 
 #[tokio::test]
@@ -145,7 +145,7 @@ async fn where_a_service_leads_is_written_by_hand_only_where_it_selects_no_pods(
 }
 
 #[tokio::test]
-async fn without_a_pod_network_whoever_creates_a_service_is_told() {
+async fn creating_a_service_without_a_pod_network_warns() {
     let told = |got: Got| {
         let warnings = got.headers.get_all("warning").iter().map(|warning| warning.to_str().unwrap().to_owned());
         warnings.filter(|warning| warning.contains("no node of this cluster has a pod network")).count()

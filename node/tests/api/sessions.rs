@@ -189,7 +189,7 @@ async fn what_cannot_be_had_is_refused_before_anything_is_upgraded() {
 }
 
 #[tokio::test]
-async fn a_command_ends_with_whoever_asked_for_it() {
+async fn a_command_ends_with_its_client() {
     let world = world().await;
     let dir = tempfile::tempdir().unwrap();
     let sign = dir.path().join("pid");
@@ -341,9 +341,9 @@ impl Spdy {
     }
 
     /// The streams of one forwarded connection, and all data on it.
-    fn connection(&mut self, first: u32, port: u16, says: &'static [u8]) -> Vec<u8> {
+    fn connection(&mut self, first: u32, port: u16, payload: &'static [u8]) -> Vec<u8> {
         let mut all = self.halves(first, port);
-        all.extend(self.data(first + 2, says, true));
+        all.extend(self.data(first + 2, payload, true));
         all
     }
 
@@ -532,7 +532,7 @@ async fn a_connection_that_its_client_resets_ends_though_its_pod_takes_nothing_i
 }
 
 #[tokio::test]
-async fn a_command_that_closes_its_output_and_reads_nothing_ends_with_whoever_asked_for_it() {
+async fn a_command_that_closes_its_output_and_reads_nothing_ends_with_its_client() {
     let world = world_that_notices().await;
     let dir = tempfile::tempdir().unwrap();
     let sign = dir.path().join("pid");

@@ -108,7 +108,7 @@ async fn verbs_that_give_out_secrets_are_on_the_socket_alone() {
 
 /// Clients would mistake its empty lists for deletions.
 #[tokio::test]
-async fn a_node_that_lost_its_state_shows_nothing_and_says_why() {
+async fn a_node_that_lost_its_state_shows_nothing_and_reports_why() {
     let world = World::new().await;
     world.fake.is_lost.store(true, std::sync::atomic::Ordering::Relaxed);
     for path in [

@@ -19,7 +19,7 @@ fn at(ip: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_balancer_says_where_a_service_is_and_changes_nothing_else_of_it() {
+async fn a_balancer_reports_the_address_of_a_service_and_changes_nothing_else() {
     let world = with_service().await;
     let (service, status) = (format!("{SERVICES}/web"), format!("{SERVICES}/web/status"));
     let mut seen = world.request("GET", &service).send().await.json();
@@ -58,7 +58,7 @@ async fn a_status_is_patched_in_every_form_and_tried_out() {
 }
 
 #[tokio::test]
-async fn what_skein_itself_says_of_an_object_stays_and_the_client_is_told() {
+async fn status_derived_by_skein_is_kept_and_the_client_is_told() {
     let world = World::new().await;
     world.fake.put("Deployment.apps", "default", "web", &json!({"spec": {"replicas": 2}}));
     let (path, status) = ("/apis/apps/v1/namespaces/default/deployments/web", json!({"status": {"readyReplicas": 9}}));

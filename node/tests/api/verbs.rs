@@ -26,11 +26,11 @@ fn deployment() -> Value {
     })
 }
 
-fn refused(got: &Got, code: u16, reason: &str, words: &str) {
+fn refused(got: &Got, code: u16, reason: &str, fragment: &str) {
     let status = got.json();
     assert_eq!(got.status.as_u16(), code, "{status}");
     assert_eq!(status["reason"], reason, "{status}");
-    assert!(status["message"].as_str().unwrap().contains(words), "{status}");
+    assert!(status["message"].as_str().unwrap().contains(fragment), "{status}");
 }
 
 fn version(object: &Value) -> u64 {
@@ -74,7 +74,7 @@ async fn an_object_is_created_read_changed_and_deleted() {
 }
 
 #[tokio::test]
-async fn an_edit_is_never_answered_with_the_next_life_of_what_it_edited() {
+async fn an_edit_is_never_answered_with_the_next_incarnation_of_its_object() {
     let world = World::new().await;
     let created = world.request("POST", MAPS).json(&map("x")).send().await.json();
     world.fake.next_incarnation_comes();
@@ -86,7 +86,7 @@ async fn an_edit_is_never_answered_with_the_next_life_of_what_it_edited() {
 }
 
 #[tokio::test]
-async fn a_creation_is_answered_with_what_was_created_though_its_name_has_a_next_life() {
+async fn a_creation_is_answered_with_what_was_created_though_its_name_has_a_later_incarnation() {
     let world = World::new().await;
     world.fake.next_incarnation_comes();
     let created = world.request("POST", MAPS).json(&map("x")).send().await;
@@ -96,7 +96,7 @@ async fn a_creation_is_answered_with_what_was_created_though_its_name_has_a_next
 }
 
 #[tokio::test]
-async fn the_values_of_a_secret_are_kept_aside_and_texts_become_bytes() {
+async fn the_values_of_a_secret_are_external_and_strings_become_bytes() {
     let world = World::new().await;
     let secrets = "/api/v1/namespaces/default/secrets";
     let secret = json!({"metadata": {"name": "s"}, "data": {"a": "AA==", "b": "AA=="}, "stringData": {"b": "text"}});

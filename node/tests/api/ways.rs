@@ -49,18 +49,18 @@ async fn world() -> World {
     world
 }
 
-async fn expect_output(world: &World, to: &str, words: &str) {
+async fn expect_output(world: &World, to: &str, expected: &str) {
     let path = format!("/skein/v1/why?object=web&to={to}");
     let answer = world.request("GET", &path).send().await;
     let lines = answer.json()["lines"].as_array().cloned().unwrap_or_default();
     let lines: Vec<&str> = lines.iter().filter_map(Value::as_str).collect();
-    assert!(lines.iter().any(|line| line.contains(words)), "{to}: {}", answer.text);
+    assert!(lines.iter().any(|line| line.contains(expected)), "{to}: {}", answer.text);
 }
 
 #[tokio::test]
-async fn a_way_ends_where_it_is_said_to_end() {
+async fn a_path_ends_where_it_is_reported_to_end() {
     let world = world().await;
-    for (to, words) in [
+    for (to, expected) in [
         ("db", "Nothing that skein knows of is in the way from web to db."),
         ("db:5432", "Nothing that skein knows of is in the way from web to db at port 5432."),
         ("db.default.svc.cluster.local", "Nothing that skein knows of"),
@@ -76,13 +76,13 @@ async fn a_way_ends_where_it_is_said_to_end() {
         ("old", "old has an address of its container engine alone (172.17.0.2)"),
         ("far", "n3, on which far runs, has no pod network: there is no program nft"),
     ] {
-        expect_output(&world, to, words).await;
+        expect_output(&world, to, expected).await;
     }
-    for (query, words) in
+    for (query, expected) in
         [("object=nobody&to=db", "there is no pod \\\"nobody\\\""), ("object=web&to=db:x", "is no port")]
     {
         let refused = world.request("GET", &format!("/skein/v1/why?{query}")).send().await;
-        assert!(refused.status.as_u16() == 422 && refused.text.contains(words), "{}", refused.text);
+        assert!(refused.status.as_u16() == 422 && refused.text.contains(expected), "{}", refused.text);
     }
 }
 

@@ -229,7 +229,7 @@ impl Cluster {
                 self.persist(number, &records);
                 queue.push_back((number, Input::Persisted(batch)));
             }
-            Effect::Admitted(_, Ok(statements)) => self.told = statements,
+            Effect::Admitted(_, Ok(membership_records)) => self.told = membership_records,
             _ => {}
         }
     }
@@ -299,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cluster_forms_agrees_and_says_enough_to_begin_with() {
+    fn the_cluster_forms_agrees_and_sends_enough_to_begin_with() {
         let cluster = Cluster::formed();
         assert_eq!(cluster.nodes.len(), NODES);
         let hashes: Vec<_> = cluster.nodes.iter().map(|node| node.store().state_hash()).collect();

@@ -6,7 +6,7 @@ use super::chance::Chance;
 /// How long before the first fault, so that there is something to lose, in ms.
 const CALM_MS: u64 = 3000;
 /// From one fault's beginning to the next one's, in ms.
-const APART_MS: (u64, u64) = (1500, 6000);
+const INTERVAL_MS: (u64, u64) = (1500, 6000);
 /// How long a fault lasts, in ms: shorter and longer than it takes to be noticed.
 const LASTS_MS: (u64, u64) = (500, 9000);
 /// How long both sides of a cut need until each runs what it should run without the other, in ms.
@@ -97,7 +97,7 @@ pub fn draw(seed: u64, hosts: usize, busy_ms: u64) -> Vec<Planned> {
         if let Some((kind, hosts)) = one(&mut chance, &free, hosts) {
             faults.push(Planned { kind, hosts, from_ms: at, until_ms });
         }
-        at += chance.between(APART_MS.0, APART_MS.1);
+        at += chance.between(INTERVAL_MS.0, INTERVAL_MS.1);
     }
     let alone_ms = chance.between(ALONE_MS.0, ALONE_MS.1);
     let (kind, lasts_ms) = match chance.between(0, 2) {

@@ -131,7 +131,7 @@ impl Lab {
         let listed = output(self.host(number).netns.command("nft").args(["list", "ruleset"]))?;
         let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
         let comments = listed.lines().filter_map(|line| line.split_once("comment \"lab: ")?.1.split_once('"'));
-        faults.extend(comments.map(|(words, _)| words.to_owned()));
+        faults.extend(comments.map(|(fault_text, _)| fault_text.to_owned()));
         faults.sort();
         Ok(faults)
     }

@@ -139,7 +139,7 @@ impl Results {
             .iter()
             .map(|metric| {
                 let [ours, other] = [Skein::NAME, Swarm::NAME].map(|side| self.figures(side, *metric));
-                vec![metric.words().to_owned(), cell(&ours), cell(&other), ratio(other.median(), ours.median())]
+                vec![metric.label().to_owned(), cell(&ours), cell(&other), ratio(other.median(), ours.median())]
             })
             .collect();
         table(&["median (range)", Skein::NAME, Swarm::NAME, "ratio"], &rows)
@@ -151,7 +151,7 @@ impl Results {
             .iter()
             .filter(|metric| metric.is_a_time())
             .map(|metric| bars::Group {
-                title: metric.words(),
+                title: metric.label(),
                 bars: [Skein::NAME, Swarm::NAME].map(|side| self.figures(side, *metric)).to_vec(),
             })
             .collect();

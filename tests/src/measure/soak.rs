@@ -70,7 +70,7 @@ pub fn run(lasts: Duration) -> Outcome<()> {
     steps.run("no daemon was started anew", || still_the_same(&mut cluster, &daemons), none);
     steps.run("no file descriptor leaked", || descriptors(&looks), none);
     steps.run("memory did not grow", || memory(&looks), none);
-    steps.run("no process and no container leaked", || nothing_more_lives(&cluster, &living), none);
+    steps.run("no process and no container leaked", || nothing_leaked(&cluster, &living), none);
     drop(cluster);
     let gone = || {
         let left = leftovers::left_of(&directory);
@@ -189,9 +189,9 @@ fn still_the_same(cluster: &mut Cluster, daemons: &BTreeMap<usize, Pid>) -> Outc
 fn descriptors(looks: &[Looks]) -> Outcome<String> {
     let (first, last) = ends(looks)?;
     let each = first.iter().map(|(host, first)| (*host, first.descriptors, last[host].descriptors));
-    let words: Vec<String> = each.clone().map(|(host, first, last)| format!("h{host} {first} to {last}")).collect();
-    ensure(each.clone().all(|(_, first, last)| last <= first + SPARE_DESCRIPTORS), || words.join(", "))?;
-    Ok(words.join(", "))
+    let summary: Vec<String> = each.clone().map(|(host, first, last)| format!("h{host} {first} to {last}")).collect();
+    ensure(each.clone().all(|(_, first, last)| last <= first + SPARE_DESCRIPTORS), || summary.join(", "))?;
+    Ok(summary.join(", "))
 }
 
 /// The second quarter against the last: in the first a daemon still grows to its size.
@@ -203,10 +203,11 @@ fn memory(looks: &[Looks]) -> Outcome<String> {
     };
     let grown: Vec<(usize, f64, f64)> =
         first.keys().map(|host| (*host, quarter(1, *host).median(), quarter(3, *host).median())).collect();
-    let words = grown.iter().map(|(host, before, after)| format!("h{host} {} to {} MB", short(*before), short(*after)));
-    let words = words.collect::<Vec<_>>().join(", ");
-    ensure(grown.iter().all(|(_, before, after)| after - before < SPARE_MB), || words.clone())?;
-    Ok(words)
+    let summary =
+        grown.iter().map(|(host, before, after)| format!("h{host} {} to {} MB", short(*before), short(*after)));
+    let summary = summary.collect::<Vec<_>>().join(", ");
+    ensure(grown.iter().all(|(_, before, after)| after - before < SPARE_MB), || summary.clone())?;
+    Ok(summary)
 }
 
 fn ends(looks: &[Looks]) -> Outcome<(&Looks, &Looks)> {
@@ -226,15 +227,15 @@ fn living(cluster: &Cluster) -> Vec<(usize, usize)> {
 }
 
 /// Pods may be elsewhere than they were, so hosts are counted together.
-fn nothing_more_lives(cluster: &Cluster, before: &[(usize, usize)]) -> Outcome<String> {
+fn nothing_leaked(cluster: &Cluster, before: &[(usize, usize)]) -> Outcome<String> {
     let sum = |living: &[(usize, usize)]| {
         living.iter().fold((0_usize, 0_usize), |sum, host| (sum.0 + host.0, sum.1.saturating_add(host.1)))
     };
     let (processes, containers) = sum(before);
     let as_before = || {
         let now = sum(&living(cluster));
-        let words = || format!("{} processes, then {}; {containers} containers, then {}", processes, now.0, now.1);
-        ensure(now.0 <= processes && now.1 <= containers, words).map(|()| words())
+        let summary = || format!("{} processes, then {}; {containers} containers, then {}", processes, now.0, now.1);
+        ensure(now.0 <= processes && now.1 <= containers, summary).map(|()| summary())
     };
-    eventually("no more than before", PATIENCE, as_before).map(|(words, _)| words)
+    eventually("no more than before", PATIENCE, as_before).map(|(summary, _)| summary)
 }

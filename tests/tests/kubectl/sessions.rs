@@ -21,8 +21,8 @@ pub(super) fn executes(cluster: &Cluster, peer: usize) -> Outcome<String> {
         cluster.run_kubectl(peer, &arguments, input)
     };
     let (code, out, error) = exec(&[], &["sh", "-c", "echo $GREETING; echo bad >&2; exit 3"], "")?;
-    let as_said = code == 3 && out == "welcome\n" && error.contains("bad\n");
-    ensure(as_said, || format!("exit {code}: {out:?} {error:?}"))?;
+    let as_expected = code == 3 && out == "welcome\n" && error.contains("bad\n");
+    ensure(as_expected, || format!("exit {code}: {out:?} {error:?}"))?;
     let long = "0123456789abcde\n".repeat(1 << 16);
     let (code, back, error) = exec(&["-i"], &["cat"], &long)?;
     ensure(code == 0 && back == long, || format!("exit {code}, {} bytes came back: {error}", back.len()))?;
@@ -95,8 +95,8 @@ pub(super) fn over_websockets(cluster: &Cluster, peer: usize) -> Outcome<String>
     let channels = hear(&mut socket, 4)?;
     let status: Value = serde_json::from_slice(&channels[3])?;
     let counted = String::from_utf8_lossy(&channels[1]).trim().to_owned();
-    let as_said = counted == "1048576" && status["details"]["causes"][0]["message"] == "3";
-    ensure(as_said, || format!("{counted:?} {status}"))?;
+    let as_expected = counted == "1048576" && status["details"]["causes"][0]["message"] == "3";
+    ensure(as_expected, || format!("{counted:?} {status}"))?;
 
     serve_page(cluster, peer, &pod)?;
     let forward = at(&format!("portforward?ports={PORT},{}", PORT + 1));

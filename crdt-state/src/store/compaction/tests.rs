@@ -356,7 +356,7 @@ fn offered(cluster: &mut Cluster, forge: &dyn Fn(&mut Checkpoint)) -> Received {
     let object = cluster.object(0);
     let mut checkpoint = object.to_checkpoint(5);
     forge(&mut checkpoint);
-    let signed: Arc<Envelope> = cluster.stores[2].seal(&Body::Checkpoint(checkpoint));
+    let signed: Arc<Envelope> = cluster.stores[2].sign(&Body::Checkpoint(checkpoint));
     object.changes().values().for_each(|change| drop(cluster.stores[1].receive(NOW, &change.envelope)));
     let before = cluster.stores[1].state_hash();
     let received = cluster.stores[1].receive(NOW, &signed);

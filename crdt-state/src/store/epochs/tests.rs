@@ -160,7 +160,7 @@ fn what_was_sealed_with_another_key_or_for_another_object_is_refused() {
     assert!(matches!(b.receive(NOW, &envelopes[0]), Received::Refused(_)));
     let Ok(Body::Blob { sealed, .. }) = envelopes[0].open(&a.cluster()) else { panic!() };
     let moved = Body::Blob { key: ObjectKey::root(&Kind::new("Secret"), "other", 1), sealed };
-    let moved = Envelope::seal(&keys(1), &a.cluster(), Sequence { boot: 1, number: 900 }, &moved);
+    let moved = Envelope::sign(&keys(1), &a.cluster(), Sequence { boot: 1, number: 900 }, &moved);
     assert!(matches!(b.receive(NOW, &Arc::new(moved)), Received::Refused(_)));
 }
 
@@ -254,16 +254,16 @@ fn epochs_start_once_and_are_ordered_despite_clock_skew() {
 fn a_rotation_from_the_far_future_waits_and_a_strangers_does_not_count() {
     let [mut a, mut b] = cluster(&[2]);
     let sequence = Sequence { boot: 1, number: 900 };
-    let seal = |n: u8, stamp| {
+    let sign = |n: u8, stamp| {
         let body = Body::Rotation { epoch: epoch(2), stamp, lapse_ms: 0 };
-        Arc::new(Envelope::seal(&keys(n), &members::cluster_id(&keys(1).node_id(), &[5; 32]), sequence, &body))
+        Arc::new(Envelope::sign(&keys(n), &members::cluster_id(&keys(1).node_id(), &[5; 32]), sequence, &body))
     };
     let far = Hlc::from_millis(NOW.wall_ms + MAX_ROTATION_AHEAD_MS + 1);
-    let envelope = seal(2, far);
+    let envelope = sign(2, far);
     assert_eq!((a.receive(NOW, &envelope), a.includes(std::slice::from_ref(&envelope))), (Received::Known, false));
     let later = Now { wall_ms: NOW.wall_ms + 10, ..NOW };
     assert_eq!(a.receive(later, &envelope), Received::Applied);
-    assert!(matches!(b.receive(NOW, &seal(9, Hlc(1))), Received::UnknownAuthor(_)));
+    assert!(matches!(b.receive(NOW, &sign(9, Hlc(1))), Received::UnknownAuthor(_)));
     assert_eq!(b.rotations(), []);
 }
 
@@ -302,7 +302,7 @@ fn a_removed_node_cannot_alter_a_seen_rotation() {
     a.rotate(NOW, epoch(3), 0).unwrap();
     a.remove(NOW, b.me()).unwrap();
     let body = Body::Rotation { epoch: epoch(2), stamp: Hlc::from_millis(NOW.wall_ms + 5000), lapse_ms: u64::MAX };
-    let forged = Envelope::seal(&keys(2), &a.cluster(), Sequence { boot: 1, number: 1 }, &body);
+    let forged = Envelope::sign(&keys(2), &a.cluster(), Sequence { boot: 1, number: 1 }, &body);
     assert_eq!(a.receive(NOW, &Arc::new(forged)), Received::Known);
     assert_eq!(a.current_epoch(), epoch(3));
 }

@@ -120,7 +120,7 @@ fn floors_are_dropped_with_their_owner() {
 fn a_floor_that_leaves_no_number_free_is_refused() {
     let ((mut a, mut b), [family, _]) = (pair(NOW), families());
     let floor = Floor { family, ended: 0..=u32::MAX, spared: BTreeSet::new(), stamp: crate::Hlc(1) };
-    assert!(matches!(b.receive(NOW, &a.seal(&Body::Floor(floor))), Received::Refused(_)));
+    assert!(matches!(b.receive(NOW, &a.sign(&Body::Floor(floor))), Received::Refused(_)));
 }
 
 proptest! {

@@ -131,13 +131,13 @@ impl<'a> Replica<'a> {
 impl Term {
     fn of(term: &Value) -> Self {
         let selector = |field: &str| term[field].is_object().then(|| LabelSelector::of(&term[field]));
-        let texts = |field: &str| list(&term[field]).filter_map(Value::as_str).map(str::to_owned).collect();
+        let strings = |field: &str| list(&term[field]).filter_map(Value::as_str).map(str::to_owned).collect();
         Term {
             topology_key: term["topologyKey"].as_str().unwrap_or_default().to_owned(),
             selector: selector("labelSelector"),
-            match_label_keys: texts("matchLabelKeys"),
-            mismatch_label_keys: texts("mismatchLabelKeys"),
-            namespaces: texts("namespaces"),
+            match_label_keys: strings("matchLabelKeys"),
+            mismatch_label_keys: strings("mismatchLabelKeys"),
+            namespaces: strings("namespaces"),
             namespace_selector: selector("namespaceSelector"),
         }
     }

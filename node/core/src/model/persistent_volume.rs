@@ -54,7 +54,7 @@ impl VolumeRequest {
             class: spec["storageClassName"].as_str().map(str::to_owned),
             bytes: bytes(&spec["resources"]["requests"]),
             volume_name: spec["volumeName"].as_str().filter(|name| !name.is_empty()).map(str::to_owned),
-            modes: texts(&spec["accessModes"]).collect(),
+            modes: strings(&spec["accessModes"]).collect(),
             selector: spec.get("selector").map(LabelSelector::of),
             is_block: spec["volumeMode"] == "Block",
         }
@@ -121,7 +121,7 @@ impl PersistentVolume {
             node: volume_claim::node(state),
             class: text(&spec["storageClassName"]),
             bytes: bytes(&spec["capacity"]),
-            modes: texts(&spec["accessModes"]).collect(),
+            modes: strings(&spec["accessModes"]).collect(),
             labels: text_map(json.pointer("/metadata/labels")),
             reserved_for: reference.map(|reference| (text(&reference["namespace"]), text(&reference["name"]))),
         }
@@ -217,7 +217,7 @@ fn source(spec: &Value) -> Option<VolumeSource> {
         return None;
     }
     if let Ok(export) = NfsExport::deserialize(&spec["nfs"]) {
-        return Some(VolumeSource::Nfs(NfsExport { options: texts(&spec["mountOptions"]).collect(), ..export }));
+        return Some(VolumeSource::Nfs(NfsExport { options: strings(&spec["mountOptions"]).collect(), ..export }));
     }
     let folder = match spec["local"]["path"].as_str() {
         // The path must exist, so that an unmounted disk is not mistaken for an empty volume.
@@ -231,6 +231,6 @@ fn bytes(resources: &Value) -> u64 {
     Quantity::deserialize(&resources["storage"]).map_or(0, Quantity::units)
 }
 
-fn texts(value: &Value) -> impl Iterator<Item = String> {
+fn strings(value: &Value) -> impl Iterator<Item = String> {
     list(value).filter_map(Value::as_str).map(str::to_owned)
 }

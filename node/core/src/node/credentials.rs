@@ -152,7 +152,7 @@ mod tests {
 
     fn publish(members: &mut Members, by: u16, body: &Body) {
         let number = members.envelopes().count() as u64;
-        let envelope = Arc::new(Envelope::seal(&keys(by), &cluster(), Sequence { boot: 1, number }, body));
+        let envelope = Arc::new(Envelope::sign(&keys(by), &cluster(), Sequence { boot: 1, number }, body));
         assert!(members.insert(&cluster(), &envelope, body.clone()).is_some());
         members.settle();
     }

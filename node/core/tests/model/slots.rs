@@ -282,8 +282,8 @@ impl Slots {
         let sides = state.sides;
         for (n, node) in state.nodes.iter_mut().enumerate().filter(|_| self.weaker != Some(Weaker::BelievesOldReports))
         {
-            let apart = node.heard.iter_mut().zip(sides).filter(|(_, side)| *side != sides[n]);
-            apart.for_each(|(heard, _)| heard.ready = 0);
+            let across_partition = node.heard.iter_mut().zip(sides).filter(|(_, side)| *side != sides[n]);
+            across_partition.for_each(|(heard, _)| heard.ready = 0);
         }
     }
 

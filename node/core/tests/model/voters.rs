@@ -370,11 +370,11 @@ impl Voters {
             let Node { leader_state: Some(leader_state), set, .. } = state.nodes[leader] else { continue };
             if set.term == leader_state.term {
                 let loosely = |n: usize| self.weaker == Some(Weaker::HoldsWithoutBacking) && has(leader_state.votes, n);
-                let says = |n: &usize| {
+                let acknowledges = |n: &usize| {
                     let node = &state.nodes[*n];
                     node.set == set && (loosely(*n) || backs(node, leader, leader_state.term))
                 };
-                let hold = leader_state.hold | mask((0..NODES).filter(says));
+                let hold = leader_state.hold | mask((0..NODES).filter(acknowledges));
                 state.nodes[leader].leader_state = Some(LeaderState { hold, ..leader_state });
             }
         }

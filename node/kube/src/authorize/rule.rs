@@ -23,16 +23,16 @@ impl Rule {
     /// Parses a rule. Non-string entries are skipped, so a damaged rule allows less.
     #[must_use]
     pub fn of(value: &Value) -> Self {
-        let texts = |field: &str| {
+        let strings = |field: &str| {
             let all = value[field].as_array().into_iter().flatten();
             all.filter_map(Value::as_str).map(str::to_owned).collect()
         };
         Rule {
-            verbs: texts("verbs"),
-            groups: texts("apiGroups"),
-            resources: texts("resources"),
-            names: texts("resourceNames"),
-            urls: texts("nonResourceURLs"),
+            verbs: strings("verbs"),
+            groups: strings("apiGroups"),
+            resources: strings("resources"),
+            names: strings("resourceNames"),
+            urls: strings("nonResourceURLs"),
         }
     }
 

@@ -310,9 +310,9 @@ fn nobody_covers_more_than_they_hold() {
     assert!(!covers(&[rule(&["*"], &["*"], &["*"], &[])], &[huge]), "what cannot be looked at is not held");
 }
 
-fn texts(of: &'static [&'static str]) -> impl Strategy<Value = Vec<String>> {
+fn strings(of: &'static [&'static str]) -> impl Strategy<Value = Vec<String>> {
     proptest::collection::vec(proptest::sample::select(of), 0..3)
-        .prop_map(|texts| texts.into_iter().map(str::to_owned).collect())
+        .prop_map(|chosen| chosen.into_iter().map(str::to_owned).collect())
 }
 
 const VERBS: &[&str] = &["get", "list", "*"];
@@ -322,7 +322,7 @@ const NAMES: &[&str] = &["a", "b"];
 const URLS: &[&str] = &["/u", "/u/*", "/u/v", "*"];
 
 fn any_rule() -> impl Strategy<Value = Rule> {
-    (texts(VERBS), texts(GROUPS), texts(RESOURCES), texts(NAMES), texts(URLS))
+    (strings(VERBS), strings(GROUPS), strings(RESOURCES), strings(NAMES), strings(URLS))
         .prop_map(|(verbs, groups, resources, names, urls)| Rule { verbs, groups, resources, names, urls })
 }
 

@@ -38,7 +38,7 @@ impl Message {
     }
 
     /// Writes a repeated string.
-    fn texts(&mut self, tag: u64, list: Option<&Value>) {
+    fn strings(&mut self, tag: u64, list: Option<&Value>) {
         for value in list.and_then(Value::as_array).into_iter().flatten() {
             self.text(tag, Some(value));
         }
@@ -122,8 +122,8 @@ fn path_item(item: &Value) -> Message {
 
 fn operation(operation: &Value) -> Message {
     let mut message = Message::default();
-    message.texts(6, operation.get("produces"));
-    message.texts(7, operation.get("consumes"));
+    message.strings(6, operation.get("produces"));
+    message.strings(7, operation.get("consumes"));
     for value in operation["parameters"].as_array().into_iter().flatten() {
         message.message(8, &parameter(value));
     }
@@ -168,7 +168,7 @@ fn schema(of: &Value) -> Message {
     message.text(2, of.get("format"));
     message.text(4, of.get("description"));
     message.made(5, of.get("default"), any);
-    message.texts(19, of.get("required"));
+    message.strings(19, of.get("required"));
     for value in of["enum"].as_array().into_iter().flatten() {
         message.message(20, &any(value));
     }

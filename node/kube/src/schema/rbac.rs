@@ -3,7 +3,7 @@
 use super::meta::{LABEL_SELECTOR, OBJECT_META};
 use super::{Check, Field, Ty, TypeSchema};
 
-const TEXTS: Ty = Ty::List(&Ty::Str);
+const STRINGS: Ty = Ty::List(&Ty::Str);
 
 /// Kubernetes' `Role`.
 pub static ROLE: TypeSchema = TypeSchema {
@@ -28,11 +28,11 @@ pub static CLUSTER_ROLE: TypeSchema = TypeSchema {
 pub static POLICY_RULE: TypeSchema = TypeSchema {
     name: "io.k8s.api.rbac.v1.PolicyRule",
     fields: &[
-        Field::new("verbs", 1, TEXTS),
-        Field::new("apiGroups", 2, TEXTS),
-        Field::new("resources", 3, TEXTS),
-        Field::new("resourceNames", 4, TEXTS),
-        Field::new("nonResourceURLs", 5, TEXTS),
+        Field::new("verbs", 1, STRINGS),
+        Field::new("apiGroups", 2, STRINGS),
+        Field::new("resources", 3, STRINGS),
+        Field::new("resourceNames", 4, STRINGS),
+        Field::new("nonResourceURLs", 5, STRINGS),
     ],
 };
 

@@ -5,7 +5,7 @@ use super::status::SERVICE_STATUS;
 use super::{Check, Field, Ty, TypeSchema};
 
 const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
-const TEXTS: Ty = Ty::List(&Ty::Str);
+const STRINGS: Ty = Ty::List(&Ty::Str);
 
 /// A Service.
 pub static SERVICE: TypeSchema = TypeSchema {
@@ -24,13 +24,13 @@ pub static SERVICE_SPEC: TypeSchema = TypeSchema {
         Field::new("ports", 1, Ty::List(&Ty::Object(&SERVICE_PORT))).keyed(&["port", "protocol"]),
         Field::new("selector", 2, Ty::Map(&Ty::Str)).key_check(Check::LabelKey).check(Check::LabelValue),
         Field::new("clusterIP", 3, Ty::Str),
-        Field::new("clusterIPs", 18, TEXTS),
+        Field::new("clusterIPs", 18, STRINGS),
         Field::new("type", 4, Ty::Str).default("\"ClusterIP\"").check(Check::OneOf(TYPES)),
-        Field::new("externalIPs", 5, TEXTS).check(Check::Ip),
+        Field::new("externalIPs", 5, STRINGS).check(Check::Ip),
         Field::new("sessionAffinity", 7, Ty::Str).default("\"None\"").check(Check::OneOf(&["ClientIP", "None"])),
         Field::new("loadBalancerIP", 8, Ty::Str)
             .ignored("each node answers at its own address; for another one use externalIPs"),
-        Field::new("loadBalancerSourceRanges", 9, TEXTS).check(Check::Cidr),
+        Field::new("loadBalancerSourceRanges", 9, STRINGS).check(Check::Cidr),
         Field::new("externalName", 10, Ty::Str),
         Field::new("externalTrafficPolicy", 11, Ty::Str).check(Check::OneOf(&["Cluster", "Local"])),
         Field::new("healthCheckNodePort", 12, Ty::Int32)
@@ -38,7 +38,7 @@ pub static SERVICE_SPEC: TypeSchema = TypeSchema {
             .ignored("skein does not answer there; let a balancer look at the port that the node serves"),
         Field::new("publishNotReadyAddresses", 13, Ty::Bool),
         Field::new("sessionAffinityConfig", 14, Ty::Object(&SESSION_AFFINITY_CONFIG)),
-        Field::new("ipFamilies", 19, TEXTS).check(Check::OneOf(&["IPv4", "IPv6"])),
+        Field::new("ipFamilies", 19, STRINGS).check(Check::OneOf(&["IPv4", "IPv6"])),
         Field::new("ipFamilyPolicy", 17, Ty::Str).explicit().check(Check::OneOf(&[
             "PreferDualStack",
             "RequireDualStack",

@@ -173,7 +173,7 @@ mod tests {
     fn other_addresses_are_refused_with_what_to_give_instead() {
         for host in ["ssh://me@there", "unix://relative", "tcp://nowhere", "tcp://:2375", ""] {
             let error = parse(host).map_err(|error| error.to_string());
-            assert!(matches!(&error, Err(words) if words.contains("unix:///path")), "{host}: {error:?}");
+            assert!(matches!(&error, Err(reason) if reason.contains("unix:///path")), "{host}: {error:?}");
         }
     }
 

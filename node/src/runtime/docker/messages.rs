@@ -125,7 +125,8 @@ fn taken_port(message: &str) -> Option<u16> {
         "listen udp",
         "listen sctp",
     ];
-    let is_taken = ["port is already allocated", "address already in use"].iter().any(|words| message.contains(words));
+    let is_taken =
+        ["port is already allocated", "address already in use"].iter().any(|phrase| message.contains(phrase));
     let places = BEFORE.iter().filter(|_| is_taken).filter_map(|before| message.split_once(*before));
     places.map(|(_, place)| place).find_map(port_of)
 }
@@ -143,10 +144,10 @@ fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
 }
 
 fn cut(message: &str) -> String {
-    let words = message.split_whitespace().collect::<Vec<_>>().join(" ");
-    match words.char_indices().nth(LENGTH_LIMIT) {
-        Some((end, _)) => format!("{}…", &words[..end]),
-        None => words,
+    let collapsed = message.split_whitespace().collect::<Vec<_>>().join(" ");
+    match collapsed.char_indices().nth(LENGTH_LIMIT) {
+        Some((end, _)) => format!("{}…", &collapsed[..end]),
+        None => collapsed,
     }
 }
 

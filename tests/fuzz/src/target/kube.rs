@@ -190,7 +190,7 @@ impl Target for Patches {
     }
 
     fn seeds(&self) -> Vec<Vec<u8>> {
-        let texts = [
+        let documents = [
             (
                 0,
                 json!([{"op": "test", "path": "/spec/replicas", "value": 2}, {"op": "add", "path": "/metadata/labels/x~1y", "value": "z"}, {"op": "move", "from": "/spec/replicas", "path": "/spec/minReadySeconds"}, {"op": "remove", "path": "/spec/template/spec/containers/0/env/0"}]),
@@ -206,7 +206,7 @@ impl Target for Patches {
             ),
             (3, self.0.clone()),
         ];
-        texts.into_iter().map(|(form, text)| [&[form], text.to_string().as_bytes()].concat()).collect()
+        documents.into_iter().map(|(form, text)| [&[form], text.to_string().as_bytes()].concat()).collect()
     }
 
     fn execute(&mut self, input: &[u8]) -> String {

@@ -20,13 +20,13 @@ impl Target for Urls {
     }
 
     fn seeds(&self) -> Vec<Vec<u8>> {
-        let texts = [
+        let samples = [
             "/api/v1/namespaces/default/pods/web/log\napplication/json;as=Table;v=v1;g=meta.k8s.io,application/json\ncontainer=a&tailLines=5&sinceTime=2026-01-01T00%3A00%3A00Z",
             "/apis/apps/v1/deployments\n*/*;q=0.5\nlabelSelector=a%20in%20(b,c),!d,e!=f&fieldSelector=metadata.name%3Dx,status.phase!=Running&limit=500",
             "/apis\napplication/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList\n",
             "/api/v1/namespaces/a/pods/b/portforward\n\nports=80&watch=1&timeoutSeconds=9",
         ];
-        texts.map(|text| text.as_bytes().to_vec()).to_vec()
+        samples.map(|text| text.as_bytes().to_vec()).to_vec()
     }
 
     fn execute(&mut self, input: &[u8]) -> String {

@@ -288,7 +288,7 @@ fn bodies(cluster: &Cluster) -> Vec<Body> {
 /// A node hears what a member has signed, as news that was pushed.
 fn heard(cluster: &mut Cluster, number: u64, body: &Body) -> String {
     let sequence = Sequence { boot: cluster.nodes[HOSTILE].store().boot(), number };
-    let message = Arc::new(Envelope::seal(&keys(HOSTILE), &cluster_id(), sequence, body));
+    let message = Arc::new(Envelope::sign(&keys(HOSTILE), &cluster_id(), sequence, body));
     let frame = skein_core::node::push_frame(vec![message]);
     let now = cluster.now();
     let before = cluster.nodes[0].store().drained();

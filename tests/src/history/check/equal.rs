@@ -29,12 +29,12 @@ pub(super) fn peers_agree(history: &History) -> Verdict {
 fn differences(one: &Final, other: &Final) -> Vec<String> {
     let names: BTreeSet<&String> = one.objects.keys().chain(other.objects.keys()).collect();
     let differ = names.into_iter().filter(|name| one.objects.get(*name) != other.objects.get(*name));
-    let words = differ.map(|name| {
+    let messages = differ.map(|name| {
         let at = |held: &Final| match held.objects.get(name) {
             Some(object) => format!("h{} has {} with {:?}", held.peer, object.uid, object.fields),
             None => format!("h{} has none", held.peer),
         };
         format!("{name}: {}, {}", at(one), at(other))
     });
-    words.collect()
+    messages.collect()
 }

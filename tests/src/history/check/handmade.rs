@@ -8,7 +8,7 @@ use crate::history::entry::{Answer, Ask, Begun, Fault, Fields, Final, Line, Obje
 
 const MAP: &str = "configmaps/a";
 const WEB: &str = "deployments/web";
-const LIFE: &str = "life-1";
+const UID: &str = "life-1";
 
 /// A history of two peers, to which each test adds.
 struct Made {
@@ -27,8 +27,8 @@ impl Made {
         this.op(2, (120, 130), Ask::Set, WEB, &[("spec.replicas", "3")]);
         this.op(2, (140, 150), Ask::Read, MAP, &[("data.k", "v1")]);
         let objects = Objects::from([
-            (MAP.to_owned(), object(LIFE, &[("data.k", "v1")])),
-            (WEB.to_owned(), object(LIFE, &[("spec.replicas", "3")])),
+            (MAP.to_owned(), object(UID, &[("data.k", "v1")])),
+            (WEB.to_owned(), object(UID, &[("spec.replicas", "3")])),
         ]);
         for peer in [1, 2] {
             this.line(Line::Final(Final { peer, objects: objects.clone(), hash: "same".to_owned() }));
@@ -62,7 +62,7 @@ impl Made {
             ask,
             object: object.to_owned(),
             fields: fields_of(fields),
-            uid: LIFE.to_owned(),
+            uid: UID.to_owned(),
             answer: Answer::Ok,
             code: 200,
             detail: String::new(),
@@ -144,7 +144,7 @@ fn a_peer_that_was_lost_for_good_is_not_read_and_its_writes_are_sought_elsewhere
     made.fault(2, (160, 1000), true);
     made.history.faults[0].lost = true;
     assert_eq!(made.broken(), [""; 0]);
-    made.end_with(MAP, Some(&object(LIFE, &[("data.k", "v0")])));
+    made.end_with(MAP, Some(&object(UID, &[("data.k", "v0")])));
     assert_eq!(made.broken(), ["P2"]);
 }
 
@@ -175,7 +175,7 @@ fn p1_a_peer_that_is_down_owes_nothing() {
     made.fault(1, (30, 800), true);
     refuse(made.op(1, (400, 401), Ask::Set, MAP, &[("data.x", "never")]), 0);
     made.op(1, (850, 860), Ask::Set, MAP, &[("data.y", "v9")]);
-    made.end_with(MAP, Some(&object(LIFE, &[("data.k", "v1"), ("data.y", "v9")])));
+    made.end_with(MAP, Some(&object(UID, &[("data.k", "v1"), ("data.y", "v9")])));
     assert_eq!(made.broken(), [""; 0]);
 }
 
@@ -183,11 +183,11 @@ fn p1_a_peer_that_is_down_owes_nothing() {
 fn p2_an_acknowledged_write_that_is_gone_is_found() {
     // The older value is back.
     let mut made = Made::clean();
-    made.end_with(MAP, Some(&object(LIFE, &[("data.k", "v0")])));
+    made.end_with(MAP, Some(&object(UID, &[("data.k", "v0")])));
     assert_eq!(made.broken(), ["P2"]);
     // The field is gone.
     let mut made = Made::clean();
-    made.end_with(MAP, Some(&object(LIFE, &[])));
+    made.end_with(MAP, Some(&object(UID, &[])));
     assert_eq!(made.broken(), ["P2"]);
     // The object is gone, and nobody deleted it, or a deletion was refused.
     let mut made = Made::clean();
@@ -200,7 +200,7 @@ fn p2_an_acknowledged_write_that_is_gone_is_found() {
 #[test]
 fn p2_a_value_that_nobody_wrote_or_that_was_refused_is_found() {
     let mut made = Made::clean();
-    made.end_with(MAP, Some(&object(LIFE, &[("data.k", "v1"), ("data.z", "nobody's")])));
+    made.end_with(MAP, Some(&object(UID, &[("data.k", "v1"), ("data.z", "nobody's")])));
     assert_eq!(made.broken(), ["P2"]);
     refuse(made.op(1, (200, 210), Ask::Set, MAP, &[("data.z", "nobody's")]), 409);
     assert_eq!(made.broken(), ["P2"]);
@@ -212,7 +212,7 @@ fn p2_later_concurrent_unknown_and_warned_writes_are_excused() {
     // Overlaps the write of v1.
     made.op(1, (105, 300), Ask::Set, MAP, &[("data.k", "v2")]);
     for end in ["v1", "v2"] {
-        made.end_with(MAP, Some(&object(LIFE, &[("data.k", end)])));
+        made.end_with(MAP, Some(&object(UID, &[("data.k", end)])));
         assert_eq!(made.broken(), [""; 0], "{end}");
     }
     // Later than both, and nobody knows whether it was done, or when.
@@ -227,7 +227,7 @@ fn p2_later_concurrent_unknown_and_warned_writes_are_excused() {
         end: 410,
     });
     for end in ["v3", "v4"] {
-        made.end_with(MAP, Some(&object(LIFE, &[("data.k", end)])));
+        made.end_with(MAP, Some(&object(UID, &[("data.k", end)])));
         assert_eq!(made.broken(), [""; 0], "{end}");
     }
     // The response warned that only one disk had it.

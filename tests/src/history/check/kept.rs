@@ -95,11 +95,11 @@ fn may_have_set(op: &Op, field: &str, value: &str) -> bool {
 /// Values that no operation wrote, or only refused ones.
 fn from_nowhere(name: &str, object: &Object, ops: &[&Op]) -> Vec<String> {
     let unwritten = object.fields.iter().filter(|(field, value)| !ops.iter().any(|op| may_have_set(op, field, value)));
-    let words = unwritten.map(|(field, value)| {
+    let messages = unwritten.map(|(field, value)| {
         let refused = ops.iter().find(|op| op.fields.get(field) == Some(value) && op.answer == Answer::Refused);
         let by =
             refused.map_or_else(|| "nobody wrote it".to_owned(), |op| format!("it was refused: {}", op.describe()));
         format!("{name}: {field}={value} is there, and {by}")
     });
-    words.collect()
+    messages.collect()
 }

@@ -73,7 +73,7 @@ impl Metric {
     ];
 
     /// What it is, for a table.
-    pub fn words(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Metric::Deploy => "deploy 10 replicas, s",
             Metric::HostReplicas => "a host cut off: 10 run on the others, s",
@@ -112,7 +112,7 @@ enum Cut {
 pub fn play<O: Orchestrator>(side: &O) -> Outcome<BTreeMap<Metric, f64>> {
     let mut figures = BTreeMap::new();
     let mut note = |metric: Metric, figure: f64| {
-        say(&format!("   {}: {}", metric.words(), short(figure)));
+        say(&format!("   {}: {}", metric.label(), short(figure)));
         figures.insert(metric, figure);
     };
     note(Metric::Deploy, fresh(side)?.as_secs_f64());

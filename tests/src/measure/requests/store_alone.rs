@@ -29,15 +29,15 @@ pub(super) fn table() -> Outcome<String> {
     peer.receive(now(), &admitted);
     let value = "x".repeat(VALUE_BYTES);
     let edits = [Edit::set("data.value", Scalar::str(&value))];
-    let mut said = Vec::new();
+    let mut signed = Vec::new();
     let creates = a_second(|number| {
         let envelopes = store.edit(now(), &key(number), &edits, "measure\tmeasure");
-        said.extend(envelopes.map_err(|error| Failure::new(error.to_string()))?);
+        signed.extend(envelopes.map_err(|error| Failure::new(error.to_string()))?);
         store.drain_records();
         store.drain_changes();
         Ok(())
     })?;
-    let mut all = said.iter();
+    let mut all = signed.iter();
     let mut taken = 0u64;
     let begun = Instant::now();
     for envelope in all.by_ref() {

@@ -87,7 +87,7 @@ fn explains_why_a_container_waits() {
     world.settle();
     let (slot, pod) = world.pods().remove(0);
     let crashed = Terminated { exit_code: 3, reason: "Error".into(), ..Terminated::default() };
-    for (reason, last, words) in [
+    for (reason, last, expected) in [
         ("ErrImagePull", None, "Failed to pull image \"web:1\": no route"),
         ("CrashLoopBackOff", Some(crashed), "it ended with code 3 (Error)"),
     ] {
@@ -97,7 +97,7 @@ fn explains_why_a_container_waits() {
         world.report_container(&slot, &pod, container);
         let explanation = explain_slot(&mut world, &slot);
         assert!(
-            explanation.contains("container web waits (started again 2 times): ") && explanation.contains(words),
+            explanation.contains("container web waits (started again 2 times): ") && explanation.contains(expected),
             "{explanation}"
         );
     }

@@ -23,9 +23,9 @@ fn pods_over_a_quota_wait_and_say_so_until_there_is_room() {
         world.unschedulable.len()
     };
     assert_eq!(waiting(&mut world), 3);
-    let words = "exceeded quota: q, requested: pods=1, used: pods=3, limited: pods=3";
-    assert!(world.events.iter().any(|event| event.message == words));
-    assert!(explain_workload(&world.view(), &web).join(" ").contains(words));
+    let quota_message = "exceeded quota: q, requested: pods=1, used: pods=3, limited: pods=3";
+    assert!(world.events.iter().any(|event| event.message == quota_message));
+    assert!(explain_workload(&world.view(), &web).join(" ").contains(quota_message));
     world.delete(&solo);
     assert_eq!(waiting(&mut world), 2);
     world.apply(&key, &quota("pods", "4"));

@@ -181,7 +181,7 @@ impl World {
         let sequence = Sequence { boot, number: *number };
         let stamp = skein_crdt_state::Hlc::from_millis(self.now.wall_ms);
         let body = Body::Report { section: section.into(), stamp, body: body.into() };
-        let envelope = Arc::new(Envelope::seal(&self.keys[n], &self.store.cluster(), sequence, &body));
+        let envelope = Arc::new(Envelope::sign(&self.keys[n], &self.store.cluster(), sequence, &body));
         self.store.receive(self.now, &envelope);
         self.log.push(envelope);
     }

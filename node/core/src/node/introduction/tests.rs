@@ -156,7 +156,7 @@ fn a_removed_key_brings_in_nobody_and_fills_up_nothing() {
         .map(|of| {
             let body =
                 Body::Admission { node: id(of), name: format!("n{of}"), token: TOKEN, stamp, role: Role::Member };
-            Arc::new(Envelope::seal(&keys(1), &cluster(), Sequence { boot: u64::MAX, number: u64::from(of) }, &body))
+            Arc::new(Envelope::sign(&keys(1), &cluster(), Sequence { boot: u64::MAX, number: u64::from(of) }, &body))
         })
         .collect();
     let answer = asked(&mut founder, 100, &made_up);

@@ -20,7 +20,7 @@ fn a_slot_with_a_pod_is_refilled_once_in_three_cuts_with_a_restart() {
 }
 
 #[test]
-fn a_slot_is_filled_by_two_leaders_apart() {
+fn a_slot_is_filled_by_two_leaders_concurrently() {
     assert_sound("no pod, 2 values, 2 cuts, 1 failure", &search(&Slots::new(false, 2, 2, 1, 0)));
 }
 

@@ -42,7 +42,7 @@ fn at(bytes: &[u8], path: &[u64]) -> Vec<Vec<u8>> {
     fields(bytes).iter().filter(|(found, _)| found == tag).flat_map(|(_, content)| at(content, rest)).collect()
 }
 
-fn texts(bytes: &[u8], path: &[u64]) -> Vec<String> {
+fn strings(bytes: &[u8], path: &[u64]) -> Vec<String> {
     at(bytes, path).into_iter().map(|content| String::from_utf8(content).unwrap()).collect()
 }
 
@@ -70,23 +70,23 @@ fn a_document_is_read_back() {
             },
         }},
     }));
-    assert_eq!(texts(&written, &[1]), ["2.0"]);
-    assert_eq!(texts(&written, &[2, 1]), ["t"]);
-    assert_eq!(texts(&written, &[8, 2, 1]), ["/a/{name}"]);
+    assert_eq!(strings(&written, &[1]), ["2.0"]);
+    assert_eq!(strings(&written, &[2, 1]), ["t"]);
+    assert_eq!(strings(&written, &[8, 2, 1]), ["/a/{name}"]);
     let patch = at(&written, &[8, 2, 2, 8]).remove(0);
-    assert_eq!(texts(&patch, &[8, 1, 2, 3, 4]), ["dryRun"]);
-    assert_eq!(texts(&patch, &[8, 1, 1, 2]), ["body"]);
-    assert_eq!(texts(&patch, &[9, 1, 2, 1, 2, 1, 1]), ["#/definitions/A"]);
-    assert_eq!(texts(&patch, &[13, 1]), ["x-kubernetes-group-version-kind"]);
+    assert_eq!(strings(&patch, &[8, 1, 2, 3, 4]), ["dryRun"]);
+    assert_eq!(strings(&patch, &[8, 1, 1, 2]), ["body"]);
+    assert_eq!(strings(&patch, &[9, 1, 2, 1, 2, 1, 1]), ["#/definitions/A"]);
+    assert_eq!(strings(&patch, &[13, 1]), ["x-kubernetes-group-version-kind"]);
     let kind: Value = serde_json::from_slice(&at(&patch, &[13, 2, 2]).remove(0)).unwrap();
     assert_eq!(kind["kind"], "A");
-    assert_eq!(texts(&written, &[8, 2, 2, 9, 1, 2, 4, 4]), ["name"]);
+    assert_eq!(strings(&written, &[8, 2, 2, 9, 1, 2, 4, 4]), ["name"]);
     let definition = at(&written, &[9, 1, 2]).remove(0);
-    assert_eq!(texts(&definition, &[22, 1]), ["object"]);
-    assert_eq!(texts(&definition, &[19]), ["b"]);
-    assert_eq!(texts(&definition, &[25, 1, 1]), ["b", "c"]);
-    assert_eq!(texts(&definition, &[25, 1, 2, 23, 1, 22, 1]), ["string"]);
-    assert_eq!(texts(&definition, &[25, 1, 2, 21, 1, 2]), ["int32"]);
+    assert_eq!(strings(&definition, &[22, 1]), ["object"]);
+    assert_eq!(strings(&definition, &[19]), ["b"]);
+    assert_eq!(strings(&definition, &[25, 1, 1]), ["b", "c"]);
+    assert_eq!(strings(&definition, &[25, 1, 2, 23, 1, 22, 1]), ["string"]);
+    assert_eq!(strings(&definition, &[25, 1, 2, 21, 1, 2]), ["int32"]);
 }
 
 #[test]
@@ -94,8 +94,8 @@ fn the_whole_document_names_every_definition_and_path() {
     let document = crate::openapi::v2();
     let written = encode(&document);
     let names = |field: &str| document[field].as_object().unwrap().keys().cloned().collect::<Vec<_>>();
-    assert_eq!(texts(&written, &[9, 1, 1]), names("definitions"));
-    assert_eq!(texts(&written, &[8, 2, 1]), names("paths"));
-    let dry_runs = texts(&written, &[8, 2, 2, 8, 8, 1, 2, 3, 4]).iter().filter(|name| *name == "dryRun").count();
+    assert_eq!(strings(&written, &[9, 1, 1]), names("definitions"));
+    assert_eq!(strings(&written, &[8, 2, 1]), names("paths"));
+    let dry_runs = strings(&written, &[8, 2, 2, 8, 8, 1, 2, 3, 4]).iter().filter(|name| *name == "dryRun").count();
     assert!(dry_runs > 25, "{dry_runs}");
 }
