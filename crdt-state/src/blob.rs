@@ -1,7 +1,7 @@
 //! External values (blobs) are stored outside an object's document, which keeps secrets out of its history and changes small. The document
 //! holds a blob's id and length; the blob is dropped with the last reference to it.
 //!
-//! The layout says which fields are always external. The store decides when to accept a blob.
+//! The layout defines which fields are always external. The store decides when to accept a blob.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;

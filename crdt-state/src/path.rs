@@ -1,7 +1,7 @@
 //! Paths of leaves: how a field's place in an object is written, and read back.
 //!
 //! `spec.containers[name="web"].image`: identifiers with dots, map keys that are no identifiers as JSON strings in
-//! brackets, elements of keyed lists by their keys' JSON values. The text form alone says how to rebuild the object.
+//! brackets, elements of keyed lists by their keys' JSON values. The text form alone determines how to rebuild the object.
 
 use serde_json::Value;
 

@@ -33,7 +33,7 @@ const LATE: u8 = 4;
 /// The exit code when the simulated code panicked.
 const CRASHED: u8 = 5;
 
-/// What `--help` says of exit codes, and of knobs.
+/// The `--help` text on exit codes and knobs.
 const AFTER_HELP: &str = "\
 Exit codes:
   0  every promise held
@@ -75,7 +75,7 @@ enum Command {
         /// Set a knob in all of them.
         #[arg(long = "set", value_name = "NAME=VALUE")]
         sets: Vec<String>,
-        /// How many run at once; all cores if not said.
+        /// How many run at once; all cores by default.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
         jobs: Option<u16>,
         /// Keep in this file what has been run, and skip what this very program has run already with the same knobs.
@@ -104,7 +104,7 @@ enum Command {
         #[command(flatten)]
         growth: growth::Growth,
     },
-    /// Measure the failure detector: how soon deaths are seen, how often a node that lives is called down, what it costs.
+    /// Measure the failure detector: how soon deaths are seen, how often a live node is declared down, what it costs.
     Detect {
         #[command(flatten)]
         case: detect::Case,
@@ -188,7 +188,7 @@ fn parse_range(text: &str) -> Result<std::ops::Range<u64>, String> {
     if from < to { Ok(from..to) } else { Err(wrong()) }
 }
 
-/// Prints a line. Whoever reads may have heard enough (`| head`): then there is nothing left to do.
+/// Prints a line. The reader may have closed the pipe (`| head`): then there is nothing left to do.
 fn print_line(line: &str) {
     if writeln!(std::io::stdout().lock(), "{line}").is_err() {
         std::process::exit(AMISS.into());

@@ -1,5 +1,5 @@
 //! Lab cleanup: its processes, mounts, namespaces, control groups and files, whether the test ended, panicked, was
-//! interrupted, or was killed and another lab finds what it left. Only what lives in the lab's own namespaces, or was
+//! interrupted, or was killed and another lab finds what it left. Only what runs in the lab's own namespaces, or was
 //! started by something that does, is ever killed, by its pid.
 
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ use crate::steps::say;
 const PREFIX: &str = "skein-lab-";
 /// The file that makes a directory a lab's: no other is ever removed.
 const CLAIM: &str = "this-is-a-lab";
-/// How often all processes are looked through before what still lives is given up on and reported.
+/// How often all processes are looked through before survivors are given up on and reported.
 const ROUNDS: u32 = 40;
 
 static LABS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
@@ -126,7 +126,7 @@ pub fn left_of(directory: &Path) -> Vec<String> {
     left
 }
 
-/// Kills all that lives in some namespaces and all that it started, as a power cut of them all would. Returns what outlived it.
+/// Kills all processes in some namespaces and their descendants, as a power cut of them all would. Returns the survivors.
 pub fn kill_all<'a>(hosts: impl IntoIterator<Item = &'a Netns>) -> Vec<Pid> {
     kill_all_in(&hosts.into_iter().map(|netns| netns.name().to_owned()).collect::<Vec<_>>())
 }

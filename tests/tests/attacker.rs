@@ -288,7 +288,7 @@ fn foreign_token(story: &mut Story) -> Outcome<String> {
     refused_at_the_door(story, &request, "foreign-token")
 }
 
-/// A statement that a member signed is no question: who is admitted, is so by a member that it asked itself.
+/// A signed admission is not a join request: a node is admitted only by a member that it asked itself.
 fn replayed_admission(story: &mut Story) -> Outcome<String> {
     let signed_message = attacker::signed_admission(&story.stolen, stranger(1).node_id(), story.cluster_id);
     refused_at_the_door(story, &signed_message, "unreadable")

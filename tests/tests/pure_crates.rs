@@ -1,4 +1,4 @@
-//! The simulator and the pure crates are built without anything that does IO: what cargo itself says of their trees.
+//! The simulator and the pure crates are built without anything that does IO: checked with cargo's dependency trees.
 
 use std::path::Path;
 use std::process::Command;
@@ -54,7 +54,7 @@ fn no_io_in(package: &str) -> Outcome<()> {
     })
 }
 
-/// The names of all crates that a package is built with, its tests' aside.
+/// The names of all crates that a package is built with, excluding dev-dependencies.
 fn tree(package: &str) -> Outcome<Vec<String>> {
     let text = cargo_tree(&["--package", package, "--edges", "normal,build", "--format", "{p}"])?;
     Ok(text.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect())

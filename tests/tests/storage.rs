@@ -50,7 +50,7 @@ fn apply(cluster: &Cluster, kind: &str, name: &str, spec: &Value) -> Outcome<()>
     kubectl(cluster, "apply -f -", &object.to_string()).map(drop)
 }
 
-/// Waits until a field of what kubectl gets has these words in it.
+/// Waits until a field of what kubectl gets contains this text.
 fn shows(cluster: &Cluster, what: &str, field: &str, words: &str) -> Outcome<()> {
     let look = || {
         let output = kubectl(cluster, &format!("get {what} -o jsonpath={{{field}}}"), "")?;

@@ -19,7 +19,7 @@ use crate::{
 pub struct Net;
 
 impl Net {
-    /// Listens, and starts to carry frames. `access` says whether a peer is a member; it is called often, from any
+    /// Listens, and starts to carry frames. `access` decides whether a peer is a member; it is called often, from any
     /// task, and must be quick. Call [`NetHandle::access_changed`] when its answers change.
     ///
     /// # Errors

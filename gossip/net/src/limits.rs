@@ -76,7 +76,7 @@ pub const OPEN_LIMIT: Duration = Duration::from_secs(5);
 pub const HEARTBEAT: Duration = Duration::from_secs(2);
 /// A link silent this long is suspect, and a second connection is dialled.
 pub const DOUBT_AFTER: Duration = Duration::from_secs(4);
-/// A link that was silent this long is down, whatever TCP says.
+/// A link that was silent this long is down, whatever TCP reports.
 pub const SILENCE_LIMIT: Duration = Duration::from_secs(8);
 /// How long two connections with one peer are kept before the older ones are closed.
 pub const DUPLICATE_LIFETIME: Duration = Duration::from_secs(5);

@@ -349,7 +349,7 @@ impl Raw {
         }
     }
 
-    /// Writes on a new control lane, and says whether the connection was dropped for it.
+    /// Writes on a new control lane, and returns whether the connection was dropped for it.
     async fn misbehave(&mut self, lane: Lane, bytes: &[u8], then_close: bool) -> bool {
         let mut stream = self.open(Purpose::Lane(lane)).await.unwrap().compat();
         stream.write_all(bytes).await.unwrap();

@@ -19,7 +19,7 @@ const TROUBLES: [(u64, u64); 3] = [(0, 0), (50, 0), (0, 5)];
 /// What is measured. Without `--nodes` it is the whole table.
 #[derive(clap::Args)]
 pub(super) struct Case {
-    /// How many nodes. If it is not said, 5, 100 and 1000 nodes are measured, with and without losses, slow nodes and
+    /// How many nodes. By default, 5, 100 and 1000 nodes are measured, with and without losses, slow nodes and
     /// local health.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..=5000))]
     nodes: Option<u16>,

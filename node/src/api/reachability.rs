@@ -24,7 +24,7 @@ use goal::Destination;
 
 /// The most names that one sentence lists.
 const MAX_LISTED: usize = 5;
-/// A node's condition that says why it has no pod network, or whom its tunnel does not reach.
+/// A node's condition that reports why it has no pod network, or which peers its tunnel does not reach.
 const NETWORK_CONDITION: &str = "NetworkUnavailable";
 
 /// Explains, in sentences, what blocks the path from a pod of this namespace to a destination.

@@ -157,7 +157,7 @@ impl Fake {
         self.inner.lock().unwrap().next_incarnation_comes = true;
     }
 
-    /// An object is shown as it is now until it is shown again, as one is whose texts have not come yet.
+    /// Freezes the served state of an object until it is shown again, as if its external values had not arrived.
     pub fn hold_back(&self, object: &ApiRef) {
         let mut inner = self.inner.lock().unwrap();
         let now = inner.objects.get(object).cloned();

@@ -14,7 +14,7 @@ use skein_tests::standing::faults::{Cut, Way};
 use skein_tests::standing::inside::Log;
 use skein_tests::standing::{self, Runtime, Standing, watch};
 
-/// A cluster of hosts on this machine, to cut apart and put together again. Needs root.
+/// A cluster of hosts on this machine, to partition and heal. Needs root.
 #[derive(Parser)]
 #[command(name = "lab", subcommand_required = true, arg_required_else_help = true)]
 struct Args {

@@ -20,7 +20,7 @@ pub struct Group {
     pub bars: Vec<Figures>,
 }
 
-/// The picture as SVG. What never came reaches beyond the end and says so.
+/// The picture as SVG. The bar of an event that never came overruns the axis and is labelled so.
 pub fn svg(title: &str, sides: &[&str], groups: &[Group]) -> String {
     let finite = || {
         let figures = groups.iter().flat_map(|group| &group.bars);

@@ -75,7 +75,7 @@ pub trait Orchestrator: Sync + Sized {
     /// When an engine does not answer.
     fn running(&self, hosts: &[usize]) -> Outcome<[usize; 2]>;
 
-    /// Where it says that requests may go, asked at one of `hosts`.
+    /// The endpoints that it reports, queried at one of `hosts`.
     ///
     /// # Errors
     /// When it does not answer.
@@ -108,7 +108,7 @@ pub fn run(runs: usize) -> Outcome<Results> {
     let mut results = Results::default();
     let mut lab = Lab::with_engines(HOSTS.len())?;
     for number in 1..=runs {
-        // Whoever comes second may find the machine warmer, so the order changes.
+        // The second system may find the machine warmer, so the order changes.
         if number % 2 == 1 {
             lab = results.side::<Swarm>(lab, number)?;
             lab = results.side::<Skein>(lab, number)?;

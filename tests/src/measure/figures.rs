@@ -73,7 +73,7 @@ pub fn short(figure: f64) -> String {
     }
 }
 
-/// How many times as much `other` is as `ours`: over 1, ours is less. A dash where that says nothing.
+/// How many times as much `other` is as `ours`: over 1, ours is less. A dash where that is meaningless.
 pub fn ratio(other: f64, ours: f64) -> String {
     match other / ours {
         ratio if ratio.is_nan() || ours == 0.0 => "-".to_owned(),

@@ -104,7 +104,7 @@ pub fn run(runs: usize) -> Outcome<String> {
     let (mut ours, mut theirs) = (Sheet::new(), Sheet::new());
     let mut lab = Lab::with_engines(HOSTS.len())?;
     for number in 1..=runs {
-        // Whoever comes second may find the machine warmer, so the order changes.
+        // The second system may find the machine warmer, so the order changes.
         for is_ours in [number % 2 == 0, number % 2 == 1] {
             say(&format!("-- run {number}: {}", if is_ours { "skein" } else { Swarm::NAME }));
             lab = if is_ours { skein(lab, &mut ours)? } else { swarm(lab, &mut theirs)? };

@@ -27,11 +27,11 @@ const PATIENCE: Duration = Duration::from_secs(2);
 pub struct Load {
     /// How many there were.
     pub requests: usize,
-    /// Those that were not answered with 200, in words.
+    /// Descriptions of requests not answered with 200.
     pub failed: Vec<String>,
 }
 
-/// Makes requests until it is told to stop. `endpoints` says where they may go; while it fails, those known last are used.
+/// Makes requests until it is told to stop. `endpoints` returns their targets; while it fails, those known last are used.
 pub fn load(lab: &Lab, endpoints: impl Fn() -> Outcome<Vec<Endpoint>> + Sync, stop: &AtomicBool) -> Load {
     let known = Mutex::new(endpoints().unwrap_or_default());
     let next = AtomicUsize::new(0);

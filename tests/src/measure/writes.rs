@@ -40,7 +40,7 @@ pub trait Store: Sync {
     /// When nobody listens there.
     fn connect(&self, member: usize) -> Outcome<Connection>;
 
-    /// Writes a value at a member. `is_new` says that the key was never written before.
+    /// Writes a value at a member. `is_new` means that the key was never written before.
     ///
     /// # Errors
     /// When it is refused or not acknowledged in time.

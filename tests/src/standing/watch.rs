@@ -1,5 +1,5 @@
 //! A persistent lab's background watcher: it asks every peer once a second who leads and how many are alive, and enters
-//! what has changed in the timeline. It lives in the lab's own network, so it goes when the lab goes.
+//! what has changed in the timeline. It runs in the lab's own network, so it goes when the lab goes.
 
 use std::collections::BTreeMap;
 use std::os::unix::process::CommandExt as _;

@@ -156,10 +156,10 @@ impl Node {
     }
 }
 
-/// Whether a node may be called that (RFC 1123, as a host name).
+/// Validates a node name (RFC 1123, as a host name).
 ///
 /// # Errors
-/// When it may not; the message says what may be.
+/// When it is invalid; the message gives the rules.
 pub fn check_name(name: &str) -> Result<(), AdmissionError> {
     let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'.';
     let edge = |b: Option<u8>| b.is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());

@@ -61,7 +61,7 @@ pub(super) fn config(n: u16) -> NodeConfig {
     }
 }
 
-/// A node and its disk, which takes what it is given when the test says so.
+/// A node and its disk, whose writes complete when the test allows.
 pub(super) struct Host {
     pub(super) node: Node,
     pub(super) batches: Vec<u64>,

@@ -25,7 +25,7 @@ const RECONCILE_EVERY: Duration = Duration::from_secs(5);
 const MAX_STEPS: usize = 1000;
 /// How long a node is expected back after it was last seen, in milliseconds.
 const EXPECTED_MS: u64 = 24 * 3600 * 1000;
-/// The section of the leader's report that says what cannot be placed, and why.
+/// The section of the leader's report that lists what cannot be placed, and why.
 const SCHEDULING: &str = "scheduling";
 
 impl Node {

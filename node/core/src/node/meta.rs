@@ -135,7 +135,7 @@ pub fn is_format_2_row(record: &Record) -> bool {
     record.table == META && *record.key == *BOOT && record.value.as_deref().is_some_and(is_marked)
 }
 
-/// The row that says which cluster the disk belongs to.
+/// The row that records which cluster the disk belongs to.
 pub(super) fn cluster_row(cluster: ClusterId) -> Record {
     row(CLUSTER, cluster.0.to_vec())
 }

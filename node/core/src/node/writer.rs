@@ -1,4 +1,4 @@
-//! Applies a write request to the local store. `decision.rs` says which node does so, `durability.rs` when to reply.
+//! Applies a write request to the local store. `decision.rs` determines which node does so, `durability.rs` when to reply.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What is on disk about one container of the `process` runtime, and whether its shim lives. Read and written by the
+//! What is on disk about one container of the `process` runtime, and whether its shim is running. Read and written by the
 //! daemon and the shim, which may be of different versions: fields are only ever added, with defaults.
 //!
 //! What a container is given (its environment, its command) may hold the values of Secrets and is kept in memory alone, in
@@ -199,7 +199,7 @@ impl StateDir {
         Flock::lock(file, FlockArg::LockExclusiveNonblock).map_err(|(_, error)| error.into())
     }
 
-    /// Whether the shim lives. The kernel drops the lock with the process, and a recycled pid cannot fake it.
+    /// Whether the shim is running. The kernel drops the lock with the process, and a recycled pid cannot fake it.
     pub(crate) fn is_held(&self) -> bool {
         let Ok(file) = File::open(self.0.join("lock")) else { return false };
         matches!(Flock::lock(file, FlockArg::LockSharedNonblock), Err((_, Errno::EWOULDBLOCK)))

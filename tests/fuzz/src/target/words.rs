@@ -153,7 +153,7 @@ fn note_shape(value: &Value, path: &str, shown: &mut BTreeSet<String>) {
     }
 }
 
-/// Bodies that a member has signed: changes, blobs, deletions, reports, statements about members.
+/// Bodies that a member has signed: changes, blobs, deletions, reports, membership records.
 pub(super) struct SignedMessages {
     cluster: Cluster,
     number: u64,

@@ -158,7 +158,7 @@ fn cut_and_heal<O: Orchestrator>(side: &O, cut: Cut) -> Outcome<[f64; 3]> {
     let cut_off = match cut {
         Cut::Leader => vec![leader],
         Cut::Host => vec![busiest(side, leader)?],
-        // The leader is among the three: whoever is left has to help themselves.
+        // The leader is among the three: the remaining nodes must recover without it.
         Cut::Three => HOSTS.into_iter().filter(|host| *host != leader).take(2).chain([leader]).collect(),
     };
     let left: Vec<usize> = HOSTS.into_iter().filter(|host| !cut_off.contains(host)).collect();

@@ -141,7 +141,7 @@ pub fn changes_to(from: &Netns, to: SocketAddr, wanted: u8, within: Duration) ->
 /// Asks a server for one name from a container for a while. Returns how many answers came in a second.
 ///
 /// # Errors
-/// When one says that there is no such name, or hardly any comes.
+/// When an answer is NXDOMAIN, or hardly any arrive.
 pub fn names(from: &Netns, server: SocketAddr, name: &str, lasts: Duration) -> Outcome<f64> {
     let end = Instant::now() + lasts;
     let answers = std::thread::scope(|scope| {

@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Makes the network, and a container on the first two hosts, which are managers of a swarm.
 ///
 /// # Errors
-/// What an engine says.
+/// When an engine request fails.
 pub fn ends(lab: &Lab) -> Outcome<Ends> {
     let network = json!({"Name": NETWORK, "Driver": "overlay", "Attachable": true});
     lab.host(1).engine()?.ask("POST", "/networks/create", Some(&network), PATIENCE)?;
@@ -33,7 +33,7 @@ pub fn ends(lab: &Lab) -> Outcome<Ends> {
 /// Takes both away.
 ///
 /// # Errors
-/// What an engine says.
+/// When an engine request fails.
 pub fn remove(lab: &Lab) -> Outcome<()> {
     for host in [1, 2] {
         lab.host(host).engine()?.remove_containers(LABEL)?;

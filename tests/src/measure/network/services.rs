@@ -64,7 +64,7 @@ pub fn measure(cluster: &Cluster, ends: &Ends, sheet: &mut Sheet) -> Outcome<()>
     happenings(cluster, sheet)
 }
 
-/// A Service that leads where somebody says. Returns its address.
+/// Creates a Service with `to` as its endpoint. Returns its address.
 fn service(api: &Api, name: &str, to: SocketAddr) -> Outcome<SocketAddr> {
     let service =
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}});

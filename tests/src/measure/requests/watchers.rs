@@ -87,7 +87,7 @@ fn open(cluster: &Cluster, peer: usize) -> Outcome<Connection> {
     let api = cluster.api(peer);
     let mut connection = api.connect(WITHIN)?;
     let path = core(NAMESPACE, "configmaps");
-    // A list of nothing says where all lists stand now.
+    // An empty list gives the current resourceVersion.
     let list = api.get(&format!("{path}?fieldSelector=metadata.name%3Dnone"))?;
     let version = list["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned();
     let answer = api.open_on(&mut connection, &format!("{path}?watch=1&resourceVersion={version}"), WITHIN)?;

@@ -106,7 +106,7 @@ impl Store for Etcd {
         let request = Request { method: "POST", path: "/v3/watch", headers: &headers, body: body.as_bytes() };
         let answer = connection.open(&request, WITHIN)?;
         ensure(answer.status == 200, || format!("{}: {}", answer.status, answer.text()))?;
-        // Its first piece says that the watch is there.
+        // The first chunk confirms that the watch exists.
         let created = connection.more(WITHIN)?.unwrap_or_default();
         let created = String::from_utf8_lossy(&created).into_owned();
         ensure(created.contains("created"), || format!("the watch was not created: {created}"))

@@ -60,7 +60,7 @@ impl Store for Skein {
             let request = ("PATCH", &*core(NAMESPACE, &format!("configmaps/{key}")));
             api.call_on(connection, request, (MERGE_PATCH, body.as_bytes()), WITHIN)?
         };
-        // A warning says that one disk alone has it: that is no acknowledgement of the same worth.
+        // A warning means that only one disk has the write: a weaker acknowledgement.
         let is_warned = self.members.len() > 1 && answer.header("warning").is_some();
         ensure(answer.status < 300 && !is_warned, || format!("{}: {}", answer.status, answer.text()))
     }
@@ -68,7 +68,7 @@ impl Store for Skein {
     fn watch(&self, member: usize, connection: &mut Connection) -> Outcome<()> {
         let api = self.cluster.api(member + 1);
         let path = core(NAMESPACE, "configmaps");
-        // A list of nothing says where all lists stand now.
+        // An empty list gives the current resourceVersion.
         let version =
             api.get(&format!("{path}?fieldSelector=metadata.name%3Dnone"))?["metadata"]["resourceVersion"].clone();
         let version = version.as_str().ok_or_else(|| Failure::new("a list without a resourceVersion"))?.to_owned();
