@@ -330,11 +330,13 @@ fn deleted_stays_deleted(story: &mut Story) -> Outcome<String> {
         let api = cluster.api(number);
         ensure(!api.exists(&path)?, || format!("h{number} still has the Deployment"))?;
         for collection in [apps(NAMESPACE, "replicasets"), core(NAMESPACE, "pods")] {
-            let list = api.get(&collection)?;
-            let names: Vec<&str> =
-                list["items"].as_array().unwrap().iter().filter_map(|i| i["metadata"]["name"].as_str()).collect();
-            let left = names.iter().any(|name| name.starts_with("doomed"));
-            ensure(!left, || format!("h{number} still has something of it: {names:?}"))?;
+            // A pod is listed as terminating until its stopped containers are removed too.
+            eventually(&format!("nothing of it at h{number}"), PATIENCE, || {
+                let list = api.get(&collection)?;
+                let names: Vec<&str> =
+                    list["items"].as_array().unwrap().iter().filter_map(|i| i["metadata"]["name"].as_str()).collect();
+                ensure(!names.iter().any(|name| name.starts_with("doomed")), || format!("it has {names:?}"))
+            })?;
         }
     }
     Ok(format!("gone everywhere {:.1} s after the heal", took.as_secs_f64()))
