@@ -1,7 +1,8 @@
 //! The cluster's desired state and its nodes' reports, as CRDTs. No IO.
 //!
-//! It holds objects (multi-writer, one Automerge document each), reports (single-writer), deletion numbers and signed membership records.
-//! Only this crate uses Automerge. Kubernetes semantics stay outside: the caller supplies the list layout.
+//! It holds objects (multi-writer, one Automerge document each), reports (single-writer), deletion numbers and signed
+//! membership records. Only this crate uses Automerge. Kubernetes semantics stay outside: the caller says which lists
+//! are keyed, in a [`Layout`].
 
 pub mod blob;
 pub mod checkpoint;

@@ -1,7 +1,7 @@
 //! Shared basic types and the membership protocol, without IO.
 //!
-//! As the workspace's lowest crate it holds the common types: [`NodeId`], [`Now`], timers, the random source and signatures. The transport
-//! is `skein-net`.
+//! As the workspace's lowest crate it holds the common types: [`NodeId`], [`Now`], timers, the random source and
+//! signatures. The transport is `skein-net`.
 
 pub mod bucket;
 pub mod injected;

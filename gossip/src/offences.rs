@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Instant, NodeId};
 
-/// How many offences within [`OFFENCES_WITHIN`] cost a member its connection only; one more, and it is refused for a while.
+/// The number of offences within [`OFFENCES_WITHIN`] that only disconnect a member. One more bans it temporarily.
 pub const OFFENCES_ALLOWED: usize = 4;
-/// For how long an offence counts.
+/// The sliding window in which offences are counted.
 pub const OFFENCES_WITHIN: Duration = Duration::from_secs(60);
-/// How long a member is refused the first time; each further time twice as long.
+/// The length of a member's first ban. It doubles with each further ban.
 pub const REFUSED_FOR: Duration = Duration::from_secs(10);
-/// The longest that a member is refused at a time.
+/// The maximum length of a ban.
 pub const REFUSED_AT_MOST: Duration = Duration::from_secs(600);
-/// A member that was neither refused nor broke a rule for so long begins again.
+/// A member's record is reset after this long without a ban or an offence.
 pub const FORGIVEN_AFTER: Duration = Duration::from_secs(3600);
 /// How many offenders are remembered; the least recent is evicted.
 pub const OFFENDERS: usize = 1024;
@@ -25,24 +25,24 @@ pub const OFFENDERS: usize = 1024;
 pub enum Offence {
     /// A frame that cannot be read.
     Unreadable,
-    /// A frame, or the header of a stream, that is longer than it may be.
+    /// An oversized frame or stream header.
     TooLong,
-    /// A frame that was cut off.
+    /// A truncated frame.
     CutOff,
     /// A message without its author's signature, or a frame in another node's name.
     ForgedAuthor,
-    /// A report that the node which it is of has not signed.
+    /// A report not signed by the node it describes.
     ForgedReport,
     /// An unsolicited vote.
     ForgedVote,
     /// A message that fails validation.
     Invalid,
-    /// More frames than a member may send, for long.
+    /// A sustained frame rate above the limit.
     Flood,
 }
 
 impl Offence {
-    /// All of them.
+    /// Every variant.
     pub const ALL: [Offence; 8] = [
         Offence::Unreadable,
         Offence::TooLong,
@@ -54,7 +54,7 @@ impl Offence {
         Offence::Flood,
     ];
 
-    /// How metrics name it.
+    /// Its label in metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -69,7 +69,7 @@ impl Offence {
         }
     }
 
-    /// Whether one is enough to be refused for a while.
+    /// Whether a single occurrence causes a ban.
     fn is_grave(self) -> bool {
         self == Offence::Flood
     }
@@ -77,9 +77,9 @@ impl Offence {
 
 #[derive(Debug, Clone, Default)]
 struct Record {
-    /// When the last few were, at most [`OFFENCES_ALLOWED`] and one.
+    /// The times of recent offences, at most [`OFFENCES_ALLOWED`] + 1.
     recent: VecDeque<Instant>,
-    /// How often it was refused.
+    /// The number of bans so far.
     times: u32,
     last: Instant,
     refused_until: Option<Instant>,
@@ -92,7 +92,7 @@ pub struct Offences {
 }
 
 impl Offences {
-    /// A member broke a rule. For how long it is refused from now on, if it is.
+    /// Records an offence. Returns the length of the ban that it causes, if any.
     pub fn note(&mut self, now: Instant, peer: NodeId, offence: Offence) -> Option<Duration> {
         self.make_room(&peer);
         let record = self.of.entry(peer).or_default();
@@ -114,13 +114,13 @@ impl Offences {
         Some(refused)
     }
 
-    /// Whether a member is refused now.
+    /// Whether a member is currently banned.
     #[must_use]
     pub fn is_refused(&self, now: Instant, peer: &NodeId) -> bool {
         self.of.get(peer).and_then(|record| record.refused_until).is_some_and(|until| now < until)
     }
 
-    /// The peers currently refused.
+    /// The peers currently banned.
     pub fn refused(&self, now: Instant) -> impl Iterator<Item = NodeId> {
         self.of
             .iter()

@@ -1,14 +1,15 @@
-//! A pool for unauthenticated clients, limited per source and in total. A newcomer always gets in, evicting the oldest entry of its own
-//! source or else of the largest source, so a greedy source only displaces itself. Callers define the pooled resource.
+//! A pool for unauthenticated clients, limited per source and in total. A new entry is always accepted. At a limit it
+//! evicts the oldest entry of its own source, or else of the source with the most entries, so a greedy source only
+//! evicts itself. Callers define the pooled resource.
 
 use std::collections::BTreeMap;
 
 /// The limit that caused an eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Full {
-    /// Its source has as many places as one may have.
+    /// The per-source limit.
     Source,
-    /// All places are taken.
+    /// The total limit.
     All,
 }
 
@@ -24,7 +25,7 @@ pub struct FairPool<S, I> {
 }
 
 impl<S: Ord + Clone, I: Ord + Clone> FairPool<S, I> {
-    /// So many for each source, and so many in all.
+    /// An empty pool with a per-source limit and a total limit.
     #[must_use]
     pub fn new(per_source: usize, overall: usize) -> Self {
         let (held, number_of, count_of) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
@@ -39,7 +40,7 @@ impl<S: Ord + Clone, I: Ord + Clone> FairPool<S, I> {
         } else if self.held.len() >= self.overall {
             let fullest = self.count_of.iter().max_by_key(|(_, count)| **count).map(|(source, _)| source.clone());
             let single = self.count_of.values().all(|count| *count <= 1);
-            // If no holder has more than one, evict the oldest overall.
+            // If no source has more than one, evict the oldest overall.
             let oldest = if single { self.held.first_key_value().map(|(_, (_, id))| id.clone()) } else { None };
             Some((oldest.or_else(|| self.oldest_of(&fullest?)), Full::All))
         } else {
@@ -67,19 +68,19 @@ impl<S: Ord + Clone, I: Ord + Clone> FairPool<S, I> {
         }
     }
 
-    /// How many places a source has.
+    /// The number of entries from a source.
     #[must_use]
     pub fn count(&self, source: &S) -> usize {
         self.count_of.get(source).copied().unwrap_or(0)
     }
 
-    /// How many places are taken.
+    /// The number of entries.
     #[must_use]
     pub fn len(&self) -> usize {
         self.held.len()
     }
 
-    /// Whether none is taken.
+    /// Whether the pool is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()

@@ -1,5 +1,5 @@
-//! Simulates a cluster in one thread and in virtual time: the daemon's own pure code, with links, disks, clocks and a container runtime
-//! whose faults the seed determines.
+//! Simulates a cluster in one thread and in virtual time: the daemon's own pure code, with links, disks, clocks and a
+//! container runtime whose faults the seed determines.
 //!
 //! The same seed gives the same run, byte for byte, so a seed reproduces a bug. The nodes' logic is in `skein-core`;
 //! [`checks`] has one file for each invariant that is checked.

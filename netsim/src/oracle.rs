@@ -12,22 +12,22 @@ mod history;
 /// The reply to a user.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer {
-    /// Nothing: the peer may have died first.
+    /// No reply: the peer may have died first.
     Unknown,
-    /// Done, and safe on as many disks as promised.
+    /// Succeeded with the promised durability.
     Done(WriteReply),
-    /// Done, with a warning that fewer disks have it.
+    /// Succeeded, with a warning that fewer disks have it.
     DoneWithWarning(WriteReply),
-    /// Not done.
+    /// Rejected.
     Refused(WriteError),
 }
 
 /// A user's write.
 #[derive(Debug, Clone)]
 pub struct UserWrite {
-    /// At which peer.
+    /// The host that received the request.
     pub peer: usize,
-    /// What.
+    /// The requested operation.
     pub op: WriteOp,
     /// The reply.
     pub answer: Answer,
@@ -35,7 +35,7 @@ pub struct UserWrite {
     pub asked_us: u64,
     /// See `asked_us`.
     pub answered_us: u64,
-    /// For locks only: the hosts that held the write at the reply, each with its admission count.
+    /// For Leases only: the hosts that held the write at the reply, each with its admission count.
     pub held_by: Vec<(usize, u32)>,
     /// The write's timestamp at the reply, if the peer still had the write.
     pub stamp: Option<Hlc>,
@@ -49,29 +49,29 @@ pub struct Oracle {
     asked: BTreeMap<RequestId, UserWrite>,
     damaged: BTreeMap<String, BTreeSet<usize>>,
     out: BTreeSet<usize>,
-    /// Whether a host has left for good, and its disk with it.
+    /// Whether any host has left permanently, taking its disk with it.
     has_left: bool,
-    /// Objects and names of which the last copy of something was lost with its disk, or damaged where disks are lost; until when, in
-    /// virtual microseconds.
+    /// Objects and names that lost the last copy of a record, with the latest such time in virtual microseconds. See
+    /// [`Oracle::is_gone`].
     gone: BTreeMap<String, u64>,
-    /// To whom hosts have left what they held.
+    /// The hosts to which each leaving host handed its data.
     hand_off_targets: BTreeMap<usize, BTreeSet<usize>>,
-    /// What each change and each decision on a lock was built on, of which nobody keeps more than the last.
+    /// The predecessors of each change and each Lease decision. Nodes keep only a Lease's last decision.
     built_on: BTreeMap<WriteId, Vec<WriteId>>,
     histories: history::Histories,
-    /// The rows that `histories` has, so that each is read once and not for every disk.
+    /// The rows already in `histories`, so that each is processed once instead of once per disk.
     noted_rows: BTreeSet<Arc<[u8]>>,
 }
 
 impl Oracle {
-    /// A node has a lock like this now.
+    /// Records the predecessors of a Lease's current state at some node.
     pub fn note_lock(&mut self, lock: &ObjectState) {
         for (write, before) in snapshot::built_on(lock) {
             self.built_on.entry(write).or_insert(before);
         }
     }
 
-    /// Whether a write is another one or was made with knowledge of it.
+    /// Whether `from` is `write` or causally follows it.
     #[must_use]
     pub fn descends(&self, from: WriteId, write: &WriteId) -> bool {
         let (mut open, mut seen) = (vec![from], BTreeSet::new());
@@ -86,7 +86,7 @@ impl Oracle {
         false
     }
 
-    /// A user asks.
+    /// Records a request.
     pub fn asked(&mut self, id: RequestId, peer: usize, op: WriteOp, now_us: u64) {
         let (answer, held_by) = (Answer::Unknown, Vec::new());
         self.asked.insert(
@@ -95,7 +95,7 @@ impl Oracle {
         );
     }
 
-    /// A write was made by this host.
+    /// Records the host that made a write.
     pub fn written_by(&mut self, id: RequestId, host: usize) {
         self.asked.entry(id).and_modify(|asked| asked.author = host);
     }
@@ -111,7 +111,7 @@ impl Oracle {
         };
     }
 
-    /// A host has named a record of this object or name as damaged.
+    /// Records that a host reported a corrupt record of this object or name.
     pub fn damaged(&mut self, host: usize, key: &str) {
         self.damaged.entry(key.to_owned()).or_default().insert(host);
     }
@@ -127,17 +127,18 @@ impl Oracle {
         self.out.insert(host);
     }
 
-    /// A host has left for good: of what it and another had there is one copy less.
+    /// Records that a host has left permanently, so its data has one copy fewer.
     pub fn leaves(&mut self) {
         self.has_left = true;
     }
 
-    /// No disk holds something of this object or name any more: the only one that did was lost, or is damaged where disks are lost.
+    /// Records that the last copy of a record of this object or name is gone: its disk was lost, or it was corrupted in
+    /// a run with disk loss.
     pub fn is_gone(&mut self, key: &str, now_us: u64) {
         self.gone.insert(key.to_owned(), now_us);
     }
 
-    /// A host leaves all that it holds to another.
+    /// Records that a leaving host hands all its data to another.
     pub fn leaves_to(&mut self, host: usize, hand_off_target: usize) {
         self.hand_off_targets.entry(host).or_default().insert(hand_off_target);
     }
@@ -156,14 +157,15 @@ impl Oracle {
         }
     }
 
-    /// Whether a host was ever out, see [`Oracle::is_out`].
+    /// Whether [`Oracle::is_out`] was ever called for a host.
     #[must_use]
     pub fn was_out(&self, host: usize) -> bool {
         self.out.contains(&host)
     }
 
-    /// Whether a write may be lost: the peer that took or decided it was removed, or handed off to a removed node; or its only disk was
-    /// damaged (the user was warned, or the other copy's host left or was removed); or all its copies were on lost disks.
+    /// Whether a write may be lost: the peer that took or decided it was removed, or handed off to a removed node; or
+    /// its only disk was damaged (the user was warned, or the other copy's host left or was removed); or all its copies
+    /// were on lost disks.
     #[must_use]
     pub fn may_be_lost(&self, asked: &UserWrite) -> bool {
         let (reply, was_on_one) = match &asked.answer {
@@ -180,12 +182,12 @@ impl Oracle {
             _ => return false,
         };
         let mut links = reply.key.lineage().flat_map(|link| [link.to_string(), link.name_key().to_string()]);
-        // What was acknowledged since is on other disks.
+        // Writes acknowledged after the loss are on other disks.
         let is_gone = |name: &str| self.gone.get(name).is_some_and(|at_us| asked.answered_us <= *at_us);
         links.any(|name| is_gone(&name) || (was_on_one && self.damaged.contains_key(&name)))
     }
 
-    /// The most replicas that anybody ever asked for.
+    /// The highest replica count ever requested.
     #[must_use]
     pub fn most_replicas(&self) -> i64 {
         let edits = self.asked.values().filter_map(|asked| match &asked.op {
@@ -196,7 +198,7 @@ impl Oracle {
         replicas.filter_map(|edit| edit.value.as_ref()?.as_int()).max().unwrap_or(0)
     }
 
-    /// What was asked under a request.
+    /// A request's operation.
     #[must_use]
     pub fn op(&self, id: RequestId) -> Option<&WriteOp> {
         Some(&self.asked.get(&id)?.op)
@@ -236,14 +238,14 @@ impl Oracle {
         })
     }
 
-    /// Whether anybody ever asked to remove this node and was not refused, whatever became of who was asked.
+    /// Whether any request to remove this node was not refused, whatever happened to the host that received it.
     #[must_use]
     pub fn may_be_removed(&self, node: &NodeId) -> bool {
         let mut asked = self.asked.values().filter(|asked| !matches!(asked.answer, Answer::Refused(_)));
         asked.any(|asked| matches!(&asked.op, WriteOp::Remove { node: removed } if removed == node))
     }
 
-    /// Whether anybody ever asked to remove a node.
+    /// Whether any node's removal was ever requested.
     #[must_use]
     pub fn asked_to_remove(&self) -> bool {
         self.asked.values().any(|asked| matches!(asked.op, WriteOp::Remove { .. }))

@@ -1,5 +1,6 @@
-//! The world: hosts, links and an event queue ordered by (time, insertion). `daemon` executes a daemon's effects, `pods` its pod network
-//! actions, and `network` carries frames. Hosts come and go in `joining`, `leaving` and `membership`.
+//! The world: hosts, links and an event queue ordered by (time, insertion). `daemon` executes a daemon's effects,
+//! `pods` its pod network actions, and `network` carries frames. Hosts come and go in `joining`, `leaving` and
+//! `membership`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,8 +41,8 @@ mod watchdog;
 /// The interval between invariant checks, in microseconds.
 const CHECK_INTERVAL_US: u64 = 250_000;
 
-/// A queued event. Hosts are given by number. `start`, `power` and `generation` are generation numbers of the daemon, the host's power
-/// cycle and the connection. Events for an earlier generation are dropped.
+/// A queued event. Hosts are given by number. `start` counts the daemon's starts, `power` the host's power cycles, and
+/// `generation` the connection's generations. Events for an earlier generation are dropped.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "the enum's documentation explains the fields")]
 pub enum Event {
@@ -53,7 +54,7 @@ pub enum Event {
     Resend { from: usize, to: usize, generation: u64 },
     /// A silent connection is checked for a timeout.
     CheckConnection { a: usize, b: usize, generation: u64 },
-    /// A connection ends for no reason.
+    /// A connection is reset at random.
     Reset { a: usize, b: usize, generation: u64 },
     /// A daemon receives an input.
     Hear { host: usize, start: u64, input: Box<Input> },
@@ -87,7 +88,7 @@ pub enum Event {
     Worker,
     /// A container runs to completion.
     Done { host: usize, power: u64, id: ContainerRef },
-    /// A client competes for the lock.
+    /// A client competes for the lock (a Lease).
     Candidate,
     /// A user rotates the cluster's secrets.
     Rotate,
@@ -114,7 +115,7 @@ pub struct RandomStreams {
     pub rotations: Rng,
     /// Removal scenarios.
     pub removals: Rng,
-    /// Long absences.
+    /// Long disconnections of one host.
     pub absences: Rng,
     /// Container runtime latency.
     pub engines: Rng,
@@ -153,7 +154,7 @@ pub struct World {
     pub hosts: Vec<Host>,
     /// The network.
     pub links: Links,
-    /// What happened.
+    /// The event trace.
     pub trace: Trace,
     /// What users did.
     pub workload: Workload,
@@ -175,7 +176,7 @@ pub struct World {
     pub removed_rejoining: bool,
     /// The host that is cut off for a long absence.
     pub(crate) absent: Option<usize>,
-    /// How many long absences there were.
+    /// The number of long absences so far.
     pub(crate) absences: usize,
     /// A change whose propagation is being measured.
     pub spread: Option<Spread>,
@@ -190,7 +191,7 @@ pub struct World {
     introductions: Vec<introductions::Introduction>,
     /// The sequence and time of each admission, by (host, admitter).
     pub admissions: BTreeMap<(usize, usize), (Sequence, u64)>,
-    /// How many epochs of the cluster's secrets were made, besides the founding one.
+    /// The number of key epochs created after the first.
     pub epochs: u8,
     /// What disks held before their hosts were removed.
     pub(crate) backups: BTreeMap<usize, Disk>,
@@ -198,7 +199,7 @@ pub struct World {
     sequence: u64,
 }
 
-/// Which lists are keyed, as far as the simulator's manifests have any.
+/// The keyed lists that occur in the simulator's manifests.
 #[must_use]
 pub fn layout() -> Layout {
     let lists = [("Deployment.apps", "spec.template.spec.containers"), ("Pod", "spec.containers")];
@@ -206,8 +207,8 @@ pub fn layout() -> Layout {
 }
 
 impl World {
-    /// A world whose first host has founded a cluster that the others ask to join. If `followed`, the caller drains the trace with
-    /// [`Trace::take`].
+    /// A world whose first host has founded a cluster that the others ask to join. If `followed`, the caller drains the
+    /// trace with [`Trace::take`].
     #[must_use]
     pub fn new(knobs: Knobs, followed: bool) -> Self {
         let mut chance = RandomStreams::new(knobs.seed);
@@ -292,7 +293,7 @@ impl World {
         }
     }
 
-    /// The cluster.
+    /// The cluster id.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.cluster
@@ -304,7 +305,7 @@ impl World {
         self.numbers.get(id).copied()
     }
 
-    /// The hosts whose daemons run and belong to the cluster, as their users see it.
+    /// The hosts with a running daemon that their users consider members.
     #[must_use]
     pub fn up(&self) -> BTreeSet<usize> {
         let up = self.hosts.iter().filter(|host| host.node.is_some() && host.standing == Standing::Member);
@@ -317,7 +318,7 @@ impl World {
         self.removed_rejoining && self.hosts[host].standing == Standing::Removed
     }
 
-    /// How many events wait.
+    /// The number of queued events.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.queue.len()
@@ -385,7 +386,7 @@ impl World {
         self.note(found);
     }
 
-    /// Notes what a check has found, if anything.
+    /// Records a check's violation, if any.
     pub fn note(&mut self, found: Option<Violation>) {
         if let Some(Violation { check, what, .. }) = found {
             self.violate(check, what);

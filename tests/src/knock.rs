@@ -22,13 +22,13 @@ use crate::netns::Netns;
 
 /// How long connecting and identifying may take.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-/// The most bytes that are kept of an answer.
+/// The maximum number of response bytes kept.
 const MAX_HEARD: usize = 1 << 20;
 
 /// The source, target and payload of a connection attempt.
 #[derive(Debug, Clone)]
 pub struct Knock {
-    /// The secret key to come with; `None`: a fresh one.
+    /// The secret key to connect with; `None` generates one.
     pub secret: Option<[u8; 32]>,
     /// The peer's port.
     pub to: SocketAddr,
@@ -38,7 +38,7 @@ pub struct Knock {
     pub bytes: Vec<u8>,
     /// Whether to close our side after that.
     pub close: bool,
-    /// How long to listen then.
+    /// How long to wait for a response.
     pub listen: Duration,
 }
 
@@ -47,7 +47,7 @@ pub struct Knock {
 pub struct Heard {
     /// The protocols that the peer advertises.
     pub protocols: Vec<String>,
-    /// Whether the protocol was opened to us.
+    /// Whether the peer accepted the protocol.
     pub opened: bool,
     /// The bytes received on it.
     pub bytes: Vec<u8>,
@@ -56,10 +56,10 @@ pub struct Heard {
 }
 
 impl Knock {
-    /// Knocks, from inside a network namespace.
+    /// Makes the attempt from inside a network namespace.
     ///
     /// # Errors
-    /// When there is no connection to be had.
+    /// When no connection can be established.
     pub fn from(&self, netns: &Netns) -> Outcome<Heard> {
         netns.inside(|| {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -93,7 +93,7 @@ impl Knock {
         Ok(heard)
     }
 
-    /// Talks while the connection stands; whether it was dropped.
+    /// Sends and receives until the deadline or a disconnect. Returns whether the connection was dropped.
     async fn talk_until(
         &self,
         deadline: tokio::time::Instant,
@@ -134,7 +134,7 @@ async fn identified(swarm: &mut Swarm<Seen>, heard: &mut Heard) -> Outcome<()> {
 
 /// Sends the payload, then reads until nothing more arrives.
 async fn talk(stream: &mut Stream, knock: &Knock, heard: &mut Vec<u8>) {
-    // A peer that hangs up on the first byte is as good as one that does so on the last.
+    // Ignore write errors: the peer may disconnect at any point in the payload.
     let _ = stream.write_all(&knock.bytes).await;
     let _ = stream.flush().await;
     if knock.close {
@@ -191,7 +191,7 @@ impl From<Option<Stream>> for SeenEvent {
     }
 }
 
-/// Opens streams of any protocol on the one connection that there is.
+/// Opens streams of any protocol on the single connection.
 #[derive(Default)]
 struct Opener {
     peer: Option<PeerId>,
@@ -243,7 +243,7 @@ impl NetworkBehaviour for Opener {
     }
 }
 
-/// Opens what it is asked for on its connection, and never lets the connection end for want of use.
+/// Opens the requested streams, and keeps its connection alive while idle.
 #[derive(Default)]
 struct OpenerHandler {
     queue: VecDeque<ConnectionHandlerEvent<ReadyUpgrade<StreamProtocol>, (), Option<Stream>>>,

@@ -1,6 +1,6 @@
 //! The lab: hosts that are network namespaces, each with a Docker engine of its own, and real `skein` daemons on them.
-//! This crate builds, partitions, inspects and removes labs. What is asserted about skein is in `tests/tests/*.rs`, one
-//! file for each theme.
+//! This crate builds, partitions, inspects and removes labs. The tests themselves are in `tests/tests/*.rs`, one file
+//! per topic.
 
 pub mod api;
 pub mod attacker;

@@ -1,6 +1,6 @@
-//! A persistent lab, which outlives the command that built it: brought up, found again by the next command, taken down.
-//! What is done to it lives in `faults`, what is seen of it in `status`, `watch` and `timeline`, programs run on its
-//! hosts in `inside`. How hosts, engines and daemons work is not known here: see `lab` and `cluster`.
+//! A persistent lab, which outlives the command that built it. Later commands reopen it or tear it down. `faults`
+//! injects faults; `status`, `watch` and `timeline` observe it; `inside` runs programs on its hosts. Hosts, engines and
+//! daemons are implemented in `lab` and `cluster`.
 
 pub mod faults;
 pub mod inside;
@@ -44,7 +44,7 @@ struct Record {
     off: BTreeSet<usize>,
 }
 
-/// A lab that stands.
+/// A running persistent lab.
 pub struct Standing {
     directory: PathBuf,
     record: Record,
@@ -52,11 +52,11 @@ pub struct Standing {
 }
 
 impl Standing {
-    /// Brings up `count` hosts with a daemon each, all members of one cluster, and lets them go. Nothing is left of them when
-    /// that fails or is interrupted.
+    /// Brings up `count` hosts with a daemon each, all members of one cluster, and detaches them. Cleans up if that
+    /// fails or is interrupted.
     ///
     /// # Errors
-    /// When the directory is in use, something is missing on the machine, or the cluster does not form.
+    /// When the directory is in use, a prerequisite is missing, or the cluster does not form.
     pub fn up(directory: &Path, count: usize, runtime: Runtime) -> Outcome<Self> {
         let directory = std::path::absolute(directory)?;
         ensure(count > 0, || "a lab without hosts is none; say how many: lab up 3".to_owned())?;
@@ -67,7 +67,7 @@ impl Standing {
                 command(&directory, "down")
             )
         })?;
-        // Built before there is anything to take away again.
+        // Build the binary first, while there is nothing to clean up.
         let skein = daemon::binary()?.to_owned();
         let (engines, bare) = if runtime == Runtime::Docker { (count, 0) } else { (0, count) };
         let lab = Lab::build_in(&directory, engines, bare).map_err(|failure| {
@@ -84,10 +84,10 @@ impl Standing {
         Ok(this)
     }
 
-    /// The lab that stands in `directory`.
+    /// Opens the lab in `directory`.
     ///
     /// # Errors
-    /// When there is none, or it is broken: what to do.
+    /// When there is no lab, or it is broken. The message says what to do.
     pub fn open(directory: &Path) -> Outcome<Self> {
         let directory = std::path::absolute(directory)?;
         let written = std::fs::read(directory.join(RECORD)).map_err(|_| {
@@ -99,17 +99,17 @@ impl Standing {
             failure.while_doing(format!("the lab in {} is broken; take it away: {down}", directory.display()))
         };
         let record: Record = serde_json::from_slice(&written).map_err(|e| broken(e.into()))?;
-        // A skein that was removed since is missed only by who starts one.
+        // The binary may have been deleted since. That matters only to commands that start a daemon.
         let _ = daemon::use_binary(&record.skein);
         let cluster = Lab::find(&directory).and_then(Cluster::find).map_err(broken)?;
         Ok(Self { directory, record, cluster })
     }
 
-    /// Takes away all that is, or is left, of a lab in `directory`, whatever became of the program that built it. Returns
-    /// whether there was anything.
+    /// Removes the lab in `directory`, or its remains, even if the program that built it crashed. Returns whether there
+    /// was anything to remove.
     ///
     /// # Errors
-    /// When the directory is no lab's, which is left alone then, or something could not be taken away.
+    /// When the directory is not a lab's (it is left untouched), or something could not be removed.
     pub fn down(directory: &Path) -> Outcome<bool> {
         let directory = std::path::absolute(directory)?;
         ensure(!directory.exists() || leftovers::is_claimed(&directory), || {
@@ -127,12 +127,12 @@ impl Standing {
         Ok(true)
     }
 
-    /// Where its files are.
+    /// The lab's directory.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// The cluster on it.
+    /// The lab's cluster.
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
@@ -150,7 +150,7 @@ impl Standing {
     /// The host with that number.
     ///
     /// # Errors
-    /// When there is none: which there are.
+    /// When there is no such host. The message gives the valid numbers.
     pub fn host(&self, number: usize) -> Outcome<&Host> {
         let hosts = self.cluster.lab().hosts();
         let found = hosts.iter().find(|host| host.number == number);
@@ -191,7 +191,7 @@ impl Standing {
         }
     }
 
-    /// Written beside and moved, so that a command that is killed leaves the old one.
+    /// Replaces the record atomically, so that a killed command leaves the old one intact.
     fn write_record(&self) -> Outcome<()> {
         let (file, beside) = (self.directory.join(RECORD), self.directory.join("lab.json.new"));
         std::fs::write(&beside, serde_json::to_vec(&self.record)?)?;

@@ -1,5 +1,5 @@
 //! The demo's scenario: a cluster forms, runs six pods, loses the leader and its pods, recovers, and the node returns.
-//! Each act prints what it waits for, measures it, and has a timeout.
+//! Each step (*act*) prints what it waits for, measures it, and has a timeout.
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use super::writes::{Outcome, Writes};
 use crate::client::Client;
 use crate::failure::Failure;
 
-/// How long each act may take before the demo has failed.
+/// The timeout of each act.
 const ACT_LIMIT: Duration = Duration::from_secs(30);
 /// The pause between acts.
 const PAUSE: Duration = Duration::from_millis(1500);
@@ -25,7 +25,7 @@ type Measured = Vec<(String, Duration)>;
 /// Runs the whole scenario.
 ///
 /// # Errors
-/// What did not happen.
+/// When an act fails. The error says what did not happen.
 pub(crate) async fn tell(
     stage: &mut Stage,
     manifest: &Manifest,
@@ -34,7 +34,7 @@ pub(crate) async fn tell(
     let mut measured = Measured::new();
     let mut image = std::pin::pin!(image);
     let mut forming = Box::pin(form(stage));
-    // Both take seconds, and neither needs the other.
+    // Form the cluster and prepare the image concurrently: both take seconds, and they are independent.
     let mut made = None;
     loop {
         tokio::select! {
@@ -55,7 +55,7 @@ pub(crate) async fn tell(
     summary(stage, &measured)
 }
 
-/// Act 1: one founds, two join.
+/// Act 1: one node founds the cluster and two join it.
 async fn form(stage: &mut Stage) -> Result<(), Failure> {
     let names: Vec<String> = stage.nodes.iter().map(|node| node.name.clone()).collect();
     stage.announce(&format!(
@@ -92,7 +92,7 @@ async fn form(stage: &mut Stage) -> Result<(), Failure> {
     stage.announce(&format!("{} nodes are ready", names.len()))
 }
 
-/// Act 2: the manifest, and its pods.
+/// Act 2: applies the manifest and waits for its pods.
 async fn apply(stage: &mut Stage, manifest: &Manifest, measured: &mut Measured) -> Result<(), Failure> {
     let wanted = manifest.replicas();
     stage.announce(&format!("apply {FILE} at {}: a Deployment with {wanted} replicas", stage.nodes[0].name))?;
@@ -131,7 +131,7 @@ async fn apply(stage: &mut Stage, manifest: &Manifest, measured: &mut Measured) 
     stage.show(&look)
 }
 
-/// Act 3: the leader is gone from one moment to the next. The result is its index.
+/// Act 3: kills the leader and waits for recovery. Returns the killed node's index.
 async fn lose_the_leader(stage: &mut Stage, wanted: usize, measured: &mut Measured) -> Result<usize, Failure> {
     let leader = look::leader(&stage.nodes[0].client()).await?;
     let lost = stage.nodes.iter().position(|node| Some(&node.name) == leader.as_ref());
@@ -246,7 +246,7 @@ fn first_write(first: &Outcome, killed: Instant) -> String {
 /// Prints the outcome of all writes.
 ///
 /// # Errors
-/// When one failed: none should have.
+/// When any write failed.
 fn print_writes(stage: &mut Stage, done: &[Outcome], measured: &mut Measured) -> Result<(), Failure> {
     let failed: Vec<&Outcome> = done.iter().filter(|outcome| outcome.took.is_err()).collect();
     let slowest = done.iter().filter_map(|outcome| outcome.took.as_ref().ok()).max().copied().unwrap_or_default();
@@ -280,7 +280,7 @@ async fn come_back(stage: &mut Stage, lost: usize, wanted: usize, measured: &mut
     loop {
         let look = Snapshot::at(&other).await.unwrap_or_default();
         let running: usize = stage.containers().running(&stage.nodes).await?.iter().sum();
-        // What the returned node itself shows counts too; it may not answer yet.
+        // Also check the restarted node's own view. It may not answer yet.
         let own_look = Snapshot::at(&own).await.unwrap_or_default();
         if !back && look.is_alive(&name) && own_look.is_alive(&name) && own_look.leader.is_some() {
             back = true;
@@ -314,7 +314,7 @@ fn summary(stage: &mut Stage, measured: &Measured) -> Result<(), Failure> {
     stage.print_plain(&lines)
 }
 
-/// A measured time, as exactly as it matters.
+/// Formats a duration with a precision that suits its size.
 fn shown(took: Duration) -> String {
     match took.as_millis() {
         0 => "<1 ms".to_owned(),
@@ -336,7 +336,7 @@ impl Deadline {
         Deadline { what, begun: Instant::now(), seen: String::new() }
     }
 
-    /// Remembers what was seen instead.
+    /// Records the last observed state, for the timeout message.
     fn seen(&mut self, seen: String) {
         self.seen = seen;
     }

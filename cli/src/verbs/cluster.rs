@@ -1,4 +1,4 @@
-//! The verbs that ask the daemon one thing about its cluster and print the answer.
+//! Subcommands that query or change the cluster through the daemon and print the result.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::units;
 /// Prints the leader, name first.
 ///
 /// # Errors
-/// While no leader is known, or when nobody answers.
+/// When no leader is known, or the daemon is unreachable.
 pub(crate) async fn leader(client: Client) -> Result<(), Failure> {
     let leader: LeaderInfo = read(client.get("/skein/v1/leader").await?)?;
     // Values from a peer are untrusted.
@@ -38,7 +38,7 @@ pub(crate) async fn peers(client: Client) -> Result<(), Failure> {
 /// Prints a new token, lists all, or revokes one.
 ///
 /// # Errors
-/// When the daemon is unreachable, or it is refused.
+/// When the daemon is unreachable or refuses the request.
 pub(crate) async fn token(client: Client, verb: TokenVerb) -> Result<(), Failure> {
     match verb {
         TokenVerb::Create { uses, ttl, role, grant } => {
@@ -66,7 +66,7 @@ pub(crate) async fn token(client: Client, verb: TokenVerb) -> Result<(), Failure
 /// Prints a kubeconfig: the administrator's, or that of a user, who is given a role first.
 ///
 /// # Errors
-/// When the daemon is unreachable, a name cannot be, or there is no such role.
+/// When the daemon is unreachable, a name is invalid, or there is no such role.
 pub(crate) async fn kubeconfig(client: Client, flags: KubeconfigFlags) -> Result<(), Failure> {
     let Some(user) = flags.user else { return print(&client.text("/skein/v1/kubeconfig").await?) };
     let asked = json!({
@@ -83,7 +83,7 @@ pub(crate) async fn kubeconfig(client: Client, flags: KubeconfigFlags) -> Result
 /// Revokes all of a user's credentials.
 ///
 /// # Errors
-/// When the daemon is unreachable, or it could not be written.
+/// When the daemon is unreachable, or the revocation could not be written.
 pub(crate) async fn revoke(client: Client, user: &str) -> Result<(), Failure> {
     client.post("/skein/v1/revoke", &json!({"user": user})).await?;
     print(&format!("all credentials issued to {user} so far are revoked; role bindings of {user} remain\n"))
@@ -92,7 +92,7 @@ pub(crate) async fn revoke(client: Client, user: &str) -> Result<(), Failure> {
 /// Leaves the cluster.
 ///
 /// # Errors
-/// When the daemon is unreachable, or leaving is refused; as the last machine also without `yes`.
+/// When the daemon is unreachable, leaving is refused, or this is the last machine and `yes` is false.
 pub(crate) async fn leave(client: Client, yes: bool) -> Result<(), Failure> {
     let mut answer = client.get("/skein/v1/peers").await?;
     let peers: Vec<PeerInfo> = read(answer["peers"].take())?;
@@ -151,7 +151,7 @@ pub(crate) async fn remove(client: Client, flags: &RemoveFlags) -> Result<(), Fa
 /// Rotates the cluster keys.
 ///
 /// # Errors
-/// When the daemon is unreachable, or they could not be changed.
+/// When the daemon is unreachable, or the rotation failed.
 pub(crate) async fn rotate(client: Client, grace: Duration) -> Result<(), Failure> {
     let rotated: Rotated = read(client.post("/skein/v1/rotate", &json!({"grace_seconds": grace.as_secs()})).await?)?;
     Screen::stdout().print_lines(rotated_lines(&rotated, now_ms()))

@@ -1,4 +1,4 @@
-//! Queries about decided writes, for deciders and acceptors.
+//! Queries about conditional writes, for the node that decides them and the nodes that persist its decisions.
 
 use std::sync::Arc;
 
@@ -10,7 +10,8 @@ use crate::object::StoredChange;
 use crate::{Kind, NameKey, ObjectKey, WriteId};
 
 impl Store {
-    /// The envelopes that a peer with `heads` lacks for a name: its tombstone, then the current incarnation's changes in causal order.
+    /// The envelopes that a peer with `heads` lacks for a name: its tombstone, then the current incarnation's changes
+    /// in causal order.
     #[must_use]
     pub fn all_since(&self, name: &NameKey, heads: &[WriteId]) -> Vec<Arc<Envelope>> {
         let incarnation_key = self.current_incarnation(name);
@@ -19,7 +20,7 @@ impl Store {
         self.deletion(name).into_iter().chain(news).collect()
     }
 
-    /// Whether an object is here and [knows](crate::ObjectState::knows) all these changes.
+    /// Whether an object is stored locally and [knows](crate::ObjectState::knows) all these changes.
     #[must_use]
     pub fn has_changes(&self, key: &ObjectKey, changes: &[WriteId]) -> bool {
         changes.is_empty() || self.object(key).is_some_and(|object| changes.iter().all(|id| object.knows(id)))
@@ -37,20 +38,22 @@ impl Store {
         self.lost_changes.term = term;
     }
 
-    /// Whether an object was decided in a term after any lost change. That term's leader read from a majority without this node.
+    /// Whether an object was decided in a term after any lost change. That term's leader read from a majority without
+    /// this node.
     fn is_decided_since(&self, key: &ObjectKey) -> bool {
         let later = |change: &Arc<StoredChange>| change.snapshot && change.decided > Some(self.lost_changes.term);
         self.object(key).is_some_and(|object| object.changes().values().any(later))
     }
 
-    /// Whether this disk has damaged changes of a live object of a kind, see [`Store::has_lost_changes`].
+    /// Whether any live object of a kind has corrupt changes. See [`Store::has_lost_changes`].
     #[must_use]
     pub fn has_lost_changes_of(&self, kind: &Kind) -> bool {
         let has_lost = |key: &ObjectKey| key.kind() == kind && self.could_live(key) && self.has_lost_changes(key);
         self.lost_changes.objects().any(|key| has_lost(&key))
     }
 
-    /// A hash of a kind's live objects, changes and deletion numbers. A node that missed a deletion would reuse its incarnation.
+    /// A hash of a kind's live objects, changes and deletion numbers. A node that missed a deletion would reuse its
+    /// incarnation.
     #[must_use]
     pub fn hash_of(&self, kind: &Kind) -> [u8; 32] {
         let mut hasher = Sha256::new();
@@ -69,8 +72,9 @@ impl Store {
         hasher.finalize().into()
     }
 
-    /// Whether a decision is concurrent with the state at `heads`, decided in `term`; if so, that state must be rejected. Snapshots list no
-    /// dependencies, but those of one term are sequential. True if dropped history leaves it open.
+    /// Whether a decision is concurrent with the state at `heads`, decided in `term`; if so, that state must be
+    /// rejected. Snapshots list no dependencies, but those of one term are sequential. Also true if compaction has
+    /// dropped the history needed to tell.
     #[must_use]
     pub fn is_decided_concurrently(&self, key: &ObjectKey, heads: &[WriteId], term: Option<u64>) -> bool {
         let concurrent = self.object(key).map(|object| object.changes_since(heads)).unwrap_or_default();

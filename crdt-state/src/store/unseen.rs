@@ -1,5 +1,5 @@
-//! Writes concurrent with a deletion. An edit is lost and reported. A creation is handed to the caller to recreate as the next incarnation,
-//! since the deleter cannot have meant it.
+//! Writes concurrent with a deletion. An edit is lost and reported. A creation is handed to the caller to recreate as
+//! the next incarnation, since the deleter had not seen it (an *unseen creation*).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use crate::blob::BlobId;
 use crate::envelope::Envelope;
 use crate::{Edit, Hlc, Leaf, LeafPath, NameKey, ObjectKey, ObjectState, Scalar, WriteId};
 
-/// The most ended objects kept while awaiting their tombstones. The lowest keys are evicted.
+/// The maximum number of superseded objects kept while awaiting their tombstones. The lowest keys are evicted.
 const MAX_ENDED: usize = 256;
 /// Limits on the number and size of awaited external values. The excess is dropped.
 const MAX_AWAITED: usize = 1024;
 const MAX_AWAITED_BYTES: usize = 16 << 20;
-/// The most unseen creations that wait to be drained; more are dropped and reported.
+/// The maximum number of unseen creations waiting to be drained; more are dropped and reported.
 const MAX_UNSEEN: usize = 1024;
 
 /// A deleted object.
@@ -48,7 +48,7 @@ impl Unseen {
         self.object.leaves().iter().map(edit).collect()
     }
 
-    /// Its fields by when they were written, the earliest first.
+    /// Its fields grouped by timestamp, earliest first.
     fn by_stamp(&self) -> BTreeMap<Hlc, Vec<&LeafPath>> {
         let mut by_stamp: BTreeMap<Hlc, Vec<&LeafPath>> = BTreeMap::new();
         for (path, leaf) in self.object.leaves() {
@@ -101,7 +101,7 @@ impl Awaited {
         }
     }
 
-    /// Whether nothing is waited for.
+    /// Whether no value is awaited.
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.external_values.is_empty() && self.bytes == 0
@@ -129,20 +129,21 @@ fn winning_references(object: &ObjectState) -> impl Iterator<Item = BlobId> {
 }
 
 impl Store {
-    /// The creations since the last call that ended with an incarnation whose deleter had not seen them.
+    /// Takes the unseen creations collected since the last call: objects deleted by a node that had not seen them.
     pub fn drain_unseen(&mut self) -> Vec<Unseen> {
         std::mem::take(&mut self.unseen)
     }
 
-    /// Adds late external values to an unseen creation; returns whether it is complete. More may arrive until [`Store::forget_unseen`].
+    /// Adds late external values to an unseen creation; returns whether it is complete. More may arrive until
+    /// [`Store::forget_unseen`].
     pub fn complete(&mut self, unseen: &mut Unseen) -> bool {
         let came = self.awaited.of(unseen.object.key()).map(|(id, text)| (id, text.clone()));
         unseen.external_values.extend(came);
         winning_references(&unseen.object).all(|id| unseen.external_values.contains_key(&id))
     }
 
-    /// Recreates an unseen creation under another key. Fields keep their timestamps, so that the latest user write wins over a concurrent
-    /// recreation. Takes one change per distinct timestamp.
+    /// Recreates an unseen creation under another key. Fields keep their timestamps, so that the latest user write wins
+    /// over a concurrent recreation. Takes one change per distinct timestamp.
     ///
     /// # Errors
     /// Those of [`Store::edit`]; nothing is changed then.
@@ -180,7 +181,7 @@ impl Store {
         self.awaited.end(key);
     }
 
-    /// An object ended by the deletion of its own incarnation.
+    /// Handles an object whose own incarnation was deleted. `seen` lists the writes that the deleter had seen.
     pub(super) fn ended_by(&mut self, last: Last, by: NodeId, seen: &[WriteId]) {
         let Last { object, external_values } = last;
         let created_concurrently = object.births().any(|birth| !seen.contains(&birth));
@@ -275,8 +276,8 @@ mod tests {
         assert_eq!(edits_lost(&mut b), 1);
     }
 
-    /// Two nodes, one of which shows what the other deleted without having seen it: `data.x` was written at once, `data.y`
-    /// two seconds later.
+    /// Two nodes and an unseen creation: the second node wrote `data.x`, then `data.y` two seconds later, and the first
+    /// deleted the object without seeing either write.
     fn unseen_of_two_writes() -> (Store, Store, Unseen) {
         let (mut a, mut b) = pair(NOW);
         write(&mut a, 1, 1);

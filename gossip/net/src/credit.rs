@@ -1,8 +1,8 @@
 //! A byte stream between members, with at most 64 KB in flight in each direction.
 //!
-//! Yamux alone lets a stream fill the socket's buffer, behind which a probe would wait. So data go in small chunks, and the receiver
-//! acknowledges what was read before more is sent. Data and acknowledgements share the stream: `0 len data`, `1 len` (bytes consumed), `2`
-//! (end of data).
+//! Yamux alone lets a stream fill the socket's buffer, behind which a probe would wait. So data go in small chunks, and
+//! the receiver acknowledges what was read before more is sent. Data and acknowledgements share the stream:
+//! `0 len data`, `1 len` (bytes consumed), `2` (end of data).
 
 use std::io;
 use std::pin::Pin;
@@ -17,15 +17,15 @@ use tokio_util::compat::Compat;
 
 use crate::BULK_IN_FLIGHT;
 
-/// How much is sent at a time.
+/// The maximum chunk size in bytes.
 pub(crate) const CHUNK: usize = 16 * 1024;
 
 const DATA: u8 = 0;
 const READ: u8 = 1;
 const END: u8 = 2;
 
-/// A stream to or from a member. Dropping it resets it; shutting down its writing half tells the other side that no
-/// more comes, while reading goes on.
+/// A stream to or from a member. Dropping it resets it; shutting down its writing half sends EOF to the peer and leaves
+/// the reading half open.
 #[derive(Debug)]
 pub struct Stream {
     pipe: DuplexStream,
@@ -97,7 +97,7 @@ async fn carry<S: AsyncRead + AsyncWrite>(
     local_read: ReadHalf<DuplexStream>,
     local_write: &mut WriteHalf<DuplexStream>,
 ) -> io::Result<()> {
-    // None of these can grow beyond what the credit allows: `receive` refuses a peer that sends more than it may.
+    // Flow control bounds these channels: `receive` fails if the peer exceeds its credit.
     let (arrived, arrivals) = mpsc::unbounded_channel();
     let (consumed, acks) = mpsc::unbounded_channel();
     let grants = Arc::new(Grants::default());
@@ -136,7 +136,7 @@ async fn receive<S: AsyncRead>(
                 };
                 let mut data = vec![0; len];
                 remote.read_exact(&mut data).await?;
-                // Fails when the program has dropped the stream, which ends `deliver` with an error too.
+                // Fails when the application has dropped the stream, which ends `deliver` with an error too.
                 let _ = arrived.send(data);
             }
             READ => {

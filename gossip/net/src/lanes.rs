@@ -1,7 +1,7 @@
 //! The tasks that write and read the frames of a lane.
 //!
-//! Each side opens and writes one stream per lane. Acknowledgements flow back on the bulk lane, limiting it to 64 KB in flight. Frames are
-//! length-prefixed (u32, big endian); an empty one is a heartbeat.
+//! Each side opens and writes one stream per lane. Acknowledgements flow back on the bulk lane, limiting it to 64 KB in
+//! flight. Frames are length-prefixed (u32, big endian); an empty one is a heartbeat.
 
 use std::future::Future;
 use std::io;
@@ -22,13 +22,13 @@ use crate::{
     BULK_BYTES, BULK_FRAMES, BULK_IN_FLIGHT, CONTROL_BYTES, CONTROL_FRAMES, FLOOD_GRACE, HEARTBEAT, Lane, NetEvent,
 };
 
-/// How much of several small frames is collected before it is flushed.
+/// Small frames are batched up to this many bytes per flush.
 const BATCH: usize = 64 * 1024;
 
 /// What a task tells the driver.
 #[derive(Debug)]
 pub(crate) enum Report {
-    /// The stream that we wrote a lane on is gone.
+    /// A lane's outbound stream has closed.
     WriterGone { peer: NodeId, connection: ConnectionId, lane: Lane },
     /// The peer stopped reading for too long.
     Stalled { peer: NodeId, connection: ConnectionId },
@@ -66,13 +66,13 @@ pub(crate) struct Reader {
     pub shared: Arc<Shared>,
     pub events: mpsc::Sender<NetEvent>,
     pub reports: mpsc::Sender<Report>,
-    /// When anything was last heard on the connection, by [`Shared::now_ms`].
+    /// When data last arrived on the connection, according to [`Shared::now_ms`].
     pub heard: Arc<AtomicU64>,
     pub flows: Arc<Flows>,
 }
 
 impl Reader {
-    /// Reads frames until the stream ends, the peer is no member any more, or it breaks the protocol.
+    /// Reads frames until the stream ends, the peer is no longer a member, or it breaks the protocol.
     pub(crate) async fn run<S: AsyncRead + AsyncWrite + Unpin>(self, lane: Lane, mut stream: S) {
         let (offence, what) = match self.frames(lane, &mut stream).await {
             Ok(()) => return,
@@ -82,7 +82,7 @@ impl Reader {
             }
             Err(Broken::Flood) => (Offence::Flood, "more frames than a member may send, for seconds"),
             Err(Broken::CutOff) => {
-                // A connection that breaks cuts frames off too, and ends this task while it waits here.
+                // A broken connection also truncates frames, but is no offence: it ends this task during the sleep.
                 tokio::time::sleep(Duration::from_millis(300)).await;
                 (Offence::CutOff, "a frame that was cut off")
             }
@@ -145,7 +145,7 @@ impl Reader {
         stream: &mut S,
         len: usize,
     ) -> Result<Bytes, Broken> {
-        // Memory grows with what has arrived, not with what was promised.
+        // Allocate as bytes arrive, instead of trusting the declared length.
         let mut frame = Vec::with_capacity(len.min(CHUNK));
         while frame.len() < len {
             let from = frame.len();
@@ -178,8 +178,8 @@ impl From<io::Error> for Broken {
     }
 }
 
-/// Writes frames from the queue until it is closed and the peer has read them, or the stream breaks. `TimedOut`: the peer read nothing for
-/// `patience`.
+/// Writes frames from the queue until it is closed and the peer has read them, or the stream breaks. `TimedOut`: the
+/// peer read nothing for `patience`.
 pub(crate) async fn write<S: AsyncRead + AsyncWrite + Unpin>(
     lane: Lane,
     mut stream: S,
@@ -203,7 +203,7 @@ async fn write_control<S: AsyncWrite + Unpin>(
     patience: Duration,
 ) -> io::Result<()> {
     let mut batch = Vec::new();
-    // At once, so that the other side hears us as soon as there is a lane.
+    // Send a heartbeat immediately, so that the peer hears from us as soon as the lane opens.
     taken(patience, stream.write_all(&[0; 4])).await?;
     taken(patience, stream.flush()).await?;
     loop {

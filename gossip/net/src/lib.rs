@@ -1,8 +1,8 @@
 //! The peer transport: libp2p (TCP, Noise, Yamux). Other product crates do not depend on libp2p.
 //!
-//! A peer is identified by its key. Two members share a *link*: a control lane for small, urgent frames, a bulk lane that never delays it,
-//! and byte streams for logs and the like. Non-members can only request admission; the daemon is asked about membership each time. Frames
-//! are opaque here.
+//! A peer is identified by its key. Two members share a *link*: a control lane for small, urgent frames, a bulk lane
+//! that never delays it, and byte streams for logs and the like. Non-members can only request admission; the daemon is
+//! asked about membership each time. Frames are opaque here.
 
 mod addresses;
 mod admission;

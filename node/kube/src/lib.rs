@@ -1,5 +1,5 @@
-//! The rules of the Kubernetes API: resources, validation, patches, tables and discovery. Pure functions, without requests, connections or
-//! state.
+//! The rules of the Kubernetes API: resources, validation, patches, tables and discovery. Pure functions, without
+//! requests, connections or state.
 
 pub mod admission;
 pub mod apply;

@@ -1,4 +1,5 @@
-//! Checks a body's field names and types, and normalises it: no nulls, canonical quantities and bytes. Values are validated elsewhere.
+//! Checks a body's field names and types, and normalises it: no nulls, canonical quantities and bytes. Values are
+//! validated elsewhere.
 
 use base64::Engine as _;
 use base64::alphabet;
@@ -145,7 +146,7 @@ fn zero(ty: &Ty) -> Value {
     }
 }
 
-/// A field's path below another.
+/// Appends a field name to a path.
 pub(crate) fn joined(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
 }
@@ -276,7 +277,7 @@ mod tests {
 
     #[test]
     fn bytes_may_be_wrapped_into_lines() {
-        // As kubectl's generators, `base64 FILE` and Go's decoder have it.
+        // Matches kubectl's generators, `base64 FILE` and Go's decoder.
         let data = json!({"a": "SGVs\nbG8g\r\ndGhl\ncmU=\n", "b": "AP9=", "c": "", "d": "SGVs bG8="});
         let (value, findings) = run(&cluster::CONFIG_MAP, json!({ "binaryData": data }), FieldValidation::Strict);
         assert_eq!(

@@ -1,5 +1,5 @@
-//! Mistakes accepted with a warning, as in Kubernetes: duplicates in a keyed list (the last wins and is stored once), an unnamed pull
-//! secret, a negative grace period, and fractional bytes of memory.
+//! Mistakes accepted with a warning, as in Kubernetes: duplicates in a keyed list (the last wins and is stored once),
+//! an unnamed pull secret, a negative grace period, and fractional bytes of memory.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::quantity::Quantity;
 use crate::schema::{Support, Ty, TypeSchema};
 use crate::structure::joined;
 
-/// Fixes these in a normalised object. Returns Kubernetes' warnings.
+/// Fixes the tolerated mistakes in a normalised object. Returns Kubernetes' warnings.
 pub fn settle(of: &'static TypeSchema, object: &mut Map<String, Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     fields(of, object, "", &mut warnings);
@@ -91,8 +91,8 @@ fn ports(list: &mut Value, path: &str, warnings: &mut Vec<String>) {
     last_of_each(list, &["containerPort", "protocol", "name", "hostPort", "hostIP"], |_, _, _| {});
 }
 
-/// Keeps each variable's last definition, expanding references to the previous one (`$(PATH):/more`). Both stay if something else uses the
-/// previous one.
+/// Keeps each variable's last definition, expanding references to the previous one (`$(PATH):/more`). Both stay if
+/// something else uses the previous one.
 fn variables(list: &mut Value, path: &str, warnings: &mut Vec<String>) {
     let Some(all) = list.as_array_mut() else { return };
     let mut i = 0;
@@ -142,7 +142,7 @@ fn last_of_each(list: &mut Value, keys: &[&str], mut report: impl FnMut(usize, u
     }
 }
 
-/// Charts emit an unnamed pull secret when none is configured.
+/// Drops unnamed pull secrets, which Helm charts emit when none is configured.
 fn without_names(logins: &mut Value, path: &str, warnings: &mut Vec<String>) {
     let is_named = |login: &Value| login["name"].as_str().is_some_and(|name| !name.is_empty());
     let Some(all) = logins.as_array_mut() else { return };

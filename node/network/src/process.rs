@@ -31,7 +31,7 @@ use crate::tunnel::{Kernel, Mesh, Tunnel, Userspace};
 
 pub use self::api::Api;
 
-/// The process's revision. It changes only with its code or dependencies.
+/// The process's revision. It changes only with its source files or dependencies.
 pub const REVISION: &str = env!("SKEIN_NETWORK_REVISION");
 
 /// The tunnel's configuration file.
@@ -50,7 +50,7 @@ pub(crate) const LOG: &str = "process.log";
 const SETTLE: Duration = Duration::from_secs(1);
 /// How long it then has to finish handling that traffic.
 const DRAIN: Duration = Duration::from_millis(50);
-/// How long a process may take until it holds its lock.
+/// The time limit for a new process to take its lock.
 const START_LIMIT: Duration = Duration::from_secs(5);
 
 /// Writes the tunnel's configuration.
@@ -85,8 +85,8 @@ fn write(directory: &Path, name: &str, content: &impl Serialize) -> io::Result<(
     std::fs::rename(new, directory.join(name))
 }
 
-/// Ensures that a process of the current [`REVISION`] serves `directory`. `command` is the program and arguments that call
-/// [`run`]; the directory is appended. Call it at startup and then every few seconds.
+/// Ensures that a process of the current [`REVISION`] serves `directory`. `command` is the program and arguments that
+/// call [`run`]; the directory is appended. Call it at startup and then every few seconds.
 ///
 /// # Errors
 /// When the process cannot be spawned, exits early or times out. The last two errors include its output.
@@ -143,7 +143,8 @@ pub fn stop(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Serves the network that the files in `directory` ask for. The process ends when a successor has taken over.
+/// Runs the tunnel and DNS as configured by the files in `directory`. The process exits when a successor has taken
+/// over.
 ///
 /// # Errors
 /// When two processes already serve the directory, or the tunnel's port or device cannot be opened.
@@ -279,7 +280,8 @@ impl Serving {
 
     /// Starts this same executable as a successor.
     fn spawn_successor(&self) -> io::Result<()> {
-        // Wait for the other process. A predecessor will exit soon; a successor has newer configuration and will stop this one.
+        // Wait for the other process. A predecessor will exit soon; a successor has newer configuration and will stop
+        // this one.
         while self.seat.is_other_taken() {
             thread::sleep(SETTLE);
         }

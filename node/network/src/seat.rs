@@ -16,22 +16,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::plan::PublicKey;
 
-/// The maximum datagram size in bytes: enough for a packet and its sender, or the endpoints of the most peers a node can have.
+/// The maximum datagram size in bytes: enough for a packet and its sender, or the endpoints of the most peers a node
+/// can have.
 const DATAGRAM_BYTES: usize = 200_000;
 
 /// The send timeout. The other process may be stuck, and packets wait meanwhile.
 const SEND_TIMEOUT: Duration = Duration::from_millis(50);
-/// How often a lock is tried, a millisecond apart.
+/// The number of attempts to take a lock, a millisecond apart.
 const TRIES: usize = 5;
 
 /// A control message between the two processes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Control {
-    /// The successor is there.
+    /// The successor has started.
     Hello,
     /// The predecessor's connected peers and their endpoints.
     Known(Vec<(PublicKey, SocketAddr)>),
-    /// All is taken over: the older one may end.
+    /// The handover is complete: the predecessor may exit.
     End,
 }
 
@@ -39,7 +40,7 @@ pub(crate) enum Control {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Incoming<'a> {
     Control(Control),
-    /// A packet that came to the wrong one of the two, and its sender.
+    /// A packet that arrived at the wrong process, and its sender.
     Packet(SocketAddr, &'a [u8]),
     /// A decrypted packet for this node, from a process that has already closed the device.
     Opened(&'a [u8]),
@@ -52,7 +53,7 @@ const OPENED: u8 = u8::MAX;
 /// One of the two seats.
 pub(crate) struct Seat {
     directory: PathBuf,
-    /// Which of the two it is.
+    /// Whether this is the second seat.
     pub(crate) second: bool,
     socket: UnixDatagram,
     _lock: Flock<File>,
@@ -97,7 +98,7 @@ impl Seat {
     /// Takes a free seat in `directory`, and writes `about` into its lock.
     ///
     /// # Errors
-    /// When there is none: a successor is at work already.
+    /// When both seats are taken: a successor is already running.
     pub(crate) fn take(directory: &Path, about: &str) -> io::Result<Self> {
         for second in [false, true] {
             let Some(mut lock) = lock(directory, second)? else { continue };
@@ -130,7 +131,7 @@ impl Seat {
 
     /// Forwards a packet to the other process; `false` if there is none.
     pub(crate) fn pass_on(&self, from: SocketAddr, packet: &[u8]) -> bool {
-        // As text, an address keeps the interface that it belongs to.
+        // The text form preserves an IPv6 address's scope id.
         let from = from.to_string();
         let length = u8::try_from(from.len()).unwrap_or_default();
         self.send(&[&[length], from.as_bytes(), packet].concat())

@@ -1,4 +1,4 @@
-//! The task that owns the core: it gives it inputs and carries out its effects, one at a time.
+//! The task that owns the node's state machine (the *core*): feeds it inputs and executes its effects, one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -23,7 +23,7 @@ use crate::disk::{Disk, Written};
 use crate::pki::epochs::KeyRotation;
 use crate::runtime::RuntimeHandle;
 
-/// The most frames that wait for the disk; beyond that the oldest are dropped, as a network may.
+/// The maximum number of frames waiting for a disk write. Beyond that the oldest are dropped, like network losses.
 const MAX_HELD: usize = 10_000;
 /// A timer this late means that the machine was suspended or the process stalled.
 const STALL_THRESHOLD: Duration = Duration::from_secs(5);
@@ -131,7 +131,7 @@ fn carry_out(shell: &Shell, node: &Node, held: &mut Held, effect: Effect) {
         Effect::Fences(fences) => shell.runtime.fence(&shell.clock.export(fences)),
         Effect::Written(id, result) => {
             if let Some(Waiter::Write(waiter)) = shell.handle.answer(id) {
-                // The client may have gone away; the write stands all the same.
+                // The client may have gone away; the write still takes effect.
                 let _ = waiter.send(result);
             }
         }

@@ -14,7 +14,7 @@ const BINARY: [(&str, u32); 6] = [("Ki", 10), ("Mi", 20), ("Gi", 30), ("Ti", 40)
 const DECIMAL: [(&str, i32); 10] =
     [("n", -9), ("u", -6), ("m", -3), ("", 0), ("k", 3), ("M", 6), ("G", 9), ("T", 12), ("P", 15), ("E", 18)];
 
-/// An amount in billionths, and how it was written. Ordered and compared by the amount alone.
+/// An amount in billionths, and its notation. Ordered and compared by the amount alone.
 #[derive(Debug, Clone, Copy)]
 pub struct Quantity {
     nanos: i128,
@@ -105,7 +105,7 @@ impl fmt::Display for Quantity {
         if self.nanos == 0 {
             return f.write_str("0");
         }
-        // The tables' powers reach from -9 to 18, so each scale is a power of ten from 0 to 27.
+        // The tables' exponents range from -9 to 18, so each scale is a power of ten from 0 to 27.
         let scale = |power: i32| 10_i128.pow(u32::try_from(power + 9).unwrap_or(0));
         let best = DECIMAL.iter().rev().find(|(_, power)| self.nanos % scale(*power) == 0);
         let (suffix, power) = best.copied().unwrap_or(("n", -9));

@@ -20,7 +20,7 @@ const TOKEN: [u8; 32] = [9; 32];
 /// A Secret value that each node writes. It must not appear in any record or frame.
 const CANARY: &str = "canary-in-a-coal-mine-";
 const WALL_MS: u64 = 1_790_000_000_000;
-/// The most effects that are carried out one after another; a cluster that is never quiet is a mistake.
+/// The maximum number of consecutive steps. A cluster that never goes idle has a bug.
 const MAX_STEPS: usize = 200_000;
 
 /// What a disk holds: (table, key) -> value.
@@ -32,7 +32,7 @@ pub struct Cluster {
     pub nodes: Vec<Node>,
     /// What their disks hold.
     pub disks: Vec<Rows>,
-    /// All frames that went from one to another.
+    /// Every frame sent, as (from, to, bytes).
     pub frames: Vec<(usize, usize, Arc<[u8]>)>,
     /// The membership records sent to the last admitted node.
     told: Vec<Arc<Envelope>>,
@@ -40,7 +40,7 @@ pub struct Cluster {
     next_request: u64,
 }
 
-/// A node's key. To make one costs more than most inputs do.
+/// A node's key pair. Cached, because deriving it costs more than running most inputs.
 #[must_use]
 pub fn keys(number: usize) -> Keypair {
     static MADE: [OnceLock<Keypair>; NODES] = [const { OnceLock::new() }; NODES];
@@ -86,20 +86,20 @@ impl Cluster {
         cluster
     }
 
-    /// The present.
+    /// The current virtual time.
     #[must_use]
     pub fn now(&self) -> Now {
         Now { mono: Instant::ZERO + Duration::from_millis(self.now_ms), wall_ms: WALL_MS + self.now_ms }
     }
 
-    /// Gives a node an input and lets everything follow that comes of it.
+    /// Gives a node an input and runs the cluster until it is idle.
     pub fn input(&mut self, number: usize, input: Input) {
         let now = self.now();
         self.nodes[number].handle(now, input);
         self.settle(number);
     }
 
-    /// Lets time pass, a tenth of a second at once.
+    /// Advances time in steps of 100 ms.
     pub fn pass(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             self.now_ms += 100;
@@ -109,7 +109,7 @@ impl Cluster {
         }
     }
 
-    /// What a node's disk holds, as a start reads it.
+    /// A node's disk contents, in the form read at startup.
     #[must_use]
     pub fn rows(&self, number: usize) -> Vec<(String, Vec<u8>, Vec<u8>)> {
         self.disks[number].iter().map(|((table, key), value)| (table.clone(), key.clone(), value.clone())).collect()
@@ -117,7 +117,7 @@ impl Cluster {
 
     fn boot(&mut self, number: usize, rows: Rows) {
         let listed = rows.iter().map(|((table, key), value)| (table.clone(), key.clone(), value.clone())).collect();
-        // A sound disk is read.
+        // Starting from an intact disk succeeds.
         if let Ok((node, _)) = Node::start(config(number), self.now(), listed) {
             self.nodes.push(node);
             self.disks.push(rows);
@@ -128,7 +128,7 @@ impl Cluster {
     /// The disk of a node that was just admitted.
     fn admitted(&mut self, id: u64, request: AdmissionRequest) -> Rows {
         self.input(0, Input::Admit(id, request));
-        // A peer that has no link yet cannot say that it has the admission.
+        // Let time pass: a peer without a link cannot acknowledge the admission.
         self.pass(1_000);
         let key = |message: &Envelope| ("members".to_owned(), message.digest().to_vec());
         std::mem::take(&mut self.told).iter().map(|message| (key(message), message.encode())).collect()
@@ -177,7 +177,7 @@ impl Cluster {
         self.write(1, WriteOp::Create { name: web, edits });
     }
 
-    /// Creates a Secret as `kubectl apply` does, and edits it at every node by what each has seen.
+    /// Creates a Secret as `kubectl apply` does, then updates it at each other node, conditional on the version there.
     fn keep_a_secret(&mut self, namespace: &ObjectKey) {
         let layout = skein_kube::schema::layout();
         let name = namespace.name_of_child(&Kind::new("Secret"), "login");
@@ -278,7 +278,7 @@ pub fn config(number: usize) -> NodeConfig {
 #[must_use]
 pub fn keyring() -> Keyring {
     let mut keyring = Keyring::new(EpochId([1; 16]), DataKey::new([1; 32]));
-    // Two are fewer than a keyring holds.
+    // Cannot fail: a keyring has room for more than two keys.
     let _ = keyring.insert(EpochId([2; 16]), DataKey::new([2; 32]));
     keyring
 }

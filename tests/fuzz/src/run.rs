@@ -15,15 +15,15 @@ use crate::target::Target;
 
 /// The time limit for one input. Generous, since the machine may be busy.
 pub const TOO_LONG: Duration = Duration::from_secs(5);
-/// How many inputs of a slice are written for later runs.
+/// The maximum number of inputs that one batch (*slice*) saves for later runs.
 const MAX_WRITTEN: usize = 256;
 
 /// The limits of a slice (one batch of executions). It ends when either is reached.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// After so many executions.
+    /// The maximum number of executions.
     pub executions: u64,
-    /// After so long.
+    /// The maximum duration.
     pub time: Duration,
 }
 
@@ -40,7 +40,7 @@ pub struct Report {
     pub broken: Option<(PathBuf, String)>,
 }
 
-/// A target's run, in slices: what was found in one is mutated in the next, and written for later runs.
+/// A target's run, in slices: inputs found in one slice are mutated in the next, and saved for later runs.
 pub struct Run<'a> {
     target: &'a mut dyn Target,
     directory: &'a Path,

@@ -1,4 +1,4 @@
-//! Reconciles after each input: decides slots, admits and drives pods, and reports changes.
+//! Reconciles after each input: decides which pod each slot runs, admits and drives pods, and reports changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ impl Agent {
         if !self.engine.listed {
             return;
         }
-        // Terminates: a slot is re-evaluated only when a pod becomes ready, unready or gone; stopping is irreversible; and a restart
-        // waits for the runtime first.
+        // Terminates: a slot is re-evaluated only when a pod becomes ready, unready or gone; stopping is irreversible;
+        // and a restart waits for the runtime first.
         loop {
             if let Some(slot) = self.judge_next.pop_first() {
                 self.judge_slot(now, &slot);
@@ -36,8 +36,8 @@ impl Agent {
         self.report_claims();
     }
 
-    /// The node has taken another subnet, and containers know the old address of their pod from their environment. Their pods start
-    /// them again one after the other, the next once the one before is ready or had long enough. Whether one begins now.
+    /// After the node's subnet changes, restarts containers whose environment holds their pod's old address. Pods take
+    /// turns: each waits until the previous one is ready or has timed out. Returns whether a restart began.
     fn restart_with_new_address(&mut self, now: Now) -> bool {
         if let Some((uid, until)) = &self.renewed {
             let is_done = |pod: &Pod| pod.is_stopping() || (pod.is_ready() && !pod.has_stale_address());
@@ -56,7 +56,7 @@ impl Agent {
         true
     }
 
-    /// The pods that take of this node.
+    /// The pods that use this node's resources.
     pub(super) fn tenants(&self) -> Vec<AdmittedPod<'_>> {
         let taking = self.pods.values().filter(|pod| pod.admission == Admission::Admitted && !pod.has_ended());
         taking.map(|pod| AdmittedPod { needs: &pod.needs, stopping: pod.is_stopping() }).collect()
@@ -108,9 +108,9 @@ impl Agent {
         }
     }
 
-    /// A slot that was not known may be that of pods which were found already.
+    /// Attaches pods that were discovered before their slot was known.
     fn attach_strays(&mut self, slot: &ObjectKey) {
-        // The text of a key is long, and there are hardly ever strays.
+        // Avoid formatting the long key: pods without a known slot are rare.
         if self.strays.is_empty() {
             return;
         }
@@ -178,7 +178,7 @@ impl Agent {
         self.pods.insert(pod.identity.uid.clone(), pod);
     }
 
-    /// A pod is gone with all its containers.
+    /// Drops a pod's state once all its containers are gone.
     fn forget(&mut self, pod: &Pod) {
         let uid = pod.identity.uid.clone();
         self.timers.clear(&Deadline::Pod(uid.clone()));

@@ -1,6 +1,6 @@
 //! Builds one node's network plan from the cluster's objects, the node reports and the local agent.
 //!
-//! What follows from a Service is kept while nothing of it changes. When to put a plan together does not live here.
+//! Each Service's entry is cached until the Service or its endpoints change. The caller decides when to build a plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -33,9 +33,9 @@ pub struct Host {
     pub mtu: u32,
     /// See [`plan::Node::names_port`].
     pub names_port: u16,
-    /// The networks that it has routes to, but for the pod network's own: its LANs and its engine's.
+    /// The networks that it has routes to, except the pod network: its LANs and its container engine's networks.
     pub networks: Vec<Ipv4Net>,
-    /// The ports on which something listens here that is not skein's pod network.
+    /// The local ports with a listener other than skein's pod network.
     pub ports_in_use: BTreeSet<(Protocol, u16)>,
     /// The configured cluster range, used if there is none yet.
     pub range: Option<Ipv4Net>,
@@ -50,7 +50,7 @@ pub struct Attached {
     pub uid: String,
     /// Its address.
     pub address: Ipv4Addr,
-    /// Ports of the host that lead to it.
+    /// The host ports forwarded to it.
     pub host_ports: Vec<HostPort>,
     /// Its DNS search domains.
     pub search: Vec<String>,
@@ -63,7 +63,7 @@ pub struct PortRefusal {
     pub service: NameIn,
     /// Its port.
     pub port: u16,
-    /// Why not, for a person.
+    /// The reason, for display.
     pub why: String,
 }
 
@@ -73,9 +73,9 @@ pub struct Sources<'a> {
     pub me: &'a NodeId,
     /// Its name in pods' `spec.nodeName`.
     pub node_name: &'a str,
-    /// What this machine has.
+    /// This machine's capabilities.
     pub host: &'a Host,
-    /// The cluster's range.
+    /// The cluster's address range.
     pub range: &'a ClusterRange,
     /// Which node has which subnet.
     pub subnets: &'a Subnets,
@@ -83,7 +83,7 @@ pub struct Sources<'a> {
     pub members: &'a BTreeMap<NodeId, NodeStatus>,
     /// The pods here.
     pub pods: Vec<Attached>,
-    /// Where Services lead.
+    /// The Services' endpoints.
     pub endpoints: &'a Endpoints,
     /// The network policies.
     pub policies: &'a Policies,
@@ -96,7 +96,7 @@ pub struct NetworkPlanner {
 }
 
 impl NetworkPlanner {
-    /// Looks again at Services that became different, or whose endpoints did.
+    /// Recomputes the entries of Services whose spec or endpoints changed.
     pub fn refresh<'a>(
         &mut self,
         changed: impl IntoIterator<Item = &'a NameIn>,
@@ -207,7 +207,7 @@ fn service(name: &NameIn, spec: &ServiceSpec, endpoints: &Endpoints, node_name: 
         on_nodes: false,
         endpoints: backends(&|_| Some(0)),
     }));
-    // Each node's pods speak with their own node's API, which is there as long as they are.
+    // Pods use their own node's API server, which is available for as long as they run.
     let is_api = (&*name.0, &*name.1) == API_SERVICE;
     Some(plan::Service {
         name: Name::new(format!("{}/{}", name.0, name.1)).ok()?,
@@ -245,7 +245,7 @@ mod tests {
         NodeStatus { peer_addresses, network, ..NodeStatus::default() }
     }
 
-    /// Two pods of web, one on each node, and these Services of theirs, the first in order first.
+    /// Plans for two `web` pods, one per node, and these Services selecting them, in order of precedence.
     fn planned(services: &[(&str, Value)], in_use: &[u16]) -> (Plan, BTreeSet<PortRefusal>) {
         let mut endpoints = Endpoints::default();
         for n in 1..=2 {

@@ -1,5 +1,6 @@
-//! The pod sandbox: an idle container that holds the network namespace, instead of the engine's networking. The pod's containers
-//! join it, and the daemon creates its links. Its address is read from the kernel, since an engine's labels are immutable.
+//! The pod sandbox (*holder* in code): a pause container that holds the network namespace, without the engine's
+//! networking. The pod's containers join it, and the daemon creates its network interfaces. Its address is read from
+//! the kernel, since an engine's labels are immutable.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +23,7 @@ use super::connection::Address;
 use super::container::{self, NodeLabels};
 use super::{DockerEngine, installed, messages, pause};
 
-/// The address that it was made for.
+/// The label with the address that a sandbox was created with.
 const LABEL_ADDRESS: &str = "skein.dev/address";
 /// The interval and number of polls for a process that the engine reports as started.
 const APPEARS_EVERY: Duration = Duration::from_millis(5);
@@ -41,7 +42,7 @@ pub(super) fn address(found: &ContainerInspectResponse) -> Option<String> {
     Some(own_address(&table).map_or_else(|| made_for.clone(), |address| address.to_string()))
 }
 
-/// The first address of a network namespace that is not its loopback's, by the kernel's table of routes.
+/// A network namespace's first non-loopback address, parsed from its `fib_trie` routing table.
 fn own_address(table: &str) -> Option<Ipv4Addr> {
     let mut last = None;
     table.lines().map(str::trim).find_map(|line| {
@@ -88,7 +89,7 @@ fn spec(network: &PodNetwork) -> ContainerSpec {
         slot: network.slot.clone(),
         write: network.write.clone(),
         image: pause::IMAGE.to_owned(),
-        // The program ignores its arguments. The uid identifies the process; the rest is for people.
+        // The program ignores its arguments. The uid identifies the process; the pod's name is for process listings.
         command: vec![
             pause::PATH.to_owned(),
             format!("{}/{}", network.namespace, network.pod),
@@ -157,7 +158,7 @@ impl DockerEngine {
         Err(StartError::run(self.lacks_network().unwrap_or_default()))
     }
 
-    /// Creates it, or finds it created. The result is the engine's id.
+    /// Creates the sandbox unless it exists. Returns its container id.
     async fn create_holder(&self, docker: &Docker, network: &PodNetwork) -> Result<String, StartError> {
         let spec = spec(network);
         let name = container::name(&spec);
@@ -179,7 +180,7 @@ impl DockerEngine {
         created.map(|created| created.id).map_err(|error| StartError::create(messages::of(&error)))
     }
 
-    /// The process that holds the network of a pod.
+    /// The pid of a pod's sandbox.
     fn holder_of(&self, uid: &str) -> Option<i64> {
         let holders = self.holders();
         let of_pod: Vec<i64> = holders.iter().filter(|(id, _)| *id.uid == *uid).map(|(_, pid)| *pid).collect();
@@ -188,12 +189,12 @@ impl DockerEngine {
         of_pod.into_iter().rev().find(|pid| holds(*pid, uid))
     }
 
-    /// The file that stands for the network namespace of a pod, while a container holds it.
+    /// The path of a pod's network namespace, while its sandbox runs.
     pub(in super::super) fn namespace(&self, uid: &str) -> Option<PathBuf> {
         self.holder_of(uid).map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net")))
     }
 
-    /// Why pods cannot have a network of their own with this engine, by its reports so far.
+    /// Why this engine cannot give pods their own network, based on what it has reported so far.
     pub(in super::super) fn lacks_network(&self) -> Option<String> {
         let at = self.connection.address();
         if pause::program().is_none() {
