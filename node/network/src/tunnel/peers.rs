@@ -16,6 +16,9 @@ use crate::plan::{self, Endpoint, PEER_ENDPOINTS_LIMIT, PEERS_LIMIT};
 const HEARD_LIMIT: Duration = Duration::from_secs(10);
 /// The minimum interval between handshakes triggered by undecryptable packets.
 const ASK_PERIOD: Duration = Duration::from_secs(5);
+/// How long packets wait for a handshake before it is first repeated. WireGuard's own 5 s would outlast the restart of
+/// a peer's process many times.
+const FIRST_RETRY: Duration = Duration::from_millis(250);
 /// A session number has a peer index (24 bits) and a counter (8 bits). This bit of the index distinguishes a process from its
 /// successor.
 const GENERATION: u32 = 1 << 23;
@@ -38,6 +41,8 @@ struct PeerLocation {
     at: Option<SocketAddr>,
     heard: Option<Instant>,
     asked: Option<Instant>,
+    /// Since when packets wait for a session, and when the handshake is next repeated.
+    waiting: Option<(Instant, Instant)>,
     /// Its candidate endpoints.
     known: Vec<Endpoint>,
 }
@@ -56,7 +61,7 @@ impl Peer {
     /// Records the source of an authenticated packet.
     pub(super) fn heard_from(&self, at: SocketAddr) {
         let mut place = lock(&self.place);
-        (place.at, place.heard) = (Some(at), Some(Instant::now()));
+        (place.at, place.heard, place.waiting) = (Some(at), Some(Instant::now()), None);
     }
 
     /// Where it last was.
@@ -97,9 +102,21 @@ impl Peer {
         may
     }
 
-    /// Writes a handshake initiation, unless one is in progress.
-    pub(super) fn initiate<'a>(&self, room: &'a mut [u8]) -> Option<&'a [u8]> {
-        match self.tunnel().format_handshake_initiation(room, false) {
+    /// Records that a packet waits for a session, and returns whether to repeat the handshake now. The interval doubles,
+    /// so that an answer over a slow link arrives before its handshake is replaced.
+    pub(super) fn is_retry_due(&self, now: Instant) -> bool {
+        let mut place = lock(&self.place);
+        let (since, due) = place.waiting.get_or_insert((now, now + FIRST_RETRY));
+        let is_due = now >= *due;
+        if is_due {
+            *due = now + (now - *since);
+        }
+        is_due
+    }
+
+    /// Writes a handshake initiation, unless one is in progress and `is_retry` is false.
+    pub(super) fn initiate<'a>(&self, room: &'a mut [u8], is_retry: bool) -> Option<&'a [u8]> {
+        match self.tunnel().format_handshake_initiation(room, is_retry) {
             TunnResult::WriteToNetwork(message) => Some(message),
             _ => None,
         }
@@ -240,6 +257,18 @@ mod tests {
         let number = old.index << 8 | 5;
         assert_eq!(successor.by_session(number).unwrap().key, old.key);
         assert!(before.is_ours(number) && !successor.is_ours(number));
+    }
+
+    #[test]
+    fn handshakes_are_repeated_ever_more_slowly_until_the_peer_answers() {
+        let roster = PeerTable::new(&mesh(vec![peer(2, "10.64.2.0/24", "10.0.0.2:1")]), false, None);
+        let (peer, begun) = (roster.peers().next().unwrap(), Instant::now());
+        let retries_ms = |from: u64| -> Vec<u64> {
+            (0..3000).filter(|ms| peer.is_retry_due(begun + Duration::from_millis(from + ms))).collect()
+        };
+        assert_eq!(retries_ms(0), [250, 500, 1000, 2000]);
+        peer.heard_from("10.0.0.2:1".parse().unwrap());
+        assert_eq!(retries_ms(3000), [250, 500, 1000, 2000]);
     }
 
     #[test]

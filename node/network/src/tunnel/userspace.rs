@@ -190,8 +190,17 @@ impl Shared {
 
     /// Initiates a handshake with a peer.
     fn ask(&self, peer: &Peer) {
+        if let Some(message) = peer.initiate(&mut [0; ANSWER_BYTES], false) {
+            self.send(peer, message);
+        }
+    }
+
+    /// A packet waits for a session: sends the handshake that it began, or else repeats the unanswered one if that is due.
+    fn await_session(&self, peer: &Peer, initiation: Option<&[u8]>) {
         let mut room = [0; ANSWER_BYTES];
-        if let Some(message) = peer.initiate(&mut room) {
+        let is_retry_due = peer.is_retry_due(Instant::now());
+        let message = if initiation.is_none() && is_retry_due { peer.initiate(&mut room, true) } else { initiation };
+        if let Some(message) = message {
             self.send(peer, message);
         }
     }
@@ -433,12 +442,12 @@ impl<'a> Outbox<'a> {
             self.flush();
         }
         let sealed = peer.tunnel().encapsulate(packet, &mut self.room[self.end..]);
-        let TunnResult::WriteToNetwork(sealed) = sealed else { return };
-        if sealed[0] != DATA {
-            // There is no session yet: this asks for one, and the packet waits.
-            return self.shared.send(peer, sealed);
-        }
-        let length = sealed.len();
+        let length = match sealed {
+            TunnResult::WriteToNetwork(sealed) if sealed[0] == DATA => sealed.len(),
+            TunnResult::WriteToNetwork(initiation) => return self.shared.await_session(peer, Some(initiation)),
+            TunnResult::Done => return self.shared.await_session(peer, None),
+            _ => return,
+        };
         if self.goal.is_none() {
             self.goal = peer.at().map(|at| (Arc::clone(peer), at));
         }

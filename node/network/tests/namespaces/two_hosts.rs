@@ -17,6 +17,20 @@ use crate::lab::*;
 const POD_1: &str = "10.64.1.2:8080";
 const POD_2: &str = "10.64.2.2:8080";
 
+fn kill_process(host: &Host) {
+    for id in host.processes() {
+        kill(Pid::from_raw(id), Signal::SIGKILL).unwrap();
+    }
+    until("it is gone", || host.processes().is_empty());
+}
+
+fn start_process(host: &Host) {
+    until("there is another one", || {
+        host.ensure_process();
+        !host.processes().is_empty()
+    });
+}
+
 /// The first answer can take as long as a tunnel's first question is repeated.
 fn connected(host: &Host, to: &str) {
     until("the tunnel works", || host.pods[0].ask(to).is_ok());
@@ -154,19 +168,37 @@ fn a_tcp_stream_goes_on_when_the_process_is_killed_and_started_again() {
     assert!(greeting > 0);
     for host in [&one, &two] {
         let before = host.processes();
-        for id in &before {
-            kill(Pid::from_raw(*id), Signal::SIGKILL).unwrap();
-        }
-        until("it is gone", || host.processes().is_empty());
-        until("there is another one", || {
-            host.ensure_process();
-            !host.processes().is_empty()
-        });
+        kill_process(host);
+        start_process(host);
         assert_ne!(host.processes(), before);
         stream.write_all(b"still there").unwrap();
         stream.read_exact(&mut room[..11]).unwrap();
         assert_eq!(&room[..11], b"still there");
     }
+}
+
+#[test]
+fn a_handshake_that_came_before_the_peers_process_is_soon_repeated() {
+    let lan = Lan::new();
+    let [one, two] = hosts(&lan);
+    kill_process(&two);
+    let socket = one.pods[0].inside(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+    socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
+    let is_answered = || socket.send_to(b"?", POD_2).is_ok() && socket.recv(&mut [0; 100]).is_ok();
+    let mut bound = None;
+    until("the tunnel's port is free", || {
+        bound = two.netns.inside(|| UdpSocket::bind(("0.0.0.0", skein_network::tunnel::PORT)).ok());
+        bound.is_some()
+    });
+    let swallows = bound.unwrap();
+    swallows.set_nonblocking(true).unwrap();
+    until("a handshake is lost", || !is_answered() && swallows.recv(&mut [0; 200]).is_ok());
+    drop(swallows);
+    start_process(&two);
+    let begun = Instant::now();
+    until("the tunnel works again", is_answered);
+    // WireGuard alone would take five seconds.
+    assert!(begun.elapsed() < Duration::from_secs(3), "only after {:?}", begun.elapsed());
 }
 
 #[test]
