@@ -2,11 +2,11 @@
 
 use serde_json::json;
 use skein_tests::cluster::Cluster;
-use skein_tests::failure::{Failure, Outcome, ensure};
+use skein_tests::failure::{Outcome, ensure};
 use skein_tests::manifests::core;
 use skein_tests::wait::eventually;
 
-use super::{MEMBERS, NAMESPACE, PATIENCE, Step, in_pod};
+use super::{MEMBERS, NAMESPACE, PATIENCE, Step, deployment, in_pod, on};
 
 const POLICIES: &str = "/apis/networking.k8s.io/v1/namespaces/shop/networkpolicies";
 /// The lab's table that keeps the tunnel's packets out.
@@ -23,14 +23,15 @@ fn why(cluster: &Cluster, from: &str, to: &str) -> Outcome<String> {
     Ok(answer["lines"].to_string())
 }
 
-/// The name of a web server's pod on a host.
+/// Starts a web server on a host, and returns its pod's name. The page's own may have moved during an earlier cut.
 fn pod_on(cluster: &Cluster, host: usize) -> Outcome<String> {
-    let pods = cluster.api(1).get(&core(NAMESPACE, "pods?labelSelector=app%3Dweb"))?;
-    let here = format!("h{host}");
-    let mut pods = pods["items"].as_array().into_iter().flatten();
-    let pod = pods.find(|pod| pod["spec"]["nodeName"] == here.as_str());
-    let name = pod.and_then(|pod| pod["metadata"]["name"].as_str()).map(str::to_owned);
-    name.ok_or_else(|| Failure::new(format!("no web server runs on {here}")))
+    let name = format!("on-h{host}");
+    let spec = deployment(&name, 1, "", 8080, &on(host))["spec"]["template"]["spec"].take();
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
+    cluster.api(1).create(&core(NAMESPACE, "pods"), &pod)?;
+    let ready = ["-n", NAMESPACE, "wait", "--for=condition=Ready", "--timeout=60s", "pod", &name];
+    cluster.kubectl_output(1, &ready, "")?;
+    Ok(name)
 }
 
 /// Whether a pod is answered by Redis.
@@ -41,7 +42,8 @@ fn reaches_redis(cluster: &Cluster, pod: &str) -> Outcome<bool> {
 
 fn a_policy_is_between(cluster: &mut Cluster) -> Outcome<String> {
     let pod = pod_on(cluster, 1)?;
-    ensure(reaches_redis(cluster, &pod)?, || "Redis does not answer before there is a policy".to_owned())?;
+    let look = || ensure(reaches_redis(cluster, &pod)?, || "Redis does not answer".to_owned());
+    eventually("Redis, before there is a policy", PATIENCE, look)?;
     let spec = json!({"podSelector": {"matchLabels": {"app": "redis"}}, "policyTypes": ["Ingress"]});
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
         "metadata": {"name": "nobody"}, "spec": spec});
@@ -53,7 +55,6 @@ fn a_policy_is_between(cluster: &mut Cluster) -> Outcome<String> {
     });
     cluster.api(2).delete(&format!("{POLICIES}/nobody"))?;
     held?;
-    let look = || ensure(reaches_redis(cluster, &pod)?, || "Redis does not answer".to_owned());
     let (_, took) = eventually("the end of the policy", PATIENCE, look)?;
     Ok(format!("without it Redis answered after {:.1} s", took.as_secs_f64()))
 }
