@@ -161,7 +161,7 @@ pub struct Store {
     /// The time and status of the last report signed with this node's key by an unknown run.
     foreign: Option<(Hlc, Arc<[u8]>)>,
     /// The last state of deleted objects whose tombstone has not arrived yet.
-    ended: BTreeMap<ObjectKey, unseen::Last>,
+    ended: BTreeMap<ObjectKey, unseen::DeletedObject>,
     awaited: unseen::Awaited,
     compaction: compaction::Compaction,
     /// The threshold for replacing tombstones with a floor.

@@ -4,12 +4,12 @@
 //! signatures. The transport is `skein-net`.
 
 pub mod bucket;
+pub mod fair_pool;
 pub mod injected;
 pub mod membership;
 pub mod node_id;
 pub mod offences;
 pub mod once;
-pub mod places;
 pub mod random;
 pub mod signing;
 pub mod time;

@@ -12,9 +12,9 @@ pub const OFFENCES_ALLOWED: usize = 4;
 /// The sliding window in which offences are counted.
 pub const OFFENCES_WITHIN: Duration = Duration::from_secs(60);
 /// The length of a member's first ban. It doubles with each further ban.
-pub const REFUSED_FOR: Duration = Duration::from_secs(10);
+pub const INITIAL_BAN: Duration = Duration::from_secs(10);
 /// The maximum length of a ban.
-pub const REFUSED_AT_MOST: Duration = Duration::from_secs(600);
+pub const MAX_BAN: Duration = Duration::from_secs(600);
 /// A member's record is reset after this long without a ban or an offence.
 pub const FORGIVEN_AFTER: Duration = Duration::from_secs(3600);
 /// How many offenders are remembered; the least recent is evicted.
@@ -93,7 +93,7 @@ pub struct Offences {
 
 impl Offences {
     /// Records an offence. Returns the length of the ban that it causes, if any.
-    pub fn note(&mut self, now: Instant, peer: NodeId, offence: Offence) -> Option<Duration> {
+    pub fn record(&mut self, now: Instant, peer: NodeId, offence: Offence) -> Option<Duration> {
         self.make_room(&peer);
         let record = self.of.entry(peer).or_default();
         if record.times > 0 && now.since(record.last) > FORGIVEN_AFTER {
@@ -106,8 +106,7 @@ impl Offences {
             return None;
         }
         record.recent.clear();
-        let refused =
-            REFUSED_FOR.saturating_mul(1u32.checked_shl(record.times).unwrap_or(u32::MAX)).min(REFUSED_AT_MOST);
+        let refused = INITIAL_BAN.saturating_mul(1u32.checked_shl(record.times).unwrap_or(u32::MAX)).min(MAX_BAN);
         record.times = record.times.saturating_add(1);
         record.last = now + refused;
         record.refused_until = Some(now + refused);
@@ -116,7 +115,7 @@ impl Offences {
 
     /// Whether a member is currently banned.
     #[must_use]
-    pub fn is_refused(&self, now: Instant, peer: &NodeId) -> bool {
+    pub fn is_banned(&self, now: Instant, peer: &NodeId) -> bool {
         self.of.get(peer).and_then(|record| record.refused_until).is_some_and(|until| now < until)
     }
 
@@ -149,27 +148,27 @@ mod tests {
     }
 
     fn refused_after(offences: &mut Offences, now: Instant) -> Option<Duration> {
-        (0..=OFFENCES_ALLOWED).find_map(|_| offences.note(now, PEER, Offence::Invalid))
+        (0..=OFFENCES_ALLOWED).find_map(|_| offences.record(now, PEER, Offence::Invalid))
     }
 
     #[test]
     fn a_few_offences_are_put_up_with_and_one_more_is_not() {
         let mut offences = Offences::default();
         for n in 0..OFFENCES_ALLOWED as u64 {
-            assert_eq!(offences.note(at(n), PEER, Offence::Unreadable), None);
-            assert!(!offences.is_refused(at(n), &PEER));
+            assert_eq!(offences.record(at(n), PEER, Offence::Unreadable), None);
+            assert!(!offences.is_banned(at(n), &PEER));
         }
-        assert_eq!(offences.note(at(9), PEER, Offence::Unreadable), Some(REFUSED_FOR));
-        assert!(offences.is_refused(at(18), &PEER));
+        assert_eq!(offences.record(at(9), PEER, Offence::Unreadable), Some(INITIAL_BAN));
+        assert!(offences.is_banned(at(18), &PEER));
         assert_eq!(offences.refused(at(18)).collect::<Vec<_>>(), [PEER]);
-        assert!(!offences.is_refused(at(19), &PEER));
-        assert!(!offences.is_refused(at(10), &NodeId([8; 32])), "others are not meant");
+        assert!(!offences.is_banned(at(19), &PEER));
+        assert!(!offences.is_banned(at(10), &NodeId([8; 32])), "others are not meant");
     }
 
     #[test]
     fn offences_that_are_far_apart_do_not_add_up() {
         let mut offences = Offences::default();
-        assert!((0..100).all(|n| offences.note(at(n * 30), PEER, Offence::CutOff).is_none()));
+        assert!((0..100).all(|n| offences.record(at(n * 30), PEER, Offence::CutOff).is_none()));
     }
 
     #[test]
@@ -184,12 +183,12 @@ mod tests {
         }
         assert_eq!(lengths, [10, 20, 40, 80, 160, 320, 600, 600, 600, 600]);
         now += FORGIVEN_AFTER + Duration::from_secs(1);
-        assert_eq!(refused_after(&mut offences, now), Some(REFUSED_FOR));
+        assert_eq!(refused_after(&mut offences, now), Some(INITIAL_BAN));
     }
 
     #[test]
     fn one_flood_is_enough() {
-        assert_eq!(Offences::default().note(at(0), PEER, Offence::Flood), Some(REFUSED_FOR));
+        assert_eq!(Offences::default().record(at(0), PEER, Offence::Flood), Some(INITIAL_BAN));
     }
 
     #[test]
@@ -198,7 +197,7 @@ mod tests {
         for n in 0..=OFFENDERS {
             let mut id = [0; 32];
             id[..8].copy_from_slice(&(n as u64).to_be_bytes());
-            offences.note(at(n as u64), NodeId(id), Offence::Invalid);
+            offences.record(at(n as u64), NodeId(id), Offence::Invalid);
         }
         assert_eq!(offences.of.len(), OFFENDERS);
     }

@@ -52,7 +52,7 @@ pub struct Oracle {
     /// Whether any host has left permanently, taking its disk with it.
     has_left: bool,
     /// Objects and names that lost the last copy of a record, with the latest such time in virtual microseconds. See
-    /// [`Oracle::is_gone`].
+    /// [`Oracle::mark_lost`].
     gone: BTreeMap<String, u64>,
     /// The hosts to which each leaving host handed its data.
     hand_off_targets: BTreeMap<usize, BTreeSet<usize>>,
@@ -123,7 +123,7 @@ impl Oracle {
     }
 
     /// Records that a host, or its only admitter, was removed: its concurrent writes may be rejected.
-    pub fn is_out(&mut self, host: usize) {
+    pub fn mark_out(&mut self, host: usize) {
         self.out.insert(host);
     }
 
@@ -134,7 +134,7 @@ impl Oracle {
 
     /// Records that the last copy of a record of this object or name is gone: its disk was lost, or it was corrupted in
     /// a run with disk loss.
-    pub fn is_gone(&mut self, key: &str, now_us: u64) {
+    pub fn mark_lost(&mut self, key: &str, now_us: u64) {
         self.gone.insert(key.to_owned(), now_us);
     }
 
@@ -157,7 +157,7 @@ impl Oracle {
         }
     }
 
-    /// Whether [`Oracle::is_out`] was ever called for a host.
+    /// Whether [`Oracle::mark_out`] was ever called for a host.
     #[must_use]
     pub fn was_out(&self, host: usize) -> bool {
         self.out.contains(&host)

@@ -273,7 +273,7 @@ impl World {
         }
         let Some(((at, _), event)) = self.queue.pop_first() else { return false };
         self.now_us = at;
-        self.happen(event);
+        self.dispatch(event);
         true
     }
 
@@ -324,7 +324,7 @@ impl World {
         self.queue.len()
     }
 
-    fn happen(&mut self, event: Event) {
+    fn dispatch(&mut self, event: Event) {
         if let Some(host) = event.concerns().filter(|host| self.hosts[*host].paused) {
             if let Event::Deliver { from, .. } = &event {
                 self.doubt(*from, host);
@@ -403,7 +403,7 @@ impl World {
         self.hosts[number].paused = false;
         self.check_quorum(number);
         for event in std::mem::take(&mut self.hosts[number].backlog) {
-            self.happen(event);
+            self.dispatch(event);
         }
     }
 }

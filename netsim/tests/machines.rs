@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
-use skein_core::node::SPEAKS;
+use skein_core::node::SUPPORTED_RELEASE;
 use skein_core::request::WriteOp;
 use skein_crdt_state::{Edit, Kind, NameKey, Scalar};
 use skein_netsim::Knobs;
@@ -165,7 +165,7 @@ fn a_cluster_uses_new_messages_once_all_its_machines_are_upgraded_and_locks_work
         world.boot(host);
     }
     pass(&mut world, 15);
-    assert_eq!((agreed(&world), renewed(&world)[0].1), (SPEAKS, 20));
+    assert_eq!((agreed(&world), renewed(&world)[0].1), (SUPPORTED_RELEASE, 20));
     let at = world.now_us as i64;
     renew(&mut world, 0);
     pass(&mut world, 1);

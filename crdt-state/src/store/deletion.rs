@@ -69,7 +69,7 @@ impl Store {
             let Some(last) = self.remove_object(key) else { continue };
             match deleter {
                 _ if key.name_key() != *name => {}
-                Some((incarnation, by, seen)) if key.incarnation() == incarnation => self.ended_by(last, by, seen),
+                Some((incarnation, by, seen)) if key.incarnation() == incarnation => self.on_deleted(last, by, seen),
                 Some((_, by, _)) => drop(self.changed.insert(StoreChange::EditLost(key.clone(), by))),
                 None => self.ended_before_its_deletion(last),
             }
@@ -81,9 +81,10 @@ impl Store {
     }
 
     /// Removes an object from memory and disk, and returns its last state.
-    pub(super) fn remove_object(&mut self, key: &ObjectKey) -> Option<unseen::Last> {
+    pub(super) fn remove_object(&mut self, key: &ObjectKey) -> Option<unseen::DeletedObject> {
         let object = self.objects.remove(key)?;
-        let last = unseen::Last { external_values: self.drop_blobs(key, &BTreeSet::new()), object: object.clone() };
+        let last =
+            unseen::DeletedObject { external_values: self.drop_blobs(key, &BTreeSet::new()), object: object.clone() };
         if let Some(kind) = self.by_kind.get_mut(key.kind()) {
             kind.remove(key);
         }

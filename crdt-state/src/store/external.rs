@@ -27,9 +27,8 @@ impl Store {
         if object.blobs().is_empty() {
             return object.to_json();
         }
-        let in_place =
-            |(path, leaf): (&LeafPath, &crate::Leaf)| (path.clone(), self.in_place(object.key(), &leaf.value));
-        let leaves: BTreeMap<LeafPath, Scalar> = object.leaves().iter().map(in_place).collect();
+        let resolve = |(path, leaf): (&LeafPath, &crate::Leaf)| (path.clone(), self.resolve(object.key(), &leaf.value));
+        let leaves: BTreeMap<LeafPath, Scalar> = object.leaves().iter().map(resolve).collect();
         layout::unflatten(leaves.iter())
     }
 
@@ -61,7 +60,7 @@ impl Store {
 
     /// Resolves a blob reference to `Scalar::External`.
     #[must_use]
-    pub fn in_place(&self, key: &ObjectKey, value: &Scalar) -> Scalar {
+    pub fn resolve(&self, key: &ObjectKey, value: &Scalar) -> Scalar {
         match value {
             Scalar::Blob(blob) => {
                 self.text_of(key, blob).map_or_else(|| value.clone(), |text| Scalar::External(text.clone()))

@@ -22,7 +22,7 @@ const MAX_UNSEEN: usize = 1024;
 
 /// A deleted object.
 #[derive(Debug)]
-pub(super) struct Last {
+pub(super) struct DeletedObject {
     /// Its last state.
     pub(super) object: Arc<ObjectState>,
     /// Its external values.
@@ -44,7 +44,7 @@ impl Unseen {
     /// All its fields, as edits.
     pub(super) fn edits(&self) -> Vec<Edit> {
         let edit =
-            |(path, leaf): (&LeafPath, &Leaf)| Edit { path: path.clone(), value: Some(self.in_place(&leaf.value)) };
+            |(path, leaf): (&LeafPath, &Leaf)| Edit { path: path.clone(), value: Some(self.resolve(&leaf.value)) };
         self.object.leaves().iter().map(edit).collect()
     }
 
@@ -59,7 +59,7 @@ impl Unseen {
 
     /// Resolves a blob reference to `Scalar::External`.
     #[must_use]
-    pub fn in_place(&self, value: &Scalar) -> Scalar {
+    pub fn resolve(&self, value: &Scalar) -> Scalar {
         let text = if let Scalar::Blob(blob) = value { self.external_values.get(&blob.id) } else { None };
         text.map_or_else(|| value.clone(), |text| Scalar::External(text.clone()))
     }
@@ -182,8 +182,8 @@ impl Store {
     }
 
     /// Handles an object whose own incarnation was deleted. `seen` lists the writes that the deleter had seen.
-    pub(super) fn ended_by(&mut self, last: Last, by: NodeId, seen: &[WriteId]) {
-        let Last { object, external_values } = last;
+    pub(super) fn on_deleted(&mut self, last: DeletedObject, by: NodeId, seen: &[WriteId]) {
+        let DeletedObject { object, external_values } = last;
         let created_concurrently = object.births().any(|birth| !seen.contains(&birth));
         if created_concurrently && self.unseen.len() < MAX_UNSEEN {
             self.awaited.begin(&object, &external_values);
@@ -197,7 +197,7 @@ impl Store {
     }
 
     /// Keeps an object superseded by a later incarnation until its tombstone shows what the deleter saw.
-    pub(super) fn ended_before_its_deletion(&mut self, last: Last) {
+    pub(super) fn ended_before_its_deletion(&mut self, last: DeletedObject) {
         self.awaited.begin(&last.object, &last.external_values);
         self.ended.insert(last.object.key().clone(), last);
         if self.ended.len() > MAX_ENDED
@@ -215,7 +215,7 @@ impl Store {
         for key in over {
             let Some(last) = self.ended.remove(&key) else { continue };
             if key.incarnation() == incarnation {
-                self.ended_by(last, by, seen);
+                self.on_deleted(last, by, seen);
             } else {
                 // A later tombstone superseded its own, so what its deleter saw is unknown.
                 self.awaited.end(&key);

@@ -19,7 +19,7 @@ use libp2p::swarm::{
 };
 use libp2p::{PeerId, Stream, StreamProtocol, connection_limits, identify};
 use skein_gossip::NodeId;
-use skein_gossip::places::{FairPool, Full};
+use skein_gossip::fair_pool::{FairPool, Full};
 use tokio::sync::oneshot;
 
 use self::handler::{Handler, HandlerEvent};
@@ -137,7 +137,7 @@ impl Links {
 
     fn handler(&self, peer: &PeerId) -> Result<(NodeId, Handler), ConnectionDenied> {
         let node = node_id(peer).map_err(ConnectionDenied::new)?;
-        if self.shared.is_refused(&node) {
+        if self.shared.is_banned(&node) {
             self.shared.refuse(node, Refusal::Offender);
             return Err(ConnectionDenied::new(Denied(Refusal::Offender)));
         }
@@ -146,7 +146,7 @@ impl Links {
 
     /// Admits a non-member's connection, evicting another if necessary.
     fn place_stranger(&mut self, connection: ConnectionId, address: IpAddr) {
-        let Some((gone, why)) = self.strangers.take(connection, address) else { return };
+        let Some((gone, why)) = self.strangers.insert(connection, address) else { return };
         let Some(peer) = self.connections.get(&gone).copied() else { return };
         if self.shared.is_member(&peer) {
             return;
@@ -186,7 +186,7 @@ impl Links {
     fn forget(&mut self, connection: &ConnectionId) {
         self.end_handshake(connection);
         self.connections.remove(connection);
-        self.strangers.free(connection);
+        self.strangers.remove(connection);
     }
 }
 

@@ -186,7 +186,7 @@ impl Driver {
     /// Dials unless a dial is in progress or the link is healthy. `force` dials even with a healthy link.
     fn dial(&mut self, peer: NodeId, addrs: &[SocketAddr], force: bool) {
         let (now_ms, me) = (self.shared.now_ms(), self.shared.me);
-        if self.shared.is_refused(&peer) {
+        if self.shared.is_banned(&peer) {
             return;
         }
         if self.shared.is_member(&peer) {

@@ -143,14 +143,14 @@ impl Guard {
             let reason = offence.name();
             tracing::warn!(%peer, reason, what, unsaid, "a member broke the protocol, its connection was dropped");
         }
-        let refused = lock(&self.offences).note(now, peer, offence);
+        let refused = lock(&self.offences).record(now, peer, offence);
         self.any.fetch_or(refused.is_some(), Ordering::Relaxed);
         refused
     }
 
     /// Whether a member is banned.
-    pub(crate) fn is_refused(&self, now: Instant, peer: &NodeId) -> bool {
-        self.any.load(Ordering::Relaxed) && lock(&self.offences).is_refused(now, peer)
+    pub(crate) fn is_banned(&self, now: Instant, peer: &NodeId) -> bool {
+        self.any.load(Ordering::Relaxed) && lock(&self.offences).is_banned(now, peer)
     }
 
     /// The banned members.

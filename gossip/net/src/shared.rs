@@ -59,12 +59,12 @@ impl Shared {
 
     /// Whether the peer is a member and not banned.
     pub(crate) fn is_member(&self, peer: &NodeId) -> bool {
-        (self.access)(peer) && !self.is_refused(peer)
+        (self.access)(peer) && !self.is_banned(peer)
     }
 
     /// Whether the peer is temporarily banned.
-    pub(crate) fn is_refused(&self, peer: &NodeId) -> bool {
-        self.guard.is_refused(self.now(), peer)
+    pub(crate) fn is_banned(&self, peer: &NodeId) -> bool {
+        self.guard.is_banned(self.now(), peer)
     }
 
     /// Counts a refusal and logs it with throttling.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_core::model::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
 use skein_core::network::objects::range_of;
 use skein_core::network::service::SERVICE_KIND;
-use skein_core::node::SPEAKS;
+use skein_core::node::SUPPORTED_RELEASE;
 use skein_crdt_state::{Kind, ObjectState, Scalar, Store};
 
 use crate::host::Host;
@@ -16,7 +16,7 @@ use crate::world::World;
 pub(super) fn check(world: &World) -> Option<String> {
     let node = world.hosts.iter().find_map(|host| host.node.as_ref())?;
     // While some daemons are of an earlier release there is no pod network.
-    if !world.knobs.networks || node.release() < SPEAKS {
+    if !world.knobs.networks || node.release() < SUPPORTED_RELEASE {
         return None;
     }
     if range_of(node.store()).is_none() {

@@ -17,7 +17,7 @@ pub(super) fn check(world: &World) -> Option<String> {
 fn beaten(world: &World, store: &Store, object: &ObjectState, path: &LeafPath) -> Option<String> {
     let key = object.key();
     let leaf = object.leaf(path).filter(|leaf| !leaf.others.is_empty())?;
-    let asked = |value: &Scalar| asked_at(world, &key.name_key(), path, &store.in_place(key, value));
+    let asked = |value: &Scalar| asked_at(world, &key.name_key(), path, &store.resolve(key, value));
     let shown = asked(&leaf.value)?;
     let others = leaf.others.iter().filter_map(|other| Some((other, asked(&other.value)?)));
     let (other, later) = others.max_by_key(|(_, stamp)| *stamp).filter(|(_, stamp)| *stamp > shown)?;

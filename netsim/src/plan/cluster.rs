@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use skein_core::controllers::{ControllerState, Plan, Step, reconcile};
 use skein_core::model::{CRON_JOB_KIND, DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND, NAMESPACE_KIND, NODE_KIND};
-use skein_core::node::SPEAKS;
+use skein_core::node::SUPPORTED_RELEASE;
 use skein_core::slot::{self, PLACEMENT_LEAF, Placement, SLOT_KIND};
 use skein_core::status::{Phase, PodStatus};
 use skein_core::view::{Component, LOST_AFTER, Release, View, ViewCache, place};
@@ -192,7 +192,7 @@ impl Cluster {
             last_contact: self.last_contact.clone(),
             seen_24h: self.store.members().active().clone(),
             quorate: true,
-            release: Release { number: SPEAKS, since_ms: 0 },
+            release: Release { number: SUPPORTED_RELEASE, since_ms: 0 },
         }
     }
 

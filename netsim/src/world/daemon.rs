@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use skein_core::model::JOB_KIND;
-use skein_core::node::{Effect, Input, Node, NodeConfig, SPEAKS};
+use skein_core::node::{Effect, Input, Node, NodeConfig, SUPPORTED_RELEASE};
 use skein_core::request::{RequestId, WriteError, WriteReply};
 use skein_core::runtime::{ContainerInfo, ContainerRef, RuntimeAction, RuntimeEvent};
 use skein_crdt_state::store::tables;
@@ -94,7 +94,7 @@ impl World {
             speaks: if self.is_outdated(number) && (self.busy || self.knobs.kinds == Kinds::Nothing) {
                 1
             } else {
-                SPEAKS
+                SUPPORTED_RELEASE
             },
             labels: BTreeMap::new(),
             seed,
@@ -166,7 +166,7 @@ impl World {
             host.number != number && (sound().any(|name| name == row) || stand_for(&self.oracle, sound(), row))
         };
         if self.knobs.faults.lose_disk_every_ms > 0 && !self.hosts.iter().any(has_it) {
-            self.oracle.is_gone(&object_of(&row.1), self.now_us);
+            self.oracle.mark_lost(&object_of(&row.1), self.now_us);
         }
     }
 
@@ -354,7 +354,7 @@ impl World {
             Effect::Written(id, result) => self.written(number, id, result),
             Effect::Admitted(id, answer) => self.admitted(number, id, answer),
             Effect::Introduce { to, proof } => self.introduce(number, &to, proof),
-            Effect::Acquainted(id, answer) => self.acquainted(number, id, answer),
+            Effect::IntroductionReply(id, answer) => self.on_introduction_reply(number, id, answer),
             Effect::Left(_, Ok(())) => self.has_left(number),
             Effect::Left(_, Err(error)) => self.does_not_leave(number, &error),
             Effect::Dial(peer) => {

@@ -32,7 +32,12 @@ impl World {
         self.after(delay, Event::Hear { host: to, start, input: Box::new(Input::Introduced { id, stranger, proof }) });
     }
 
-    pub(super) fn acquainted(&mut self, to: usize, id: RequestId, answer: Result<Vec<Arc<Envelope>>, AdmissionError>) {
+    pub(super) fn on_introduction_reply(
+        &mut self,
+        to: usize,
+        id: RequestId,
+        answer: Result<Vec<Arc<Envelope>>, AdmissionError>,
+    ) {
         let made = usize::try_from(id - INTRODUCTIONS).ok().and_then(|number| self.introductions.get(number));
         let Some(Introduction { of, start }) = made else { return };
         let (of, start) = (*of, *start);
@@ -40,7 +45,10 @@ impl World {
             Ok(proof) if self.links.is_whole(of, to) => {
                 let peer = self.hosts[to].keys.node_id();
                 let delay = self.latency_us(to, of);
-                self.after(delay, Event::Hear { host: of, start, input: Box::new(Input::Acquainted { peer, proof }) });
+                self.after(
+                    delay,
+                    Event::Hear { host: of, start, input: Box::new(Input::IntroductionReply { peer, proof }) },
+                );
             }
             Ok(_) => {}
             Err(error) => self.trace.line(self.now_us, format_args!("h{to} answers h{of}: {error}")),

@@ -88,7 +88,7 @@ impl World {
         // Data handed off to a removed node is lost.
         let hand_off_target = self.hosts[number].node.as_ref().and_then(Node::hand_off_target);
         if hand_off_target.is_some_and(|hand_off_target| self.oracle.may_be_removed(&hand_off_target)) {
-            self.oracle.is_out(number);
+            self.oracle.mark_out(number);
         }
         self.after(GONE_AFTER_US, Event::Gone { host: number, start });
     }
@@ -111,7 +111,7 @@ impl World {
         let model = self.membership();
         let is_known = model.is_end_known(number);
         if self.oracle.asked_to_remove() && !is_known {
-            self.oracle.is_out(number);
+            self.oracle.mark_out(number);
         }
         if !is_known && model.is_listed_as(number, Entry::Active) {
             // Its user sees elsewhere that nobody knows, starts it once more and repeats the wish.

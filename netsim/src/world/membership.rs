@@ -33,7 +33,7 @@ impl World {
                     Some(Correction::Rejoin) => self.rejoin(number),
                     Some(Correction::Reinstate) => self.reinstate(number),
                     Some(Correction::MarkRemoved) => self.mark_removed(number),
-                    Some(Correction::ForfeitWrites) => self.oracle.is_out(number),
+                    Some(Correction::ForfeitWrites) => self.oracle.mark_out(number),
                     None => {}
                 }
             }
@@ -75,7 +75,7 @@ impl World {
 
     fn mark_removed(&mut self, number: usize) {
         self.trace.line(self.now_us, format_args!("h{number} was removed"));
-        self.oracle.is_out(number);
+        self.oracle.mark_out(number);
         self.watch.is_removed(number);
         self.hosts[number].standing = Standing::Removed;
         self.hosts[number].is_founder = false;
@@ -88,7 +88,7 @@ impl World {
 
     fn rejoin(&mut self, number: usize) {
         self.trace.line(self.now_us, format_args!("h{number} is out for all others and begins again"));
-        self.oracle.is_out(number);
+        self.oracle.mark_out(number);
         self.kill(number);
         self.hosts[number].standing = Standing::Out;
         self.after(ASK_AGAIN_US, Event::Join { host: number });

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use skein_core::network::action::Action;
-use skein_core::network::hold;
+use skein_core::network::planner;
 use skein_core::node::{Input, Node};
 use skein_core::runtime::network::PodNetwork;
 
@@ -21,7 +21,7 @@ impl World {
             return;
         }
         let start = self.hosts[number].start;
-        let machine = hold::Host {
+        let machine = planner::Host {
             key: self.hosts[number].keys.node_id().0.into(),
             port: 7311,
             mtu: 1420,

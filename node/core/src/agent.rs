@@ -20,7 +20,7 @@ use crate::lease::{self, Fence, Grant, Holder};
 use crate::model::pod::{PodSpecError, PodTemplateSpec};
 use crate::model::source::{SourceName, Sources};
 use crate::network::endpoints::NameIn;
-use crate::network::hold::Attached;
+use crate::network::planner::Attached;
 use crate::network::service::ServiceSpec;
 use crate::runtime::network::PodNetwork;
 use crate::runtime::{Capacity, RuntimeAction, RuntimeEvent};
@@ -44,8 +44,8 @@ mod moves;
 pub mod network;
 mod pod;
 mod probe;
+mod reconcile;
 mod security;
-mod settle;
 mod spec;
 mod volumes;
 
@@ -298,7 +298,7 @@ impl Agent {
             Input::Leave => self.leave(now),
             Input::Timeout => self.timeout(now),
         }
-        self.settle(now);
+        self.reconcile(now);
         self.settle_leases(now);
     }
 
@@ -380,7 +380,7 @@ impl Agent {
     /// The total requests of its pods, excluding strays.
     #[must_use]
     pub fn allocated(&self) -> Allocated {
-        admission::sum(self.tenants().iter())
+        admission::sum(self.admitted_pods().iter())
     }
 
     /// Whether containers may be running that cannot be stopped, because the engine is unresponsive or has not listed them yet.

@@ -96,11 +96,11 @@ pub fn of(store: &Store, object: &ObjectState) -> Vec<Conflict> {
             Setting { value, user: user.to_owned(), manager: manager.to_owned(), node, stamp, write }
         };
         let kept = setting(&leaf.value, leaf.stamp, leaf.author, leaf.write);
-        let in_place = |value: &Scalar| store.in_place(object.key(), value);
-        let mut distinct = vec![in_place(&leaf.value)];
+        let resolve = |value: &Scalar| store.resolve(object.key(), value);
+        let mut distinct = vec![resolve(&leaf.value)];
         let mut lost = Vec::new();
         for other in &leaf.others {
-            let value = in_place(&other.value);
+            let value = resolve(&other.value);
             if !distinct.contains(&value) {
                 distinct.push(value);
                 lost.push(setting(&other.value, other.stamp, other.author, other.write));

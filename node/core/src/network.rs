@@ -6,11 +6,11 @@
 pub mod action;
 pub mod address;
 pub mod endpoints;
-pub mod hold;
 pub mod links;
 pub mod names;
 pub mod objects;
 pub mod plan;
+pub mod planner;
 pub mod policy;
 pub mod service;
 pub mod subnet;

@@ -1,10 +1,9 @@
 //! The projection: renders Kubernetes API objects from stored objects, reports and node liveness.
 //!
-//! It is kept up to date from what changed: each object of the API is made by one *unit* (a stored object, a slot, a node,
-//! a node's events), and `facts` knows which units a change concerns. What is rendered is the same at all peers that
-//! know the same and see the same nodes alive, but for what only who was there knows: since when a node is lost, and what a pod
-//! was that is still being stopped though nothing is left of what it was made from. How a kind looks is in the modules below;
-//! watches, tables and versions for clients are the API's.
+//! Updates are incremental. Each API object comes from one *unit* (a stored object, a slot, a node, a node's events), and
+//! `facts` maps a change to the units it affects. Peers with the same state and the same live nodes render the same
+//! objects, except for local observations: when a node was lost, and terminating pods whose template is gone. The
+//! submodules render one kind each; watches, tables and versions belong to the API.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

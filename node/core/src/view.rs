@@ -64,7 +64,7 @@ pub struct Component {
 /// The release that all members have agreed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Release {
-    /// See [`SPEAKS`](crate::node::SPEAKS).
+    /// See [`SUPPORTED_RELEASE`](crate::node::SUPPORTED_RELEASE).
     pub number: u32,
     /// Since when, in milliseconds since the Unix epoch.
     pub since_ms: u64,

@@ -291,7 +291,7 @@ fn completed(
     if !findings.problems.is_empty() {
         return Err(Status::undecodable(resource, &findings.problems));
     }
-    findings.warnings.extend(tolerated::settle(resource.schema, &mut object));
+    findings.warnings.extend(tolerated::fix_and_warn(resource.schema, &mut object));
     defaults::fill(resource, &mut object);
     Ok((object, findings.warnings))
 }

@@ -10,7 +10,7 @@ use crate::schema::{Support, Ty, TypeSchema};
 use crate::structure::joined;
 
 /// Fixes the tolerated mistakes in a normalised object. Returns Kubernetes' warnings.
-pub fn settle(of: &'static TypeSchema, object: &mut Map<String, Value>) -> Vec<String> {
+pub fn fix_and_warn(of: &'static TypeSchema, object: &mut Map<String, Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     fields(of, object, "", &mut warnings);
     warnings
@@ -27,7 +27,7 @@ fn fields(of: &'static TypeSchema, object: &mut Map<String, Value>, path: &str, 
                 warnings.push(format!("{here}[{i}].uid: duplicate uid {}", element["uid"]));
             }),
             ("PodSpec", "imagePullSecrets") => {
-                without_names(value, &here, warnings);
+                drop_unnamed(value, &here, warnings);
                 last_of_each(value, &["name"], |i, _, element| {
                     warnings.push(format!("{here}[{i}].name: duplicate name {}", element["name"]));
                 });
@@ -143,7 +143,7 @@ fn last_of_each(list: &mut Value, keys: &[&str], mut report: impl FnMut(usize, u
 }
 
 /// Drops unnamed pull secrets, which Helm charts emit when none is configured.
-fn without_names(logins: &mut Value, path: &str, warnings: &mut Vec<String>) {
+fn drop_unnamed(logins: &mut Value, path: &str, warnings: &mut Vec<String>) {
     let is_named = |login: &Value| login["name"].as_str().is_some_and(|name| !name.is_empty());
     let Some(all) = logins.as_array_mut() else { return };
     let unnamed = all.iter().enumerate().filter(|(_, login)| !is_named(login));
@@ -184,7 +184,7 @@ mod tests {
         let owner = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": "u"});
         let metadata = json!({"ownerReferences": [owner("a"), owner("a")]});
         let mut object = json!({"metadata": metadata, "spec": {"template": {"spec": spec}}});
-        let mut warnings = settle(&DEPLOYMENT, object.as_object_mut().unwrap());
+        let mut warnings = fix_and_warn(&DEPLOYMENT, object.as_object_mut().unwrap());
         assert_eq!(object["metadata"]["ownerReferences"], json!([owner("a")]));
         let spec = &object["spec"]["template"]["spec"];
         assert_eq!(spec["containers"][0]["env"], json!([{"name": "B"}, {"name": "A", "value": "2"}]));
@@ -219,7 +219,7 @@ mod tests {
                 ),
             ]
         );
-        let again = settle(&DEPLOYMENT, object.as_object_mut().unwrap());
+        let again = fix_and_warn(&DEPLOYMENT, object.as_object_mut().unwrap());
         let still =
             format!("{here}.containers[0].ports[1]: overlapping port definition with {here}.containers[0].ports[0]");
         assert_eq!(again, [still], "the rest is settled");
@@ -229,7 +229,7 @@ mod tests {
     fn one_port_under_two_names_stays_with_the_warning_that_kubernetes_has() {
         let settled = |ports: &Value| {
             let mut object = json!({"spec": {"template": {"spec": {"containers": [{"ports": ports}]}}}});
-            let warnings = settle(&DEPLOYMENT, object.as_object_mut().unwrap());
+            let warnings = fix_and_warn(&DEPLOYMENT, object.as_object_mut().unwrap());
             assert_eq!(object["spec"]["template"]["spec"]["containers"][0]["ports"], *ports);
             warnings.first().and_then(|warning| Some(warning.split_once(": ")?.1.to_owned()))
         };
@@ -258,7 +258,7 @@ mod tests {
         let mut object = json!({"spec": {"template": {"spec": {"containers": [{"resources": resources}]}}}});
         let here = "spec.template.spec.containers[0].resources.limits[memory]";
         let warning = format!("{here}: fractional byte value \"512m\" is invalid, must be an integer");
-        assert_eq!(settle(&DEPLOYMENT, object.as_object_mut().unwrap()), [warning]);
+        assert_eq!(fix_and_warn(&DEPLOYMENT, object.as_object_mut().unwrap()), [warning]);
     }
 
     #[test]
@@ -266,7 +266,7 @@ mod tests {
         let settled = |env: Value| {
             let spec = json!({"containers": [{"env": env}]});
             let mut object = json!({"spec": {"template": {"spec": spec}}});
-            let warnings = settle(&DEPLOYMENT, object.as_object_mut().unwrap());
+            let warnings = fix_and_warn(&DEPLOYMENT, object.as_object_mut().unwrap());
             (object["spec"]["template"]["spec"]["containers"][0]["env"].take(), warnings.len())
         };
         let a = |value: &str| json!({"name": "A", "value": value});

@@ -202,7 +202,7 @@ pub fn run(directory: &Path) -> io::Result<Infallible> {
 fn listen(seat: &Seat, userspace: &OnceLock<Userspace>, names: &Arc<OnceLock<Server>>) {
     let mut buffer = Vec::new();
     loop {
-        match (seat.hear(&mut buffer), userspace.get()) {
+        match (seat.recv(&mut buffer), userspace.get()) {
             (Ok(Incoming::Control(Control::End)), _) => {
                 let (userspace, names) = (userspace.get().cloned(), Arc::clone(names));
                 // A separate thread accepts the successor's forwarded packets until exit.
@@ -214,9 +214,9 @@ fn listen(seat: &Seat, userspace: &OnceLock<Userspace>, names: &Arc<OnceLock<Ser
                     std::process::exit(0);
                 });
             }
-            (Ok(Incoming::Control(control)), Some(userspace)) => userspace.hear(control),
+            (Ok(Incoming::Control(control)), Some(userspace)) => userspace.on_control(control),
             (Ok(Incoming::Packet(from, packet)), Some(userspace)) => userspace.take(from, packet),
-            (Ok(Incoming::Opened(packet)), Some(userspace)) => userspace.deliver_decrypted(packet),
+            (Ok(Incoming::Decrypted(packet)), Some(userspace)) => userspace.deliver_decrypted(packet),
             (Ok(_), None) => {}
             (Err(error), _) => tracing::warn!("the other network process: {error}"),
         }

@@ -43,12 +43,12 @@ pub(crate) enum Incoming<'a> {
     /// A packet that arrived at the wrong process, and its sender.
     Packet(SocketAddr, &'a [u8]),
     /// A decrypted packet for this node, from a process that has already closed the device.
-    Opened(&'a [u8]),
+    Decrypted(&'a [u8]),
 }
 
 /// Tags in a datagram's first byte. Any other value is the length of the sender address before a packet.
 const CONTROL: u8 = 0;
-const OPENED: u8 = u8::MAX;
+const DECRYPTED: u8 = u8::MAX;
 
 /// One of the two seats.
 pub(crate) struct Seat {
@@ -130,7 +130,7 @@ impl Seat {
     }
 
     /// Forwards a packet to the other process; `false` if there is none.
-    pub(crate) fn pass_on(&self, from: SocketAddr, packet: &[u8]) -> bool {
+    pub(crate) fn forward_encrypted(&self, from: SocketAddr, packet: &[u8]) -> bool {
         // The text form preserves an IPv6 address's scope id.
         let from = from.to_string();
         let length = u8::try_from(from.len()).unwrap_or_default();
@@ -138,8 +138,8 @@ impl Seat {
     }
 
     /// Passes a decrypted packet for this node to the other process.
-    pub(crate) fn hand_over(&self, packet: &[u8]) -> bool {
-        self.send(&[&[OPENED], packet].concat())
+    pub(crate) fn forward_decrypted(&self, packet: &[u8]) -> bool {
+        self.send(&[&[DECRYPTED], packet].concat())
     }
 
     fn send(&self, bytes: &[u8]) -> bool {
@@ -147,14 +147,14 @@ impl Seat {
     }
 
     /// Waits for a datagram from the other process.
-    pub(crate) fn hear<'a>(&self, room: &'a mut Vec<u8>) -> io::Result<Incoming<'a>> {
+    pub(crate) fn recv<'a>(&self, room: &'a mut Vec<u8>) -> io::Result<Incoming<'a>> {
         room.resize(DATAGRAM_BYTES, 0);
         let length = self.socket.recv(room)?;
         let strange = || io::Error::new(io::ErrorKind::InvalidData, "the other process sent an invalid message");
         let (first, rest) = room[..length].split_first().ok_or_else(strange)?;
         match *first {
             CONTROL => return Ok(Incoming::Control(serde_json::from_slice(rest)?)),
-            OPENED => return Ok(Incoming::Opened(rest)),
+            DECRYPTED => return Ok(Incoming::Decrypted(rest)),
             _ => {}
         }
         let (from, packet) = rest.split_at_checked(usize::from(*first)).ok_or_else(strange)?;
@@ -182,12 +182,12 @@ mod tests {
         let mut room = Vec::new();
         let known = Control::Known(vec![(PublicKey::from([3; 32]), "[fe80::1%2]:7311".parse().unwrap())]);
         assert!(second.send_control(&known));
-        assert_eq!(first.hear(&mut room).unwrap(), Incoming::Control(known));
+        assert_eq!(first.recv(&mut room).unwrap(), Incoming::Control(known));
         let from = "[fe80::1%2]:7311".parse().unwrap();
-        assert!(first.pass_on(from, b"packet"));
-        assert_eq!(second.hear(&mut room).unwrap(), Incoming::Packet(from, b"packet"));
-        assert!(first.hand_over(b"opened"));
-        assert_eq!(second.hear(&mut room).unwrap(), Incoming::Opened(b"opened"));
+        assert!(first.forward_encrypted(from, b"packet"));
+        assert_eq!(second.recv(&mut room).unwrap(), Incoming::Packet(from, b"packet"));
+        assert!(first.forward_decrypted(b"opened"));
+        assert_eq!(second.recv(&mut room).unwrap(), Incoming::Decrypted(b"opened"));
 
         drop(first);
         assert!(!second.is_other_taken());

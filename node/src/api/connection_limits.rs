@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use skein_gossip::places::{FairPool, Full};
+use skein_gossip::fair_pool::{FairPool, Full};
 use skein_kube::authorize::User;
 use tokio_util::sync::CancellationToken;
 
@@ -87,7 +87,7 @@ impl ConnectionLimits {
         let (id, open) = (state.next, Arc::<SharedState>::default());
         state.next += 1;
         state.unauthenticated.insert(id, open.clone());
-        if let Some((gone, why)) = state.places.take(id, address)
+        if let Some((gone, why)) = state.places.insert(id, address)
             && let Some(gone) = state.unauthenticated.remove(&gone)
         {
             gone.evict(if why == Full::All { "guests" } else { "guests-of-address" });
@@ -184,7 +184,7 @@ impl ConnectionPermit {
         }
         state.make_room(user, self.address)?;
         self.is_authenticated.store(true, Ordering::Relaxed);
-        state.places.free(&self.id);
+        state.places.remove(&self.id);
         state.unauthenticated.remove(&self.id);
         let (name, is_master) = (user.name.as_str().into(), user.is_master());
         let known = Authenticated { user: name, is_master, address: self.address, open: self.open.clone() };
@@ -218,7 +218,7 @@ impl ConnectionPermit {
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut state = self.limits.lock();
-        state.places.free(&self.id);
+        state.places.remove(&self.id);
         state.unauthenticated.remove(&self.id);
         state.known.remove(&self.id);
     }

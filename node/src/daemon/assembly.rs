@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use skein_core::node::{Input, Node, NodeConfig, SPEAKS};
+use skein_core::node::{Input, Node, NodeConfig, SUPPORTED_RELEASE};
 use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::{ClusterId, MergeCache};
 use skein_gossip::{Keypair, NodeId};
@@ -141,7 +141,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let (network, found) = Box::pin(Network::begin(config, &keys, &entry.cluster, parts)).await;
     node.handle(clock.now(), found);
     let network_task = network.map(|network| tokio::spawn(network.run()));
-    let (turns, rotations) = watch::channel(None);
+    let (rotations_sender, rotations) = watch::channel(None);
     let book = Arc::new(Mutex::new(entry.book));
     let shell = Shell {
         clock,
@@ -152,7 +152,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
         runtime: runtime.clone(),
         access,
         book: book.clone(),
-        turns,
+        rotations: rotations_sender,
         network: wants_network,
     };
     let core_task = tokio::spawn(core_task::run(node, receiver, shell));
@@ -284,7 +284,7 @@ fn node_config(
         peer_addresses: peer_addresses.iter().map(ToString::to_string).collect(),
         api_address: api.first().map(ToString::to_string).unwrap_or_default(),
         version: config.version.clone(),
-        speaks: SPEAKS,
+        speaks: SUPPORTED_RELEASE,
         labels: machine::labels(&name),
         seed,
         layout: skein_kube::schema::layout(),

@@ -44,7 +44,7 @@ pub(crate) struct Shell {
     pub(crate) access: Access,
     pub(crate) book: Arc<Mutex<AddressBook>>,
     /// Publishes the key rotations that the core knows of.
-    pub(crate) turns: watch::Sender<Option<Vec<KeyRotation>>>,
+    pub(crate) rotations: watch::Sender<Option<Vec<KeyRotation>>>,
     /// Publishes the desired state of the pod network.
     pub(crate) network: watch::Sender<Wanted>,
 }
@@ -140,7 +140,7 @@ fn carry_out(shell: &Shell, node: &Node, held: &mut Held, effect: Effect) {
             let addresses = addresses_of(shell, node, &to);
             tokio::spawn(introduction::make(net, core, cluster, (to, addresses), proof));
         }
-        Effect::Admitted(id, result) | Effect::Acquainted(id, result) => {
+        Effect::Admitted(id, result) | Effect::IntroductionReply(id, result) => {
             if let Some(Waiter::Admit(waiter)) = shell.handle.answer(id) {
                 let _ = waiter.send(result);
             }
@@ -157,7 +157,7 @@ fn carry_out(shell: &Shell, node: &Node, held: &mut Held, effect: Effect) {
         }
         Effect::Rotations(rotations) => {
             let convert = |rotation: &Rotation| KeyRotation { epoch: rotation.epoch, lapse_ms: rotation.lapse_ms };
-            shell.turns.send_replace(Some(rotations.iter().map(convert).collect()));
+            shell.rotations.send_replace(Some(rotations.iter().map(convert).collect()));
         }
         Effect::Dial(peer) => shell.net.dial(peer, addresses_of(shell, node, &peer)),
         Effect::Members(members) => set_members(shell, &members),

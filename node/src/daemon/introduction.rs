@@ -29,7 +29,7 @@ pub(super) async fn make(
     };
     match wire::read::<Result<Vec<Arc<Envelope>>, AdmissionError>>(&answer) {
         // Not needed if the core has stopped.
-        Some(Ok(proof)) => drop(core.input(Input::Acquainted { peer, proof }).await),
+        Some(Ok(proof)) => drop(core.input(Input::IntroductionReply { peer, proof }).await),
         Some(Err(error)) => debug!(%peer, %error, "not introduced"),
         None => {
             warn!(%peer, "a peer's answer to an introduction cannot be read; run the same version of skein on both machines");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use skein_core::node::{Effect, Input, Node, NodeConfig, SPEAKS, TOKEN_KIND, TokenRole, founding_row};
+use skein_core::node::{Effect, Input, Node, NodeConfig, SUPPORTED_RELEASE, TOKEN_KIND, TokenRole, founding_row};
 use skein_core::request::{AdmissionError, AdmissionRequest, Durability, WriteOp, WriteRequest};
 use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::store::tables;
@@ -55,7 +55,7 @@ fn config(keys: Keypair, name: &str, epochs: &Epochs) -> NodeConfig {
         peer_addresses: Vec::new(),
         api_address: String::new(),
         version: "test".into(),
-        speaks: SPEAKS,
+        speaks: SUPPORTED_RELEASE,
         labels: BTreeMap::new(),
         seed: 1,
         layout: Layout::default(),

@@ -174,7 +174,7 @@ pub(super) struct DockerEngine {
     lacks_cgroups: AtomicBool,
     /// Whether it is Podman, and whether its processes are not seen from here.
     is_podman: AtomicBool,
-    is_elsewhere: AtomicBool,
+    is_remote: AtomicBool,
 }
 
 impl DockerEngine {
@@ -192,7 +192,7 @@ impl DockerEngine {
             is_rootless: AtomicBool::new(false),
             lacks_cgroups: AtomicBool::new(false),
             is_podman: AtomicBool::new(false),
-            is_elsewhere: AtomicBool::new(false),
+            is_remote: AtomicBool::new(false),
         })
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use skein_core::node::{Effect, Input, Node, NodeConfig, SPEAKS, TOKEN_KIND, founding_row};
+use skein_core::node::{Effect, Input, Node, NodeConfig, SUPPORTED_RELEASE, TOKEN_KIND, founding_row};
 use skein_core::request::{AdmissionRequest, Durability, WriteOp, WriteRequest};
 use skein_crdt_state::keyring::{DataKey, EpochId, Keyring};
 use skein_crdt_state::merge_cache::MergeCacheLimits;
@@ -260,7 +260,7 @@ pub fn config(number: usize) -> NodeConfig {
         peer_addresses: vec![format!("10.0.0.{number}:7311")],
         api_address: format!("10.0.0.{number}:7443"),
         version: "fuzz".into(),
-        speaks: SPEAKS,
+        speaks: SUPPORTED_RELEASE,
         labels: BTreeMap::new(),
         seed: number as u64 + 1,
         layout: skein_kube::schema::layout(),

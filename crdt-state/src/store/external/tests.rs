@@ -128,7 +128,7 @@ fn concurrent_blobs_are_kept_until_the_conflict_is_resolved() {
     compare(&mut b, &mut a);
     assert_eq!((shown(&a), a.state_hash()), (shown(&b), b.state_hash()));
     let leaf = a.object(&secret()).unwrap().leaf(PATH).unwrap().clone();
-    let text = |value: &Scalar| match a.in_place(&secret(), value) {
+    let text = |value: &Scalar| match a.resolve(&secret(), value) {
         Scalar::External(text) => text.to_string(),
         other => panic!("{other:?}"),
     };

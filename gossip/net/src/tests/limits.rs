@@ -1,7 +1,7 @@
 //! Tests that limits hold and do not affect other peers.
 
 use skein_gossip::Offence;
-use skein_gossip::offences::{OFFENCES_ALLOWED, REFUSED_FOR};
+use skein_gossip::offences::{INITIAL_BAN, OFFENCES_ALLOWED};
 use tokio::net::TcpSocket;
 use tokio::sync::mpsc;
 
@@ -98,7 +98,7 @@ async fn a_member_that_breaks_rules_again_and_again_is_not_heard_for_a_while_and
         NetEvent::Refused { peer, length, .. } if peer == key(2).node_id() => Some(length),
         _ => None,
     });
-    assert_eq!(length.await, REFUSED_FOR);
+    assert_eq!(length.await, INITIAL_BAN);
     assert_eq!(node.handle.refused(), [key(2).node_id()]);
     assert_eq!(node.handle.metrics().offenders, 1);
     assert_eq!(offences(&node.handle, Offence::TooLong), OFFENCES_ALLOWED as u64 + 1);
@@ -114,7 +114,7 @@ async fn a_member_that_breaks_rules_again_and_again_is_not_heard_for_a_while_and
     // When the time is over, it is a member like any other.
     let start = Instant::now();
     while node.handle.metrics().links < 2 {
-        assert!(start.elapsed() < REFUSED_FOR + PATIENCE);
+        assert!(start.elapsed() < INITIAL_BAN + PATIENCE);
         offender.handle.dial(node.id, vec![node.addr]);
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

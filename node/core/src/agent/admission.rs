@@ -28,29 +28,29 @@ pub(super) enum Answer {
 }
 
 /// Whether a pod fits.
-pub(super) fn admit(capacity: &Capacity, tenants: &[AdmittedPod<'_>], needs: &PodNeeds) -> Answer {
-    let staying = tenants.iter().filter(|tenant| !tenant.stopping);
+pub(super) fn admit(capacity: &Capacity, admitted_pods: &[AdmittedPod<'_>], needs: &PodNeeds) -> Answer {
+    let staying = admitted_pods.iter().filter(|pod| !pod.stopping);
     if let Err((reason, message)) = fits(capacity, staying, needs) {
         return Answer::Refused { reason, message };
     }
-    if fits(capacity, tenants.iter(), needs).is_ok() { Answer::Admitted } else { Answer::Later }
+    if fits(capacity, admitted_pods.iter(), needs).is_ok() { Answer::Admitted } else { Answer::Later }
 }
 
 /// Their total requests.
-pub(super) fn sum<'a>(tenants: impl Iterator<Item = &'a AdmittedPod<'a>>) -> Allocated {
-    tenants.fold(Allocated::default(), |sum, tenant| Allocated {
-        cpu_millis: sum.cpu_millis.saturating_add(tenant.needs.cpu_millis),
-        memory_bytes: sum.memory_bytes.saturating_add(tenant.needs.memory_bytes),
+pub(super) fn sum<'a>(admitted_pods: impl Iterator<Item = &'a AdmittedPod<'a>>) -> Allocated {
+    admitted_pods.fold(Allocated::default(), |sum, pod| Allocated {
+        cpu_millis: sum.cpu_millis.saturating_add(pod.needs.cpu_millis),
+        memory_bytes: sum.memory_bytes.saturating_add(pod.needs.memory_bytes),
         pods: sum.pods.saturating_add(1),
     })
 }
 
 fn fits<'a>(
     capacity: &Capacity,
-    tenants: impl Iterator<Item = &'a AdmittedPod<'a>> + Clone,
+    admitted_pods: impl Iterator<Item = &'a AdmittedPod<'a>> + Clone,
     needs: &PodNeeds,
 ) -> Result<(), (&'static str, String)> {
-    let used = sum(tenants.clone());
+    let used = sum(admitted_pods.clone());
     let lacks = |what: &str, wanted: u64, used: u64, capacity: u64| {
         format!("Node didn't have enough resource: {what}, requested: {wanted}, used: {used}, capacity: {capacity}")
     };
@@ -64,7 +64,7 @@ fn fits<'a>(
     if needs.memory_bytes > 0 && used.memory_bytes.saturating_add(needs.memory_bytes) > capacity.memory_bytes {
         return Err(("OutOfmemory", lacks("memory", needs.memory_bytes, used.memory_bytes, capacity.memory_bytes)));
     }
-    let mut taken = tenants.flat_map(|tenant| &tenant.needs.host_ports);
+    let mut taken = admitted_pods.flat_map(|pod| &pod.needs.host_ports);
     match taken.find_map(|taken| needs.host_ports.iter().find(|port| port.collides(taken))) {
         Some(port) => {
             Err(("NodePorts", format!("Node didn't have free ports for the requested pod ports: {}", port.port)))

@@ -161,7 +161,7 @@ impl Pod {
     }
 
     /// Sets the message that explains why it is waiting.
-    pub(super) fn complain(&mut self, message: String) {
+    pub(super) fn set_error(&mut self, message: String) {
         self.complaint = message;
     }
 

@@ -28,7 +28,7 @@ pub struct WorkloadKind {
     pub name: &'static str,
     /// The kind that owns its slots, such as one object per template; `None` if the workload owns them.
     pub set_kind: Option<&'static str>,
-    /// The first release that runs it, see [`SPEAKS`](crate::node::SPEAKS). Every possible leader must support it.
+    /// The first release that runs it, see [`SUPPORTED_RELEASE`](crate::node::SUPPORTED_RELEASE). Every possible leader must support it.
     pub since: u32,
     /// The source component of its events.
     pub controller: &'static str,

@@ -13,7 +13,7 @@ use skein_crdt_state::{
 use skein_gossip::{Instant, Keypair, Now};
 
 use super::admission::hex;
-use super::{Effect, Input, Node, NodeConfig, SPEAKS, TOKEN_KIND, founding_row};
+use super::{Effect, Input, Node, NodeConfig, SUPPORTED_RELEASE, TOKEN_KIND, founding_row};
 use crate::request::{AdmissionError, AdmissionRequest, Durability, WriteOp, WriteRequest};
 use crate::runtime::{Capacity, ContainerInfo, ContainerRef, ContainerState, RuntimeEvent};
 use crate::slot::Placement;
@@ -47,7 +47,7 @@ pub(super) fn config(n: u16) -> NodeConfig {
         peer_addresses: Vec::new(),
         api_address: String::new(),
         version: "test".into(),
-        speaks: SPEAKS,
+        speaks: SUPPORTED_RELEASE,
         labels: BTreeMap::new(),
         seed: u64::from(n) + 1,
         layout: Layout::default(),

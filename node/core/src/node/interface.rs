@@ -11,7 +11,7 @@ use skein_gossip::{NodeId, Offence};
 
 use crate::election::Leadership;
 use crate::lease::Fence;
-use crate::network::hold::Host;
+use crate::network::planner::Host;
 use crate::project::ProjectedChange;
 use crate::request::{
     AdmissionError, AdmissionRequest, LeaveError, RequestId, RotateError, WriteError, WriteReply, WriteRequest,
@@ -62,7 +62,7 @@ pub enum Input {
         proof: Vec<Arc<Envelope>>,
     },
     /// A peer's reply to this node's introduction: why this node is not a member.
-    Acquainted {
+    IntroductionReply {
         /// The authenticated peer.
         peer: NodeId,
         /// The signed membership records.
@@ -143,7 +143,7 @@ pub enum Effect {
     Written(RequestId, Result<WriteReply, WriteError>),
     /// The outcome of a join request: the signed records that prove the new membership.
     Admitted(RequestId, Result<Vec<Arc<Envelope>>, AdmissionError>),
-    /// Send a peer proof of membership over the protocol open to non-members; then [`Input::Acquainted`]. It may be
+    /// Send a peer proof of membership over the protocol open to non-members; then [`Input::IntroductionReply`]. It may be
     /// lost.
     Introduce {
         /// The recipient.
@@ -152,7 +152,7 @@ pub enum Effect {
         proof: Vec<Arc<Envelope>>,
     },
     /// The reply to an introduction: empty for a member, the reason for a former member, otherwise an error.
-    Acquainted(RequestId, Result<Vec<Arc<Envelope>>, AdmissionError>),
+    IntroductionReply(RequestId, Result<Vec<Arc<Envelope>>, AdmissionError>),
     /// This node has left, as far as it can tell its peers, and may stop; or it has not and goes on as before.
     Left(RequestId, Result<(), LeaveError>),
     /// The outcome of a key rotation. On success it is on two disks, unless the warnings say otherwise.

@@ -73,7 +73,7 @@ impl Node {
     /// cannot fill the record table.
     pub(super) fn introduced(&mut self, now: Now, id: RequestId, stranger: NodeId, proof: &[Arc<Envelope>]) {
         let answer = self.check_introduction(now, stranger, proof);
-        self.effects.push_back(Effect::Acquainted(id, answer));
+        self.effects.push_back(Effect::IntroductionReply(id, answer));
     }
 
     fn check_introduction(
@@ -104,7 +104,7 @@ impl Node {
     }
 
     /// Handles the reply to an introduction.
-    pub(super) fn acquainted(&mut self, now: Now, peer: NodeId, proof: &[Arc<Envelope>]) {
+    pub(super) fn on_introduction_reply(&mut self, now: Now, peer: NodeId, proof: &[Arc<Envelope>]) {
         if self.store.members().is_active(&peer) {
             self.pushed(now, peer, &proof[..proof.len().min(MAX_ANSWER)], None, &[]);
         }

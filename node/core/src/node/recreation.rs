@@ -87,9 +87,9 @@ impl Node {
         if let Some(living) = self.store.current_incarnation(&name).and_then(|key| self.store.object(&key)) {
             // Either an earlier peer recreated it, or a user reused the name and this creation is lost.
             let is_kept = |(path, leaf): (&LeafPath, &Leaf)| {
-                let was = unseen.object.get(path).map(|value| unseen.in_place(value));
+                let was = unseen.object.get(path).map(|value| unseen.resolve(value));
                 // A missing external value cannot be shown to differ.
-                matches!(was, Some(Scalar::Blob(_))) || was == Some(self.store.in_place(living.key(), &leaf.value))
+                matches!(was, Some(Scalar::Blob(_))) || was == Some(self.store.resolve(living.key(), &leaf.value))
             };
             if !living.leaves().iter().all(is_kept) {
                 self.edit_lost(now, unseen.object.key(), &unseen.by);

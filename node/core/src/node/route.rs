@@ -55,7 +55,7 @@ impl Node {
             Input::Admit(id, request) => self.admit(now, id, &request),
             Input::Unwelcome(peer) => self.unwelcome(now, peer),
             Input::Introduced { id, stranger, proof } => self.introduced(now, id, stranger, &proof),
-            Input::Acquainted { peer, proof } => self.acquainted(now, peer, &proof),
+            Input::IntroductionReply { peer, proof } => self.on_introduction_reply(now, peer, &proof),
             Input::Leave(id) => self.leave(now, id),
             Input::Keys { keyring, ca_certificate } => self.hold_keys(now, keyring, ca_certificate),
             Input::Rotate(id, epoch, lapse_ms) => self.rotate(now, id, epoch, lapse_ms),
@@ -420,7 +420,7 @@ impl Node {
             }
             Input::Introduced { id, .. } => {
                 let reason = crate::request::AdmissionError::Unavailable(NO_LONGER_MEMBER.into());
-                self.effects.push_back(Effect::Acquainted(id, Err(reason)));
+                self.effects.push_back(Effect::IntroductionReply(id, Err(reason)));
             }
             Input::Rotate(id, ..) => {
                 self.effects.push_back(Effect::Rotated(id, Err(crate::request::RotateError::Left)));

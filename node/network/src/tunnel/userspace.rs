@@ -139,7 +139,7 @@ impl Userspace {
     }
 
     /// Handles a message from the predecessor or successor.
-    pub(crate) fn hear(&self, control: Control) {
+    pub(crate) fn on_control(&self, control: Control) {
         match control {
             Control::Hello => {
                 self.0.succeeded.store(true, Ordering::Relaxed);
@@ -299,7 +299,7 @@ impl Shared {
             let _ = end.send_multiple(&mut inbox.table, packets, VIRTIO_NET_HDR_LEN);
         } else if self.ends.has_left() {
             packets.iter().for_each(|packet| {
-                self.seat.hand_over(&packet[VIRTIO_NET_HDR_LEN..]);
+                self.seat.forward_decrypted(&packet[VIRTIO_NET_HDR_LEN..]);
             });
         }
     }
@@ -317,7 +317,7 @@ impl Shared {
             Some(number) => !roster.is_ours(number),
             None => self.succeeded.load(Ordering::Relaxed),
         };
-        if for_the_other && !passed_on && self.seat.pass_on(from, packet) {
+        if for_the_other && !passed_on && self.seat.forward_encrypted(from, packet) {
             return;
         }
         let peer = match (&message, number) {

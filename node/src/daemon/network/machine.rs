@@ -23,11 +23,11 @@ const FIRST_TEMPORARY_PORT: u16 = 32768;
 /// The host's network state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Machine {
-    /// See [`skein_core::network::hold::Host::networks`].
+    /// See [`skein_core::network::planner::Host::networks`].
     pub(super) networks: Vec<Ipv4Net>,
-    /// See [`skein_core::network::hold::Host::ports_in_use`].
+    /// See [`skein_core::network::planner::Host::ports_in_use`].
     pub(super) ports_in_use: BTreeSet<(Protocol, u16)>,
-    /// See [`skein_core::network::hold::Host::mtu`].
+    /// See [`skein_core::network::planner::Host::mtu`].
     pub(super) mtu: u32,
     /// Its DNS servers.
     pub(super) upstream: Vec<SocketAddr>,

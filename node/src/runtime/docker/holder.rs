@@ -154,7 +154,7 @@ impl DockerEngine {
         if found.is_none_or(|found| container::state(found.state.as_ref()) != ContainerState::Running) {
             return Err(StartError::run("what holds the pod's network has ended"));
         }
-        self.is_elsewhere.store(true, Ordering::Relaxed);
+        self.is_remote.store(true, Ordering::Relaxed);
         Err(StartError::run(self.lacks_network().unwrap_or_default()))
     }
 
@@ -200,7 +200,7 @@ impl DockerEngine {
         if pause::program().is_none() {
             return Some("skein has no pause program for this machine's architecture".to_owned());
         }
-        if matches!(at, Address::Tcp(_)) || self.is_elsewhere.load(Ordering::Relaxed) {
+        if matches!(at, Address::Tcp(_)) || self.is_remote.load(Ordering::Relaxed) {
             return Some(format!(
                 "the containers of Docker at {at} are not seen from here: it runs in a virtual machine or elsewhere"
             ));

@@ -16,8 +16,8 @@ use crate::agent::{Context, Output};
 use crate::cause;
 use crate::model::pod::Container as ContainerTemplate;
 use crate::network::endpoints::NameIn;
-use crate::network::hold::Attached;
 use crate::network::plan::{HostPort, Protocol};
+use crate::network::planner::Attached;
 use crate::runtime::network::{HOLDER, PodNetwork};
 use crate::runtime::{ContainerInfo, ContainerRef};
 

@@ -70,7 +70,7 @@ fn asked(host: &mut Host, stranger: u16, proof: &[Arc<Envelope>]) -> Answer {
     host.node.handle(now(0), Input::Introduced { id: 7, stranger: id(stranger), proof: proof.to_vec() });
     let mut answer = None;
     while let Some(effect) = host.node.poll_effect() {
-        if let Effect::Acquainted(7, proof) = effect {
+        if let Effect::IntroductionReply(7, proof) = effect {
             answer = Some(proof);
         }
     }
@@ -82,7 +82,7 @@ fn meet(stranger: &mut Host, n: u16, peer: &mut Host) -> Answer {
     let proof = shown(stranger, peer.node.me(), &[0, 3_000]).pop().unwrap();
     let answer = asked(peer, n, &proof);
     if let Ok(proof) = &answer {
-        stranger.input(Input::Acquainted { peer: peer.node.me(), proof: proof.clone() });
+        stranger.input(Input::IntroductionReply { peer: peer.node.me(), proof: proof.clone() });
     }
     answer
 }

@@ -33,7 +33,7 @@ fn the_status_of_an_earlier_release_parses_as_supporting_nothing_new() {
 #[test]
 fn a_new_cluster_begins_with_all_that_its_founder_understands_and_one_of_before_with_nothing_new() {
     let rows = vec![founding_row(config(0).cluster)];
-    assert_eq!(Node::start(config(0), now(0), rows).unwrap().0.release(), SPEAKS);
+    assert_eq!(Node::start(config(0), now(0), rows).unwrap().0.release(), SUPPORTED_RELEASE);
     let node = founder_of_the_first_release();
     assert!(node.release() == FIRST && !writes_snapshots(node.config.speaks, &node.store));
 }
@@ -63,7 +63,7 @@ fn an_outdated_node_is_reported_once() {
     }
     assert!(node.leadership().mine);
     let told = |node: &Node| node.events.ring.iter().filter(|event| event.reason == "Outdated").count();
-    report_release(&mut node, SPEAKS);
+    report_release(&mut node, SUPPORTED_RELEASE);
     assert_eq!(told(&node), 0);
     report_release(&mut node, 0);
     report_release(&mut node, 0);
@@ -73,7 +73,7 @@ fn an_outdated_node_is_reported_once() {
 #[test]
 fn no_history_is_dropped_before_all_understand_checkpoints_and_then_the_disk_is_closed_to_the_first_release() {
     let mut node = founder_of_the_first_release();
-    node.config.speaks = SPEAKS;
+    node.config.speaks = SUPPORTED_RELEASE;
     let key = ObjectKey::root(&Kind::new("ConfigMap"), "c", 1);
     for value in 0..100 {
         node.store.edit(now(0), &key, &[Edit::set("data.a", Scalar::Int(value))], "m\tu").unwrap();
@@ -93,7 +93,7 @@ fn no_history_is_dropped_before_all_understand_checkpoints_and_then_the_disk_is_
         ((node.store.object(&key).unwrap().changes().len(), boot), rows.collect::<Vec<_>>())
     };
     assert_eq!(kept(&mut node).0, (100, 16));
-    node.store.edit(now(0), &name().with_incarnation(1), &[edit(SPEAKS)], "m\tu").unwrap();
+    node.store.edit(now(0), &name().with_incarnation(1), &[edit(SUPPORTED_RELEASE)], "m\tu").unwrap();
     let (compacted, rows) = kept(&mut node);
     assert_eq!(compacted, (skein_crdt_state::checkpoint::COMPACT_AFTER + 1, 17));
     let (mut again, damaged) = Node::start(config(0), now(0), rows).unwrap();

@@ -20,7 +20,7 @@ use super::subnet::{ClusterRange, Subnets, address_of_node};
 use crate::status::NodeStatus;
 
 /// Ports that no Service may take, in use or not: SSH, DNS, mDNS and skein's own.
-const KEPT_PORTS: [u16; 6] = [22, 53, 5353, 7311, 7443, 7500];
+const RESERVED_PORTS: [u16; 6] = [22, 53, 5353, 7311, 7443, 7500];
 
 /// This machine's pod network capabilities.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,7 +129,7 @@ impl NetworkPlanner {
             let mut service = service.clone();
             for port in service.ports.iter_mut().filter(|port| port.on_nodes) {
                 let at = (port.protocol, port.port);
-                let kept = KEPT_PORTS.contains(&port.port).then(|| "it is reserved for this machine".to_owned());
+                let kept = RESERVED_PORTS.contains(&port.port).then(|| "it is reserved for this machine".to_owned());
                 if let Some(why) = kept.or_else(|| taken.get(&at).cloned()) {
                     port.on_nodes = false;
                     refused.insert(PortRefusal { service: name.clone(), port: port.port, why });
@@ -262,8 +262,8 @@ mod tests {
             endpoints.service(&name(own), Some(ServiceSpec::of(&service)));
             order.push(name(own));
         }
-        let mut hold = NetworkPlanner::default();
-        hold.refresh(&order, &endpoints, "n1");
+        let mut planner = NetworkPlanner::default();
+        planner.refresh(&order, &endpoints, "n1");
         let range = ClusterRange::new("10.160.0.0/11".parse().unwrap()).unwrap();
         let subnet = |n: u8| format!("10.160.{n}.0/24").parse().unwrap();
         let host = Host {
@@ -286,7 +286,7 @@ mod tests {
             endpoints: &endpoints,
             policies: &Policies::default(),
         };
-        hold.plan(&from, &order).unwrap()
+        planner.plan(&from, &order).unwrap()
     }
 
     #[test]
@@ -326,9 +326,9 @@ mod tests {
         let all =
             ServiceSpec::of(&json!({"metadata": {"annotations": annotations}, "spec": {"ports": [{"port": 80}]}}));
         endpoints.service(&name("all"), Some(all));
-        let mut hold = NetworkPlanner::default();
-        hold.refresh([&name("all")], &endpoints, "n1");
-        let ports: Vec<u16> = hold.services[&name("all")].ports.iter().map(|port| port.port).collect();
+        let mut planner = NetworkPlanner::default();
+        planner.refresh([&name("all")], &endpoints, "n1");
+        let ports: Vec<u16> = planner.services[&name("all")].ports.iter().map(|port| port.port).collect();
         assert_eq!(ports, [80, 0, 0]);
     }
 }

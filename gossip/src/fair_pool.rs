@@ -33,8 +33,8 @@ impl<S: Ord + Clone, I: Ord + Clone> FairPool<S, I> {
     }
 
     /// Adds an entry. Returns the evicted one, if any.
-    pub fn take(&mut self, id: I, source: S) -> Option<(I, Full)> {
-        self.free(&id);
+    pub fn insert(&mut self, id: I, source: S) -> Option<(I, Full)> {
+        self.remove(&id);
         let gone = if self.count(&source) >= self.per_source {
             Some((self.oldest_of(&source), Full::Source))
         } else if self.held.len() >= self.overall {
@@ -48,7 +48,7 @@ impl<S: Ord + Clone, I: Ord + Clone> FairPool<S, I> {
         };
         let gone = gone.and_then(|(id, why)| Some((id?, why)));
         if let Some((id, _)) = &gone {
-            self.free(id);
+            self.remove(id);
         }
         self.held.insert(self.next, (source.clone(), id.clone()));
         self.number_of.insert(id, self.next);
@@ -58,7 +58,7 @@ impl<S: Ord + Clone, I: Ord + Clone> FairPool<S, I> {
     }
 
     /// Removes an entry, if present.
-    pub fn free(&mut self, id: &I) {
+    pub fn remove(&mut self, id: &I) {
         let Some((source, _)) = self.number_of.remove(id).and_then(|number| self.held.remove(&number)) else { return };
         if let Some(count) = self.count_of.get_mut(&source) {
             *count -= 1;
@@ -104,48 +104,48 @@ mod tests {
 
     #[test]
     fn a_source_that_is_full_makes_room_with_its_own_oldest() {
-        let mut places = FairPool::new(2, 10);
-        assert_eq!(places.take(1, "a"), None);
-        assert_eq!(places.take(2, "b"), None);
-        assert_eq!(places.take(3, "a"), None);
-        assert_eq!(places.take(4, "a"), Some((1, Full::Source)));
-        assert_eq!((places.count(&"a"), places.count(&"b"), places.len()), (2, 1, 3));
-        places.free(&4);
-        assert_eq!(places.take(5, "a"), None, "a place that is free again is one");
+        let mut pool = FairPool::new(2, 10);
+        assert_eq!(pool.insert(1, "a"), None);
+        assert_eq!(pool.insert(2, "b"), None);
+        assert_eq!(pool.insert(3, "a"), None);
+        assert_eq!(pool.insert(4, "a"), Some((1, Full::Source)));
+        assert_eq!((pool.count(&"a"), pool.count(&"b"), pool.len()), (2, 1, 3));
+        pool.remove(&4);
+        assert_eq!(pool.insert(5, "a"), None, "a place that is free again is one");
     }
 
     #[test]
     fn when_all_are_taken_the_source_that_has_most_gives_one() {
-        let mut places = FairPool::new(3, 5);
+        let mut pool = FairPool::new(3, 5);
         for (id, source) in [(1, "b"), (2, "a"), (3, "a"), (4, "a"), (5, "c")] {
-            assert_eq!(places.take(id, source), None);
+            assert_eq!(pool.insert(id, source), None);
         }
-        assert_eq!(places.take(6, "d"), Some((2, Full::All)));
-        assert!(places.holds(&1) && places.holds(&5) && places.holds(&6));
+        assert_eq!(pool.insert(6, "d"), Some((2, Full::All)));
+        assert!(pool.holds(&1) && pool.holds(&5) && pool.holds(&6));
     }
 
     #[test]
     fn where_each_source_has_one_the_first_goes() {
-        let mut places = FairPool::new(2, 3);
-        assert!([(1, 30), (2, 20), (3, 10)].into_iter().all(|(id, source)| places.take(id, source).is_none()));
-        assert_eq!(places.take(4, 40), Some((1, Full::All)));
+        let mut pool = FairPool::new(2, 3);
+        assert!([(1, 30), (2, 20), (3, 10)].into_iter().all(|(id, source)| pool.insert(id, source).is_none()));
+        assert_eq!(pool.insert(4, 40), Some((1, Full::All)));
     }
 
     proptest! {
         #[test]
         fn a_newcomer_has_a_place_and_no_limit_is_passed(steps in prop::collection::vec((0u8..6, 0u8..40, any::<bool>()), 0..300)) {
-            let mut places = FairPool::new(4, 10);
+            let mut pool = FairPool::new(4, 10);
             for (source, id, takes) in steps {
                 if takes {
-                    places.take(id, source);
-                    prop_assert!(places.holds(&id));
+                    pool.insert(id, source);
+                    prop_assert!(pool.holds(&id));
                 } else {
-                    places.free(&id);
-                    prop_assert!(!places.holds(&id));
+                    pool.remove(&id);
+                    prop_assert!(!pool.holds(&id));
                 }
-                prop_assert!(places.len() <= 10 && (0..6).all(|source| places.count(&source) <= 4));
-                prop_assert_eq!((0..6).map(|source| places.count(&source)).sum::<usize>(), places.len());
-                prop_assert_eq!(places.number_of.len(), places.len());
+                prop_assert!(pool.len() <= 10 && (0..6).all(|source| pool.count(&source) <= 4));
+                prop_assert_eq!((0..6).map(|source| pool.count(&source)).sum::<usize>(), pool.len());
+                prop_assert_eq!(pool.number_of.len(), pool.len());
             }
         }
     }

@@ -17,7 +17,7 @@ use crate::status::Claim;
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
 impl Agent {
-    pub(super) fn settle(&mut self, now: Now) {
+    pub(super) fn reconcile(&mut self, now: Now) {
         if !self.engine.listed {
             return;
         }
@@ -47,8 +47,8 @@ impl Agent {
             self.renewed = None;
             self.timers.clear(&Deadline::Renewal);
         }
-        let misled = self.pods.values().find(|pod| pod.has_stale_address());
-        let Some(uid) = misled.map(|pod| pod.identity.uid.clone()) else { return false };
+        let stale = self.pods.values().find(|pod| pod.has_stale_address());
+        let Some(uid) = stale.map(|pod| pod.identity.uid.clone()) else { return false };
         let until = now.mono + READY_WITHIN;
         self.renewed = Some((uid.clone(), until));
         self.timers.set(Deadline::Renewal, until);
@@ -57,7 +57,7 @@ impl Agent {
     }
 
     /// The pods that use this node's resources.
-    pub(super) fn tenants(&self) -> Vec<AdmittedPod<'_>> {
+    pub(super) fn admitted_pods(&self) -> Vec<AdmittedPod<'_>> {
         let taking = self.pods.values().filter(|pod| pod.admission == Admission::Admitted && !pod.has_ended());
         taking.map(|pod| AdmittedPod { needs: &pod.needs, stopping: pod.is_stopping() }).collect()
     }
@@ -104,7 +104,7 @@ impl Agent {
             self.with_pod(now, &uid, |pod, ctx| pod.stop(ctx));
         }
         if let Some(write) = judgement.start {
-            self.take_on(now, slot, &write);
+            self.start_pod(now, slot, &write);
         }
     }
 
@@ -123,7 +123,7 @@ impl Agent {
         }
     }
 
-    fn take_on(&mut self, now: Now, slot: &ObjectKey, write: &WriteId) {
+    fn start_pod(&mut self, now: Now, slot: &ObjectKey, write: &WriteId) {
         let Some(facts) = self.facts.get(slot) else { return };
         let template = facts.template.clone();
         let identity = self.identity(slot, write);
@@ -134,7 +134,7 @@ impl Agent {
             pod.resume(&[], before.as_ref(), &mut ctx);
         }
         if let Err(error) = template {
-            pod.complain(error.to_string());
+            pod.set_error(error.to_string());
         }
         self.add(pod);
     }
@@ -212,7 +212,7 @@ impl Agent {
         let Some(pod) = self.pods.get(uid).filter(|pod| pod.admission == Admission::Open && pod.has_template()) else {
             return;
         };
-        let answer = admission::admit(capacity, &self.tenants(), &pod.needs);
+        let answer = admission::admit(capacity, &self.admitted_pods(), &pod.needs);
         self.with_pod(now, uid, |pod, ctx| match answer {
             Answer::Admitted => pod.admission = Admission::Admitted,
             Answer::Later => {}
