@@ -52,7 +52,8 @@ pub enum DiskError {
     /// The write-ahead log is needed and cannot be read.
     #[error(
         "{path} holds the latest writes and cannot be read: {reason}; move {FILE_NAME} away to take the state from the other members \
-         again, or, if there are none, replace {LOG_NAME} by an empty file to start without those writes"
+         again, or, if there are none, run `echo {discard} > {LOG_NAME}` in that directory to start without those writes",
+        discard = wal::DISCARD
     )]
     Log {
         /// The file.
@@ -211,7 +212,7 @@ fn next_batch(incoming: &mpsc::Receiver<Batch>, open: &mut Option<Database>) -> 
     let batch = incoming.recv().ok();
     // Closed only now, so that the file stayed locked during the wait.
     if let Err(error) = shrunk {
-        debug!(%error, "the database was not shrunk");
+        error!(%error, "the database could not be written while idle; it is opened again");
         *open = None;
     }
     batch

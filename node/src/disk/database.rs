@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use redb::backends::FileBackend;
 use redb::{DatabaseError, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableError};
 
@@ -41,6 +42,8 @@ pub struct Database {
     row_bytes: i64,
     /// The size of the file after it was last shrunk.
     shrunk_to: u64,
+    /// The size of the rows then.
+    shrunk_row_bytes: i64,
     /// Logged updates that were not handed to redb yet.
     logged: Updates,
     /// Writes the previous segment to redb. If the current one fills first, commits wait.
@@ -56,6 +59,8 @@ impl Database {
         let path = dir.join(FILE_NAME);
         let unusable = |reason: String| DiskError::Unusable { path: path.clone(), reason };
         let file = open_private(&path).map_err(|error| unusable(error.to_string()))?;
+        // After a failed flush Linux keeps pages cached that the disk lacks. Trusting them would skip a part of the log.
+        let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
         let open = |file| redb::Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(FileBackend::new(file)?);
         let redb = open(file).map_err(|error| match error {
             DatabaseError::DatabaseAlreadyOpen => DiskError::InUse(path.clone()),
@@ -78,6 +83,7 @@ impl Database {
             next_entry: 0,
             row_bytes,
             shrunk_to: SMALL_BYTES,
+            shrunk_row_bytes: 0,
             absorbing: None,
             logged: logged.unwrap_or_default(),
         })
@@ -131,14 +137,16 @@ impl Database {
         self.row_bytes += join(&mut self.absorbing)?;
         let path = self.log_path.with_file_name(FILE_NAME);
         let file_bytes = || std::fs::metadata(&path).map(|file| file.blocks() * 512);
-        let needed = (self.row_bytes.unsigned_abs() * ROW_OVERHEAD).max(self.shrunk_to);
+        // The last result is the best to expect, unless many rows have gone since.
+        let least = if self.row_bytes < self.shrunk_row_bytes / 2 { SMALL_BYTES } else { self.shrunk_to };
+        let needed = (self.row_bytes.unsigned_abs() * ROW_OVERHEAD).max(least);
         if file_bytes()? <= needed + needed / 2 {
             return Ok(());
         }
         if let Some(Err(error)) = Arc::get_mut(&mut self.redb).map(redb::Database::compact) {
             return Err(error.into());
         }
-        self.shrunk_to = file_bytes()?.max(SMALL_BYTES);
+        (self.shrunk_to, self.shrunk_row_bytes) = (file_bytes()?.max(SMALL_BYTES), self.row_bytes);
         Ok(())
     }
 
@@ -300,6 +308,18 @@ mod tests {
     }
 
     #[test]
+    fn the_file_shrinks_again_when_more_rows_go() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut database = Database::open(dir.path()).unwrap();
+        database.commit((0..=200).flat_map(|key| put(key, Some(vec![1; 20_000]))).collect(), false).unwrap();
+        for keys in [0..150, 150..200] {
+            database.commit(keys.flat_map(|key| put(key, None)).collect(), false).unwrap();
+            database.shrink().unwrap();
+        }
+        assert!(std::fs::metadata(dir.path().join(FILE_NAME)).unwrap().blocks() * 512 < 400_000);
+    }
+
+    #[test]
     fn a_torn_last_entry_is_skipped() {
         let dir = crashed();
         alter_log(dir.path(), |log| log[2 * BLOCK_BYTES + 22] ^= 1);
@@ -307,8 +327,9 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_truncated_or_missing_log_stops_the_start_until_it_is_emptied() {
-        let faults: [fn(&Path); 3] = [
+    fn a_damaged_truncated_or_missing_log_stops_the_start_until_it_is_discarded() {
+        let faults: [fn(&Path); 4] = [
+            |dir| alter_log(dir, Vec::clear),
             |dir| alter_log(dir, |log| log[BLOCK_BYTES + 22] ^= 1),
             |dir| alter_log(dir, |log| log.truncate(BLOCK_BYTES)),
             |dir| std::fs::remove_file(dir.join(LOG_NAME)).unwrap(),
@@ -317,8 +338,11 @@ mod tests {
             let dir = crashed();
             fault(dir.path());
             assert!(matches!(keys(dir.path()), Err(DiskError::Log { .. })));
-            std::fs::write(dir.path().join(LOG_NAME), []).unwrap();
-            assert_eq!(keys(dir.path()).unwrap(), [0]);
+            std::fs::write(dir.path().join(LOG_NAME), "discard\n").unwrap();
+            let mut database = Database::open(dir.path()).unwrap();
+            (8..10).for_each(|key| database.commit(put(key, Some(vec![])), true).unwrap());
+            drop(database);
+            assert_eq!(keys(dir.path()).unwrap(), [0, 8, 9]);
         }
     }
 

@@ -16,6 +16,8 @@ pub(super) const SEGMENT_BYTES: usize = 1 << 20;
 const LOG_BYTES: usize = 2 * SEGMENT_BYTES;
 pub(super) const BLOCK_BYTES: usize = 4096;
 const CHECKSUM_BYTES: usize = 16;
+/// What an operator writes into a damaged log to give it up. The first entry after that overwrites it.
+pub(super) const DISCARD: &str = "discard";
 
 /// Tells the current entries from those of earlier passes through the file.
 pub(super) type Generation = u128;
@@ -33,11 +35,8 @@ impl Wal {
         let file = super::open_private(path)?;
         let length = file.metadata()?.len();
         if length < LOG_BYTES as u64 {
-            // Written, not just reserved: then flushing an entry needs no update of the file system's metadata.
-            let mut blocks = (length..LOG_BYTES as u64).step_by(BLOCK_BYTES);
-            blocks.try_for_each(|at| file.write_all_at(&[0; BLOCK_BYTES], at))?;
-            file.sync_all()?;
-            path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())?;
+            // A part of a log is useless, and would take the last free blocks from the database.
+            fill(&file, length, path).inspect_err(|_| drop(file.set_len(length)))?;
         }
         let mut generation = [0; size_of::<Generation>()];
         getrandom::fill(&mut generation).map_err(|error| io::Error::other(error.to_string()))?;
@@ -70,18 +69,29 @@ impl Wal {
     }
 }
 
+/// Extends the file with zeros. They are written, not just reserved, so that flushing an entry updates no metadata.
+fn fill(file: &File, length: u64, path: &Path) -> io::Result<()> {
+    let mut blocks = (length..LOG_BYTES as u64).step_by(BLOCK_BYTES);
+    blocks.try_for_each(|at| file.write_all_at(&[0; BLOCK_BYTES], at))?;
+    file.sync_all()?;
+    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+}
+
 /// Whether an entry fits into an empty segment.
 pub(super) fn can_hold(payload: &[u8]) -> bool {
     entry_bytes(payload) <= SEGMENT_BYTES
 }
 
-/// The intact payloads of a generation and the next, in order. The caller must check that none is missing. An empty file has none:
-/// that is how an operator gives a damaged log up.
+/// The intact payloads of a generation and the next, in order. The caller must check that none is missing.
+/// A file that begins with [`DISCARD`] has none.
 ///
 /// # Errors
 /// When the file is truncated.
 pub(super) fn read(log: &[u8], oldest: Generation) -> io::Result<Vec<&[u8]>> {
-    if (1..LOG_BYTES).contains(&log.len()) {
+    if log.starts_with(DISCARD.as_bytes()) {
+        return Ok(Vec::new());
+    }
+    if log.len() < LOG_BYTES {
         return Err(io::Error::other(format!("it has {} of {LOG_BYTES} bytes", log.len())));
     }
     let payload_at = |generation: Generation, at: usize| {
