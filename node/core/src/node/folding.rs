@@ -9,7 +9,6 @@ use skein_crdt_state::{Kind, ObjectKey, Store, StoreChange};
 use skein_gossip::Now;
 
 use super::Node;
-use super::spread::batches;
 use crate::controllers::WorkloadKind;
 use crate::model::cron_job::MINUTE_MS;
 use crate::model::{CRON_JOB_KIND, JOB_KIND};
@@ -54,7 +53,9 @@ impl Node {
         let reports = self.store.fold_retractions(now);
         if !reports.is_empty() {
             self.outbox.renumber(self.store.boot());
-            batches(reports).iter().for_each(|batch| self.push(batch));
+            // One by one they take the control lane. On the bulk lane a later status could overtake them, and peers would
+            // drop this node's pods until they arrive.
+            reports.chunks(1).for_each(|report| self.push(report));
         }
     }
 }
@@ -86,8 +87,8 @@ mod tests {
     use skein_crdt_state::store::FOLD_AFTER;
     use skein_crdt_state::{Edit, Scalar};
 
-    use super::super::Input;
-    use super::super::fixture::{Host, now};
+    use super::super::fixture::{Host, keys, now};
+    use super::super::{Effect, Input, Lane};
     use super::*;
     use crate::model::{DEPLOYMENT_KIND, REPLICA_SET_KIND};
 
@@ -105,6 +106,24 @@ mod tests {
         store.fold(ahead, &family, numbers, false).unwrap();
         assert!(store.is_over(&above_future_floor(&store, ahead, job(minute))));
         assert!(!store.is_over(&above_future_floor(&store, now, job(minute))));
+    }
+
+    #[test]
+    fn renumbered_reports_take_the_lane_of_the_status_that_follows_them() {
+        let (mut node, peer) = (Host::founder(1, "member").node, keys(1).node_id());
+        node.peers.alive.insert(peer);
+        node.peers.linked.insert(peer);
+        node.set_fold_after(1);
+        for number in 0..30 {
+            node.store.set_report(now(0), &format!("pod/live-{number}"), &[1; 1000]).unwrap();
+            for body in ["running", ""] {
+                node.store.set_report(now(0), &format!("pod/past-{number}"), body.as_bytes()).unwrap();
+            }
+        }
+        node.fold_retractions(now(0));
+        let lane = |effect| if let Effect::Send { lane, .. } = effect { Some(lane) } else { None };
+        let lanes: Vec<Lane> = node.effects.drain(..).filter_map(lane).collect();
+        assert!(!lanes.is_empty() && lanes.iter().all(|lane| *lane == Lane::Control), "{lanes:?}");
     }
 
     #[test]
