@@ -74,6 +74,13 @@ impl Cache {
     /// # Errors
     /// When the daemon stops.
     pub async fn now(&self, backend: &dyn Backend) -> Result<Arc<RbacSnapshot>, Stopped> {
+        self.current_or(compile(backend)).await
+    }
+
+    async fn current_or(
+        &self,
+        compiled: impl Future<Output = Result<RbacSnapshot, Stopped>>,
+    ) -> Result<Arc<RbacSnapshot>, Stopped> {
         if let Some(known) = self.current() {
             return Ok(known);
         }
@@ -82,7 +89,7 @@ impl Cache {
             return Ok(known);
         }
         let before = self.lock().take_in();
-        let known = Arc::new(compile(backend).await?);
+        let known = Arc::new(compiled.await?);
         let mut state = self.lock();
         // The snapshot may miss concurrent changes, so it serves this earlier request but is not cached.
         if state.take_in() == before {
@@ -182,6 +189,20 @@ fn revocations(map: &Value) -> BTreeMap<String, u64> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[tokio::test]
+    async fn a_snapshot_is_not_cached_if_another_caller_drained_a_change_meanwhile() {
+        let (changes, receiver) = broadcast::channel(1);
+        let cache = Cache::new(receiver);
+        let overtaken = async {
+            // More than the channel holds, so that any object may have changed.
+            assert!((0..2).all(|_| changes.send(Arc::default()).is_ok()));
+            cache.settle();
+            Ok(RbacSnapshot::default())
+        };
+        assert!(cache.current_or(overtaken).await.is_ok() && cache.current().is_none());
+        assert!(cache.current_or(async { Ok(RbacSnapshot::default()) }).await.is_ok() && cache.current().is_some());
+    }
 
     #[test]
     fn what_was_issued_before_a_revocation_counts_no_more() {
