@@ -203,15 +203,16 @@ def texts(release):
         check(f"{what} is in the source", not lost, " ".join(lost))
 
 
-if len(sys.argv) < 2:
-    sys.exit(__doc__)
-skein = pathlib.Path(sys.argv[1]).resolve()
-for release in sorted(HERE / name for name in sys.argv[2:]) if sys.argv[2:] else sorted(p for p in HERE.iterdir() if p.is_dir()):
-    print(f"== {release.name}")
-    flags(skein, release)
-    texts(release)
-    for part in (open_store, settings):
-        with Bench(skein) as bench:
-            part(bench, release)
-print(f"{len(fails)} fall short: {'; '.join(fails)}" if fails else "all that was released goes on working")
-sys.exit(bool(fails))
+if __name__ == "__main__":
+    if len(sys.argv) < 2:
+        sys.exit(__doc__)
+    skein = pathlib.Path(sys.argv[1]).resolve()
+    for release in sorted(HERE / name for name in sys.argv[2:]) if sys.argv[2:] else sorted(p for p in HERE.iterdir() if p.is_dir()):
+        print(f"== {release.name}")
+        flags(skein, release)
+        texts(release)
+        for part in (open_store, settings):
+            with Bench(skein) as bench:
+                part(bench, release)
+    print(f"{len(fails)} fall short: {'; '.join(fails)}" if fails else "all that was released goes on working")
+    sys.exit(bool(fails))

@@ -148,6 +148,7 @@ fn cannot_go_back(story: &mut Story) -> Outcome<String> {
     daemon.start_again(&new.clone().of_program(&story.released))?;
     eventually("its exit", PATIENCE, || ensure(!daemon.is_running(), || "it still runs".to_owned()))?;
     let refusal = daemon.log_end(1);
+    ensure(refusal.contains("upgrade skein"), || format!("it ended for another reason: {refusal}"))?;
     daemon.start_again(&new)?;
     daemon.wait_ready()?;
     same_state(story).map(|()| refusal)
