@@ -39,23 +39,8 @@ pub fn warning_without_network(resource: &Resource) -> Option<String> {
 /// Whether skein derives this resource's status, regardless of client writes.
 #[must_use]
 pub fn derives_status(resource: &Resource) -> bool {
-    const DERIVED: [&str; 14] = [
-        kind::CRON_JOB_KIND,
-        kind::DAEMON_SET_KIND,
-        kind::DEPLOYMENT_KIND,
-        kind::AUTOSCALER_KIND,
-        kind::JOB_KIND,
-        kind::NAMESPACE_KIND,
-        kind::NODE_KIND,
-        kind::VOLUME_KIND,
-        kind::VOLUME_CLAIM_KIND,
-        kind::POD_KIND,
-        kind::BUDGET_KIND,
-        kind::REPLICA_SET_KIND,
-        kind::QUOTA_KIND,
-        kind::STATEFUL_SET_KIND,
-    ];
-    DERIVED.contains(&resource.stored_kind)
+    // A Service's status may also come from an external load balancer.
+    resource.subresource("status").is_some() && is_acted_on(resource) && resource.stored_kind != kind::SERVICE_KIND
 }
 
 /// Whether skein acts on this resource rather than only storing it.
@@ -84,6 +69,16 @@ mod tests {
         let warning = warning_without_network(&resource::NETWORK_POLICIES).unwrap_or_default();
         assert!(warning.ends_with("no node of this cluster has a pod network yet: nothing is cut off"), "{warning}");
         assert!(plain.iter().all(|resource| warning_without_network(resource).is_none()));
+    }
+
+    #[test]
+    fn clients_own_the_status_of_services_and_stored_only_kinds() {
+        let with_status = resource::all().filter(|resource| resource.subresource("status").is_some());
+        let mut kinds: Vec<_> = with_status.filter(|it| !derives_status(it)).map(|it| it.kind_name).collect();
+        kinds.sort_unstable();
+        kinds.dedup();
+        assert_eq!(kinds, ["APIService", "Ingress", "ReplicationController", "Service"]);
+        assert!(derives_status(&resource::PODS) && !derives_status(&resource::CONFIG_MAPS));
     }
 
     #[test]

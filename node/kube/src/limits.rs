@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use skein_values::kind;
 
+use crate::effect::is_acted_on;
 use crate::quantity::Quantity;
 use crate::resource::Resource;
+use crate::schema::Ty;
 use crate::sidecar::is_sidecar;
 
 /// Amounts by the names of resources.
@@ -29,16 +31,15 @@ struct Demand {
 
 /// The path of a resource's pod spec, if any.
 fn spec_of_pods(resource: &Resource) -> Option<&'static str> {
-    Some(match resource.stored_kind {
-        kind::POD_KIND => "/spec",
-        kind::DAEMON_SET_KIND
-        | kind::DEPLOYMENT_KIND
-        | kind::JOB_KIND
-        | kind::REPLICA_SET_KIND
-        | kind::STATEFUL_SET_KIND => "/spec/template/spec",
-        kind::CRON_JOB_KIND => "/spec/jobTemplate/spec/template/spec",
-        _ => return None,
-    })
+    let spec = resource.schema.field("spec").map(|field| &field.ty);
+    let spec_has = |name| matches!(spec, Some(Ty::Object(spec)) if spec.field(name).is_some());
+    let paths = [
+        ("containers", "/spec"),
+        ("template", "/spec/template/spec"),
+        ("jobTemplate", "/spec/jobTemplate/spec/template/spec"),
+    ];
+    let (_, path) = paths.into_iter().find(|(field, _)| spec_has(field))?;
+    is_acted_on(resource).then_some(path)
 }
 
 /// Whether LimitRanges apply to a resource.
