@@ -385,6 +385,12 @@ fn the_results_of_a_job_outlive_a_leader_that_lacks_the_job() {
     is_clean(&Knobs::without_absence(61_002_361));
 }
 
+/// A leftover pod of a Job's index waited for its successor to be ready, which had already succeeded.
+#[test]
+fn a_leftover_pod_stops_when_its_index_has_finished() {
+    is_clean(&Knobs::draw(9_496_768_019));
+}
+
 #[test]
 fn rollouts_on_both_sides_of_partitions_are_folded_into_floors() {
     let mut knobs = Knobs { fold_after: 1, user_every_ms: 200, busy_ms: 40_000, ..Knobs::calm(5, 4) };

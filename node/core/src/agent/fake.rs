@@ -64,6 +64,7 @@ pub(super) fn facts_of(n: u32, values: Vec<Value>, containers: &serde_json::Valu
         grace: BTreeMap::new(),
         ends: false,
         needs_lease: false,
+        has_finished: false,
     }
 }
 

@@ -115,7 +115,7 @@ impl SlotContext<'_> {
         // After further replacements no value names this pod, yet it may be the only one serving. A value that displaces nothing means that
         // the pod was deleted on purpose.
         let refill = self.facts.values.iter().any(|value| value.placement.displaces.is_some());
-        claimed || (refill && pod.ready)
+        claimed || (refill && pod.ready && !self.facts.has_finished)
     }
 
     /// Whether to start the winner here. A claim implies that its pod already exists.
@@ -213,6 +213,12 @@ mod tests {
         assert_eq!(judged(&again, &[ours(4, true, false)]).stop.len(), 1, "it serves nobody");
         again.ready.insert(write(6));
         assert_eq!(judged(&again, &[ours(4, true, true)]).stop.len(), 1);
+    }
+
+    #[test]
+    fn a_pod_that_was_replaced_twice_stops_when_its_successor_has_finished() {
+        let finished = SlotFacts { has_finished: true, ..facts(0, vec![value(6, Some(3), Some((2, 5)))]) };
+        assert_eq!(judged(&finished, &[ours(4, true, true)]).stop.len(), 1);
     }
 
     #[test]

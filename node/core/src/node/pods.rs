@@ -14,14 +14,14 @@ use crate::controllers::{LINKS, WorkloadKind, complete_template};
 use crate::ephemeral;
 use crate::model::account::{self, DEFAULT_ACCOUNT};
 use crate::model::partition::PartitionPolicy;
-use crate::model::pod::{EphemeralContainer, PodSpecError, PodTemplateSpec, readiness};
+use crate::model::pod::{EphemeralContainer, PodSpecError, PodTemplateSpec, RestartPolicy, readiness};
 use crate::model::source::{SourceData, SourceKind, SourceName, Sources};
 use crate::model::volume_claim::VOLUME_KIND;
 use crate::model::{NAMESPACE_KIND, POD_KIND, ROOT_CA_KEY, ROOT_CA_NAME};
 use crate::project::given_uid;
 use crate::request::grace::{self, SOONER_KIND};
 use crate::slot::{self, SLOT_KIND, Value, pod_uid};
-use crate::status::PodStatus;
+use crate::status::{Phase, PodStatus};
 
 mod volumes;
 
@@ -192,6 +192,7 @@ impl Node {
         let needs_lease = policy == Ok(PartitionPolicy::Quorum);
         let template = self.template_of(&object).and_then(|template| policy.map(|_| template));
         let gates_passed = self.gates_passed(&object, &template, &values, &uids);
+        let has_finished = self.has_finished(slot, &template, &values);
         self.pods.note(slot, uids);
         let mut names = template.as_ref().map(|template| template.sources.clone()).unwrap_or_default();
         let added = if ephemeral::has_any(&object) {
@@ -218,7 +219,16 @@ impl Node {
             grace,
             ends,
             needs_lease,
+            has_finished,
         })
+    }
+
+    /// See [`SlotFacts::has_finished`]. A pod that always restarts never finishes: if it fails, it is replaced.
+    fn has_finished(&self, slot: &ObjectKey, template: &Template, values: &[Value]) -> bool {
+        let status_of =
+            |value: &Value| self.pod_report(&value.placement.node?, &pod_uid(&self.config.cluster, slot, &value.write));
+        template.as_ref().is_ok_and(|template| template.spec.restart_policy != RestartPolicy::Always)
+            && values.iter().filter_map(status_of).any(|it| matches!(it.phase, Phase::Succeeded | Phase::Failed))
     }
 
     /// The partition policy of a slot. Until it is known no pod starts, since it may need a lease.
@@ -254,10 +264,11 @@ impl Node {
     }
 
     pub(super) fn is_reported_ready(&self, node: &NodeId, uid: &str) -> bool {
-        let report = self.store.report(node, &format!("pod/{uid}"));
-        report
-            .and_then(|report| postcard::from_bytes::<PodStatus>(&report.body).ok())
-            .is_some_and(|status| status.ready)
+        self.pod_report(node, uid).is_some_and(|status| status.ready)
+    }
+
+    fn pod_report(&self, node: &NodeId, uid: &str) -> Option<PodStatus> {
+        postcard::from_bytes(&self.store.report(node, &format!("pod/{uid}"))?.body).ok()
     }
 
     /// The slots whose pods here use a ConfigMap or a Secret.

@@ -461,6 +461,7 @@ impl Slots {
             grace: Default::default(),
             ends: false,
             needs_lease: false,
+            has_finished: false,
             slot: self.slot.clone(),
             live: true,
             values: values.collect(),
