@@ -47,3 +47,7 @@ pub const ACCOUNT_KIND: &str = "ServiceAccount";
 pub const STATEFUL_SET_KIND: &str = "StatefulSet.apps";
 /// The stored name of `StorageClass`.
 pub const STORAGE_CLASS_KIND: &str = "StorageClass.storage.k8s.io";
+/// The stored name of `VolumeSnapshot`.
+pub const SNAPSHOT_KIND: &str = "VolumeSnapshot.snapshot.storage.k8s.io";
+/// The stored name of `VolumeSnapshotContent`.
+pub const SNAPSHOT_CONTENT_KIND: &str = "VolumeSnapshotContent.snapshot.storage.k8s.io";

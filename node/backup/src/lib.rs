@@ -1,0 +1,1 @@
+//! Encrypted, deduplicated backups in a folder or an S3 bucket.

@@ -1,0 +1,1 @@
+//! The kernel calls that have no safe wrapper.

@@ -1,0 +1,20 @@
+//! The names and limits of replicated volumes that both the API and the controllers refer to.
+
+/// The built-in StorageClass and VolumeSnapshotClass.
+pub const CLASS: &str = "copies";
+/// The provisioner of StorageClasses whose volumes are replicated, and the driver of their snapshots.
+pub const PROVISIONER: &str = "skein.dev/copies";
+/// The StorageClass parameter with the number of copies.
+pub const COUNT_PARAMETER: &str = "copies";
+/// The number of copies where a class names none.
+pub const DEFAULT_COUNT: usize = 2;
+/// The most copies of one volume.
+pub const MAX_COUNT: usize = 5;
+/// The largest volume, in bytes.
+pub const MAX_BYTES: u64 = 8 << 40;
+/// The annotation of a claim that names the nodes of its copies, separated by commas.
+pub const NODES_ANNOTATION: &str = "skein.dev/copies-on";
+/// The annotation `NODE@EPOCH` by which a user accepts a copy that lacks the last writes. It counts for that epoch alone.
+pub const STALE_ANNOTATION: &str = "skein.dev/accept-stale-copy";
+/// The annotation of a claim whose data is still to come from a backup. No empty volume is made for it.
+pub const RESTORING_ANNOTATION: &str = "skein.dev/restoring";

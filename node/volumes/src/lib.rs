@@ -1,0 +1,1 @@
+//! Replicated volumes: copies on disk, their replication, and mounts.
