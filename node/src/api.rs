@@ -11,6 +11,7 @@ pub mod audit;
 pub mod backend;
 pub mod clients;
 mod connection_limits;
+mod copies;
 mod derived;
 pub mod ephemeral;
 pub mod events;

@@ -13,6 +13,8 @@ mod audit;
 mod client;
 #[path = "api/clients.rs"]
 mod clients;
+#[path = "api/copies.rs"]
+mod copies;
 #[path = "api/deletions.rs"]
 mod deletions;
 #[path = "api/escalation.rs"]

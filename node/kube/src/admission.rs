@@ -208,6 +208,7 @@ pub fn check_new(resource: &Resource, object: Value, fields: FieldValidation) ->
     problems.extend(ephemeral::not_on_create(resource, &object));
     warnings.extend(judge(resource, &object, problems)?);
     warnings.extend(effect::warning_of_create(resource));
+    warnings.extend(effect::warning_of_class(resource, &object));
     Ok(Checked { object: convert::to_stored(resource, None, stored(resource, object)), warnings })
 }
 

@@ -1,6 +1,7 @@
-//! Built-in cluster-scoped objects: the roles of `authorize`, the default StorageClass and the system PriorityClasses.
+//! Built-in cluster-scoped objects: the roles of `authorize`, the classes of volumes and snapshots, and the system PriorityClasses.
 
 use serde_json::{Value, json};
+use skein_values::copies;
 
 use crate::authorize;
 
@@ -13,7 +14,7 @@ pub(crate) const SYSTEM_PRIORITIES: [(&str, i64); 2] =
 pub fn all() -> Vec<Value> {
     authorize::built_in::all()
         .into_iter()
-        .chain([storage_class()])
+        .chain([storage_class(), copies_class(), snapshot_class()])
         .chain(SYSTEM_PRIORITIES.map(priority_class))
         .collect()
 }
@@ -39,12 +40,36 @@ fn storage_class() -> Value {
     })
 }
 
+fn copies_class() -> Value {
+    let mut class = json!({
+        "apiVersion": "storage.k8s.io/v1",
+        "kind": "StorageClass",
+        "metadata": {"name": copies::CLASS},
+        "provisioner": copies::PROVISIONER,
+        "allowVolumeExpansion": true,
+        "reclaimPolicy": "Delete",
+        "volumeBindingMode": "WaitForFirstConsumer",
+    });
+    class["parameters"][copies::COUNT_PARAMETER] = copies::DEFAULT_COUNT.to_string().into();
+    class
+}
+
+fn snapshot_class() -> Value {
+    json!({
+        "apiVersion": "snapshot.storage.k8s.io/v1",
+        "kind": "VolumeSnapshotClass",
+        "metadata": {"name": copies::CLASS, "annotations": {"snapshot.storage.kubernetes.io/is-default-class": "true"}},
+        "driver": copies::PROVISIONER,
+        "deletionPolicy": "Delete",
+    })
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::admission::check_new;
-    use crate::resource::{PRIORITY_CLASSES, STORAGE_CLASSES};
+    use crate::resource::{PRIORITY_CLASSES, STORAGE_CLASSES, VOLUME_SNAPSHOT_CLASSES};
     use crate::structure::FieldValidation;
 
     #[test]
@@ -56,11 +81,16 @@ mod tests {
     }
 
     #[test]
-    fn the_class_of_volumes_is_valid_and_has_its_defaults() {
-        let class = storage_class();
-        let checked = check_new(&STORAGE_CLASSES, class.clone(), FieldValidation::Strict).unwrap().object;
-        for (field, value) in checked.as_object().unwrap().iter().filter(|(field, _)| *field != "metadata") {
-            assert_eq!(class[field], *value, "{field}");
+    fn the_classes_of_volumes_and_snapshots_are_valid_and_have_their_defaults() {
+        for (resource, class) in [
+            (&STORAGE_CLASSES, storage_class()),
+            (&STORAGE_CLASSES, copies_class()),
+            (&VOLUME_SNAPSHOT_CLASSES, snapshot_class()),
+        ] {
+            let checked = check_new(resource, class.clone(), FieldValidation::Strict).unwrap().object;
+            for (field, value) in checked.as_object().unwrap().iter().filter(|(field, _)| *field != "metadata") {
+                assert_eq!(class[field], *value, "{field}");
+            }
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Warnings for kinds that are stored but not acted on. The matching workload status is produced when objects are rendered.
 
+use serde_json::{Map, Value};
+use skein_values::copies::PROVISIONER;
 use skein_values::kind;
 
 use crate::resource::Resource;
@@ -11,7 +13,6 @@ pub fn warning_of_create(resource: &Resource) -> Option<String> {
     let nothing = match kind {
         "ReplicationController" => "has no controller for it yet; nothing is run",
         "CSIDriver" | "CSIStorageCapacity" => "has no CSI drivers",
-        "StorageClass" => "makes volumes of the class local alone; write PersistentVolumes for this one",
         "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" => {
             "does not ask webhooks; what they would refuse or change is written as it is"
         }
@@ -21,6 +22,19 @@ pub fn warning_of_create(resource: &Resource) -> Option<String> {
         _ => return None,
     };
     Some(format!("skein stores this {kind} but {nothing}"))
+}
+
+/// The warning for creating a class whose provisioner or driver is not that of replicated volumes.
+#[must_use]
+pub fn warning_of_class(resource: &Resource, class: &Map<String, Value>) -> Option<String> {
+    let kind = resource.kind_name;
+    let (field, nothing) = match kind {
+        "StorageClass" => ("provisioner", "makes no volumes for it; write PersistentVolumes"),
+        "VolumeSnapshotClass" => ("driver", "has no CSI drivers; leave it out of VolumeSnapshots"),
+        _ => return None,
+    };
+    let is_foreign = class.get(field).and_then(Value::as_str) != Some(PROVISIONER);
+    is_foreign.then(|| format!("skein stores this {kind} but {nothing}, or use the {field} {PROVISIONER}"))
 }
 
 /// The warning for creating an object that needs a pod network when no node has one.

@@ -8,6 +8,7 @@ pub mod body;
 pub mod built_in;
 pub mod check;
 pub mod convert;
+pub mod copies;
 pub mod defaults;
 pub mod discovery;
 pub mod effect;

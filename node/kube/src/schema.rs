@@ -30,6 +30,7 @@ pub mod review;
 pub mod secret;
 pub mod security;
 pub mod service;
+pub mod snapshot;
 pub mod stateful;
 pub mod status;
 pub mod volume;

@@ -15,6 +15,7 @@ mod extension;
 mod network;
 mod pod;
 mod policy;
+mod snapshot;
 mod workload;
 
 /// How much of its object a row holds.
@@ -170,6 +171,9 @@ fn columns_of(resource: &Resource) -> &'static [Column] {
         "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" => extension::WEBHOOKS,
         "APIService" => extension::API_SERVICE,
         "StorageClass" => policy::STORAGE_CLASS,
+        "VolumeSnapshot" => snapshot::SNAPSHOT,
+        "VolumeSnapshotClass" => snapshot::CLASS,
+        "VolumeSnapshotContent" => snapshot::CONTENT,
         "Endpoints" => network::ENDPOINTS,
         "EndpointSlice" => network::ENDPOINT_SLICE,
         "ServiceAccount" => network::SERVICE_ACCOUNT,

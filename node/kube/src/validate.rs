@@ -19,6 +19,7 @@ mod pod;
 mod policy;
 mod rbac;
 mod service;
+mod storage;
 mod workload;
 
 pub use service::LAN_NAME_ANNOTATION;
@@ -69,6 +70,9 @@ fn check_other_kind(resource: &Resource, object: &Value, problems: &mut Vec<Prob
         kind::VOLUME_CLAIM_KIND => objects::claim(&object["spec"], "spec", problems),
         "ReplicationController" => workload::replication_controller(object, problems),
         kind::VOLUME_KIND => extension::volume(object, problems),
+        kind::STORAGE_CLASS_KIND => storage::storage_class(object, problems),
+        kind::SNAPSHOT_KIND => storage::snapshot(object, problems),
+        "VolumeSnapshotClass.snapshot.storage.k8s.io" => storage::snapshot_class(object, problems),
         "APIService.apiregistration.k8s.io" => extension::api_service(object, problems),
         kind if kind.ends_with("WebhookConfiguration.admissionregistration.k8s.io") => {
             extension::webhooks(object, problems);

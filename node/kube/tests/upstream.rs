@@ -267,8 +267,9 @@ fn upstream(group: &str, kind: &str, version: &str) -> Option<Shape> {
 #[test]
 fn every_field_of_every_kind_is_known_by_its_name_and_type() {
     let mut found = BTreeSet::new();
-    // Metrics are not among Kubernetes' own types.
-    for resource in resource::all().filter(|resource| !resource::MEASURED.contains(resource)) {
+    // Metrics and snapshots are not among Kubernetes' own types.
+    let own_types = resource::all().filter(|resource| !resource::MEASURED.contains(resource));
+    for resource in own_types.filter(|resource| resource.group != resource::VOLUME_SNAPSHOTS.group) {
         let Some(shape) = upstream(resource.group, resource.kind_name, resource.version) else {
             found.insert(format!("{} has nothing to be compared with", resource.qualified()));
             continue;

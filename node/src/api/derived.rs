@@ -10,7 +10,7 @@ use skein_crdt_state::{Edit, NameKey, Operation};
 use skein_kube::admission::Prepared;
 use skein_kube::resource::{
     CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, CONFIG_MAPS, ENDPOINT_SLICES, ENDPOINTS, PERSISTENT_VOLUMES,
-    PRIORITY_CLASSES, Resource, SERVICE_ACCOUNTS, SERVICES, STORAGE_CLASSES,
+    PRIORITY_CLASSES, Resource, SERVICE_ACCOUNTS, SERVICES, STORAGE_CLASSES, VOLUME_SNAPSHOT_CLASSES,
 };
 use skein_kube::status::Status;
 
@@ -20,7 +20,7 @@ use super::shell::Shell;
 use super::write::{After, dry_update, edits, owner, send_as};
 
 /// The kinds of such objects.
-const DERIVED: [&Resource; 10] = [
+const DERIVED: [&Resource; 11] = [
     &SERVICE_ACCOUNTS,
     &CONFIG_MAPS,
     &CLUSTER_ROLES,
@@ -29,6 +29,7 @@ const DERIVED: [&Resource; 10] = [
     &ENDPOINTS,
     &ENDPOINT_SLICES,
     &STORAGE_CLASSES,
+    &VOLUME_SNAPSHOT_CLASSES,
     &PRIORITY_CLASSES,
     &PERSISTENT_VOLUMES,
 ];

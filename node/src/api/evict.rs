@@ -1,4 +1,4 @@
-//! Evictions: pod deletions subject to disruption budgets. `kubectl drain` retries refused ones.
+//! Evictions: pod deletions that wait for disruption budgets and moving volumes. `kubectl drain` retries refused ones.
 //!
 //! Each eviction is recorded in its budget by a conditional write, which serializes evictions across peers. The sides
 //! of a partition count separately.
@@ -8,11 +8,11 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use axum::http::header::WARNING;
 use serde_json::Value;
-use skein_core::model::budget;
+use skein_core::model::{budget, volume_claim};
 use skein_core::request::WriteOp;
 use skein_kube::admission::read_delete_options;
 use skein_kube::body;
-use skein_kube::resource::POD_DISRUPTION_BUDGETS;
+use skein_kube::resource::{PERSISTENT_VOLUME_CLAIMS, POD_DISRUPTION_BUDGETS};
 use skein_kube::selector::LabelSelector;
 use skein_kube::status::{self, Cause, Details, Status};
 
@@ -27,13 +27,15 @@ use super::write::{RACES_LIMIT, send, until_shown_again};
 /// Answers an eviction.
 ///
 /// # Errors
-/// 429 when a budget does not allow it now, else as a deletion.
+/// 429 while a volume of the pod is being moved or a budget does not allow it, else as a deletion.
 pub(super) async fn evict(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target) -> Result<Answer, Status> {
     let mut body = body::decode(asked.content_type(), &asked.call.body)?;
     let mut options = read_delete_options(body["deleteOptions"].take())?;
     options.dry_run |= asked.write_options()?.dry_run;
     let current = read::object(shell, target).await?;
     if is_of_use(&current.value) {
+        // First, so that an eviction that must wait takes nothing from the budget.
+        ask_volumes(shell, target, &current.value).await?;
         ask_budget(shell, asked, target, &current.value, options.dry_run).await?;
     }
     let removed = remove(shell, asked, target, &current, &options).await?;
@@ -48,6 +50,28 @@ pub(super) async fn evict(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &T
 fn is_of_use(pod: &Value) -> bool {
     let phase = pod["status"]["phase"].as_str();
     !pod["metadata"]["deletionTimestamp"].is_string() && !matches!(phase, Some("Pending" | "Succeeded" | "Failed"))
+}
+
+/// Refuses while a volume of the pod is being moved: the pod serves until the copy is whole, and `kubectl drain` prints the progress.
+async fn ask_volumes(shell: &Shell, target: &Target, pod: &Value) -> Result<(), Status> {
+    for name in volume_claim::named_by(&pod["spec"]) {
+        let namespace = target.object.namespace.clone();
+        let claim = ApiRef { kind: PERSISTENT_VOLUME_CLAIMS.kind(), namespace, name: name.as_str().into() };
+        let Some(claim) = shell.backend.get(claim).await? else { continue };
+        if let Some(why) = why_moving(&name, &claim.value) {
+            return Err(Status::new(429, "TooManyRequests", why));
+        }
+    }
+    Ok(())
+}
+
+/// The refusal for a pod of this claim, if its volume is being moved.
+fn why_moving(name: &str, claim: &Value) -> Option<String> {
+    let conditions = claim["status"]["conditions"].as_array()?;
+    let moving = conditions.iter().find(|condition| condition["type"] == "Moving" && condition["status"] == "True")?;
+    let message = moving["message"].as_str().filter(|message| !message.is_empty());
+    let progress = message.map(|message| format!(" ({message})")).unwrap_or_default();
+    Some(format!("Cannot evict pod yet: its volume {name} is being moved{progress}"))
 }
 
 /// Checks the pod's disruption budget, if any, and records the eviction in it.

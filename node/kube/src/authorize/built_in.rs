@@ -37,6 +37,7 @@ use Allowed::{All, On, Paths};
 const RBAC: &str = "rbac.authorization.k8s.io";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 const AUTHORIZATION: &str = "authorization.k8s.io";
+const SNAPSHOTS: &str = "snapshot.storage.k8s.io";
 const WORKLOADS: &[&str] = &[
     "daemonsets",
     "deployments",
@@ -90,6 +91,7 @@ static ROLES: &[Role] = &[
             On(WRITE, "batch", &["cronjobs", "jobs"]),
             On(WRITE, "policy", &["poddisruptionbudgets"]),
             On(WRITE, "networking.k8s.io", &["ingresses", "networkpolicies"]),
+            On(WRITE, SNAPSHOTS, &["volumesnapshots"]),
             On(READ_WRITE, "coordination.k8s.io", &["leases"]),
         ],
     },
@@ -137,6 +139,7 @@ static ROLES: &[Role] = &[
             On(READ, "batch", &["cronjobs", "cronjobs/status", "jobs", "jobs/status"]),
             On(READ, "policy", &["poddisruptionbudgets", "poddisruptionbudgets/status"]),
             On(READ, "networking.k8s.io", &["ingresses", "ingresses/status", "networkpolicies"]),
+            On(READ, SNAPSHOTS, &["volumesnapshots", "volumesnapshots/status"]),
         ],
     },
     Role {

@@ -192,3 +192,21 @@ fn readiness_gates_are_counted() {
     gated["spec"]["readinessGates"] = json!([{"conditionType": "a"}, {"conditionType": "b"}, {"conditionType": "c"}]);
     assert_eq!(cells("pods", "", &gated)[8], "1/3");
 }
+
+#[test]
+fn a_snapshot_shows_its_claim_and_when_it_was_taken() {
+    let mut snapshot = json!({
+        "metadata": {"name": "monday", "creationTimestamp": "2025-11-23T23:55:00Z"},
+        "spec": {"source": {"persistentVolumeClaimName": "data"}},
+        "status": {"readyToUse": false},
+    });
+    let shown = |snapshot: &Value| cells("volumesnapshots", "snapshot.storage.k8s.io", snapshot);
+    assert_eq!(shown(&snapshot)[..8], ["monday", "false", "data", "", "", "", "", ""]);
+    snapshot["status"] = json!({
+        "readyToUse": true, "restoreSize": "1Gi", "boundVolumeSnapshotContentName": "snapcontent-1",
+        "creationTime": "2025-11-23T23:55:00Z",
+    });
+    let taken = shown(&snapshot);
+    assert_eq!(taken[..7], ["monday", "true", "data", "", "1Gi", "", "snapcontent-1"]);
+    assert_eq!(taken[7], taken[8]);
+}

@@ -20,7 +20,7 @@ use crate::api::backend::Rendered;
 use crate::api::read::{self, object_answer};
 use crate::api::routes::{ApiRequest, Target};
 use crate::api::shell::Shell;
-use crate::api::{derived, limits, quotas, selected, services};
+use crate::api::{copies, derived, limits, quotas, selected, services};
 
 /// An object after a write.
 #[derive(Debug)]
@@ -70,6 +70,7 @@ pub async fn update(
         }
         return Err(Status::method_not_allowed(&format!("{} are reported, not written", resource.plural)));
     };
+    warnings.extend(copies::admit(shell, target, Some(current), &new).await?);
     limits::admit(shell, target, Some(current), &mut new).await?;
     let _turn = quotas::admit(shell, target, Some(current), &new).await?;
     warnings.extend(services::admit(shell, target, Some(current), &mut new).await?);

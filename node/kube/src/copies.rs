@@ -1,0 +1,175 @@
+//! The rules for claims of replicated volumes. They hold only for some StorageClasses, which the caller looks up, so they are not
+//! part of [`crate::validate`].
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use skein_values::copies::{
+    CLASS, COUNT_PARAMETER, DEFAULT_COUNT, MAX_BYTES, MAX_COUNT, NODES_ANNOTATION, PROVISIONER, STALE_ANNOTATION,
+};
+use skein_values::kind;
+
+use crate::check;
+use crate::quantity::Quantity;
+use crate::resource::{Resource, VOLUME_SNAPSHOTS};
+use crate::status::Problem;
+use crate::validate::is_empty;
+
+/// A claim, or a StatefulSet's template of claims.
+#[derive(Debug)]
+pub struct Claim<'a> {
+    /// What precedes the paths of its fields in the object.
+    prefix: String,
+    value: &'a Value,
+}
+
+/// The claims that an object is or has templates of.
+#[must_use]
+pub fn claims<'a>(resource: &Resource, object: &'a Value) -> Vec<Claim<'a>> {
+    match resource.stored_kind {
+        kind::VOLUME_CLAIM_KIND => vec![Claim { prefix: String::new(), value: object }],
+        kind::STATEFUL_SET_KIND => {
+            let templates = object["spec"]["volumeClaimTemplates"].as_array().into_iter().flatten().enumerate();
+            templates.map(|(i, value)| Claim { prefix: format!("spec.volumeClaimTemplates[{i}]."), value }).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// How many copies the volumes of a class have, given the StorageClass of that name if there is one. `None`: they are not replicated.
+#[must_use]
+pub fn count(name: &str, class: Option<&Value>) -> Option<usize> {
+    let Some(class) = class else { return (name == CLASS).then_some(DEFAULT_COUNT) };
+    let asked = class["parameters"][COUNT_PARAMETER].as_str().and_then(|text| text.parse::<usize>().ok());
+    (class["provisioner"] == PROVISIONER).then_some(asked.unwrap_or(DEFAULT_COUNT))
+}
+
+/// The warning for a new volume of `count` copies in a cluster that cannot lose just any machine. Observers are not among `machines`.
+#[must_use]
+pub fn warning_of_few(machines: usize, count: usize) -> Option<String> {
+    const VOTE: &str = "one of the two has the deciding vote (`skein why` on the workload says which); if that one is lost, the \
+                        volume and its pod stop until it returns or is removed with `skein remove`";
+    const THIRD: &str =
+        "A third member, however small and even cordoned so that it runs no pods, lets any one machine be lost";
+    match (machines, count) {
+        (1, 2..) => {
+            Some("this cluster has one machine: the volume has one copy until another machine joins".to_owned())
+        }
+        (2, 2..) => Some(format!("this cluster has two machines: both hold every write, but {VOTE}. {THIRD}")),
+        (2, _) => Some(format!("this cluster has two machines, and {VOTE}")),
+        _ => None,
+    }
+}
+
+impl<'a> Claim<'a> {
+    /// The name of its StorageClass, if it names one.
+    #[must_use]
+    pub fn class(&self) -> Option<&'a str> {
+        self.value["spec"]["storageClassName"].as_str().filter(|name| !name.is_empty())
+    }
+
+    /// What a replicated volume cannot do of what it asks for. `old` is its previous version.
+    #[must_use]
+    pub fn problems(&self, old: Option<&Claim<'_>>) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        self.check_volume(&mut problems);
+        self.check_sources(&mut problems);
+        self.check_annotations(&mut problems);
+        let Some(old) = old else { return problems };
+        // A claim that is older than its class can still be labelled, and lose its finalizers.
+        let before = old.problems(None);
+        problems.retain(|problem| !before.contains(problem));
+        if self.size().zip(old.size()).is_some_and(|(new, old)| new < old) {
+            let why = "field can not be less than previous value; a volume cannot shrink, so copy its files to a smaller claim";
+            problems.push(Problem::forbidden(self.path("spec.resources.requests.storage"), why));
+        }
+        problems
+    }
+
+    fn path(&self, field: &str) -> String {
+        format!("{}{field}", self.prefix)
+    }
+
+    fn size(&self) -> Option<Quantity> {
+        self.value["spec"]["resources"]["requests"]["storage"].as_str()?.parse().ok()
+    }
+
+    fn check_volume(&self, problems: &mut Vec<Problem>) {
+        let spec = &self.value["spec"];
+        for mode in spec["accessModes"].as_array().into_iter().flatten() {
+            if matches!(mode.as_str(), Some("ReadWriteMany" | "ReadOnlyMany")) {
+                let why = "a replicated volume is mounted on one node at a time; use ReadWriteOnce, or an nfs volume for files that \
+                           pods on several nodes share";
+                problems.push(Problem::invalid(self.path("spec.accessModes"), mode, why));
+            }
+        }
+        if spec["volumeMode"] == "Block" {
+            let why = "a replicated volume is a file system; leave out volumeMode, and mount it with volumeMounts";
+            problems.push(Problem::invalid(self.path("spec.volumeMode"), &spec["volumeMode"], why));
+        }
+        if self.size().is_some_and(|size| size.units() > i128::from(MAX_BYTES)) {
+            let why =
+                format!("a replicated volume has at most {}Ti; ask for less, or use several claims", MAX_BYTES >> 40);
+            let asked = &spec["resources"]["requests"]["storage"];
+            problems.push(Problem::invalid(self.path("spec.resources.requests.storage"), asked, &why));
+        }
+    }
+
+    /// A source that cannot be copied is refused: the claim could never be bound, and its spec cannot be corrected.
+    fn check_sources(&self, problems: &mut Vec<Problem>) {
+        let spec = &self.value["spec"];
+        for field in ["dataSource", "dataSourceRef"].into_iter().filter(|field| !is_empty(&spec[*field])) {
+            let (group, kind_name, _) = identity(&spec[field]);
+            let is_snapshot = group == VOLUME_SNAPSHOTS.group && kind_name == VOLUME_SNAPSHOTS.kind_name;
+            let is_claim = group.is_empty() && kind_name == kind::VOLUME_CLAIM_KIND;
+            if !is_snapshot && !is_claim {
+                let why = "must be a VolumeSnapshot with the apiGroup snapshot.storage.k8s.io, or a PersistentVolumeClaim without one";
+                problems.push(Problem::invalid(self.path(&format!("spec.{field}")), &spec[field], why));
+            }
+        }
+        let (source, reference) = (&spec["dataSource"], &spec["dataSourceRef"]);
+        if !is_empty(&reference["namespace"]) {
+            let why = "the source must be in the claim's own namespace; leave this out";
+            problems.push(Problem::forbidden(self.path("spec.dataSourceRef.namespace"), why));
+        }
+        if !is_empty(source) && !is_empty(reference) && identity(source) != identity(reference) {
+            problems.push(Problem::invalid(self.path("spec.dataSource"), source, "must match dataSourceRef"));
+        }
+    }
+
+    fn check_annotations(&self, problems: &mut Vec<Problem>) {
+        let annotations = &self.value["metadata"]["annotations"];
+        let mut refuse = |name: &str, why: &str| {
+            let field = self.path(&format!("metadata.annotations[{name}]"));
+            problems.push(Problem::invalid(field, &annotations[name], why));
+        };
+        if annotations[NODES_ANNOTATION].as_str().is_some_and(|text| !is_node_list(text)) {
+            let why = format!(
+                "must name 1 to {MAX_COUNT} different nodes, separated by commas without spaces, such as h2,h3"
+            );
+            refuse(NODES_ANNOTATION, &why);
+        }
+        if annotations[STALE_ANNOTATION].as_str().is_some_and(|text| !is_node_at_epoch(text)) {
+            refuse(STALE_ANNOTATION, "must be NODE@EPOCH, such as h2@7; the claim's event NoWholeCopy gives the value");
+        }
+    }
+}
+
+/// The group, kind and name of a data source.
+fn identity(source: &Value) -> (&str, &str, &str) {
+    let [group, kind_name, name] = ["apiGroup", "kind", "name"].map(|field| source[field].as_str().unwrap_or_default());
+    (group, kind_name, name)
+}
+
+fn is_node_list(text: &str) -> bool {
+    let mut seen = BTreeSet::new();
+    text.split(',').all(|node| check::dns_subdomain(node).is_none() && seen.insert(node)) && seen.len() <= MAX_COUNT
+}
+
+fn is_node_at_epoch(text: &str) -> bool {
+    text.split_once('@')
+        .is_some_and(|(node, epoch)| check::dns_subdomain(node).is_none() && epoch.parse::<u64>().is_ok())
+}
+
+#[cfg(test)]
+mod tests;

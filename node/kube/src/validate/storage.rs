@@ -1,0 +1,119 @@
+//! Validation of VolumeSnapshots, and of the classes of replicated volumes and their snapshots.
+
+use serde_json::Value;
+use skein_values::copies::{COUNT_PARAMETER, MAX_COUNT, PROVISIONER};
+
+use super::is_empty;
+use crate::status::Problem;
+
+/// The classes of other provisioners are only stored, so their parameters are not judged.
+pub(super) fn storage_class(class: &Value, problems: &mut Vec<Problem>) {
+    if class["provisioner"] != PROVISIONER {
+        return;
+    }
+    for (name, value) in class["parameters"].as_object().into_iter().flatten() {
+        let field = format!("parameters[{name}]");
+        if name != COUNT_PARAMETER {
+            let why = format!("the only parameter of {PROVISIONER} is {COUNT_PARAMETER}; remove this one");
+            problems.push(Problem::forbidden(field, &why));
+        } else if !(1..=MAX_COUNT).any(|count| value.as_str() == Some(count.to_string().as_str())) {
+            problems.push(Problem::invalid(field, value, &format!("must be a number from 1 to {MAX_COUNT}")));
+        }
+    }
+    if class["reclaimPolicy"] == "Retain" {
+        let why = "a replicated volume is deleted with its claim; use Delete, and keep the claim or take a VolumeSnapshot of it";
+        problems.push(Problem::invalid("reclaimPolicy", &class["reclaimPolicy"], why));
+    }
+    if !is_empty(&class["mountOptions"]) {
+        problems.push(Problem::ignored("mountOptions", "skein mounts replicated volumes with its own options"));
+    }
+    if !is_empty(&class["allowedTopologies"]) {
+        let why = "skein does not place copies by it; name their nodes in the claim's annotation skein.dev/copies-on";
+        problems.push(Problem::ignored("allowedTopologies", why));
+    }
+}
+
+pub(super) fn snapshot_class(class: &Value, problems: &mut Vec<Problem>) {
+    if class["driver"] != PROVISIONER {
+        return;
+    }
+    if !is_empty(&class["parameters"]) {
+        let why = format!("the snapshots of {PROVISIONER} have no parameters; remove them");
+        problems.push(Problem::forbidden("parameters", &why));
+    }
+    if class["deletionPolicy"] == "Retain" {
+        let why = "a snapshot's data is deleted with its VolumeSnapshot; use Delete, and keep the VolumeSnapshot";
+        problems.push(Problem::invalid("deletionPolicy", &class["deletionPolicy"], why));
+    }
+}
+
+pub(super) fn snapshot(object: &Value, problems: &mut Vec<Problem>) {
+    let source = &object["spec"]["source"];
+    if !is_empty(&source["volumeSnapshotContentName"]) {
+        let why =
+            "skein cannot import a snapshot by volumeSnapshotContentName; name a claim in persistentVolumeClaimName";
+        problems.push(Problem::forbidden("spec.source.volumeSnapshotContentName", why));
+    } else if source.is_object() && is_empty(&source["persistentVolumeClaimName"]) {
+        problems.push(Problem::required("spec.source.persistentVolumeClaimName", "the claim to take a snapshot of"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::{Value, json};
+
+    use crate::admission::{check_new, check_update};
+    use crate::resource::{Resource, STORAGE_CLASSES, VOLUME_SNAPSHOT_CLASSES, VOLUME_SNAPSHOTS};
+    use crate::structure::FieldValidation;
+
+    /// The warnings of a create, or why it is refused.
+    fn create(resource: &Resource, mut object: Value) -> Result<Vec<String>, String> {
+        object["metadata"] = json!({"name": "a"});
+        check_new(resource, object, FieldValidation::Strict).map(|made| made.warnings).map_err(|status| status.message)
+    }
+
+    #[test]
+    fn a_class_of_replicated_volumes_has_one_to_five_copies_and_no_other_parameter() {
+        let class = |field: &str, value: Value| {
+            let mut class = json!({"provisioner": "skein.dev/copies"});
+            class[field] = value;
+            create(&STORAGE_CLASSES, class)
+        };
+        for parameters in [json!({}), json!({"copies": "1"}), json!({"copies": "5"})] {
+            assert_eq!(class("parameters", parameters), Ok(Vec::new()));
+        }
+        for count in ["0", "6", "two", "+2"] {
+            let why = class("parameters", json!({"copies": count})).unwrap_err();
+            assert!(why.contains("parameters[copies]") && why.contains("from 1 to 5"), "{why}");
+        }
+        assert!(class("parameters", json!({"fsType": "xfs"})).unwrap_err().contains("parameters[fsType]: Forbidden"));
+        assert!(class("reclaimPolicy", json!("Retain")).unwrap_err().contains("use Delete"));
+        assert!(class("mountOptions", json!(["sync"])).unwrap()[0].starts_with("mountOptions: "));
+    }
+
+    #[test]
+    fn the_classes_of_other_drivers_are_stored_with_a_warning() {
+        let class = json!({"provisioner": "other", "parameters": {"copies": "9"}, "reclaimPolicy": "Retain"});
+        assert!(create(&STORAGE_CLASSES, class).unwrap()[0].starts_with("skein stores this StorageClass but"));
+        let class = |driver: &str, policy: &str| {
+            create(&VOLUME_SNAPSHOT_CLASSES, json!({"driver": driver, "deletionPolicy": policy}))
+        };
+        assert!(class("other", "Retain").unwrap()[0].starts_with("skein stores this VolumeSnapshotClass but"));
+        assert_eq!(class("skein.dev/copies", "Delete"), Ok(Vec::new()));
+        assert!(class("skein.dev/copies", "Retain").unwrap_err().contains("use Delete"));
+    }
+
+    #[test]
+    fn a_snapshot_is_of_one_claim_for_good() {
+        let of = |source: Value| json!({"metadata": {"name": "a"}, "spec": {"source": source}});
+        let old = of(json!({"persistentVolumeClaimName": "data"}));
+        assert_eq!(create(&VOLUME_SNAPSHOTS, old.clone()), Ok(Vec::new()));
+        assert!(create(&VOLUME_SNAPSHOTS, of(json!({}))).unwrap_err().contains("Required value"));
+        let why = create(&VOLUME_SNAPSHOTS, of(json!({"volumeSnapshotContentName": "c"}))).unwrap_err();
+        assert!(why.contains("spec.source.volumeSnapshotContentName: Forbidden"), "{why}");
+        let new = of(json!({"persistentVolumeClaimName": "other"}));
+        let why = check_update(&VOLUME_SNAPSHOTS, &old, new, FieldValidation::Strict).unwrap_err().message;
+        assert!(why.contains("spec.source") && why.contains("immutable"), "{why}");
+    }
+}

@@ -1,0 +1,46 @@
+//! Admission of claims of replicated volumes: looks up their classes and counts the machines. The rules are evaluated elsewhere.
+
+use serde_json::Value;
+use skein_kube::copies;
+use skein_kube::resource::{NODES, STORAGE_CLASSES};
+use skein_kube::status::Status;
+
+use super::backend::{ApiRef, Rendered};
+use super::routes::Target;
+use super::shell::Shell;
+
+/// The label of a Node that neither votes nor keeps copies. Clients can neither set nor remove it.
+const OBSERVER_LABEL: &str = "node-role.kubernetes.io/observer";
+
+/// Checks a claim, or a StatefulSet's templates of claims; `current` is the previous version. Returns the warning for a new object in
+/// a cluster of fewer than three machines.
+///
+/// # Errors
+/// 422 when it asks for what a replicated volume cannot do.
+pub(super) async fn admit(
+    shell: &Shell,
+    target: &Target,
+    current: Option<&Rendered>,
+    new: &Value,
+) -> Result<Option<String>, Status> {
+    let resource = target.resource;
+    let before = current.map(|current| copies::claims(resource, &current.value)).unwrap_or_default();
+    let claims = copies::claims(resource, new);
+    let mut problems = Vec::new();
+    let mut most_copies: Option<usize> = None;
+    for (i, claim) in claims.iter().enumerate() {
+        let Some(name) = claim.class() else { continue };
+        let class = ApiRef { kind: STORAGE_CLASSES.kind(), namespace: "".into(), name: name.into() };
+        let class = shell.backend.get(class).await?;
+        let Some(count) = copies::count(name, class.as_ref().map(|class| &*class.value)) else { continue };
+        most_copies = most_copies.max(Some(count));
+        problems.extend(claim.problems(before.get(i)));
+    }
+    if !problems.is_empty() {
+        return Err(Status::invalid(resource.group, resource.kind_name, target.name(), &problems));
+    }
+    let Some(count) = most_copies.filter(|_| current.is_none()) else { return Ok(None) };
+    let nodes = shell.backend.list(NODES.kind(), None).await?;
+    let machines = nodes.iter().filter(|node| node.value["metadata"]["labels"][OBSERVER_LABEL].is_null()).count();
+    Ok(copies::warning_of_few(machines, count))
+}
