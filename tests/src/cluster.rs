@@ -149,6 +149,34 @@ impl Cluster {
         self.lab.power_off(number)
     }
 
+    /// Switches the hosts of some members off in the same instant.
+    ///
+    /// # Errors
+    /// As [`Lab::power_off_together`].
+    pub fn power_off_together(&mut self, numbers: &[usize]) -> Outcome<()> {
+        let outcome = self.lab.power_off_together(numbers);
+        for number in numbers {
+            // It is already dead; this reaps it.
+            self.daemon(*number).kill9();
+        }
+        outcome
+    }
+
+    /// Wipes a host that is switched off, switches it on, and lets it join as the new node `name`. Does not wait.
+    ///
+    /// # Errors
+    /// When its files cannot be removed, or as [`Lab::power_on`].
+    pub fn replace(&mut self, number: usize, name: &str, token: &str) -> Outcome<()> {
+        self.lab.host(number).wipe()?;
+        self.lab.power_on(number)?;
+        let host = self.lab.host(number);
+        if let Ok(engine) = host.engine() {
+            engine.remove_containers("io.kubernetes.pod.name")?;
+        }
+        self.daemons.insert(number, Start::on(host).with("name", name).join(token)?);
+        Ok(())
+    }
+
     /// Switches a member's host on again and waits for its daemon.
     ///
     /// # Errors

@@ -17,6 +17,7 @@ use crate::requirements;
 use crate::steps::say;
 
 mod cable;
+mod disk;
 mod links;
 
 pub use self::cable::SelfGiven;
@@ -88,13 +89,18 @@ impl Host {
     }
 
     /// Simulates a power cut after the engine and its containers were killed: only the disk survives.
-    fn clear_volatile_state(&mut self) {
+    fn clear_volatile_state(&mut self) -> Outcome<()> {
+        // First, since unmounting would flush what is to be lost.
+        let outcome = self.drop_unflushed_writes();
         if let Some(mut engine) = self.engine.take() {
             engine.kill9();
         }
         leftovers::unmount_below(&self.directory);
         engine::empty_runtime_directory(&self.directory);
+        self.keep_volume_logs();
+        leftovers::remove_volume_folders(&self.directory);
         pod_network::take_away(self);
+        outcome
     }
 }
 
@@ -215,10 +221,27 @@ impl Lab {
     /// When iproute2 fails, or a process survives.
     pub fn power_off(&mut self, number: usize) -> Outcome<()> {
         self.cut(number)?;
-        let host = &mut self.hosts[number - 1];
-        let left = leftovers::kill_all([&host.netns]);
-        host.clear_volatile_state();
-        ensure(left.is_empty(), || format!("{} was killed and still runs: {left:?}", host.name))
+        self.kill(&[number])
+    }
+
+    /// Cuts the power of some hosts in the same instant.
+    ///
+    /// # Errors
+    /// As [`Lab::power_off`].
+    pub fn power_off_together(&mut self, numbers: &[usize]) -> Outcome<()> {
+        // Pulling the cables first would let each host notice the loss of the other.
+        self.kill(numbers)?;
+        numbers.iter().try_for_each(|number| self.cut(*number))
+    }
+
+    fn kill(&mut self, numbers: &[usize]) -> Outcome<()> {
+        let left = leftovers::kill_all(numbers.iter().map(|number| &self.host(*number).netns));
+        let mut outcome =
+            ensure(left.is_empty(), || format!("hosts {numbers:?} were killed, and these still run: {left:?}"));
+        for number in numbers {
+            outcome = outcome.and(self.hosts[number - 1].clear_volatile_state());
+        }
+        outcome
     }
 
     /// Cuts the power of all hosts at once. Their links stay up.
@@ -226,16 +249,16 @@ impl Lab {
     /// # Errors
     /// When a process survives.
     pub fn power_off_all(&mut self) -> Outcome<()> {
-        let left = leftovers::kill_all(self.hosts.iter().map(|host| &host.netns));
-        self.hosts.iter_mut().for_each(Host::clear_volatile_state);
-        ensure(left.is_empty(), || format!("all hosts were killed, and these still run: {left:?}"))
+        let all: Vec<usize> = (1..=self.hosts.len()).collect();
+        self.kill(&all)
     }
 
-    /// Switches a host on: its cable, and its engine if it ever had one. The caller starts its daemon.
+    /// Switches a host on: its disk, its cable, and its engine if it ever had one. The caller starts its daemon.
     ///
     /// # Errors
     /// When iproute2 fails, or when the engine does not start.
     pub fn power_on(&mut self, number: usize) -> Outcome<()> {
+        self.host(number).mount_disk()?;
         self.heal(number)?;
         self.start_engine(number)
     }
@@ -246,6 +269,7 @@ impl Lab {
     /// When an engine does not start.
     pub fn power_on_all(&mut self) -> Outcome<()> {
         let detached = self.detached;
+        self.hosts.iter().try_for_each(Host::mount_disk)?;
         self.hosts.iter_mut().try_for_each(|host| host.spawn_engine(detached))?;
         self.hosts.iter_mut().filter_map(|host| host.engine.as_mut()).try_for_each(Engine::wait_ready)
     }

@@ -90,6 +90,7 @@ pub fn remove(directory: &Path) {
     }
     let groups = engine::control_groups(directory);
     unmount_below(directory);
+    remove_volume_folders(directory);
     for namespace in namespaces {
         pod_network::forget_files(&namespace);
         if let Err(failure) = netns::ip(&format!("netns delete {namespace}")) {
@@ -114,6 +115,7 @@ pub fn left_of(directory: &Path) -> Vec<String> {
     }
     left.extend(namespaces_of(directory).into_iter().map(|name| format!("namespace {name}")));
     left.extend(mounts_below(directory).into_iter().map(|mount| format!("mount {}", mount.display())));
+    left.extend(volume_folders(directory).into_iter().map(|folder| format!("directory {}", folder.display())));
     // A person's own program may name the directory itself; what runs in the lab names a file in it or is in a namespace.
     let marker = format!("{}/", directory.display());
     for (pid, _) in process::parents() {
@@ -228,7 +230,26 @@ fn name_of(directory: &Path) -> String {
     inside.display().to_string().trim_matches('/').replace('/', ".")
 }
 
-fn mounts_below(directory: &Path) -> Vec<PathBuf> {
+/// The folders in /run where daemons whose data is below `directory` keep the sockets and logs of their replicated volumes.
+pub fn volume_folders(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir("/run").into_iter().flatten().flatten();
+    let folders = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("skein-copies-"));
+    let is_own =
+        |folder: &PathBuf| std::fs::read_link(folder.join("data")).is_ok_and(|data| data.starts_with(directory));
+    folders.map(|entry| entry.path()).filter(is_own).collect()
+}
+
+/// Takes the [`volume_folders`] away, as a machine's restart would.
+pub fn remove_volume_folders(directory: &Path) {
+    for folder in volume_folders(directory) {
+        if let Err(error) = std::fs::remove_dir_all(&folder) {
+            say(&format!("lab: cannot remove {}: {error}", folder.display()));
+        }
+    }
+}
+
+/// The mount points below `directory`, the oldest first.
+pub fn mounts_below(directory: &Path) -> Vec<PathBuf> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let points = mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(PathBuf::from);
     points.filter(|point| point.starts_with(directory)).collect()
@@ -237,7 +258,9 @@ fn mounts_below(directory: &Path) -> Vec<PathBuf> {
 /// Takes away the mounts below `directory`, as a machine's restart would.
 pub fn unmount_below(directory: &Path) {
     for point in mounts_below(directory).into_iter().rev() {
-        if let Err(failure) = netns::run(std::process::Command::new("umount").arg("--lazy").arg(&point)) {
+        // Looking at the path would fail on a FUSE mount whose server was killed.
+        let mut unmount = std::process::Command::new("umount");
+        if let Err(failure) = netns::run(unmount.args(["--lazy", "--no-canonicalize"]).arg(&point)) {
             say(&format!("lab: {failure}"));
         }
     }

@@ -9,6 +9,7 @@ pub mod built;
 pub mod capture;
 pub mod cluster;
 pub mod containers;
+pub mod copies;
 pub mod daemon;
 pub mod engine;
 pub mod failure;

@@ -11,5 +11,6 @@ pub mod idle;
 pub mod network;
 pub mod requests;
 pub mod soak;
+pub mod volumes;
 pub mod web;
 pub mod writes;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use skein_tests::daemon;
 use skein_tests::failure::{Failure, Outcome};
-use skein_tests::measure::{age, duel, idle, network, requests, soak, writes};
+use skein_tests::measure::{age, duel, idle, network, requests, soak, volumes, writes};
 
 /// Measures skein on hosts and engines of this machine, beside what people would pick instead (needs root).
 #[derive(Parser)]
@@ -46,6 +46,15 @@ enum Verb {
         rounds: u8,
         /// For how long each time
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
+        seconds: u64,
+    },
+    /// IO, SQLite and PostgreSQL on replicated volumes beside `local` and a plain folder; their idle cost; a takeover
+    Volumes {
+        /// How many times each side runs
+        #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=50))]
+        rounds: u8,
+        /// For how long each kind of IO is done; PostgreSQL runs four times as long
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=60))]
         seconds: u64,
     },
     /// Creates, gets, lists and watches at three peers with 1, 16 and 64 clients, beside the store alone
@@ -106,6 +115,10 @@ fn measure(args: Args) -> Outcome<()> {
         }
         Verb::Idle { nodes, pods, seconds } => {
             print(&idle::run(&idle::Plan { nodes, pods, seconds })?);
+            Ok(())
+        }
+        Verb::Volumes { rounds, seconds } => {
+            print(&volumes::run(rounds.into(), seconds)?);
             Ok(())
         }
         Verb::Api { seconds } => {

@@ -1,4 +1,4 @@
-//! An image with PostgreSQL and Redis, out of Debian's packages as `tests/install` unpacks them, and with small programs that use them as
+//! An image with PostgreSQL, SQLite and Redis, out of Debian's packages as `tests/install` unpacks them, and with small programs that use them as
 //! applications of others do: by the names of their Services.
 
 use std::path::Path;
@@ -27,7 +27,8 @@ const REDIS: &str = r#"#!/bin/sh
 exec /usr/bin/redis-server "$@" --protected-mode no --save "" --dir /tmp
 "#;
 
-/// PostgreSQL does not run as root. The variable `TABLES` has what it does at its first start.
+/// PostgreSQL does not run as root. The variable `TABLES` has what it does at its first start. A database that is to
+/// survive a power cut sets `INITDB` to other flags than `--no-sync`.
 const DATABASE: &str = r#"#!/bin/sh
 set -e
 if [ "$(id -u)" = 0 ]; then
@@ -35,7 +36,7 @@ if [ "$(id -u)" = 0 ]; then
   exec su postgres -c "exec $0"
 fi
 if ! [ -d /data/db ]; then
-  initdb -D /data/db -U postgres -A trust --locale=C --no-sync >/dev/null
+  initdb -D /data/db -U postgres -A trust --locale=C ${INITDB:---no-sync} >/dev/null
   echo 'host all all 0.0.0.0/0 trust' >>/data/db/pg_hba.conf
   echo "$TABLES" | postgres --single -D /data/db postgres >/dev/null
 fi

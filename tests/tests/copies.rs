@@ -1,0 +1,45 @@
+//! Replicated volumes. `databases` keeps PostgreSQL and SQLite under load through faults and an upgrade; `promises` tries what
+//! docs/data.md says.
+
+use std::cell::RefCell;
+
+use skein_tests::cluster::Cluster;
+use skein_tests::copies::evidence;
+use skein_tests::failure::Outcome;
+use skein_tests::lab::Lab;
+use skein_tests::steps::Steps;
+use skein_tests::turn;
+
+mod clients;
+mod databases;
+mod promises;
+
+type Step = fn(&mut Cluster) -> Outcome<String>;
+
+#[test]
+fn databases_lose_no_commit_and_never_have_two_writers() -> Outcome<()> {
+    let _turn = turn::of(module_path!());
+    let cluster = Cluster::form(Lab::with_engines(3)?, 3)?;
+    run("copies under load", cluster, &databases::STEPS, &clients::DATABASES)
+}
+
+#[test]
+fn volumes_are_restored_grown_and_moved_and_outlive_four_of_five_machines() -> Outcome<()> {
+    let _turn = turn::of(module_path!());
+    let cluster = Cluster::form(Lab::build(2, 3)?, 5)?;
+    run("copies", cluster, &promises::STEPS, &promises::CLAIMS)
+}
+
+/// The first step sets up what all others need, so its failure ends the test.
+fn run(theme: &'static str, cluster: Cluster, all: &[(&str, Step)], claims: &[&str]) -> Outcome<()> {
+    let (mut steps, cluster) = (Steps::of(theme), RefCell::new(cluster));
+    let mut is_set_up = false;
+    for (name, step) in all {
+        let attempt = || step(&mut cluster.borrow_mut()).inspect(|_| is_set_up = true);
+        steps.run(name, attempt, || evidence(&mut cluster.borrow_mut(), claims));
+        if !is_set_up {
+            break;
+        }
+    }
+    steps.end()
+}

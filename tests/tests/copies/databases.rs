@@ -1,0 +1,231 @@
+//! The pod of `clients` on three hosts whose disks lose unflushed writes: its processes are replaced, and its hosts are cut
+//! off and switched off, while the engines are asked every 100 ms what runs.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, kill};
+use serde_json::json;
+use skein_tests::cluster::Cluster;
+use skein_tests::copies::{PATIENCE, Placement, RECEIVER, WORKER, all_vote, printed, processes};
+use skein_tests::engine::{Container, Engine};
+use skein_tests::failure::{Failure, Outcome, ensure};
+use skein_tests::image::services;
+use skein_tests::manifests::apps;
+use skein_tests::steps::{rounds, say};
+use skein_tests::wait::{eventually, median_and_worst};
+use skein_tests::{daemon, leftovers};
+
+use super::Step;
+use super::clients::{self, DATABASES, flowing, next_commit, verify};
+
+const ALL: [usize; 3] = [1, 2, 3];
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Long enough for leases to be renewed, and for the voters' last step to equal weights, which nobody sees from outside.
+const CALM: Duration = Duration::from_secs(3);
+
+pub(super) const STEPS: [(&str, Step); 4] = [
+    ("PostgreSQL and SQLite commit on two copies", deploy),
+    ("daemons and workers are replaced, and no client notices", upgrade),
+    ("no commit is lost when hosts are cut off or lose their power", faults),
+    ("the copies are equal and sound", compare),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    Cut,
+    PowerOff,
+    BothPowerOff,
+}
+
+impl Fault {
+    /// Counted from 1.
+    fn numbered(number: usize) -> Self {
+        match (number % 10, number % 3) {
+            (3, _) => Self::BothPowerOff,
+            (_, 1) => Self::Cut,
+            _ => Self::PowerOff,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Cut => "holder cut off",
+            Self::PowerOff => "holder switched off",
+            Self::BothPowerOff => "both copies switched off and on",
+        }
+    }
+}
+
+fn deploy(cluster: &mut Cluster) -> Outcome<String> {
+    cluster.lab().hosts().iter().try_for_each(|host| host.give_disk(1 << 30))?;
+    services::give(cluster.lab(), &ALL)?;
+    clients::deploy(cluster)?;
+    Ok(format!("on {:?}", steady(cluster)?.whole))
+}
+
+/// Waits until commits flow and all members show two whole copies of both volumes. Returns where PostgreSQL's is.
+fn steady(cluster: &Cluster) -> Outcome<Placement> {
+    all_vote(cluster)?;
+    let writer = flowing(cluster)?;
+    for database in DATABASES {
+        eventually(&format!("two whole copies of {database}"), PATIENCE, || {
+            let seen = ALL.into_iter().map(|at| Placement::of(cluster, at, database)).collect::<Outcome<Vec<_>>>()?;
+            let is_good = |one: &Placement| one.is_settled && one.whole.len() == 2 && one.holder == writer;
+            ensure(seen.iter().all(|one| is_good(one) && *one == seen[0]), || format!("h{writer} writes; {seen:?}"))
+        })?;
+    }
+    flowing(cluster)?;
+    Placement::of(cluster, writer, "postgres")
+}
+
+fn upgrade(cluster: &mut Cluster) -> Outcome<String> {
+    let placement = steady(cluster)?;
+    let (containers, errors) = (cluster.identities(&ALL, "default", "db")?, clients::errors(cluster));
+    let program = cluster.lab().directory().join("next-skein");
+    // A file that this process wrote could still be open in another thread's child, and then not be run.
+    printed(Command::new("cp").arg(daemon::binary()?).arg(&program))?;
+    for number in [placement.holder, placement.other()?] {
+        replace_daemon(cluster, number, &program)?;
+        all_vote(cluster)?;
+        std::thread::sleep(CALM);
+    }
+    for _ in 0..3 {
+        let host = cluster.lab().host(placement.holder);
+        let old = processes(host, &[WORKER]);
+        ensure(old.len() == DATABASES.len(), || format!("the workers are {old:?}"))?;
+        old.iter().try_for_each(|pid| kill(*pid, Signal::SIGKILL))?;
+        eventually("new workers", PATIENCE, || {
+            let new = processes(host, &[WORKER]);
+            ensure(new.len() == old.len() && !new.iter().any(|pid| old.contains(pid)), || format!("they are {new:?}"))
+        })?;
+        flowing(cluster)?;
+    }
+    steady(cluster)?;
+    for (before, now) in errors.iter().zip(clients::errors(cluster)) {
+        ensure(*before == now, || format!("a client saw: {}", now.strip_prefix(before.as_str()).unwrap_or(&now)))?;
+    }
+    let after = cluster.identities(&ALL, "default", "db")?;
+    ensure(containers == after, || format!("containers were restarted: {containers:?}, then {after:?}"))?;
+    Ok(format!("{} commits", verify(cluster, placement.holder)?))
+}
+
+/// Starts a member's daemon from `program`, and waits until its workers and its receiver run from that file too.
+fn replace_daemon(cluster: &mut Cluster, number: usize, program: &Path) -> Outcome<()> {
+    let old = processes(cluster.lab().host(number), &[WORKER, RECEIVER]);
+    ensure(!old.is_empty(), || format!("h{number} has no worker and no receiver"))?;
+    let daemon = cluster.daemon(number);
+    let start = daemon.start().clone().of_program(program);
+    daemon.stop()?;
+    daemon.start_again(&start)?;
+    daemon.wait_ready()?;
+    let inode = std::fs::metadata(program)?.ino();
+    eventually(&format!("new workers and a new receiver on h{number}"), PATIENCE, || {
+        let new = processes(cluster.lab().host(number), &[WORKER, RECEIVER]);
+        ensure(new.len() == old.len() && !new.iter().any(|pid| old.contains(pid)), || format!("{old:?}, now {new:?}"))?;
+        new.iter().try_for_each(|pid| {
+            ensure(std::fs::metadata(format!("/proc/{pid}/exe"))?.ino() == inode, || format!("{pid} runs the old file"))
+        })
+    })?;
+    flowing(cluster).map(drop)
+}
+
+fn faults(cluster: &mut Cluster) -> Outcome<String> {
+    // These only name the sockets, so they serve for an engine that was started again too.
+    let engines: Vec<Engine> = cluster.lab().hosts().iter().filter_map(|host| Engine::find(&host.directory)).collect();
+    ensure(engines.len() == ALL.len(), || "an engine was not found".to_owned())?;
+    let is_over = AtomicBool::new(false);
+    let (looks, times) = std::thread::scope(|scope| {
+        let watcher = scope.spawn(|| watch(&engines, &is_over));
+        let times = all_faults(cluster);
+        is_over.store(true, Ordering::Relaxed);
+        (watcher.join().unwrap_or_else(|_| Err(Failure::new("the watcher panicked"))), times)
+    });
+    let looks = looks?;
+    for (fault, times) in times? {
+        let (name, count, (median, worst)) = (fault.name(), times.len(), median_and_worst(times));
+        say(&format!("   {name}, {count} times: PostgreSQL committed after {median:.1} s, at worst {worst:.1} s"));
+    }
+    Ok(format!("{} faults, {looks} looks at the engines", 3 * rounds()))
+}
+
+/// How often it looked.
+fn watch(engines: &[Engine], is_over: &AtomicBool) -> Outcome<usize> {
+    // An engine that is off runs nothing.
+    let runs = |engine: &Engine| {
+        engine.containers("io.kubernetes.pod.name=db-0").is_ok_and(|listed| listed.iter().any(Container::is_running))
+    };
+    let mut looks = 0;
+    while !is_over.load(Ordering::Relaxed) {
+        let begun = Instant::now();
+        let hosts: Vec<usize> = ALL.into_iter().filter(|number| runs(&engines[number - 1])).collect();
+        ensure(hosts.len() <= 1, || format!("the pod runs on the hosts {hosts:?} at once"))?;
+        looks += 1;
+        std::thread::sleep(LOOK_EVERY.saturating_sub(begun.elapsed()));
+    }
+    Ok(looks)
+}
+
+fn all_faults(cluster: &mut Cluster) -> Outcome<BTreeMap<Fault, Vec<Duration>>> {
+    let mut times: BTreeMap<Fault, Vec<Duration>> = BTreeMap::new();
+    for number in 1..=3 * rounds() {
+        let fault = Fault::numbered(number);
+        let what = format!("fault {number}, {}", fault.name());
+        let took = suffer(cluster, fault).map_err(|failure| failure.while_doing(&what))?;
+        say(&format!("   {what}: PostgreSQL committed after {:.1} s", took.as_secs_f64()));
+        times.entry(fault).or_default().push(took);
+    }
+    Ok(times)
+}
+
+/// How long it took from the fault to PostgreSQL's next commit.
+fn suffer(cluster: &mut Cluster, fault: Fault) -> Outcome<Duration> {
+    all_vote(cluster)?;
+    std::thread::sleep(CALM);
+    let Placement { holder, whole, .. } = steady(cluster)?;
+    let begun = Instant::now();
+    match fault {
+        Fault::Cut => cluster.lab().cut(holder)?,
+        Fault::PowerOff => cluster.power_off_together(&[holder])?,
+        Fault::BothPowerOff => {
+            cluster.power_off_together(&whole)?;
+            whole.iter().try_for_each(|number| cluster.power_on(*number).map(drop))?;
+        }
+    }
+    let lost = (fault != Fault::BothPowerOff).then_some(holder);
+    let writer = next_commit(cluster, "postgres", lost)?;
+    let took = begun.elapsed();
+    next_commit(cluster, "sqlite", lost)?;
+    verify(cluster, writer)?;
+    match fault {
+        Fault::Cut => cluster.lab().heal(holder)?,
+        Fault::PowerOff => cluster.power_on(holder).map(drop)?,
+        Fault::BothPowerOff => {}
+    }
+    Ok(took)
+}
+
+fn compare(cluster: &mut Cluster) -> Outcome<String> {
+    let commits = verify(cluster, steady(cluster)?.holder)?;
+    cluster.api(1).patch(&apps("default", "statefulsets/db"), &json!({"spec": {"replicas": 0}}))?;
+    eventually("the unmount", PATIENCE, || {
+        let hosts = cluster.lab().hosts().iter();
+        let mut mounts = hosts.flat_map(|host| leftovers::mounts_below(&host.directory.join("skein/mounts")));
+        let mounted = mounts.find(|point| point.extension().is_none_or(|extension| extension != "disk"));
+        ensure(mounted.is_none(), || format!("{mounted:?} is mounted"))
+    })?;
+    for database in DATABASES {
+        let placement = Placement::settled(cluster, 1, database)?;
+        let images = [placement.holder, placement.other()?].map(|number| placement.image(cluster.lab().host(number)));
+        // The last writes of the unmount may still be on their way.
+        eventually(&format!("equal and sound copies of {database}"), PATIENCE, || {
+            printed(Command::new("cmp").args(&images))?;
+            printed(Command::new("e2fsck").arg("-fn").arg(&images[1]))
+        })?;
+    }
+    Ok(format!("{commits} commits"))
+}

@@ -1,0 +1,302 @@
+//! What docs/data.md promises, on five hosts. Pods run on h1 and h2, which alone have engines and small disks.
+
+use std::fs::File;
+use std::io::{ErrorKind, Write as _};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use skein_tests::cluster::{Cluster, ready_nodes};
+use skein_tests::copies::{
+    COPIES_ON, PATIENCE, Placement, all_vote, apply, claim, claim_path, container, exec, has_condition, stateful_set,
+    volume,
+};
+use skein_tests::failure::{Failure, Outcome, ensure};
+use skein_tests::image;
+use skein_tests::lab::Host;
+use skein_tests::manifests::{apps, core};
+use skein_tests::wait::eventually;
+
+use super::Step;
+
+const WITH_ENGINES: [usize; 2] = [1, 2];
+/// The claim that goes through all steps, and its StatefulSet.
+const NOTES: &str = "notes";
+const SNAPSHOT: &str = "/apis/snapshot.storage.k8s.io/v1/namespaces/default/volumesnapshots/before";
+const ACCEPT: &str = "skein.dev/accept-stale-copy";
+/// For how long something that must wait is seen to wait.
+const A_WHILE: Duration = Duration::from_secs(2);
+
+pub(super) const CLAIMS: [&str; 3] = [NOTES, "draft", "restored"];
+
+pub(super) const STEPS: [(&str, Step); 9] = [
+    ("a pod writes to two copies", begin),
+    ("ReadWriteMany is refused by name", many_writers),
+    ("a deleted claim's copies go, and its snapshot is restored", snapshot),
+    ("a volume grows", grow),
+    ("a full disk holds writes and reports", full_disk),
+    ("a drained node hands over its pod and its copy", drain),
+    ("an annotation moves a copy", choose_nodes),
+    ("the only whole copy cannot leave, and one that is behind needs consent", behind),
+    ("one survivor of five is enough", survivor),
+];
+
+/// Makes a claim, and a StatefulSet of the same name that has it at /data. Waits for its pod and its copies.
+fn start(cluster: &Cluster, name: &str, claim: &Value) -> Outcome<Placement> {
+    let main = container("main", image::NAME, "trap 'exit 0' TERM; while :; do sleep 1 & wait $!; done", name);
+    apply(cluster, 1, claim)?;
+    apply(cluster, 1, &stateful_set(name, &[main], &[volume(name)], &["h1", "h2"]))?;
+    shell(cluster, 1, name, "true")?;
+    Placement::settled(cluster, 1, name)
+}
+
+/// Deletes what [`start`] made, and waits until no host has a copy.
+fn delete(cluster: &Cluster, name: &str, placement: &Placement) -> Outcome<()> {
+    cluster.api(1).delete(&apps("default", &format!("statefulsets/{name}")))?;
+    cluster.api(1).delete(&claim_path(name))?;
+    copies_only_on(cluster, placement, &[])
+}
+
+fn copies_only_on(cluster: &Cluster, placement: &Placement, wanted: &[usize]) -> Outcome<()> {
+    let look = || {
+        let hosts = cluster.lab().hosts().iter();
+        let found: Vec<usize> = hosts.filter(|host| placement.image(host).exists()).map(|host| host.number).collect();
+        ensure(found == wanted, || format!("they are on {found:?}"))
+    };
+    eventually(&format!("copies on the hosts {wanted:?} alone"), PATIENCE, look).map(drop)
+}
+
+/// Tries a script in a pod until it succeeds.
+fn shell(cluster: &Cluster, at: usize, set: &str, script: &str) -> Outcome<String> {
+    Ok(eventually("a command", PATIENCE, || exec(cluster, at, (set, "main"), script))?.0)
+}
+
+/// Writes and flushes a file that holds its own name.
+fn write(cluster: &Cluster, at: usize, set: &str, file: &str) -> Outcome<()> {
+    shell(cluster, at, set, &format!("echo {file} | dd of=/data/{file}.txt conv=fsync")).map(drop)
+}
+
+/// Fails unless exactly these files of [`write`] are there.
+fn has(cluster: &Cluster, at: usize, set: &str, files: &[&str]) -> Outcome<()> {
+    let found = shell(cluster, at, set, "cat /data/*.txt; true")?;
+    ensure(found == files.join("\n"), || format!("{set} has {found:?}, not {files:?}"))
+}
+
+fn annotate(cluster: &Cluster, at: usize, key: &str, value: Option<&str>) -> Outcome<()> {
+    cluster.api(at).patch(&claim_path(NOTES), &json!({"metadata": {"annotations": {key: value}}})).map(drop)
+}
+
+/// Waits for a warning about the claim, and returns its message.
+fn warning(cluster: &Cluster, at: usize, reason: &str, words: &str) -> Outcome<String> {
+    let look = || {
+        let events = cluster.api(at).get(&core("default", "events"))?;
+        let all = events["items"].as_array().into_iter().flatten();
+        let own = all.filter(|event| event["involvedObject"]["name"] == NOTES && event["type"] == "Warning");
+        let said: Vec<(&Value, &str)> =
+            own.map(|event| (&event["reason"], event["message"].as_str().unwrap_or_default())).collect();
+        let found = said.iter().find(|(given, message)| given.as_str() == Some(reason) && message.contains(words));
+        found.map(|(_, message)| (*message).to_owned()).ok_or_else(|| Failure::new(format!("there are {said:?}")))
+    };
+    Ok(eventually(&format!("the event {reason} with {words:?}"), PATIENCE, look)?.0)
+}
+
+/// Waits until the member `at` shows exactly these copies as whole.
+fn whole_on(cluster: &Cluster, at: usize, wanted: &[usize]) -> Outcome<Placement> {
+    let look = || {
+        let found = Placement::of(cluster, at, NOTES)?;
+        ensure(found.whole == wanted, || format!("{found:?}"))?;
+        Ok(found)
+    };
+    Ok(eventually(&format!("whole copies on the hosts {wanted:?}"), PATIENCE, look)?.0)
+}
+
+fn runs_on(cluster: &Cluster, number: usize) -> Outcome<Duration> {
+    let look = || cluster.exactly(1, &[number], "default", NOTES);
+    Ok(eventually(&format!("the pod on h{number}"), PATIENCE, look)?.1)
+}
+
+fn begin(cluster: &mut Cluster) -> Outcome<String> {
+    WITH_ENGINES.into_iter().try_for_each(|number| cluster.lab().host(number).give_disk(256 << 20))?;
+    start(cluster, NOTES, &claim(NOTES, "32Mi", "h1,h2"))?;
+    write(cluster, 1, NOTES, "first")?;
+    Ok(format!("h{} holds it", whole_on(cluster, 1, &WITH_ENGINES)?.holder))
+}
+
+fn many_writers(cluster: &mut Cluster) -> Outcome<String> {
+    let mut shared = claim("shared", "32Mi", "");
+    shared["spec"]["accessModes"] = json!(["ReadWriteMany"]);
+    let (code, _, error) = cluster.run_kubectl(1, &["create", "-f", "-"], &shared.to_string())?;
+    ensure(code != 0 && error.contains("ReadWriteMany"), || format!("exit {code}: {error}"))?;
+    Ok(error.trim().to_owned())
+}
+
+fn snapshot(cluster: &mut Cluster) -> Outcome<String> {
+    let draft = start(cluster, "draft", &claim("draft", "32Mi", "h1,h2"))?;
+    write(cluster, 1, "draft", "before")?;
+    let snapshot = json!({
+        "apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot", "metadata": {"name": "before"},
+        "spec": {"volumeSnapshotClassName": "copies", "source": {"persistentVolumeClaimName": "draft"}},
+    });
+    apply(cluster, 1, &snapshot)?;
+    let (_, took) = eventually("the snapshot", PATIENCE, || {
+        let found = cluster.api(1).get(SNAPSHOT)?;
+        ensure(found["status"]["readyToUse"] == true, || format!("its status is {}", found["status"]))
+    })?;
+    write(cluster, 1, "draft", "after")?;
+    delete(cluster, "draft", &draft)?;
+    let mut restored = claim("restored", "32Mi", "h1,h2");
+    restored["spec"]["dataSource"] =
+        json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "before"});
+    let restored = start(cluster, "restored", &restored)?;
+    has(cluster, 1, "restored", &["before"])?;
+    cluster.api(1).delete(SNAPSHOT)?;
+    delete(cluster, "restored", &restored)?;
+    Ok(format!("ready after {:.1} s", took.as_secs_f64()))
+}
+
+fn grow(cluster: &mut Cluster) -> Outcome<String> {
+    let api = cluster.api(1);
+    let size_kib = || -> Outcome<u64> {
+        Ok(exec(cluster, 1, (NOTES, "main"), "df -Pk /data | awk 'NR == 2 { print $2 }'")?.parse()?)
+    };
+    let before = size_kib()?;
+    api.patch(&claim_path(NOTES), &json!({"spec": {"resources": {"requests": {"storage": "96Mi"}}}}))?;
+    let has_grown = |claim: &Value| claim["status"]["capacity"]["storage"] == "96Mi";
+    let (is_online, _) = eventually("growth, or word that it waits for a mount", PATIENCE, || {
+        let claim = api.get(&claim_path(NOTES))?;
+        ensure(has_grown(&claim) || has_condition(&claim, "FileSystemResizePending"), || claim["status"].to_string())?;
+        Ok(has_grown(&claim))
+    })?;
+    if !is_online {
+        api.delete(&core("default", "pods/notes-0"))?;
+    }
+    let (after, _) = eventually("the new size", PATIENCE, || {
+        let claim = api.get(&claim_path(NOTES))?;
+        ensure(has_grown(&claim), || claim["status"].to_string())?;
+        let after = size_kib()?;
+        ensure(after > 2 * before, || format!("the pod sees {after} KiB, and saw {before}"))?;
+        Ok(after)
+    })?;
+    has(cluster, 1, NOTES, &["first"])?;
+    Ok(format!("from {before} to {after} KiB, {}", if is_online { "online" } else { "at the next mount" }))
+}
+
+/// Takes all the room on a host's disk until the file is dropped. It has no name, so skein does not come across it.
+fn fill(host: &Host) -> Outcome<File> {
+    let path = host.copies_directory().join("ballast");
+    let mut ballast = File::create(&path)?;
+    std::fs::remove_file(path)?;
+    // A flush gives back what ext4 had reserved, so smaller pieces follow.
+    for bytes in [1 << 20, 4096, 4096] {
+        let piece = vec![1_u8; bytes];
+        let error = loop {
+            if let Err(error) = ballast.write_all(&piece) {
+                break error;
+            }
+        };
+        ensure(error.kind() == ErrorKind::StorageFull, || format!("filling the disk: {error}"))?;
+        ballast.sync_all()?;
+    }
+    Ok(ballast)
+}
+
+fn full_disk(cluster: &mut Cluster) -> Outcome<String> {
+    let holder = Placement::settled(cluster, 1, NOTES)?.holder;
+    shell(cluster, holder, NOTES, "head -c 16000000 /dev/urandom >/tmp/big; : >/tmp/ended")?;
+    let ballast = fill(cluster.lab().host(holder))?;
+    let copy = "(dd if=/tmp/big of=/data/big bs=1M conv=fsync; echo $? >/tmp/ended) >/tmp/said 2>&1 </dev/null &";
+    exec(cluster, holder, (NOTES, "main"), copy)?;
+    let message = warning(cluster, holder, "VolumeProblem", "disk is full")?;
+    std::thread::sleep(A_WHILE);
+    let ended = shell(cluster, holder, NOTES, "cat /tmp/ended")?;
+    ensure(ended.is_empty(), || format!("the write did not wait, but ended with {ended}"))?;
+    drop(ballast);
+    let ended = shell(cluster, holder, NOTES, "grep . /tmp/ended && cat /tmp/said")?;
+    ensure(ended.lines().next() == Some("0"), || format!("the write ended with {ended}"))?;
+    exec(cluster, holder, (NOTES, "main"), "cmp /tmp/big /data/big && rm /data/big")?;
+    Ok(message)
+}
+
+fn drain(cluster: &mut Cluster) -> Outcome<String> {
+    let before = Placement::settled(cluster, 1, NOTES)?;
+    let (node, other) = (format!("h{}", before.holder), before.other()?);
+    annotate(cluster, other, COPIES_ON, None)?;
+    cluster.kubectl_output(other, &["drain", &node, "--timeout=90s"], "")?;
+    runs_on(cluster, other)?;
+    has(cluster, other, NOTES, &["first"])?;
+    let (after, _) = eventually("two whole copies elsewhere", PATIENCE, || {
+        let found = Placement::of(cluster, other, NOTES)?;
+        ensure(found.whole.len() == 2 && !found.whole.contains(&before.holder), || format!("{found:?}"))?;
+        Ok(found)
+    })?;
+    copies_only_on(cluster, &after, &after.whole)?;
+    cluster.kubectl_output(other, &["uncordon", &node], "")?;
+    Ok(format!("from {:?} to {:?}", before.whole, after.whole))
+}
+
+fn choose_nodes(cluster: &mut Cluster) -> Outcome<String> {
+    annotate(cluster, 1, COPIES_ON, Some("h1,h2"))?;
+    copies_only_on(cluster, &whole_on(cluster, 1, &WITH_ENGINES)?, &WITH_ENGINES)?;
+    has(cluster, 1, NOTES, &["first"]).map(|()| String::new())
+}
+
+fn behind(cluster: &mut Cluster) -> Outcome<String> {
+    all_vote(cluster)?;
+    let placement = whole_on(cluster, 1, &WITH_ENGINES)?;
+    let (holder, stale) = (placement.holder, placement.other()?);
+    cluster.lab().cut(stale)?;
+    write(cluster, holder, NOTES, "late")?;
+    whole_on(cluster, holder, &[holder])?;
+    let left = cluster.daemon(holder).start().skein(&["leave"])?;
+    let refusal = String::from_utf8_lossy(&left.stderr);
+    ensure(!left.status.success() && refusal.contains(NOTES), || format!("`skein leave`: {}: {refusal}", left.status))?;
+    cluster.power_off(holder)?;
+    cluster.lab().heal(stale)?;
+    let offer = format!("{ACCEPT}=h{stale}@");
+    let message = warning(cluster, stale, "NoWholeCopy", &offer)?;
+    ensure(message.contains(&format!("h{holder}")), || format!("it does not say who has the last writes: {message}"))?;
+    // Without consent the pod would have started by the end of the old one's lease.
+    std::thread::sleep(Duration::from_secs(12) + A_WHILE);
+    cluster.exactly(0, &[stale], "default", NOTES)?;
+    let rest = message.split_once(&offer).map_or("", |(_, rest)| rest);
+    let epoch: String = rest.chars().take_while(char::is_ascii_digit).collect();
+    annotate(cluster, stale, ACCEPT, Some(&format!("h{stale}@{epoch}")))?;
+    runs_on(cluster, stale)?;
+    has(cluster, stale, NOTES, &["first"])?;
+    cluster.power_on(holder)?;
+    whole_on(cluster, stale, &WITH_ENGINES)?;
+    Ok(message)
+}
+
+fn survivor(cluster: &mut Cluster) -> Outcome<String> {
+    all_vote(cluster)?;
+    let placement = whole_on(cluster, 3, &WITH_ENGINES)?;
+    // The harder case: the survivor does not hold the volume.
+    let last = placement.other()?;
+    annotate(cluster, last, COPIES_ON, None)?;
+    write(cluster, placement.holder, NOTES, "second")?;
+    whole_on(cluster, last, &WITH_ENGINES)?;
+    let lost: Vec<usize> = cluster.members().into_iter().filter(|number| *number != last).collect();
+    cluster.power_off_together(&lost)?;
+    let skein = cluster.daemon(last).start().clone();
+    for number in &lost {
+        skein.skein_output(&["remove", &format!("h{number}"), "--keep-keys"])?;
+    }
+    let token = skein.skein_output(&["token", "create", "--uses", "4", "--ttl", "1h"])?;
+    lost.iter().try_for_each(|number| cluster.replace(*number, &format!("new{number}"), &token))?;
+    // These clients still have the credentials of the cluster's first day.
+    for at in cluster.members() {
+        eventually(&format!("five ready nodes at h{at}"), PATIENCE, || {
+            let nodes = cluster.api(at).get("/api/v1/nodes")?;
+            ensure(ready_nodes(&nodes).len() == 5, || format!("ready are {:?}", ready_nodes(&nodes)))
+        })?;
+    }
+    runs_on(cluster, last)?;
+    has(cluster, lost[0], NOTES, &["first", "second"])?;
+    let (after, _) = eventually("a second whole copy", PATIENCE, || {
+        let found = Placement::of(cluster, last, NOTES)?;
+        let is_there = found.whole.iter().all(|number| found.image(cluster.lab().host(*number)).exists());
+        ensure(found.is_settled && found.whole.len() == 2 && is_there, || format!("{found:?}"))?;
+        Ok(found)
+    })?;
+    Ok(format!("h{last} survived; copies on {:?}", after.whole))
+}
