@@ -42,6 +42,11 @@ pub fn main() -> ExitCode {
         let outcome = skein_node::runtime::watchdog_main(Path::new(&lock));
         return outcome.map_or_else(|error| Failure::new(error.to_string()).tell(), |()| ExitCode::SUCCESS);
     }
+    if let Some(process) = verb.as_ref().and_then(|verb| skein_node::volume_process(verb.to_str()?)) {
+        let Some(dir) = argv.next() else { return ExitCode::from(failure::USAGE) };
+        return process(Path::new(&dir))
+            .map_or_else(|error| Failure::new(error.to_string()).tell(), |()| ExitCode::SUCCESS);
+    }
     // This process is long-lived and must stay small.
     if verb.is_some_and(|verb| verb == PROCESS_COMMAND) {
         return serve_network(argv.next().as_deref().map(Path::new));

@@ -72,11 +72,27 @@ pub enum Bug {
     NoWatchdog,
     /// A merge of two states takes a value that the other side has not seen for one that it has removed.
     UnseenIsRemoved,
+    /// A node claims a volume though its copy is not whole.
+    ClaimWhileBehind,
+    /// A claim of a volume does not raise its epoch.
+    ClaimKeepsEpoch,
+    /// A copy takes what a holder of an earlier epoch sends.
+    CopyTakesEarlierEpoch,
+    /// A flush is acknowledged without a copy before the majority has decided that it is behind.
+    FlushBeforeRemoval,
+    /// A copy is called whole while it still catches up.
+    WholeBeforeComplete,
+    /// A removal from the whole copies counts as made when its outcome is unknown.
+    UnknownRemovalIsMade,
+    /// An entry among the whole copies counts as not made when its outcome is unknown.
+    UnknownEntryIsNotMade,
+    /// A copy that is behind takes over by itself when no whole one is reachable.
+    StaleCopyGoesOn,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 31] = [
+    pub const ALL: [Bug; 39] = [
         Bug::VoteBeforeDisk,
         Bug::DeletionForgotten,
         Bug::PromiseBeforeDisk,
@@ -108,6 +124,14 @@ impl Bug {
         Bug::GrantWithoutVoters,
         Bug::NoWatchdog,
         Bug::UnseenIsRemoved,
+        Bug::ClaimWhileBehind,
+        Bug::ClaimKeepsEpoch,
+        Bug::CopyTakesEarlierEpoch,
+        Bug::FlushBeforeRemoval,
+        Bug::WholeBeforeComplete,
+        Bug::UnknownRemovalIsMade,
+        Bug::UnknownEntryIsNotMade,
+        Bug::StaleCopyGoesOn,
     ];
 }
 

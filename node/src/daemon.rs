@@ -28,6 +28,7 @@ mod backend;
 mod background;
 mod claims;
 mod clock;
+mod copies;
 mod core_task;
 mod departure;
 mod enter;

@@ -12,3 +12,5 @@ pub mod metrics;
 pub mod pki;
 pub mod runtime;
 pub mod usage;
+
+pub use skein_volumes::process as volume_process;

@@ -11,6 +11,7 @@ mod canaries;
 mod caught;
 mod clients;
 mod cloned_disk;
+mod copies;
 mod cuts;
 mod demo;
 mod disk_full;

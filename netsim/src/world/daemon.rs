@@ -383,7 +383,7 @@ impl World {
             }
             Effect::Notice(text) => self.trace.line(self.now_us, format_args!("h{number} notes: {text}")),
             Effect::Rotated(id, outcome) => self.rotated(number, id, &outcome),
-            Effect::Changed(_) | Effect::Rotations(_) => {}
+            Effect::Copy(..) | Effect::Changed(_) | Effect::Rotations(_) => {}
         }
     }
 

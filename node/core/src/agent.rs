@@ -31,6 +31,7 @@ pub mod judge;
 
 mod admission;
 mod backoff;
+mod claims;
 mod container;
 mod context;
 mod engine;
@@ -207,6 +208,8 @@ enum Deadline {
 pub struct Agent {
     config: AgentConfig,
     rng: Rng,
+    /// The time of the last input.
+    now: Instant,
     /// Counts inputs.
     seq: u64,
     tokens: u64,
@@ -248,6 +251,7 @@ impl Agent {
         Agent {
             config,
             rng,
+            now: Instant::default(),
             seq: 0,
             tokens: 0,
             signing_round: 0,
@@ -277,7 +281,7 @@ impl Agent {
 
     /// Handles one input. Total: it neither blocks nor panics.
     pub fn handle(&mut self, now: Now, input: Input) {
-        self.seq += 1;
+        (self.now, self.seq) = (now.mono, self.seq + 1);
         match input {
             Input::Slots { changed, removed } => self.learn(changed, &removed),
             Input::Synced { claims, pods } => self.synced(claims, pods),

@@ -6,6 +6,7 @@ pub mod agent;
 mod cause;
 pub mod conflicts;
 pub mod controllers;
+pub mod copies;
 pub mod election;
 pub mod ephemeral;
 mod hash;

@@ -21,6 +21,7 @@ use crate::view::ViewCache;
 mod admission;
 mod catch_up;
 mod config;
+mod copies;
 mod credentials;
 mod daemons;
 mod decision;
@@ -111,6 +112,7 @@ pub struct Node {
     decisions: decision::Decisions,
     pods: pods::PodIndex,
     network: network::Network,
+    copies: copies::Copies,
     catch_up: catch_up::CatchUp,
     handovers: handover::Handovers,
     recreations: recreation::Recreations,

@@ -18,6 +18,7 @@ use crate::network::endpoints::NameIn;
 mod autoscaling;
 mod budgets;
 mod conflict;
+mod copies;
 mod endpoints;
 mod event;
 mod facts;

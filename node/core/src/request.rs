@@ -161,6 +161,12 @@ pub enum LeaveError {
          data directory"
     )]
     Alone,
+    /// It has the only whole copy of this replicated volume.
+    #[error(
+        "this node has the only whole copy of the volume {0}, so leaving would lose data. Run kubectl drain on it and wait until another \
+         node has a whole copy (skein why pvc/NAME), or delete the volume"
+    )]
+    OnlyCopy(String),
     /// It was asked to already, and is at it.
     #[error("this node is already preparing to leave; see skein peers on another node in a few seconds")]
     Underway,

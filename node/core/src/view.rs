@@ -180,6 +180,8 @@ pub struct WorkloadView {
     pub sets: Vec<PodSetView>,
     /// Whether it is noted that its claims tie its pods to no node.
     pub has_network_claims: bool,
+    /// Whether it is noted that one of its claims is replicated.
+    pub has_copied_claims: bool,
 }
 
 /// Slots whose pods are made from one template, such as those of a ReplicaSet.

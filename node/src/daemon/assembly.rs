@@ -29,7 +29,7 @@ use super::keys::KeyManager;
 use super::network::Network;
 use super::outbound::Outbound;
 use super::{
-    DaemonConfig, DaemonError, autoscaling, claims, core_task, departure, identity, lan_names, machine, network,
+    DaemonConfig, DaemonError, autoscaling, claims, copies, core_task, departure, identity, lan_names, machine, network,
 };
 use crate::api;
 use crate::api::remote_logs::LogServer;
@@ -71,6 +71,9 @@ struct Running {
     handle: CoreHandle,
     net: NetHandle,
     runtime: RuntimeHandle,
+    /// `None`: this machine keeps no copies of replicated volumes.
+    volumes: Option<skein_volumes::Host>,
+    copy_orders: watch::Sender<copies::Orders>,
     key_manager: Arc<KeyManager>,
     book: Arc<Mutex<AddressBook>>,
     stop: CancellationToken,
@@ -141,6 +144,10 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let (network, found) = Box::pin(Network::begin(config, &keys, &entry.cluster, parts)).await;
     node.handle(clock.now(), found);
     let network_task = network.map(|network| tokio::spawn(network.run()));
+    // Plain processes cannot mount volumes, so a copy there could never be used.
+    let volumes = copies::open(config, &keys, &entry.cluster).filter(|_| runtime.kind() != "process");
+    volumes.iter().for_each(|host| node.handle(clock.now(), copies::first_input(host, &entry.cluster)));
+    let copy_orders = watch::Sender::default();
     let (rotations_sender, rotations) = watch::channel(None);
     let book = Arc::new(Mutex::new(entry.book));
     let shell = Shell {
@@ -154,6 +161,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
         book: book.clone(),
         rotations: rotations_sender,
         network: wants_network,
+        copies: copy_orders.clone(),
     };
     let core_task = tokio::spawn(core_task::run(node, receiver, shell));
     let running = Running {
@@ -165,6 +173,8 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
         handle,
         net,
         runtime,
+        volumes,
+        copy_orders,
         key_manager,
         book,
         stop,
@@ -195,6 +205,7 @@ fn start_services(
         net: net.clone(),
         runtime: runtime.clone(),
         sessions: sessions.clone(),
+        volumes: running.volumes.clone(),
         meter: Meter::new(runtime.clone()),
         key_manager: key_manager.clone(),
         me,
@@ -230,18 +241,24 @@ fn start_services(
     tasks.spawn(remember(config.data_dir.clone(), handle.clone(), book.clone()));
     tasks.spawn(follow_addresses(addresses.clone(), handle.clone()));
     tasks.spawn(claims::run(config.data_dir.clone(), handle.clone()));
+    if let Some(host) = running.volumes.clone() {
+        tasks.spawn(copies::Copies::new(host, cluster, handle.clone()).run(running.copy_orders.clone()));
+    }
     tasks.spawn(autoscaling::run(daemon.clone()));
     (daemon, tasks)
 }
 
 async fn shut_down(running: Running, mut tasks: JoinSet<()>) {
-    let Running { handle, net, runtime, stop, core_task, runtime_task, network_task, .. } = running;
+    let Running { handle, net, runtime, volumes, stop, core_task, runtime_task, network_task, .. } = running;
     // Not cancelled yet if the API failed to start.
     stop.cancel();
     if let Some(task) = network_task {
         let _ = tokio::time::timeout(NETWORK_END_LIMIT, task).await;
     }
     tasks.abort_all();
+    if let Some(host) = volumes {
+        copies::stop(host, &handle).await;
+    }
     handle.stop().await;
     // The core's task drops the disk, which flushes pending writes.
     let _ = core_task.await;

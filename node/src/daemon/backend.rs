@@ -53,6 +53,8 @@ pub(crate) struct Daemon {
     pub(crate) core: CoreHandle,
     pub(crate) net: NetHandle,
     pub(crate) runtime: RuntimeHandle,
+    /// `None`: this machine keeps no copies of replicated volumes.
+    pub(crate) volumes: Option<skein_volumes::Host>,
     pub(crate) sessions: Arc<SessionServer>,
     pub(crate) meter: Meter<RuntimeHandle>,
     pub(crate) key_manager: Arc<KeyManager>,

@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::{debug, info, warn};
 
 use super::clock::Clock;
+use super::copies;
 use super::group_commit::GroupCommit;
 use super::identity::AddressBook;
 use super::introduction;
@@ -47,6 +48,8 @@ pub(crate) struct Shell {
     pub(crate) rotations: watch::Sender<Option<Vec<KeyRotation>>>,
     /// Publishes the desired state of the pod network.
     pub(crate) network: watch::Sender<Wanted>,
+    /// Publishes the orders for this node's copies of replicated volumes.
+    pub(crate) copies: watch::Sender<copies::Orders>,
 }
 
 /// Runs the core until it is told to stop or all handles are gone.
@@ -129,6 +132,7 @@ fn carry_out(shell: &Shell, node: &Node, held: &mut Held, effect: Effect) {
         }
         Effect::Act(action) => shell.runtime.act(action),
         Effect::Fences(fences) => shell.runtime.fence(&shell.clock.export(fences)),
+        Effect::Copy(volume, order) => copies::order(&shell.copies, volume, order),
         Effect::Written(id, result) => {
             if let Some(Waiter::Write(waiter)) = shell.handle.answer(id) {
                 // The client may have gone away; the write still takes effect.

@@ -129,6 +129,11 @@ impl VolumeStore {
         let name = sound(&volume.name)?;
         let at = |memory: bool| self.pod(uid, memory).map(|dir| dir.join(name));
         match &volume.kind {
+            // The mount of a replicated volume. If it has gone meanwhile, no directory must take its place.
+            VolumeKind::Host { path, kind } if !path.starts_with('/') && kind == "Directory" => {
+                let dir = self.data.join(within(path)?);
+                share(&dir, volume.group).map_err(|error| format!("{}: {error}", dir.display()))
+            }
             VolumeKind::Host { path, .. } if !path.starts_with('/') => {
                 let dir = self.data.join(within(path)?);
                 if let Some(parent) = dir.parent() {
@@ -227,6 +232,14 @@ fn empty(dir: &Path, group: Option<u32>) -> io::Result<()> {
         chown(dir, None, Some(group))?;
     }
     fs::set_permissions(dir, Permissions::from_mode(if group.is_some() { 0o2777 } else { 0o777 }))
+}
+
+/// Gives a directory to a group, which new files inherit.
+fn share(dir: &Path, group: Option<u32>) -> io::Result<()> {
+    let found = dir.metadata()?;
+    let Some(group) = group.filter(|group| found.gid() != *group) else { return Ok(()) };
+    chown(dir, None, Some(group))?;
+    fs::set_permissions(dir, Permissions::from_mode(found.mode() | 0o2070))
 }
 
 /// Checks that a uid or name is a single path component.

@@ -1,1 +1,74 @@
-//! Replicated volumes: copies on disk, their replication, and mounts.
+//! Replicated volumes on one machine: their copies on disk, their replication, and their mounts. Which node does what is decided in
+//! `skein_core::copies`; the daemon passes that on through [`Host`].
+//!
+//! A container's write goes through ext4, a loop device and a FUSE file to the volume's *worker*, which writes the local copy and sends the
+//! blocks to the *receivers* of other nodes. A *keeper* holds the FUSE connection, so that the worker can be replaced under load. The
+//! daemon is not in this path.
+
+use std::io;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+mod blocks;
+mod channel;
+mod files;
+mod frozen;
+mod fuse;
+mod holder;
+mod host;
+mod import;
+mod keeper;
+mod link;
+mod orders;
+mod receiver;
+mod redo;
+mod session;
+mod store;
+#[cfg(test)]
+mod tests;
+mod view;
+mod wire;
+mod worker;
+
+pub use host::{Host, Observation, Serving};
+pub use import::Import;
+pub use orders::{LinkState, LinkStatus, Peer, Service};
+pub use store::{Header, State};
+pub use view::View;
+
+/// The unit in which changes are tracked, in bytes. A volume's size is a multiple of it.
+pub const EXTENT_BYTES: u64 = 4 << 20;
+/// The unit of IO, in bytes.
+const BLOCK_BYTES: u64 = 4096;
+/// The smallest volume, in bytes: ext4 needs room for its journal.
+const MIN_BYTES: u64 = 32 << 20;
+/// The largest volume, in bytes, so that its map fits one message.
+const MAX_BYTES: u64 = 8 << 40;
+
+/// What a process of this crate runs, given its directory.
+pub type Main = fn(&Path) -> io::Result<()>;
+
+/// The process that a hidden verb of the program stands for.
+#[must_use]
+pub fn process(verb: &str) -> Option<Main> {
+    match verb {
+        keeper::VERB => Some(keeper::main),
+        worker::VERB => Some(worker::main),
+        receiver::VERB => Some(receiver::main),
+        _ => None,
+    }
+}
+
+/// The size of a volume for which `bytes` were asked.
+fn rounded(bytes: u64) -> u64 {
+    bytes.clamp(MIN_BYTES, MAX_BYTES).next_multiple_of(EXTENT_BYTES)
+}
+
+/// A panic ends these processes, so a poisoned lock guards nothing half done.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn invalid(what: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what.into())
+}

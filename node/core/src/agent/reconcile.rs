@@ -155,6 +155,7 @@ impl Agent {
         let mut ctx = self.context(now);
         (ctx.sources, ctx.lease_until) = (sources, lease_until);
         pod.enforce_lease(&mut ctx);
+        pod.enforce_mounts(&mut ctx);
         pod.step(&mut ctx);
         let wake = ctx.wake;
         let mut status = pod.status(&ctx);

@@ -1,5 +1,5 @@
-//! Volume constraints on scheduling. A volume is a directory on the node of its first pod, or on a server. See `binding` for how claims get
-//! PersistentVolumes.
+//! Volume constraints on scheduling. A volume is a directory on the node of its first pod, on a server, or replicated
+//! (`copies`). See `binding` for how claims get PersistentVolumes.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +17,7 @@ use crate::scheduler::{Ask, Room};
 use crate::view::{NodeView, SlotView, View, VolumeClaimView, WorkloadView, uses_resources};
 
 mod binding;
+mod copies;
 
 /// Maximum writes per claim of a scheduled pod: two binding notes and the node.
 pub(super) const WRITES_PER_CLAIM: usize = 3;
@@ -66,6 +67,10 @@ pub(super) struct Volumes<'v> {
     taken: BTreeSet<&'v ObjectKey>,
     /// The claims of the pods that this plan places.
     used: BTreeSet<NameKey>,
+    /// Where this plan places the pods of replicated claims.
+    placed: BTreeMap<NameKey, NodeId>,
+    /// The pods that name each claim; computed lazily for replicated claims.
+    copy_users: OnceCell<copies::Users<'v>>,
     /// The slots and ownerless pods that use each claim; computed lazily for single-pod claims.
     users: OnceCell<BTreeMap<NameKey, Vec<&'v ObjectKey>>>,
 }
@@ -95,6 +100,8 @@ impl<'v> Volumes<'v> {
             given: BTreeMap::new(),
             taken: BTreeSet::new(),
             used: BTreeSet::new(),
+            placed: BTreeMap::new(),
+            copy_users: OnceCell::new(),
             users: OnceCell::new(),
         }
     }
@@ -116,6 +123,8 @@ impl<'v> Volumes<'v> {
     /// Where a pod with these claims can run. `slot`: its slot, if that exists yet.
     pub(super) fn home(&self, workload: &ObjectKey, claimed: &[NameKey], slot: Option<&ObjectKey>) -> VolumeConstraint {
         let (mut nodes, mut choices) = (BTreeSet::new(), Vec::new());
+        // For each replicated claim, the nodes that can mount it.
+        let mut with_copies: Vec<BTreeSet<NodeId>> = Vec::new();
         for name in claimed {
             let nowhere =
                 |why: &str| VolumeConstraint::Nowhere(format!("persistentvolumeclaim \"{}\" {why}", name.name()));
@@ -124,6 +133,13 @@ impl<'v> Volumes<'v> {
             };
             if known.claim.request.is_for_one_pod() && self.is_in_use(name, slot) {
                 return nowhere("has the access mode ReadWriteOncePod, and another pod uses it");
+            }
+            if let Some(volume) = self.copied(name) {
+                match self.nodes_for(volume, slot) {
+                    Ok(nodes) => with_copies.push(nodes),
+                    Err(why) => return nowhere(&why),
+                }
+                continue;
             }
             match self.choices(known) {
                 Err(why) => return nowhere(&format!("gets no volume: {why}")),
@@ -141,13 +157,19 @@ impl<'v> Volumes<'v> {
             return VolumeConstraint::Nowhere(format!("its volumes are on different nodes: {}", names.join(", ")));
         }
         let only = nodes.first().copied();
-        if choices.is_empty() {
+        if choices.is_empty() && with_copies.is_empty() {
             return only.map_or(VolumeConstraint::Anywhere, VolumeConstraint::On);
         }
-        let will_do =
-            |node: &&NodeView| only.is_none_or(|only| only == node.id) && self.has_one_of_each(node, &choices);
+        let will_do = |node: &&NodeView| {
+            only.is_none_or(|only| only == node.id)
+                && with_copies.iter().all(|nodes| nodes.contains(&node.id))
+                && self.has_one_of_each(node, &choices)
+        };
         let among: BTreeSet<NodeId> = self.view.nodes.values().filter(will_do).map(|node| node.id).collect();
         match only {
+            _ if among.is_empty() && !with_copies.is_empty() => {
+                VolumeConstraint::Nowhere("no node has a whole copy of each of its volumes".to_owned())
+            }
             _ if among.is_empty() => {
                 VolumeConstraint::Nowhere("no node matches the node affinity of its volumes".to_owned())
             }
@@ -222,6 +244,10 @@ impl<'v> Volumes<'v> {
         let (view, mut steps) = (self.view, Vec::new());
         self.used.extend(claimed.iter().cloned());
         for known in claimed.iter().filter_map(|name| view.volume_claims.get(name)) {
+            if known.claim.is_copied {
+                self.placed.insert(known.key.name_key(), node);
+                continue;
+            }
             let (key, noted) = match self.choice_on(known, node) {
                 Some(volume) => {
                     steps.extend(self.give(known, volume));

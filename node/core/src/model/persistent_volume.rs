@@ -18,6 +18,7 @@ use super::pod::volume::HostPath;
 use super::quantity::Quantity;
 use super::selector::LabelSelector;
 use super::volume_claim::{self, LOCAL_CLASS, VOLUME_CLAIM_KIND, VOLUME_KIND, VolumeClaim};
+use crate::copies;
 use crate::runtime::storage::NfsExport;
 
 /// The note with the key of the claim that a volume is bound to, without [`NOTE_PREFIX`].
@@ -64,6 +65,14 @@ impl VolumeRequest {
     #[must_use]
     pub fn is_for_many_nodes(&self) -> bool {
         self.modes.contains("ReadWriteMany") || self.modes.contains("ReadOnlyMany")
+    }
+
+    /// Whether a replicated volume can satisfy it.
+    #[must_use]
+    pub fn suits_copies(&self) -> bool {
+        // Exported manifests may contain a volume name that skein generated.
+        let names_volume = self.volume_name.as_ref().is_some_and(|name| !name.starts_with(volume_claim::VOLUME_PREFIX));
+        !self.is_for_many_nodes() && !self.is_block && self.selector.is_none() && !names_volume
     }
 
     /// Whether only one pod may use it at a time.
@@ -198,6 +207,14 @@ pub(crate) const UNSUPPORTED: &str =
 /// Whether the claims of a StorageClass are bound only when their first pod is placed.
 pub(crate) fn waits_for_consumer(class: &ObjectState) -> bool {
     class.get("volumeBindingMode").and_then(Scalar::as_str) == Some("WaitForFirstConsumer")
+}
+
+/// How many copies the volumes of a StorageClass have; `None`: they are not replicated.
+pub(crate) fn copies_of_class(class: &ObjectState) -> Option<usize> {
+    let json = class.to_json();
+    let count = json["parameters"][copies::COUNT_PARAMETER].as_str().and_then(|text| text.parse().ok());
+    (json["provisioner"] == copies::PROVISIONER)
+        .then(|| count.unwrap_or(copies::DEFAULT_COUNT).clamp(1, copies::MAX_COUNT))
 }
 
 /// The claim that a volume's binding names.

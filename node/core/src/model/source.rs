@@ -80,6 +80,10 @@ pub struct SourceData {
     pub account: Option<Account>,
     /// Where a claim's data is; `None`: this node cannot reach it.
     pub volume: Option<VolumeSource>,
+    /// Whether it is a replicated claim.
+    pub is_copied: bool,
+    /// Set while a replicated claim is not mounted here, with a message. No container of its pods may run meanwhile.
+    pub unmounted: Option<String>,
 }
 
 impl SourceData {
@@ -126,6 +130,17 @@ impl Sources {
     #[must_use]
     pub fn get(&self, name: &SourceName) -> Option<&SourceData> {
         self.0.as_ref()?.get(name).map(|data| &**data)
+    }
+
+    /// All objects.
+    pub fn values(&self) -> impl Iterator<Item = &SourceData> {
+        self.0.iter().flat_map(|sources| sources.values()).map(|data| &**data)
+    }
+
+    /// See [`SourceData::unmounted`].
+    #[must_use]
+    pub fn unmounted(&self) -> Option<&str> {
+        self.values().find_map(|source| source.unmounted.as_deref())
     }
 
     /// Looks up a service account.

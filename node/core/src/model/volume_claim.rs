@@ -9,6 +9,7 @@ pub use skein_values::kind::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 
 use super::owner::OwnerReference;
 use super::persistent_volume::{PersistentVolume, VolumeRequest};
+use crate::copies::{self, Note};
 
 /// The storage class of node-local directories.
 pub const LOCAL_CLASS: &str = "local";
@@ -16,6 +17,8 @@ pub const LOCAL_CLASS: &str = "local";
 const SAME_CLASS: [&str; 4] = ["local-path", "standard", "hostpath", "microk8s-hostpath"];
 /// The parent of all claim directories in the data directory.
 pub const VOLUMES_FOLDER: &str = "claims";
+/// The parent of the mounts of replicated volumes in the data directory.
+pub const MOUNTS_FOLDER: &str = "mounts";
 /// The volume name prefix, followed by the claim's uid.
 pub const VOLUME_PREFIX: &str = "pvc-";
 /// The name of the note with a claim's data node, without [`NOTE_PREFIX`].
@@ -38,6 +41,8 @@ pub struct VolumeClaim {
     pub born: Hlc,
     /// Why no directory can be provisioned; empty if one can.
     pub refusal: String,
+    /// Whether it is replicated, see [`crate::copies`].
+    pub is_copied: bool,
     /// Its controller's uid, if any.
     pub owner: Option<String>,
 }
@@ -46,12 +51,14 @@ impl VolumeClaim {
     /// Reads a claim.
     #[must_use]
     pub fn of(state: &ObjectState) -> Self {
+        let is_copied = Note::of(state).is_some();
         VolumeClaim {
             node: node(state),
             volume: volume_of(state).map(str::to_owned),
             request: VolumeRequest::of(&state.to_json()["spec"]),
             born: state.born(),
-            refusal: refusal(state).unwrap_or_default(),
+            refusal: refusal(state).filter(|_| !is_copied).unwrap_or_default(),
+            is_copied,
             owner: OwnerReference::controller(state).map(|owner| owner.uid),
         }
     }
@@ -73,6 +80,12 @@ impl VolumeClaim {
             }
             claim => Ok(claim.as_ref().map(|_| volume)),
         }
+    }
+
+    /// Whether it is settled what kind of volume it has.
+    #[must_use]
+    pub fn has_volume(&self) -> bool {
+        self.is_copied || self.node.is_some() || self.volume.is_some()
     }
 
     /// Why an unbound claim is pending; `None` if its first pod will provision a directory.
@@ -133,6 +146,10 @@ fn refusal(state: &ObjectState) -> Option<String> {
     match text("spec.storageClassName") {
         None => {}
         Some(class) if class == LOCAL_CLASS || SAME_CLASS.contains(&class) => {}
+        Some(copies::CLASS) => {
+            let needs = "a majority of the voters, all nodes upgraded, ReadWriteOnce, and no selector or volumeName";
+            return Some(format!("the class {} needs {needs}", copies::CLASS));
+        }
         Some("") => {
             return Some("none is made for the empty class; write one, or leave out storageClassName".to_owned());
         }
@@ -156,6 +173,12 @@ fn refusal(state: &ObjectState) -> Option<String> {
 pub fn folder(claim: &ObjectKey, cluster: &ClusterId) -> String {
     let namespace = claim.namespace().unwrap_or_default();
     format!("{VOLUMES_FOLDER}/{namespace}_{}_{}", claim.name(), claim.uid(cluster))
+}
+
+/// What pods see of a replicated claim, relative to the data directory. It exists only while the volume is mounted.
+#[must_use]
+pub fn mount_folder(claim: &ObjectKey, cluster: &ClusterId) -> String {
+    format!("{MOUNTS_FOLDER}/{}/data", claim.uid(cluster))
 }
 
 /// Parses a directory name into its claim's namespace, name and uid.

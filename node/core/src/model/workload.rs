@@ -13,6 +13,7 @@ use super::spec::WorkloadSpec;
 use super::template::{PodTemplate, TEMPLATE_HASH_LABEL, template_hash};
 use super::terminating::terminating;
 use super::volume_claim::has_network_claims;
+use crate::copies::has_copied_claims;
 
 /// The maximum replicas per workload. Larger values, possible only after a merge, are clamped.
 pub const MAX_REPLICAS: u32 = 10_000;
@@ -359,6 +360,10 @@ pub(super) fn policy_or(
     template: &PodTemplate,
     unnamed: PartitionPolicy,
 ) -> PartitionPolicy {
+    if has_copied_claims(state) {
+        // A replicated volume follows its pod, and has one writer.
+        return PartitionPolicy::Quorum;
+    }
     let named = annotations.get(PARTITION_ANNOTATION).or_else(|| template.annotations.get(PARTITION_ANNOTATION));
     let stays = template.needs.keeps_data || !(template.needs.volume_claims.is_empty() || has_network_claims(state));
     let unnamed = if stays { PartitionPolicy::Hold } else { unnamed };

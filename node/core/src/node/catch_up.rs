@@ -98,6 +98,7 @@ impl Node {
         self.ensure_node_object(now);
         self.update_network(now);
         self.run_daemons(now);
+        self.copies.is_due = true;
         self.agent.handle(now, agent::Input::CaughtUp);
     }
 

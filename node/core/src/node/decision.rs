@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use skein_crdt_state::{ClusterId, Envelope, EpochId, Keyring, NameKey, Sealed, WriteId};
 use skein_gossip::{Instant, NodeId, Now};
 
+use super::copies::FIRST_OWN_REQUEST;
 use super::spread::batches;
 use super::{Effect, Frame, Wait};
 use crate::request::{RequestId, WriteError, WriteOp, WriteReply, WriteRequest};
@@ -152,7 +153,7 @@ impl Decisions {
     /// Takes a client's write that needs a decision.
     pub(super) fn ask_decider(&mut self, cx: &mut Context<'_>, now: Now, id: RequestId, request: WriteRequest, by: By) {
         if self.asked.len() >= MAX_ASKED {
-            return cx.sender.emit(Effect::Written(id, Err(WriteError::Busy)));
+            return self.concluded.push((id, Err(WriteError::Busy)));
         }
         let token = self.token();
         let (ever, until) = (BTreeSet::new(), now.mono + PATIENCE);
@@ -292,10 +293,15 @@ impl Decisions {
         }
     }
 
+    /// The outcomes of the node's own requests.
+    pub(super) fn take_own_replies(&mut self) -> Vec<(RequestId, Result<WriteReply, WriteError>)> {
+        self.concluded.extract_if(.., |(id, _)| *id >= FIRST_OWN_REQUEST).collect()
+    }
+
     /// Replies to clients. Call it after the projection is refreshed: a verdict may arrive together with the change,
     /// and a client must be able to read its write.
     pub(super) fn send_replies(&mut self, effects: &mut VecDeque<Effect>) {
-        let concluded = self.concluded.drain(..);
+        let concluded = self.concluded.extract_if(.., |(id, _)| *id < FIRST_OWN_REQUEST);
         effects.extend(concluded.map(|(id, outcome)| Effect::Written(id, outcome)));
     }
 }

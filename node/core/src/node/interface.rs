@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use skein_crdt_state::keyring::{EpochId, Keyring};
 use skein_crdt_state::rotations::Rotation;
-use skein_crdt_state::{Envelope, Record};
+use skein_crdt_state::{Envelope, ObjectKey, Record};
 use skein_gossip::{NodeId, Offence};
 
+use crate::copies::{Inventory, Order};
 use crate::election::Leadership;
 use crate::lease::Fence;
 use crate::network::planner::Host;
@@ -100,6 +101,9 @@ pub enum Input {
     SignAgain,
     /// The last [`Effect::Fences`] of an earlier run of the daemon, by this run's clock. Given right after the start.
     Fences(Vec<Fence>),
+    /// This node's copies of replicated volumes. Given right after the start, before any runtime event, and on every change; never if it
+    /// cannot keep copies.
+    Copies(Box<Inventory>),
     /// The daemon is about to stop: the voters are asked to go on without this node until it is back.
     Stopping,
     /// All records up to this batch are on disk.
@@ -139,6 +143,8 @@ pub enum Effect {
     /// Have something outside the daemon kill the containers of these pods when their leases end, and no others. It must be in force
     /// before the next effect is carried out.
     Fences(Vec<Fence>),
+    /// What to do from now on with this node's copy of a volume. Without an order since the start, a copy is left as it is.
+    Copy(ObjectKey, Order),
     /// The outcome of a write.
     Written(RequestId, Result<WriteReply, WriteError>),
     /// The outcome of a join request: the signed records that prove the new membership.

@@ -17,7 +17,7 @@ use crate::model::partition::PartitionPolicy;
 use crate::model::pod::{EphemeralContainer, PodSpecError, PodTemplateSpec, RestartPolicy, readiness};
 use crate::model::source::{SourceData, SourceKind, SourceName, Sources};
 use crate::model::volume_claim::VOLUME_KIND;
-use crate::model::{NAMESPACE_KIND, POD_KIND, ROOT_CA_KEY, ROOT_CA_NAME};
+use crate::model::{DAEMON_SET_KIND, NAMESPACE_KIND, POD_KIND, ROOT_CA_KEY, ROOT_CA_NAME};
 use crate::project::given_uid;
 use crate::request::grace::{self, SOONER_KIND};
 use crate::slot::{self, SLOT_KIND, Value, pod_uid};
@@ -189,7 +189,7 @@ impl Node {
             uids.insert(uid);
         }
         let policy = self.policy_of(slot);
-        let needs_lease = policy == Ok(PartitionPolicy::Quorum);
+        let is_quorum = policy == Ok(PartitionPolicy::Quorum);
         let template = self.template_of(&object).and_then(|template| policy.map(|_| template));
         let gates_passed = self.gates_passed(&object, &template, &values, &uids);
         let has_finished = self.has_finished(slot, &template, &values);
@@ -202,6 +202,9 @@ impl Node {
         };
         names.extend(added.values().flat_map(|list| list.iter()).flat_map(EphemeralContainer::sources));
         let sources = self.sources_of(slot.namespace().unwrap_or_default(), &names);
+        // The leader's note that gives such a workload the policy `quorum` may arrive after its slot.
+        let is_replaced = WorkloadKind::owning(slot).is_some_and(|kind| kind.name != DAEMON_SET_KIND);
+        let needs_lease = is_quorum || (is_replaced && sources.values().any(|source| source.is_copied));
         let of_pods = self.agent.pods_of(slot);
         let grace = of_pods.filter_map(|uid| Some((uid.clone(), grace::given(&object, uid)?))).collect();
         let ends = slot.kind().as_str() == POD_KIND && object.get("metadata.deletionTimestamp").is_some();
@@ -272,7 +275,7 @@ impl Node {
     }
 
     /// The slots whose pods here use a ConfigMap or a Secret.
-    fn users_of(&self, source: &ObjectKey) -> Vec<ObjectKey> {
+    pub(super) fn users_of(&self, source: &ObjectKey) -> Vec<ObjectKey> {
         let Some(kind) = SourceKind::of(source.kind().as_str()) else { return Vec::new() };
         let name = SourceName::new(kind, source.name());
         self.agent.slots_that_use(source.namespace().unwrap_or_default(), &name).cloned().collect()
@@ -291,7 +294,8 @@ impl Node {
         // An incomplete object counts as absent; its completion triggers a change.
         let object = self.store.object(&key).filter(|object| self.store.is_complete(object))?;
         if name.kind == SourceKind::VolumeClaim {
-            return Some(Arc::new(SourceData { volume: self.claimed_volume(object), ..SourceData::default() }));
+            let plain = || SourceData { volume: self.claimed_volume(object), ..SourceData::default() };
+            return Some(Arc::new(self.copied_source(&key).unwrap_or_else(plain)));
         }
         if let Some((_, data)) = self.pods.sources.get(&key).filter(|(version, _)| *version == object.version()) {
             return Some(data.clone());

@@ -65,6 +65,7 @@ impl Node {
             Input::TunnelsBlocked(addresses) => self.tunnels_blocked(now, &addresses),
             Input::SignAgain => self.agent.handle(now, agent::Input::SignAgain),
             Input::Fences(fences) => self.agent.handle(now, agent::Input::Fences(fences)),
+            Input::Copies(inventory) => self.copies_observed(*inventory),
             Input::Stopping => {
                 self.is_stopping = true;
                 self.resign_vote(now);
@@ -107,6 +108,7 @@ impl Node {
                 quiet = false;
             }
             quiet &= !self.grant_leases(now);
+            quiet &= !self.step_copies(now);
             quiet &= !self.try_depart(now, Departure::depart_when_ready);
             if quiet {
                 break;
@@ -209,6 +211,7 @@ impl Node {
                 Wait::Depart => self.depart_or_stay(now),
                 Wait::Network => self.plan_network(now),
                 Wait::Daemons => self.run_daemons(now),
+                Wait::Copies => self.copies.is_due = true,
             }
         }
     }
@@ -260,6 +263,7 @@ impl Node {
         }
         let before = std::mem::replace(&mut self.peers.alive, alive.clone());
         self.election.handle(now, ToElection::Alive(alive));
+        self.copies.is_due = true;
         let changed: BTreeSet<NodeId> = before.symmetric_difference(&self.peers.alive).copied().collect();
         self.project(now, &BTreeSet::new());
         self.want_reconcile(now);
@@ -293,6 +297,7 @@ impl Node {
     }
 
     fn hear_agent(&mut self, now: Now, output: agent::Output) {
+        self.copies.is_due = true;
         match output {
             agent::Output::Act(action) => self.effects.push_back(Effect::Act(action)),
             agent::Output::Network(network) => self.pod_network(now, network),
@@ -327,6 +332,7 @@ impl Node {
         }
         self.detect_clone(now);
         self.queue_recreations(now);
+        self.copies_store_changed(changes);
         self.refresh_pods(now, changes);
         if self.concerns_daemons(changes) {
             self.run_daemons(now);
@@ -403,6 +409,7 @@ impl Node {
                 | Input::PersistFailed(..)
                 | Input::Runtime(_)
                 | Input::Fences(_)
+                | Input::Copies(_)
                 | Input::Timeout
                 | Input::Frame { .. }
         )

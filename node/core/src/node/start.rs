@@ -141,6 +141,7 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         decisions: super::decision::Decisions::new(rng_for(seed ^ boot, 5).random()),
         pods: super::pods::PodIndex::default(),
         network: super::network::Network::default(),
+        copies: super::copies::Copies::new(crate::copies::read_all(&store)),
         catch_up: super::catch_up::CatchUp::default(),
         handovers: BTreeMap::new(),
         recreations: BTreeMap::new(),

@@ -37,4 +37,6 @@ pub(crate) enum Wait {
     Network,
     /// To try a pod of a DaemonSet again that failed here.
     Daemons,
+    /// To step the replicated volumes.
+    Copies,
 }

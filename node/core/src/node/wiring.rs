@@ -184,6 +184,9 @@ impl Node {
     }
 
     pub(super) fn leave(&mut self, now: Now, id: RequestId) {
+        if let Some(error) = self.why_not_leave() {
+            return self.effects.push_back(Effect::Left(id, Err(error)));
+        }
         self.with_departure(|departure, cx| departure.leave(cx, now, id));
     }
 

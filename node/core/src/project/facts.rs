@@ -16,8 +16,9 @@ use super::node::{self, NODE_KIND};
 use super::pod::Template;
 use super::trouble::Trouble;
 use super::workload::Tally;
-use super::{ApiRef, Made, Sources, Unit, api_ref, event, metadata, network, stored};
+use super::{ApiRef, Made, Sources, Unit, event, metadata};
 use crate::controllers::WorkloadKind;
+use crate::copies;
 use crate::model::account::{ACCOUNT_KIND, Account};
 use crate::model::autoscaler::AUTOSCALING;
 use crate::model::budget::BUDGET_KIND;
@@ -67,6 +68,7 @@ pub(super) struct Facts {
     pub(super) autoscaling: Autoscaling,
     /// Which node has the data of a claim.
     pub(super) homes: BTreeMap<ObjectKey, NodeId>,
+    pub(super) copied: copies::Volumes,
     /// The Services to which each node's own address leads.
     balancers: BTreeSet<ObjectKey>,
     /// The DaemonSets: how many pods they want follows from the nodes.
@@ -126,6 +128,7 @@ impl Facts {
                         nodes.insert(*node);
                         self.claimed(sources, *node, &mut open);
                     }
+                    copies::REPORT_SECTION => open.extend(self.copies_on(*node)),
                     "events" => drop(open.insert(Unit::Events(*node))),
                     "scheduling" => self.scheduled(sources, *node, &mut open),
                     AUTOSCALING => open.extend(self.autoscaling.learn(sources.store, *node)),
@@ -143,6 +146,7 @@ impl Facts {
         nodes.extend(turned.map(|(id, _)| *id).collect::<Vec<_>>());
         for node in nodes {
             open.insert(Unit::Node(node));
+            open.extend(self.copies_on(node));
             self.learn_node(sources, node, &mut open);
         }
         open.extend(self.budgets.unseen(sources.store));
@@ -229,7 +233,7 @@ impl Facts {
     }
 
     /// The lowest Node object that stands for a node.
-    fn object_of(&self, id: &NodeId) -> Option<&ObjectKey> {
+    pub(super) fn object_of(&self, id: &NodeId) -> Option<&ObjectKey> {
         self.provider.iter().find(|(_, node)| *node == id).map(|(key, _)| key)
     }
 
@@ -374,6 +378,13 @@ impl Facts {
         if WorkloadKind::of(key).is_some() {
             open.extend(self.makers.learn(sources.store, key));
             open.extend(self.budgets.of_workload(key));
+        }
+        if let Some(volume) = copies::volume_of(key) {
+            let is_record = volume != *key;
+            open.extend(self.learn_copies(sources, volume));
+            if is_record {
+                return;
+            }
         }
         match key.kind().as_str() {
             ACCOUNT_KIND => {
@@ -524,53 +535,6 @@ impl Facts {
         self.slot_of.insert(name.clone(), slot.clone());
         self.reported.entry(slot.clone()).or_default().insert(name, reported);
         open.insert(Unit::Pods(slot));
-    }
-
-    /// The default objects of every namespace.
-    pub(super) fn given(&self, sources: &Sources<'_>, key: &ObjectKey) -> Vec<Made> {
-        let is_namespace = key.kind().as_str() == "Namespace" && sources.store.is_live(key);
-        let Some(namespace) = sources.store.object(key).filter(|_| is_namespace) else { return Vec::new() };
-        let (cluster, ca) = (sources.store.cluster(), sources.ca_certificate);
-        let root = (!ca.is_empty()).then(|| stored::root_certificate(namespace, &cluster, ca));
-        let api = network::api_service(sources.store, namespace);
-        [Some(stored::default_account(namespace, &cluster)), root, api].into_iter().flatten().collect()
-    }
-
-    /// Any stored object that no other unit shows.
-    pub(super) fn render_plain(&self, sources: &Sources<'_>, object: &ObjectState) -> Made {
-        let key = object.key();
-        let mut value = sources.store.json_of(object);
-        metadata::annotate_missing(sources.store, object, &mut value);
-        let fields = value.as_object_mut();
-        let stored = fields.and_then(|fields| fields.remove("metadata"));
-        let mut metadata = metadata::of_object(object, stored, &sources.store.cluster());
-        let mut named = api_ref(key);
-        let is_event = key.kind().as_str() == event::EVENT_KIND;
-        let shown = object.get(event::SHOWN_NAME_LEAF).filter(|_| is_event);
-        if let Some(name) = shown.and_then(Scalar::as_str) {
-            named.name = name.into();
-            metadata.insert("name".into(), name.into());
-        }
-        if value.get("spec").is_some() {
-            metadata.insert("generation".into(), object.generation().into());
-        }
-        let (api_version, kind) = metadata::api_names(key.kind());
-        if let Some(fields) = value.as_object_mut() {
-            fields.insert("apiVersion".into(), api_version.into());
-            fields.insert("kind".into(), kind.into());
-            fields.insert("metadata".into(), metadata.into());
-            stored::complete(key.kind().as_str(), fields, object);
-        }
-        Made {
-            object: named,
-            value,
-            key: Some(key.clone()),
-            heads: object.heads().to_vec(),
-            newest_ms: object.newest().millis(),
-            over: false,
-            at: None,
-            common: None,
-        }
     }
 }
 

@@ -2,11 +2,12 @@
 //! stored.
 
 use serde_json::{Map, Value, json};
-use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState};
+use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, Scalar};
 
-use super::metadata::{api_names, time};
+use super::facts::Facts;
+use super::metadata::{self, api_names, time};
 use super::node::NODE_KIND;
-use super::{ApiRef, Made, Sources};
+use super::{ApiRef, Made, Sources, api_ref, event, network};
 use crate::model::account::{ACCOUNT_KIND, DEFAULT_ACCOUNT};
 use crate::model::{JOB_KIND, ROOT_CA_KEY, ROOT_CA_NAME};
 
@@ -14,6 +15,55 @@ use crate::model::{JOB_KIND, ROOT_CA_KEY, ROOT_CA_NAME};
 const NOT_IMPLEMENTED: &str = "NotImplemented";
 /// The namespace that built-in objects are as old as, and that they follow from: it is there as long as its cluster.
 const SYSTEM_NAMESPACE: &str = "kube-system";
+
+impl Facts {
+    /// The default objects of every namespace.
+    pub(super) fn given(&self, sources: &Sources<'_>, key: &ObjectKey) -> Vec<Made> {
+        let is_namespace = key.kind().as_str() == "Namespace" && sources.store.is_live(key);
+        let Some(namespace) = sources.store.object(key).filter(|_| is_namespace) else { return Vec::new() };
+        let (cluster, ca) = (sources.store.cluster(), sources.ca_certificate);
+        let root = (!ca.is_empty()).then(|| root_certificate(namespace, &cluster, ca));
+        let api = network::api_service(sources.store, namespace);
+        [Some(default_account(namespace, &cluster)), root, api].into_iter().flatten().collect()
+    }
+
+    /// Any stored object that no other unit shows.
+    pub(super) fn render_plain(&self, sources: &Sources<'_>, object: &ObjectState) -> Made {
+        let key = object.key();
+        let mut value = sources.store.json_of(object);
+        metadata::annotate_missing(sources.store, object, &mut value);
+        let fields = value.as_object_mut();
+        let stored = fields.and_then(|fields| fields.remove("metadata"));
+        let mut metadata = metadata::of_object(object, stored, &sources.store.cluster());
+        let mut named = api_ref(key);
+        let is_event = key.kind().as_str() == event::EVENT_KIND;
+        let shown = object.get(event::SHOWN_NAME_LEAF).filter(|_| is_event);
+        if let Some(name) = shown.and_then(Scalar::as_str) {
+            named.name = name.into();
+            metadata.insert("name".into(), name.into());
+        }
+        if value.get("spec").is_some() {
+            metadata.insert("generation".into(), object.generation().into());
+        }
+        let (api_version, kind) = metadata::api_names(key.kind());
+        if let Some(fields) = value.as_object_mut() {
+            fields.insert("apiVersion".into(), api_version.into());
+            fields.insert("kind".into(), kind.into());
+            fields.insert("metadata".into(), metadata.into());
+            complete(key.kind().as_str(), fields, object);
+        }
+        Made {
+            object: named,
+            value,
+            key: Some(key.clone()),
+            heads: object.heads().to_vec(),
+            newest_ms: object.newest().millis(),
+            over: false,
+            at: None,
+            common: None,
+        }
+    }
+}
 
 /// Adds to a rendered object its kind's derived fields. `fields` has apiVersion, kind and metadata.
 pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &ObjectState) {

@@ -112,7 +112,7 @@ impl Facts {
     }
 }
 
-fn reference(store: &Store, claim: &ObjectKey) -> Value {
+pub(super) fn reference(store: &Store, claim: &ObjectKey) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",

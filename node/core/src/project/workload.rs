@@ -227,6 +227,9 @@ impl Facts {
         if let Some(kind) = WorkloadKind::of(key) {
             return self.workload(sources, object, kind);
         }
+        if let Some(volume) = self.copied.get(key) {
+            return (self.copied_volume(sources, object, volume), None);
+        }
         match key.kind().as_str() {
             REPLICA_SET_KIND => self.replica_set_of_deployment(sources, object),
             REVISION_KIND if key.segments().len() > LINKS => (vec![self.revision(sources, object)], None),

@@ -106,12 +106,22 @@ pub(super) fn unselected(node: &NodeView, needs: &PodNeeds) -> Option<Refusal<'s
     (!needs.node_affinity.admits(&node.name, &node.labels)).then_some(Refusal::NodeAffinity)
 }
 
+/// Whether a pod could run on a node if that were reachable, uncordoned and empty.
+pub(crate) fn admits(node: &NodeView, needs: &PodNeeds) -> bool {
+    // A pod that names its node has no other, but its volumes should still have copies.
+    !needs.node_name.is_empty() || (unselected(node, needs).is_none() && repelling(node, needs).is_none())
+}
+
 pub(super) fn untolerated<'a>(room: &NodeRoom<'a>, needs: &PodNeeds) -> Option<&'a Taint> {
+    if room.is_open { None } else { repelling(room.node, needs) }
+}
+
+fn repelling<'a>(node: &'a NodeView, needs: &PodNeeds) -> Option<&'a Taint> {
     let repels = |taint: &&Taint| {
         taint.effect != Effect::PreferNoSchedule
             && !needs.tolerations.iter().any(|toleration| toleration.covers(&taint.key, &taint.value, taint.effect))
     };
-    if room.is_open { None } else { room.node.taints.iter().map(|(taint, _)| taint).find(repels) }
+    node.taints.iter().map(|(taint, _)| taint).find(repels)
 }
 
 fn resources<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Refusal<'a>> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use skein_crdt_state::{ObjectKey, StoreChange};
 use skein_gossip::NodeId;
 
+use crate::copies;
 use crate::model::NODE_KIND;
 use crate::status::STORAGE;
 
@@ -43,7 +44,9 @@ impl Changes {
                     self.node_objects |= key.kind().as_str() == NODE_KIND;
                     self.objects.insert(key.clone());
                 }
-                StoreChange::Report(node, section) if matches!(&**section, "node" | STORAGE) => {
+                StoreChange::Report(node, section)
+                    if matches!(&**section, "node" | STORAGE | copies::REPORT_SECTION) =>
+                {
                     self.nodes.insert(*node);
                 }
                 StoreChange::Report(node, section) if section.starts_with("pod/") => {

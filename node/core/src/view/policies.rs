@@ -1,16 +1,18 @@
-//! Scheduler inputs other than nodes and pods: namespace labels, PriorityClasses, disruption budgets, PersistentVolumes and quotas.
+//! Scheduler inputs other than nodes and pods: namespace labels, PriorityClasses, disruption budgets, volumes and quotas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skein_crdt_state::{Kind, ObjectState, Store};
+use skein_gossip::NodeId;
 
 use super::changes::Changes;
+use crate::copies;
 use crate::model::NAMESPACE_KIND;
 use crate::model::budget::{BUDGET_KIND, Budget};
 use crate::model::inter_pod::Labels;
 use crate::model::needs::text_map;
-use crate::model::persistent_volume::{PersistentVolume, STORAGE_CLASS_KIND, waits_for_consumer};
+use crate::model::persistent_volume::{PersistentVolume, STORAGE_CLASS_KIND, copies_of_class, waits_for_consumer};
 use crate::model::priority::{PRIORITY_CLASS_KIND, PriorityClasses};
 use crate::model::quota::{QUOTA_KIND, Quota};
 use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
@@ -30,6 +32,12 @@ pub struct Policies {
     pub volumes: Arc<BTreeMap<String, PersistentVolume>>,
     /// The storage classes whose claims are bound only when their first pod is placed.
     pub waiting_classes: Arc<BTreeSet<String>>,
+    /// The storage classes whose volumes are replicated, each with its number of copies.
+    pub copy_classes: Arc<BTreeMap<String, usize>>,
+    /// The replicated volumes.
+    pub copied: Arc<copies::Volumes>,
+    /// The members that can keep copies.
+    pub copy_hosts: Arc<BTreeSet<NodeId>>,
 }
 
 impl Policies {
@@ -49,7 +57,9 @@ impl Policies {
         if changed(STORAGE_CLASS_KIND) {
             let read = |class: &Arc<ObjectState>| waits_for_consumer(class).then(|| class.key().name().to_owned());
             self.waiting_classes = Arc::new(store.live(&Kind::new(STORAGE_CLASS_KIND)).filter_map(read).collect());
+            self.copy_classes = Arc::new(copy_classes(store));
         }
+        self.refresh_copies(store, changes);
         // Whether a volume is released follows from its claim.
         if namespaces_changed || changed(VOLUME_KIND) || (!self.volumes.is_empty() && changed(VOLUME_CLAIM_KIND)) {
             let read =
@@ -70,4 +80,26 @@ impl Policies {
             self.budgets = store.live(&Kind::new(BUDGET_KIND)).filter_map(read).collect();
         }
     }
+
+    fn refresh_copies(&mut self, store: &Store, changes: &Changes) {
+        if changes.everything || changes.objects.iter().any(|key| key.kind().as_str() == NAMESPACE_KIND) {
+            self.copied = Arc::new(copies::read_all(store));
+        }
+        for volume in changes.objects.iter().filter_map(copies::volume_of) {
+            copies::refresh(Arc::make_mut(&mut self.copied), store, volume);
+        }
+        let active = store.members().active();
+        let is_host = |node: &NodeId| active.contains(node) && store.report(node, copies::REPORT_SECTION).is_some();
+        if changes.members || changes.nodes.iter().any(|node| is_host(node) != self.copy_hosts.contains(node)) {
+            self.copy_hosts = Arc::new(active.iter().copied().filter(is_host).collect());
+        }
+    }
+}
+
+/// A stored class takes the place of the built-in one of its name.
+fn copy_classes(store: &Store) -> BTreeMap<String, usize> {
+    let mut classes = BTreeMap::from([(copies::CLASS.to_owned(), Some(copies::DEFAULT_COUNT))]);
+    let kind = Kind::new(STORAGE_CLASS_KIND);
+    classes.extend(store.live(&kind).map(|class| (class.key().name().to_owned(), copies_of_class(class))));
+    classes.into_iter().filter_map(|(name, count)| Some((name, count?))).collect()
 }

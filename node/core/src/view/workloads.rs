@@ -11,6 +11,7 @@ use super::changes::Changes;
 use super::failures::Failures;
 use super::{OwnerlessPodView, PodSetView, PodView, SlotView, ViewCache, WorkloadView};
 use crate::controllers::{LINKS, WorkloadKind, complete_template};
+use crate::copies::has_copied_claims;
 use crate::model::POD_KIND;
 use crate::model::inter_pod::INDEX_MARK;
 use crate::model::needs::{PodNeeds, text_map};
@@ -169,7 +170,8 @@ impl WorkloadRefresh<'_> {
             }
         }
         sets.iter_mut().for_each(|set| set.slots.sort_by_key(|slot| slot.number));
-        Some(WorkloadView { key, kind, spec, current, sets, has_network_claims: has_network_claims(object) })
+        let (has_network_claims, has_copied_claims) = (has_network_claims(object), has_copied_claims(object));
+        Some(WorkloadView { key, kind, spec, current, sets, has_network_claims, has_copied_claims })
     }
 
     fn pod_set(&mut self, object: &ObjectState) -> Option<PodSetView> {

@@ -100,6 +100,11 @@ impl Pod {
         if self.has_ended() && self.volumes.are_laid_out() {
             return true;
         }
+        if let Some(why) = ctx.sources.unmounted() {
+            let waits = self.init.iter_mut().chain(&mut self.containers).filter(|container| container.never_ran());
+            waits.for_each(|container| container.wait_for(why));
+            return false;
+        }
         let mut volumes = std::mem::take(&mut self.volumes);
         let uid = self.identity.uid.clone();
         let ready = {

@@ -1,4 +1,4 @@
-//! A pod that may run only while it holds a lease.
+//! A pod that may run only while it holds a lease, and while its replicated volumes are mounted.
 
 use std::time::Duration;
 
@@ -19,6 +19,22 @@ impl Pod {
         if until > ctx.now.mono {
             return ctx.wake_at(until);
         }
+        if self.kill(ctx) {
+            let message = "Killed its containers: no leader with a majority of the voters has renewed its lease";
+            self.event(true, "LeaseExpired", message.to_owned(), ctx);
+        }
+    }
+
+    /// Kills its containers if a replicated volume has failed or was taken over. They start again on the next mount.
+    pub(in crate::agent) fn enforce_mounts(&mut self, ctx: &mut Context<'_>) {
+        if ctx.sources.unmounted().is_some() && self.kill(ctx) {
+            let message = "Killed its containers: a replicated volume has failed here, or another node holds it now";
+            self.event(true, "VolumeLost", message.to_owned(), ctx);
+        }
+    }
+
+    /// Returns whether a container was running.
+    fn kill(&mut self, ctx: &mut Context<'_>) -> bool {
         let (restarts, mut killed) = (self.policy() != RestartPolicy::Never, false);
         for container in self.all_mut() {
             let Some(instance) = container.current.as_mut().filter(|instance| instance.is_running()) else { continue };
@@ -29,10 +45,7 @@ impl Pod {
                 container.must_end = Some(MustEnd::Fenced);
             }
         }
-        if killed {
-            let message = "Killed its containers: no leader with a majority of the voters has renewed its lease";
-            self.event(true, "LeaseExpired", message.to_owned(), ctx);
-        }
+        killed
     }
 
     /// Adds to its status that it waits for its lease, if it does.

@@ -5,13 +5,19 @@ use super::storage::{EVICTED, Storage};
 use super::{Admission, Pod};
 use crate::agent::Context;
 use crate::agent::container::Container;
-use crate::model::source::SourceName;
+use crate::model::source::{SourceKind, SourceName};
 use crate::status::{Phase, PodStatus};
 
 impl Pod {
     /// Whether it may use a named source, such as a volume claim. That cannot be ruled out while its template is unknown.
     pub(in crate::agent) fn may_use(&self, source: &SourceName) -> bool {
         self.template.as_ref().is_none_or(|template| template.sources.contains(source))
+    }
+
+    /// The names of its volume claims; `None` if its template is unknown.
+    pub(in crate::agent) fn claims(&self) -> Option<impl Iterator<Item = &str>> {
+        let claims = self.template.as_ref()?.sources.iter().filter(|source| source.kind == SourceKind::VolumeClaim);
+        Some(claims.map(|source| source.name.as_str()))
     }
 
     /// How it is now. Notes when its readiness changed.

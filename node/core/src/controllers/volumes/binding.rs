@@ -32,6 +32,7 @@ impl<'v> Volumes<'v> {
                 }
             }
         }
+        steps.extend(self.reconcile_copies());
         if !view.volume_claims.is_empty() {
             let has_nfs = volumes.values().any(PersistentVolume::is_on_network);
             let concerned = view.workloads.iter().filter(|workload| has_nfs || workload.has_network_claims);
@@ -61,7 +62,7 @@ impl<'v> Volumes<'v> {
         }
         let view = self.view;
         let mut matching: Vec<&'v PersistentVolume> = Vec::new();
-        if known.claim.node.is_none() {
+        if known.claim.node.is_none() && !known.claim.is_copied {
             let free = view.policies.volumes.values().filter(|volume| !self.taken.contains(&volume.key));
             matching.extend(free.filter(|volume| volume.mismatch(&known.key, &known.claim).is_none()));
         }
@@ -108,6 +109,9 @@ impl<'v> Volumes<'v> {
 
     /// Explains the state of a claim or PersistentVolume. Empty for other keys.
     pub(in crate::controllers) fn explain(&self, key: &ObjectKey) -> Vec<String> {
+        if let Some(volume) = self.view.policies.copied.get(key) {
+            return self.explain_copies(volume);
+        }
         if let Some(known) = self.view.volume_claims.get(&key.name_key()) {
             return self.explain_claim(known);
         }

@@ -1,0 +1,90 @@
+//! The holder's part: which copies its flushes wait for, and which the record calls whole.
+//!
+//! The *required* copies always include all that are, or may yet become, whole. So a node becomes required before it is proposed as whole,
+//! and stays required until a record without it is acknowledged.
+
+use std::collections::BTreeSet;
+
+use rand::RngExt;
+use skein_gossip::injected::{self, Bug};
+use skein_gossip::{NodeId, Rng};
+
+use super::replica::Then;
+use super::{Facts, Link, Order, Proposal, Record, Service, Serving, Usage};
+
+/// The service that follows an acknowledged claim.
+pub(super) fn begin(record: &Record, rng: &mut Rng) -> Service {
+    let others = record.whole.iter().filter(|node| **node != record.holder);
+    let required = others.map(|node| (*node, rng.random())).collect();
+    Service { epoch: record.epoch, mount: record.in_use, required, ..Service::default() }
+}
+
+/// Updates the service, and returns what to propose.
+pub(super) fn step(service: &mut Service, facts: &Facts<'_>, record: &Record, rng: &mut Rng) -> Option<Proposal> {
+    if record.epoch < service.epoch {
+        // A restarted daemon has not heard of its own claim again. If a majority does not know it either, its voters were removed.
+        return Some(Proposal { record: record.next(), then: Then::Order(Order::Keep) });
+    }
+    service.bytes = facts.volume.bytes;
+    service.copies = record.members.iter().chain(service.required.keys()).copied().collect();
+    service.copies.remove(&facts.me);
+    let serving = facts.observed.serving.as_ref().filter(|serving| serving.service.epoch == service.epoch)?;
+    let link = |node: &NodeId| serving.links.get(node).copied().unwrap_or_default();
+    let is_wanted = facts.usage >= Usage::Wanted;
+    // Once an unmount is ordered, it must be seen to be over: otherwise an old observation would pass for the new mount.
+    service.mount = match service.mount {
+        true => facts.usage > Usage::Unused,
+        false => is_wanted && record.in_use && !serving.service.mount,
+    };
+
+    let mut next = record.clone();
+    next.in_use = is_wanted || service.mount || serving.is_mounted;
+    next.bytes = record.bytes.max(facts.observed.bytes);
+    next.members = members(service, facts, record);
+    next.abandoned.retain(|node| !(facts.has_left)(node));
+    for node in record.members.intersection(&next.members).filter(|node| **node != facts.me) {
+        let is_early = injected::is(Bug::WholeBeforeComplete) && matches!(link(node), Link::Copying(_));
+        if matches!(link(node), Link::Synced(_)) || is_early {
+            service.required.entry(*node).or_insert_with(|| rng.random());
+        }
+        if has_confirmed(service, serving, node) || is_early {
+            next.whole.insert(*node);
+        }
+    }
+    let is_leaving = |node: &&NodeId| link(node) == Link::Stalling || !next.members.contains(node);
+    let leaving: BTreeSet<NodeId> = service.required.keys().filter(is_leaving).copied().collect();
+    next.whole.retain(|node| *node == facts.me || (service.required.contains_key(node) && !leaving.contains(node)));
+    if injected::is(Bug::FlushBeforeRemoval) {
+        service.required.retain(|node, _| !leaving.contains(node));
+    }
+    // A node that is not whole here leaves by a decision too: its entry may still be under way.
+    (next != *record || !leaving.is_empty()).then(|| Proposal { record: next.next(), then: Then::Release(leaving) })
+}
+
+/// Whether a copy has confirmed a flush since it became required, and so has every write that was or will be acknowledged.
+fn has_confirmed(service: &Service, serving: &Serving, node: &NodeId) -> bool {
+    service.required.get(node).is_some_and(|token| serving.links.get(node) == Some(&Link::Synced(Some(*token))))
+}
+
+/// The next members on the way to the leader's targets. A whole copy is dropped only once all targets are whole and reachable.
+fn members(service: &Service, facts: &Facts<'_>, record: &Record) -> BTreeSet<NodeId> {
+    let targets = facts.volume.targets();
+    let has_arrived = targets.is_subset(&record.whole) && targets.is_subset(facts.alive);
+    let stays =
+        |node: &&NodeId| targets.is_empty() || targets.contains(node) || (record.whole.contains(node) && !has_arrived);
+    // A former member may be deleting its copy, so what it has confirmed must be forgotten first.
+    let may_join = |node: &&NodeId| !record.abandoned.contains(node) && !service.required.contains_key(node);
+    let members = record.members.iter().filter(stays).chain(targets.iter().filter(may_join));
+    members.filter(|node| !(facts.has_left)(node)).copied().chain([facts.me]).collect()
+}
+
+/// Breaks the rule that an unknown outcome changes nothing, in builds with injected bugs.
+pub(super) fn mishandle_unknown_outcome(order: &mut Order, proposed: &Record, then: &Then) {
+    let (Order::Serve(service), Then::Release(leaving)) = (order, then) else { return };
+    if injected::is(Bug::UnknownRemovalIsMade) {
+        service.required.retain(|node, _| !leaving.contains(node));
+    }
+    if injected::is(Bug::UnknownEntryIsNotMade) && leaving.is_empty() {
+        service.required.retain(|node, _| !proposed.whole.contains(node));
+    }
+}

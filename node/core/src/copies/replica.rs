@@ -1,0 +1,289 @@
+//! One node's part in one volume: making the first copy, claiming, receiving and discarding. What a holder does is in `holder`.
+//!
+//! The local record may be stale, or a decision that no majority accepts. So it only suggests what to propose. Whatever could lose a write
+//! waits until this node's own proposal is acknowledged.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skein_crdt_state::ObjectKey;
+use skein_gossip::injected::{self, Bug};
+use skein_gossip::{Instant, NodeId, Rng};
+
+use super::{CopyState, Observed, Order, Record, Service, Source, Volume, holder};
+
+/// How long a holder must be unreachable before a node without a pod's lease takes over. Its pods' leases have long ended by then.
+const TAKE_OVER_AFTER: Duration = Duration::from_secs(30);
+/// How long a whole node's copy must look unusable before it says so. The record can be ahead of what the node has observed.
+const RESIGN_AFTER: Duration = Duration::from_secs(3);
+/// The pause after a proposal that failed.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+/// The pause between a service that failed and the next claim.
+const RESTART_AFTER: Duration = Duration::from_secs(2);
+
+/// What this node's pods need of a volume, from least to most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub(crate) enum Usage {
+    /// Nothing.
+    #[default]
+    Unused,
+    /// A container may still use it, but none will start.
+    Ending,
+    /// A pod that needs no lease wants it.
+    Wanted,
+    /// A pod wants it and holds its lease, so that its predecessor has ended.
+    Leased,
+}
+
+/// What one step decides by.
+pub(crate) struct Facts<'a> {
+    pub(crate) me: NodeId,
+    pub(crate) name: &'a str,
+    pub(crate) now: Instant,
+    pub(crate) volume: &'a Volume,
+    pub(crate) observed: &'a Observed,
+    pub(crate) usage: Usage,
+    /// The volume's source, if this node can read it now.
+    pub(crate) source: Option<&'a ObjectKey>,
+    pub(crate) alive: &'a BTreeSet<NodeId>,
+    pub(crate) has_left: &'a dyn Fn(&NodeId) -> bool,
+}
+
+/// A record for the majority to decide, and what this node does once it has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Proposal {
+    pub(crate) record: Record,
+    pub(super) then: Then,
+}
+
+/// What follows an acknowledged proposal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Then {
+    Nothing,
+    /// Begin to serve.
+    Serve,
+    /// Acknowledge flushes without these nodes.
+    Release(BTreeSet<NodeId>),
+    /// Give this order.
+    Order(Order),
+}
+
+/// One node's state for one volume. At most one proposal is open at a time.
+#[derive(Debug, Default)]
+pub(crate) struct Replica {
+    order: Order,
+    open: Option<Proposal>,
+    /// Nothing is proposed before this.
+    pause_until: Instant,
+    holder_missing_since: Option<Instant>,
+    unusable_since: Option<Instant>,
+    /// When to step again without news.
+    wake: Option<Instant>,
+}
+
+impl Replica {
+    /// Goes on with a service that an earlier run of the daemon began.
+    pub(crate) fn new(observed: &Observed) -> Self {
+        let order = observed.serving.as_ref().map(|serving| Order::Serve(serving.service.clone()));
+        Replica { order: order.unwrap_or_default(), ..Replica::default() }
+    }
+
+    pub(crate) fn order(&self) -> &Order {
+        &self.order
+    }
+
+    pub(crate) fn wake(&self) -> Option<Instant> {
+        self.wake
+    }
+
+    /// Whether it waits for nothing and has nothing to do.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.order == Order::Keep && self.open.is_none()
+    }
+
+    /// Whether containers may use the volume's mount.
+    pub(crate) fn is_mounted(&self, observed: &Observed) -> bool {
+        let (Order::Serve(service), Some(serving)) = (&self.order, &observed.serving) else { return false };
+        service.mount && serving.service.epoch == service.epoch && serving.is_mounted && !serving.has_failed
+    }
+
+    /// The volume is over for this node: `then` is ordered once no container uses it. Nobody can take over from a deleted record, so until
+    /// then its flushes need no copies.
+    pub(crate) fn end(&mut self, usage: Usage, observed: &Observed, then: Order) {
+        self.wake = None;
+        match &mut self.order {
+            Order::Serve(service) if usage > Usage::Unused => {
+                if then == Order::Delete {
+                    (service.copies, service.required) = Default::default();
+                }
+            }
+            order => *order = if *observed == Observed::default() { Order::Keep } else { then },
+        }
+    }
+
+    /// Updates the order, and returns what to propose. The caller reports the outcome to [`Replica::decided`].
+    pub(crate) fn step(&mut self, facts: &Facts<'_>, rng: &mut Rng) -> Option<Proposal> {
+        self.wake = None;
+        let is_discarding = matches!(self.order, Order::Delete | Order::SetAside);
+        if is_discarding && facts.observed.state != CopyState::Absent {
+            return None;
+        }
+        let proposal = match &facts.volume.record {
+            None => self.create(facts),
+            Some(record) => {
+                self.stop_if_over(facts, record);
+                match &mut self.order {
+                    // Until the outcome is known, the required copies must stay those that the proposal was made for.
+                    Order::Serve(_) if self.open.is_some() => None,
+                    Order::Serve(service) => holder::step(service, facts, record, rng),
+                    _ => self.follow(facts, record),
+                }
+            }
+        };
+        let proposal = proposal.filter(|_| self.open.is_none() && self.has_come(facts.now, self.pause_until))?;
+        self.open = Some(proposal.clone());
+        Some(proposal)
+    }
+
+    /// The open proposal was acknowledged, or it failed or its outcome is unknown.
+    pub(crate) fn decided(&mut self, now: Instant, is_acknowledged: bool, rng: &mut Rng) {
+        let Some(Proposal { record, then }) = self.open.take() else { return };
+        if !is_acknowledged {
+            self.pause_until = now + RETRY_AFTER;
+            return holder::mishandle_unknown_outcome(&mut self.order, &record, &then);
+        }
+        match (then, &mut self.order) {
+            (Then::Serve, order) => *order = Order::Serve(holder::begin(&record, rng)),
+            (Then::Release(nodes), Order::Serve(service)) => service.required.retain(|node, _| !nodes.contains(node)),
+            (Then::Order(next), order) => *order = next,
+            (Then::Nothing | Then::Release(_), _) => {}
+        }
+    }
+
+    /// Makes the first copy where it is needed, then proposes the record.
+    fn create(&mut self, facts: &Facts<'_>) -> Option<Proposal> {
+        let Facts { volume, observed, .. } = facts;
+        if volume.stored.is_some() || matches!(self.order, Order::Serve(_)) {
+            return None;
+        }
+        let is_needed = facts.usage >= Usage::Wanted || (volume.is_snapshot() && volume.note.count > 0);
+        let has_content = (volume.source == Source::Empty && !volume.is_snapshot()) || facts.source.is_some();
+        self.order = match observed.state {
+            CopyState::Absent if is_needed && has_content => {
+                Order::Create { bytes: volume.bytes, from: facts.source.cloned() }
+            }
+            _ => Order::Keep,
+        };
+        // A copy that has seen an epoch has a record, which is still to arrive.
+        (observed.state == CopyState::Complete && observed.epoch == 0)
+            .then(|| Proposal { record: Record::first(facts.me, observed.origin, observed.bytes), then: Then::Nothing })
+    }
+
+    /// Ends a service that has failed, was taken over, or has nothing left to do.
+    fn stop_if_over(&mut self, facts: &Facts<'_>, record: &Record) {
+        let Order::Serve(Service { epoch, .. }) = self.order else { return };
+        let serving = facts.observed.serving.as_ref().filter(|serving| serving.service.epoch == epoch);
+        let is_deposed = record.epoch > epoch || (record.epoch == epoch && record.holder != facts.me);
+        if serving.is_some_and(|serving| serving.has_failed) {
+            (self.order, self.pause_until) = (Order::Keep, facts.now + RESTART_AFTER);
+        } else if is_deposed || (!needs_service(facts.volume, record) && self.open.is_none()) {
+            self.order = Order::Keep;
+        }
+    }
+
+    /// The part of a node that does not serve.
+    fn follow(&mut self, facts: &Facts<'_>, record: &Record) -> Option<Proposal> {
+        let Facts { me, observed, .. } = *facts;
+        let has_copy = observed.state != CopyState::Absent;
+        let is_other_data =
+            observed.epoch > 0 && observed.origin != record.origin && observed.state != CopyState::Partial;
+        let must_set_aside = has_copy && (is_other_data || record.abandoned.contains(&me));
+        let is_member = record.members.contains(&me);
+        // A copy must not be filled again between the decision that it is spare and its deletion.
+        let may_discard = self.open.as_ref().is_some_and(|open| matches!(open.then, Then::Order(_)));
+        self.order = if is_member && !must_set_aside && !may_discard { Order::Receive } else { Order::Keep };
+        if observed.serving.is_some() {
+            return None;
+        }
+        if let Some(claim) = self.claim(facts, record) {
+            return Some(Proposal { record: claim, then: Then::Serve });
+        }
+        // While no whole copy is in sight, a stale one may be all that is left.
+        let is_safe_elsewhere = record.whole.iter().any(|node| *node != me && facts.alive.contains(node));
+        let mut next = record.next();
+        if self.is_falsely_whole(facts, record) && is_safe_elsewhere {
+            next.whole.remove(&me);
+            Some(Proposal { record: next, then: Then::Nothing })
+        } else if has_copy && (must_set_aside || !is_member) && is_safe_elsewhere && !record.whole.contains(&me) {
+            Some(Proposal {
+                record: next,
+                then: Then::Order(if must_set_aside { Order::SetAside } else { Order::Delete }),
+            })
+        } else {
+            (!has_copy && next.abandoned.remove(&me)).then_some(Proposal { record: next, then: Then::Nothing })
+        }
+    }
+
+    /// Whether the record has called this node whole for a while, though its disk has lost or damaged the copy.
+    fn is_falsely_whole(&mut self, facts: &Facts<'_>, record: &Record) -> bool {
+        let is_sound = facts.observed.state == CopyState::Complete && facts.observed.origin == record.origin;
+        let is_false = record.whole.contains(&facts.me) && !is_sound;
+        self.unusable_since = is_false.then(|| self.unusable_since.unwrap_or(facts.now));
+        self.unusable_since.is_some_and(|since| self.has_come(facts.now, since + RESIGN_AFTER))
+    }
+
+    /// The record after this node's claim, if it should claim the volume now.
+    fn claim(&mut self, facts: &Facts<'_>, record: &Record) -> Option<Record> {
+        let Facts { me, observed, volume, .. } = *facts;
+        let is_missing = !facts.alive.contains(&record.holder);
+        self.holder_missing_since = is_missing.then(|| self.holder_missing_since.unwrap_or(facts.now));
+        if !matches!(observed.state, CopyState::Complete | CopyState::Damaged) || observed.origin != record.origin {
+            return None;
+        }
+        let is_wanted = facts.usage >= Usage::Wanted;
+        let mut claim = record.claimed_by(me, observed.epoch, is_wanted);
+        // A damaged copy is better than none.
+        let is_whole = record.whole.contains(&me) && (observed.state == CopyState::Complete || record.whole.len() == 1);
+        if !is_whole && !injected::is(Bug::ClaimWhileBehind) {
+            let is_accepted =
+                volume.accepted.as_ref().is_some_and(|(node, epoch)| node == facts.name && *epoch == record.epoch);
+            let goes_on = injected::is(Bug::StaleCopyGoesOn) && record.whole.is_disjoint(facts.alive);
+            return (is_accepted || goes_on).then(|| claim.forked());
+        }
+        let is_gone = (facts.has_left)(&record.holder)
+            || !record.whole.contains(&record.holder)
+            || self.holder_missing_since.is_some_and(|since| self.has_come(facts.now, since + TAKE_OVER_AFTER));
+        let may_claim = if is_wanted {
+            record.holder == me || is_gone || !record.in_use || (is_missing && facts.usage == Usage::Leased)
+        } else {
+            needs_service(volume, record) && (record.holder == me || is_heir(facts, record, is_gone))
+        };
+        if is_missing {
+            // Otherwise the first flush would wait for it.
+            claim.whole.remove(&record.holder);
+        }
+        may_claim.then_some(claim)
+    }
+
+    /// Whether a moment has come. If not, the next step is due then.
+    fn has_come(&mut self, now: Instant, at: Instant) -> bool {
+        if at > now {
+            self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
+        }
+        at <= now
+    }
+}
+
+/// Whether this node takes over a volume that none of its pods wants: the holder is gone, or idle and not meant to keep a copy.
+fn is_heir(facts: &Facts<'_>, record: &Record, is_holder_gone: bool) -> bool {
+    let targets = facts.volume.targets();
+    let is_moving = !record.in_use && !targets.contains(&record.holder) && targets.contains(&facts.me);
+    let heirs = record.whole.iter().filter(|node| facts.alive.contains(node));
+    (is_holder_gone || is_moving) && heirs.min_by_key(|node| !targets.contains(node)) == Some(&facts.me)
+}
+
+/// A claim always has a holder, which can be asked for a snapshot or a backup. A snapshot has one only while copies are made or dropped.
+fn needs_service(volume: &Volume, record: &Record) -> bool {
+    let targets = volume.targets();
+    !volume.is_snapshot() || record.members != record.whole || (!targets.is_empty() && *targets != record.members)
+}

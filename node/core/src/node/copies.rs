@@ -1,0 +1,226 @@
+//! Connects replicated volumes to the node: gathers the facts for each local [`Replica`], has its proposals decided, and tells pods which
+//! volumes are mounted. The rules are in [`crate::copies`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_crdt_state::{ObjectKey, StoreChange};
+use skein_gossip::{NodeId, Now};
+
+use super::decision::By;
+use super::durability::placeholder_write;
+use super::{Effect, Node, Wait};
+use crate::copies::{
+    self, Facts, Inventory, Observed, Order, Proposal, REPORT_SECTION, Record, Replica, Report, Source, Usage, Volume,
+    Volumes,
+};
+use crate::model::persistent_volume::VolumeSource;
+use crate::model::pod::volume::HostPath;
+use crate::model::source::SourceData;
+use crate::model::volume_claim::mount_folder;
+use crate::request::{LeaveError, RequestId, WriteOp, WriteRequest};
+
+/// The first id of the node's own requests. Shells count theirs from 0.
+pub(super) const FIRST_OWN_REQUEST: RequestId = 1 << 63;
+
+/// The node's replicated volumes.
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    /// All in the cluster.
+    volumes: Volumes,
+    /// `None`: this node keeps no copies.
+    inventory: Option<Inventory>,
+    local: BTreeMap<ObjectKey, Local>,
+    /// The volume of each open proposal.
+    proposals: BTreeMap<RequestId, ObjectKey>,
+    requests: u64,
+    /// Whether the facts may have changed since the last step.
+    pub(super) is_due: bool,
+}
+
+/// A volume that concerns this node, and what the shell and the agent were last told about it.
+#[derive(Debug)]
+struct Local {
+    replica: Replica,
+    order: Option<Order>,
+    is_mounted: bool,
+}
+
+impl Copies {
+    pub(super) fn new(volumes: Volumes) -> Self {
+        Copies { volumes, ..Copies::default() }
+    }
+}
+
+impl Node {
+    /// A replicated volume, by its claim or snapshot.
+    #[must_use]
+    pub fn copied_volume(&self, key: &ObjectKey) -> Option<&Volume> {
+        self.copies.volumes.get(key)
+    }
+
+    /// All replicated volumes.
+    pub fn copied_volumes(&self) -> impl Iterator<Item = &Volume> {
+        self.copies.volumes.values()
+    }
+
+    pub(super) fn copies_observed(&mut self, inventory: Inventory) {
+        (self.copies.inventory, self.copies.is_due) = (Some(inventory), true);
+    }
+
+    /// Reads changed volumes again. Pods learn of that afterwards.
+    pub(super) fn copies_store_changed(&mut self, changes: &BTreeSet<StoreChange>) {
+        for change in changes {
+            let StoreChange::Object(key) = change else { continue };
+            if let Some(volume) = copies::volume_of(key) {
+                copies::refresh(&mut self.copies.volumes, &self.store, volume);
+            }
+        }
+        self.copies.is_due = true;
+    }
+
+    /// Steps each volume that concerns this node, if anything has changed. Returns whether it did.
+    pub(super) fn step_copies(&mut self, now: Now) -> bool {
+        for (id, outcome) in self.decisions.take_own_replies() {
+            let local = self.copies.proposals.remove(&id).and_then(|key| self.copies.local.get_mut(&key));
+            local.into_iter().for_each(|local| local.replica.decided(now.mono, outcome.is_ok(), &mut self.rng));
+            self.copies.is_due = true;
+        }
+        if !std::mem::take(&mut self.copies.is_due) {
+            return false;
+        }
+        let Some(inventory) = self.copies.inventory.take() else { return false };
+        if self.catch_up.done && !self.departure.has_left() && self.release() >= copies::SINCE {
+            self.publish(now, REPORT_SECTION, &Report::encode(&inventory));
+        }
+        let (keys, usages) = self.concerned_volumes(&inventory);
+        let mut remounted = BTreeSet::new();
+        for key in keys {
+            let absent = Observed::default();
+            let observed = inventory.copies.get(&key).unwrap_or(&absent);
+            if self.step_volume(now, &key, observed, usages.get(&key).copied().unwrap_or_default()) {
+                remounted.extend(self.users_of(&key));
+            }
+        }
+        self.copies.inventory = Some(inventory);
+        match self.copies.local.values().filter_map(|local| local.replica.wake()).min() {
+            Some(at) => self.timers.set(Wait::Copies, at),
+            None => self.timers.clear(&Wait::Copies),
+        }
+        self.refresh_slots(now, &remounted);
+        true
+    }
+
+    /// The volumes to step, and what this node's pods need of them.
+    fn concerned_volumes(&self, inventory: &Inventory) -> (BTreeSet<ObjectKey>, BTreeMap<ObjectKey, Usage>) {
+        let mut keys: BTreeSet<ObjectKey> = inventory.copies.keys().chain(self.copies.local.keys()).cloned().collect();
+        if keys.is_empty() && self.copies.volumes.is_empty() {
+            return Default::default();
+        }
+        let usage = self.agent.claim_usage();
+        let usage_of = |key: &ObjectKey| usage.of(key);
+        let concerns_me = |volume: &&Volume| match &volume.record {
+            Some(record) if record.members.contains(&self.me) || record.abandoned.contains(&self.me) => true,
+            None if volume.is_snapshot() => true,
+            _ => usage_of(&volume.key) >= Usage::Wanted,
+        };
+        keys.extend(self.copies.volumes.values().filter(concerns_me).map(|volume| volume.key.clone()));
+        let usages = keys.iter().map(|key| (key.clone(), usage_of(key))).collect();
+        (keys, usages)
+    }
+
+    /// Returns whether the volume was mounted or unmounted.
+    fn step_volume(&mut self, now: Now, key: &ObjectKey, observed: &Observed, usage: Usage) -> bool {
+        let new = || Local { replica: Replica::new(observed), order: None, is_mounted: false };
+        let mut local = self.copies.local.remove(key).unwrap_or_else(new);
+        if self.departure.has_left() {
+            local.replica.end(usage, observed, Order::Keep);
+        } else if self.store.is_over(key) {
+            // A pod that names a later claim of this name does not keep this one.
+            let is_replaced = self.store.current_incarnation(&key.name_key()).is_some() && !local.is_mounted;
+            local.replica.end(if is_replaced { Usage::Unused } else { usage }, observed, Order::Delete);
+        } else if let Some(volume) = self.copies.volumes.get(key).filter(|_| self.has_state()) {
+            let members = self.store.members();
+            let facts = Facts {
+                me: self.me,
+                name: &self.config.name,
+                now: now.mono,
+                volume,
+                observed,
+                usage,
+                source: readable_source(&self.copies, &self.store, volume, self.me),
+                alive: &self.peers.alive,
+                has_left: &|node| members.get(node).is_some_and(|member| !member.is_active()),
+            };
+            if let Some(proposal) = local.replica.step(&facts, &mut self.rng) {
+                let request = request(volume, &proposal);
+                self.propose(now, key, request);
+            }
+        }
+        let order = local.replica.order();
+        if local.order.as_ref() != Some(order) {
+            local.order = Some(order.clone());
+            self.effects.push_back(Effect::Copy(key.clone(), order.clone()));
+        }
+        let is_mounted = local.replica.is_mounted(observed);
+        let has_changed = std::mem::replace(&mut local.is_mounted, is_mounted) != is_mounted;
+        let is_needed = self.copies.volumes.contains_key(key) && !self.departure.has_left();
+        if is_needed || !local.replica.is_idle() || *observed != Observed::default() {
+            self.copies.local.insert(key.clone(), local);
+        }
+        has_changed
+    }
+
+    fn propose(&mut self, now: Now, key: &ObjectKey, request: WriteRequest) {
+        self.copies.requests += 1;
+        let id = FIRST_OWN_REQUEST + self.copies.requests;
+        self.copies.proposals.insert(id, key.clone());
+        self.with_decisions(|decisions, cx| decisions.ask_decider(cx, now, id, request, By::Leader));
+    }
+
+    /// What pods here get of a replicated claim; `None` if it is not one.
+    pub(super) fn copied_source(&self, claim: &ObjectKey) -> Option<SourceData> {
+        self.copies.volumes.get(claim)?;
+        let source = SourceData { is_copied: true, ..SourceData::default() };
+        if self.copies.local.get(claim).is_some_and(|local| local.is_mounted) {
+            let folder = HostPath { path: mount_folder(claim, &self.config.cluster), kind: "Directory".to_owned() };
+            return Some(SourceData { volume: Some(VolumeSource::Folder(folder)), ..source });
+        }
+        let name = claim.name();
+        let why =
+            format!("the volume of persistentvolumeclaim \"{name}\" is not mounted yet; see skein why pvc/{name}");
+        Some(SourceData { unmounted: Some(why), ..source })
+    }
+
+    /// Why this node must not leave: no other member has a volume's last writes.
+    pub(super) fn why_not_leave(&self) -> Option<LeaveError> {
+        let members = self.store.members();
+        let is_only_here = |volume: &&Volume| {
+            let whole = volume.record.iter().flat_map(|record| &record.whole);
+            whole.filter(|node| members.is_active(node)).eq([&self.me])
+        };
+        let volume = self.copies.volumes.values().find(is_only_here).filter(|_| members.active().len() > 1)?;
+        Some(LeaveError::OnlyCopy(format!("{}/{}", volume.key.namespace().unwrap_or_default(), volume.key.name())))
+    }
+}
+
+/// The volume that a new one is made from, if this node can read it now.
+fn readable_source<'a>(
+    copies: &'a Copies,
+    store: &skein_crdt_state::Store,
+    volume: &Volume,
+    me: NodeId,
+) -> Option<&'a ObjectKey> {
+    let Source::Volume(name) = &volume.source else { return None };
+    let source = copies.volumes.get(&store.current_incarnation(name)?)?;
+    source.readable_on().contains(&me).then_some(&source.key)
+}
+
+/// The write that replaces the record which a proposal was based on, and no other.
+fn request(volume: &Volume, proposal: &Proposal) -> WriteRequest {
+    let edits = vec![proposal.record.edit()];
+    let op = match volume.stored.clone() {
+        Some((key, heads)) => WriteOp::Edit { key, edits, if_heads: Some(heads) },
+        None => WriteOp::Create { name: Record::name(&volume.key), edits },
+    };
+    WriteRequest { user: "system:node".to_owned(), manager: "copies".to_owned(), ..placeholder_write(op) }
+}

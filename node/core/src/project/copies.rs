@@ -1,0 +1,240 @@
+//! Renders replicated claims and snapshots from their records, with the PersistentVolumes and VolumeSnapshotContents derived from them.
+
+use serde_json::{Value, json};
+use skein_crdt_state::{Kind, ObjectKey, ObjectState, Scalar};
+use skein_gossip::NodeId;
+
+use super::facts::Facts;
+use super::metadata::{api_names, time};
+use super::volumes::reference;
+use super::{ApiRef, Made, Sources, Unit, trouble};
+use crate::copies::{self, PROVISIONER, Record, Report, SNAPSHOT_CONTENT_KIND, Source, Volume};
+use crate::model::quantity::format_bytes;
+use crate::model::volume_claim::{VOLUME_KIND, VOLUME_PREFIX};
+
+/// The name prefix of a snapshot's content, followed by the snapshot's uid.
+const CONTENT_PREFIX: &str = "snapcontent-";
+
+/// A volume that has data, as one peer sees it.
+struct Shown<'a> {
+    facts: &'a Facts,
+    sources: &'a Sources<'a>,
+    object: &'a ObjectState,
+    volume: &'a Volume,
+    record: &'a Record,
+}
+
+impl Facts {
+    /// A claim, a snapshot or a record has changed. Returns the units to render again.
+    pub(super) fn learn_copies(&mut self, sources: &Sources<'_>, volume: ObjectKey) -> Vec<Unit> {
+        copies::refresh(&mut self.copied, sources.store, volume.clone());
+        // A snapshot without data shows how its source does.
+        let waiting = self.copied.values().filter(|volume| volume.record.is_none() && volume.is_snapshot());
+        waiting.map(|waiting| waiting.key.clone()).chain([volume]).map(Unit::Object).collect()
+    }
+
+    /// The units that show a node's liveness, cordon or report about copies.
+    pub(super) fn copies_on(&self, node: NodeId) -> impl Iterator<Item = Unit> {
+        let is_there = move |volume: &&Volume| {
+            volume.record.as_ref().is_none_or(|record| record.members.contains(&node))
+                || volume.targets().contains(&node)
+        };
+        self.copied.values().filter(is_there).map(|volume| Unit::Object(volume.key.clone()))
+    }
+
+    /// A replicated claim or a snapshot, with what is derived from it.
+    pub(super) fn copied_volume(&self, sources: &Sources<'_>, object: &ObjectState, volume: &Volume) -> Vec<Made> {
+        let mut made = self.render_plain(sources, object);
+        let mut derived = self.problems(sources, object, volume);
+        let Some(record) = &volume.record else {
+            let (is_warning, reason, message) = self.why_empty(sources, volume);
+            if volume.is_snapshot() {
+                made.value["status"] = json!({"readyToUse": false});
+                if is_warning {
+                    made.value["status"]["error"] = json!({"message": message, "time": time(object.born().millis())});
+                }
+            }
+            derived.extend([trouble::standing(sources, object, is_warning, reason, message), made]);
+            return derived;
+        };
+        let stored = volume.stored.as_ref().and_then(|(key, _)| sources.store.object(key));
+        made.newest_ms = made.newest_ms.max(stored.map_or(0, |stored| stored.newest().millis()));
+        let shown = Shown { facts: self, sources, object, volume, record };
+        let taken_ms = stored.map_or(0, |stored| stored.born().millis());
+        derived.push(if volume.is_snapshot() { shown.snapshot(&mut made, taken_ms) } else { shown.claim(&mut made) });
+        let unreachable = volume.why_unreachable(|node| sources.alive.contains(node), |node| shown.name(node));
+        derived.extend(unreachable.map(|why| trouble::standing(sources, object, true, "NoWholeCopy", why)));
+        derived.push(made);
+        derived
+    }
+
+    /// Why a volume has no data yet: whether that is a warning, the event's reason, and its message.
+    fn why_empty(&self, sources: &Sources<'_>, volume: &Volume) -> (bool, &'static str, String) {
+        let Source::Volume(name) = &volume.source else {
+            return match volume.source {
+                Source::Backup => (false, "Restoring", "waiting for its data from a backup".to_owned()),
+                _ => (
+                    false,
+                    "WaitForFirstConsumer",
+                    "waiting for first consumer to be created before binding".to_owned(),
+                ),
+            };
+        };
+        let source = sources.store.current_incarnation(name).and_then(|key| self.copied.get(&key));
+        let name = name.name();
+        match source {
+            Some(_) if volume.is_snapshot() => {
+                (false, "CreatingSnapshot", format!("waiting for the data of \"{name}\""))
+            }
+            Some(_) => (false, "WaitForFirstConsumer", format!("it is copied from \"{name}\" for its first pod")),
+            None => {
+                let message = format!("its source \"{name}\" does not exist, or is not of a class with copies");
+                (true, "ProvisioningFailed", message)
+            }
+        }
+    }
+
+    /// An event with what the nodes report to be wrong with their copies.
+    fn problems(&self, sources: &Sources<'_>, object: &ObjectState, volume: &Volume) -> Vec<Made> {
+        let nodes = volume.record.as_ref().map_or(sources.alive, |record| &record.members);
+        let problem = |node: &NodeId| {
+            let report = Report::of(sources.store, node)?;
+            Some(format!("{}: {}", self.node_name(node), report.problem(&volume.key)?))
+        };
+        let problems: Vec<String> = nodes.iter().filter_map(problem).collect();
+        let event = (!problems.is_empty()).then(|| problems.join("; "));
+        event.map(|message| trouble::standing(sources, object, true, "VolumeProblem", message)).into_iter().collect()
+    }
+}
+
+impl Shown<'_> {
+    /// Completes a claim, and returns its PersistentVolume.
+    fn claim(&self, made: &mut Made) -> Made {
+        let (store, key, record) = (self.sources.store, self.object.key(), self.record);
+        let uid = key.uid(&store.cluster()).to_string();
+        let (name, spec) = (format!("{VOLUME_PREFIX}{uid}"), made.value["spec"].clone());
+        let has_grown = record.bytes >= self.volume.bytes;
+        let size = if has_grown {
+            spec["resources"]["requests"]["storage"].clone()
+        } else {
+            format_bytes(record.bytes.into()).into()
+        };
+        let mut conditions = vec![self.replicated()];
+        conditions.extend(self.moving().map(|message| condition("Moving", true, "Copying", &message)));
+        if !has_grown {
+            let message = "the file system grows now if the kernel allows it, otherwise when it is next mounted";
+            conditions.push(condition("FileSystemResizePending", true, "Resizing", message));
+        }
+        made.value["spec"]["volumeName"] = name.as_str().into();
+        made.value["status"] = json!({
+            "phase": "Bound", "accessModes": spec["accessModes"], "capacity": {"storage": size}, "conditions": conditions,
+        });
+        let attributes = json!({
+            "holder": self.name(&record.holder),
+            "whole": self.whole().join(","),
+            "epoch": record.epoch.to_string(),
+            "copies": self.volume.note.count.to_string(),
+        });
+        let spec = json!({
+            "accessModes": spec["accessModes"],
+            "capacity": {"storage": size},
+            "claimRef": reference(store, key),
+            "csi": {"driver": PROVISIONER, "fsType": "ext4", "volumeHandle": uid, "volumeAttributes": attributes},
+            "persistentVolumeReclaimPolicy": "Delete",
+            "storageClassName": spec["storageClassName"],
+            "volumeMode": "Filesystem",
+        });
+        self.derived(made, VOLUME_KIND, &name, &spec, &json!({"phase": "Bound"}))
+    }
+
+    /// Completes a snapshot, and returns its content.
+    fn snapshot(&self, made: &mut Made, taken_ms: u64) -> Made {
+        let (key, bytes) = (self.object.key(), self.record.bytes);
+        let uid = key.uid(&self.sources.store.cluster()).to_string();
+        let name = format!("{CONTENT_PREFIX}{uid}");
+        made.value["status"] = json!({
+            "boundVolumeSnapshotContentName": name,
+            "creationTime": time(taken_ms),
+            "readyToUse": true,
+            "restoreSize": format_bytes(bytes.into()),
+        });
+        let snapshot = json!({
+            "apiVersion": made.value["apiVersion"], "kind": made.value["kind"], "namespace": key.namespace(), "name": key.name(), "uid": uid,
+        });
+        let spec = json!({
+            "deletionPolicy": "Delete",
+            "driver": PROVISIONER,
+            "source": {"snapshotHandle": uid},
+            "volumeSnapshotClassName": made.value["spec"]["volumeSnapshotClassName"].as_str().unwrap_or(copies::CLASS),
+            "volumeSnapshotRef": snapshot,
+        });
+        let status = json!({"creationTime": taken_ms * 1_000_000, "readyToUse": true, "restoreSize": bytes, "snapshotHandle": uid});
+        self.derived(made, SNAPSHOT_CONTENT_KIND, &name, &spec, &status)
+    }
+
+    fn derived(&self, from: &Made, kind: &str, name: &str, spec: &Value, status: &Value) -> Made {
+        let kind = Kind::new(kind);
+        let (api_version, kind_name) = api_names(&kind);
+        let uid = self.object.key().child(&kind, name, 1).uid(&self.sources.store.cluster()).to_string();
+        let metadata = json!({"name": name, "uid": uid, "creationTimestamp": time(self.object.born().millis())});
+        Made {
+            value: json!({"apiVersion": api_version, "kind": kind_name, "metadata": metadata, "spec": spec, "status": status}),
+            object: ApiRef { kind, namespace: "".into(), name: name.into() },
+            key: None,
+            heads: Vec::new(),
+            newest_ms: from.newest_ms,
+            over: false,
+            at: None,
+            common: None,
+        }
+    }
+
+    fn replicated(&self) -> Value {
+        let (whole, count) = (self.whole(), self.volume.note.count);
+        let mut parts = vec![format!("{} of {count} copies are whole: {}", whole.len(), whole.join(", "))];
+        parts.extend(self.record.members.difference(&self.record.whole).map(|node| self.progress(node)));
+        let is_enough = whole.len() >= count;
+        condition("Replicated", is_enough, if is_enough { "Whole" } else { "TooFewCopies" }, &parts.join("; "))
+    }
+
+    /// How far a move is that evictions should wait for.
+    fn moving(&self) -> Option<String> {
+        let (whole, targets) = (&self.record.whole, self.volume.targets());
+        if whole.iter().any(|node| self.is_cordoned(node) && !self.volume.note.cordoned.contains(node)) {
+            return Some("choosing a node for its copy".to_owned());
+        }
+        let awaited = targets.difference(whole).filter(|node| self.sources.alive.contains(node));
+        let awaited: Vec<String> = awaited.map(|node| self.progress(node)).collect();
+        (!whole.is_subset(targets) && !awaited.is_empty()).then(|| awaited.join("; "))
+    }
+
+    fn progress(&self, node: &NodeId) -> String {
+        if !self.sources.alive.contains(node) {
+            return format!("{} is unreachable", self.name(node));
+        }
+        let report = Report::of(self.sources.store, &self.record.holder);
+        let percent = report.and_then(|report| report.progress(&self.volume.key, node)).unwrap_or(0);
+        format!("copying to {}: {percent} %", self.name(node))
+    }
+
+    fn is_cordoned(&self, node: &NodeId) -> bool {
+        let object = self.facts.object_of(node).and_then(|key| self.sources.store.object(key));
+        object.is_some_and(|object| object.get("spec.unschedulable") == Some(&Scalar::Bool(true)))
+    }
+
+    /// The names of the members with a whole copy, sorted.
+    fn whole(&self) -> Vec<String> {
+        let whole = self.record.whole.iter().filter(|node| self.sources.store.members().is_active(node));
+        let mut names: Vec<String> = whole.map(|node| self.name(node)).collect();
+        names.sort_unstable();
+        names
+    }
+
+    fn name(&self, node: &NodeId) -> String {
+        self.facts.node_name(node).to_string()
+    }
+}
+
+fn condition(kind: &str, holds: bool, reason: &str, message: &str) -> Value {
+    json!({"type": kind, "status": if holds { "True" } else { "False" }, "reason": reason, "message": message})
+}

@@ -1,0 +1,319 @@
+//! Carries out the core's orders for replicated volumes, and tells it what becomes of them. The rules are in skein-core, disks and
+//! processes in skein-volumes. Volumes keep running when the daemon stops, unless the node has left its cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use hkdf::Hkdf;
+use sha2::Sha256;
+use skein_core::copies::{CopyState, Inventory, Link, Observed, Order, Report, SNAPSHOT_KIND, Service, Serving};
+use skein_core::node::{Input, Node};
+use skein_core::status::NodeStatus;
+use skein_crdt_state::{ClusterId, ObjectKey};
+use skein_gossip::{Keypair, NodeId};
+use skein_volumes::{Host, LinkState, Observation, Peer, State};
+use tokio::sync::watch;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::DaemonConfig;
+use crate::core_handle::CoreHandle;
+
+/// The derivation context of the key by which copies know each other.
+const KEY_PURPOSE: &[u8] = b"skein copies 1\0";
+/// How often copies are looked at: for [`EAGER_FOR`] after a change, and otherwise.
+const EAGER_INTERVAL: Duration = Duration::from_millis(40);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const EAGER_FOR: Duration = Duration::from_secs(2);
+/// How often the other nodes' addresses and keys are read.
+const PEERS_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after slow work has failed.
+const RETRY_AFTER: Duration = Duration::from_secs(3);
+
+/// The core's latest orders, by volume.
+pub(super) type Orders = BTreeMap<ObjectKey, Order>;
+
+/// Records an order. One to keep a copy is forgotten once it has been carried out, see [`Copies::run`].
+pub(super) fn order(orders: &watch::Sender<Orders>, volume: ObjectKey, order: Order) {
+    orders.send_modify(|orders| drop(orders.insert(volume, order)));
+}
+
+/// This machine's copies; `None` if it cannot keep any.
+pub(super) fn open(config: &DaemonConfig, keys: &Keypair, cluster: &ClusterId) -> Option<Host> {
+    let mut secret = [0; 32];
+    Hkdf::<Sha256>::new(None, &keys.secret()).expand(&[KEY_PURPOSE, &cluster.0].concat(), &mut secret).ok()?;
+    let host = Host::open(&config.data_dir, secret, receiver_address(config.listen));
+    host.inspect_err(|why| info!("this node keeps no copies of replicated volumes: {why}")).ok()
+}
+
+/// A receiver listens one port above its daemon.
+fn receiver_address(daemon: SocketAddr) -> SocketAddr {
+    SocketAddr::new(daemon.ip(), daemon.port().wrapping_add(1))
+}
+
+/// What the core must know before it starts or stops any container.
+pub(super) fn first_input(host: &Host, cluster: &ClusterId) -> Input {
+    Input::Copies(Box::new(inventory(host, cluster, &host.observe(), &BTreeMap::new())))
+}
+
+/// The daemon stops. If the node has left, so do its volumes; if the machine shuts down, holders are told not to wait for it.
+pub(super) async fn stop(host: Host, core: &CoreHandle) {
+    let has_left = core.query(|node, _| node.store().members().get(&node.me()).is_some_and(|me| me.ended.is_some()));
+    let has_left = has_left.await.unwrap_or(false);
+    let stopped = spawn_blocking(move || {
+        let system = || std::process::Command::new("systemctl").arg("is-system-running").output();
+        if has_left {
+            return host.shut_down();
+        }
+        if !host.observe().is_empty() && system().is_ok_and(|state| state.stdout.starts_with(b"stopping")) {
+            host.say_goodbye();
+        }
+        Ok(())
+    });
+    if let Ok(Err(error)) = stopped.await {
+        warn!("something may be left of the replicated volumes' mounts: {error}");
+    }
+}
+
+/// Slow work on one volume.
+type Job = Box<dyn FnOnce(&Host, &str) -> io::Result<()> + Send>;
+
+/// The task that reconciles this machine's copies.
+pub(super) struct Copies {
+    host: Host,
+    cluster: ClusterId,
+    core: CoreHandle,
+    peers: BTreeMap<NodeId, Peer>,
+    jobs: JoinSet<(ObjectKey, io::Result<()>)>,
+    /// The volumes with a running job.
+    busy: BTreeSet<ObjectKey>,
+    /// The last failure of each volume, and when it happened.
+    problems: BTreeMap<ObjectKey, (String, Instant)>,
+}
+
+impl Copies {
+    pub(super) fn new(host: Host, cluster: ClusterId, core: CoreHandle) -> Self {
+        let (peers, busy, problems) = Default::default();
+        Copies { host, cluster, core, peers, jobs: JoinSet::new(), busy, problems }
+    }
+
+    /// Runs until the core stops.
+    pub(super) async fn run(mut self, orders: watch::Sender<Orders>) {
+        let mut changes = orders.subscribe();
+        let (mut told, mut seen) = (None, self.host.observe());
+        let (mut changed_at, mut peers_due) = (Instant::now(), Instant::now());
+        loop {
+            let wanted = changes.borrow_and_update().clone();
+            if !wanted.is_empty() && peers_due <= Instant::now() {
+                let Ok(peers) = self.core.query(|node, _| peers(node)).await else { return };
+                (self.peers, peers_due) = (peers, Instant::now() + PEERS_INTERVAL);
+            }
+            let step = spawn_blocking(move || {
+                let seen = self.step(&wanted, &seen);
+                (self, seen)
+            });
+            let Ok(stepped) = step.await else { return };
+            (self, seen) = stepped;
+            let is_gone = |volume: &ObjectKey| !seen.contains_key(&self.id(volume)) && !self.busy.contains(volume);
+            orders.send_if_modified(|orders| {
+                orders.retain(|volume, order| *order != Order::Keep || !is_gone(volume));
+                false
+            });
+            let inventory = inventory(&self.host, &self.cluster, &seen, &self.problems);
+            if told.as_ref() != Some(&inventory) {
+                (told, changed_at) = (Some(inventory.clone()), Instant::now());
+                let Ok(()) = self.core.input(Input::Copies(Box::new(inventory))).await else { return };
+            }
+            let interval =
+                if changed_at.elapsed() < EAGER_FOR && !seen.is_empty() { EAGER_INTERVAL } else { POLL_INTERVAL };
+            tokio::select! {
+                Ok(()) = changes.changed() => (changed_at, peers_due) = (Instant::now(), Instant::now()),
+                Some(Ok((volume, outcome))) = self.jobs.join_next() => {
+                    self.busy.remove(&volume);
+                    self.note(&volume, outcome);
+                }
+                () = tokio::time::sleep(interval) => {}
+            }
+        }
+    }
+
+    /// Does what is quick, looks at all volumes, and starts the slow work that is due.
+    fn step(&mut self, orders: &Orders, before: &BTreeMap<String, Observation>) -> BTreeMap<String, Observation> {
+        self.problems.retain(|volume, _| orders.get(volume).is_some_and(|order| *order != Order::Keep));
+        let is_cleared = |id: &String| before.get(id).is_none_or(|seen| seen.serving.is_none());
+        let received = orders.iter().filter(|(_, order)| **order == Order::Receive).map(|(volume, _)| volume);
+        let received: Vec<&ObjectKey> =
+            received.filter(|volume| !self.busy.contains(volume) && is_cleared(&self.id(volume))).collect();
+        // Until the core has spoken, a receiver goes on with what an earlier daemon told it.
+        if !orders.is_empty() {
+            let ids = received.iter().map(|volume| self.id(volume)).collect();
+            let outcome = self.host.receive(ids, self.peers.values().map(|peer| peer.key).collect());
+            let outcome = outcome.map_err(|error| error.to_string());
+            received.into_iter().for_each(|volume| self.note(volume, outcome.clone().map_err(io::Error::other)));
+        }
+        for (volume, order) in orders {
+            let id = self.id(volume);
+            let epoch = before.get(&id).and_then(|seen| Some(seen.serving.as_ref()?.service.epoch));
+            match order {
+                Order::Serve(service) if epoch.map_or(!self.busy.contains(volume), |epoch| epoch == service.epoch) => {
+                    if let Err(error) = self.host.serve(&id, self.with_peers(service, before.get(&id))) {
+                        self.note(volume, Err(error));
+                    }
+                }
+                _ if epoch.is_some() => self.host.abort(&id),
+                _ => {}
+            }
+        }
+        let seen = self.host.observe();
+        for (volume, order) in orders {
+            let is_paused = self.problems.get(volume).is_some_and(|(_, at)| at.elapsed() < RETRY_AFTER);
+            let id = self.id(volume);
+            if let Some(job) = self.job(volume, order, seen.get(&id)).filter(|_| !is_paused)
+                && self.busy.insert(volume.clone())
+            {
+                let (host, volume) = (self.host.clone(), volume.clone());
+                self.jobs.spawn_blocking(move || (volume, job(&host, &id)));
+            }
+        }
+        seen
+    }
+
+    /// The slow work that an order needs now.
+    fn job(&self, volume: &ObjectKey, order: &Order, seen: Option<&Observation>) -> Option<Job> {
+        let name = volume.to_string();
+        Some(match (order, seen.map(|seen| &seen.serving)) {
+            (Order::Serve(service), Some(Some(serving))) if serving.service.epoch == service.epoch => {
+                serving.is_unsettled.then(|| Box::new(Host::settle))?
+            }
+            (_, Some(Some(_))) => Box::new(Host::clear),
+            (Order::Create { bytes, from }, None) => {
+                let (bytes, from) =
+                    (*bytes, from.as_ref().map(|from| (self.id(from), from.kind().as_str() != SNAPSHOT_KIND)));
+                Box::new(move |host, id| {
+                    host.create(id, &name, bytes, from.as_ref().map(|(id, is_served)| (id.as_str(), *is_served)))
+                })
+            }
+            (Order::Delete, Some(None)) => Box::new(|host, id| host.discard(id, false).map(drop)),
+            // A copy whose header is damaged cannot catch up, but a person may still want its data.
+            (Order::SetAside | Order::Receive, Some(None))
+                if *order == Order::SetAside
+                    || seen.is_some_and(|seen| seen.header.as_ref().is_err_and(|why| why.ends_with("damaged"))) =>
+            {
+                Box::new(move |host, id| {
+                    let kept = host.discard(id, true)?;
+                    warn!(volume = name, folder = %kept.display(), "a copy is set aside; remove it when you no longer need it");
+                    Ok(())
+                })
+            }
+            _ => return None,
+        })
+    }
+
+    /// Records the outcome of work on a volume, and logs a new problem.
+    fn note(&mut self, volume: &ObjectKey, outcome: io::Result<()>) {
+        let before = self.problems.remove(volume).map(|(problem, _)| problem);
+        if let Err(error) = outcome {
+            let problem = if error.kind() == io::ErrorKind::StorageFull {
+                "the disk is full".to_owned()
+            } else {
+                error.to_string()
+            };
+            if before.as_ref() != Some(&problem) {
+                warn!(%volume, "a replicated volume is not as it should be; it is tried again: {problem}");
+            }
+            self.problems.insert(volume.clone(), (problem, Instant::now()));
+        }
+    }
+
+    /// Adds addresses and keys. A restarted daemon has not heard all reports yet, so the last known ones stand in.
+    fn with_peers(&self, service: &Service, seen: Option<&Observation>) -> skein_volumes::Service {
+        let known = |node: &NodeId| seen?.serving.as_ref()?.service.copies.get(&node.to_string());
+        let peer = |node: &NodeId| {
+            let peer = self.peers.get(node).or_else(|| known(node)).cloned().unwrap_or_default();
+            (node.to_string(), Peer { required: service.required.get(node).copied(), ..peer })
+        };
+        let copies = service.copies.iter().chain(service.required.keys()).map(peer).collect();
+        skein_volumes::Service { epoch: service.epoch, bytes: service.bytes, mount: service.mount, copies }
+    }
+
+    fn id(&self, volume: &ObjectKey) -> String {
+        volume.uid(&self.cluster).to_string()
+    }
+}
+
+/// The other members that keep copies.
+fn peers(node: &Node) -> BTreeMap<NodeId, Peer> {
+    let store = node.store();
+    let peer = |id: &NodeId| {
+        let status: NodeStatus = postcard::from_bytes(&store.report(id, "node")?.body).ok()?;
+        let addresses =
+            status.peer_addresses.iter().filter_map(|text| text.parse().ok()).map(receiver_address).collect();
+        Some((*id, Peer { addresses, key: Report::of(store, id)?.key, required: None }))
+    };
+    store.members().active().iter().filter(|id| **id != node.me()).filter_map(peer).collect()
+}
+
+/// Copies of another cluster, as after `skein join --discard`, are left out, and so left alone.
+fn inventory(
+    host: &Host,
+    cluster: &ClusterId,
+    seen: &BTreeMap<String, Observation>,
+    problems: &BTreeMap<ObjectKey, (String, Instant)>,
+) -> Inventory {
+    let own = |(id, seen): (&String, &Observation)| {
+        let volume = seen.name.parse::<ObjectKey>().ok().filter(|volume| volume.uid(cluster).to_string() == *id)?;
+        Some((volume, observed(seen)))
+    };
+    let mut copies: BTreeMap<ObjectKey, Observed> = seen.iter().filter_map(own).collect();
+    for (volume, (problem, _)) in problems {
+        copies.entry(volume.clone()).or_default().problem.clone_from(problem);
+    }
+    Inventory { key: host.public_key(), copies }
+}
+
+fn observed(seen: &Observation) -> Observed {
+    let problem = seen.serving.as_ref().and_then(|serving| {
+        let is_full = serving.is_disk_full.then(|| "the disk is full, so writes wait; make room on it".to_owned());
+        let of_copy = serving.links.values().find(|link| !link.problem.is_empty());
+        serving.failure.clone().or(is_full).or(of_copy.map(|link| format!("a copy cannot catch up: {}", link.problem)))
+    });
+    let header = seen.header.as_ref();
+    Observed {
+        state: match header.map(|header| header.state) {
+            Ok(State::Complete) => CopyState::Complete,
+            Ok(State::Damaged) => CopyState::Damaged,
+            Ok(State::Partial) | Err(_) => CopyState::Partial,
+        },
+        origin: header.map_or(0, |header| header.origin),
+        epoch: header.map_or(0, |header| header.epoch),
+        bytes: seen.bytes,
+        serving: seen.serving.as_ref().map(serving),
+        problem: problem.or_else(|| header.err().cloned()).unwrap_or_default(),
+    }
+}
+
+fn serving(seen: &skein_volumes::Serving) -> Serving {
+    let skein_volumes::Service { epoch, bytes, mount, copies } = &seen.service;
+    let peers = || copies.iter().filter_map(|(node, peer)| Some((node.parse::<NodeId>().ok()?, peer.required)));
+    let link = |state: LinkState| match state {
+        LinkState::Down => Link::Down,
+        LinkState::Copying(percent) => Link::Copying(percent),
+        LinkState::Synced(token) => Link::Synced(token),
+        LinkState::Stalling => Link::Stalling,
+    };
+    Serving {
+        service: Service {
+            epoch: *epoch,
+            bytes: *bytes,
+            mount: *mount,
+            copies: peers().map(|(node, _)| node).collect(),
+            required: peers().filter_map(|(node, token)| Some((node, token?))).collect(),
+        },
+        is_mounted: seen.is_mounted,
+        has_failed: seen.failure.is_some(),
+        links: seen.links.iter().filter_map(|(node, status)| Some((node.parse().ok()?, link(status.state)))).collect(),
+    }
+}

@@ -1,0 +1,329 @@
+//! The daemon's handle on this machine's copies and processes. It keeps nothing in memory, so a restarted daemon finds all as it is.
+//!
+//! Methods that are called *slow* wait for disks and copies. At most one of them may run for a volume at a time; the others return at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+
+use crate::channel::{self, Key};
+use crate::import::{Import, UNFINISHED};
+use crate::orders::{self, LinkStatus, Program, ReceiverOrders, Service, WorkerOrders};
+use crate::store::{DATA, Header, MAP, NAME};
+use crate::view::{self, View};
+use crate::{files, fuse, keeper, receiver, worker};
+
+mod filesystem;
+
+/// The directories in the data directory.
+const COPIES: &str = "copies";
+const MOUNTS: &str = "mounts";
+/// How long a process may take to start or to end.
+const PROCESS_LIMIT: Duration = Duration::from_secs(5);
+/// The allocator's settings for these processes: they must not keep what a catch-up has used.
+const ALLOCATOR: [(&str, &str); 3] =
+    [("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ARENA_EAGER_COMMIT", "0"), ("MIMALLOC_ALLOW_THP", "0")];
+
+/// One node's copies. A volume's `id` is the uid of its claim or snapshot.
+#[derive(Clone)]
+pub struct Host {
+    data: PathBuf,
+    /// In memory: the orders hold a key, must be writable on a full disk, and must not outlast a boot.
+    run: PathBuf,
+    program: Program,
+    secret: Key,
+    listen: SocketAddr,
+}
+
+/// What a node has of one volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Observation {
+    /// The claim or snapshot, as it was named when the copy was made.
+    pub name: String,
+    /// The copy's header, or why it cannot be read.
+    pub header: Result<Header, String>,
+    /// The size of its file system; 0 if unknown.
+    pub bytes: u64,
+    /// Set from [`Host::serve`] until [`Host::clear`].
+    pub serving: Option<Serving>,
+}
+
+/// The state of a service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Serving {
+    /// Its last orders.
+    pub service: Service,
+    /// Whether containers may use its mount, or it is still being unmounted.
+    pub is_mounted: bool,
+    /// Why it has ended for good, if it has.
+    pub failure: Option<String>,
+    /// Whether writes wait for room on the disk.
+    pub is_disk_full: bool,
+    /// How its copies do, by node; empty while the worker does not answer.
+    pub links: BTreeMap<String, LinkStatus>,
+    /// Whether [`Host::settle`] has work to do.
+    pub is_unsettled: bool,
+}
+
+impl Host {
+    /// The copies in a data directory. `secret` is this node's X25519 key, and `listen` where its receiver listens.
+    ///
+    /// # Errors
+    /// When this machine cannot keep copies, with what it lacks.
+    pub fn open(data_dir: &Path, secret: [u8; 32], listen: SocketAddr) -> io::Result<Self> {
+        let lacks = |what: &str| Err(io::Error::new(io::ErrorKind::Unsupported, what));
+        if !nix::unistd::geteuid().is_root() {
+            return lacks("the daemon is not root");
+        }
+        if [fuse::DEVICE, skein_kernel::loop_device::CONTROL].iter().any(|device| File::open(device).is_err()) {
+            return lacks("the kernel modules fuse and loop are needed");
+        }
+        filesystem::check_tools()?;
+        let (data, found) = (data_dir.canonicalize()?, fs::metadata("/proc/self/exe")?);
+        let program = Program { path: std::env::current_exe()?, identity: (found.dev(), found.ino(), found.ctime()) };
+        let run = format!("/run/skein-copies-{}", &blake3::hash(data.as_os_str().as_encoded_bytes()).to_hex()[..16]);
+        let host = Host { data, run: run.into(), program, secret, listen };
+        for unfinished in entries(&host.data.join(COPIES)).filter(|name| name.ends_with(UNFINISHED)) {
+            // The receiver may be making it just now, and then tries again.
+            let _ = fs::remove_dir_all(host.copy(&unfinished));
+        }
+        Ok(host)
+    }
+
+    /// The key by which other nodes know this one.
+    #[must_use]
+    pub fn public_key(&self) -> [u8; 32] {
+        channel::public_key(&self.secret)
+    }
+
+    /// All volumes that have a copy or a service here, by id. Asking a worker also puts its last orders in force.
+    #[must_use]
+    pub fn observe(&self) -> BTreeMap<String, Observation> {
+        let ids = entries(&self.data.join(COPIES)).chain(entries(&self.run)).filter(|id| !id.contains('.'));
+        ids.collect::<BTreeSet<_>>().into_iter().filter_map(|id| Some((id.clone(), self.observe_one(&id)?))).collect()
+    }
+
+    fn observe_one(&self, id: &str) -> Option<Observation> {
+        let (copy, run) = (self.copy(id), self.run.join(id));
+        let name = fs::read_to_string(copy.join(NAME)).or_else(|_| fs::read_to_string(run.join(NAME))).ok()?;
+        let mounted = filesystem::Mounted::read(&run);
+        let bytes = mounted.map_or_else(|| filesystem::size(&copy.join(DATA)).unwrap_or(0), |mounted| mounted.bytes);
+        let serving = orders::read::<WorkerOrders>(&run).ok().map(|WorkerOrders { service, .. }| {
+            let status = view::status(&run).unwrap_or_default();
+            let has_ended = files::holder_of(&run.join(keeper::LOCK)).is_none();
+            let was_unmounted = service.mount && mounted.is_some() && !filesystem::is_mount_point(&self.mount(id));
+            let failure = (has_ended || was_unmounted).then(|| {
+                fs::read_to_string(run.join(worker::FAILURE))
+                    .unwrap_or_else(|_| "its process or its mount is gone".into())
+            });
+            let is_unsettled = failure.is_none() && filesystem::is_unsettled(&service, mounted, status.bytes);
+            let (is_mounted, is_disk_full) = (mounted.is_some(), status.is_disk_full);
+            Serving { service, is_mounted, failure, is_disk_full, links: status.links, is_unsettled }
+        });
+        Some(Observation { name, header: Header::read(&copy).map_err(|error| error.to_string()), bytes, serving })
+    }
+
+    /// Has the receiver take exactly these volumes, from nodes with these keys. It runs only while there are any.
+    ///
+    /// # Errors
+    /// When it cannot start, as when its port is taken.
+    pub fn receive(&self, volumes: BTreeSet<String>, peers: BTreeSet<[u8; 32]>) -> io::Result<()> {
+        let running = files::holder_of(&self.run.join(receiver::LOCK));
+        let is_wanted = !volumes.is_empty();
+        if !is_wanted && running.is_none() {
+            return Ok(());
+        }
+        let (program, copies) = (self.program.clone(), self.data.join(COPIES));
+        let orders = ReceiverOrders { program, secret: self.secret, listen: self.listen, copies, peers, volumes };
+        if orders::read(&self.run).ok().as_ref() != Some(&orders) {
+            self.make_run_dir(&self.run).and_then(|()| orders::write(&self.run, &orders))?;
+            running.into_iter().try_for_each(|pid| kill(pid, Signal::SIGHUP))?;
+        }
+        if running.is_none() { start(receiver::VERB, &self.run, receiver::LOCK) } else { Ok(()) }
+    }
+
+    /// Has the receiver tell its holders not to wait for it, and end.
+    pub fn say_goodbye(&self) {
+        end(&self.run.join(receiver::LOCK), Signal::SIGTERM);
+    }
+
+    /// Begins a service, or updates its orders. One of another epoch must have been cleared.
+    ///
+    /// # Errors
+    /// When its processes cannot start. The service has failed then.
+    pub fn serve(&self, id: &str, service: Service) -> io::Result<()> {
+        let (run, disk) = (self.run.join(id), self.mount(id).with_extension("disk"));
+        let (program, copy) = (self.program.clone(), self.copy(id));
+        let orders = WorkerOrders { program, secret: self.secret, volume: id.to_owned(), copy, disk, service };
+        match orders::read::<WorkerOrders>(&run) {
+            Ok(before) if before == orders => Ok(()),
+            Ok(before) if before.service.epoch == orders.service.epoch => orders::write(&run, &orders),
+            Ok(_) => Err(io::Error::new(io::ErrorKind::ResourceBusy, "an earlier service is still being cleared away")),
+            Err(_) => {
+                self.make_run_dir(&run)?;
+                DirBuilder::new().recursive(true).mode(0o700).create(self.mount(id))?;
+                fs::copy(orders.copy.join(NAME), run.join(NAME))?;
+                orders::write(&run, &orders).and_then(|()| start(keeper::VERB, &run, keeper::LOCK))
+            }
+        }
+    }
+
+    /// Mounts, grows or unmounts a served volume as its orders say. Slow.
+    ///
+    /// # Errors
+    /// With what the failing program printed. It can be tried again.
+    pub fn settle(&self, id: &str) -> io::Result<()> {
+        let run = self.run.join(id);
+        filesystem::settle(&run, &self.mount(id), &orders::read(&run)?)
+    }
+
+    /// Ends a service as a power cut would. All IO on it fails from then on, also in a slow method that waits for it.
+    pub fn abort(&self, id: &str) {
+        [keeper::LOCK, worker::LOCK].iter().for_each(|lock| end(&self.run.join(id).join(lock), Signal::SIGKILL));
+    }
+
+    /// Aborts a service, and removes its mounts and orders. Slow.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn clear(&self, id: &str) -> io::Result<()> {
+        self.abort(id);
+        let (mount, disk) = (self.mount(id), self.mount(id).with_extension("disk"));
+        [&mount, &disk].into_iter().try_for_each(|path| filesystem::detach(path))?;
+        files::unless_absent(fs::remove_dir(mount)).and_then(|()| files::unless_absent(fs::remove_file(disk)))?;
+        files::unless_absent(fs::remove_dir_all(self.run.join(id)))
+    }
+
+    /// Makes a volume's first copy: an empty file system, or the content of the volume `from`, which is served here or never written. Slow.
+    ///
+    /// # Errors
+    /// When the disk or the source fails. Nothing is left then.
+    pub fn create(&self, id: &str, name: &str, bytes: u64, from: Option<(&str, bool)>) -> io::Result<()> {
+        match from {
+            None => {
+                let import = self.import(id, name, bytes)?;
+                filesystem::format(&import.path()).and_then(|()| import.finish())
+            }
+            Some((source, true)) => {
+                let mut view = self.freeze(source)?;
+                view.resume()?;
+                let mut import = self.import(id, name, view.bytes())?;
+                let written: Vec<u32> =
+                    (0..).zip(view.stamps()).filter(|(_, stamp)| **stamp != 0).map(|(at, _)| at).collect();
+                written.into_iter().try_for_each(|extent| import.write(extent, &view.read(extent)?))?;
+                import.finish()
+            }
+            Some((source, false)) => {
+                let header = Header::read(&self.copy(source))?;
+                if header.state != crate::State::Complete {
+                    return Err(crate::invalid("the copy of its source here is incomplete"));
+                }
+                let mut import = self.import(id, name, header.bytes)?;
+                import.copy_from(&File::open(self.copy(source).join(DATA))?).and_then(|()| import.finish())
+            }
+        }
+    }
+
+    /// Begins a volume's first copy, for the caller to fill. `name` names its claim.
+    ///
+    /// # Errors
+    /// When it has a copy here already, or the disk fails.
+    pub fn import(&self, id: &str, name: &str, bytes: u64) -> io::Result<Import> {
+        Import::begin(&self.copy(id), name, bytes)
+    }
+
+    /// Syncs the file system of a volume that is served here, freezes it, and pauses its writes until [`View::resume`], for at most 2 s.
+    ///
+    /// # Errors
+    /// When it is not served here, or its copies do not confirm that this node still holds it.
+    pub fn freeze(&self, id: &str) -> io::Result<View> {
+        if filesystem::is_mount_point(&self.mount(id)) {
+            filesystem::sync(&self.mount(id))?;
+        }
+        View::open(&self.run.join(id))
+    }
+
+    /// Deletes a copy that is neither served nor received, or keeps its files under a name that this returns. Slow.
+    ///
+    /// # Errors
+    /// When it is still open, or the disk fails.
+    pub fn discard(&self, id: &str, keeps_files: bool) -> io::Result<PathBuf> {
+        let copy = self.copy(id);
+        let map = files::open(&copy.join(MAP))?;
+        files::lock(&map)?;
+        let new = copy.with_extension(format!(
+            "{:x}.{}",
+            files::random_id()?,
+            if keeps_files { "set-aside" } else { UNFINISHED }
+        ));
+        fs::rename(&copy, &new).and_then(|()| files::sync_dir(&self.data.join(COPIES)))?;
+        if keeps_files { Ok(new) } else { fs::remove_dir_all(&new).map(|()| new) }
+    }
+
+    /// Ends all processes and mounts. The copies stay. Slow.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn shut_down(&self) -> io::Result<()> {
+        self.say_goodbye();
+        for id in entries(&self.run).filter(|id| self.run.join(id).join(NAME).exists() && *id != "data") {
+            if filesystem::is_mount_point(&self.mount(&id)) {
+                // It fails if the copies have turned to another holder.
+                let _ = filesystem::sync(&self.mount(&id));
+            }
+            self.clear(&id)?;
+        }
+        files::unless_absent(fs::remove_dir_all(&self.run))
+    }
+
+    fn copy(&self, id: &str) -> PathBuf {
+        self.data.join(COPIES).join(id)
+    }
+
+    fn mount(&self, id: &str) -> PathBuf {
+        self.data.join(MOUNTS).join(id)
+    }
+
+    fn make_run_dir(&self, dir: &Path) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        // It shows people whose directory this is, and is there already after the first time.
+        let _ = std::os::unix::fs::symlink(&self.data, self.run.join("data"));
+        Ok(())
+    }
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = String> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok())
+}
+
+/// Starts a process that outlives the daemon, and waits until it holds its lock.
+fn start(verb: &str, dir: &Path, lock: &str) -> io::Result<()> {
+    let (lock, log) = (dir.join(lock), dir.join(lock).with_extension("log"));
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("skein").arg(verb).arg(dir).env_clear().envs(ALLOCATOR).current_dir("/").process_group(0);
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log)?).spawn()?;
+    files::wait_until(PROCESS_LIMIT, || files::holder_of(&lock).is_some() || !matches!(child.try_wait(), Ok(None)));
+    // Otherwise it would stay a zombie.
+    std::thread::spawn(move || child.wait());
+    match files::holder_of(&lock) {
+        Some(_) => Ok(()),
+        None => Err(io::Error::other(
+            fs::read_to_string(log)?.lines().last().unwrap_or("its process does not start").to_owned(),
+        )),
+    }
+}
+
+/// Signals the process that holds a lock, and waits until it has ended.
+fn end(lock: &Path, signal: Signal) {
+    if files::holder_of(lock).is_some_and(|pid| kill(pid, signal).is_ok()) {
+        files::wait_until(PROCESS_LIMIT, || files::holder_of(lock).is_none());
+    }
+}

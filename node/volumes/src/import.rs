@@ -1,0 +1,106 @@
+//! Making a new copy. It is built under another name, so a crash leaves a whole copy or none.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::unistd::{Whence, lseek};
+
+use crate::blocks::span;
+use crate::store::{self, DATA, Header, NAME, State};
+use crate::{EXTENT_BYTES, files, invalid, rounded};
+
+/// The extension of directories that are being made or deleted. The daemon removes them at its start.
+pub(crate) const UNFINISHED: &str = "unfinished";
+
+/// A copy that is being filled. Dropped unfinished, it leaves nothing.
+#[derive(Debug)]
+pub struct Import {
+    dir: PathBuf,
+    target: PathBuf,
+    data: File,
+    bytes: u64,
+}
+
+impl Import {
+    /// Begins the copy at `target`, of the claim or snapshot `name`.
+    pub(crate) fn begin(target: &Path, name: &str, bytes: u64) -> io::Result<Self> {
+        if target.exists() {
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{} exists already", target.display())));
+        }
+        let (dir, bytes) = (target.with_extension(format!("{:x}.{UNFINISHED}", files::random_id()?)), rounded(bytes));
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        let import = Import { data: files::open(&dir.join(DATA))?, dir, target: target.to_owned(), bytes };
+        import.data.set_len(bytes)?;
+        files::replace(&import.dir.join(NAME), name.as_bytes())?;
+        Ok(import)
+    }
+
+    /// The file with its content.
+    pub(crate) fn path(&self) -> PathBuf {
+        self.dir.join(DATA)
+    }
+
+    /// Writes an extent, or its beginning, once.
+    ///
+    /// # Errors
+    /// When it is outside the volume, or the disk fails.
+    pub fn write(&mut self, extent: u32, bytes: &[u8]) -> io::Result<()> {
+        if span(extent).end > self.bytes || bytes.len() as u64 > EXTENT_BYTES {
+            return Err(invalid(format!("extent {extent} is outside the volume")));
+        }
+        files::write_sparse(&self.data, span(extent).start, bytes)
+    }
+
+    /// Fills it from an image that nothing writes.
+    pub(crate) fn copy_from(&mut self, image: &File) -> io::Result<()> {
+        let mut bytes = vec![0; EXTENT_BYTES as usize];
+        for extent in extents_with_data(image)? {
+            image.read_exact_at(&mut bytes, span(extent).start)?;
+            self.write(extent, &bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Makes it the first copy of a volume, durably.
+    ///
+    /// # Errors
+    /// When the disk fails, or the volume has got a copy here meanwhile. Nothing is left then.
+    pub fn finish(self) -> io::Result<()> {
+        self.finish_as(State::Complete, files::random_id()?)
+    }
+
+    pub(crate) fn finish_as(self, state: State, origin: u64) -> io::Result<()> {
+        self.data.sync_all()?;
+        let (mut stamps, stamp) = (vec![0; (self.bytes / EXTENT_BYTES) as usize], files::random_id()?);
+        for extent in extents_with_data(&self.data)? {
+            stamps[extent as usize] = stamp;
+        }
+        store::write_map(&self.dir, &Header { state, origin, epoch: 0, bytes: self.bytes }, &stamps)?;
+        files::sync_dir(&self.dir)?;
+        fs::rename(&self.dir, &self.target)?;
+        // The directory of all copies may be new as well.
+        self.target.ancestors().skip(1).take(2).try_for_each(files::sync_dir)
+    }
+}
+
+impl Drop for Import {
+    fn drop(&mut self) {
+        // It is not there once it is finished.
+        let _ = fs::remove_dir_all(&self.dir);
+    }
+}
+
+fn extents_with_data(file: &File) -> io::Result<Vec<u32>> {
+    let (mut extents, mut from) = (Vec::new(), 0_u64);
+    loop {
+        let extent = match lseek(file, from.cast_signed(), Whence::SeekData) {
+            Err(Errno::ENXIO) => return Ok(extents),
+            found => (found?.cast_unsigned() / EXTENT_BYTES) as u32,
+        };
+        extents.push(extent);
+        from = span(extent).end;
+    }
+}

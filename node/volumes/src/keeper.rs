@@ -1,0 +1,49 @@
+//! The keeper: a small process for each served volume that holds its FUSE connection open, and starts the worker again whenever it ends.
+//! When the keeper ends, all IO on the volume fails.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+
+use crate::orders::{self, WorkerOrders};
+use crate::{files, fuse, worker};
+
+pub(crate) const VERB: &str = "__volume-keeper";
+pub(crate) const LOCK: &str = "keeper.lock";
+/// A worker that ends by itself sooner than this has failed to start.
+const START_TIME: Duration = Duration::from_secs(2);
+/// After this many such failures in a row the keeper gives up, so that programs get errors and do not hang.
+const MAX_FAILURES: u32 = 20;
+const RETRY_AFTER: Duration = Duration::from_millis(150);
+
+pub(crate) fn main(dir: &Path) -> io::Result<()> {
+    // At shutdown it must outlast the file system on it.
+    (Signal::SIGTERM | Signal::SIGHUP).thread_block()?;
+    let device = fuse::connect(&orders::read::<WorkerOrders>(dir)?.disk)?;
+    let _lock = files::hold(&dir.join(LOCK))?;
+    let mut failures = 0;
+    while failures < MAX_FAILURES {
+        let begun = Instant::now();
+        let status = start_worker(dir, &device).inspect_err(|error| eprintln!("the worker cannot be started: {error}"));
+        let (code, signal) = status.map_or((None, None), |status| (status.code(), status.signal()));
+        if code == Some(worker::ENDED) {
+            return Ok(());
+        }
+        let was_replaced = code == Some(worker::REPLACED) || signal == Some(Signal::SIGKILL as i32);
+        failures = if was_replaced || begun.elapsed() > START_TIME { 0 } else { failures + 1 };
+        std::thread::sleep(RETRY_AFTER * failures.min(1));
+    }
+    Err(io::Error::other("the worker does not start"))
+}
+
+fn start_worker(dir: &Path, device: &File) -> io::Result<std::process::ExitStatus> {
+    let program = orders::read::<WorkerOrders>(dir)?.program.path;
+    // An uninstalled program must not take running volumes with it.
+    let program = if program.exists() { &program } else { Path::new("/proc/self/exe") };
+    Command::new(program).arg0("skein").arg(worker::VERB).arg(dir).stdin(device.try_clone()?).status()
+}

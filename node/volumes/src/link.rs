@@ -1,0 +1,242 @@
+//! A holder's state for one copy: what is still to be sent, and what a flush waits for. The connection itself is in `link/connection.rs`.
+//!
+//! Between two flushes a disk promises no order, so a block's newest content serves for all its writes: nothing is queued but a bit for each
+//! block. That holds only while flushes wait for the copy. So it writes in place only in the phase [`Phase::Synchronous`].
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::net::{Shutdown, TcpStream};
+use std::ops::Range;
+use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::blocks::{BlockSet, by_extent};
+use crate::lock;
+use crate::orders::{LinkState, LinkStatus, Peer};
+use crate::store::Store;
+
+mod connection;
+
+pub(crate) use connection::Caller;
+
+/// How long a flush waits for a copy that is silent or catching up, before the copy stalls.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The same for a copy that shows it is working.
+const SLOW_PATIENCE: Duration = Duration::from_secs(60);
+/// How long a required copy may stall before the volume fails. A holder with a majority has dropped it long before; without one, its pods'
+/// leases have ended, and their processes cannot die while they wait for a flush.
+const STALL_LIMIT: Duration = Duration::from_secs(9);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Down,
+    /// Writes are sent, and flushes wait only if the copy is required.
+    Copying,
+    /// Flushes wait.
+    Synchronous,
+}
+
+/// What is to be sent. Each waiting flush adds at most two, so the queue is as short as the worker has threads.
+#[derive(Debug)]
+enum Item {
+    Blocks(BlockSet),
+    Commit(u64),
+    Flush(u64),
+    Seal(Vec<u64>),
+}
+
+#[derive(Debug)]
+struct State {
+    peer: Peer,
+    phase: Phase,
+    /// When the copy was last heard of, or the connection ended. `None`: it has said goodbye.
+    heard: Option<Instant>,
+    socket: Option<TcpStream>,
+    queue: VecDeque<Item>,
+    /// The last ticket that was given out, and the last that the copy has flushed. Both outlast connections.
+    ticket: u64,
+    flushed: u64,
+    /// The ticket that confirms this connection and the current token.
+    confirms: u64,
+    /// The extents whose stamps the copy lacks.
+    unsealed: BTreeSet<u32>,
+    /// How many extents were to be compared, and how many still are.
+    differing: (usize, usize),
+    /// How many comparisons wait for the copy's answer.
+    comparing: usize,
+    is_stalling: bool,
+    is_closed: bool,
+    problem: String,
+}
+
+/// A holder's link to one copy.
+#[derive(Debug)]
+pub(crate) struct Link {
+    state: Mutex<State>,
+    /// Wakes the sender.
+    work: Condvar,
+    /// Wakes flushes.
+    progress: Condvar,
+}
+
+impl State {
+    fn next_ticket(&mut self) -> u64 {
+        self.ticket += 1;
+        self.ticket
+    }
+
+    fn add(&mut self, range: &Range<u64>) {
+        if !matches!(self.queue.back(), Some(Item::Blocks(_))) {
+            self.queue.push_back(Item::Blocks(BlockSet::default()));
+        }
+        if let Some(Item::Blocks(blocks)) = self.queue.back_mut() {
+            blocks.insert(range);
+        }
+        self.unsealed.extend(by_extent(range).map(|(extent, _)| extent));
+    }
+
+    fn backlog(&self) -> impl Iterator<Item = &BlockSet> {
+        self.queue.iter().filter_map(|item| if let Item::Blocks(blocks) = item { Some(blocks) } else { None })
+    }
+
+    /// Nothing that is read from now on reaches the copy through this connection.
+    fn disconnect(&mut self) {
+        if let Some(socket) = self.socket.take() {
+            // The other end may have closed it already.
+            let _ = socket.shutdown(Shutdown::Both);
+        }
+        if std::mem::replace(&mut self.phase, Phase::Down) != Phase::Down {
+            self.heard = self.heard.map(|_| Instant::now());
+        }
+        self.queue.clear();
+        self.unsealed.clear();
+    }
+
+    /// Whether a flush that has waited since `begun` has waited too long.
+    fn is_overdue(&self, begun: Instant) -> bool {
+        let Some(heard) = self.heard else { return true };
+        match self.phase {
+            Phase::Down => heard.min(begun).elapsed() > PATIENCE,
+            Phase::Copying => begun.elapsed() > PATIENCE,
+            Phase::Synchronous => heard.max(begun).elapsed() > PATIENCE || begun.elapsed() > SLOW_PATIENCE,
+        }
+    }
+}
+
+impl Link {
+    pub(crate) fn new(peer: Peer) -> Self {
+        let state = State {
+            peer,
+            phase: Phase::Down,
+            heard: Some(Instant::now()),
+            socket: None,
+            queue: VecDeque::new(),
+            ticket: 0,
+            flushed: 0,
+            confirms: 0,
+            unsealed: BTreeSet::new(),
+            differing: (0, 0),
+            comparing: 0,
+            is_stalling: false,
+            is_closed: false,
+            problem: String::new(),
+        };
+        Link { state: Mutex::new(state), work: Condvar::new(), progress: Condvar::new() }
+    }
+
+    /// Takes new orders. `None` closes the link for good.
+    pub(crate) fn instruct(&self, peer: Option<&Peer>) {
+        let mut state = lock(&self.state);
+        let before = std::mem::replace(&mut state.peer, peer.cloned().unwrap_or_default()).required;
+        if peer.is_none() {
+            state.is_closed = true;
+            state.disconnect();
+        } else if state.peer.required == before {
+            return;
+        } else if state.peer.required.is_some() && state.phase == Phase::Synchronous {
+            let ticket = state.next_ticket();
+            state.confirms = ticket;
+            state.queue.push_back(Item::Flush(ticket));
+        }
+        state.is_stalling = false;
+        self.work.notify_all();
+        self.progress.notify_all();
+    }
+
+    /// Notes a write that the local copy has.
+    pub(crate) fn written(&self, range: &Range<u64>) {
+        let mut state = lock(&self.state);
+        if state.phase != Phase::Down {
+            state.add(range);
+            self.work.notify_all();
+        }
+    }
+
+    /// Asks the copy to flush. Returns the ticket to wait for, unless flushes do not wait for this copy.
+    pub(crate) fn begin_flush(&self) -> Option<u64> {
+        let mut state = lock(&self.state);
+        let ticket =
+            (state.phase == Phase::Synchronous || state.peer.required.is_some()).then(|| state.next_ticket())?;
+        // Otherwise the next commit has a later ticket.
+        if state.phase == Phase::Synchronous {
+            state.queue.push_back(Item::Flush(ticket));
+            self.work.notify_all();
+        }
+        Some(ticket)
+    }
+
+    /// Waits until the copy has flushed a ticket, or is not required and too slow. Fails after [`STALL_LIMIT`].
+    pub(crate) fn await_flush(&self, ticket: u64, begun: Instant) -> io::Result<()> {
+        let (mut state, mut stalls_since) = (lock(&self.state), None);
+        while state.flushed < ticket {
+            let is_overdue = state.is_overdue(begun);
+            if state.peer.required.is_none() && (is_overdue || state.phase != Phase::Synchronous) {
+                if state.phase == Phase::Synchronous {
+                    state.disconnect();
+                    self.work.notify_all();
+                }
+                break;
+            }
+            state.is_stalling |= is_overdue;
+            if is_overdue && stalls_since.get_or_insert_with(Instant::now).elapsed() > STALL_LIMIT {
+                let why = "a copy does not answer, and no majority has allowed going on without it";
+                return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+            }
+            state = self.progress.wait_timeout(state, POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
+        }
+        state.is_stalling = false;
+        Ok(())
+    }
+
+    /// Whether [`Link::seal`] has anything to send.
+    pub(crate) fn needs_seal(&self) -> bool {
+        let state = lock(&self.state);
+        state.phase == Phase::Synchronous && !state.unsealed.is_empty()
+    }
+
+    /// Sends the stamps that the copy lacks, if it has been sent all else. Nothing may write meanwhile.
+    pub(crate) fn seal(&self, store: &Store) {
+        let mut state = lock(&self.state);
+        if state.phase == Phase::Synchronous && state.flushed == state.ticket && state.backlog().next().is_none() {
+            let unsealed = std::mem::take(&mut state.unsealed).into_iter();
+            state
+                .queue
+                .push_back(Item::Seal(unsealed.flat_map(|extent| [extent.into(), store.stamp(extent)]).collect()));
+            self.work.notify_all();
+        }
+    }
+
+    pub(crate) fn status(&self) -> LinkStatus {
+        let state = lock(&self.state);
+        let (all, left) =
+            (state.differing.0, state.differing.1 + state.backlog().map(BlockSet::extents).sum::<usize>());
+        let link = match state.phase {
+            _ if state.is_stalling => LinkState::Stalling,
+            Phase::Down => LinkState::Down,
+            Phase::Synchronous if state.flushed >= state.confirms => LinkState::Synced(state.peer.required),
+            _ => LinkState::Copying((all.saturating_sub(left) * 99 / all.max(1)) as u8),
+        };
+        LinkStatus { state: link, problem: state.problem.clone() }
+    }
+}

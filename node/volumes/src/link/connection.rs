@@ -1,0 +1,245 @@
+//! A holder's connection to one copy: dialling, catching up, and sending.
+//!
+//! The copy sends its stamps. Extents whose stamps differ are compared by hashes, and what differs is marked as if it had just been written.
+//! So catching up has no data path of its own.
+
+use std::collections::VecDeque;
+use std::io::{self, Write as _};
+use std::net::TcpStream;
+use std::ops::Range;
+use std::sync::PoisonError;
+use std::time::{Duration, Instant};
+
+use super::{Item, Link, Phase, State};
+use crate::blocks::{self, MAX_RUN_BYTES, PIECE_BYTES, is_zero, span};
+use crate::channel::{self, Key, Reader, Writer};
+use crate::store::{self, HASH_BYTES, OPEN, Store};
+use crate::wire::{self, Hello, ToCopy, ToHolder};
+use crate::{invalid, lock};
+
+const DIAL_LIMIT: Duration = Duration::from_secs(1);
+/// The pause before dialling again. It doubles from the first to the second while that fails.
+const REDIAL_AFTER: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
+/// How long dialling may fail before that is reported.
+const REPORT_AFTER: Duration = Duration::from_secs(20);
+/// The most comparisons that wait for their answer.
+const MAX_COMPARING: usize = 4;
+/// Flushes begin to wait for a copy once it lacks no more than this many blocks.
+const MAX_BACKLOG_BLOCKS: usize = 2048;
+/// Or after this long, if the application writes faster than the copy takes it.
+const CHASE_LIMIT: Duration = Duration::from_secs(60);
+
+/// The holder, as its connections need it.
+pub(crate) struct Caller<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) secret: &'a Key,
+    pub(crate) hello: &'a Hello,
+}
+
+/// The sender's next step.
+enum Job {
+    Runs(Vec<Range<u64>>),
+    Message(ToCopy, Vec<u8>),
+    /// Mark what is not zero in an extent that the copy has never written.
+    Fill(u32),
+    /// Nothing more is due for now.
+    Idle,
+}
+
+/// The extents that are still to be compared, each with the copy's stamp, and since when there have been none.
+struct CatchUp {
+    extents: VecDeque<(u32, u64)>,
+    compared_at: Option<Instant>,
+}
+
+impl Link {
+    /// Keeps the copy connected until the link is closed. Fails when the copy has seen a later epoch.
+    pub(crate) fn run(&self, caller: &Caller<'_>) -> io::Result<()> {
+        let mut pause = REDIAL_AFTER[0];
+        while !lock(&self.state).is_closed {
+            let flushed = lock(&self.state).flushed;
+            let outcome = self.connect(caller);
+            let mut state = lock(&self.state);
+            state.disconnect();
+            match outcome {
+                Ok(ToHolder::Deposed(epoch)) => {
+                    return Err(io::Error::other(format!("another node has claimed the volume, in epoch {epoch}")));
+                }
+                Ok(ToHolder::Goodbye) => state.heard = None,
+                Ok(ToHolder::Refused(why)) => state.problem = why,
+                Err(error) if state.heard.is_some_and(|at| at.elapsed() > REPORT_AFTER) => {
+                    state.problem = format!("no connection to {:?}: {error}", state.peer.addresses);
+                }
+                _ => {}
+            }
+            pause = if state.flushed > flushed { REDIAL_AFTER[0] } else { REDIAL_AFTER[1].min(pause * 2) };
+            drop(state);
+            self.progress.notify_all();
+            std::thread::sleep(pause);
+        }
+        Ok(())
+    }
+
+    /// One connection. Returns the message with which the copy ended it.
+    fn connect(&self, caller: &Caller<'_>) -> io::Result<ToHolder> {
+        let (socket, mut reader, mut writer) = self.dial(caller.secret)?;
+        lock(&self.state).socket = Some(socket.try_clone()?);
+        wire::send(&mut writer, &ToCopy::Hello(caller.hello.clone()), &[]).and_then(|()| writer.flush())?;
+        // The copy may first have to finish an earlier catch-up.
+        socket.set_read_timeout(None)?;
+        let mut body = Vec::new();
+        let theirs = match wire::receive(&mut reader, &mut body)? {
+            ToHolder::Welcome => store::decode(&body),
+            other => return Ok(other),
+        };
+        let catch_up = self.begin_catch_up(caller.store, &theirs)?;
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                // The reader reports why the connection ended.
+                let _ = self.send(caller.store, &mut writer, catch_up);
+                let _ = socket.shutdown(std::net::Shutdown::Both);
+            });
+            let last = self.listen(caller.store, &mut reader);
+            lock(&self.state).disconnect();
+            self.work.notify_all();
+            last
+        })
+    }
+
+    fn dial(&self, secret: &Key) -> io::Result<(TcpStream, Reader, Writer)> {
+        let peer = lock(&self.state).peer.clone();
+        let mut failure = io::Error::new(io::ErrorKind::NotFound, "its address is not known yet");
+        for address in &peer.addresses {
+            let connected = TcpStream::connect_timeout(address, DIAL_LIMIT)
+                .and_then(|socket| channel::connect(&socket, secret, &peer.key).map(|halves| (socket, halves)));
+            match connected {
+                Ok((socket, (reader, writer))) => return Ok((socket, reader, writer)),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    /// From here on every write reaches the copy. What it lacks from before shows in the stamps.
+    fn begin_catch_up(&self, store: &Store, theirs: &[u64]) -> io::Result<CatchUp> {
+        let mut state = lock(&self.state);
+        let ours = store.stamps();
+        if theirs.len() < ours.len() || state.is_closed {
+            return Err(invalid("the copy is too small, or no longer wanted"));
+        }
+        let pairs = (0..).zip(ours.into_iter().zip(theirs.iter().copied()));
+        let differing = pairs.filter(|(_, (ours, theirs))| ours != theirs || *ours == OPEN);
+        let extents: VecDeque<(u32, u64)> = differing.map(|(extent, (_, theirs))| (extent, theirs)).collect();
+        state.unsealed = extents.iter().map(|(extent, _)| *extent).collect();
+        (state.phase, state.heard) = (Phase::Copying, Some(Instant::now()));
+        (state.differing, state.comparing) = ((extents.len(), extents.len()), 0);
+        Ok(CatchUp { extents, compared_at: None })
+    }
+
+    fn listen(&self, store: &Store, reader: &mut Reader) -> io::Result<ToHolder> {
+        let mut body = Vec::new();
+        loop {
+            let message = wire::receive(reader, &mut body)?;
+            lock(&self.state).heard = Some(Instant::now());
+            match message {
+                ToHolder::Heartbeat => {}
+                ToHolder::Flushed(ticket) => {
+                    let mut state = lock(&self.state);
+                    state.flushed = state.flushed.max(ticket.min(state.ticket));
+                    state.problem.clear();
+                    self.progress.notify_all();
+                }
+                ToHolder::Hashes(extent) => {
+                    let ours = store.hashes(extent)?;
+                    let theirs = |piece: usize| body.get(piece * HASH_BYTES..(piece + 1) * HASH_BYTES);
+                    self.compared(
+                        extent,
+                        ours.chunks(HASH_BYTES).enumerate().map(|(piece, ours)| Some(ours) != theirs(piece)),
+                    );
+                }
+                last => return Ok(last),
+            }
+        }
+    }
+
+    /// Marks the pieces of an extent that differ.
+    fn compared(&self, extent: u32, differs: impl Iterator<Item = bool>) {
+        let mut state = lock(&self.state);
+        if state.phase == Phase::Copying {
+            let starts = span(extent).step_by(PIECE_BYTES).zip(differs).filter(|(_, differs)| *differs);
+            starts.for_each(|(start, _)| state.add(&(start..start + PIECE_BYTES as u64)));
+            (state.comparing, state.differing.1) =
+                (state.comparing.saturating_sub(1), state.differing.1.saturating_sub(1));
+            self.work.notify_all();
+        }
+    }
+
+    fn send(&self, store: &Store, writer: &mut Writer, mut catch_up: CatchUp) -> io::Result<()> {
+        let (mut buffer, mut is_idle) = (vec![0; MAX_RUN_BYTES], false);
+        loop {
+            let mut state = lock(&self.state);
+            let job = loop {
+                match next_job(&mut state, &mut catch_up) {
+                    _ if state.phase == Phase::Down => return Ok(()),
+                    Job::Idle if is_idle => state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner),
+                    job => break job,
+                }
+            };
+            drop(state);
+            is_idle = matches!(job, Job::Idle);
+            match job {
+                Job::Idle => writer.flush()?,
+                Job::Message(message, body) => wire::send(writer, &message, &body).and_then(|()| writer.flush())?,
+                Job::Runs(runs) => runs.iter().try_for_each(|run| send_run(store, writer, run, &mut buffer))?,
+                Job::Fill(extent) => {
+                    let bytes = store.read_extent(extent)?;
+                    let differs: Vec<bool> = bytes.chunks(PIECE_BYTES).map(|piece| !is_zero(piece)).collect();
+                    self.compared(extent, differs.into_iter());
+                }
+            }
+        }
+    }
+}
+
+fn next_job(state: &mut State, catch_up: &mut CatchUp) -> Job {
+    if state.phase == Phase::Copying {
+        // Filling waits for the backlog, so that what it has read is still cached when it is sent.
+        let is_due = |(_, theirs): &mut (u32, u64)| {
+            state.comparing < MAX_COMPARING && (*theirs != 0 || state.backlog().all(|blocks| blocks.extents() < 64))
+        };
+        if let Some((extent, theirs)) = catch_up.extents.pop_front_if(is_due) {
+            state.comparing += 1;
+            return if theirs == 0 { Job::Fill(extent) } else { Job::Message(ToCopy::Compare(extent), Vec::new()) };
+        }
+        if state.differing.1 == 0 {
+            let has_chased = catch_up.compared_at.get_or_insert_with(Instant::now).elapsed() > CHASE_LIMIT;
+            if has_chased || !state.backlog().any(|blocks| blocks.exceeds(MAX_BACKLOG_BLOCKS)) {
+                (state.phase, state.confirms) = (Phase::Synchronous, state.next_ticket());
+                state.queue.push_back(Item::Commit(state.confirms));
+            }
+        }
+    }
+    loop {
+        if let Some(Item::Blocks(blocks)) = state.queue.front_mut()
+            && let Some(runs) = blocks.pop_runs()
+        {
+            return Job::Runs(runs);
+        }
+        return match state.queue.pop_front() {
+            None => Job::Idle,
+            Some(Item::Blocks(_)) => continue,
+            Some(Item::Commit(ticket)) => Job::Message(ToCopy::Commit(ticket), Vec::new()),
+            Some(Item::Flush(ticket)) => Job::Message(ToCopy::Flush(ticket), Vec::new()),
+            Some(Item::Seal(stamps)) => Job::Message(ToCopy::Seal, store::encode(&stamps)),
+        };
+    }
+}
+
+fn send_run(store: &Store, writer: &mut Writer, run: &Range<u64>, buffer: &mut [u8]) -> io::Result<()> {
+    let bytes = &mut buffer[..blocks::len(run)];
+    store.read(run.start, bytes)?;
+    match bytes.len() >= PIECE_BYTES && is_zero(bytes) {
+        true => wire::send(writer, &ToCopy::Zero(run.start, run.end), &[]),
+        false => wire::send(writer, &ToCopy::Write(run.start), bytes),
+    }
+}

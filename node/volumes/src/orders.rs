@@ -1,0 +1,113 @@
+//! What the daemon tells its processes, through files in memory, and what a worker answers.
+//!
+//! Either side may be of another release: fields are only ever added, with defaults.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::channel::Key;
+use crate::files;
+
+const FILE: &str = "orders.json";
+
+/// How this node serves a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    /// The epoch of its claim.
+    pub epoch: u64,
+    /// The size that the volume should have at least.
+    pub bytes: u64,
+    /// Whether its file system is mounted.
+    pub mount: bool,
+    /// The nodes that are sent its writes, by id.
+    pub copies: BTreeMap<String, Peer>,
+}
+
+/// Another node with a copy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Peer {
+    /// Where its receiver may be; empty while that is unknown.
+    pub addresses: Vec<SocketAddr>,
+    /// Its public key.
+    pub key: [u8; 32],
+    /// Set if no flush is acknowledged without it. The token comes back in [`LinkState::Synced`].
+    pub required: Option<u64>,
+}
+
+/// An executable file. A process that another one runs is replaced.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Program {
+    pub(crate) path: PathBuf,
+    /// Its device, inode and time of change.
+    pub(crate) identity: (u64, u64, i64),
+}
+
+/// The orders of a volume's keeper and worker.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WorkerOrders {
+    pub(crate) program: Program,
+    pub(crate) secret: Key,
+    pub(crate) volume: String,
+    /// The directory of the local copy.
+    pub(crate) copy: PathBuf,
+    /// Where the FUSE file is mounted.
+    pub(crate) disk: PathBuf,
+    pub(crate) service: Service,
+}
+
+/// The orders of a node's receiver.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReceiverOrders {
+    pub(crate) program: Program,
+    pub(crate) secret: Key,
+    pub(crate) listen: SocketAddr,
+    /// The directory of all copies.
+    pub(crate) copies: PathBuf,
+    /// The keys of the members.
+    pub(crate) peers: BTreeSet<Key>,
+    /// The volumes that it takes.
+    pub(crate) volumes: BTreeSet<String>,
+}
+
+/// A worker's state.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(crate) bytes: u64,
+    pub(crate) is_disk_full: bool,
+    pub(crate) links: BTreeMap<String, LinkStatus>,
+}
+
+/// How a holder's connection to a copy does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkStatus {
+    /// Its state.
+    pub state: LinkState,
+    /// What keeps the copy from catching up, for a person; empty if nothing is known to.
+    pub problem: String,
+}
+
+/// The state of a holder's connection to a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkState {
+    /// There is none.
+    Down,
+    /// The copy catches up; how far it is, in per cent.
+    Copying(u8),
+    /// It has caught up. With the token under which it has confirmed a flush, if it has.
+    Synced(Option<u64>),
+    /// It is required, and a flush has waited too long for it.
+    Stalling,
+}
+
+pub(crate) fn read<T: DeserializeOwned>(dir: &Path) -> io::Result<T> {
+    Ok(serde_json::from_slice(&std::fs::read(dir.join(FILE))?)?)
+}
+
+pub(crate) fn write(dir: &Path, orders: &impl Serialize) -> io::Result<()> {
+    files::replace(&dir.join(FILE), &serde_json::to_vec(orders)?)
+}

@@ -1,0 +1,148 @@
+//! The receiver: one process on each node that takes what holders send to its copies.
+//!
+//! SIGHUP makes it read its orders again. SIGTERM makes it say goodbye, so that no holder waits for it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use nix::sys::signal::{SigSet, Signal};
+
+use crate::channel::{self, Key, Reader, Writer};
+use crate::holder::is_disk_full;
+use crate::orders::{self, ReceiverOrders};
+use crate::session::{self, tell};
+use crate::wire::{self, Hello, ToCopy, ToHolder};
+use crate::{files, invalid, lock, worker};
+
+pub(crate) const VERB: &str = "__volume-receiver";
+pub(crate) const LOCK: &str = "receiver.lock";
+/// The most callers that have not yet proved to be members. Further ones are closed at once, and dial again.
+const MAX_STRANGERS: usize = 64;
+/// The pause after a failed `accept`, as when descriptors run out.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The receiver's state.
+pub(crate) struct Receiver {
+    dir: PathBuf,
+    /// At most one for each volume.
+    connections: Mutex<BTreeMap<String, Arc<Connection>>>,
+    strangers: AtomicUsize,
+}
+
+struct Connection {
+    socket: TcpStream,
+    key: Key,
+    writer: Mutex<Writer>,
+}
+
+impl Connection {
+    fn close(&self) {
+        // The holder may have closed it already.
+        let _ = self.socket.shutdown(Shutdown::Both);
+    }
+}
+
+pub(crate) fn main(dir: &Path) -> io::Result<()> {
+    worker::prepare_process();
+    let signals = Signal::SIGHUP | Signal::SIGTERM;
+    signals.thread_block()?;
+    let first: ReceiverOrders = orders::read(dir)?;
+    let unbound =
+        |error: io::Error| io::Error::new(error.kind(), format!("cannot listen on {}: {error}", first.listen));
+    let listener = TcpListener::bind(first.listen).map_err(unbound)?;
+    let _lock = files::hold(&dir.join(LOCK))?;
+    Receiver::start(dir, listener).obey(&first, &signals)
+}
+
+impl Receiver {
+    /// Serves connections on threads of their own.
+    pub(crate) fn start(dir: &Path, listener: TcpListener) -> Arc<Self> {
+        let receiver = Arc::new(Receiver { dir: dir.to_owned(), connections: Mutex::default(), strangers: 0.into() });
+        let accepting = receiver.clone();
+        std::thread::spawn(move || {
+            for socket in listener.incoming() {
+                match socket {
+                    Ok(socket) if accepting.strangers.load(Ordering::Relaxed) < MAX_STRANGERS => {
+                        accepting.strangers.fetch_add(1, Ordering::Relaxed);
+                        let receiver = accepting.clone();
+                        std::thread::spawn(move || receiver.serve(socket));
+                    }
+                    Ok(_) => {}
+                    Err(_) => std::thread::sleep(ACCEPT_PAUSE),
+                }
+            }
+        });
+        receiver
+    }
+
+    /// Returns when the process is to end.
+    fn obey(&self, first: &ReceiverOrders, signals: &SigSet) -> io::Result<()> {
+        while signals.wait()? == Signal::SIGHUP {
+            let orders: ReceiverOrders = orders::read(&self.dir)?;
+            if (&orders.program, orders.listen) != (&first.program, first.listen) || orders.volumes.is_empty() {
+                return Ok(());
+            }
+            self.close_unless(|volume, key| orders.volumes.contains(volume) && orders.peers.contains(key));
+        }
+        for connection in lock(&self.connections).values() {
+            // A holder that misses it waits a little.
+            let _ = tell(&connection.writer, &ToHolder::Goodbye, &[]);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn close_unless(&self, stays: impl Fn(&str, &Key) -> bool) {
+        let connections = lock(&self.connections);
+        connections.iter().filter(|(volume, open)| !stays(volume, &open.key)).for_each(|(_, open)| open.close());
+    }
+
+    fn serve(&self, socket: TcpStream) -> io::Result<()> {
+        let greeted = self.greet(socket);
+        self.strangers.fetch_sub(1, Ordering::Relaxed);
+        let (connection, mut reader, hello, dir) = greeted?;
+        if let Some(epoch) = session::later_epoch(&dir, &hello) {
+            return tell(&connection.writer, &ToHolder::Deposed(epoch), &[]);
+        }
+        if let Some(earlier) = lock(&self.connections).insert(hello.volume.clone(), connection.clone()) {
+            earlier.close();
+        }
+        // Read after the connection is listed, so that an order to end it cannot be missed.
+        let outcome = match orders::read::<ReceiverOrders>(&self.dir) {
+            Ok(orders) if orders.volumes.contains(&hello.volume) => {
+                session::run(&dir, &hello, &mut reader, &connection.writer)
+            }
+            _ => tell(&connection.writer, &ToHolder::Refused(String::new()), &[]),
+        };
+        lock(&self.connections).retain(|_, open| !Arc::ptr_eq(open, &connection));
+        match outcome {
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
+                let why = if is_disk_full(&error) { "its disk is full".to_owned() } else { error.to_string() };
+                tell(&connection.writer, &ToHolder::Refused(why), &[])?;
+                // Closing with unread data would reset the connection before the holder has read why.
+                connection.socket.set_read_timeout(Some(ACCEPT_PAUSE))?;
+                io::copy(&mut reader, &mut io::sink()).map(drop)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Authenticates a caller, and returns the directory of the copy that it asks for.
+    fn greet(&self, socket: TcpStream) -> io::Result<(Arc<Connection>, Reader, Hello, PathBuf)> {
+        let orders: ReceiverOrders = orders::read(&self.dir)?;
+        let (mut reader, writer, key) = channel::accept(&socket, &orders.secret, |key| orders.peers.contains(key))?;
+        let ToCopy::Hello(hello) = wire::receive(&mut reader, &mut Vec::new())? else {
+            return Err(invalid("no greeting"));
+        };
+        if hello.volume.is_empty() || !hello.volume.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+            return Err(invalid("no volume has such an id"));
+        }
+        socket.set_read_timeout(None)?;
+        let dir = orders.copies.join(&hello.volume);
+        Ok((Arc::new(Connection { socket, key, writer: Mutex::new(writer) }), reader, hello, dir))
+    }
+}

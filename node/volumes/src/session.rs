@@ -1,0 +1,182 @@
+//! A copy's side of one connection from its holder.
+//!
+//! Once it has caught up it writes in place: at any moment its data is what a power cut might have left. Until then it writes to a
+//! [`Redo`], unless it has no earlier state to protect.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, mpsc};
+use std::thread::Scope;
+use std::time::Duration;
+
+use crate::blocks::by_extent;
+use crate::channel::{Reader, Writer};
+use crate::import::Import;
+use crate::redo::Redo;
+use crate::store::{self, Header, State, Store};
+use crate::wire::{self, Hello, ToCopy, ToHolder};
+use crate::{BLOCK_BYTES, invalid, lock, rounded};
+
+/// How often a busy copy shows that it is alive. An idle one sends nothing.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
+
+/// Sends a message at once.
+pub(crate) fn tell(writer: &Mutex<Writer>, message: &ToHolder, body: &[u8]) -> io::Result<()> {
+    let mut writer = lock(writer);
+    wire::send(&mut *writer, message, body).and_then(|()| writer.flush())
+}
+
+/// The later epoch that the copy in `dir` has seen, if this holder is a deposed one.
+pub(crate) fn later_epoch(dir: &Path, hello: &Hello) -> Option<u64> {
+    let header = Header::read(dir).ok()?;
+    (header.origin == hello.origin && header.epoch > hello.epoch).then_some(header.epoch)
+}
+
+/// Takes what a holder sends, until the connection ends.
+pub(crate) fn run(dir: &Path, hello: &Hello, reader: &mut Reader, writer: &Mutex<Writer>) -> io::Result<()> {
+    if !dir.exists() {
+        Import::begin(dir, &hello.name, hello.bytes)?.finish_as(State::Partial, hello.origin)?;
+    }
+    let store = Store::open(dir, rounded(hello.bytes))?;
+    if let Some(epoch) = later_epoch(dir, hello) {
+        return tell(writer, &ToHolder::Deposed(epoch), &[]);
+    }
+    let header = store.header();
+    let is_other_data = header.origin != hello.origin;
+    if is_other_data && header.epoch > 0 && header.state != State::Partial {
+        return Err(invalid("its copy holds other data, which is still to be set aside"));
+    }
+    let state = if is_other_data { State::Partial } else { header.state };
+    store.update(|header| (header.state, header.origin, header.epoch) = (state, hello.origin, hello.epoch))?;
+    tell(writer, &ToHolder::Welcome, &store::encode(&store.stamps()))?;
+    let target = Target { needs_redo: state != State::Partial, ..Target::default() };
+    let session = Session { store, writer, target: Mutex::new(target), is_busy: true.into(), was_busy: true.into() };
+    std::thread::scope(|scope| {
+        let (_open, ended) = mpsc::channel::<()>();
+        let session = &session;
+        scope.spawn(move || {
+            while ended.recv_timeout(HEARTBEAT_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
+                if session.was_busy.swap(session.is_busy.load(Ordering::Relaxed), Ordering::Relaxed) {
+                    // The reader notices a broken connection.
+                    let _ = tell(writer, &ToHolder::Heartbeat, &[]);
+                }
+            }
+        });
+        session.receive(reader, scope)
+    })
+}
+
+struct Session<'a> {
+    store: Store,
+    writer: &'a Mutex<Writer>,
+    target: Mutex<Target>,
+    is_busy: AtomicBool,
+    /// Whether it was busy at some time since the last heartbeat.
+    was_busy: AtomicBool,
+}
+
+/// Where writes go.
+#[derive(Default)]
+struct Target {
+    needs_redo: bool,
+    redo: Option<Redo>,
+    /// Stamps that wait until the redo is applied.
+    stamps: BTreeMap<u32, u64>,
+    /// Why applying it failed. Nothing is confirmed after that.
+    failure: Option<io::Error>,
+}
+
+impl Session<'_> {
+    fn receive<'s>(&'s self, reader: &mut Reader, scope: &'s Scope<'s, '_>) -> io::Result<()> {
+        let mut body = Vec::new();
+        loop {
+            self.is_busy.store(false, Ordering::Relaxed);
+            let message = wire::receive(reader, &mut body)?;
+            self.is_busy.store(true, Ordering::Relaxed);
+            self.was_busy.store(true, Ordering::Relaxed);
+            match message {
+                ToCopy::Write(offset) => {
+                    self.write(&(offset..offset.saturating_add(body.len() as u64)), Some(&body))?
+                }
+                ToCopy::Zero(start, end) => self.write(&(start..end), None)?,
+                ToCopy::Compare(extent) => tell(self.writer, &ToHolder::Hashes(extent), &self.store.hashes(extent)?)?,
+                ToCopy::Flush(ticket) => {
+                    self.flush().and_then(|()| tell(self.writer, &ToHolder::Flushed(ticket), &[]))?
+                }
+                ToCopy::Commit(ticket) => {
+                    if self.commit()? {
+                        scope.spawn(|| self.apply());
+                    }
+                    tell(self.writer, &ToHolder::Flushed(ticket), &[])?;
+                }
+                ToCopy::Seal => self.seal(&store::decode(&body))?,
+                ToCopy::Hello(_) => return Err(invalid("a second greeting")),
+            }
+        }
+    }
+
+    fn write(&self, range: &Range<u64>, bytes: Option<&[u8]>) -> io::Result<()> {
+        self.store.check(range)?;
+        if !range.start.is_multiple_of(BLOCK_BYTES) || !range.end.is_multiple_of(BLOCK_BYTES) {
+            return Err(invalid("a write of part of a block"));
+        }
+        let mut target = lock(&self.target);
+        if target.needs_redo && target.redo.is_none() {
+            target.redo = Some(Redo::begin(&self.store)?);
+        }
+        by_extent(range).for_each(|(extent, _)| drop(target.stamps.remove(&extent)));
+        match &mut target.redo {
+            Some(redo) => redo.write(&self.store, range, bytes),
+            None => bytes.map_or_else(|| self.store.zero(range), |bytes| self.store.write(range.start, bytes)),
+        }
+    }
+
+    fn flush(&self) -> io::Result<()> {
+        let mut target = lock(&self.target);
+        target.failure.take().map_or(Ok(()), Err)?;
+        target.redo.iter().try_for_each(Redo::flush)?;
+        self.store.flush()
+    }
+
+    /// Makes the catch-up durable. Returns whether there is a redo to apply.
+    fn commit(&self) -> io::Result<bool> {
+        let mut target = lock(&self.target);
+        // What it did not need to be sent may be unflushed, from an earlier connection.
+        self.store.flush()?;
+        let needs_redo = std::mem::take(&mut target.needs_redo);
+        target.redo.iter_mut().try_for_each(|redo| redo.commit(&self.store))?;
+        self.store.update(|header| header.state = State::Complete)?;
+        Ok(needs_redo && target.redo.is_some())
+    }
+
+    /// Applies the redo beside the stream, so that flushes need not wait for it.
+    fn apply(&self) {
+        let some = || lock(&self.target).redo.as_mut().map_or(Ok(false), |redo| redo.apply_some(&self.store));
+        let outcome = (|| {
+            while some()? {
+                // The lock is not fair.
+                std::thread::yield_now();
+            }
+            self.store.flush()?;
+            let mut target = lock(&self.target);
+            target.redo.iter().try_for_each(|redo| redo.finish(&self.store))?;
+            target.redo = None;
+            self.store.set_stamps(std::mem::take(&mut target.stamps))
+        })();
+        lock(&self.target).failure = outcome.err();
+    }
+
+    fn seal(&self, pairs: &[u64]) -> io::Result<()> {
+        let stamps =
+            pairs.as_chunks().0.iter().map(|[extent, stamp]| (u32::try_from(*extent).unwrap_or(u32::MAX), *stamp));
+        let mut target = lock(&self.target);
+        if target.redo.is_some() {
+            target.stamps.extend(stamps);
+            return Ok(());
+        }
+        self.store.flush().and_then(|()| self.store.set_stamps(stamps))
+    }
+}

@@ -1,0 +1,81 @@
+//! The daemon's side of a worker's socket: its status, and frozen views of its volume.
+
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use crate::orders::Status;
+use crate::wire::{self, ToWorker};
+use crate::{store, worker};
+
+/// How long a worker may take for its status. One that is starting takes longer, and is asked again.
+const STATUS_LIMIT: Duration = Duration::from_millis(500);
+/// How long it may take for a freeze or an extent. It covers a flush that waits for a slow copy.
+const VIEW_LIMIT: Duration = Duration::from_secs(150);
+
+fn connect(dir: &Path, limit: Duration) -> io::Result<UnixStream> {
+    let socket = UnixStream::connect(dir.join(worker::SOCKET))?;
+    socket.set_read_timeout(Some(limit)).map(|()| socket)
+}
+
+fn ask(socket: &mut UnixStream, request: ToWorker) -> io::Result<(u64, Vec<u8>)> {
+    let mut body = Vec::new();
+    wire::send(socket, &request, &[])?;
+    let number = wire::receive::<worker::Answer>(socket, &mut body)?.map_err(io::Error::other)?;
+    Ok((number, body))
+}
+
+/// Has the worker in `dir` put its orders in force, and returns its status.
+pub(crate) fn status(dir: &Path) -> io::Result<Status> {
+    Ok(serde_json::from_slice(&ask(&mut connect(dir, STATUS_LIMIT)?, ToWorker::Status)?.1)?)
+}
+
+/// A volume as it was at one instant, as after a power cut. It lasts until it is dropped or the worker is replaced.
+#[derive(Debug)]
+pub struct View {
+    socket: UnixStream,
+    bytes: u64,
+    stamps: Vec<u64>,
+    is_paused: bool,
+}
+
+impl View {
+    pub(crate) fn open(dir: &Path) -> io::Result<Self> {
+        let mut socket = connect(dir, VIEW_LIMIT)?;
+        let (bytes, stamps) = ask(&mut socket, ToWorker::Freeze)?;
+        Ok(View { socket, bytes, stamps: store::decode(&stamps), is_paused: true })
+    }
+
+    /// Lets writes go on. `false`: the pause had run out before.
+    ///
+    /// # Errors
+    /// When the worker has ended.
+    pub fn resume(&mut self) -> io::Result<bool> {
+        self.is_paused = false;
+        Ok(ask(&mut self.socket, ToWorker::Resume)?.0 == 1)
+    }
+
+    /// The volume's size.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// For each extent: 0 if it was never written. An equal stamp at the same place means equal content, on any node at any time.
+    #[must_use]
+    pub fn stamps(&self) -> &[u64] {
+        &self.stamps
+    }
+
+    /// Reads an extent, and resumes writes if they are paused.
+    ///
+    /// # Errors
+    /// When it is outside the volume, the worker has ended, or the disk had no room for the frozen state.
+    pub fn read(&mut self, extent: u32) -> io::Result<Vec<u8>> {
+        if self.is_paused {
+            self.resume()?;
+        }
+        Ok(ask(&mut self.socket, ToWorker::Read(extent))?.1)
+    }
+}

@@ -1,0 +1,97 @@
+//! The messages between a holder and a copy, and between the daemon and a worker. Each is two lengths, a postcard head and a raw body.
+//!
+//! Both ends may be of different releases: variants are only ever added at the end.
+
+use std::io::{self, Read, Write};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::invalid;
+
+/// The longest head, in bytes. A longer one ends the connection.
+const MAX_HEAD_BYTES: usize = 4096;
+/// The longest body, in bytes: a number and a stamp for each extent of the largest volume. A longer one ends the connection.
+const MAX_BODY_BYTES: usize = 32 << 20;
+
+/// How a holder introduces itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hello {
+    pub(crate) volume: String,
+    pub(crate) name: String,
+    pub(crate) origin: u64,
+    pub(crate) epoch: u64,
+    pub(crate) bytes: u64,
+}
+
+/// From a holder to a copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ToCopy {
+    Hello(Hello),
+    /// Asks for the hashes of an extent.
+    Compare(u32),
+    /// The body belongs at this offset.
+    Write(u64),
+    /// This range of bytes is zeros.
+    Zero(u64, u64),
+    /// The catch-up is complete. Answered like a flush.
+    Commit(u64),
+    /// Asks for [`ToHolder::Flushed`] once all before it is durable.
+    Flush(u64),
+    /// The body has pairs of an extent and the stamp of its content at this point.
+    Seal,
+}
+
+/// From a copy to its holder.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ToHolder {
+    /// The body has the copy's stamps.
+    Welcome,
+    /// It has seen this later epoch.
+    Deposed(u64),
+    /// It ends the connection for this reason; empty: it has no order for this volume yet.
+    Refused(String),
+    /// The body has the hashes of this extent.
+    Hashes(u32),
+    Flushed(u64),
+    /// It is slow, not dead.
+    Heartbeat,
+    /// Its machine shuts down.
+    Goodbye,
+}
+
+/// From the daemon to a worker. Each is answered by a `Result<u64, String>` and a body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ToWorker {
+    /// Read the orders again. The body of the answer is the status, as JSON.
+    Status,
+    /// Freeze the volume for this connection, and pause writes. The answer has the size and the stamps.
+    Freeze,
+    /// Let writes go on. The answer is 1 if they were still paused.
+    Resume,
+    /// Read an extent of the frozen state.
+    Read(u32),
+}
+
+pub(crate) fn send(to: &mut impl Write, head: &impl Serialize, body: &[u8]) -> io::Result<()> {
+    let mut bytes = postcard::to_extend(head, vec![0; 8]).map_err(io::Error::other)?;
+    let lengths = [bytes.len() - 8, body.len()].map(|length| (length as u32).to_le_bytes());
+    bytes[..8].copy_from_slice(lengths.as_flattened());
+    to.write_all(&bytes)?;
+    to.write_all(body)
+}
+
+/// Reads a message, and puts its body in `body`.
+pub(crate) fn receive<T: DeserializeOwned>(from: &mut impl Read, body: &mut Vec<u8>) -> io::Result<T> {
+    let mut lengths = [[0; 4]; 2];
+    from.read_exact(lengths.as_flattened_mut())?;
+    let [head_bytes, body_bytes] = lengths.map(|length| u32::from_le_bytes(length) as usize);
+    if head_bytes > MAX_HEAD_BYTES || body_bytes > MAX_BODY_BYTES {
+        return Err(invalid("a message is too long"));
+    }
+    let mut head = vec![0; head_bytes];
+    from.read_exact(&mut head)?;
+    body.resize(body_bytes, 0);
+    from.read_exact(body)?;
+    postcard::from_bytes(&head).map_err(|_| invalid("a message cannot be read"))
+}

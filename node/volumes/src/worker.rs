@@ -1,0 +1,142 @@
+//! The worker: the process that serves one volume's FUSE file, which it gets as its standard input, and answers the daemon on a socket.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd as _;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use skein_kernel::SharedBuffer;
+
+use crate::frozen::Frozen;
+use crate::holder::Holder;
+use crate::orders::{self, WorkerOrders};
+use crate::wire::{self, ToWorker};
+use crate::{files, fuse, invalid, rounded, store};
+
+pub(crate) const VERB: &str = "__volume-worker";
+pub(crate) const LOCK: &str = "worker.lock";
+pub(crate) const SOCKET: &str = "control";
+/// The file that says why the service failed.
+pub(crate) const FAILURE: &str = "failure";
+/// The exit code that asks for another worker.
+pub(crate) const REPLACED: i32 = 75;
+/// The exit code that ends the service.
+pub(crate) const ENDED: i32 = 76;
+/// How often written extents are stamped. A catch-up compares what was written since.
+const SEAL_INTERVAL: Duration = Duration::from_secs(15);
+/// How long writes stay paused after a freeze if nobody resumes them.
+const PAUSE_LIMIT: Duration = Duration::from_secs(2);
+
+/// The answer to a [`ToWorker`].
+pub(crate) type Answer = Result<u64, String>;
+
+/// Prepares a process that writeback depends on. A panic ends it, since its other threads would wait for ever.
+pub(crate) fn prepare_process() {
+    if let Err(error) = skein_kernel::set_io_flusher() {
+        eprintln!("volumes may stall when memory runs out, since PR_SET_IO_FLUSHER is refused: {error}");
+    }
+    std::panic::set_hook(Box::new(|panic| {
+        eprintln!("{panic}");
+        std::process::exit(1);
+    }));
+}
+
+pub(crate) fn main(dir: &Path) -> io::Result<()> {
+    prepare_process();
+    (Signal::SIGTERM | Signal::SIGHUP).thread_block()?;
+    let _lock = files::hold(&dir.join(LOCK))?;
+    let first: WorkerOrders = orders::read(dir)?;
+    let failure = dir.join(FAILURE);
+    let fail = move |error: &io::Error| {
+        // The daemon sees the failure in any case, since the keeper ends.
+        let _ = fs::write(&failure, error.to_string());
+        std::process::exit(ENDED)
+    };
+    let wanted = (first.service.epoch, rounded(first.service.bytes));
+    let holder = Holder::open(&first.copy, wanted, first.secret, Box::new(fail.clone())).inspect_err(&fail)?;
+    holder.instruct(&first.service.copies);
+    let device = Arc::new(File::from(io::stdin().as_fd().try_clone_to_owned()?));
+    for number in 0..fuse::THREADS {
+        let mut buffer = SharedBuffer::map(files::open(&dir.join(format!("requests-{number}")))?, fuse::BUFFER_BYTES)?;
+        let (device, holder, fail) = (device.clone(), holder.clone(), fail.clone());
+        std::thread::spawn(move || {
+            let ended = fuse::serve(&device, &mut buffer, &holder).err();
+            fail(&ended.unwrap_or_else(|| io::Error::other("its file was unmounted")));
+        });
+    }
+    let sealing = holder.clone();
+    std::thread::spawn(move || {
+        loop {
+            std::thread::sleep(SEAL_INTERVAL);
+            sealing.seal().unwrap_or_else(|error| eprintln!("written extents stay unstamped: {error}"));
+        }
+    });
+    files::unless_absent(fs::remove_file(dir.join(SOCKET)))?;
+    let control = Arc::new(Control { dir: dir.to_owned(), first, holder, reading: std::sync::Mutex::default() });
+    for socket in UnixListener::bind(dir.join(SOCKET))?.incoming().flatten() {
+        let control = control.clone();
+        std::thread::spawn(move || control.serve(socket));
+    }
+    Ok(())
+}
+
+struct Control {
+    dir: PathBuf,
+    first: WorkerOrders,
+    holder: Arc<Holder>,
+    /// Orders must take effect in the order in which they were read.
+    reading: std::sync::Mutex<()>,
+}
+
+impl Control {
+    fn serve(&self, mut socket: UnixStream) -> io::Result<()> {
+        let mut frozen: Option<(Arc<Frozen>, bool)> = None;
+        loop {
+            let outcome = match (wire::receive(&mut socket, &mut Vec::new())?, &frozen) {
+                (ToWorker::Status, _) => self.obey().map(|status| (0, status)),
+                (ToWorker::Freeze, _) => match self.holder.freeze(|frozen| self.pause(&mut socket, frozen)) {
+                    Ok((state, is_resumed)) => {
+                        frozen = Some((state, is_resumed));
+                        if !is_resumed {
+                            continue;
+                        }
+                        Ok((1, Vec::new()))
+                    }
+                    Err(error) => Err(error),
+                },
+                (ToWorker::Resume, Some((_, was_resumed))) => Ok((u64::from(*was_resumed), Vec::new())),
+                (ToWorker::Read(extent), Some((state, _))) => {
+                    state.read(self.holder.store(), extent).map(|bytes| (0, bytes))
+                }
+                (_, None) => Err(invalid("nothing is frozen")),
+            };
+            match outcome {
+                Ok((number, body)) => wire::send(&mut socket, &Answer::Ok(number), &body)?,
+                Err(error) => wire::send(&mut socket, &Answer::Err(error.to_string()), &[])?,
+            }
+        }
+    }
+
+    /// Puts the current orders in force, and returns the status. Another program or a larger size takes a new worker.
+    fn obey(&self) -> io::Result<Vec<u8>> {
+        let _reading = crate::lock(&self.reading);
+        let orders: WorkerOrders = orders::read(&self.dir)?;
+        if orders.program != self.first.program || rounded(orders.service.bytes) > self.holder.store().bytes() {
+            std::process::exit(REPLACED);
+        }
+        self.holder.instruct(&orders.service.copies);
+        Ok(serde_json::to_vec(&self.holder.status())?)
+    }
+
+    /// Answers a freeze, and waits for the resume. Returns whether it came in time.
+    fn pause(&self, socket: &mut UnixStream, frozen: &Frozen) -> io::Result<bool> {
+        socket.set_write_timeout(Some(PAUSE_LIMIT)).and_then(|()| socket.set_read_timeout(Some(PAUSE_LIMIT)))?;
+        wire::send(socket, &Answer::Ok(self.holder.store().bytes()), &store::encode(&frozen.stamps))?;
+        let is_resumed = matches!(wire::receive(socket, &mut Vec::new()), Ok(ToWorker::Resume));
+        socket.set_write_timeout(None).and_then(|()| socket.set_read_timeout(None)).map(|()| is_resumed)
+    }
+}
