@@ -55,12 +55,14 @@ impl Past {
             _ => None,
         };
         let all: Vec<Ended> = values.filter_map(read).collect();
-        let done: BTreeSet<(u64, Arc<str>)> = all
-            .iter()
-            .filter(|ended| ended.means == Meaning::Done)
-            .map(|ended| (ended.at_ms, ended.uid.clone()))
-            .collect();
-        let first = done.first().and_then(|(_, uid)| all.iter().find(|ended| ended.uid == *uid));
+        Self::among(&all)
+    }
+
+    /// One pod can have several outcomes: a node restored from a backup finds it gone and reports a failure.
+    fn among(all: &[Ended]) -> Option<Self> {
+        let successes = || all.iter().filter(|ended| ended.means == Meaning::Done);
+        let done: BTreeSet<&str> = successes().map(|ended| &*ended.uid).collect();
+        let first = successes().min_by_key(|ended| (ended.at_ms, ended.uid.clone()));
         let ended = first.or_else(|| all.iter().max_by_key(|ended| (ended.failed, ended.at_ms, ended.uid.clone())))?;
         Some(Past { ended: ended.clone(), done_twice: done.len() > 1 })
     }
@@ -84,5 +86,29 @@ impl Ended {
     pub fn edit(&self) -> Edit {
         // Serializing strings and numbers cannot fail.
         Edit::set(LEAF, Scalar::Json(serde_json::to_string(self).unwrap_or_default().into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ended(uid: &str, means: Meaning, at_ms: u64) -> Ended {
+        Ended { uid: uid.into(), failed: u32::from(means != Meaning::Done), means, at_ms }
+    }
+
+    #[test]
+    fn a_success_wins_over_a_failure_of_the_same_pod() {
+        let (done, failed) = (ended("a", Meaning::Done, 1), ended("a", Meaning::Again, 2));
+        let past = Some(Past { ended: done.clone(), done_twice: false });
+        assert_eq!(Past::among(&[failed.clone(), done.clone()]), past);
+        assert_eq!(Past::among(&[done, failed]), past);
+    }
+
+    #[test]
+    fn work_is_done_twice_only_by_two_pods() {
+        let with = |uid: &str| Past::among(&[ended(uid, Meaning::Done, 2), ended("a", Meaning::Done, 1)]);
+        assert_eq!(with("a"), Some(Past { ended: ended("a", Meaning::Done, 1), done_twice: false }));
+        assert_eq!(with("b"), Some(Past { ended: ended("a", Meaning::Done, 1), done_twice: true }));
     }
 }
