@@ -392,7 +392,10 @@ impl Store {
     }
 
     /// Like [`Store::edit`], but timestamps the edits with `as_of`, if given.
-    fn edit_as_of(
+    ///
+    /// # Errors
+    /// As for [`Store::edit`].
+    pub fn edit_as_of(
         &mut self,
         now: Now,
         as_of: Option<Hlc>,
@@ -409,6 +412,7 @@ impl Store {
         let state = self.state_of(key);
         let ticked = self.tick(now);
         let stamp = as_of.unwrap_or(ticked);
+        self.observe(now, stamp);
         let by = Authorship { actor: self.actor.clone(), stamp, message: message.chars().take(256).collect() };
         let mut edits = Cow::Borrowed(edits);
         let mut envelopes = self.referenced_blobs(key, &mut edits);

@@ -10,7 +10,8 @@ use crate::Hlc;
 pub const MAX_CLOCK_AHEAD_MS: u64 = 60_000;
 
 impl Store {
-    pub(super) fn tick(&mut self, now: Now) -> Hlc {
+    /// A timestamp after all that this node has made or followed.
+    pub fn tick(&mut self, now: Now) -> Hlc {
         let before = if injected::is(Bug::WallClockOrder) { Hlc::default() } else { self.clock };
         self.clock = before.next(now.wall_ms);
         self.clock

@@ -388,7 +388,19 @@ fn the_results_of_a_job_outlive_a_leader_that_lacks_the_job() {
 /// A leftover pod of a Job's index waited for its successor to be ready, which had already succeeded.
 #[test]
 fn a_leftover_pod_stops_when_its_index_has_finished() {
-    is_clean(&Knobs::draw(9_496_768_019));
+    is_clean(&Knobs::without_volumes(9_496_768_019));
+}
+
+/// A coordinator woke from a pause and decided a request that another had decided since. Its copy won over a later write.
+#[test]
+fn a_request_decided_again_is_no_newer() {
+    is_clean(&Knobs::without_volumes(3_287_269_826));
+}
+
+/// A node restored from a backup recorded a failure of a pod that had succeeded, which hid the success.
+#[test]
+fn a_success_outlives_a_concurrent_failure_of_the_same_pod() {
+    is_clean(&Knobs::without_volumes(3_287_270_538));
 }
 
 #[test]

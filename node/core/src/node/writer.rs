@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use skein_crdt_state::snapshot::KIND as LEASE_KIND;
-use skein_crdt_state::{Edit, Envelope, Kind, Message, NameKey, ObjectKey, Store, WriteId};
+use skein_crdt_state::{Edit, Envelope, Hlc, Kind, Message, NameKey, ObjectKey, Store, WriteId};
 use skein_gossip::{NodeId, Now, Timers};
 
 use super::admission::REMOVAL_LINGER;
@@ -34,6 +34,17 @@ pub(super) struct Writer<'a> {
 impl Writer<'_> {
     /// Applies the request unless the node is busy or its disk fails. `decided` marks it as a decision of that term.
     pub(super) fn write_if_able(&mut self, now: Now, request: &WriteRequest, decided: Option<u64>) -> Written {
+        self.write_as_of(now, request, decided, None)
+    }
+
+    /// Like [`Writer::write_if_able`], but timestamps an edit with `as_of`, if given.
+    pub(super) fn write_as_of(
+        &mut self,
+        now: Now,
+        request: &WriteRequest,
+        decided: Option<u64>,
+        as_of: Option<Hlc>,
+    ) -> Written {
         if self.durable.is_full() {
             return Err(WriteError::Busy);
         }
@@ -48,7 +59,10 @@ impl Writer<'_> {
         let message = Message { manager, user, operation, decided, snapshot }.to_string();
         match &request.op {
             WriteOp::Create { name, edits } => self.create(now, name, edits, &message),
-            WriteOp::Edit { key, edits, if_heads } => self.edit(now, key, edits, if_heads.as_deref(), &message),
+            WriteOp::Edit { key, edits, if_heads } => {
+                self.check_lock(key, if_heads.as_deref())?;
+                self.edit_store(now, as_of, key, edits, &message)
+            }
             WriteOp::Delete { key, if_heads } => self.delete(now, key, if_heads.as_deref()),
             WriteOp::Remove { node } => self.remove(now, *node),
         }
@@ -62,19 +76,7 @@ impl Writer<'_> {
             return Err(WriteError::AlreadyExists(key));
         }
         let key = self.store.next_incarnation(name);
-        self.edit_store(now, &key, edits, message)
-    }
-
-    fn edit(
-        &mut self,
-        now: Now,
-        key: &ObjectKey,
-        edits: &[Edit],
-        if_heads: Option<&[WriteId]>,
-        message: &str,
-    ) -> Written {
-        self.check_lock(key, if_heads)?;
-        self.edit_store(now, key, edits, message)
+        self.edit_store(now, None, &key, edits, message)
     }
 
     fn delete(&mut self, now: Now, key: &ObjectKey, if_heads: Option<&[WriteId]>) -> Written {
@@ -91,9 +93,11 @@ impl Writer<'_> {
         }
     }
 
-    fn edit_store(&mut self, now: Now, key: &ObjectKey, edits: &[Edit], message: &str) -> Written {
-        let envelopes =
-            self.store.edit(now, key, edits, message).map_err(|error| WriteError::Refused(error.to_string()))?;
+    fn edit_store(&mut self, now: Now, as_of: Option<Hlc>, key: &ObjectKey, edits: &[Edit], message: &str) -> Written {
+        let envelopes = self
+            .store
+            .edit_as_of(now, as_of, key, edits, message)
+            .map_err(|error| WriteError::Refused(error.to_string()))?;
         Ok((key.clone(), envelopes))
     }
 

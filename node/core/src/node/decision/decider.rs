@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use skein_crdt_state::sealed::SealError;
-use skein_crdt_state::{Envelope, NameKey, ObjectKey, WriteId};
+use skein_crdt_state::{Envelope, Hlc, NameKey, ObjectKey, WriteId};
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId, Now, Offence};
 
@@ -51,6 +51,12 @@ struct QuorumRead {
     until: Instant,
 }
 
+/// A peer's request and its timestamp, which earlier releases do not send.
+fn read_request(bytes: &[u8]) -> Option<(WriteRequest, Option<Hlc>)> {
+    let (request, rest) = postcard::take_from_bytes::<WriteRequest>(bytes).ok()?;
+    Some((request, postcard::from_bytes::<Hlc>(rest).ok()))
+}
+
 impl Decisions {
     /// A peer wants a write decided.
     pub(in super::super) fn asked_to_decide(&mut self, cx: &mut Context<'_>, now: Now, from: NodeId, ask: Ask) {
@@ -58,12 +64,12 @@ impl Decisions {
         let origin = Origin::Peer(from, token, known);
         let about = request_associated_data(&cx.cluster, &from, token);
         let request = match request.open_bytes(cx.store.keyring(), &about) {
-            Ok(bytes) => postcard::from_bytes::<WriteRequest>(&bytes).ok(),
+            Ok(bytes) => read_request(&bytes),
             // The key may still arrive, and the requester retries.
             Err(SealError::NoKey(_)) => return self.send_verdict(cx, now, origin, None, Verdict::NotMine),
             Err(_) => None,
         };
-        let Some(request) = request else {
+        let Some((request, as_of)) = request else {
             let what = "a question that cannot be read".into();
             return cx.sender.emit(Effect::Offence { peer: from, offence: Offence::Unreadable, what });
         };
@@ -87,14 +93,28 @@ impl Decisions {
                 deciding.answers.remove(&oldest);
             }
         }
-        self.decide(cx, now, origin, request);
+        self.decide_as_of(cx, now, origin, request, as_of);
     }
 
     /// Decides a write, if that is for this node to do.
     pub(super) fn decide(&mut self, cx: &mut Context<'_>, now: Now, origin: Origin, request: WriteRequest) {
+        self.decide_as_of(cx, now, origin, request, None);
+    }
+
+    /// A coordinator's edit bears the timestamp of the request, `as_of`. A request can arrive long after another
+    /// coordinator has decided it, and must not then win over later writes. A Lease bears its leader's timestamp,
+    /// which orders the decisions of a term.
+    pub(super) fn decide_as_of(
+        &mut self,
+        cx: &mut Context<'_>,
+        now: Now,
+        origin: Origin,
+        request: WriteRequest,
+        as_of: Option<Hlc>,
+    ) {
         let name = request.op.name();
         match (decided_by(&request.op), name) {
-            (Some(By::Coordinator), Some(name)) => self.decide_as_coordinator(cx, now, origin, &request, name),
+            (Some(By::Coordinator), Some(name)) => self.decide_as_coordinator(cx, now, origin, &request, name, as_of),
             (Some(By::Leader), Some(name)) => self.decide_as_leader(cx, now, origin, request, name),
             (_, name) => {
                 let error = WriteError::Refused("a write that needs no decision was sent to be decided".into());
@@ -110,6 +130,7 @@ impl Decisions {
         origin: Origin,
         request: &WriteRequest,
         name: NameKey,
+        as_of: Option<Hlc>,
     ) {
         let mut coordinators = cx.quorum().coordinators(&name);
         let (first, next) = (coordinators.next(), coordinators.next());
@@ -133,7 +154,7 @@ impl Decisions {
             let error = WriteError::Refused("a join token was used more often than this says".into());
             return self.send_verdict(cx, now, origin, Some(name), Verdict::Failed(error));
         }
-        self.decide_now(cx, now, origin, request, name, (Rule::Next(next), 0));
+        self.decide_now(cx, now, origin, request, name, (Rule::Next(next), 0, as_of));
     }
 
     fn decide_as_leader(
@@ -147,7 +168,7 @@ impl Decisions {
         let (mine, term) =
             (cx.election.leadership().mine && cx.election.leadership().quorate, cx.election.leadership().term);
         if injected::is(Bug::LocksDecidedApart) {
-            return self.decide_now(cx, now, origin, &request, name, (Rule::Disks, term));
+            return self.decide_now(cx, now, origin, &request, name, (Rule::Disks, term, None));
         }
         if !mine {
             return self.send_verdict(cx, now, origin, Some(name), Verdict::NotMine);
@@ -158,7 +179,7 @@ impl Decisions {
         }
         let is_known = self.decider.quorum_read_done.contains(&name) || injected::is(Bug::LeaseWithoutRecall);
         if is_known || cx.quorum().is_backed_by(&BTreeSet::new(), &cx.store.next_incarnation(&name)) {
-            return self.decide_now(cx, now, origin, &request, name, (Rule::Voters(term), term));
+            return self.decide_now(cx, now, origin, &request, name, (Rule::Voters(term), term, None));
         }
         if let Some(quorum_read) = self.decider.quorum_reads.values_mut().find(|quorum_read| quorum_read.name == name) {
             if quorum_read.waiting.len() < MAX_WAITING {
@@ -244,9 +265,9 @@ impl Decisions {
         origin: Origin,
         request: &WriteRequest,
         name: NameKey,
-        (rule, term): (Rule, u64),
+        (rule, term, as_of): (Rule, u64, Option<Hlc>),
     ) {
-        let outcome = cx.writer().write_if_able(now, request, Some(term));
+        let outcome = cx.writer().write_as_of(now, request, Some(term), as_of);
         match outcome {
             Ok((key, envelopes)) if envelopes.is_empty() => {
                 let reply = unchanged(cx.store, key);
@@ -304,5 +325,30 @@ impl Decisions {
             cx.sender.send(peer, &Frame::Push { envelopes, token: None, pass_to: Vec::new() }, None);
         }
         cx.sender.send(peer, &Frame::Decided { token, verdict, news: last }, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_crdt_state::Operation;
+
+    use super::*;
+    use crate::request::Durability;
+
+    #[test]
+    fn releases_with_and_without_the_timestamp_read_each_others_requests() {
+        let request = WriteRequest {
+            op: WriteOp::Remove { node: NodeId([1; 32]) },
+            durability: Durability::default(),
+            user: "ann".into(),
+            manager: "kubectl".into(),
+            operation: Operation::Update,
+            request_id: "1".into(),
+        };
+        let bare = postcard::to_stdvec(&request).unwrap();
+        let stamped = postcard::to_stdvec(&(&request, Hlc(7))).unwrap();
+        assert_eq!(read_request(&bare), Some((request.clone(), None)));
+        assert_eq!(read_request(&stamped), Some((request.clone(), Some(Hlc(7)))));
+        assert_eq!(postcard::from_bytes::<WriteRequest>(&stamped).unwrap(), request);
     }
 }
