@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skein_crdt_state::{ClusterId, Envelope, EpochId, Keyring, NameKey, Sealed, WriteId};
+use skein_crdt_state::{ClusterId, Envelope, EpochId, Hlc, Keyring, NameKey, Sealed, WriteId};
 use skein_gossip::{Instant, NodeId, Now};
 
 use super::copies::FIRST_OWN_REQUEST;
@@ -53,7 +53,8 @@ pub(super) enum By {
 pub(crate) struct Ask {
     /// The request id, unique per author.
     token: u64,
-    /// The [`WriteRequest`], sealed because it may contain secret values.
+    /// The [`WriteRequest`], sealed because it may contain secret values. Its timestamp follows it, where earlier
+    /// releases ignore it.
     request: Sealed,
     /// The author's heads, so that the reply can include missing changes.
     known: Vec<WriteId>,
@@ -119,6 +120,8 @@ pub(crate) struct Decisions {
 struct Asked {
     id: RequestId,
     request: WriteRequest,
+    /// When the client asked.
+    stamp: Hlc,
     by: By,
     /// The decider currently asked.
     at: Option<NodeId>,
@@ -156,8 +159,8 @@ impl Decisions {
             return self.concluded.push((id, Err(WriteError::Busy)));
         }
         let token = self.token();
-        let (ever, until) = (BTreeSet::new(), now.mono + PATIENCE);
-        let asked = Asked { id, request, by, at: None, ever, may_be_done: false, pushed: false, until };
+        let (ever, until, stamp) = (BTreeSet::new(), now.mono + PATIENCE, cx.store.tick(now));
+        let asked = Asked { id, request, stamp, by, at: None, ever, may_be_done: false, pushed: false, until };
         self.asked.insert(token, asked);
         self.consult(cx, now, token);
     }
@@ -183,12 +186,12 @@ impl Decisions {
         asked.may_be_done |= before.is_some_and(|before| before != decider);
         asked.at = Some(decider);
         asked.ever.insert(decider);
-        let request = asked.request.clone();
+        let (request, stamp) = (asked.request.clone(), asked.stamp);
         if decider == cx.me {
-            return self.decide(cx, now, Origin::Here(token), request);
+            return self.decide_as_of(cx, now, Origin::Here(token), request, Some(stamp));
         }
         // Serializing to memory cannot fail.
-        let request = postcard::to_stdvec(&request).unwrap_or_default();
+        let request = postcard::to_stdvec(&(request, stamp)).unwrap_or_default();
         let keys = (cx.store.keyring(), cx.store.current_epoch());
         let Some(ask) = Ask::sealed(keys, (&cx.cluster, &cx.me), token, &request, known) else { return };
         cx.sender.send(decider, &Frame::Decide(Box::new(ask)), None);
