@@ -42,6 +42,7 @@ mod served;
 mod stateful_sets;
 mod synced;
 pub mod traffic;
+pub(crate) mod volumes;
 mod votes;
 
 /// Returns a violation, if any.
@@ -52,6 +53,7 @@ type Check = fn(&World) -> Option<String>;
 pub struct Watch {
     /// What went over the network.
     pub traffic: traffic::Traffic,
+    pub(crate) volumes: volumes::Histories,
     votes: votes::Votes,
     leaders: leader::Leaders,
     sequences: sequences::Sequences,
@@ -178,7 +180,7 @@ pub fn look(world: &mut World) -> Option<Violation> {
 /// What must hold in the end and does not hold yet: a run goes on until there is none of it, or its deadline has come.
 #[must_use]
 pub fn unsettled(world: &World) -> Option<Violation> {
-    let checks: [(&'static str, Check); 11] = [
+    let checks: [(&'static str, Check); 12] = [
         ("agreement", agreement::check),
         ("sealed", sealed::check),
         ("leader", leader::check),
@@ -190,6 +192,7 @@ pub fn unsettled(world: &World) -> Option<Violation> {
         ("stateful_sets", stateful_sets::check),
         ("jobs", jobs::check),
         ("daemon_sets", daemon_sets::check),
+        ("volume_copies", volumes::check),
     ];
     checks.iter().find_map(|(check, ask)| violation(world, check, ask(world)))
 }

@@ -9,7 +9,7 @@ mod absence;
 mod machine;
 mod network;
 
-pub(crate) use machine::outlast_lease;
+pub(crate) use machine::{outlast_lease, strike_copies};
 
 pub(crate) use machine::MIN_MEMBERS;
 pub(crate) use network::Cuts;

@@ -9,6 +9,7 @@ use skein_crdt_state::{DataKey, EpochId, Keyring};
 use skein_gossip::{Instant, Keypair, NodeId, Now};
 
 use crate::clock::Clock;
+use crate::copies::Copies;
 use crate::disk::{Disk, RowKey};
 use crate::engine::Engine;
 use crate::link::profile::Distance;
@@ -53,6 +54,8 @@ pub struct Host {
     pub disk: Disk,
     /// Its engine.
     pub engine: Engine,
+    /// Its copies of replicated volumes.
+    pub copies: Copies,
     /// What its watchdog enforces, each with its end in true microseconds.
     pub fences: Vec<(u64, Fence)>,
     /// Its clocks.
@@ -104,6 +107,7 @@ impl Host {
             name: format!("h{number}"),
             disk: Disk::default(),
             engine: Engine::default(),
+            copies: Copies::default(),
             fences: Vec::new(),
             clock,
             distance,

@@ -54,6 +54,8 @@ pub struct Knobs {
     pub networks: bool,
     /// Which workloads users run beside Deployments.
     pub kinds: Kinds,
+    /// Whether machines keep copies, and users run a StatefulSet on replicated volumes.
+    pub volumes: bool,
     /// After how many changes nodes compact an object.
     pub compact_after: usize,
     /// After how many deletions a leader writes a floor, while Deployments keep no old ReplicaSets; 0: both as in a daemon.
@@ -226,6 +228,12 @@ impl Knobs {
     /// The knobs of a seed. Each seed turns on another subset of the faults.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
+        Knobs { volumes: true, ..Knobs::without_volumes(seed) }
+    }
+
+    /// The knobs of a seed without replicated volumes.
+    #[must_use]
+    pub fn without_volumes(seed: u64) -> Self {
         let fold_after = random::from_seed(seed ^ 0x666f_6c64).random_range(0..3);
         Knobs { fold_after, burst_permille: 100, ..Knobs::without_absence(seed).with_absence() }
     }
@@ -285,6 +293,7 @@ impl Knobs {
             upgrades: false,
             networks: false,
             kinds: Kinds::Nothing,
+            volumes: false,
             compact_after: COMPACT_AFTER[random::from_seed(seed ^ 0x636f_6d70).random_range(0..COMPACT_AFTER.len())],
             fold_after: 0,
             burst_permille: 0,
@@ -412,6 +421,9 @@ impl fmt::Display for Knobs {
         if self.kinds != Kinds::Nothing {
             write!(f, " kinds {};", self.kinds)?;
         }
+        if self.volumes {
+            write!(f, " volumes;")?;
+        }
         write!(f, " compact_after {};", self.compact_after)?;
         if self.fold_after > 0 || self.burst_permille > 0 {
             write!(f, " fold_after {}; burst_permille {};", self.fold_after, self.burst_permille)?;
@@ -484,7 +496,7 @@ mod tests {
 
     #[test]
     fn users_run_workloads_of_all_kinds_in_all_seeds() {
-        assert!((0..2_000).all(|seed| Knobs::draw(seed).kinds == Kinds::All));
+        assert!((0..2_000).all(|seed| Knobs::draw(seed).kinds == Kinds::All && Knobs::draw(seed).volumes));
     }
 
     #[test]

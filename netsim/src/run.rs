@@ -170,6 +170,10 @@ impl Runner<'_> {
         if world.knobs.kinds != Kinds::Nothing {
             world.after(1_200_000, Event::Worker);
         }
+        if world.knobs.volumes {
+            world.after(0, Event::Copies);
+            world.after(2_000, Event::VolumeUser);
+        }
         if world.knobs.candidate_every_ms > 0 {
             world.after(1_500, Event::Candidate);
         }

@@ -93,7 +93,7 @@ struct Scale {
 
 impl Scale {
     fn new(plan: &Plan) -> Self {
-        let calm = Knobs::calm(plan.seed, plan.nodes);
+        let calm = Knobs { volumes: false, ..Knobs::calm(plan.seed, plan.nodes) };
         let queue_max = usize::MAX;
         let (network, tenure_ms) = (plan.network, 3_600_000);
         let knobs = Knobs { user_every_ms: 0, disk_us: 2_000, pull_ms: 50, tenure_ms, queue_max, network, ..calm };

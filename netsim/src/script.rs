@@ -29,8 +29,14 @@ impl Script {
     /// A cluster of so many nodes on a LAN, in which nothing breaks and nobody writes but by the script.
     #[must_use]
     pub fn new(nodes: usize) -> Self {
-        let knobs =
-            Knobs { user_every_ms: 0, disk_us: 2_000, pull_ms: 50, tenure_ms: 600_000, ..Knobs::calm(1, nodes) };
+        let knobs = Knobs {
+            user_every_ms: 0,
+            disk_us: 2_000,
+            pull_ms: 50,
+            tenure_ms: 600_000,
+            volumes: false,
+            ..Knobs::calm(1, nodes)
+        };
         let mut script = Script { world: World::new(knobs, false) };
         script.pass(FORM_MS);
         script.world.after(0, Event::CheckInvariants);

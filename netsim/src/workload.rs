@@ -12,6 +12,7 @@ mod candidates;
 pub mod kinds;
 mod manifests;
 mod services;
+pub mod volumes;
 
 pub use candidates::{LOCK_KIND, compete};
 pub use manifests::{deployment, manifest};

@@ -28,6 +28,7 @@ use crate::scale::Spread;
 use crate::trace::Trace;
 use crate::workload::{self, Workload};
 
+mod copies;
 mod daemon;
 mod introductions;
 mod joining;
@@ -86,6 +87,10 @@ pub enum Event {
     User,
     /// A user acts on a workload other than a Deployment.
     Worker,
+    /// A user acts on replicated volumes.
+    VolumeUser,
+    /// The copies of replicated volumes take a step.
+    Copies,
     /// A container runs to completion.
     Done { host: usize, power: u64, id: ContainerRef },
     /// A client competes for the lock (a Lease).
@@ -117,6 +122,8 @@ pub struct RandomStreams {
     pub removals: Rng,
     /// Long disconnections of one host.
     pub absences: Rng,
+    /// Replicated volumes and their users.
+    pub volumes: Rng,
     /// Container runtime latency.
     pub engines: Rng,
     /// How long disks take.
@@ -137,6 +144,7 @@ impl RandomStreams {
             rotations: stream(18),
             removals: stream(19),
             absences: stream(21),
+            volumes: stream(22),
             engines: stream(14),
             disks: stream(15),
             nodes: stream(16),
@@ -371,6 +379,8 @@ impl World {
             Event::Removal(act) => act.happen(self),
             Event::User => Workload::act(self),
             Event::Worker => workload::kinds::work(self),
+            Event::VolumeUser => workload::volumes::act(self),
+            Event::Copies => self.step_copies(),
             Event::Done { host, power, id } => self.done(host, power, &id),
             Event::Candidate => workload::compete(self),
             Event::Rotate => self.rotate_somewhere(),

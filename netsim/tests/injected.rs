@@ -25,7 +25,7 @@ const REMOVALS: [&str; 5] =
 const SPACED_REMOVALS: [&str; 5] =
     ["removal_every_ms=14000", "busy_ms=50000", "nodes=8", "partition_every_ms=0", "one_way_every_ms=0"];
 
-const INJECTED: [Injected; 31] = [
+const INJECTED: [Injected; 39] = [
     Injected {
         bug: Bug::VoteBeforeDisk,
         knobs: &["crash_every_ms=900", "tenure_ms=1500", "disk_us=300000", "busy_ms=20000"],
@@ -171,6 +171,31 @@ const INJECTED: [Injected; 31] = [
         checks: &["compacted", "acknowledged"],
         within: 20,
     },
+    Injected { bug: Bug::ClaimWhileBehind, knobs: &VOLUMES, checks: &["volume_claims", "volume_epochs"], within: 60 },
+    Injected { bug: Bug::ClaimKeepsEpoch, knobs: &VOLUMES, checks: &["volume_claims"], within: 60 },
+    Injected { bug: Bug::CopyTakesEarlierEpoch, knobs: &VOLUMES, checks: &["volume_epochs"], within: 60 },
+    Injected { bug: Bug::FlushBeforeRemoval, knobs: &VOLUMES, checks: &["volume_flushes"], within: 60 },
+    Injected { bug: Bug::WholeBeforeComplete, knobs: &VOLUMES, checks: &["volume_entries"], within: 60 },
+    Injected { bug: Bug::UnknownRemovalIsMade, knobs: &VOLUMES, checks: &["volume_flushes"], within: 60 },
+    Injected { bug: Bug::UnknownEntryIsNotMade, knobs: &VOLUMES, checks: &["volume_flushes"], within: 60 },
+    Injected { bug: Bug::StaleCopyGoesOn, knobs: &VOLUMES, checks: &["volume_mounts"], within: 60 },
+];
+
+/// Replicated volumes alone, whose hosts lose their daemons, their power and their network.
+const VOLUMES: [&str; 13] = [
+    "volumes=true",
+    "user_every_ms=0",
+    "busy_ms=90000",
+    "tenure_ms=600000",
+    "partition_every_ms=30000",
+    "crash_every_ms=90000",
+    "power_every_ms=90000",
+    "pause_every_ms=90000",
+    "corrupt_every_ms=0",
+    "remove_every_ms=0",
+    "leave_every_ms=0",
+    "orphan_every_ms=0",
+    "settle_ms=90000",
 ];
 
 /// Pods that hold leases, leaders that stay, and few short faults, whose ends would end the long ones too.

@@ -39,6 +39,31 @@ pub(crate) fn outlast_lease(world: &mut World) {
     }
 }
 
+/// A host that serves or receives a replicated volume loses its power, its daemon or its network, or sleeps: for less than it takes to drop a
+/// copy, or for longer than a lease.
+pub(crate) fn strike_copies(world: &mut World) {
+    let is_involved =
+        |host: &&Host| host.answers() && !(host.copies.workers.is_empty() && host.copies.received.is_empty());
+    let involved: Vec<usize> = world.hosts.iter().filter(is_involved).map(|host| host.number).collect();
+    let Some(&host) = involved.choose(&mut world.chance.volumes) else { return };
+    let (ms, faults) = (world.chance.volumes.random_range(1_000..18_000), world.knobs.faults);
+    match world.chance.volumes.random_range(0..4) {
+        0 if faults.crash_every_ms > 0 => {
+            world.trace.line(world.now_us, format_args!("h{host} is killed"));
+            world.kill(host);
+            world.after(ms * MS, Event::Fault(Fault::Start(host)));
+        }
+        1 if faults.power_every_ms > 0 => {
+            world.trace.line(world.now_us, format_args!("h{host} loses its power"));
+            world.power_off(host);
+            world.after(ms * MS, Event::Fault(Fault::Start(host)));
+        }
+        2 if faults.pause_every_ms > 0 => stand_still(world, host, ms),
+        _ if faults.partition_every_ms > 0 => super::network::isolate(world, host, ms),
+        _ => {}
+    }
+}
+
 pub(super) fn power(world: &mut World) {
     let host = any_host(world);
     if world.hosts[host].node.is_some() {

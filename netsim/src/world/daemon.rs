@@ -69,6 +69,7 @@ impl World {
         }
         self.restore_fences(number);
         self.bring_network(number);
+        self.bring_copies(number);
         let capacity = RuntimeEvent::Capacity(self.hosts[number].engine.capacity());
         self.after(ENGINE_AFTER_US, hears(number, start, capacity));
         self.drain(number);
@@ -140,6 +141,7 @@ impl World {
         self.hosts[number].engine.power_loss(wall_ms);
         self.hosts[number].power += 1;
         self.hosts[number].fences.clear();
+        self.hosts[number].copies.power_loss();
         self.switch_off(number);
         for peer in self.links.of(number) {
             self.doubt(number, peer);
@@ -155,6 +157,7 @@ impl World {
             self.note_lost_copy(number, &row);
             self.hosts[number].lost.insert(row);
         }
+        self.hosts[number].copies = Default::default();
         self.watch.starts_empty(number);
         self.note_forgotten_removals();
     }
@@ -383,7 +386,8 @@ impl World {
             }
             Effect::Notice(text) => self.trace.line(self.now_us, format_args!("h{number} notes: {text}")),
             Effect::Rotated(id, outcome) => self.rotated(number, id, &outcome),
-            Effect::Copy(..) | Effect::Changed(_) | Effect::Rotations(_) => {}
+            Effect::Copy(volume, order) => self.order_copy(number, volume, order),
+            Effect::Changed(_) | Effect::Rotations(_) => {}
         }
     }
 

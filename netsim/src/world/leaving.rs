@@ -108,6 +108,8 @@ impl World {
             host.engine.remove_all();
         }
         self.kill(number);
+        // A daemon that has left ends its volumes' processes.
+        self.hosts[number].copies.power_loss();
         let model = self.membership();
         let is_known = model.is_end_known(number);
         if self.oracle.asked_to_remove() && !is_known {

@@ -73,9 +73,9 @@ impl Redo {
             let mut bytes = vec![0; blocks::len(&run)];
             self.file.read_exact_at(&mut bytes, run.start)?;
             if bytes.len() >= PIECE_BYTES && is_zero(&bytes) {
-                store.zero(&run)?
+                store.zero(&run)?;
             } else {
-                store.write(run.start, &bytes)?
+                store.write(run.start, &bytes)?;
             }
         }
         Ok(true)

@@ -99,12 +99,12 @@ impl Session<'_> {
             self.was_busy.store(true, Ordering::Relaxed);
             match message {
                 ToCopy::Write(offset) => {
-                    self.write(&(offset..offset.saturating_add(body.len() as u64)), Some(&body))?
+                    self.write(&(offset..offset.saturating_add(body.len() as u64)), Some(&body))?;
                 }
                 ToCopy::Zero(start, end) => self.write(&(start..end), None)?,
                 ToCopy::Compare(extent) => tell(self.writer, &ToHolder::Hashes(extent), &self.store.hashes(extent)?)?,
                 ToCopy::Flush(ticket) => {
-                    self.flush().and_then(|()| tell(self.writer, &ToHolder::Flushed(ticket), &[]))?
+                    self.flush().and_then(|()| tell(self.writer, &ToHolder::Flushed(ticket), &[]))?;
                 }
                 ToCopy::Commit(ticket) => {
                     if self.commit()? {
@@ -127,7 +127,9 @@ impl Session<'_> {
         if target.needs_redo && target.redo.is_none() {
             target.redo = Some(Redo::begin(&self.store)?);
         }
-        by_extent(range).for_each(|(extent, _)| drop(target.stamps.remove(&extent)));
+        for (extent, _) in by_extent(range) {
+            target.stamps.remove(&extent);
+        }
         match &mut target.redo {
             Some(redo) => redo.write(&self.store, range, bytes),
             None => bytes.map_or_else(|| self.store.zero(range), |bytes| self.store.write(range.start, bytes)),

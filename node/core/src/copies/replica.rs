@@ -201,7 +201,12 @@ impl Replica {
         let is_member = record.members.contains(&me);
         // A copy must not be filled again between the decision that it is spare and its deletion.
         let may_discard = self.open.as_ref().is_some_and(|open| matches!(open.then, Then::Order(_)));
-        self.order = if is_member && !must_set_aside && !may_discard { Order::Receive } else { Order::Keep };
+        // A lost copy has forgotten its epoch, so a deposed holder could fill it. It must leave `whole` first.
+        let is_lost =
+            matches!(observed.state, CopyState::Absent | CopyState::Partial) || observed.origin != record.origin;
+        let must_resign = is_lost && record.whole.contains(&me) && self.order != Order::Receive;
+        self.order =
+            if is_member && !must_set_aside && !may_discard && !must_resign { Order::Receive } else { Order::Keep };
         if observed.serving.is_some() {
             return None;
         }

@@ -106,6 +106,12 @@ impl Volume {
         self.key.kind().as_str() == SNAPSHOT_KIND
     }
 
+    /// How many copies it should have; 0 on a snapshot that the leader has not seen yet.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.note.count
+    }
+
     /// The nodes that should have a copy; empty until the leader has chosen them.
     #[must_use]
     pub fn targets(&self) -> &BTreeSet<NodeId> {

@@ -1,0 +1,91 @@
+//! A machine's copies of replicated volumes, as `node/volumes` keeps them. A volume's content is the set of writes that it has.
+//!
+//! Workers and receivers outlive the daemon, but not a loss of power. They act in `world/copies.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_core::copies::{CopyState, Inventory, Link, Observed, Order, Service, Serving};
+use skein_crdt_state::ObjectKey;
+use skein_gossip::NodeId;
+
+/// The size of every volume.
+pub const BYTES: u64 = 64 << 20;
+
+/// One copy on a disk.
+#[derive(Debug, Clone, Default)]
+pub struct Copy {
+    /// What it is good for.
+    pub state: CopyState,
+    /// Which data it holds.
+    pub origin: u64,
+    /// The latest epoch that it has seen.
+    pub epoch: u64,
+    /// Its content.
+    pub writes: BTreeSet<u64>,
+}
+
+/// The process that serves a volume.
+#[derive(Debug, Clone, Default)]
+pub struct Worker {
+    /// Its orders.
+    pub service: Service,
+    /// Whether the file system is mounted.
+    pub is_mounted: bool,
+    /// Whether it has ended for good.
+    pub has_failed: bool,
+    /// Its connections.
+    pub links: BTreeMap<NodeId, Link>,
+    /// The flush that waits: since when, and for which write. The one before a mount has none.
+    pub flush: Option<(u64, Option<u64>)>,
+}
+
+/// All that a machine has of replicated volumes.
+#[derive(Debug, Default)]
+pub struct Copies {
+    /// On its disk.
+    pub disk: BTreeMap<ObjectKey, Copy>,
+    /// The volumes that it serves.
+    pub workers: BTreeMap<ObjectKey, Worker>,
+    /// The volumes that its receiver takes.
+    pub received: BTreeSet<ObjectKey>,
+    /// The orders that its daemon has not carried out yet.
+    pub orders: BTreeMap<ObjectKey, Order>,
+    /// What its daemon was last told.
+    pub told: Option<Inventory>,
+}
+
+impl Copies {
+    /// Its processes end, and a write that was not flushed is lost.
+    pub fn power_loss(&mut self) {
+        for (volume, worker) in std::mem::take(&mut self.workers) {
+            if let (Some((_, Some(write))), Some(copy)) = (worker.flush, self.disk.get_mut(&volume)) {
+                copy.writes.remove(&write);
+            }
+        }
+        self.received.clear();
+    }
+
+    /// What its daemon would see now.
+    #[must_use]
+    pub fn inventory(&self) -> Inventory {
+        let observed = |(volume, copy): (&ObjectKey, &Copy)| {
+            let serving = self.workers.get(volume).map(Worker::observed);
+            let Copy { state, origin, epoch, .. } = *copy;
+            (volume.clone(), Observed { state, origin, epoch, bytes: BYTES, serving, problem: String::new() })
+        };
+        Inventory { key: [0; 32], copies: self.disk.iter().map(observed).collect() }
+    }
+}
+
+impl Worker {
+    /// Whether a copy is behind only by what the next step sends it.
+    #[must_use]
+    pub fn is_synced(&self, node: &NodeId) -> bool {
+        matches!(self.links.get(node), Some(Link::Synced(_)))
+    }
+
+    fn observed(&self) -> Serving {
+        let Worker { is_mounted, has_failed, .. } = *self;
+        Serving { service: self.service.clone(), is_mounted, has_failed, links: self.links.clone() }
+    }
+}

@@ -1,0 +1,122 @@
+//! Simulated users who run a StatefulSet on replicated volumes, move its copies, take snapshots, and delete all that. After faults stop they
+//! deal with volumes whose whole copies are all lost.
+
+use rand::RngExt;
+use serde_json::json;
+use skein_core::copies::{self, CopyState, SNAPSHOT_KIND, Volume};
+use skein_core::model::STATEFUL_SET_KIND;
+use skein_core::model::persistent_volume::STORAGE_CLASS_KIND;
+use skein_core::model::volume_claim::VOLUME_CLAIM_KIND;
+use skein_core::request::WriteOp;
+use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
+
+use super::{MS, current, deployment, kinds, write};
+use crate::host::{Host, Standing};
+use crate::world::{Event, World};
+
+/// The mean time between what they do, in milliseconds.
+const EVERY_MS: u64 = 2_500;
+/// The same after faults stop. Longer than a volume takes to recover by itself from the user's last action.
+const RESCUE_EVERY_MS: u64 = 10_000;
+const SET: &str = "data";
+/// The class of the seeds whose volumes have three copies.
+const THREE: &str = "three";
+
+/// Performs one action at a random peer and schedules the next.
+pub fn act(world: &mut World) {
+    let up: Vec<usize> = world.up().into_iter().filter(|peer| world.hosts[*peer].answers()).collect();
+    let delay =
+        if world.busy { world.chance.volumes.random_range(EVERY_MS / 2..=EVERY_MS * 3 / 2) } else { RESCUE_EVERY_MS };
+    world.after(delay * MS, Event::VolumeUser);
+    let Some(&peer) = up.get(world.chance.volumes.random_range(0..up.len().max(1))) else { return };
+    let Some(namespace) = current(world, peer, &NameKey::root(&Kind::new("Namespace"), "default")) else { return };
+    let ops = if world.busy {
+        choose(world, peer, &namespace).into_iter().collect()
+    } else {
+        rescue(world, peer, &namespace)
+    };
+    for op in ops {
+        write(world, peer, op);
+    }
+}
+
+fn choose(world: &mut World, peer: usize, namespace: &ObjectKey) -> Option<WriteOp> {
+    let child = |kind: &str, name: &str| namespace.name_of_child(&Kind::new(kind), name);
+    let (set, snapshot) = (child(STATEFUL_SET_KIND, SET), child(SNAPSHOT_KIND, "nightly"));
+    let claim = child(VOLUME_CLAIM_KIND, "disk-data-0");
+    let delete = |world: &World, name| current(world, peer, name).map(|key| WriteOp::Delete { key, if_heads: None });
+    let (three, has_three) = (NameKey::root(&Kind::new(STORAGE_CLASS_KIND), THREE), world.knobs.seed.is_multiple_of(2));
+    if has_three && current(world, peer, &three).is_none() {
+        let class = json!({"provisioner": copies::PROVISIONER, "parameters": {copies::COUNT_PARAMETER: "3"}});
+        let create = deployment(world, peer, three, &class);
+        write(world, peer, create);
+    }
+    let choice = if current(world, peer, &set).is_some() { world.chance.volumes.random_range(0..100) } else { 0 };
+    match choice {
+        0..15 => {
+            let (version, pods) = (world.chance.volumes.random_range(0..2), world.chance.volumes.random_range(1..=2));
+            let mut manifest = kinds::manifest(STATEFUL_SET_KIND, version, pods);
+            let class = if has_three { THREE } else { copies::CLASS };
+            let spec = json!({"storageClassName": class, "resources": {"requests": {"storage": "64Mi"}}});
+            manifest["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "disk"}, "spec": spec}]);
+            Some(deployment(world, peer, set, &manifest))
+        }
+        15..20 => delete(world, &set),
+        20..45 => {
+            let [one, other] = [(); 2].map(|()| world.chance.volumes.random_range(0..world.hosts.len()));
+            Some(annotate(current(world, peer, &claim)?, copies::NODES_ANNOTATION, &format!("h{one},h{other}")))
+        }
+        45..60 => delete(world, &snapshot).or_else(|| {
+            Some(deployment(
+                world,
+                peer,
+                snapshot.clone(),
+                &json!({"spec": {"source": {"persistentVolumeClaimName": claim.name()}}}),
+            ))
+        }),
+        _ => {
+            crate::faults::strike_copies(world);
+            None
+        }
+    }
+}
+
+/// Accepts a stale copy of a volume that has no whole one left, or starts over without it.
+fn rescue(world: &mut World, peer: usize, namespace: &ObjectKey) -> Vec<WriteOp> {
+    let members = || world.hosts.iter().filter(|host| host.standing == Standing::Member);
+    let complete = |volume: &Volume| -> Vec<&Host> {
+        let is_complete = |host: &&Host| {
+            let copy = host.copies.disk.get(&volume.key);
+            copy.is_some_and(|copy| {
+                copy.state == CopyState::Complete
+                    && volume.record.as_ref().is_some_and(|record| record.origin == copy.origin)
+            })
+        };
+        members().filter(is_complete).collect()
+    };
+    let is_lost = |volume: &&Volume| match &volume.record {
+        Some(record) => !complete(volume).iter().any(|host| record.whole.contains(&host.keys.node_id())),
+        // Its record was lost with removed nodes.
+        None => members().any(|host| host.copies.disk.get(&volume.key).is_some_and(|copy| copy.epoch > 0)),
+    };
+    let Some(volume) = world.hosts[peer].node.iter().flat_map(|node| node.copied_volumes()).find(is_lost) else {
+        return Vec::new();
+    };
+    let key = volume.key.clone();
+    let ops = match (complete(volume).first(), &volume.record) {
+        (Some(host), Some(record)) => {
+            vec![annotate(key.clone(), copies::STALE_ANNOTATION, &format!("{}@{}", host.name, record.epoch))]
+        }
+        _ => {
+            let set = current(world, peer, &namespace.name_of_child(&Kind::new(STATEFUL_SET_KIND), SET));
+            set.into_iter().chain([key.clone()]).map(|key| WriteOp::Delete { key, if_heads: None }).collect()
+        }
+    };
+    world.watch.volumes.entry(key).or_default().is_void = true;
+    ops
+}
+
+fn annotate(key: ObjectKey, name: &str, value: &str) -> WriteOp {
+    let edits = vec![Edit::set(&format!("metadata.annotations[\"{name}\"]"), Scalar::str(value))];
+    WriteOp::Edit { key, edits, if_heads: None }
+}

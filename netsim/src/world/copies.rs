@@ -1,0 +1,174 @@
+//! What becomes of orders for replicated volumes. In each step a daemon may carry its orders out and look at the result, and each worker
+//! sends to its copies. An application writes and flushes without a pause on every mount.
+
+use rand::RngExt;
+use skein_core::copies::{CopyState, Link, Order};
+use skein_core::node::Input;
+use skein_crdt_state::ObjectKey;
+use skein_gossip::NodeId;
+use skein_gossip::injected::{self, Bug};
+
+use super::{Event, World};
+use crate::checks::volumes;
+use crate::copies::{Copy, Worker};
+
+/// The time between two steps, in microseconds.
+const STEP_US: u64 = 100_000;
+/// How long a flush waits until a copy stalls, and until the service fails.
+const STALL_US: u64 = 2_000_000;
+const FAIL_US: u64 = 11_000_000;
+
+impl World {
+    /// Tells a new daemon what its machine has.
+    pub(super) fn bring_copies(&mut self, number: usize) {
+        let copies = &mut self.hosts[number].copies;
+        (copies.orders, copies.told) = Default::default();
+        self.tell_copies(number);
+    }
+
+    /// A daemon gives an order.
+    pub(super) fn order_copy(&mut self, number: usize, volume: ObjectKey, order: Order) {
+        self.trace.line(self.now_us, format_args!("h{number} orders {volume}: {order:?}"));
+        volumes::note_records(self, number);
+        self.hosts[number].copies.orders.insert(volume, order);
+    }
+
+    /// One step of all machines.
+    pub(super) fn step_copies(&mut self) {
+        self.after(STEP_US, Event::Copies);
+        for number in 0..self.hosts.len() {
+            volumes::note_records(self, number);
+            if self.hosts[number].answers() && self.chance.volumes.random_bool(0.7) {
+                let orders = std::mem::take(&mut self.hosts[number].copies.orders);
+                orders.into_iter().for_each(|(volume, order)| self.carry_out_order(number, &volume, order));
+            }
+            let served: Vec<ObjectKey> = self.hosts[number].copies.workers.keys().cloned().collect();
+            for volume in served {
+                self.step_worker(number, &volume);
+            }
+            if self.hosts[number].answers() && self.chance.volumes.random_bool(0.7) {
+                self.tell_copies(number);
+            }
+        }
+        let found = volumes::look(self);
+        self.note(found);
+    }
+
+    fn tell_copies(&mut self, number: usize) {
+        if !self.knobs.volumes || self.is_outdated(number) && self.busy {
+            return;
+        }
+        let copies = &mut self.hosts[number].copies;
+        let inventory = copies.inventory();
+        if copies.told.as_ref() != Some(&inventory) {
+            copies.told = Some(inventory.clone());
+            self.input(number, Input::Copies(Box::new(inventory)));
+        }
+    }
+
+    fn carry_out_order(&mut self, number: usize, volume: &ObjectKey, order: Order) {
+        let copies = &mut self.hosts[number].copies;
+        let worker = copies.workers.remove(volume);
+        copies.received.remove(volume);
+        match order {
+            Order::Keep => {}
+            Order::Receive => drop(copies.received.insert(volume.clone())),
+            Order::Delete | Order::SetAside => drop(copies.disk.remove(volume)),
+            Order::Create { from, .. } => {
+                let writes = from.and_then(|from| copies.disk.get(&from)).map(|from| from.writes.clone());
+                let (state, origin) = (CopyState::Complete, self.chance.volumes.random());
+                let copy = Copy { state, origin, epoch: 0, writes: writes.unwrap_or_default() };
+                copies.disk.entry(volume.clone()).or_insert(copy);
+            }
+            Order::Serve(service) => {
+                let Some(copy) = copies.disk.get_mut(volume) else { return };
+                let epoch = service.epoch;
+                if let Some(worker) = worker.filter(|worker| worker.service.epoch == epoch) {
+                    copies.workers.insert(volume.clone(), Worker { service, ..worker });
+                    return;
+                }
+                let has_failed = copy.state == CopyState::Partial || copy.epoch > epoch;
+                copy.epoch = copy.epoch.max(epoch);
+                copies.workers.insert(volume.clone(), Worker { service, has_failed, ..Worker::default() });
+                let found = volumes::claimed(self, number, volume, epoch);
+                self.note(found);
+            }
+        }
+    }
+
+    fn step_worker(&mut self, number: usize, volume: &ObjectKey) {
+        let host = &mut self.hosts[number];
+        let Some(mut worker) =
+            host.copies.workers.get(volume).filter(|worker| !worker.has_failed && !host.paused).cloned()
+        else {
+            return;
+        };
+        if worker.flush.is_none() && worker.service.mount {
+            let write = worker.is_mounted.then_some(self.now_us * 100 + number as u64);
+            host.copies.disk.get_mut(volume).into_iter().for_each(|copy| copy.writes.extend(write));
+            worker.flush = Some((self.now_us, write));
+        }
+        let nodes: Vec<NodeId> = worker.service.copies.iter().chain(worker.service.required.keys()).copied().collect();
+        worker.links.retain(|node, _| nodes.contains(node));
+        for node in nodes {
+            let link = self.step_link(number, volume, &mut worker, &node);
+            worker.links.insert(node, link);
+        }
+        let Some((since_us, write)) = worker.flush.filter(|_| !worker.has_failed) else {
+            worker.is_mounted &= worker.service.mount;
+            self.hosts[number].copies.workers.insert(volume.clone(), worker);
+            return;
+        };
+        let awaited: Vec<NodeId> =
+            worker.service.required.keys().filter(|node| !worker.is_synced(node)).copied().collect();
+        if awaited.is_empty() {
+            (worker.flush, worker.is_mounted) = (None, worker.service.mount);
+            let found = volumes::flushed(self, number, volume, worker.service.epoch, write);
+            self.note(found);
+        } else if self.now_us - since_us > STALL_US {
+            // A copy that catches up goes on with that.
+            let is_down = |node: &&NodeId| worker.links.get(node) == Some(&Link::Down);
+            let stalling: Vec<NodeId> = awaited.iter().filter(is_down).copied().collect();
+            worker.links.extend(stalling.into_iter().map(|node| (node, Link::Stalling)));
+            worker.has_failed = self.now_us - since_us > FAIL_US;
+        }
+        self.hosts[number].copies.workers.insert(volume.clone(), worker);
+    }
+
+    /// Connects to a copy, or sends it what is due.
+    fn step_link(&mut self, number: usize, volume: &ObjectKey, worker: &mut Worker, node: &NodeId) -> Link {
+        let reached = self.host_of(node).filter(|to| self.links.is_whole(number, *to) && !self.hosts[*to].paused);
+        let (Some(to), Some(own)) = (reached, self.hosts[number].copies.disk.get(volume).cloned()) else {
+            return Link::Down;
+        };
+        let (epoch, copies) = (worker.service.epoch, &mut self.hosts[to].copies);
+        if !copies.received.contains(volume) {
+            return Link::Down;
+        }
+        let partial = Copy { state: CopyState::Partial, origin: own.origin, ..Copy::default() };
+        let copy = copies.disk.entry(volume.clone()).or_insert_with(|| partial.clone());
+        if copy.origin != own.origin {
+            if copy.epoch > 0 && copy.state != CopyState::Partial {
+                return Link::Down;
+            }
+            *copy = partial;
+        }
+        injected::inject(self.knobs.injected);
+        if copy.epoch > epoch && !injected::is(Bug::CopyTakesEarlierEpoch) {
+            worker.has_failed = true;
+            return Link::Down;
+        }
+        // Another holder or a new disk has come between.
+        let is_same = std::mem::replace(&mut copy.epoch, epoch) == epoch;
+        match worker.links.get(node).copied().filter(|_| is_same).unwrap_or_default() {
+            Link::Down | Link::Stalling => Link::Copying(0),
+            Link::Copying(percent) if percent < 50 => {
+                Link::Copying(percent + self.chance.volumes.random_range(10..=50))
+            }
+            Link::Copying(_) | Link::Synced(_) => {
+                (copy.state, copy.writes) = (CopyState::Complete, own.writes);
+                Link::Synced(worker.service.required.get(node).copied())
+            }
+        }
+    }
+}
