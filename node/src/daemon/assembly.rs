@@ -144,8 +144,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let (network, found) = Box::pin(Network::begin(config, &keys, &entry.cluster, parts)).await;
     node.handle(clock.now(), found);
     let network_task = network.map(|network| tokio::spawn(network.run()));
-    // Plain processes cannot mount volumes, so a copy there could never be used.
-    let volumes = copies::open(config, &keys, &entry.cluster).filter(|_| runtime.kind() != "process");
+    let volumes = copies::open(config, &keys, &entry.cluster);
     volumes.iter().for_each(|host| node.handle(clock.now(), copies::first_input(host, &entry.cluster)));
     let copy_orders = watch::Sender::default();
     let (rotations_sender, rotations) = watch::channel(None);

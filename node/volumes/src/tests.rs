@@ -1,1 +1,283 @@
-//! Tests.
+//! Holders and receivers on real files, connected over loopback. Mounts need root, so they are tested in the lab.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::{SocketAddr, TcpListener};
+use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use proptest::prelude::*;
+use tempfile::TempDir;
+
+use crate::channel::{Key, public_key};
+use crate::holder::Holder;
+use crate::orders::{self, Program, ReceiverOrders};
+use crate::receiver::Receiver;
+use crate::redo::Redo;
+use crate::store::{DATA, MAP, Store};
+use crate::{BLOCK_BYTES, EXTENT_BYTES, Header, Import, LinkState, MIN_BYTES, Peer, State, files};
+
+const VOLUME: &str = "volume";
+const PATIENCE: Duration = Duration::from_secs(60);
+/// For how long something that must not happen is seen not to.
+const A_WHILE: Duration = Duration::from_millis(300);
+
+/// A data directory and its receiver. The members are those with the numbers 1 to 3.
+struct Machine {
+    dir: TempDir,
+    secret: Key,
+    address: SocketAddr,
+    receiver: Arc<Receiver>,
+}
+
+/// A holder with at most one copy.
+struct Served {
+    holder: Arc<Holder>,
+    failures: mpsc::Receiver<String>,
+}
+
+impl Machine {
+    fn new(number: u8) -> Self {
+        let (dir, listener) = (TempDir::new().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let (address, receiver) = (listener.local_addr().unwrap(), Receiver::start(dir.path(), listener));
+        let machine = Machine { dir, secret: [number * 8; 32], address, receiver };
+        machine.receive(true);
+        machine
+    }
+
+    fn with_first_copy(number: u8) -> Self {
+        let machine = Machine::new(number);
+        Import::begin(&machine.copy(), "claim", MIN_BYTES).unwrap().finish().unwrap();
+        machine
+    }
+
+    fn receive(&self, does: bool) {
+        let orders = ReceiverOrders {
+            program: Program { path: PathBuf::new(), identity: (0, 0, 0) },
+            secret: self.secret,
+            listen: self.address,
+            copies: self.dir.path().to_owned(),
+            peers: (1..=3).map(|number| public_key(&[number * 8; 32])).collect(),
+            volumes: does.then(|| VOLUME.to_owned()).into_iter().collect(),
+        };
+        orders::write(self.dir.path(), &orders).unwrap();
+        self.receiver.close_unless(|_, _| does);
+    }
+
+    fn serve(&self, epoch: u64) -> Served {
+        self.receive(false);
+        let (sender, failures) = mpsc::channel();
+        let on_failure = Box::new(move |error: &std::io::Error| drop(sender.send(error.to_string())));
+        Served { holder: Holder::open(&self.copy(), (epoch, 0), self.secret, on_failure).unwrap(), failures }
+    }
+
+    fn copy(&self) -> PathBuf {
+        self.dir.path().join(VOLUME)
+    }
+
+    fn content(&self) -> blake3::Hash {
+        blake3::hash(&fs::read(self.copy().join(DATA)).unwrap())
+    }
+
+    fn byte(&self, at: u64) -> u8 {
+        let mut byte = [0];
+        fs::File::open(self.copy().join(DATA)).unwrap().read_exact_at(&mut byte, at).unwrap();
+        byte[0]
+    }
+}
+
+impl Served {
+    fn send_to(&self, copy: &Machine, required: Option<u64>) {
+        let peer = Peer { addresses: vec![copy.address], key: public_key(&copy.secret), required };
+        self.holder.instruct(&[("copy".to_owned(), peer)].into());
+    }
+
+    fn link(&self) -> LinkState {
+        self.holder.status().links["copy"].state
+    }
+
+    /// Makes a copy required, and waits until it has confirmed that and applied all it got.
+    fn sync(&self, copy: &Machine) {
+        self.send_to(copy, Some(7));
+        let is_done = || self.link() == LinkState::Synced(Some(7)) && !copy.copy().join("redo").exists();
+        assert!(files::wait_until(PATIENCE, is_done), "{:?}", self.holder.status());
+    }
+
+    /// Fills a block.
+    fn write(&self, at: u64, byte: u8) {
+        self.holder.write(&(at..at + BLOCK_BYTES), Some(&[byte; BLOCK_BYTES as usize])).unwrap();
+    }
+}
+
+impl Drop for Served {
+    fn drop(&mut self) {
+        self.holder.instruct(&BTreeMap::new());
+    }
+}
+
+#[test]
+fn a_flush_waits_for_a_required_copy_until_it_is_released() {
+    let (first, second) = (Machine::with_first_copy(1), Machine::new(2));
+    let served = first.serve(1);
+    served.sync(&second);
+    served.write(0, 1);
+    served.holder.flush().unwrap();
+    assert_eq!(second.byte(0), 1);
+    second.receive(false);
+    served.write(0, 2);
+    let holder = served.holder.clone();
+    let flush = std::thread::spawn(move || holder.flush());
+    assert!(files::wait_until(PATIENCE, || served.link() == LinkState::Stalling));
+    assert!(!flush.is_finished());
+    served.send_to(&second, None);
+    flush.join().unwrap().unwrap();
+    assert_eq!((first.byte(0), second.byte(0)), (2, 1));
+}
+
+#[test]
+fn a_copy_refuses_a_deposed_holder_whose_flush_then_fails() {
+    let (first, second) = (Machine::with_first_copy(1), Machine::new(2));
+    let deposed = first.serve(1);
+    deposed.sync(&second);
+    let _successor = second.serve(2);
+    deposed.write(0, 1);
+    assert_eq!(deposed.failures.recv_timeout(PATIENCE).unwrap(), "another node has claimed the volume, in epoch 2");
+    assert!(deposed.holder.flush().is_err());
+    assert_eq!(second.byte(0), 0);
+}
+
+#[test]
+fn a_former_holder_loses_what_only_it_had() {
+    let (first, second) = (Machine::with_first_copy(1), Machine::new(2));
+    let former = first.serve(1);
+    former.sync(&second);
+    former.holder.instruct(&BTreeMap::new());
+    former.write(0, 1);
+    former.write(EXTENT_BYTES, 1);
+    former.holder.seal().unwrap();
+    drop(former);
+    let served = second.serve(2);
+    served.write(0, 2);
+    served.holder.seal().unwrap();
+    first.receive(true);
+    served.sync(&first);
+    assert_eq!((first.byte(0), first.byte(EXTENT_BYTES)), (2, 0));
+    assert_eq!(Header::read(&first.copy()).unwrap().epoch, 2);
+}
+
+#[test]
+fn a_caller_that_is_no_member_makes_no_copy() {
+    let (stranger, member) = (Machine::with_first_copy(4), Machine::new(2));
+    let served = stranger.serve(1);
+    served.send_to(&member, None);
+    assert!(!files::wait_until(A_WHILE, || member.copy().exists()));
+    assert_eq!(served.link(), LinkState::Down);
+}
+
+#[test]
+fn a_copy_of_other_data_is_not_overwritten() {
+    let (first, second) = (Machine::with_first_copy(1), Machine::with_first_copy(2));
+    second.serve(1).write(0, 9);
+    second.receive(true);
+    let served = first.serve(1);
+    served.send_to(&second, None);
+    assert!(files::wait_until(PATIENCE, || served.holder.status().links["copy"].problem.contains("other data")));
+    assert_eq!(second.byte(0), 9);
+}
+
+#[test]
+fn an_interrupted_catch_up_is_applied_whole_or_not_at_all() {
+    for is_committed in [false, true] {
+        let machine = Machine::with_first_copy(1);
+        let store = Store::open(&machine.copy(), 0).unwrap();
+        let mut redo = Redo::begin(&store).unwrap();
+        for at in [0, EXTENT_BYTES] {
+            redo.write(&store, &(at..at + BLOCK_BYTES), Some(&[1; BLOCK_BYTES as usize])).unwrap();
+        }
+        if is_committed {
+            redo.commit(&store).unwrap();
+            assert!(redo.apply_some(&store).unwrap());
+        }
+        drop((redo, store));
+        Store::open(&machine.copy(), 0).unwrap();
+        assert_eq!([machine.byte(0), machine.byte(EXTENT_BYTES)], [u8::from(is_committed); 2]);
+    }
+}
+
+#[test]
+fn a_frozen_state_does_not_see_later_writes() {
+    let machine = Machine::with_first_copy(1);
+    let served = machine.serve(1);
+    served.write(0, 1);
+    let (frozen, ()) = served.holder.freeze(|_| Ok(())).unwrap();
+    served.write(0, 2);
+    served.write(EXTENT_BYTES, 2);
+    assert_eq!([0, 1].map(|extent| frozen.read(served.holder.store(), extent).unwrap()[0]), [1, 0]);
+    assert_eq!(machine.byte(0), 2);
+}
+
+#[test]
+fn a_damaged_header_is_named() {
+    let machine = Machine::with_first_copy(1);
+    assert_eq!(Header::read(&machine.copy()).unwrap().state, State::Complete);
+    files::open(&machine.copy().join(MAP)).unwrap().write_all_at(&[0xff], 20).unwrap();
+    assert!(Store::open(&machine.copy(), 0).unwrap_err().to_string().ends_with("map is damaged"));
+}
+
+#[derive(Debug, Clone)]
+enum Act {
+    /// The first block, how many, and their content; 0 discards them.
+    Write(u64, u64, u8),
+    Seal,
+    Cut,
+    Heal,
+    /// The holder's process is replaced.
+    Restart,
+}
+
+fn act() -> impl Strategy<Value = Act> {
+    prop_oneof![
+        6 => (0..3000_u64, 1..200_u64, 0..4_u8).prop_map(|(first, count, byte)| Act::Write(first, count, byte)),
+        2 => Just(Act::Seal),
+        1 => Just(Act::Cut),
+        1 => Just(Act::Heal),
+        1 => Just(Act::Restart),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 8, rng_seed: proptest::test_runner::RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn a_copy_that_has_caught_up_equals_its_holder(acts in prop::collection::vec(act(), 1..40)) {
+        let (first, second) = (Machine::with_first_copy(1), Machine::new(2));
+        let mut served = first.serve(1);
+        served.sync(&second);
+        served.send_to(&second, None);
+        for act in acts {
+            match act {
+                Act::Write(first, count, byte) => {
+                    let bytes = (byte > 0).then(|| vec![byte; (count * BLOCK_BYTES) as usize]);
+                    served.holder.write(&(first * BLOCK_BYTES..(first + count) * BLOCK_BYTES), bytes.as_deref()).unwrap();
+                }
+                Act::Seal => served.holder.seal().unwrap(),
+                Act::Cut => second.receive(false),
+                Act::Heal => second.receive(true),
+                Act::Restart => {
+                    drop(served);
+                    served = first.serve(1);
+                    served.send_to(&second, None);
+                }
+            }
+        }
+        second.receive(true);
+        served.sync(&second);
+        prop_assert_eq!(first.content(), second.content());
+    }
+}

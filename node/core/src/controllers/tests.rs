@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod affinity;
+mod copies;
 mod cron_jobs;
 mod daemon_sets;
 mod explained;

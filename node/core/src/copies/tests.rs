@@ -1,1 +1,159 @@
-//! Tests.
+//! The five rules, one node at a time. netsim tries them in whole clusters.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rand::SeedableRng as _;
+use skein_crdt_state::{Kind, ObjectKey};
+use skein_gossip::{Instant, NodeId, Rng};
+
+use super::*;
+
+const ME: NodeId = NodeId([1; 32]);
+const OTHER: NodeId = NodeId([2; 32]);
+const ORIGIN: u64 = 7;
+
+/// This node's view of a volume with two copies.
+struct Scene {
+    replica: Replica,
+    volume: Volume,
+    observed: Observed,
+    usage: Usage,
+    alive: BTreeSet<NodeId>,
+    now: Instant,
+    rng: Rng,
+}
+
+impl Scene {
+    /// `holder` has claimed it in epoch 1, and has it mounted.
+    fn new(holder: NodeId, whole: &[NodeId]) -> Self {
+        let (members, whole) = (BTreeSet::from([ME, OTHER]), whole.iter().copied().collect());
+        let note = Note { count: 2, targets: members.clone(), ..Note::default() };
+        let record = Some(Record { epoch: 1, in_use: true, members, whole, ..Record::first(holder, ORIGIN, 0) });
+        let (key, source) = (ObjectKey::root(&Kind::new(VOLUME_CLAIM_KIND), "data", 1), Source::Empty);
+        Scene {
+            replica: Replica::default(),
+            volume: Volume { key, bytes: 0, source, record, stored: None, note, chosen: Vec::new(), accepted: None },
+            observed: Observed { state: CopyState::Complete, origin: ORIGIN, epoch: 1, ..Observed::default() },
+            usage: Usage::Leased,
+            alive: [ME, OTHER].into(),
+            now: Instant::from_millis(1000),
+            rng: Rng::seed_from_u64(1),
+        }
+    }
+
+    /// This node has claimed it, and serves it.
+    fn held(whole: &[NodeId]) -> Self {
+        let mut scene = Scene::new(ME, whole);
+        scene.decide(true);
+        scene
+    }
+
+    /// Lets a second pass, and returns what is proposed.
+    fn step(&mut self) -> Option<Record> {
+        self.now += Duration::from_secs(1);
+        let Scene { volume, observed, usage, alive, now, .. } = &*self;
+        let has_left = &|_: &NodeId| false;
+        let facts =
+            Facts { me: ME, name: "me", now: *now, volume, observed, usage: *usage, source: None, alive, has_left };
+        self.replica.step(&facts, &mut self.rng).map(|proposal| proposal.record)
+    }
+
+    /// Takes the next proposal, which is acknowledged or stays unknown.
+    fn decide(&mut self, is_acknowledged: bool) -> Record {
+        let record = self.step().unwrap();
+        self.replica.decided(self.now, is_acknowledged, &mut self.rng);
+        if is_acknowledged {
+            self.volume.record = Some(record.clone());
+        }
+        record
+    }
+
+    fn service(&self) -> &Service {
+        let Order::Serve(service) = self.replica.order() else { panic!("{:?}", self.replica.order()) };
+        service
+    }
+
+    fn required(&self) -> Option<u64> {
+        self.service().required.get(&OTHER).copied()
+    }
+
+    fn see(&mut self, link: Link) {
+        let (service, links) = (self.service().clone(), [(OTHER, link)].into());
+        self.observed.serving = Some(Serving { service, is_mounted: true, has_failed: false, links });
+    }
+}
+
+#[test]
+fn a_whole_copy_takes_over_from_a_missing_holder_once_a_majority_agrees() {
+    let mut scene = Scene::new(OTHER, &[ME, OTHER]);
+    assert_eq!(scene.step(), None, "the holder is there and has it mounted");
+    scene.alive.remove(&OTHER);
+    scene.decide(false);
+    assert_eq!(scene.replica.order(), &Order::Receive);
+    let claim = scene.decide(true);
+    assert_eq!((claim.holder, claim.epoch, claim.whole), (ME, 2, [ME].into()));
+    assert_eq!(scene.service().epoch, 2);
+}
+
+#[test]
+fn a_copy_that_is_behind_needs_consent_for_this_very_epoch() {
+    let mut scene = Scene::new(OTHER, &[OTHER]);
+    scene.alive.remove(&OTHER);
+    for accepted in [None, Some(("me", 0)), Some(("other", 1))] {
+        scene.volume.accepted = accepted.map(|(node, epoch)| (node.to_owned(), epoch));
+        assert!((0..600).all(|_| scene.step().is_none()), "{accepted:?}");
+    }
+    scene.volume.accepted = Some(("me".to_owned(), 1));
+    let claim = scene.decide(true);
+    assert_eq!((claim.whole, claim.abandoned), ([ME].into(), [OTHER].into()));
+}
+
+#[test]
+fn flushes_wait_for_a_stalling_copy_until_its_removal_is_acknowledged() {
+    let mut scene = Scene::held(&[ME, OTHER]);
+    scene.see(Link::Stalling);
+    assert_eq!(scene.decide(false).whole, [ME].into());
+    assert!(scene.required().is_some());
+    scene.decide(true);
+    assert_eq!(scene.required(), None);
+}
+
+#[test]
+fn a_copy_is_called_whole_only_after_it_has_confirmed_a_flush_that_waited_for_it() {
+    let mut scene = Scene::held(&[ME]);
+    scene.see(Link::Copying(99));
+    assert_eq!((scene.step(), scene.required()), (None, None));
+    scene.see(Link::Synced(None));
+    assert_eq!(scene.step(), None);
+    let token = scene.required().unwrap();
+    scene.see(Link::Synced(Some(!token)));
+    assert_eq!(scene.step(), None);
+    scene.see(Link::Synced(Some(token)));
+    assert_eq!(scene.decide(false).whole, [ME, OTHER].into());
+    assert_eq!(scene.required(), Some(token), "the entry may have been made");
+}
+
+#[test]
+fn a_node_that_has_lost_its_copy_leaves_whole_before_it_takes_another() {
+    let mut scene = Scene::new(OTHER, &[ME, OTHER]);
+    (scene.observed, scene.usage) = (Observed::default(), Usage::Unused);
+    assert!((0..3).all(|_| scene.step().is_none() && *scene.replica.order() == Order::Keep));
+    assert_eq!(scene.decide(true).whole, [OTHER].into());
+    assert_eq!((scene.step(), scene.replica.order()), (None, &Order::Receive));
+}
+
+#[test]
+fn a_spare_copy_is_deleted_only_while_a_whole_one_is_in_sight_and_a_majority_agrees() {
+    let mut scene = Scene::new(OTHER, &[OTHER]);
+    scene.volume.record.as_mut().unwrap().members.remove(&ME);
+    (scene.usage, scene.alive) = (Usage::Unused, [ME].into());
+    assert_eq!(scene.step(), None);
+    scene.alive.insert(OTHER);
+    scene.decide(false);
+    assert_eq!(scene.replica.order(), &Order::Keep);
+    scene.decide(true);
+    assert_eq!(scene.replica.order(), &Order::Delete);
+}

@@ -169,7 +169,7 @@ impl World {
         self.publish(n, "node", &postcard::to_stdvec(&status).unwrap());
     }
 
-    fn publish(&mut self, n: usize, section: &str, body: &[u8]) {
+    pub(crate) fn publish(&mut self, n: usize, section: &str, body: &[u8]) {
         if self.id(n) == self.store.me() {
             let envelope = self.store.set_report(self.now, section, body).unwrap();
             self.log.extend(envelope);

@@ -91,10 +91,11 @@ impl<'v> Volumes<'v> {
     ) -> Note {
         let view = self.view;
         let users = self.users_of(&volume.key.name_key());
-        let is_fit = |node: &NodeView| {
-            let is_away = node.lost && view.now.mono.since(node.last_contact) >= REPLACE_AFTER;
-            !is_away && !node.unschedulable && users.iter().all(|user| filter::admits(node, user.needs))
+        let is_unfit = |node: &NodeView| {
+            node.unschedulable || (node.lost && view.now.mono.since(node.last_contact) >= REPLACE_AFTER)
         };
+        // A copy where its pods cannot run still keeps the data, so it is the second choice.
+        let admits = |node: &NodeView| users.iter().all(|user| filter::admits(node, user.needs));
         let has_one = |node: &NodeId| record.members.contains(node) || volume.targets().contains(node);
         let has_sibling = |node: &NodeId| {
             let mut siblings =
@@ -107,15 +108,16 @@ impl<'v> Volumes<'v> {
         let waits_on =
             |node: &NodeId| !record.whole.contains(node) && users.iter().any(|user| user.node == Some(*node));
         let may_get_one = |node: &NodeView| {
-            let repels = users.is_empty() && !node.taints.is_empty();
+            let repels = !node.taints.is_empty() && (users.is_empty() || !admits(node));
             view.policies.copy_hosts.contains(&node.id) && node.is_ready() && !node.observes && !repels
         };
         let mut nodes: Vec<&NodeView> = view.nodes.values().collect();
-        nodes.retain(|node| has_one(&node.id) || (may_get_one(node) && (is_fit(node) || waits_on(&node.id))));
+        nodes.retain(|node| has_one(&node.id) || (may_get_one(node) && (!is_unfit(node) || waits_on(&node.id))));
         let seed = crate::hash::seed(volume.key.name().as_bytes());
         nodes.sort_by_cached_key(|node| {
             let (id, is_named) = (&node.id, volume.chosen.iter().any(|name| **name == *node.name));
-            let need = (!waits_on(id), !is_fit(node), !is_named, *id != record.holder, !has_sibling(id));
+            let need =
+                (!waits_on(id), is_unfit(node), !is_named, !admits(node), *id != record.holder, !has_sibling(id));
             let cost = (!record.whole.contains(id), !has_one(id), load.get(id).filter(|_| !has_one(id)).copied());
             (need, cost, seed ^ crate::hash::seed(&id.0))
         });
