@@ -1,1 +1,43 @@
 //! Encrypted, deduplicated backups in a folder or an S3 bucket.
+//!
+//! A *repository* holds:
+//!
+//! | Part | Contents | Readable with |
+//! |---|---|---|
+//! | `key` | the repository's secret | the passphrase |
+//! | `chunks/XX/ID` | up to 4 MiB of objects or volume data, named by a keyed hash | the secret |
+//! | `backups/NAME` | a manifest: the chunks of one backup; written last | the [`WriterKey`] |
+//! | `locks/NAME` | nothing; keeps retention from deleting chunks that are in use | |
+//!
+//! Machines keep only the [`WriterKey`], with which they can add and delete backups but read no chunk. [`create()`]
+//! and [`Restore`] reach the cluster through the trait [`Cluster`], which the daemon implements.
+
+mod check;
+mod chunker;
+mod cluster;
+mod create;
+mod error;
+mod folder;
+mod keys;
+mod location;
+mod lock;
+mod manifest;
+pub mod objects;
+mod repository;
+mod restore;
+mod retention;
+mod schedule;
+#[cfg(test)]
+mod tests;
+pub mod transfer;
+
+pub use check::{Checked, check};
+pub use cluster::{Cluster, Form, Import, Refusal, Report, State, Stream, Volume};
+pub use create::{Options, create};
+pub use error::{Error, Result};
+pub use keys::{SecretKey, WriterKey};
+pub use location::Location;
+pub use manifest::{Summary, size};
+pub use repository::Repository;
+pub use restore::{Plan, Restore, Selection};
+pub use schedule::Schedule;

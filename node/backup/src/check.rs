@@ -1,0 +1,75 @@
+//! Reads backups back completely. Writes nothing, so it works with read-only credentials.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::StreamExt as _;
+
+use crate::error::{Error, Result};
+use crate::keys::{ChunkId, SecretKey};
+use crate::repository::Repository;
+
+/// The most problems that are described for one backup; further ones are counted.
+const MAX_DESCRIBED: usize = 20;
+
+/// The verdict on one backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Checked {
+    /// The backup's name.
+    pub name: String,
+    /// Its missing or damaged parts, one line each. Empty: it is intact.
+    pub problems: Vec<String>,
+}
+
+/// Fetches, decrypts and verifies every part of one backup, or of all. A shared chunk is read once.
+///
+/// # Errors
+/// When there is no such backup or the storage fails. Missing and damaged parts are in the result instead.
+pub async fn check(repository: &Repository, secret: &SecretKey, name: Option<&str>) -> Result<Vec<Checked>> {
+    let chosen = repository.choose(name).await?;
+    let names = if name.is_some() { vec![chosen] } else { repository.names().await? };
+    let (mut verdicts, mut all) = (BTreeMap::new(), Vec::new());
+    for name in names {
+        let problems = match check_one(repository, secret, &name, &mut verdicts).await {
+            Err(error @ (Error::Missing(_) | Error::Damaged(_))) => vec![described(&error)],
+            problems => problems?,
+        };
+        // Retention may have deleted it meanwhile.
+        if problems.is_empty() || repository.names().await?.contains(&name) {
+            all.push(Checked { name, problems });
+        }
+    }
+    Ok(all)
+}
+
+async fn check_one(
+    repository: &Repository,
+    secret: &SecretKey,
+    name: &str,
+    verdicts: &mut BTreeMap<ChunkId, Option<String>>,
+) -> Result<Vec<String>> {
+    let manifest = repository.manifest(name).await?;
+    let unread: BTreeSet<ChunkId> = manifest.chunks().filter(|id| !verdicts.contains_key(id)).collect();
+    let mut chunks = repository.read(secret, unread.iter().copied().collect());
+    for id in unread {
+        let verdict = match chunks.next().await {
+            Some(Err(error @ (Error::Missing(_) | Error::Damaged(_)))) => Some(described(&error)),
+            Some(Err(error)) => return Err(error),
+            _ => None,
+        };
+        verdicts.insert(id, verdict);
+    }
+    let volumes = manifest.volumes.iter().map(|volume| (volume.title(), volume.stored()));
+    let mut problems = BTreeSet::new();
+    for (title, ids) in volumes.chain([("objects".to_owned(), manifest.state.clone())]) {
+        let found = ids.iter().filter_map(|id| verdicts.get(id)?.as_ref());
+        problems.extend(found.map(|problem| format!("{title}: {problem}")));
+    }
+    let more = (problems.len() > MAX_DESCRIBED).then(|| format!("and {} more", problems.len() - MAX_DESCRIBED));
+    Ok(problems.into_iter().take(MAX_DESCRIBED).chain(more).collect())
+}
+
+/// An error without its next step.
+fn described(error: &Error) -> String {
+    let text = error.to_string();
+    text.rsplit_once("; ").map_or(text.as_str(), |(problem, _)| problem).to_owned()
+}

@@ -1,0 +1,115 @@
+//! What backups need from a cluster. The daemon implements it.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+
+use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::error::Result;
+use crate::objects::Object;
+
+/// Takes lines for the user. It must not wait.
+pub type Report<'a> = &'a (dyn Fn(String) + Send + Sync);
+
+/// Both directions of a byte stream.
+pub trait Stream: AsyncRead + AsyncWrite + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Send> Stream for T {}
+
+/// A cluster at one instant. A backup stores this as JSON, without the fields that are marked.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct State {
+    /// The objects that users wrote.
+    pub objects: Vec<Object>,
+    /// The current certificate authority and other keys, in the daemon's format.
+    pub keys: String,
+    /// The address range of pods and Services, if there is a pod network.
+    pub pod_range: Option<String>,
+    /// The claims that have data. Not stored.
+    #[serde(skip)]
+    pub volumes: Vec<Volume>,
+    /// What a backup will lack. Not stored.
+    #[serde(skip)]
+    pub warnings: Vec<String>,
+}
+
+/// How a volume is read and stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Form {
+    /// The extents of a replicated volume.
+    Image,
+    /// The files of a `local` claim.
+    Folder,
+}
+
+/// A claim that has data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Volume {
+    /// The claim's namespace.
+    pub namespace: String,
+    /// The claim's name.
+    pub name: String,
+    /// The claim's uid.
+    pub uid: String,
+    /// How it is read.
+    pub form: Form,
+}
+
+/// An error answer of the Kubernetes API.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Refusal {
+    /// The HTTP status.
+    pub code: u16,
+    /// The API's message.
+    pub message: String,
+}
+
+/// A new copy of a replicated volume. Dropped unfinished, it leaves nothing. Its methods block.
+pub trait Import: Send {
+    /// Writes one extent. Those never written are zeros.
+    ///
+    /// # Errors
+    /// When the disk fails or is full.
+    fn write(&mut self, extent: u32, bytes: &[u8]) -> io::Result<()>;
+
+    /// Makes the copy durable and offers it to the cluster.
+    ///
+    /// # Errors
+    /// When the disk fails or is full.
+    fn finish(self: Box<Self>) -> io::Result<()>;
+}
+
+/// A cluster, as one of its nodes sees it.
+pub trait Cluster: Send + Sync {
+    /// Its objects, keys and volumes now.
+    fn state(&self) -> BoxFuture<'_, Result<State>>;
+
+    /// Makes a request of the Kubernetes API as the administrator. A `PATCH` is a JSON merge patch.
+    fn call(
+        &self,
+        method: &'static str,
+        path: String,
+        body: Value,
+    ) -> BoxFuture<'_, std::result::Result<Value, Refusal>>;
+
+    /// Connects to [`crate::transfer::serve`] on the node that has a volume.
+    fn open<'a>(&'a self, volume: &'a Volume) -> BoxFuture<'a, Result<Pin<Box<dyn Stream>>>>;
+
+    /// Fails, with the reason, if this node cannot keep volumes of that form.
+    fn can_keep(&self, form: Form) -> BoxFuture<'_, Result<()>>;
+
+    /// Begins a copy of so many bytes on this node, for a claim that exists and has no data.
+    fn import<'a>(&'a self, claim: &'a Object, bytes: u64) -> BoxFuture<'a, Result<Box<dyn Import>>>;
+
+    /// A directory that a restore may empty and fill, on the file system of this node's `local` claims.
+    fn staging(&self) -> PathBuf;
+
+    /// Moves a folder into place as the data of a claim that has none. A missing claim is created in the same write that
+    /// binds it, so that no pod starts on an empty folder.
+    fn adopt<'a>(&'a self, claim: &'a Object, folder: &'a Path) -> BoxFuture<'a, Result<()>>;
+}

@@ -1,0 +1,167 @@
+//! Where a repository is: a folder or an S3 bucket, with the credentials for it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::aws::AmazonS3Builder;
+use object_store::local::LocalFileSystem;
+use object_store::prefix::PrefixStore;
+use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Error, Result};
+
+/// How long one request may take. Enough for four chunks at a time over 0.5 Mbit/s.
+const REQUEST_LIMIT: Duration = Duration::from_secs(300);
+/// How often a failed request is repeated, with growing pauses, and for how long at most.
+const MAX_RETRIES: usize = 8;
+const RETRY_LIMIT: Duration = Duration::from_secs(600);
+
+/// A repository's place. It is displayed without credentials.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Location(Place);
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+enum Place {
+    Folder(PathBuf),
+    Bucket(Box<Bucket>),
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Bucket {
+    name: String,
+    prefix: String,
+    endpoint: Option<String>,
+    region: Option<String>,
+    key_id: String,
+    secret: String,
+    token: Option<String>,
+}
+
+impl Location {
+    /// Reads a folder's path or `s3://BUCKET/PREFIX`. `variable` looks up the usual `AWS_*` variables.
+    ///
+    /// # Errors
+    /// For another scheme, and for a bucket without credentials: a cloud's metadata service is never asked for any.
+    pub fn parse(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self> {
+        let wrong = || Error::Other(format!("\"{text}\" is no place for backups; name a folder or s3://BUCKET/PREFIX"));
+        let Some((scheme, rest)) = text.split_once("://") else {
+            return std::path::absolute(text).map(|path| Location(Place::Folder(path))).map_err(|_| wrong());
+        };
+        let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+        if scheme != "s3" || !is_name {
+            return Err(wrong());
+        }
+        let first = |names: &[&str]| names.iter().find_map(|name| variable(name).filter(|value| !value.is_empty()));
+        let (Some(key_id), Some(secret)) = (first(&["AWS_ACCESS_KEY_ID"]), first(&["AWS_SECRET_ACCESS_KEY"])) else {
+            let next = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (sudo passes them on only with -E)";
+            return Err(Error::Other(format!("there are no credentials for {text}; {next}")));
+        };
+        let endpoint = first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]);
+        let is_url = |url: &&String| {
+            reqwest::Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
+                && url.chars().all(|c| c.is_ascii_graphic())
+        };
+        if let Some(url) = endpoint.iter().find(|url| !is_url(url)) {
+            return Err(Error::Other(format!("the S3 endpoint \"{url}\" is no URL; write it as https://HOST:PORT")));
+        }
+        let (region, token) = (first(&["AWS_REGION", "AWS_DEFAULT_REGION"]), first(&["AWS_SESSION_TOKEN"]));
+        // These go into headers.
+        if region.iter().chain(&token).chain([&key_id]).any(|value| !value.chars().all(|c| c.is_ascii_graphic())) {
+            return Err(Error::other("an AWS_* variable has a space or a line break in it; remove that"));
+        }
+        let (name, prefix) = (name.to_owned(), prefix.trim_matches('/').to_owned());
+        Ok(Location(Place::Bucket(Box::new(Bucket { name, prefix, endpoint, region, key_id, secret, token }))))
+    }
+
+    /// The folder, if it is one. Only one machine reaches it.
+    #[must_use]
+    pub fn folder(&self) -> Option<&std::path::Path> {
+        match &self.0 {
+            Place::Folder(path) => Some(path),
+            Place::Bucket(_) => None,
+        }
+    }
+
+    /// A client. A folder must exist, so that an unmounted disk is not taken for an empty repository.
+    pub(crate) fn connect(&self) -> Result<Arc<dyn ObjectStore>> {
+        let failed = |error: object_store::Error| Error::Storage { part: self.to_string(), why: error.to_string() };
+        let bucket = match &self.0 {
+            Place::Folder(path) if !path.is_dir() => {
+                return Err(Error::Other(format!("{self} is no folder; check the path, and mount its disk")));
+            }
+            Place::Folder(path) => {
+                return Ok(Arc::new(LocalFileSystem::new_with_prefix(path).map_err(failed)?.with_fsync(true)));
+            }
+            Place::Bucket(bucket) => bucket,
+        };
+        // An error means that one is installed already.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        // Plain HTTP is used only if the endpoint says so, and carries nothing but sealed parts.
+        let client = ClientOptions::new().with_timeout(REQUEST_LIMIT).with_allow_http(true);
+        let mut builder = AmazonS3Builder::new()
+            .with_bucket_name(&bucket.name)
+            .with_access_key_id(&bucket.key_id)
+            .with_secret_access_key(&bucket.secret)
+            .with_client_options(client)
+            .with_retry(RetryConfig { max_retries: MAX_RETRIES, retry_timeout: RETRY_LIMIT, ..Default::default() });
+        if let Some(endpoint) = &bucket.endpoint {
+            builder = builder.with_endpoint(endpoint);
+        }
+        if let Some(region) = &bucket.region {
+            builder = builder.with_region(region);
+        }
+        if let Some(token) = &bucket.token {
+            builder = builder.with_token(token);
+        }
+        Ok(Arc::new(PrefixStore::new(builder.build().map_err(failed)?, bucket.prefix.as_str())))
+    }
+}
+
+impl std::fmt::Display for Location {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.0 {
+            Place::Folder(path) => write!(f, "{}", path.display()),
+            Place::Bucket(bucket) if bucket.prefix.is_empty() => write!(f, "s3://{}", bucket.name),
+            Place::Bucket(bucket) => write!(f, "s3://{}/{}", bucket.name, bucket.prefix),
+        }
+    }
+}
+
+impl std::fmt::Debug for Location {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Location({self})")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn credentials(name: &str) -> Option<String> {
+        name.contains("ACCESS_KEY").then(|| "hidden".to_owned())
+    }
+
+    #[test]
+    fn a_bucket_without_credentials_is_refused_before_any_request() {
+        let error = Location::parse("s3://bucket/x", |_| None).unwrap_err();
+        assert!(error.to_string().contains("AWS_ACCESS_KEY_ID"), "{error}");
+    }
+
+    #[test]
+    fn credentials_are_never_shown() {
+        let location = Location::parse("s3://bucket/a/b/", credentials).unwrap();
+        assert_eq!(format!("{location} {location:?}"), "s3://bucket/a/b Location(s3://bucket/a/b)");
+    }
+
+    #[test]
+    fn other_schemes_and_empty_names_are_refused() {
+        for wrong in ["", "s3://", "s3:///x", "s3://a b/x", "gs://bucket", "https://host/bucket"] {
+            assert!(Location::parse(wrong, credentials).is_err(), "{wrong}");
+        }
+        assert!(Location::parse("s3://bucket", |_| Some("no-url".to_owned())).is_err());
+    }
+}

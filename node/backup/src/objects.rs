@@ -1,0 +1,197 @@
+//! Which objects a backup holds, in which form, and in which order they return.
+//!
+//! A backup holds what users wrote. Controllers derive the rest again, so nothing in it names a uid or a placement.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use skein_values::copies::{NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION};
+
+pub(crate) const NAMESPACE: &str = "Namespace";
+pub(crate) const CLAIM: &str = "PersistentVolumeClaim";
+pub(crate) const SERVICE: &str = "Service";
+
+/// Kinds that describe machines or moments, or whose data no backup holds.
+const LEFT_OUT: [&str; 6] = ["ControllerRevision", "Event", "Lease", "Node", "VolumeSnapshot", "VolumeSnapshotContent"];
+/// Kinds that start pods.
+const WORKLOADS: [&str; 7] = ["CronJob", "DaemonSet", "Deployment", "Job", "Pod", "ReplicaSet", "StatefulSet"];
+
+/// One object.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct Object {
+    /// The API path at which it is created, such as `/api/v1/namespaces/shop/secrets`.
+    pub collection: String,
+    /// Its fields, with `apiVersion`, `kind`, name and namespace. Owners are named without their uids.
+    pub value: Value,
+    /// Its uid now. Not stored.
+    #[serde(skip)]
+    pub uid: String,
+    /// Whether it is a claim that has or had a volume. Not stored.
+    #[serde(skip)]
+    pub is_bound: bool,
+    /// Whether it is a claim that is marked as waiting for a restore. Not stored.
+    #[serde(skip)]
+    pub is_restoring: bool,
+}
+
+impl Object {
+    /// Makes an object of its client-settable fields and the form that the API shows. `None`: it is left out.
+    #[must_use]
+    pub fn of(plural: &str, mut value: Value, shown: &Value) -> Option<Self> {
+        let (kind, version, metadata) = (shown["kind"].as_str()?, shown["apiVersion"].as_str()?, &shown["metadata"]);
+        if LEFT_OUT.contains(&kind) || metadata["deletionTimestamp"].is_string() || has_ended(kind, &shown["status"]) {
+            return None;
+        }
+        value.as_object_mut()?.entry("metadata").or_insert_with(|| json!({})).as_object()?;
+        (value["apiVersion"], value["kind"]) = (version.into(), kind.into());
+        value["metadata"]["name"] = metadata["name"].clone();
+        let mut collection = format!("/{}/{version}", if version.contains('/') { "apis" } else { "api" });
+        if let Some(namespace) = metadata["namespace"].as_str() {
+            value["metadata"]["namespace"] = namespace.into();
+            collection.push_str(&format!("/namespaces/{namespace}"));
+        }
+        let is_bound = kind == CLAIM && shown["status"]["phase"] != "Pending";
+        match (kind, &shown["spec"]["claimRef"]) {
+            (CLAIM, _) => {
+                let marks = [NODES_ANNOTATION, RESTORING_ANNOTATION, STALE_ANNOTATION];
+                remove(&mut value, "/metadata/annotations", &marks);
+                if value["metadata"]["annotations"] == json!({}) {
+                    remove(&mut value, "/metadata", &["annotations"]);
+                }
+            }
+            // No pod can be created with them.
+            ("Pod", _) => remove(&mut value, "/spec", &["ephemeralContainers"]),
+            // Reserved by name, it finds its claim again.
+            ("PersistentVolume", claim) if claim.is_object() && value["spec"].is_object() => {
+                value["spec"]["claimRef"] = json!({"namespace": claim["namespace"], "name": claim["name"]});
+            }
+            _ => {}
+        }
+        Some(Object {
+            collection: format!("{collection}/{plural}"),
+            value,
+            uid: metadata["uid"].as_str()?.to_owned(),
+            is_bound,
+            is_restoring: kind == CLAIM && metadata["annotations"][RESTORING_ANNOTATION].is_string(),
+        })
+    }
+
+    /// Its kind, such as `Deployment`.
+    #[must_use]
+    pub fn kind(&self) -> &str {
+        self.value["kind"].as_str().unwrap_or_default()
+    }
+
+    /// Its namespace; empty if it has none.
+    #[must_use]
+    pub fn namespace(&self) -> &str {
+        self.value["metadata"]["namespace"].as_str().unwrap_or_default()
+    }
+
+    /// Its name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.value["metadata"]["name"].as_str().unwrap_or_default()
+    }
+
+    /// Its API path. The names of roles may hold almost any character.
+    pub(crate) fn path(&self) -> String {
+        let encode = |byte: u8| match byte {
+            b'-' | b'.' | b':' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' => char::from(byte).to_string(),
+            _ => format!("%{byte:02X}"),
+        };
+        format!("{}/{}", self.collection, self.name().bytes().map(encode).collect::<String>())
+    }
+
+    /// How messages name it: `Secret shop/password`.
+    pub(crate) fn title(&self) -> String {
+        match self.namespace() {
+            "" => format!("{} {}", self.kind(), self.name()),
+            namespace => format!("{} {namespace}/{}", self.kind(), self.name()),
+        }
+    }
+
+    pub(crate) fn owners(&self) -> &[Value] {
+        self.value["metadata"]["ownerReferences"].as_array().map_or(&[], Vec::as_slice)
+    }
+
+    /// Its turn in a restore, lowest first.
+    pub(crate) fn rank(&self) -> u8 {
+        match self.kind() {
+            NAMESPACE => 0,
+            // One of them lists the revoked users, who must not get their roles back for a moment.
+            "ConfigMap" => 1,
+            CLAIM => 3,
+            // A claim with data from the backup must not bind to one of these first.
+            "PersistentVolume" => 4,
+            // A StatefulSet would make empty claims.
+            kind if WORKLOADS.contains(&kind) => 5,
+            // They would refuse or change what is older than they are.
+            "LimitRange" | "ResourceQuota" => 6,
+            _ => 2,
+        }
+    }
+}
+
+/// Whether restoring it would repeat finished work, or offer a released volume's data to a new claim.
+fn has_ended(kind: &str, status: &Value) -> bool {
+    let is_end = |condition: &Value| {
+        matches!(condition["type"].as_str(), Some("Complete" | "Failed")) && condition["status"] == "True"
+    };
+    match kind {
+        "Job" => status["conditions"].as_array().is_some_and(|conditions| conditions.iter().any(is_end)),
+        "Pod" | "PersistentVolume" => matches!(status["phase"].as_str(), Some("Succeeded" | "Failed" | "Released")),
+        _ => false,
+    }
+}
+
+/// Drops the uids of owners, and the owners that are not among these objects: an object that named an owner which
+/// never returns would be deleted as an orphan.
+pub fn name_owners(objects: &mut [Object]) {
+    let uids: BTreeSet<String> = objects.iter().map(|object| object.uid.clone()).collect();
+    for object in objects.iter_mut().filter(|object| !object.owners().is_empty()) {
+        let mut owners = object.owners().to_vec();
+        owners.retain(|owner| owner["uid"].as_str().is_some_and(|uid| uids.contains(uid)));
+        owners.iter_mut().for_each(|owner| remove(owner, "", &["uid"]));
+        remove(&mut object.value, "/metadata", &["ownerReferences"]);
+        if !owners.is_empty() {
+            object.value["metadata"]["ownerReferences"] = owners.into();
+        }
+    }
+}
+
+/// Removes fields from the map at a JSON pointer, if there is one.
+pub(crate) fn remove(value: &mut Value, pointer: &str, fields: &[&str]) {
+    if let Some(map) = value.pointer_mut(pointer).and_then(Value::as_object_mut) {
+        map.retain(|field, _| !fields.contains(&field.as_str()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn shown(kind: &str, status: &Value) -> Value {
+        let metadata = json!({"name": "a b", "namespace": "shop", "uid": kind});
+        json!({"apiVersion": "batch/v1", "kind": kind, "metadata": metadata, "status": status})
+    }
+
+    #[test]
+    fn a_finished_job_is_left_out_so_that_it_does_not_run_again() {
+        let complete = json!({"conditions": [{"type": "Complete", "status": "True"}]});
+        assert!(Object::of("jobs", json!({}), &shown("Job", &complete)).is_none());
+        let running = Object::of("jobs", json!({}), &shown("Job", &json!({"active": 1}))).unwrap();
+        assert_eq!(running.path(), "/apis/batch/v1/namespaces/shop/jobs/a%20b");
+    }
+
+    #[test]
+    fn owners_lose_their_uids_and_those_outside_the_backup_are_dropped() {
+        let owners = json!([{"name": "a b", "uid": "CronJob"}, {"name": "pod", "uid": "other"}]);
+        let job = Object::of("jobs", json!({"metadata": {"ownerReferences": owners}}), &shown("Job", &Value::Null));
+        let mut objects = [job.unwrap(), Object::of("cronjobs", json!({}), &shown("CronJob", &Value::Null)).unwrap()];
+        name_owners(&mut objects);
+        assert_eq!(objects[0].owners(), [json!({"name": "a b"})]);
+    }
+}

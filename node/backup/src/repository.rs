@@ -1,0 +1,254 @@
+//! Reads and writes the parts of a repository. A part is durable once its write returns.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, PutMode};
+use zeroize::Zeroizing;
+
+use crate::chunker::MAX_CHUNK_BYTES;
+use crate::error::{Error, Result, blocking};
+use crate::keys::{ChunkId, KeyFile, SecretKey, WriterKey, hex};
+use crate::location::Location;
+use crate::manifest::{Manifest, Summary};
+
+const KEY_FILE: &str = "key";
+const BACKUPS: &str = "backups";
+const CHUNKS: &str = "chunks";
+/// The largest key file, sealed chunk and manifest that are read, in bytes. A larger one counts as damaged.
+const MAX_KEY_FILE_BYTES: u64 = 4 << 10;
+const MAX_SEALED_CHUNK_BYTES: u64 = 2 * MAX_CHUNK_BYTES as u64;
+const MAX_MANIFEST_BYTES: u64 = 1 << 30;
+/// How many chunks are sent or fetched at a time.
+pub(crate) const CHUNKS_AT_ONCE: usize = 4;
+
+/// A folder or bucket, whatever it holds.
+#[derive(Debug, Clone)]
+pub(crate) struct Storage {
+    store: Arc<dyn ObjectStore>,
+    location: Location,
+}
+
+impl Storage {
+    fn at(location: &Location) -> Result<Self> {
+        Ok(Storage { store: location.connect()?, location: location.clone() })
+    }
+
+    /// A part's path for messages.
+    fn full(&self, part: &str) -> String {
+        format!("{}/{part}", self.location.to_string().trim_end_matches('/'))
+    }
+
+    fn failed(&self, part: &str, error: &object_store::Error) -> Error {
+        Error::Storage { part: self.full(part), why: error.to_string() }
+    }
+
+    pub(crate) async fn get(&self, part: &str, max_bytes: u64) -> Result<Bytes> {
+        match self.store.get(&Path::from(part)).await {
+            Ok(found) if found.meta.size > max_bytes => Err(Error::Damaged(self.full(part))),
+            Ok(found) => found.bytes().await.map_err(|error| self.failed(part, &error)),
+            Err(object_store::Error::NotFound { .. }) => Err(Error::Missing(self.full(part))),
+            Err(error) => Err(self.failed(part, &error)),
+        }
+    }
+
+    pub(crate) async fn put(&self, part: &str, bytes: Vec<u8>) -> Result<()> {
+        self.store.put(&Path::from(part), bytes.into()).await.map(drop).map_err(|error| self.failed(part, &error))
+    }
+
+    /// Deletes a part if it exists.
+    pub(crate) async fn delete(&self, part: &str) -> Result<()> {
+        match self.store.delete(&Path::from(part)).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed(part, &error)),
+        }
+    }
+
+    /// Folds the parts below a folder into a collection, one at a time.
+    pub(crate) async fn list<T, C: Default + Extend<T>>(
+        &self,
+        folder: &str,
+        read: fn(ObjectMeta) -> Option<T>,
+    ) -> Result<C> {
+        let (mut parts, mut all) = (self.store.list(Some(&Path::from(folder))), C::default());
+        while let Some(part) = parts.try_next().await.map_err(|error| self.failed(folder, &error))? {
+            all.extend(read(part));
+        }
+        Ok(all)
+    }
+
+    async fn key_file(&self) -> Result<KeyFile> {
+        match self.get(KEY_FILE, MAX_KEY_FILE_BYTES).await {
+            Err(Error::Missing(_)) if self.names().await?.is_empty() => {
+                Err(Error::Other(format!("there are no backups in {}; check the location", self.location)))
+            }
+            Err(Error::Missing(part)) => {
+                Err(Error::Other(format!("{part} is missing, and no backup opens without it; put it back from a copy")))
+            }
+            bytes => KeyFile::read(&bytes?, &self.full(KEY_FILE)),
+        }
+    }
+
+    async fn names(&self) -> Result<BTreeSet<String>> {
+        // Files that others leave, such as `.DS_Store`, are no backups.
+        let is_name = |name: &&str| name.starts_with(|c: char| c.is_ascii_digit()) && !name.contains('.');
+        let all: Vec<String> = self.list(BACKUPS, |part| part.location.filename().map(str::to_owned)).await?;
+        Ok(all.iter().map(String::as_str).filter(is_name).map(str::to_owned).collect())
+    }
+}
+
+/// A repository, opened with a key that belongs to it.
+#[derive(Debug, Clone)]
+pub struct Repository {
+    pub(crate) storage: Storage,
+    pub(crate) key: WriterKey,
+}
+
+impl Repository {
+    /// Makes a repository with this passphrase unless there is one. Returns whether it made one.
+    ///
+    /// # Errors
+    /// When the location cannot be read or written.
+    pub async fn initialize(location: &Location, passphrase: &str) -> Result<bool> {
+        if let Some(folder) = location.folder() {
+            let failed = |error: std::io::Error| Error::Storage { part: location.to_string(), why: error.to_string() };
+            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
+        }
+        let storage = Storage::at(location)?;
+        match storage.get(KEY_FILE, MAX_KEY_FILE_BYTES).await {
+            // A new key would hide that the old one is lost.
+            Err(Error::Missing(_)) if storage.names().await?.is_empty() => {}
+            Ok(_) | Err(Error::Missing(_)) => return Ok(false),
+            Err(error) => return Err(error),
+        }
+        let passphrase = Zeroizing::new(passphrase.to_owned());
+        let bytes = blocking(move || KeyFile::generate(&passphrase)).await?;
+        match storage.store.put_opts(&Path::from(KEY_FILE), bytes.clone().into(), PutMode::Create.into()).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
+            // FAT has no hard links, and some S3 servers no conditional writes.
+            Err(_) => match storage.get(KEY_FILE, MAX_KEY_FILE_BYTES).await {
+                Err(Error::Missing(_)) => storage.put(KEY_FILE, bytes).await.map(|()| true),
+                found => found.map(|_| false),
+            },
+        }
+    }
+
+    /// Opens a repository with its passphrase.
+    ///
+    /// # Errors
+    /// When there is none, its key file is damaged, or the passphrase is wrong.
+    pub async fn unlock(location: &Location, passphrase: &str) -> Result<(Self, SecretKey)> {
+        let storage = Storage::at(location)?;
+        let (file, passphrase) = (storage.key_file().await?, Zeroizing::new(passphrase.to_owned()));
+        let secret = blocking(move || file.unlock(&passphrase)).await?;
+        let secret = secret.ok_or_else(|| Error::WrongPassphrase(location.to_string()))?;
+        Ok((Repository { storage, key: secret.writer() }, secret))
+    }
+
+    /// Opens a repository without its passphrase.
+    ///
+    /// # Errors
+    /// When there is none, or the key is of another.
+    pub async fn open(location: &Location, key: WriterKey) -> Result<Self> {
+        let storage = Storage::at(location)?;
+        if !storage.key_file().await?.has(&key) {
+            let next = "run skein backup --to with its passphrase again";
+            return Err(Error::Other(format!("{location} has been replaced by another repository; {next}")));
+        }
+        Ok(Repository { storage, key })
+    }
+
+    /// The names of its backups, oldest first.
+    ///
+    /// # Errors
+    /// When the storage fails.
+    pub async fn names(&self) -> Result<Vec<String>> {
+        Ok(self.storage.names().await?.into_iter().collect())
+    }
+
+    /// A backup's summary.
+    ///
+    /// # Errors
+    /// When its manifest is missing or damaged.
+    pub async fn summary(&self, name: &str) -> Result<Summary> {
+        Ok(self.manifest(name).await?.summary)
+    }
+
+    /// The name of the backup that was asked for, by default the newest.
+    pub(crate) async fn choose(&self, name: Option<&str>) -> Result<String> {
+        let (mut names, location) = (self.storage.names().await?, &self.storage.location);
+        match name {
+            Some(name) => names.take(name).ok_or_else(|| {
+                Error::Other(format!("there is no backup {name} in {location}; skein backup list shows their names"))
+            }),
+            None => names.pop_last().ok_or_else(|| Error::Other(format!("there are no backups in {location}"))),
+        }
+    }
+
+    pub(crate) async fn manifest(&self, name: &str) -> Result<Manifest> {
+        let part = manifest_part(name);
+        let sealed = self.storage.get(&part, MAX_MANIFEST_BYTES).await?;
+        let (key, name, full) = (self.key.clone(), name.to_owned(), self.storage.full(&part));
+        blocking(move || {
+            let plain = key.open_manifest(&name, &sealed);
+            plain.and_then(|plain| postcard::from_bytes(&plain).ok()).ok_or(Error::Damaged(full))
+        })
+        .await
+    }
+
+    /// Writes a manifest, which makes its backup exist.
+    pub(crate) async fn commit(&self, manifest: Manifest) -> Result<()> {
+        let (key, part) = (self.key.clone(), manifest_part(&manifest.summary.name));
+        let seal =
+            move || key.seal_manifest(&manifest.summary.name, &postcard::to_stdvec(&manifest).map_err(Error::other)?);
+        let sealed = blocking(seal).await?;
+        if sealed.len() as u64 > MAX_MANIFEST_BYTES {
+            return Err(Error::other("the volumes are too large for one backup; name fewer with --volume"));
+        }
+        self.storage.put(&part, sealed).await
+    }
+
+    /// The names of all stored chunks.
+    pub(crate) async fn chunks(&self) -> Result<BTreeSet<ChunkId>> {
+        let read = |part: ObjectMeta| {
+            let id = ChunkId(*blake3::Hash::from_hex(part.location.filename()?).ok()?.as_bytes());
+            (part.location.as_ref() == chunk_part(&id)).then_some(id)
+        };
+        self.storage.list(CHUNKS, read).await
+    }
+
+    /// Stores a chunk. Returns how many bytes were sent.
+    pub(crate) async fn put_chunk(self, id: ChunkId, plain: Vec<u8>) -> Result<u64> {
+        let sealed = blocking(move || self.key.seal_chunk(&id, &plain)).await?;
+        let bytes = sealed.len() as u64;
+        self.storage.put(&chunk_part(&id), sealed).await.map(|()| bytes)
+    }
+
+    /// The verified plaintext of these chunks, in order.
+    pub(crate) fn read(&self, secret: &SecretKey, ids: Vec<ChunkId>) -> BoxStream<'static, Result<Vec<u8>>> {
+        let (storage, secret) = (self.storage.clone(), secret.clone());
+        let read = move |id: ChunkId| {
+            let (storage, secret, part) = (storage.clone(), secret.clone(), chunk_part(&id));
+            async move {
+                let sealed = storage.get(&part, MAX_SEALED_CHUNK_BYTES).await?;
+                blocking(move || secret.open_chunk(&id, &sealed).ok_or_else(|| Error::Damaged(storage.full(&part))))
+                    .await
+            }
+        };
+        futures::stream::iter(ids).map(read).buffered(CHUNKS_AT_ONCE).boxed()
+    }
+}
+
+pub(crate) fn manifest_part(name: &str) -> String {
+    format!("{BACKUPS}/{name}")
+}
+
+pub(crate) fn chunk_part(id: &ChunkId) -> String {
+    format!("{CHUNKS}/{}/{}", hex(&id.0[..1]), hex(&id.0))
+}

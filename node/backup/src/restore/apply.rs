@@ -1,0 +1,226 @@
+//! Carries out a plan: writes objects through the Kubernetes API, and volumes to this node.
+
+use std::collections::BTreeMap;
+use std::io::{self, Cursor, Read};
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use serde_json::{Value, json};
+use skein_values::copies::RESTORING_ANNOTATION;
+use tokio::sync::mpsc;
+
+use super::Restore;
+use super::plan::{Plan, Step, without_owners};
+use crate::cluster::{Cluster, Form, Refusal, Report};
+use crate::error::{Error, Result, blocking};
+use crate::folder;
+use crate::manifest::SavedVolume;
+use crate::objects::{CLAIM, Object, SERVICE, remove};
+
+/// How many objects of one rank are written at a time.
+const WRITES_AT_ONCE: usize = 16;
+/// The most refused objects that the error names; the others are counted.
+const MAX_REFUSALS_NAMED: usize = 5;
+/// How often a request is repeated while the API is busy, and how often an imported volume's claim is looked at.
+const MAX_RETRIES: u32 = 20;
+const MAX_LOOKS: u32 = 480;
+const PAUSE: Duration = Duration::from_millis(250);
+/// How many chunks of a folder are fetched ahead of its unpacking.
+const CHUNKS_AHEAD: usize = 2;
+
+pub(super) async fn apply(restore: &Restore, cluster: &dyn Cluster, plan: &Plan<'_>, report: Report<'_>) -> Result<()> {
+    let mut refused = Vec::new();
+    let ranks: Vec<&[Step<'_>]> = plan.steps.chunk_by(|a, b| a.object.rank() == b.object.rank()).collect();
+    for steps in ranks {
+        if steps.iter().any(|step| step.object.kind() == CLAIM) {
+            // A failure stops the restore here: workloads would start on empty volumes.
+            for step in steps {
+                let restored = restore_claim(restore, cluster, step, report).await;
+                restored.map_err(|error| error.about(step.object.title()))?;
+            }
+            continue;
+        }
+        for steps in steps.chunks(WRITES_AT_ONCE) {
+            let writes: Vec<_> = steps.iter().map(|step| write(cluster, step, report)).collect();
+            refused.extend(futures::future::join_all(writes).await.into_iter().filter_map(Result::err));
+        }
+    }
+    link_owners(cluster, plan, &mut refused).await?;
+    if refused.is_empty() {
+        return Ok(());
+    }
+    let named: Vec<String> = refused.iter().take(MAX_REFUSALS_NAMED).map(Error::to_string).collect();
+    let (count, named) = (refused.len(), named.join(", "));
+    Err(Error::Other(format!("all was restored but for {count}: {named}; remove the cause and restore again")))
+}
+
+async fn call(
+    cluster: &dyn Cluster,
+    method: &'static str,
+    path: &str,
+    body: &Value,
+) -> std::result::Result<Value, Refusal> {
+    for _ in 0..MAX_RETRIES {
+        match cluster.call(method, path.to_owned(), body.clone()).await {
+            Err(Refusal { code: 429 | 503, .. }) => tokio::time::sleep(PAUSE).await,
+            answer => return answer,
+        }
+    }
+    cluster.call(method, path.to_owned(), body.clone()).await
+}
+
+async fn write(cluster: &dyn Cluster, step: &Step<'_>, report: Report<'_>) -> Result<()> {
+    let (object, mut value) = (&step.object, without_owners(&step.object));
+    let (method, path) = if step.exists { ("PUT", object.path()) } else { ("POST", object.collection.clone()) };
+    let mut written = call(cluster, method, &path, &value).await;
+    // Another Service may have taken its address or node ports since.
+    for _ in ["address", "ports"] {
+        let Err(Refusal { code: 422, message }) = &written else { break };
+        if object.kind() != SERVICE || !give_up_allocation(&mut value, message) {
+            break;
+        }
+        report(format!("warning: {} gets another address or node port: {message}", object.title()));
+        written = call(cluster, method, &path, &value).await;
+    }
+    // A derived object, such as a built-in role or the account `default`, is overridden by an update.
+    if let Err(Refusal { code: 409, .. }) = written {
+        written = call(cluster, "PUT", &object.path(), &value).await;
+    }
+    written.map(drop).map_err(|refusal| Error::other(refusal).about(object.title()))
+}
+
+/// Removes from a Service the allocation that a refusal names. Returns whether it names one.
+fn give_up_allocation(service: &mut Value, message: &str) -> bool {
+    if message.contains("spec.clusterIP") {
+        remove(service, "/spec", &["clusterIP", "clusterIPs"]);
+        return true;
+    }
+    let ports = service.pointer_mut("/spec/ports").and_then(Value::as_array_mut);
+    let ports = ports.filter(|_| message.contains("nodePort"));
+    ports.map(|ports| ports.iter_mut().for_each(|port| remove(port, "", &["nodePort"]))).is_some()
+}
+
+/// Gives the restored objects their owners back, under the uids that those have now.
+async fn link_owners(cluster: &dyn Cluster, plan: &Plan<'_>, refused: &mut Vec<Error>) -> Result<()> {
+    let owned: Vec<&Object> = plan.steps.iter().map(|step| &step.object).filter(|of| !of.owners().is_empty()).collect();
+    if owned.is_empty() {
+        return Ok(());
+    }
+    let now = cluster.state().await?;
+    let uids: BTreeMap<(&str, &str, &str), &str> =
+        now.objects.iter().map(|live| ((live.kind(), live.namespace(), live.name()), live.uid.as_str())).collect();
+    for object in owned {
+        let link = |owner: &Value| {
+            let (kind, name) = (owner["kind"].as_str()?, owner["name"].as_str()?);
+            let uid = uids.get(&(kind, object.namespace(), name)).or_else(|| uids.get(&(kind, "", name)))?;
+            let mut owner = owner.clone();
+            owner["uid"] = (*uid).into();
+            Some(owner)
+        };
+        let owners: Vec<Value> = object.owners().iter().filter_map(link).collect();
+        if !owners.is_empty() {
+            let patch = json!({"metadata": {"ownerReferences": owners}});
+            let patched = call(cluster, "PATCH", &object.path(), &patch).await;
+            refused.extend(patched.err().map(|refusal| Error::other(refusal).about(object.title())));
+        }
+    }
+    Ok(())
+}
+
+async fn restore_claim(restore: &Restore, cluster: &dyn Cluster, step: &Step<'_>, report: Report<'_>) -> Result<()> {
+    let claim = &step.object;
+    let Some(volume) = step.data else {
+        if step.exists {
+            return mark(cluster, claim, Value::Null).await;
+        }
+        return call(cluster, "POST", &claim.collection, &without_owners(claim)).await.map(drop).map_err(Error::other);
+    };
+    match volume.form {
+        Form::Image => restore_image(restore, cluster, step, volume).await?,
+        Form::Folder => restore_folder(restore, cluster, claim, volume).await?,
+    }
+    report(format!("{} is restored", volume.title()));
+    Ok(())
+}
+
+/// Sets the annotation that keeps a claim from getting an empty volume, or with `null` removes it.
+async fn mark(cluster: &dyn Cluster, claim: &Object, value: Value) -> Result<()> {
+    let patch = json!({"metadata": {"annotations": {RESTORING_ANNOTATION: value}}});
+    call(cluster, "PATCH", &claim.path(), &patch).await.map(drop).map_err(Error::other)
+}
+
+async fn restore_image(restore: &Restore, cluster: &dyn Cluster, step: &Step<'_>, volume: &SavedVolume) -> Result<()> {
+    let (claim, backup) = (&step.object, Value::from(restore.summary().name.as_str()));
+    if step.exists {
+        mark(cluster, claim, backup).await?;
+    } else {
+        let mut value = without_owners(claim);
+        value["metadata"]["annotations"][RESTORING_ANNOTATION] = backup;
+        call(cluster, "POST", &claim.collection, &value).await.map_err(Error::other)?;
+    }
+    let mut import = cluster.import(claim, volume.bytes).await?;
+    let mut chunks = restore.repository.read(&restore.secret, volume.stored());
+    let extents: Vec<u32> = (0..).zip(&volume.chunks).filter_map(|(extent, id)| id.map(|_| extent)).collect();
+    for extent in extents {
+        let bytes = chunks.try_next().await?.unwrap_or_default();
+        import = blocking(move || import.write(extent, &bytes).map(|()| import).map_err(Error::other)).await?;
+    }
+    blocking(move || import.finish().map_err(Error::other)).await?;
+    for _ in 0..MAX_LOOKS {
+        let shown = call(cluster, "GET", &claim.path(), &Value::Null).await.map_err(Error::other)?;
+        if shown["status"]["phase"] == "Bound" {
+            return mark(cluster, claim, Value::Null).await;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    Err(Error::other(
+        "its data is on this node, but no majority of the nodes has agreed; once it is Bound, restore again",
+    ))
+}
+
+async fn restore_folder(restore: &Restore, cluster: &dyn Cluster, claim: &Object, volume: &SavedVolume) -> Result<()> {
+    let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+    let (staging, archive) = (cluster.staging(), Received { chunks, chunk: Cursor::default() });
+    let unpacking = tokio::task::spawn_blocking(move || folder::unpack(archive, &staging));
+    let (mut fetched, mut failure) = (restore.repository.read(&restore.secret, volume.stored()), None);
+    while let Some(chunk) = fetched.next().await {
+        let is_taken = match chunk {
+            Ok(chunk) => sender.send(chunk).await.is_ok(),
+            Err(error) => {
+                failure = Some(error);
+                false
+            }
+        };
+        if !is_taken {
+            break;
+        }
+    }
+    drop(sender);
+    let adopted = match (unpacking.await.map_err(Error::other)?, failure) {
+        // An archive that ends between two entries looks complete.
+        (_, Some(error)) => Err(error),
+        (Err(error), None) => {
+            let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}")).unwrap_or_default();
+            Err(Error::Other(format!("{error}{cause}; make sure that the disk has room, and restore again")))
+        }
+        (Ok(folder), None) => cluster.adopt(&Object { value: without_owners(claim), ..claim.clone() }, &folder).await,
+    };
+    // What stays is removed by the next restore.
+    let _ = tokio::fs::remove_dir_all(cluster.staging()).await;
+    adopted
+}
+
+/// Chunks as a blocking reader.
+struct Received {
+    chunks: mpsc::Receiver<Vec<u8>>,
+    chunk: Cursor<Vec<u8>>,
+}
+
+impl Read for Received {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.chunk.position() == self.chunk.get_ref().len() as u64 {
+            self.chunk = Cursor::new(self.chunks.blocking_recv().unwrap_or_default());
+        }
+        self.chunk.read(buffer)
+    }
+}

@@ -1,0 +1,299 @@
+//! Backups of a fake cluster into a folder, and back.
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::{fs, io};
+
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, ready};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::lock::{Lock, Purpose};
+use crate::objects::Object;
+use crate::repository::chunk_part;
+use crate::transfer::{self, Snapshot, Source};
+use crate::*;
+
+const PASSPHRASE: &str = "correct horse";
+const NOW_MS: u64 = 1_800_000_000_000;
+const EXTENT_BYTES: usize = 64 << 10;
+
+/// Bytes that do not compress.
+pub(crate) fn noise(seed: &str, length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    blake3::Hasher::new().update(seed.as_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+fn object(kind: &str, name: &str, fields: Value) -> Object {
+    let metadata = json!({"name": name, "namespace": "shop", "uid": name});
+    Object::of(kind, fields, &json!({"apiVersion": "v1", "kind": kind, "metadata": metadata})).unwrap()
+}
+
+/// What was done to a fake cluster, in order.
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<String>>>);
+
+impl Log {
+    fn add(&self, line: String) {
+        self.0.lock().unwrap().push(line);
+    }
+
+    fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().unwrap())
+    }
+}
+
+/// An image whose extents are noise made from their stamps.
+struct Image(Vec<u64>, Log);
+
+impl Snapshot for Image {
+    fn resume(&mut self) -> io::Result<bool> {
+        self.1.add("resume".into());
+        Ok(true)
+    }
+
+    fn bytes(&self) -> u64 {
+        (self.0.len() * EXTENT_BYTES) as u64
+    }
+
+    fn stamps(&self) -> &[u64] {
+        &self.0
+    }
+
+    fn read(&mut self, extent: u32) -> io::Result<Vec<u8>> {
+        self.1.add(format!("read {extent}"));
+        Ok(noise(&self.0[extent as usize].to_string(), EXTENT_BYTES))
+    }
+}
+
+impl Import for Log {
+    fn write(&mut self, extent: u32, bytes: &[u8]) -> io::Result<()> {
+        let stamp = (1..10).find(|stamp| noise(&stamp.to_string(), EXTENT_BYTES) == bytes).unwrap();
+        self.add(format!("write {extent}={stamp}"));
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>) -> io::Result<()> {
+        self.add("finish".into());
+        Ok(())
+    }
+}
+
+struct Fake {
+    dir: TempDir,
+    state: State,
+    /// The stamps of each image, by claim.
+    images: BTreeMap<String, Vec<u64>>,
+    log: Log,
+}
+
+impl Fake {
+    fn empty() -> Self {
+        Fake { dir: TempDir::new().unwrap(), state: State::default(), images: BTreeMap::new(), log: Log::default() }
+    }
+
+    fn shop() -> Self {
+        let mut fake = Fake::empty();
+        fake.state.objects.push(object("StatefulSet", "db", json!({})));
+        fake.state.objects.push(object("Secret", "login", json!({"data": {"password": "hunter2"}})));
+        fake.claim("db-0", Some(vec![1, 0, 2]));
+        fake.claim("www", None);
+        fs::create_dir(fake.dir.path().join("www")).unwrap();
+        fs::write(fake.dir.path().join("www/index"), "hello").unwrap();
+        fake
+    }
+
+    fn claim(&mut self, name: &str, stamps: Option<Vec<u64>>) {
+        let form = if stamps.is_some() { Form::Image } else { Form::Folder };
+        self.state.objects.push(object("PersistentVolumeClaim", name, json!({})));
+        self.state.volumes.push(Volume { namespace: "shop".into(), name: name.into(), uid: name.into(), form });
+        self.images.extend(stamps.map(|stamps| (name.to_owned(), stamps)));
+    }
+}
+
+impl Cluster for Fake {
+    fn state(&self) -> BoxFuture<'_, Result<State>> {
+        ready(Ok(self.state.clone())).boxed()
+    }
+
+    fn call(&self, method: &'static str, path: String, _: Value) -> BoxFuture<'_, std::result::Result<Value, Refusal>> {
+        self.log.add(format!("{method} {}", path.trim_start_matches("/api/v1/namespaces/shop/")));
+        ready(Ok(json!({"status": {"phase": "Bound"}}))).boxed()
+    }
+
+    fn open<'a>(&'a self, volume: &'a Volume) -> BoxFuture<'a, Result<Pin<Box<dyn Stream>>>> {
+        let ((ours, theirs), log) = (tokio::io::duplex(1 << 16), self.log.clone());
+        let source = match self.images.get(&volume.name).cloned() {
+            None => Source::Folder(self.dir.path().join(&volume.name)),
+            Some(stamps) => Source::Image(Box::new(move || {
+                log.add("freeze".into());
+                Ok(Box::new(Image(stamps, log)))
+            })),
+        };
+        tokio::spawn(transfer::serve(Box::pin(theirs), Ok(source)));
+        ready(Ok(Box::pin(ours) as Pin<Box<dyn Stream>>)).boxed()
+    }
+
+    fn can_keep(&self, _: Form) -> BoxFuture<'_, Result<()>> {
+        ready(Ok(())).boxed()
+    }
+
+    fn import<'a>(&'a self, _: &'a Object, _: u64) -> BoxFuture<'a, Result<Box<dyn Import>>> {
+        ready(Ok(Box::new(self.log.clone()) as Box<dyn Import>)).boxed()
+    }
+
+    fn staging(&self) -> PathBuf {
+        self.dir.path().join("staging")
+    }
+
+    fn adopt<'a>(&'a self, claim: &'a Object, folder: &'a Path) -> BoxFuture<'a, Result<()>> {
+        self.log.add(format!("adopt {}={}", claim.name(), fs::read_to_string(folder.join("index")).unwrap()));
+        ready(Ok(())).boxed()
+    }
+}
+
+struct Shelf {
+    dir: TempDir,
+    location: Location,
+    repository: Repository,
+    secret: SecretKey,
+}
+
+impl Shelf {
+    async fn new() -> Self {
+        let dir = TempDir::new().unwrap();
+        let location = Location::parse(dir.path().to_str().unwrap(), |_| None).unwrap();
+        assert!(Repository::initialize(&location, PASSPHRASE).await.unwrap());
+        let (repository, secret) = Repository::unlock(&location, PASSPHRASE).await.unwrap();
+        Shelf { dir, location, repository, secret }
+    }
+
+    async fn back_up(&self, cluster: &Fake, after_ms: u64, keep: Option<usize>) -> Summary {
+        create(&self.repository, cluster, &Options { volumes: None, keep }, NOW_MS + after_ms, &drop).await.unwrap()
+    }
+
+    async fn restore(&self, cluster: &Fake, selection: &Selection) -> Result<Vec<String>> {
+        let restore = Restore::open(self.repository.clone(), self.secret.clone(), None).await?;
+        let plan = restore.plan(cluster, selection).await?;
+        restore.apply(cluster, &plan, &drop).await.map(|()| plan.lines().to_vec())
+    }
+
+    async fn problems(&self) -> Vec<String> {
+        let checked = check(&self.repository, &self.secret, None).await.unwrap();
+        checked.into_iter().flat_map(|backup| backup.problems).collect()
+    }
+
+    /// The file of the extent with this stamp.
+    fn extent(&self, stamp: &str) -> PathBuf {
+        self.dir.path().join(chunk_part(&self.secret.writer().name(&noise(stamp, EXTENT_BYTES))))
+    }
+}
+
+#[tokio::test]
+async fn volumes_return_before_the_workloads_that_use_them() {
+    let (shelf, empty) = (Shelf::new().await, Fake::empty());
+    shelf.back_up(&Fake::shop(), 0, None).await;
+    shelf.restore(&empty, &Selection::Namespace("shop".into())).await.unwrap();
+    let expected = "POST Secret, POST PersistentVolumeClaim, write 0=1, write 2=2, finish, \
+                    GET PersistentVolumeClaim/db-0, PATCH PersistentVolumeClaim/db-0, adopt www=hello, POST StatefulSet";
+    assert_eq!(empty.log.take().join(", "), expected);
+    assert!(shelf.restore(&empty, &Selection::Namespace("other".into())).await.is_err());
+}
+
+#[tokio::test]
+async fn a_changed_object_is_replaced_and_a_volume_with_data_is_kept() {
+    let (shelf, mut shop) = (Shelf::new().await, Fake::shop());
+    shelf.back_up(&shop, 0, None).await;
+    shop.log.take();
+    shop.state.objects[1].value["data"]["password"] = "other".into();
+    let lines = shelf.restore(&shop, &Selection::All).await.unwrap();
+    assert_eq!(lines[0], "replace Secret shop/login (data.password)");
+    assert!(lines.len() == 3 && lines[1..].iter().all(|line| line.starts_with("keep")), "{lines:?}");
+    assert_eq!(shop.log.take(), ["PUT Secret/login?dryRun=All", "PUT Secret/login"]);
+}
+
+#[tokio::test]
+async fn all_volumes_are_frozen_before_any_resumes_and_only_changed_extents_are_read() {
+    let (shelf, mut shop) = (Shelf::new().await, Fake::shop());
+    shop.claim("db-1", Some(vec![3]));
+    shelf.back_up(&shop, 0, None).await;
+    assert_eq!(shop.log.take(), ["freeze", "freeze", "resume", "resume", "read 0", "read 2", "read 0"]);
+    assert_eq!(shelf.back_up(&shop, 1, None).await.sent_bytes, 0);
+    shop.log.take();
+    shop.images.insert("db-0".into(), vec![1, 4, 2]);
+    assert!(shelf.back_up(&shop, 2, None).await.sent_bytes < 2 * EXTENT_BYTES as u64);
+    assert_eq!(shop.log.take()[4..], ["read 1"]);
+}
+
+#[tokio::test]
+async fn a_flipped_bit_or_a_missing_part_names_itself_and_changes_nothing() {
+    let (shelf, shop, empty) = (Shelf::new().await, Fake::shop(), Fake::empty());
+    shelf.back_up(&shop, 0, None).await;
+    let (part, mut bytes) = (shelf.extent("2"), fs::read(shelf.extent("2")).unwrap());
+    bytes[1000] ^= 1;
+    fs::write(&part, bytes).unwrap();
+    for fault in ["damaged", "missing"] {
+        let expected = format!("volume shop/db-0: {} is {fault}", part.display());
+        let error = shelf.restore(&empty, &Selection::All).await.unwrap_err().to_string();
+        assert!(error.starts_with(&expected) && empty.log.take().is_empty(), "{error}");
+        assert_eq!(shelf.problems().await, [expected]);
+        let _ = fs::remove_file(&part);
+    }
+    shelf.back_up(&shop, 1, None).await;
+    assert!(shelf.problems().await.is_empty(), "the next backup sends the part again");
+}
+
+#[tokio::test]
+async fn a_wrong_passphrase_is_named_and_a_lost_key_file_is_not_replaced() {
+    let shelf = Shelf::new().await;
+    shelf.back_up(&Fake::shop(), 0, None).await;
+    assert!(!Repository::initialize(&shelf.location, "other").await.unwrap());
+    assert!(matches!(Repository::unlock(&shelf.location, "other").await, Err(Error::WrongPassphrase(_))));
+    fs::remove_file(shelf.dir.path().join("key")).unwrap();
+    assert!(!Repository::initialize(&shelf.location, PASSPHRASE).await.unwrap());
+    let error = Repository::unlock(&shelf.location, PASSPHRASE).await.unwrap_err().to_string();
+    assert!(error.contains("/key is missing"), "{error}");
+}
+
+#[tokio::test]
+async fn retention_waits_for_a_running_backup_and_then_deletes_only_what_is_unused() {
+    let (shelf, mut shop) = (Shelf::new().await, Fake::shop());
+    shelf.back_up(&shop, 0, Some(1)).await;
+    shop.images.insert("db-0".into(), vec![1, 0, 5]);
+    let running = Lock::share(&shelf.repository.storage, Purpose::Backup).await.unwrap();
+    shelf.back_up(&shop, 1, Some(1)).await;
+    assert!(shelf.extent("2").exists() && shelf.repository.names().await.unwrap().len() == 2);
+    running.release().await;
+    let last = shelf.back_up(&shop, 2, Some(1)).await;
+    assert_eq!(shelf.repository.names().await.unwrap(), [last.name]);
+    assert!(!shelf.extent("2").exists() && shelf.problems().await.is_empty());
+}
+
+#[tokio::test]
+async fn the_owner_of_an_expired_lock_finds_out() {
+    let shelf = Shelf::new().await;
+    let paused = Lock::announce(&shelf.repository.storage, Purpose::Backup).await.unwrap();
+    let file = fs::read_dir(shelf.dir.path().join("locks")).unwrap().next().unwrap().unwrap().path();
+    fs::File::open(file).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    let pruning = Lock::announce(&shelf.repository.storage, Purpose::Prune).await.unwrap();
+    assert!(pruning.others().await.unwrap().is_empty());
+    assert!(paused.others().await.is_err());
+}
+
+#[tokio::test]
+async fn a_backup_is_due_one_interval_after_the_last_and_only_nodes_can_seal_a_schedule() {
+    let shelf = Shelf::new().await;
+    let (location, key) = (shelf.location.clone(), shelf.secret.writer());
+    let schedule = Schedule { location, key, options: Options::default(), every_s: 60, node: None };
+    assert_eq!(schedule.due_ms(&shelf.repository, NOW_MS).await, Ok(NOW_MS));
+    shelf.back_up(&Fake::empty(), 0, None).await;
+    shelf.back_up(&Fake::empty(), 1 << 32, None).await;
+    assert_eq!(schedule.due_ms(&shelf.repository, NOW_MS + 5).await, Ok(NOW_MS + 60_000));
+    let sealed = schedule.seal(b"ours").unwrap();
+    assert_eq!([Schedule::open(b"ours", &sealed), Schedule::open(b"other", &sealed)], [Some(schedule), None]);
+}

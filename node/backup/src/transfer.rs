@@ -1,0 +1,187 @@
+//! Reads a volume from the node that has it, over a byte stream.
+//!
+//! A request is an operation byte and an extent number. An answer is a status byte, a length, and that many bytes:
+//! the result, or the text of an error. Numbers are big-endian. Closing the stream ends a snapshot.
+
+use std::io;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::chunker::{Chunker, MAX_CHUNK_BYTES};
+use crate::cluster::Stream;
+use crate::error::{Error, Result, blocking};
+use crate::folder;
+
+/// Takes a snapshot and pauses writes. Answer: the image's size and each extent's stamp, eight bytes each.
+const FREEZE: u8 = 1;
+/// Lets writes go on. Answer: 1 if they were still paused, else 0.
+const RESUME: u8 = 2;
+/// Answer: an extent of the snapshot.
+const READ: u8 = 3;
+/// Answer: the next chunk of a folder's archive; empty at its end.
+const NEXT: u8 = 4;
+const OK: u8 = 0;
+const FAILED: u8 = 1;
+
+/// The longest answer, in bytes: twice the stamps of the largest volume.
+const MAX_ANSWER_BYTES: u32 = 32 << 20;
+/// How long an answer may take.
+const ANSWER_LIMIT: Duration = Duration::from_secs(300);
+/// How long a snapshot is kept without a request. It waits while the volumes before it are sent.
+const IDLE_LIMIT: Duration = Duration::from_secs(48 * 3600);
+/// How many chunks of a folder are packed ahead.
+const CHUNKS_AHEAD: usize = 2;
+
+/// A snapshot of a replicated volume, which lasts until it is dropped. Its methods block.
+pub trait Snapshot: Send {
+    /// Lets writes go on. `false`: the pause had already run out.
+    ///
+    /// # Errors
+    /// When the volume's worker has ended.
+    fn resume(&mut self) -> io::Result<bool>;
+
+    /// The image's size in bytes.
+    fn bytes(&self) -> u64;
+
+    /// For each extent a number that changes with its content; 0 if it was never written.
+    fn stamps(&self) -> &[u64];
+
+    /// Reads an extent, of at most 4 MiB.
+    ///
+    /// # Errors
+    /// When there is no such extent, or the snapshot is lost.
+    fn read(&mut self, extent: u32) -> io::Result<Vec<u8>>;
+}
+
+/// A volume on this node.
+pub enum Source {
+    /// A replicated volume, with the function that takes a snapshot and pauses its writes.
+    Image(Box<dyn FnOnce() -> io::Result<Box<dyn Snapshot>> + Send>),
+    /// The folder of a `local` claim.
+    Folder(PathBuf),
+}
+
+type Pipe = Pin<Box<dyn Stream>>;
+
+/// Answers one reader until it disconnects. An error, also one in `source`, is sent to it and ends the stream.
+pub async fn serve(mut stream: Pipe, source: Result<Source>) {
+    let served = match (request(&mut stream).await, source) {
+        (None, _) => Ok(()),
+        (Some((FREEZE, _)), Ok(Source::Image(freeze))) => serve_image(&mut stream, freeze).await,
+        (Some((NEXT, _)), Ok(Source::Folder(path))) => serve_folder(&mut stream, path).await,
+        (_, source) => source.and(Err(unexpected())),
+    };
+    // Errors here mean that the reader has gone.
+    if let Err(error) = served {
+        let _ = answer(&mut stream, FAILED, error.to_string().as_bytes()).await;
+    }
+    let _ = stream.shutdown().await;
+}
+
+async fn serve_image(
+    stream: &mut Pipe,
+    freeze: Box<dyn FnOnce() -> io::Result<Box<dyn Snapshot>> + Send>,
+) -> Result<()> {
+    let mut snapshot = blocking(move || freeze().map_err(Error::other)).await?;
+    let numbers = std::iter::once(snapshot.bytes()).chain(snapshot.stamps().iter().copied());
+    let mut bytes: Vec<u8> = numbers.flat_map(u64::to_be_bytes).collect();
+    loop {
+        answer(stream, OK, &bytes).await?;
+        let Some((operation, extent)) = request(stream).await else { break };
+        (snapshot, bytes) = blocking(move || {
+            let bytes = match operation {
+                RESUME => snapshot.resume().map(|in_time| vec![u8::from(in_time)]),
+                READ => snapshot.read(extent),
+                _ => return Err(unexpected()),
+            };
+            Ok((snapshot, bytes.map_err(Error::other)?))
+        })
+        .await?;
+    }
+    tokio::task::spawn_blocking(move || drop(snapshot));
+    Ok(())
+}
+
+async fn serve_folder(stream: &mut Pipe, path: PathBuf) -> Result<()> {
+    let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
+    let send = move |chunk| sender.blocking_send(chunk).map_err(|_| io::ErrorKind::BrokenPipe.into());
+    let packing = tokio::task::spawn_blocking(move || folder::pack(&path, Chunker::new(send)));
+    while let Some(chunk) = chunks.recv().await {
+        answer(stream, OK, &chunk).await?;
+        if !matches!(request(stream).await, Some((NEXT, _))) {
+            return Err(unexpected());
+        }
+    }
+    packing.await.map_err(Error::other)?.map_err(Error::other)?;
+    answer(stream, OK, &[]).await
+}
+
+async fn request(stream: &mut Pipe) -> Option<(u8, u32)> {
+    let mut bytes = [0; 5];
+    timeout(IDLE_LIMIT, stream.read_exact(&mut bytes)).await.ok()?.ok()?;
+    let [operation, extent @ ..] = bytes;
+    Some((operation, u32::from_be_bytes(extent)))
+}
+
+async fn answer(stream: &mut Pipe, status: u8, bytes: &[u8]) -> Result<()> {
+    let length = u32::try_from(bytes.len()).map_err(Error::other)?;
+    let frame = [[status].as_slice(), &length.to_be_bytes(), bytes].concat();
+    stream.write_all(&frame).await.map_err(Error::other)?;
+    stream.flush().await.map_err(Error::other)
+}
+
+fn unexpected() -> Error {
+    Error::other("the nodes do not understand each other; upgrade them all to one version")
+}
+
+/// The reading side.
+pub(crate) struct Reader(pub(crate) Pipe);
+
+impl Reader {
+    /// Takes the snapshot. Returns the image's size in bytes and its stamps.
+    pub(crate) async fn freeze(&mut self) -> Result<(u64, Vec<u64>)> {
+        let bytes = self.ask(FREEZE, 0).await?;
+        let mut numbers = bytes.as_chunks::<8>().0.iter().copied().map(u64::from_be_bytes);
+        Ok((numbers.next().ok_or_else(unexpected)?, numbers.collect()))
+    }
+
+    /// Lets writes go on. Returns whether they were paused until now.
+    pub(crate) async fn resume(&mut self) -> Result<bool> {
+        Ok(self.ask(RESUME, 0).await? == [1])
+    }
+
+    pub(crate) async fn read(&mut self, extent: usize) -> Result<Vec<u8>> {
+        self.chunk(READ, u32::try_from(extent).map_err(Error::other)?).await
+    }
+
+    /// The next chunk of a folder; `None` at the end.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<u8>>> {
+        Ok(Some(self.chunk(NEXT, 0).await?).filter(|chunk| !chunk.is_empty()))
+    }
+
+    /// A longer chunk could be stored but never read back.
+    async fn chunk(&mut self, operation: u8, extent: u32) -> Result<Vec<u8>> {
+        Some(self.ask(operation, extent).await?).filter(|chunk| chunk.len() <= MAX_CHUNK_BYTES).ok_or_else(unexpected)
+    }
+
+    async fn ask(&mut self, operation: u8, extent: u32) -> Result<Vec<u8>> {
+        let exchange = async {
+            self.0.write_all(&[[operation].as_slice(), &extent.to_be_bytes()].concat()).await?;
+            self.0.flush().await?;
+            let (status, length) = (self.0.read_u8().await?, self.0.read_u32().await?);
+            if status > FAILED || length > MAX_ANSWER_BYTES {
+                return io::Result::Ok(Err(unexpected()));
+            }
+            let mut bytes = vec![0; length as usize];
+            self.0.read_exact(&mut bytes).await?;
+            Ok(if status == OK { Ok(bytes) } else { Err(Error::other(String::from_utf8_lossy(&bytes))) })
+        };
+        let answered = timeout(ANSWER_LIMIT, exchange).await.unwrap_or_else(|late| Err(late.into()));
+        answered.map_err(|error| Error::Other(format!("its node stopped answering ({error}); see skein peers")))?
+    }
+}
