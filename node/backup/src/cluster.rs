@@ -109,7 +109,7 @@ pub trait Cluster: Send + Sync {
     /// A directory that a restore may empty and fill, on the file system of this node's `local` claims.
     fn staging(&self) -> PathBuf;
 
-    /// Moves a folder into place as the data of a claim that has none. A missing claim is created in the same write that
-    /// binds it, so that no pod starts on an empty folder.
+    /// Moves a folder into place as the data of a claim that has none. A missing claim is created in the same write
+    /// that binds it, so that no pod starts on an empty folder.
     fn adopt<'a>(&'a self, claim: &'a Object, folder: &'a Path) -> BoxFuture<'a, Result<()>>;
 }

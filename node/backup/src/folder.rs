@@ -29,7 +29,8 @@ struct Packer<W: Write> {
 /// Writes the archive and flushes. Sockets, pipes and devices are left out; a missing folder gives an empty archive.
 pub(crate) fn pack(folder: &Path, to: impl Write) -> io::Result<()> {
     let mut packer = Packer { archive: Builder::new(to), linked: BTreeMap::new() };
-    packer.add(folder, Path::new(TOP), 0)?;
+    // The administrator may have linked the folder itself to another disk. No pod can do that.
+    packer.add(&folder.canonicalize().unwrap_or_else(|_| folder.to_owned()), Path::new(TOP), 0)?;
     packer.archive.into_inner()?.flush()
 }
 

@@ -106,6 +106,8 @@ impl Location {
             .with_access_key_id(&bucket.key_id)
             .with_secret_access_key(&bucket.secret)
             .with_client_options(client)
+            // Not all servers have it.
+            .with_disable_bulk_delete(true)
             .with_retry(RetryConfig { max_retries: MAX_RETRIES, retry_timeout: RETRY_LIMIT, ..Default::default() });
         if let Some(endpoint) = &bucket.endpoint {
             builder = builder.with_endpoint(endpoint);

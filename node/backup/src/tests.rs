@@ -200,7 +200,8 @@ async fn volumes_return_before_the_workloads_that_use_them() {
     shelf.back_up(&Fake::shop(), 0, None).await;
     shelf.restore(&empty, &Selection::Namespace("shop".into())).await.unwrap();
     let expected = "POST Secret, POST PersistentVolumeClaim, write 0=1, write 2=2, finish, \
-                    GET PersistentVolumeClaim/db-0, PATCH PersistentVolumeClaim/db-0, adopt www=hello, POST StatefulSet";
+                    GET PersistentVolumeClaim/db-0, PATCH PersistentVolumeClaim/db-0, adopt www=hello, \
+                    POST StatefulSet";
     assert_eq!(empty.log.take().join(", "), expected);
     assert!(shelf.restore(&empty, &Selection::Namespace("other".into())).await.is_err());
 }

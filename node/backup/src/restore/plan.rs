@@ -12,6 +12,8 @@ use crate::objects::{CLAIM, NAMESPACE, Object, SERVICE, remove};
 
 /// The most fields that the line of a replaced object names.
 const MAX_FIELDS_NAMED: usize = 6;
+/// The list of revoked users. It is never replaced, since an older one would make their credentials valid again.
+const REVOCATIONS: &str = "/api/v1/namespaces/kube-system/configmaps/skein-revoked";
 
 /// The part of a backup to restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,7 +110,7 @@ pub(super) async fn plan<'a>(restore: &'a Restore, cluster: &dyn Cluster, select
         };
         keep_addresses(&mut object, live);
         let fields = differences(&object.value, &live.value);
-        if fields.is_empty() {
+        if fields.is_empty() || object.path() == REVOCATIONS {
             continue;
         }
         let tried = cluster.call("PUT", format!("{}?dryRun=All", object.path()), without_owners(&object)).await;
