@@ -11,6 +11,8 @@ use skein_node::runtime::RuntimeKind;
 use crate::demo::page;
 use crate::units;
 
+pub(crate) mod backup;
+
 /// The hidden subcommand that supervises one container of the `process` runtime. Only the daemon runs it.
 pub(crate) const SHIM_VERB: &str = "__shim";
 const RUNTIMES: &str = "docker|process|auto";
@@ -57,6 +59,10 @@ pub(crate) enum Verb {
     },
     /// Change the data directory's key file or passphrase (stop the daemon first)
     Seal(SealFlags),
+    /// Back up the cluster's objects, keys and volumes to a folder or an S3 bucket, now or regularly
+    Backup(backup::BackupFlags),
+    /// Restore a backup: found its cluster again on an empty machine, or bring parts of it back into a running one
+    Restore(backup::RestoreFlags),
     /// Create, list and revoke join tokens
     #[command(subcommand)]
     Token(TokenVerb),
@@ -360,7 +366,10 @@ mod tests {
 
     #[test]
     fn invalid_arguments_are_usage_errors() {
-        let wrong: [&[&str]; 17] = [
+        let wrong: [&[&str]; 20] = [
+            &["backup", "--every", "1h"],
+            &["backup", "--to", "/b", "--keep", "0"],
+            &["backup", "--to", "/b", "--volume", "shop", "--no-volumes"],
             &["invite", "--role", "king"],
             &["invite", "--uses", "0"],
             &["token", "revoke"],

@@ -166,7 +166,18 @@ impl Client {
     /// # Errors
     /// As [`Client::get`].
     pub(crate) async fn lines(&self, path: &str, accept: &str) -> Result<Lines, ClientError> {
-        let answer = self.ask(Method::GET, path, accept, None).await?;
+        self.lines_of(self.ask(Method::GET, path, accept, None).await?).await
+    }
+
+    /// Sends JSON, and begins to read a stream of JSON.
+    ///
+    /// # Errors
+    /// As [`Client::post`].
+    pub(crate) async fn post_for_lines(&self, path: &str, body: &Value) -> Result<Lines, ClientError> {
+        self.lines_of(self.ask(Method::POST, path, JSON, Some(body)).await?).await
+    }
+
+    async fn lines_of(&self, answer: Response<Incoming>) -> Result<Lines, ClientError> {
         if answer.status().is_success() {
             return Ok(Lines { body: answer.into_body(), read: Vec::new() });
         }

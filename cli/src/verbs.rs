@@ -12,11 +12,14 @@ use crate::demo;
 use crate::failure::Failure;
 use crate::settings;
 
+mod backup;
 mod cluster;
 mod daemon;
 mod get;
 mod invite;
 mod join;
+mod passphrase;
+mod restore;
 mod seal;
 
 /// How long the daemon's background tasks may take to finish.
@@ -41,6 +44,8 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
         Verb::Remove(flags) => run_single_threaded(cluster::remove(client()?, &flags)),
         Verb::Rotate { grace } => run_single_threaded(cluster::rotate(client()?, grace)),
         Verb::Seal(flags) => seal::change(flags, &settings::data_dir(data_dir.clone())?),
+        Verb::Backup(flags) => run_single_threaded(Box::pin(backup::run(client()?, flags))),
+        Verb::Restore(flags) => run_daemon(restore::run(flags, settings::data_dir(data_dir)?)),
         Verb::Token(verb) => run_single_threaded(cluster::token(client()?, verb)),
         Verb::Kubeconfig(flags) => run_single_threaded(cluster::kubeconfig(client()?, flags)),
         Verb::Revoke { user } => run_single_threaded(cluster::revoke(client()?, &user)),
@@ -55,8 +60,13 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
 
 fn up(flags: crate::args::DaemonFlags, data_dir: Option<PathBuf>, join: Option<join::Joining>) -> Result<(), Failure> {
     let settings = settings::resolve(flags, settings::data_dir(data_dir)?)?;
+    run_daemon(daemon::run(settings, join))
+}
+
+/// Runs a future that may become the daemon.
+fn run_daemon(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = build_runtime(Builder::new_multi_thread())?;
-    let result = runtime.block_on(Box::pin(daemon::run(settings, join)));
+    let result = runtime.block_on(Box::pin(work));
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     result
 }

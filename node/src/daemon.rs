@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 
 pub use skein_core::network::subnet::ClusterRange as PodRange;
 use skein_core::node::{StartError, check_name};
@@ -26,6 +26,7 @@ mod assembly;
 mod autoscaling;
 mod backend;
 mod background;
+pub mod backups;
 mod claims;
 mod clock;
 mod copies;
@@ -83,6 +84,8 @@ pub struct DaemonConfig {
     pub join: Option<String>,
     /// When joining, archive the data directory's current cluster state once this node is admitted.
     pub discard: bool,
+    /// The verified backup to found the cluster from. Only for a data directory that belongs to none.
+    pub restore: Option<Arc<skein_backup::Restore>>,
     /// Unseals the data directory; by default the key file beside it.
     pub opener: Option<Opener>,
     /// The daemon's version.

@@ -4,18 +4,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::http::{Method, StatusCode};
+use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
 use skein_core::request::LOST_STATE;
 use skein_kube::resource::CLUSTER_ROLES;
 use skein_kube::status::Status;
+use tokio::io::AsyncWriteExt as _;
+use tokio_util::io::ReaderStream;
 
-use super::answer::{Answer, json_answer, text_answer};
+use super::answer::{Answer, json_answer, set_content_type, text_answer};
 use super::backend::{AdminError, TokenOptions, TokenRole};
 use super::query::Query;
 use super::shell::{Call, Origin, Shell, now_ms};
 use super::{access, reachability, users};
+
+/// The header of a stream that takes one request about backups. A node serves it to itself, and to no peer.
+pub(crate) const BACKUP_JOB_HEADER: &[u8] = br#"{"backupJob":{}}"#;
 
 /// The default and maximum number of uses of a join token.
 const DEFAULT_USES: u32 = 1;
@@ -82,15 +89,12 @@ impl Default for TokenRequest {
 /// When there is no such verb, it is not for the network, or it failed.
 pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let verb = call.path().strip_prefix("/skein/v1/").ok_or_else(Status::no_such_resource)?;
-    let private = matches!(
-        verb,
-        "tokens" | "revoke-token" | "invitations" | "kubeconfig" | "leave" | "remove" | "rotate" | "users" | "revoke"
-    );
+    let posted = matches!(verb, "backups" | "revoke-token" | "leave" | "remove" | "rotate" | "users" | "revoke");
+    let private = posted || matches!(verb, "tokens" | "invitations" | "kubeconfig");
     if private && call.origin != Origin::Socket {
         let message = format!("{verb} is answered on the node's own socket only (run skein on the node itself)");
         return Err(Status::new(403, "Forbidden", message));
     }
-    let posted = matches!(verb, "revoke-token" | "leave" | "remove" | "rotate" | "users" | "revoke");
     let both = matches!(verb, "tokens" | "invitations") && call.method == Method::GET;
     let made = matches!(verb, "tokens" | "invitations") && !both;
     let expected = if posted || made { Method::POST } else { Method::GET };
@@ -129,6 +133,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
             let answer = left_running.map_or_else(|| json!({}), |warning| json!({"warning": warning}));
             Ok(json_answer(StatusCode::OK, &answer))
         }
+        "backups" => backup_job(shell, call).await,
         "remove" => remove(shell, call).await,
         "rotate" => rotate(shell, call).await,
         "users" => users::create(shell, call).await,
@@ -170,6 +175,18 @@ async fn token_ask(shell: &Arc<Shell>, call: &Call, max_uses: u32, max_seconds: 
     }
     let TokenRequest { uses, ttl_seconds, role, grant } = request;
     Ok(TokenOptions { uses, ttl: Duration::from_secs(ttl_seconds), role, grant })
+}
+
+/// Hands a request to the daemon and streams its progress, since a backup outlasts any request's time limit.
+async fn backup_job(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+    let job = shell.backend.open_peer(shell.backend.me(), Bytes::from_static(BACKUP_JOB_HEADER)).await;
+    let mut job = job.map_err(|error| Status::unavailable(error.to_string(), 1))?;
+    if job.write_all(&call.body).await.is_err() || job.shutdown().await.is_err() {
+        return Err(Status::unavailable("this node takes no more backups or restores now", 5));
+    }
+    let mut answer = Answer::new(Body::from_stream(ReaderStream::new(job)));
+    set_content_type(&mut answer, "application/json");
+    Ok(answer)
 }
 
 async fn revoke_token(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {

@@ -20,6 +20,7 @@ use super::addresses::LocalAddresses;
 use super::admission::AdmissionService;
 use super::backend::Daemon;
 use super::background::{follow_addresses, remember, revoke_guessed};
+use super::backups::{self, Backups};
 use super::clock::Clock;
 use super::core_task::{Access, Shell};
 use super::enter::Entry;
@@ -87,14 +88,14 @@ type Rotations = watch::Receiver<Option<Vec<KeyRotation>>>;
 
 /// Starts all parts, serves until the daemon is told to stop, and shuts them down.
 pub(super) async fn assemble(
-    config: DaemonConfig,
+    mut config: DaemonConfig,
     startup: Startup,
     events: mpsc::Receiver<NetEvent>,
 ) -> Result<(), DaemonError> {
     let name = startup.entry.file.name.clone();
     let (running, rotations) = Box::pin(start_core(&config, startup)).await?;
     let opened = Arc::new(OnceLock::new());
-    let (daemon, tasks) = start_services(&config, &running, rotations, events, &opened);
+    let (daemon, tasks) = start_services(&mut config, &running, rotations, events, &opened);
     let result = match start_api(&config, running.key_manager.identity(), daemon, running.metrics.clone(), &opened)
         .await
     {
@@ -186,7 +187,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
 
 /// Builds the API's backend and spawns the background tasks. They have nothing to finish, so shutdown aborts them.
 fn start_services(
-    config: &DaemonConfig,
+    config: &mut DaemonConfig,
     running: &Running,
     rotations: Rotations,
     events: mpsc::Receiver<NetEvent>,
@@ -199,6 +200,7 @@ fn start_services(
     let sessions = Arc::new(SessionServer::new(Arc::new(runtime.clone()), stop.clone()));
     let (host, guessed) = Host::new(me, cluster, metrics.clone());
     tasks.spawn(revoke_guessed(guessed, handle.clone()));
+    let (backup_jobs, jobs) = mpsc::channel(backups::MAX_JOBS);
     let daemon = Arc::new(Daemon {
         core: handle.clone(),
         net: net.clone(),
@@ -212,6 +214,7 @@ fn start_services(
         addresses: addresses.clone(),
         stop: stop.clone(),
         host: host.clone(),
+        backup_jobs,
         outbound: Outbound::default(),
         has_state: AtomicBool::default(),
     });
@@ -228,12 +231,15 @@ fn start_services(
         host,
         api: opened.clone(),
     };
+    let backups = Backups::new(daemon.clone(), opened.clone(), config.data_dir.clone());
+    // Taken, so that the backup's secret is forgotten after the restore.
+    tasks.spawn(backups.clone().run(jobs, config.restore.take()));
     let logs = Arc::new(LogServer::new(daemon.clone()));
     tasks.spawn(forward(
         events,
         handle.clone(),
         admission,
-        Streams { logs, sessions, usage: daemon.clone(), key_manager: key_manager.clone() },
+        Streams { logs, sessions, usage: daemon.clone(), key_manager: key_manager.clone(), backups },
         book.clone(),
     ));
     tasks.spawn(lan_names::run(handle.clone(), book.clone()));

@@ -15,13 +15,15 @@ use skein_core::request as core;
 use skein_crdt_state::{ClusterId, Edit, Kind, ObjectKey};
 use skein_gossip::{NodeId, Now};
 use skein_net::NetHandle;
-use tokio::sync::broadcast;
+use tokio::io::DuplexStream;
+use tokio::sync::{broadcast, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::addresses::LocalAddresses;
 use super::keys::KeyManager;
 use super::outbound::{Held, Outbound};
 use super::why::why;
+use crate::api::admin::BACKUP_JOB_HEADER;
 use crate::api::backend::{
     AdminError, ApiRef, Backend, Known, LeaderInfo, LogError, LogRequest, LogSource, LogStream, NodeUsage, PeerInfo,
     PeerStream, ProjectedChange, Removal, Rendered, Rotated, Stopped, TokenInfo, TokenOptions, UsageSource,
@@ -63,6 +65,8 @@ pub(crate) struct Daemon {
     pub(crate) addresses: LocalAddresses,
     pub(crate) stop: CancellationToken,
     pub(crate) host: Arc<Host>,
+    /// Takes this node's own requests about backups.
+    pub(crate) backup_jobs: mpsc::Sender<DuplexStream>,
     /// Open streams to peers.
     pub(crate) outbound: Outbound,
     /// Whether the node has its cluster's state. Never reset.
@@ -267,6 +271,9 @@ impl Daemon {
         if SessionServer::takes(header) {
             let sessions = self.sessions.clone();
             tokio::spawn(async move { sessions.serve(Box::pin(theirs)).await });
+        } else if header == BACKUP_JOB_HEADER {
+            // With too many waiting, the stream is closed.
+            let _ = self.backup_jobs.try_send(theirs);
         }
         Box::pin(ours)
     }

@@ -61,7 +61,11 @@ pub(super) fn enter(
     }
     let nonce = identity::random_bytes(dir)?;
     let cluster = skein_crdt_state::members::cluster_id(&keys.node_id(), &nonce);
-    let epochs = Epochs::founded(ClusterSecrets::found(&cluster.to_string())?);
+    // A restored cluster keeps its keys, so that kubeconfigs work. Its id is new, so that no old node mixes with it.
+    let epochs = Epochs::founded(match &config.restore {
+        Some(restore) => ClusterSecrets::from_bytes(restore.state().keys.as_bytes(), "the backup")?,
+        None => ClusterSecrets::found(&cluster.to_string())?,
+    });
     let cluster_file = ClusterFile::new(&cluster, &name, Some(nonce));
     disk::begin_with(dir, place.database, rows, vec![founding_row(cluster)])?;
     file::store(dir, seal, &epochs)?;
@@ -156,6 +160,7 @@ mod tests {
                 name: Some(name.to_owned()),
                 join: None,
                 discard: false,
+                restore: None,
                 opener: None,
                 version: "test".to_owned(),
                 injected: None,

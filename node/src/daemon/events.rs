@@ -12,6 +12,7 @@ use tracing::{debug, warn};
 
 use super::MAX_ADDRESSES;
 use super::admission::AdmissionService;
+use super::backups::{self, Backups};
 use super::identity::AddressBook;
 use super::keys::{self, KeyManager};
 use crate::api::backend::UsageSource;
@@ -27,6 +28,7 @@ pub(super) struct Streams {
     pub(super) sessions: Arc<SessionServer>,
     pub(super) usage: Arc<dyn UsageSource>,
     pub(super) key_manager: Arc<KeyManager>,
+    pub(super) backups: Arc<Backups>,
 }
 
 impl Streams {
@@ -36,6 +38,8 @@ impl Streams {
                 self.key_manager.serve(peer, &header, Box::pin(stream)).await;
             } else if SessionServer::takes(&header) {
                 self.sessions.serve(Box::pin(stream)).await;
+            } else if backups::takes(&header) {
+                self.backups.serve_volume(&header, Box::pin(stream)).await;
             } else if usage::peers::takes(&header) {
                 usage::peers::serve(&*self.usage, Box::pin(stream)).await;
             } else {

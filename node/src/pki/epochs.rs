@@ -160,6 +160,12 @@ impl Epochs {
         self.sets.get(id)
     }
 
+    /// The founder's set, which every member holds for good.
+    #[must_use]
+    pub fn founding(&self) -> Option<&Arc<ClusterSecrets>> {
+        self.sets.get(&self.founding)
+    }
+
     /// The set that is the cluster's now, as far as this member holds it.
     #[must_use]
     pub fn current(&self) -> EpochId {

@@ -1,0 +1,101 @@
+//! The flags of `backup` and `restore`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Subcommand;
+
+use super::DaemonFlags;
+use crate::units;
+
+const PLACE: &str = "FOLDER|s3://BUCKET/PREFIX";
+const BUCKETS: &str = "A bucket needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and may need AWS_REGION and \
+                       AWS_ENDPOINT_URL.";
+
+/// Flags of `backup`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = BUCKETS)]
+pub(crate) struct BackupFlags {
+    /// What to do instead of a backup.
+    #[command(subcommand)]
+    pub(crate) verb: Option<BackupVerb>,
+    /// Where to keep the backup [default: as scheduled]
+    #[arg(long, value_name = PLACE)]
+    pub(crate) to: Option<String>,
+    /// Repeat it at this interval, such as 6h or 1d; replaces the earlier schedule
+    #[arg(long, value_parser = units::duration, requires = "to", value_name = "DURATION")]
+    pub(crate) every: Option<Duration>,
+    /// Delete all but this many backups [default: keep all]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..), requires = "to", value_name = "N")]
+    pub(crate) keep: Option<u16>,
+    /// Include only these volumes; may be repeated [default: all]
+    #[arg(long = "volume", requires = "to", value_name = "NAMESPACE[/CLAIM]")]
+    pub(crate) volumes: Vec<String>,
+    /// Include no volumes
+    #[arg(long, requires = "to", conflicts_with = "volumes")]
+    pub(crate) no_volumes: bool,
+    /// The repository's passphrase.
+    #[command(flatten)]
+    pub(crate) passphrase: PassphraseFlags,
+}
+
+/// Subcommands of `backup`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackupVerb {
+    /// List the backups, and show the schedule
+    List(SourceFlags),
+    /// Read backups back completely, and name every missing or damaged part
+    Check {
+        /// Check only this backup [default: all]
+        #[arg(long, value_name = "NAME")]
+        backup: Option<String>,
+        /// The repository.
+        #[command(flatten)]
+        source: SourceFlags,
+    },
+    /// End the schedule; existing backups stay
+    Stop,
+}
+
+/// The repository to read.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SourceFlags {
+    /// Where the backups are [default: as scheduled]
+    #[arg(long, value_name = PLACE)]
+    pub(crate) from: Option<String>,
+    /// The repository's passphrase.
+    #[command(flatten)]
+    pub(crate) passphrase: PassphraseFlags,
+}
+
+/// Where a repository's passphrase comes from.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PassphraseFlags {
+    /// A file with the backups' passphrase; or set SKEIN_BACKUP_PASSPHRASE [default: ask on the terminal]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) backup_passphrase_file: Option<PathBuf>,
+}
+
+/// Flags of `restore`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = BUCKETS)]
+pub(crate) struct RestoreFlags {
+    /// Restore only this object, such as deployment/web; pvc/NAME includes its data
+    #[arg(value_name = "KIND/NAME")]
+    pub(crate) object: Option<String>,
+    /// Restore only this namespace, or name the object's
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) namespace: Option<String>,
+    /// The backup, as `skein backup list` names it [default: the newest]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) backup: Option<String>,
+    /// Make the changes; without this they are only shown
+    #[arg(long)]
+    pub(crate) yes: bool,
+    /// The repository.
+    #[command(flatten)]
+    pub(crate) source: SourceFlags,
+    /// As for `up`.
+    #[command(flatten, next_help_heading = "On an empty machine")]
+    pub(crate) daemon: DaemonFlags,
+}

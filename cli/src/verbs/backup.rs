@@ -1,0 +1,171 @@
+//! `backup`: has the daemon make or schedule a backup, and lists and checks backups itself. The passphrase never leaves
+//! this process.
+
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use skein_backup::{Location, Options, Repository, Schedule, SecretKey, Summary, size};
+use skein_node::api::shell::now_ms;
+use skein_node::daemon::backups::{Progress, Request};
+
+use super::passphrase;
+use crate::args::backup::{BackupFlags, BackupVerb, SourceFlags};
+use crate::client::{Client, ClientError};
+use crate::failure::Failure;
+use crate::screen::print;
+use crate::table::Table;
+use crate::{settings, units};
+
+/// The shortest interval of a schedule.
+const MIN_INTERVAL: Duration = Duration::from_secs(60);
+
+impl From<skein_backup::Error> for Failure {
+    fn from(error: skein_backup::Error) -> Self {
+        settings::failure(&error)
+    }
+}
+
+/// Runs `backup` or one of its subcommands.
+///
+/// # Errors
+/// When it fails, or a backup does not pass its check.
+pub(crate) async fn run(client: Client, mut flags: BackupFlags) -> Result<(), Failure> {
+    match flags.verb.take() {
+        None => back_up(&client, flags).await,
+        Some(_) if flags.to.is_some() || flags.passphrase.backup_passphrase_file.is_some() => {
+            Err(Failure::usage("flags come after the subcommand").next("for example: skein backup list --from FOLDER"))
+        }
+        Some(BackupVerb::List(source)) => list(&client, &source).await,
+        Some(BackupVerb::Check { backup, source }) => check(&client, &source, backup.as_deref()).await,
+        Some(BackupVerb::Stop) => {
+            let had_one: bool = ask(&client, &Request::Stop).await?;
+            print(if had_one { "the schedule has ended; its backups stay\n" } else { "there is no schedule\n" })
+        }
+    }
+}
+
+async fn back_up(client: &Client, flags: BackupFlags) -> Result<(), Failure> {
+    if flags.every.is_some_and(|every| every < MIN_INTERVAL) {
+        return Err(Failure::usage("--every is too short").next("use 1m or more"));
+    }
+    let request = match &flags.to {
+        None => {
+            let Schedule { location, key, options, .. } = schedule(client, "--to").await?;
+            Request::Backup { location, key, options, every_s: None }
+        }
+        Some(to) => {
+            let location = location(to)?;
+            // Without a daemon, no repository should be made.
+            ask::<Option<Schedule>>(client, &Request::Schedule).await?;
+            let passphrase = passphrase::read(&flags.passphrase, true)?;
+            if Repository::initialize(&location, &passphrase).await? {
+                print(&format!("{location} is a new repository; without its passphrase nothing can be restored\n"))?;
+            }
+            let key = Repository::unlock(&location, &passphrase).await?.1.writer();
+            let volumes = (flags.no_volumes || !flags.volumes.is_empty()).then_some(flags.volumes);
+            let options = Options { volumes, keep: flags.keep.map(usize::from) };
+            Request::Backup { location, key, options, every_s: flags.every.map(|every| every.as_secs()) }
+        }
+    };
+    let made: Summary = ask(client, &request).await?;
+    print(&format!("backup {}: {}; sent {}\n", made.name, contents(&made), size(made.sent_bytes)))?;
+    flags.every.map_or(Ok(()), |every| print(&format!("it is repeated every {}\n", units::short(every))))
+}
+
+async fn list(client: &Client, source: &SourceFlags) -> Result<(), Failure> {
+    let repository = if source.from.is_some() {
+        unlock(client, source).await?.1
+    } else {
+        let Schedule { location, key, options, every_s, .. } = schedule(client, "--from").await?;
+        let (every, keep) = (units::short(Duration::from_secs(every_s)), options.keep);
+        let keep = keep.map_or_else(|| "all".to_owned(), |keep| keep.to_string());
+        print(&format!("every {every} to {location}, keeping {keep}\n"))?;
+        Repository::open(&location, key).await?
+    };
+    let mut table = Table::new(&["NAME", "AGE", "OBJECTS", "VOLUMES", "SIZE", "SENT"]);
+    for name in repository.names().await? {
+        table.rows.push(match repository.summary(&name).await {
+            Ok(of) => {
+                let age = units::short(Duration::from_millis(now_ms().saturating_sub(of.time_ms)));
+                let (objects, volumes) = (of.objects.to_string(), of.volumes.to_string());
+                vec![name, age, objects, volumes, size(of.volume_bytes), size(of.sent_bytes)]
+            }
+            Err(skein_backup::Error::Damaged(_)) => vec![name, "damaged".to_owned()],
+            Err(skein_backup::Error::Missing(_)) => continue,
+            Err(error) => return Err(error.into()),
+        });
+    }
+    print(&(table.lines().join("\n") + "\n"))
+}
+
+async fn check(client: &Client, source: &SourceFlags, name: Option<&str>) -> Result<(), Failure> {
+    let (_, repository, secret) = unlock(client, source).await?;
+    let checked = skein_backup::check(&repository, &secret, name).await?;
+    for backup in &checked {
+        let verdict = if backup.problems.is_empty() { "intact" } else { "broken" };
+        let problems: String = backup.problems.iter().map(|problem| format!("  {problem}\n")).collect();
+        print(&format!("{}: {verdict}\n{problems}", backup.name))?;
+    }
+    match checked.iter().filter(|backup| !backup.problems.is_empty()).count() {
+        0 => Ok(()),
+        broken => Err(Failure::new(format!("{broken} of {} backups cannot be restored in full", checked.len())).next(
+            "put those parts back from a copy; or delete the damaged ones, and the next backup sends what it needs",
+        )),
+    }
+}
+
+/// A backup's contents in a few words.
+pub(super) fn contents(summary: &Summary) -> String {
+    format!("{} objects, {} volumes of {}", summary.objects, summary.volumes, size(summary.volume_bytes))
+}
+
+/// Opens the named repository, or else the scheduled one, with its passphrase.
+///
+/// # Errors
+/// When there is none, or the passphrase is missing or wrong.
+pub(super) async fn unlock(
+    client: &Client,
+    source: &SourceFlags,
+) -> Result<(Location, Repository, SecretKey), Failure> {
+    let location = match &source.from {
+        Some(from) => location(from)?,
+        None => schedule(client, "--from").await?.location,
+    };
+    let (repository, secret) = Repository::unlock(&location, &passphrase::read(&source.passphrase, false)?).await?;
+    Ok((location, repository, secret))
+}
+
+fn location(text: &str) -> Result<Location, Failure> {
+    Ok(Location::parse(text, |name| std::env::var(name).ok())?)
+}
+
+/// The schedule, in place of a missing flag. Its folder must be on this node.
+async fn schedule(client: &Client, flag: &str) -> Result<Schedule, Failure> {
+    let next = format!("name a folder or s3://BUCKET/PREFIX with {flag}");
+    match ask::<Option<Schedule>>(client, &Request::Schedule).await {
+        Ok(Some(Schedule { location, node: Some(node), .. })) => {
+            Err(Failure::new(format!("the scheduled backups are in {location} on {node}"))
+                .next(format!("run this there, or {next}")))
+        }
+        Ok(Some(schedule)) => Ok(schedule),
+        Ok(None) => Err(Failure::usage("no backups are scheduled").next(next)),
+        Err(failure) => Err(failure.next(format!("ask a running node, or {next}"))),
+    }
+}
+
+/// Makes a request of the daemon, prints its progress, and returns its result.
+///
+/// # Errors
+/// When it fails. If the connection breaks, the daemon goes on.
+pub(super) async fn ask<T: DeserializeOwned>(client: &Client, request: &Request) -> Result<T, Failure> {
+    let body = serde_json::to_value(request).map_err(Failure::new)?;
+    let mut lines = client.post_for_lines("/skein/v1/backups", &body).await?;
+    while let Some(line) = lines.next().await? {
+        match serde_json::from_value(line).map_err(ClientError::OtherVersion)? {
+            Progress::Line(line) => print(&format!("{line}\n"))?,
+            Progress::Done(result) => return Ok(serde_json::from_value(result).map_err(ClientError::OtherVersion)?),
+            Progress::Failed(why) => return Err(skein_backup::Error::Other(why).into()),
+        }
+    }
+    Err(ClientError::Broken("it stopped before the end".to_owned()).into())
+}

@@ -1,0 +1,245 @@
+//! Runs the backups and restores that the command line asks for. `cluster` gives `skein-backup` its view of this
+//! cluster, and `schedule` repeats backups.
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use skein_backup::{
+    Error, Location, Options, Report, Repository, Restore, Result, Schedule, SecretKey, Selection, WriterKey,
+};
+use skein_kube::resource::{NAMESPACES, Resource, SERVED};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
+use tokio::sync::{Mutex, mpsc};
+use tokio::task::JoinSet;
+use tracing::{error, info, warn};
+
+use super::backend::Daemon;
+use crate::api::shell::{Shell, now_ms};
+
+mod cluster;
+mod schedule;
+
+pub(super) use cluster::takes;
+
+/// How many requests may wait or run; further ones are refused.
+pub(super) const MAX_JOBS: usize = 16;
+/// The most lines of a plan that are shown; the others are counted.
+const MAX_PLAN_LINES: usize = 10_000;
+/// How many lines may wait for a slow client; further ones are dropped.
+const MAX_LINES_WAITING: usize = 2 * MAX_PLAN_LINES;
+/// How often a new cluster is looked at until it takes writes.
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The body of `POST /skein/v1/backups`. The answer is one [`Progress`] on each line.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// Makes a backup. The result is its `Summary`.
+    Backup {
+        /// The repository.
+        location: Location,
+        /// Its key.
+        key: WriterKey,
+        /// What to back up and keep.
+        options: Options,
+        /// If it succeeds, repeat it after every so many seconds.
+        every_s: Option<u64>,
+    },
+    /// The result is the `Schedule`, if there is one. It names its node only if that is another.
+    Schedule,
+    /// Ends the schedule. The result is whether there was one.
+    Stop,
+    /// Restores into this cluster. The result is the number of objects that change.
+    Restore(RestoreRequest),
+}
+
+/// What to restore.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RestoreRequest {
+    /// The repository.
+    pub location: Location,
+    /// Its secret, which is forgotten afterwards.
+    pub secret: SecretKey,
+    /// The backup's name; by default the newest.
+    pub backup: Option<String>,
+    /// Only this namespace, or the object's.
+    pub namespace: Option<String>,
+    /// Only this `KIND/NAME`.
+    pub object: Option<String>,
+    /// Whether to make the changes, rather than only show them.
+    pub apply: bool,
+}
+
+/// One line of the answer.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Progress {
+    /// A line for the user.
+    Line(String),
+    /// The last line, with the result.
+    Done(Value),
+    /// The last line, with the error's message.
+    Failed(String),
+}
+
+/// This node's part in backups.
+pub(super) struct Backups {
+    daemon: Arc<Daemon>,
+    api: Arc<OnceLock<Arc<Shell>>>,
+    data_dir: PathBuf,
+    /// Held during a restore.
+    restoring: Mutex<()>,
+}
+
+impl Backups {
+    pub(super) fn new(daemon: Arc<Daemon>, api: Arc<OnceLock<Arc<Shell>>>, data_dir: PathBuf) -> Arc<Self> {
+        Arc::new(Backups { daemon, api, data_dir, restoring: Mutex::default() })
+    }
+
+    /// Serves requests and follows the schedule until the daemon stops. `founding`: the backup that this cluster was
+    /// just founded from.
+    pub(super) async fn run(self: Arc<Self>, mut jobs: mpsc::Receiver<DuplexStream>, founding: Option<Arc<Restore>>) {
+        let mut running = JoinSet::new();
+        running.spawn(self.clone().follow_schedule());
+        if let Some(restore) = founding {
+            running.spawn(self.clone().complete_founding(restore));
+        }
+        // Dropping the jobs ends their answers, which the API waits for.
+        while let Some(Some(job)) = self.daemon.stop.run_until_cancelled(jobs.recv()).await {
+            while running.try_join_next().is_some() {}
+            if running.len() < MAX_JOBS {
+                running.spawn(self.clone().serve_job(job));
+            }
+        }
+    }
+
+    /// A job goes on if its client disconnects, so that no restore stops halfway for that.
+    async fn serve_job(self: Arc<Self>, mut stream: DuplexStream) {
+        // The API has limited its length.
+        let mut request = zeroize::Zeroizing::new(Vec::new());
+        if stream.read_to_end(&mut request).await.is_err() {
+            return;
+        }
+        let (sender, mut lines) = mpsc::channel(MAX_LINES_WAITING);
+        let work = async move {
+            let report = |line| drop(sender.try_send(Progress::Line(line)));
+            let last = match Box::pin(self.answer(&request, &report)).await {
+                Ok(result) => Progress::Done(result),
+                Err(error) => {
+                    warn!(%error, "a request about backups failed");
+                    Progress::Failed(error.to_string())
+                }
+            };
+            let _ = sender.send(last).await;
+        };
+        let tell = async {
+            while let Some(line) = lines.recv().await {
+                let _ = stream.write_all(format!("{}\n", json!(line)).as_bytes()).await;
+            }
+        };
+        tokio::join!(work, tell);
+    }
+
+    async fn answer(&self, request: &[u8], report: Report<'_>) -> Result<Value> {
+        let unknown = |error| Error::Other(format!("the request is unreadable ({error}); use the daemon's own skein"));
+        match serde_json::from_slice(request).map_err(unknown)? {
+            Request::Backup { location, key, options, every_s } => {
+                let repository = Repository::open(&location, key.clone()).await?;
+                let made = skein_backup::create(&repository, self, &options, now_ms(), report).await?;
+                info!(name = %made.name, %location, "a backup is made");
+                if let Some(every_s) = every_s {
+                    let node = Some(self.name().await?).filter(|_| location.folder().is_some());
+                    self.store_schedule(&Schedule { location, key, options, every_s, node }).await?;
+                }
+                Ok(json!(made))
+            }
+            Request::Schedule => {
+                // One that is unreadable counts as none, so that it can be replaced.
+                let (schedule, own) = (self.schedule().await.unwrap_or_default(), self.name().await?);
+                Ok(json!(schedule.map(|of| Schedule { node: of.node.filter(|node| *node != own), ..of })))
+            }
+            Request::Stop => self.end_schedule().await.map(Value::from),
+            Request::Restore(request) => {
+                let selection = selection(request.namespace, request.object.as_deref())?;
+                let repository = Repository::open(&request.location, request.secret.writer()).await?;
+                let restore = Restore::open(repository, request.secret, request.backup.as_deref()).await?;
+                self.restore(&restore, &selection, request.apply, report).await.map(Value::from)
+            }
+        }
+    }
+
+    async fn restore(
+        &self,
+        restore: &Restore,
+        selection: &Selection,
+        apply: bool,
+        report: Report<'_>,
+    ) -> Result<usize> {
+        let busy = |_| Error::other("another restore is running on this node; wait for its end");
+        let _alone = self.restoring.try_lock().map_err(busy)?;
+        let plan = restore.plan(self, selection).await?;
+        report(format!("from backup {}:", restore.summary().name));
+        plan.lines().iter().take(MAX_PLAN_LINES).cloned().for_each(report);
+        if plan.lines().len() > MAX_PLAN_LINES {
+            report(format!("and {} more", plan.lines().len() - MAX_PLAN_LINES));
+        }
+        if apply && plan.changes() > 0 {
+            restore.apply(self, &plan, report).await?;
+        }
+        Ok(plan.changes())
+    }
+
+    async fn complete_founding(self: Arc<Self>, restore: Arc<Restore>) {
+        loop {
+            let ready = self.daemon.ask(|node, _| {
+                node.leadership().leader.is_some() && node.projection().list(&NAMESPACES.kind(), None).next().is_some()
+            });
+            match ready.await {
+                Ok(true) if self.api.get().is_some() => break,
+                Ok(_) => tokio::time::sleep(READY_POLL_INTERVAL).await,
+                Err(_) => return,
+            }
+        }
+        match Box::pin(self.restore(&restore, &Selection::All, true, &|line| info!("{line}"))).await {
+            Ok(_) => info!("the backup is restored; let the other machines join, and schedule backups again"),
+            Err(error) => error!(%error, "the restore is incomplete; repeat skein restore while this daemon runs"),
+        }
+    }
+
+    async fn name(&self) -> Result<String> {
+        self.daemon.ask(|node, _| node.name().to_owned()).await.map_err(Error::other)
+    }
+}
+
+/// Reads what the command line selects, with kubectl's names for kinds.
+fn selection(namespace: Option<String>, object: Option<&str>) -> Result<Selection> {
+    let Some(object) = object else { return Ok(namespace.map_or(Selection::All, Selection::Namespace)) };
+    let wrong = || Error::Other(format!("\"{object}\" names no object; write KIND/NAME, such as deployment/web"));
+    let (kind, name) = object.split_once('/').ok_or_else(wrong)?;
+    let kind = kind.split('.').next().unwrap_or(kind).to_lowercase();
+    let is_it = |of: &&Resource| of.plural == kind || of.singular == kind || of.short_names.contains(&kind.as_str());
+    let resource = SERVED.iter().copied().find(is_it).ok_or_else(wrong)?;
+    if *resource == NAMESPACES {
+        return Ok(Selection::Namespace(name.to_owned()));
+    }
+    let namespace = if resource.namespaced { namespace.unwrap_or_else(|| "default".to_owned()) } else { String::new() };
+    Ok(Selection::Object { kind: resource.kind_name.to_owned(), namespace, name: name.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_are_named_as_for_kubectl() {
+        let object = |kind: &str, namespace: &str| {
+            Ok(Selection::Object { kind: kind.into(), namespace: namespace.into(), name: "a".into() })
+        };
+        assert_eq!(selection(None, Some("pvc/a")), object("PersistentVolumeClaim", "default"));
+        assert_eq!(selection(Some("shop".into()), Some("Deployment.apps/a")), object("Deployment", "shop"));
+        assert_eq!(selection(Some("shop".into()), Some("clusterroles/a")), object("ClusterRole", ""));
+        assert_eq!(selection(None, Some("ns/shop")), selection(Some("shop".into()), None));
+        assert!(selection(None, Some("web")).is_err() && selection(None, Some("thing/web")).is_err());
+    }
+}
