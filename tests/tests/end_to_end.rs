@@ -5,6 +5,7 @@ mod access;
 mod addresses_apart;
 mod all_at_once;
 mod attacker;
+mod backup;
 mod bad_input;
 mod cable;
 mod canaries;
