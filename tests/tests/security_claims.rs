@@ -7,6 +7,7 @@ use skein_tests::turn;
 const DOCUMENT: &str = include_str!("../../SECURITY.md");
 const NETWORK: &str = include_str!("../../docs/network.md");
 const CONFORMANCE: &str = include_str!("../../docs/conformance.md");
+const DATA: &str = include_str!("../../docs/data.md");
 
 /// The tests that a text names, as `file::test` between backticks.
 fn named(text: &str) -> Vec<(&str, &str)> {
@@ -18,7 +19,7 @@ fn named(text: &str) -> Vec<(&str, &str)> {
 fn each_claim_names_a_test_that_is_there() {
     let _turn = turn::of(module_path!());
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let missing: Vec<String> = [DOCUMENT, NETWORK, CONFORMANCE]
+    let missing: Vec<String> = [DOCUMENT, NETWORK, CONFORMANCE, DATA]
         .into_iter()
         .flat_map(named)
         .filter(|(file, test)| {
@@ -37,4 +38,12 @@ fn no_row_of_what_stops_an_attacker_is_without_a_test() {
     let bare: Vec<&str> = rows.filter(|row| named(row).is_empty()).collect();
     assert!(bare.is_empty(), "rows of SECURITY.md that name no test: {bare:#?}");
     assert!(named(DOCUMENT).len() > 20, "the tests are not found in it any more");
+}
+
+#[test]
+fn no_row_of_what_is_lost_when_is_without_a_test() {
+    let _turn = turn::of(module_path!());
+    let table = DATA.lines().skip_while(|line| !line.starts_with("| Event | Lost |")).skip(2);
+    let rows: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
+    assert!(!rows.is_empty() && rows.iter().all(|row| !named(row).is_empty()), "{rows:#?}");
 }
