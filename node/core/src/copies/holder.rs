@@ -34,7 +34,7 @@ pub(super) fn step(service: &mut Service, facts: &Facts<'_>, record: &Record, rn
     // Once an unmount is ordered, it must be seen to be over: otherwise an old observation would pass for the new mount.
     service.mount = match service.mount {
         true => facts.usage > Usage::Unused,
-        false => is_wanted && record.in_use && !serving.service.mount,
+        false => is_wanted && record.in_use && !serving.service.mount && !serving.is_mounted,
     };
 
     let mut next = record.clone();

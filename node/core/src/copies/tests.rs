@@ -157,3 +157,18 @@ fn a_spare_copy_is_deleted_only_while_a_whole_one_is_in_sight_and_a_majority_agr
     scene.decide(true);
     assert_eq!(scene.replica.order(), &Order::Delete);
 }
+
+#[test]
+fn the_next_pod_waits_until_an_unmount_is_over() {
+    let mut scene = Scene::held(&[ME]);
+    scene.see(Link::Down);
+    scene.usage = Usage::Unused;
+    scene.step();
+    scene.see(Link::Down);
+    scene.usage = Usage::Leased;
+    scene.step();
+    assert!(!scene.service().mount && !scene.replica.is_mounted(&scene.observed));
+    scene.observed.serving.as_mut().unwrap().is_mounted = false;
+    scene.step();
+    assert!(scene.service().mount);
+}
