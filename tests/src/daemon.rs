@@ -298,3 +298,14 @@ pub fn binary() -> Outcome<&'static Path> {
     });
     found.as_deref().map_err(|text| Failure::new(text.clone()))
 }
+
+/// The build that breaks a rule if its environment names one: what `SKEIN_INJECTED_BIN` names, or else one built beside [`binary`].
+///
+/// # Errors
+/// When it cannot be built.
+pub fn injected_binary() -> Outcome<&'static Path> {
+    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    let build = || built::program_with("SKEIN_INJECTED_BIN", "skein-cli", "skein-injected", Some("injected-bugs"));
+    let built = BUILT.get_or_init(|| build().map_err(|failure| failure.to_string()));
+    built.as_deref().map_err(|text| Failure::new(text.clone()))
+}

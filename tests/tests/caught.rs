@@ -1,12 +1,10 @@
 //! The judge can fail: for each bug injected into real daemons it names the broken guarantee, from real clients'
 //! responses under real faults.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::sync::OnceLock;
 
-use skein_tests::built;
-use skein_tests::daemon::binary;
+use skein_tests::daemon::{binary, injected_binary};
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::turn;
 
@@ -75,7 +73,7 @@ fn a_replica_too_many_is_counted() -> Outcome<()> {
 fn a_daemon_breaks_no_rule_that_it_does_not_know_and_none_at_all_unless_it_was_built_for_it() -> Outcome<()> {
     let _turn = turn::of(module_path!());
     let directory = std::env::temp_dir().join(format!("skein-injected-{}", std::process::id()));
-    let mut command = Command::new(skein_injected()?);
+    let mut command = Command::new(injected_binary()?);
     let data = directory.join("data");
     command.env(VARIABLE, "no-such-rule").arg("up").arg("--data-dir").arg(&data).stdin(Stdio::null());
     let output = command.output()?;
@@ -87,7 +85,7 @@ fn a_daemon_breaks_no_rule_that_it_does_not_know_and_none_at_all_unless_it_was_b
         let bytes = std::fs::read(program)?;
         Ok(bytes.windows(VARIABLE.len()).any(|window| window == VARIABLE.as_bytes()))
     };
-    ensure(names(skein_injected()?)?, || format!("{VARIABLE} is not found where it is read"))?;
+    ensure(names(injected_binary()?)?, || format!("{VARIABLE} is not found where it is read"))?;
     ensure(!names(binary()?)?, || {
         format!("{} knows {VARIABLE}", binary().map_or(String::new(), |path| path.display().to_string()))
     })
@@ -110,7 +108,7 @@ fn caught_at_once(injected: &Injected) -> Outcome<()> {
     let into = std::env::temp_dir().join(format!("skein-{}-{}", injected.bug, std::process::id()));
     let mut command = Command::new(env!("CARGO_BIN_EXE_judge"));
     command.args(["run", injected.seeds, "--seconds", injected.seconds, "--settle", SETTLE_SECONDS]);
-    command.arg("--skein").arg(skein_injected()?).arg("--into").arg(&into).env(VARIABLE, injected.bug);
+    command.arg("--skein").arg(injected_binary()?).arg("--into").arg(&into).env(VARIABLE, injected.bug);
     let output = command.stdin(Stdio::null()).output()?;
     let told = told(&output);
     look(injected, &output).map_err(|failure| {
@@ -140,12 +138,4 @@ fn look(injected: &Injected, output: &Output) -> Outcome<()> {
 
 fn told(output: &Output) -> String {
     format!("{}\n{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
-}
-
-/// The `skein` that breaks rules: what `SKEIN_INJECTED_BIN` names, or else one that is built beside the `skein` under test.
-fn skein_injected() -> Outcome<&'static Path> {
-    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    let build = || built::program_with("SKEIN_INJECTED_BIN", "skein-cli", "skein-injected", Some("injected-bugs"));
-    let built = BUILT.get_or_init(|| build().map_err(|failure| failure.to_string()));
-    built.as_deref().map_err(|text| Failure::new(text.clone()))
 }

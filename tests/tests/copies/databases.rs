@@ -86,11 +86,10 @@ fn steady(cluster: &Cluster) -> Outcome<Placement> {
 fn upgrade(cluster: &mut Cluster) -> Outcome<String> {
     let placement = steady(cluster)?;
     let (containers, errors) = (cluster.identities(&ALL, "default", "db")?, clients::errors(cluster));
-    let program = cluster.lab().directory().join("next-skein");
-    // A file that this process wrote could still be open in another thread's child, and then not be run.
-    printed(Command::new("cp").arg(daemon::binary()?).arg(&program))?;
+    // Another build of the same code. It is not asked to break a rule.
+    let program = daemon::injected_binary()?;
     for number in [placement.holder, placement.other()?] {
-        replace_daemon(cluster, number, &program)?;
+        replace_daemon(cluster, number, program)?;
         all_vote(cluster)?;
         std::thread::sleep(CALM);
     }

@@ -54,11 +54,11 @@ impl Scene {
     /// Lets a second pass, and returns what is proposed.
     fn step(&mut self) -> Option<Record> {
         self.now += Duration::from_secs(1);
-        let Scene { volume, observed, usage, alive, now, .. } = &*self;
+        let Scene { replica, volume, observed, usage, alive, now, rng } = self;
         let has_left = &|_: &NodeId| false;
         let facts =
             Facts { me: ME, name: "me", now: *now, volume, observed, usage: *usage, source: None, alive, has_left };
-        self.replica.step(&facts, &mut self.rng).map(|proposal| proposal.record)
+        replica.step(&facts, rng).map(|proposal| proposal.record)
     }
 
     /// Takes the next proposal, which is acknowledged or stays unknown.
