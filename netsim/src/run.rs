@@ -89,6 +89,8 @@ pub struct Outcome {
     pub absences: usize,
     /// The most floors that one node held at the end.
     pub floors: usize,
+    /// How often a replicated volume was written on another host than before.
+    pub takeovers: usize,
 }
 
 /// Callbacks that observe a run.
@@ -149,6 +151,7 @@ impl Runner<'_> {
             lines: world.trace.lines(),
             acknowledged: world.oracle.acknowledged().count(),
             absences: world.absences,
+            takeovers: world.watch.volumes.values().map(|history| history.takeovers).sum(),
             floors: world
                 .hosts
                 .iter()
@@ -270,5 +273,6 @@ fn crashed_during_setup(what: String) -> Outcome {
         acknowledged: 0,
         absences: 0,
         floors: 0,
+        takeovers: 0,
     }
 }

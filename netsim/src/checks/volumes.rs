@@ -35,6 +35,9 @@ pub(crate) struct History {
     versions: BTreeMap<u64, WriteId>,
     /// The last acknowledged write. Each holder that acknowledges one was checked to have the one before.
     flushed: Option<u64>,
+    /// The host that acknowledged it, and how often that was another than before.
+    writer: Option<usize>,
+    pub(crate) takeovers: usize,
     /// The latest epoch that was served, and by which host.
     served: (u64, usize),
     /// The latest epoch of each host's copy.
@@ -48,9 +51,14 @@ impl History {
         self.flushed.is_some_and(|write| !copy.writes.contains(&write))
     }
 
-    /// A whole node whose disk has kept its copy, and lacks a flushed write.
+    /// Whether the latest record has given up writes.
+    fn is_fork(&self) -> bool {
+        self.latest.as_ref().is_some_and(|(_, record)| !record.abandoned.is_empty())
+    }
+
+    /// A whole node whose disk has kept its copy, and lacks a flushed write. A fork is judged when it is mounted.
     fn falsely_whole(&self, world: &World, volume: &ObjectKey) -> Option<usize> {
-        let (_, record) = self.latest.as_ref().filter(|_| !self.is_void && is_wanted(world, volume))?;
+        let (_, record) = self.latest.as_ref().filter(|_| !self.is_void && !self.is_fork() && is_wanted(world, volume))?;
         let is_behind =
             |copy: &Copy| copy.state == CopyState::Complete && copy.origin == record.origin && self.lacks(copy);
         let mut hosts = record.whole.iter().filter_map(|node| world.host_of(node));
@@ -93,7 +101,7 @@ pub(crate) fn claimed(world: &mut World, host: usize, volume: &ObjectKey, epoch:
     history.served = history.served.max((epoch, host));
     let claims = |record: &Record| record.holder == world.hosts[host].keys.node_id() && record.whole.len() == 1;
     // A copy that declares itself the only whole one is caught when it is mounted.
-    let is_fork = history.latest.as_ref().is_some_and(|(_, record)| claims(record) && !record.abandoned.is_empty());
+    let is_fork = history.is_fork() && history.latest.as_ref().is_some_and(|(_, record)| claims(record));
     let is_behind = epoch > before && !is_fork && history.lacks(world.hosts[host].copies.disk.get(volume)?);
     let what = match epoch == before {
         true => Some(format!("h{host} and h{holder} both claimed {volume} in epoch {epoch}")),
@@ -120,13 +128,13 @@ pub(crate) fn flushed(
         );
     }
     history.flushed = write;
+    history.takeovers += usize::from(history.writer.replace(host).is_some_and(|before| before != host));
     let history = &world.watch.volumes[volume];
-    if history.served.0 > epoch && history.latest.as_ref().is_some_and(|(_, record)| record.abandoned.is_empty()) {
+    if history.served.0 > epoch && !history.is_fork() {
         let what = format!("h{host} flushes {volume} in epoch {epoch}, after h{} has taken over", history.served.1);
         return violation(world, "volume_epochs", Some(what));
     }
-    let is_fork = history.latest.as_ref().is_some_and(|(_, record)| !record.abandoned.is_empty());
-    let behind = history.falsely_whole(world, volume).filter(|_| !is_fork);
+    let behind = history.falsely_whole(world, volume);
     violation(
         world,
         "volume_flushes",
@@ -146,8 +154,7 @@ pub(crate) fn look(world: &mut World) -> Option<Violation> {
         }
     }
     let entered = world.watch.volumes.iter().find_map(|(volume, history)| {
-        let is_fork = history.latest.as_ref().is_some_and(|(_, record)| !record.abandoned.is_empty());
-        let behind = history.falsely_whole(world, volume).filter(|_| !is_fork)?;
+        let behind = history.falsely_whole(world, volume)?;
         Some(format!("the copy of {volume} on h{behind} is called whole and lacks a flushed write"))
     });
     violation(world, "volume_epochs", fallen).or_else(|| violation(world, "volume_entries", entered))

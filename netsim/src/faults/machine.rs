@@ -20,6 +20,12 @@ pub(super) fn crash(world: &mut World) {
     start_later(world, host, 200..6_000);
 }
 
+fn kill_for(world: &mut World, host: usize, ms: u64) {
+    world.trace.line(world.now_us, format_args!("h{host} is killed"));
+    world.kill(host);
+    world.after(ms * MS, Event::Fault(Fault::Start(host)));
+}
+
 /// A host that holds a lease is cut off, loses its daemon or sleeps, for about as long as a lease lasts or for twice that: other faults
 /// are over too soon for anybody to take one over.
 pub(crate) fn outlast_lease(world: &mut World) {
@@ -28,11 +34,7 @@ pub(crate) fn outlast_lease(world: &mut World) {
     let Some(&host) = holders.choose(&mut world.chance.workers) else { return };
     let (ms, faults) = (world.chance.workers.random_range(8_000..24_000), world.knobs.faults);
     match world.chance.workers.random_range(0..3) {
-        0 if faults.crash_every_ms > 0 => {
-            world.trace.line(world.now_us, format_args!("h{host} is killed"));
-            world.kill(host);
-            world.after(ms * MS, Event::Fault(Fault::Start(host)));
-        }
+        0 if faults.crash_every_ms > 0 => kill_for(world, host, ms),
         1 if faults.pause_every_ms > 0 => stand_still(world, host, ms),
         _ if faults.partition_every_ms > 0 => super::network::isolate(world, host, ms),
         _ => {}
@@ -48,11 +50,7 @@ pub(crate) fn strike_copies(world: &mut World) {
     let Some(&host) = involved.choose(&mut world.chance.volumes) else { return };
     let (ms, faults) = (world.chance.volumes.random_range(1_000..18_000), world.knobs.faults);
     match world.chance.volumes.random_range(0..4) {
-        0 if faults.crash_every_ms > 0 => {
-            world.trace.line(world.now_us, format_args!("h{host} is killed"));
-            world.kill(host);
-            world.after(ms * MS, Event::Fault(Fault::Start(host)));
-        }
+        0 if faults.crash_every_ms > 0 => kill_for(world, host, ms),
         1 if faults.power_every_ms > 0 => {
             world.trace.line(world.now_us, format_args!("h{host} loses its power"));
             world.power_off(host);

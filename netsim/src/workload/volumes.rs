@@ -59,6 +59,8 @@ fn choose(world: &mut World, peer: usize, namespace: &ObjectKey) -> Option<Write
             let class = if has_three { THREE } else { copies::CLASS };
             let spec = json!({"storageClassName": class, "resources": {"requests": {"storage": "64Mi"}}});
             manifest["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "disk"}, "spec": spec}]);
+            manifest["spec"]["template"]["spec"]["containers"][0]["volumeMounts"] =
+                json!([{"name": "disk", "mountPath": "/data"}]);
             Some(deployment(world, peer, set, &manifest))
         }
         15..20 => delete(world, &set),

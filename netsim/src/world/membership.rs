@@ -12,7 +12,12 @@ impl World {
     /// Brings each host's [`Standing`] in line with the model.
     pub fn note_removals(&mut self) {
         // Removal scenarios need this before any removal: an admitter may leave before its admission has spread.
-        if !self.oracle.asked_to_remove() && self.knobs.removal_every_ms == 0 {
+        // A departure can also outlast a new admission, by a member that had not heard of it and whose clock is behind.
+        let is_refused = |host: &Host| {
+            host.standing == Standing::Member
+                && host.node.as_ref().is_some_and(|node| !node.store().members().is_active(&node.me()))
+        };
+        if !self.oracle.asked_to_remove() && self.knobs.removal_every_ms == 0 && !self.hosts.iter().any(is_refused) {
             return;
         }
         let model = self.membership();

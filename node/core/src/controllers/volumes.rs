@@ -135,6 +135,9 @@ impl<'v> Volumes<'v> {
                 return nowhere("has the access mode ReadWriteOncePod, and another pod uses it");
             }
             if let Some(volume) = self.copied(name) {
+                if self.awaits_note(workload) {
+                    return nowhere("is replicated, so its first pod waits for a majority of the voters");
+                }
                 match self.nodes_for(volume, slot) {
                     Ok(nodes) => with_copies.push(nodes),
                     Err(why) => return nowhere(&why),

@@ -81,6 +81,11 @@ impl<'v> Volumes<'v> {
             .then(|| Step::Edit { key: workload.key.clone(), edits: vec![note_copied_claims(has_copied)] })
     }
 
+    /// Whether a workload with a replicated claim is not under `quorum` yet. A pod placed now would run without a lease.
+    pub(super) fn awaits_note(&self, workload: &ObjectKey) -> bool {
+        self.view.workload(workload).is_some_and(|known| !known.has_copied_claims && known.kind.name != DAEMON_SET_KIND)
+    }
+
     /// Chooses the nodes for a volume's copies. Existing copies stay unless their node is unfit and another can take them.
     fn choose(
         &self,
