@@ -178,12 +178,13 @@ const INJECTED: [Injected; 39] = [
     Injected { bug: Bug::WholeBeforeComplete, knobs: &VOLUMES, checks: &["volume_entries"], within: 60 },
     Injected { bug: Bug::UnknownRemovalIsMade, knobs: &VOLUMES, checks: &["volume_flushes"], within: 60 },
     Injected { bug: Bug::UnknownEntryIsNotMade, knobs: &VOLUMES, checks: &["volume_flushes"], within: 60 },
-    Injected { bug: Bug::StaleCopyGoesOn, knobs: &VOLUMES, checks: &["volume_mounts"], within: 60 },
+    Injected { bug: Bug::StaleCopyGoesOn, knobs: &VOLUMES, checks: &["volume_mounts", "volume_entries"], within: 60 },
 ];
 
 /// Replicated volumes alone, whose hosts lose their daemons, their power and their network.
-const VOLUMES: [&str; 13] = [
+const VOLUMES: [&str; 14] = [
     "volumes=true",
+    "nodes=5",
     "user_every_ms=0",
     "busy_ms=90000",
     "tenure_ms=600000",

@@ -14,7 +14,8 @@ use crate::world::World;
 
 /// What runs and should not, or should and does not.
 pub(super) fn check(world: &World) -> Option<String> {
-    let store = world.hosts.iter().find_map(|host| host.node.as_ref())?.store();
+    let node = world.hosts.iter().find_map(|host| host.node.as_ref())?;
+    let store = node.store();
     let mut by_slot: BTreeMap<String, Vec<(String, ContainerInfo)>> = BTreeMap::new();
     for host in &world.hosts {
         for info in host.engine.running() {
@@ -26,7 +27,10 @@ pub(super) fn check(world: &World) -> Option<String> {
         match by_slot.remove(&slot.key().to_string()).as_deref() {
             Some([_]) => {}
             None if is_stranded(world, slot.key()) => {}
-            None | Some([]) => return Some(format!("nothing runs for {}: {}", slot.key(), why(store, slot))),
+            None | Some([]) => {
+                let volumes: Vec<_> = node.copied_volumes().map(|volume| (&volume.key, &volume.record)).collect();
+                return Some(format!("nothing runs for {}: {}, volumes {volumes:?}", slot.key(), why(store, slot)));
+            }
             Some(many) => {
                 let places: Vec<(&String, &str)> = many.iter().map(|(host, info)| (host, &info.write[..8])).collect();
                 let values = skein_core::slot::values(slot);
@@ -63,8 +67,11 @@ fn why(store: &Store, slot: &ObjectState) -> String {
         let report = store.report(&value.placement.node?, &format!("pod/{uid}"))?;
         postcard::from_bytes::<PodStatus>(&report.body).ok()
     });
-    let reported: Vec<String> =
-        reported.map(|status| format!("{:?} {} {}", status.phase, status.reason, status.message)).collect();
+    let describe = |status: PodStatus| {
+        let containers: Vec<_> = status.containers.iter().map(|container| &container.state).collect();
+        format!("{:?} {} {} {containers:?}", status.phase, status.reason, status.message)
+    };
+    let reported: Vec<String> = reported.map(describe).collect();
     format!("values {values:?}, reports {reported:?}, claims {:?}", claims_on(store, slot.key()))
 }
 

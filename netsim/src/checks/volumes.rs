@@ -58,7 +58,8 @@ impl History {
 
     /// A whole node whose disk has kept its copy, and lacks a flushed write. A fork is judged when it is mounted.
     fn falsely_whole(&self, world: &World, volume: &ObjectKey) -> Option<usize> {
-        let (_, record) = self.latest.as_ref().filter(|_| !self.is_void && !self.is_fork() && is_wanted(world, volume))?;
+        let (_, record) =
+            self.latest.as_ref().filter(|_| !self.is_void && !self.is_fork() && is_wanted(world, volume))?;
         let is_behind =
             |copy: &Copy| copy.state == CopyState::Complete && copy.origin == record.origin && self.lacks(copy);
         let mut hosts = record.whole.iter().filter_map(|node| world.host_of(node));

@@ -12,3 +12,4 @@ mod removals;
 mod restarts;
 mod rotations;
 mod seeds;
+mod volumes;

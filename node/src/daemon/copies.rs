@@ -24,7 +24,7 @@ use crate::core_handle::CoreHandle;
 
 /// The derivation context of the key by which copies know each other.
 const KEY_PURPOSE: &[u8] = b"skein copies 1\0";
-/// How often copies are looked at: for [`EAGER_FOR`] after a change, and otherwise.
+/// How often copies are looked at: for [`EAGER_FOR`] after a change, and otherwise. A restore makes one without an order.
 const EAGER_INTERVAL: Duration = Duration::from_millis(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const EAGER_FOR: Duration = Duration::from_secs(2);
@@ -199,8 +199,7 @@ impl Copies {
             (Order::Delete, Some(None)) => Box::new(|host, id| host.discard(id, false).map(drop)),
             // A copy whose header is damaged cannot catch up, but a person may still want its data.
             (Order::SetAside | Order::Receive, Some(None))
-                if *order == Order::SetAside
-                    || seen.is_some_and(|seen| seen.header.as_ref().is_err_and(|why| why.ends_with("damaged"))) =>
+                if *order == Order::SetAside || seen.is_some_and(|seen| seen.is_header_damaged) =>
             {
                 Box::new(move |host, id| {
                     let kept = host.discard(id, true)?;

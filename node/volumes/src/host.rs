@@ -50,6 +50,8 @@ pub struct Observation {
     pub name: String,
     /// The copy's header, or why it cannot be read.
     pub header: Result<Header, String>,
+    /// Whether the header fails its checksum. Other failures to read it may pass.
+    pub is_header_damaged: bool,
     /// The size of its file system; 0 if unknown.
     pub bytes: u64,
     /// Set from [`Host::serve`] until [`Host::clear`].
@@ -128,7 +130,9 @@ impl Host {
             let (is_mounted, is_disk_full) = (mounted.is_some(), status.is_disk_full);
             Serving { service, is_mounted, failure, is_disk_full, links: status.links, is_unsettled }
         });
-        Some(Observation { name, header: Header::read(&copy).map_err(|error| error.to_string()), bytes, serving })
+        let header = Header::read(&copy);
+        let is_header_damaged = header.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData);
+        Some(Observation { name, header: header.map_err(|error| error.to_string()), is_header_damaged, bytes, serving })
     }
 
     /// Has the receiver take exactly these volumes, from nodes with these keys. It runs only while there are any.

@@ -190,7 +190,8 @@ impl Node {
         }
         let policy = self.policy_of(slot);
         let is_quorum = policy == Ok(PartitionPolicy::Quorum);
-        let template = self.template_of(&object).and_then(|template| policy.map(|_| template));
+        // A template is completed from the workload and then cached, so it is not read before the workload is here.
+        let template = policy.and_then(|_| self.template_of(&object));
         let gates_passed = self.gates_passed(&object, &template, &values, &uids);
         let has_finished = self.has_finished(slot, &template, &values);
         self.pods.note(slot, uids);
@@ -397,9 +398,12 @@ fn is_slot(key: &ObjectKey) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use skein_crdt_state::{Edit, Scalar};
+
     use super::super::Effect;
     use super::super::fixture::{Host, now};
     use super::*;
+    use crate::model::STATEFUL_SET_KIND;
     use crate::request::WriteOp;
     use crate::runtime::RuntimeAction;
 
@@ -423,6 +427,24 @@ mod tests {
             assert_eq!(index.slot_of.keys().collect::<Vec<_>>(), pods);
             assert_eq!(index.pods_of.values().flatten().collect::<Vec<_>>(), pods);
         }
+    }
+
+    #[test]
+    fn a_pod_gets_its_claims_if_its_stateful_set_arrives_after_its_slot() {
+        let mut host = Host::founder(1, "member");
+        let set = ObjectKey::root(&Kind::new("Namespace"), "default", 1).child(&Kind::new(STATEFUL_SET_KIND), "db", 1);
+        let revision = set.child(&Kind::new("ControllerRevision.apps"), "db-1", 1);
+        let slot = revision.child(&Kind::new(SLOT_KIND), "0", 1);
+        let json = |path, text: &str| Edit::set(path, Scalar::Json(text.into()));
+        let containers = r#"[{"name":"main","image":"i","volumeMounts":[{"name":"disk","mountPath":"/d"}]}]"#;
+        let placement = slot::Placement { node: Some(host.node.me()), ..Default::default() };
+        host.node.store.edit(now(0), &revision, &[json("spec.template.spec.containers", containers)], "m").unwrap();
+        host.node.store.edit(now(0), &slot, &[crate::view::place(&placement)], "m").unwrap();
+        assert!(host.node.facts(&slot).unwrap().template.is_err());
+        let claims = json("spec.volumeClaimTemplates", r#"[{"metadata":{"name":"disk"},"spec":{}}]"#);
+        host.node.store.edit(now(0), &set, &[claims], "m").unwrap();
+        let template = host.node.facts(&slot).unwrap().template.unwrap();
+        assert!(template.sources.contains(&SourceName::new(SourceKind::VolumeClaim, "disk-db-0")));
     }
 
     #[test]

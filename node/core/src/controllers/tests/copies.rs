@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use skein_crdt_state::ObjectKey;
+use skein_crdt_state::{Edit, ObjectKey, Scalar};
 
 use super::world::{World, deployment};
-use crate::copies::{Inventory, REPORT_SECTION, Record, Report, Volume};
+use crate::copies::{Inventory, NODES_ANNOTATION, REPORT_SECTION, Record, Report, Volume};
 
 /// Nodes that all keep copies, and the claim `data` of the class `copies`, which a pod with this `spec` uses.
 fn cluster(nodes: usize, mut spec: Value) -> (World, ObjectKey) {
@@ -70,6 +70,26 @@ fn a_pod_waits_while_only_a_copy_that_is_behind_is_left() {
     assert_eq!(pod_node(&mut world), None);
     let why = world.unschedulable.values().next().unwrap();
     assert!(why.contains("only on n1") && why.contains("pvc data skein.dev/accept-stale-copy=n2@1"), "{why}");
+}
+
+#[test]
+fn a_minority_places_no_pod_of_a_new_workload_with_a_replicated_claim() {
+    let (mut world, _) = running(5);
+    world.lose(&[2, 3, 4]);
+    let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let spec = json!({"spec": {"template": {"spec": {"volumes": volumes}}}});
+    world.create_in("Deployment.apps", "other", &deployment(1, "db:1", spec));
+    world.settle();
+    assert_eq!(world.pods().len(), 1);
+    assert!(world.unschedulable.values().any(|why| why.contains("waits for a majority")), "{:?}", world.unschedulable);
+}
+
+#[test]
+fn a_node_keeps_its_copy_while_a_pod_there_has_not_claimed_the_volume() {
+    let (mut world, claim) = running(5);
+    record(&mut world, &claim, &[1, 2, 3], &[2, 1, 3]);
+    world.edit(&claim, &[Edit::set(&format!("metadata.annotations[\"{NODES_ANNOTATION}\"]"), Scalar::str("n2,n3"))]);
+    assert_eq!((targets(&mut world, &claim), pod_node(&mut world)), (vec![1, 2], Some(1)));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use skein_crdt_state::{NameKey, ObjectKey};
 use skein_gossip::NodeId;
+use skein_gossip::injected::{self, Bug};
 
 use super::Volumes;
 use crate::controllers::Step;
@@ -109,9 +110,9 @@ impl<'v> Volumes<'v> {
                 chosen.get(name).or(self.copied(name).map(Volume::targets)).is_some_and(|nodes| nodes.contains(node))
             })
         };
-        // A pod would wait for ever on a node that gets no copy.
-        let waits_on =
-            |node: &NodeId| !record.whole.contains(node) && users.iter().any(|user| user.node == Some(*node));
+        // A pod would wait for ever on a node that gets no copy, or loses it before it has claimed the volume.
+        let holds = |node: &NodeId| *node == record.holder && record.whole.contains(node);
+        let waits_on = |node: &NodeId| !holds(node) && users.iter().any(|user| user.node == Some(*node));
         let may_get_one = |node: &NodeView| {
             let repels = !node.taints.is_empty() && (users.is_empty() || !admits(node));
             view.policies.copy_hosts.contains(&node.id) && node.is_ready() && !node.observes && !repels
@@ -143,6 +144,9 @@ impl<'v> Volumes<'v> {
             return Ok([node].into());
         }
         let Some(record) = &volume.record else { return self.nodes_for_new(volume) };
+        if injected::is(Bug::ClaimWhileBehind) {
+            return Ok(record.members.iter().filter(|node| !view.is_lost(node)).copied().collect());
+        }
         if let Some(why) = volume.why_unreachable(|node| !view.is_lost(node), |node| view.node_name(node)) {
             return Err(format!("waits: {why}"));
         }
