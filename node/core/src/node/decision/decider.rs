@@ -330,6 +330,8 @@ impl Decisions {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
     use skein_crdt_state::Operation;
 
     use super::*;
