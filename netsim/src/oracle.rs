@@ -219,8 +219,8 @@ impl Oracle {
 
     /// The incarnations whose deletion was acknowledged.
     pub fn deleted(&self) -> impl Iterator<Item = &ObjectKey> {
-        self.acknowledged().filter(|(asked, _)| !self.may_be_lost(asked)).filter_map(|(asked, _)| match &asked.op {
-            WriteOp::Delete { key, .. } => Some(key),
+        self.acknowledged().filter_map(|(asked, _)| match &asked.op {
+            WriteOp::Delete { key, .. } if !self.may_be_lost(asked) => Some(key),
             _ => None,
         })
     }
@@ -232,8 +232,8 @@ impl Oracle {
 
     /// The same, with the time of each acknowledgement in virtual microseconds.
     pub fn removals(&self) -> impl Iterator<Item = (&NodeId, u64)> {
-        self.acknowledged().filter(|(asked, _)| !self.may_be_lost(asked)).filter_map(|(asked, _)| match &asked.op {
-            WriteOp::Remove { node } => Some((node, asked.answered_us)),
+        self.acknowledged().filter_map(|(asked, _)| match &asked.op {
+            WriteOp::Remove { node } if !self.may_be_lost(asked) => Some((node, asked.answered_us)),
             _ => None,
         })
     }

@@ -8,12 +8,12 @@ use skein_crdt_state::{Envelope, Record, Sequence};
 use skein_gossip::NodeId;
 
 /// The most messages remembered; at the limit all are forgotten.
-const MAX_MESSAGES: usize = 1_000_000;
+const MAX_MESSAGES: usize = 200_000;
 
-/// The digest of every signed message, by author and sequence.
+/// Every signed message, by author and sequence.
 #[derive(Debug, Default)]
 pub(crate) struct Sequences {
-    signed: BTreeMap<(NodeId, Sequence), [u8; 32]>,
+    signed: BTreeMap<(NodeId, Sequence), Envelope>,
     /// Removed nodes whose disk has gone back: they number again as they did, and nobody who has heard of it listens.
     gone_back: BTreeSet<NodeId>,
 }
@@ -43,8 +43,8 @@ impl Sequences {
             self.signed.clear();
         }
         let (author, number) = (envelope.author(), envelope.sequence());
-        let before = self.signed.insert((author, number), envelope.digest())?;
+        let before = self.signed.insert((author, number), envelope.clone())?;
         let is_excused = self.gone_back.contains(&author);
-        (before != envelope.digest() && !is_excused).then(|| format!("{author} has said two things under {number:?}"))
+        (before != *envelope && !is_excused).then(|| format!("{author} has said two things under {number:?}"))
     }
 }
