@@ -370,10 +370,8 @@ impl World {
                 let (mine, term, quorate) = (leadership.mine, leadership.term, leadership.quorate);
                 let leader = leadership.leader.and_then(|id| self.host_of(&id)).map(|host| format!("h{host}"));
                 let leader = leader.unwrap_or_else(|| "none".into());
-                self.trace.line(
-                    self.now_us,
-                    format_args!("h{number} leader {leader} term {term} mine {mine} quorate {quorate}"),
-                );
+                let line = format_args!("h{number} leader {leader} term {term} mine {mine} quorate {quorate}");
+                self.trace.line(self.now_us, line);
                 // A removed node that is unaware of its removal leads no members.
                 let counts = self.hosts[number].standing != Standing::Removed;
                 if let Some(what) = counts.then(|| self.watch.leadership(number, &leadership)).flatten() {

@@ -94,18 +94,7 @@ pub(super) async fn remove(
     }
     let if_heads = allowed(shell, target, current, options)?;
     let Some(key) = current.key.clone() else {
-        // A pod that nothing wants any more is only shown until its node has stopped it.
-        if current.value["metadata"]["deletionTimestamp"].is_string() {
-            return end_sooner(shell, asked, target, current, options).await;
-        }
-        if is_derived(target.resource, current) && target.resource.namespaced {
-            return Ok(there_again(shell, target, current));
-        }
-        if is_derived(target.resource, current) {
-            return Err(Status::method_not_allowed(why_undeletable(target.resource)));
-        }
-        let message = format!("{} are reported by nodes and expire automatically", target.resource.plural);
-        return Err(Status::method_not_allowed(&message));
+        return remove_unstored(shell, asked, target, current, options).await;
     };
     if options.dry_run {
         return Ok(deleted(shell, target, current, options, &[]));
@@ -152,6 +141,28 @@ pub(super) async fn remove(
     };
     warnings.extend(reply.warnings);
     Ok(deleted(shell, target, current, options, &warnings))
+}
+
+/// Deletes what the API shows and no stored object stands for.
+async fn remove_unstored(
+    shell: &Arc<Shell>,
+    asked: &ApiRequest<'_>,
+    target: &Target,
+    current: &Rendered,
+    options: &DeleteOptions,
+) -> Result<Answer, Status> {
+    // A pod that nothing wants any more is only shown until its node has stopped it.
+    if current.value["metadata"]["deletionTimestamp"].is_string() {
+        return end_sooner(shell, asked, target, current, options).await;
+    }
+    if is_derived(target.resource, current) && target.resource.namespaced {
+        return Ok(there_again(shell, target, current));
+    }
+    if is_derived(target.resource, current) {
+        return Err(Status::method_not_allowed(why_undeletable(target.resource)));
+    }
+    let message = format!("{} are reported by nodes and expire automatically", target.resource.plural);
+    Err(Status::method_not_allowed(&message))
 }
 
 /// Handles deleting a derived object. In Kubernetes a controller recreates it with a new uid, which tells waiting

@@ -2,13 +2,14 @@
 
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use skein_tests::cluster::{Cluster, ready_nodes};
 use skein_tests::copies::{
-    COPIES_ON, PATIENCE, Placement, all_vote, apply, claim, claim_path, container, exec, has_condition, stateful_set,
-    volume,
+    COPIES_ON, PATIENCE, Placement, all_vote, apply, claim, claim_path, container, exec, has_condition, printed,
+    stateful_set, volume,
 };
 use skein_tests::failure::{Failure, Outcome, ensure};
 use skein_tests::image;
@@ -26,12 +27,13 @@ const ACCEPT: &str = "skein.dev/accept-stale-copy";
 /// For how long something that must wait is seen to wait.
 const A_WHILE: Duration = Duration::from_secs(2);
 
-pub(super) const CLAIMS: [&str; 3] = [NOTES, "draft", "restored"];
+pub(super) const CLAIMS: [&str; 4] = [NOTES, "draft", "clone", "restored"];
 
-pub(super) const STEPS: [(&str, Step); 9] = [
+pub(super) const STEPS: [(&str, Step); 10] = [
     ("a pod writes to two copies", begin),
+    ("a copy is read without skein", read_by_hand),
     ("ReadWriteMany is refused by name", many_writers),
-    ("a deleted claim's copies go, and its snapshot is restored", snapshot),
+    ("a claim is cloned and deleted, its copies go, and its snapshot is restored", snapshot),
     ("a volume grows", grow),
     ("a full disk holds writes and reports", full_disk),
     ("a drained node hands over its pod and its copy", drain),
@@ -121,6 +123,18 @@ fn begin(cluster: &mut Cluster) -> Outcome<String> {
     Ok(format!("h{} holds it", whole_on(cluster, 1, &WITH_ENGINES)?.holder))
 }
 
+fn read_by_hand(cluster: &mut Cluster) -> Outcome<String> {
+    let placement = Placement::settled(cluster, 1, NOTES)?;
+    let image = placement.image(cluster.lab().host(placement.other()?));
+    let script = r#"cp "$1" image && mkdir mounted && mount -o loop image mounted && cat mounted/first.txt"#;
+    // The mount ends with its namespace.
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-c", script, "sh"]).arg(image).current_dir(cluster.lab().directory());
+    let found = printed(&mut command)?;
+    ensure(found.trim() == "first", || format!("its file holds {found:?}"))?;
+    Ok("it has the flushed file".to_owned())
+}
+
 fn many_writers(cluster: &mut Cluster) -> Outcome<String> {
     let mut shared = claim("shared", "32Mi", "");
     shared["spec"]["accessModes"] = json!(["ReadWriteMany"]);
@@ -142,6 +156,11 @@ fn snapshot(cluster: &mut Cluster) -> Outcome<String> {
         ensure(found["status"]["readyToUse"] == true, || format!("its status is {}", found["status"]))
     })?;
     write(cluster, 1, "draft", "after")?;
+    let mut clone = claim("clone", "32Mi", "h1,h2");
+    clone["spec"]["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": "draft"});
+    let clone = start(cluster, "clone", &clone)?;
+    has(cluster, 1, "clone", &["after", "before"])?;
+    delete(cluster, "clone", &clone)?;
     delete(cluster, "draft", &draft)?;
     let mut restored = claim("restored", "32Mi", "h1,h2");
     restored["spec"]["dataSource"] =
