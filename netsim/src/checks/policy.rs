@@ -17,7 +17,7 @@ use crate::world::World;
 pub(crate) struct Policies {
     /// The Deployments that anybody ever showed with a policy under which something moves.
     moving: BTreeSet<ObjectKey>,
-    /// The nodes that anybody ever showed as having left: their pods are replaced under every policy.
+    /// The nodes that anybody ever showed as having left, or was asked to remove: their pods are replaced under every policy.
     left: BTreeSet<NodeId>,
     /// The Deployments of which it was looked at least once before.
     known: BTreeMap<ObjectKey, u64>,
@@ -28,6 +28,11 @@ impl Policies {
     pub(crate) fn look(&mut self, world: &World) -> Option<String> {
         let nodes: Vec<&Node> = world.hosts.iter().filter_map(|host| host.node.as_ref()).collect();
         nodes.iter().for_each(|node| self.learn(node, world.now_us));
+        // A removal also deletes the node's object, and a leader that hears only of that gives the node up.
+        self.left.extend(world.oracle.all().filter_map(|(_, asked)| match asked.op {
+            WriteOp::Remove { node } => Some(node),
+            _ => None,
+        }));
         // It may have been made so, have moved, and have been made otherwise, before anybody looked.
         let done = world.oracle.acknowledged().filter(|(asked, _)| may_make_move(&asked.op).is_some());
         self.moving.extend(done.map(|(_, reply)| reply.key.clone()));

@@ -411,3 +411,9 @@ fn rollouts_on_both_sides_of_partitions_are_folded_into_floors() {
     assert_eq!(outcome.end, End::Clean);
     assert!(outcome.floors > 0);
 }
+
+/// A leader heard that a removed node's object was deleted, and the remover died before the removal itself had spread.
+#[test]
+fn the_pods_of_a_node_that_is_being_removed_may_move() {
+    is_clean(&Knobs::draw(4_200_000_143));
+}

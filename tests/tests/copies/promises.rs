@@ -126,7 +126,7 @@ fn begin(cluster: &mut Cluster) -> Outcome<String> {
 fn read_by_hand(cluster: &mut Cluster) -> Outcome<String> {
     let placement = Placement::settled(cluster, 1, NOTES)?;
     let image = placement.image(cluster.lab().host(placement.other()?));
-    let script = r#"cp "$1" image && mkdir mounted && mount -o loop image mounted && cat mounted/first.txt"#;
+    let script = r#"cp "$1" image && mkdir mounted && mount -o loop image mounted && cat mounted/data/first.txt"#;
     // The mount ends with its namespace.
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c", script, "sh"]).arg(image).current_dir(cluster.lab().directory());
