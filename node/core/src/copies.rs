@@ -2,7 +2,7 @@
 //!
 //! One node, the *holder*, serves a volume and sends its writes to the copies on other nodes. A majority decides the volume's [`Record`]:
 //! who holds it, and which copies are *whole*, that is, have every flushed write. The leader chooses where copies should be
-//! (`controllers/volumes/copies.rs`), and each node moves its own copy there step by step ([`Replica`]). The data never passes through the
+//! (`controllers/volumes/copies.rs`), and each node moves its own copy there step by step (`replica.rs`). The data never passes through the
 //! core: it gives [`Order`]s and is told what is [`Observed`].
 //!
 //! Five rules keep flushed writes (invariant 29):
