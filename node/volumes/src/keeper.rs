@@ -1,13 +1,16 @@
 //! The keeper: a small process for each served volume that holds its FUSE connection open, and starts the worker again whenever it ends.
 //! When the keeper ends, all IO on the volume fails.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::fs::symlink;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::signal::Signal;
 
 use crate::orders::{self, WorkerOrders};
@@ -26,6 +29,7 @@ pub(crate) fn main(dir: &Path) -> io::Result<()> {
     (Signal::SIGTERM | Signal::SIGHUP).thread_block()?;
     let device = fuse::connect(&orders::read::<WorkerOrders>(dir)?.disk)?;
     let _lock = files::hold(&dir.join(LOCK))?;
+    let _buffers = (0..fuse::THREADS).map(|number| make_buffer(dir, number)).collect::<io::Result<Vec<_>>>()?;
     let mut failures = 0;
     while failures < MAX_FAILURES {
         let begun = Instant::now();
@@ -39,6 +43,20 @@ pub(crate) fn main(dir: &Path) -> io::Result<()> {
         std::thread::sleep(RETRY_AFTER * failures.min(1));
     }
     Err(io::Error::other("the worker does not start"))
+}
+
+/// The name by which a worker opens one of the request buffers that it inherits.
+pub(crate) fn buffer_path(dir: &Path, number: usize) -> PathBuf {
+    dir.join(format!("requests-{number}"))
+}
+
+/// A buffer is in memory even where `dir` is on a disk. Writeback would make its pages read-only, and the kernel fails a request that it
+/// cannot copy to a dying worker without a page fault.
+fn make_buffer(dir: &Path, number: usize) -> io::Result<OwnedFd> {
+    let (buffer, path) = (memfd_create("skein-requests", MFdFlags::empty())?, buffer_path(dir, number));
+    files::unless_absent(fs::remove_file(&path))?;
+    symlink(format!("/proc/self/fd/{}", buffer.as_raw_fd()), path)?;
+    Ok(buffer)
 }
 
 fn start_worker(dir: &Path, device: &File) -> io::Result<std::process::ExitStatus> {

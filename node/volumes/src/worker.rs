@@ -15,7 +15,7 @@ use crate::frozen::Frozen;
 use crate::holder::Holder;
 use crate::orders::{self, WorkerOrders};
 use crate::wire::{self, ToWorker};
-use crate::{files, fuse, invalid, rounded, store};
+use crate::{files, fuse, invalid, keeper, rounded, store};
 
 pub(crate) const VERB: &str = "__volume-worker";
 pub(crate) const LOCK: &str = "worker.lock";
@@ -61,7 +61,7 @@ pub(crate) fn main(dir: &Path) -> io::Result<()> {
     holder.instruct(&first.service.copies);
     let device = Arc::new(File::from(io::stdin().as_fd().try_clone_to_owned()?));
     for number in 0..fuse::THREADS {
-        let mut buffer = SharedBuffer::map(files::open(&dir.join(format!("requests-{number}")))?, fuse::BUFFER_BYTES)?;
+        let mut buffer = SharedBuffer::map(files::open(&keeper::buffer_path(dir, number))?, fuse::BUFFER_BYTES)?;
         let (device, holder, fail) = (device.clone(), holder.clone(), fail.clone());
         std::thread::spawn(move || {
             let ended = fuse::serve(&device, &mut buffer, &holder).err();

@@ -93,10 +93,16 @@ fn upgrade(cluster: &mut Cluster) -> Outcome<String> {
         all_vote(cluster)?;
         std::thread::sleep(CALM);
     }
-    for _ in 0..3 {
+    for _ in 0..3 * rounds() {
         let host = cluster.lab().host(placement.holder);
         let old = processes(host, &[WORKER]);
         ensure(old.len() == DATABASES.len(), || format!("the workers are {old:?}"))?;
+        // Were its request buffers on a disk, writeback would make a kill fail a request now and then.
+        for pid in &old {
+            let maps = std::fs::read_to_string(format!("/proc/{pid}/maps"))?;
+            ensure(maps.contains("/memfd:skein-requests"), || format!("the buffers of {pid} are not in memory"))?;
+        }
+        nix::unistd::sync();
         old.iter().try_for_each(|pid| kill(*pid, Signal::SIGKILL))?;
         eventually("new workers", PATIENCE, || {
             let new = processes(host, &[WORKER]);
