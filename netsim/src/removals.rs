@@ -186,10 +186,16 @@ pub(crate) fn restart_removed(world: &mut World) {
             continue;
         }
         world.kill(number);
-        if world.chance.removals.random_bool(0.5) && world.restore_backup(number) {
+        let rows: Vec<_> = world.hosts[number].disk.names().cloned().collect();
+        let is_restored = world.chance.removals.random_bool(0.5) && world.restore_backup(number);
+        if is_restored {
             world.trace.line(world.now_us, format_args!("h{number} was removed and comes with an old backup"));
         }
         world.boot(number);
+        if is_restored {
+            // Its acknowledgements for the replaced disk may still be under way.
+            world.hosts[number].lost.extend(rows);
+        }
     }
 }
 

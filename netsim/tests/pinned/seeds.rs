@@ -417,3 +417,9 @@ fn rollouts_on_both_sides_of_partitions_are_folded_into_floors() {
 fn the_pods_of_a_node_that_is_being_removed_may_move() {
     is_clean(&Knobs::draw(4_200_000_143));
 }
+
+/// A peer stored a write, and was put back to a backup before the writer had its own copy on disk.
+#[test]
+fn a_disk_that_is_replaced_after_it_acknowledged_had_the_write() {
+    is_clean(&Knobs::draw(4_200_001_889));
+}
