@@ -1,0 +1,78 @@
+// The changes that a user can make to workloads and pods, and who is offered which.
+
+import { request } from './api.js';
+import { ask, attempt } from './dialogs.js';
+import { may } from './facts.js';
+import { pathOf, resourceOf, sub } from './resources.js';
+import { link } from './routes.js';
+import { count } from './words.js';
+
+const SCALABLE = new Set(['Deployment', 'StatefulSet', 'ReplicaSet']);
+const RESTARTABLE = new Set(['Deployment', 'StatefulSet', 'DaemonSet']);
+
+/** Patches an object. `type` is 'merge', 'strategic-merge' or 'json'; `options` are those of `request`. */
+export function patch(path, type, body, options) {
+  const sent = { method: 'PATCH', type: `application/${type}-patch+json`, body, ...options };
+  return request(`${path}?fieldManager=skein-ui`, sent);
+}
+
+export const mayPatch = about => may('patch', resourceOf(about), about.namespace);
+export const mayDelete = about => may('delete', resourceOf(about), about.namespace);
+export const mayRestart = about => RESTARTABLE.has(about.kind) && mayPatch(about);
+export const mayScale = about =>
+  SCALABLE.has(about.kind) && may('patch', sub(resourceOf(about), 'scale'), about.namespace);
+
+export async function scale({ about, wanted }) {
+  const lines = [`It is set to ${count(wanted, 'pod')} now.`];
+  const replicas = await ask({ title: `Scale ${about.name}`, lines, yes: 'Scale', number: wanted });
+  if (replicas === undefined) return;
+  const change = onwarning => patch(`${pathOf(about)}/scale`, 'merge', { spec: { replicas } }, { onwarning });
+  await attempt(change, `${about.name} is scaled to ${count(replicas, 'pod')}.`);
+}
+
+export async function restart(about) {
+  const lines = ['Its pods are replaced by new ones, as in an update.'];
+  if (!(await ask({ title: `Restart ${about.name}?`, lines, yes: 'Restart' }))) return;
+  const annotations = { 'kubectl.kubernetes.io/restartedAt': new Date().toISOString() };
+  const body = { spec: { template: { metadata: { annotations } } } };
+  await attempt(onwarning => patch(pathOf(about), 'merge', body, { onwarning }), `${about.name} is restarting.`);
+}
+
+/** Gives a Deployment the pod template of an earlier revision. */
+export async function rollBack(about, { number, images, template }) {
+  const lines = [`Its pods are replaced by ones that run ${images}, with that revision's settings.`];
+  if (!(await ask({ title: `Roll ${about.name} back to revision ${number}?`, lines, yes: 'Roll back' }))) return;
+  const value = structuredClone(template);
+  delete value.metadata?.labels?.['pod-template-hash'];
+  const body = [{ op: 'replace', path: '/spec/template', value }];
+  const change = onwarning => patch(pathOf(about), 'json', body, { onwarning });
+  await attempt(change, `${about.name} is rolling back to revision ${number}.`);
+}
+
+export function deleteWorkload({ about, pods }) {
+  const lines = [
+    pods.length > 0 && `This also deletes its ${count(pods.length, 'pod')}.`,
+    'It cannot be undone. Machines that are unreachable now delete it when they return.',
+  ];
+  return remove(about, lines, link('workloads'));
+}
+
+/** Deletes a pod, and goes to the page `next`. */
+export function deletePod(about, hasOwner, next) {
+  const then = hasOwner ? 'Its workload starts another pod if it needs one.' : 'Nothing starts it again.';
+  return remove(about, [`Its containers are stopped. ${then}`], next);
+}
+
+async function remove(about, lines, next) {
+  if (!(await ask({ title: `Delete ${about.name}?`, lines, yes: 'Delete', harmful: true }))) return;
+  // Without the policy, a Job would leave its pods behind.
+  const body = { apiVersion: 'v1', kind: 'DeleteOptions', propagationPolicy: 'Background' };
+  const change = onwarning => request(pathOf(about), { method: 'DELETE', body, onwarning });
+  if (await attempt(change, `${about.name} is deleted.`)) location.hash = next;
+}
+
+/** Settles a merge conflict by setting one of its values again. */
+export function settle({ about, field }, value) {
+  const change = onwarning => patch(pathOf(about), 'strategic-merge', value.patch, { onwarning });
+  return attempt(change, `${field} of ${about.name} is now ${value.text}.`);
+}

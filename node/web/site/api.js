@@ -1,0 +1,117 @@
+// Talks to the cluster through the relay of `skein ui`, by request or by WebSocket.
+
+import { changed } from './drawing.js';
+import { session, signOut } from './session.js';
+
+const REQUEST_TIMEOUT_MS = 20_000;
+/** The longest line of a stream, in characters; the rest of a longer one is dropped. */
+const LINE_LIMIT = 4 << 20;
+/** The relay closes a socket with this code plus the HTTP status. */
+const CLOSE_CODE_BASE = 4000;
+const CLOSE_NORMAL = 1000;
+const UNREACHABLE = 502;
+/** The status of a failure when the relay itself does not answer. */
+export const NO_RELAY = 0;
+
+/** A refused or unanswered request, with its HTTP status. */
+export class Failure extends Error {
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/** A template tag that percent-encodes what is put into a path or query. */
+export const encoded = (texts, ...values) => String.raw({ raw: texts }, ...values.map(encodeURIComponent));
+
+const at = (machine, path) => (machine ? encoded`/at/${machine}` : '') + path;
+
+function failure(status, message) {
+  if (status === 401 && session.key) {
+    signOut();
+    changed();
+  }
+  return new Failure(status, message || `The answer was ${status}.`);
+}
+
+/**
+ * Sends a request and returns the JSON answer, or throws a `Failure` in the API's own words.
+ * `onwarning` gets what the API warns of.
+ */
+export async function request(path, options = {}) {
+  const { method = 'GET', body, type = 'application/json', machine = session.machine, onwarning } = options;
+  const headers = { authorization: `Bearer ${session.key}`, ...(body && { 'content-type': type }) };
+  const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
+  const doubt = method === 'GET' ? '' : ' Check whether it was done before you try again.';
+  let answer, text;
+  try {
+    answer = await fetch(at(machine, path), { method, headers, body: body && JSON.stringify(body), signal });
+    text = await answer.text();
+  } catch {
+    throw new Failure(NO_RELAY, `skein ui does not answer.${doubt}`);
+  }
+  if (answer.headers.has('skein-unreachable')) throw new Failure(UNREACHABLE, sentence(messageOf(text)) + doubt);
+  if (!answer.ok) throw failure(answer.status, messageOf(text));
+  const warning = answer.headers.get('warning');
+  if (warning) onwarning?.(warning.replace(/^299 \S+ "|"$/g, '').replace(/", 299 \S+ "/g, '; '));
+  return JSON.parse(text);
+}
+
+const sentence = text => (text.endsWith('.') ? text : `${text}.`);
+
+function messageOf(text) {
+  try {
+    return JSON.parse(text).message ?? text;
+  } catch {
+    return text;
+  }
+}
+
+/**
+ * Opens a WebSocket until `signal` aborts. `closed` resolves to the reason of a normal end, or rejects with a
+ * `Failure`.
+ */
+export function connect(path, protocol, signal) {
+  const url = location.origin.replace(/^http/, 'ws') + at(session.machine, path);
+  const socket = new WebSocket(url, [protocol, `skein.key.${session.key}`]);
+  socket.binaryType = 'arraybuffer';
+  const close = () => {
+    socket.onmessage = null;
+    // The browser reports a socket that is closed during its handshake as an error.
+    if (socket.readyState === WebSocket.CONNECTING) socket.onopen = () => socket.close();
+    else socket.close();
+  };
+  signal?.addEventListener('abort', close);
+  const closed = new Promise((resolve, reject) => {
+    socket.onclose = ({ code, reason }) => {
+      signal?.removeEventListener('abort', close);
+      if (code === CLOSE_NORMAL || signal?.aborted) resolve(reason);
+      else if (code > CLOSE_CODE_BASE) reject(failure(code - CLOSE_CODE_BASE, reason));
+      else reject(new Failure(NO_RELAY, 'The connection was lost.'));
+    };
+  });
+  return { socket, closed };
+}
+
+/** Calls `online` for each line of a long answer. A socket takes none of the browser's six HTTP connections. */
+export async function stream(path, online, signal) {
+  const { socket, closed } = connect(path, 'skein.stream', signal);
+  const decoder = new TextDecoder();
+  let rest = '';
+  socket.onmessage = ({ data }) => {
+    const lines = decoder.decode(data, { stream: true }).split('\n');
+    lines[0] = rest + lines[0];
+    rest = lines.pop().slice(0, LINE_LIMIT);
+    for (const line of lines) online(line);
+  };
+  await closed;
+  if (rest && !signal?.aborted) online(rest);
+}
+
+/** Reads JSON over a socket: for what is slow, or may be gone by now, which `fetch` would log as an error. */
+export async function read(path) {
+  const lines = [];
+  await stream(path, line => lines.push(line), AbortSignal.timeout(REQUEST_TIMEOUT_MS));
+  if (!lines.length) throw new Failure(UNREACHABLE, 'There was no answer in time.');
+  return JSON.parse(lines.join('\n'));
+}

@@ -1,0 +1,76 @@
+// Asks before a change, and says what came of it.
+
+import { h } from './dom.js';
+import { button } from './parts.js';
+
+/** How long a success is shown. Failures and warnings stay until they are closed. */
+const NOTICE_MS = 6000;
+/** The most that a number field takes, unless it starts higher: a guard against a slipped digit. */
+const NUMBER_LIMIT = 500;
+
+const notice = document.getElementById('notice');
+const dialog = document.getElementById('ask');
+let noticeTimer = 0;
+
+/** Shows a message in place of the last one. */
+export function tell(text, { failed = false, stays = failed } = {}) {
+  const close = () => notice.replaceChildren();
+  const parts = [h('p', {}, text), button('Close', close, 'button.plain')];
+  notice.replaceChildren(h(failed ? 'div.note.failed' : 'div.note', {}, parts));
+  clearTimeout(noticeTimer);
+  if (!stays) noticeTimer = setTimeout(close, NOTICE_MS);
+}
+
+/** Runs `change(onwarning)` and tells the outcome. Resolves to whether it worked. */
+export async function attempt(change, success) {
+  const warnings = [];
+  try {
+    await change(warning => warnings.push(`Warning: ${warning}`));
+    tell([success, ...warnings].join(' '), { stays: warnings.length > 0 });
+    return true;
+  } catch (error) {
+    tell(error.message, { failed: true });
+    return false;
+  }
+}
+
+/**
+ * Asks one question. Resolves to `true`, or to the chosen number if `number` is given; to undefined if cancelled.
+ * A `harmful` one begins with the focus on Cancel.
+ */
+export function ask({ title, lines, yes, harmful = false, number }) {
+  let answer;
+  const accept = () => {
+    if (field && !field.reportValidity()) return;
+    answer = field ? field.valueAsNumber : true;
+    dialog.close();
+  };
+  const field = number !== undefined && numberField(number, accept);
+  const cancel = button('Cancel', () => dialog.close());
+  const confirm = button(yes, accept, harmful ? 'button.harmful' : 'button.main');
+  const body = h('div', {}, lines.filter(Boolean).map(line => h('p', {}, line)), field && stepper(field));
+  dialog.replaceChildren(h('h2', { id: 'ask-title' }, title), body, h('div.buttons', {}, cancel, confirm));
+  dialog.showModal();
+  (field || (harmful ? cancel : confirm)).focus();
+  if (field) field.select();
+  return new Promise(resolve => {
+    dialog.onclose = () => resolve(answer);
+  });
+}
+
+function numberField(value, accept) {
+  const onkeydown = event => {
+    if (event.key !== 'Enter') return;
+    // Otherwise the same key presses the button that gets the focus back.
+    event.preventDefault();
+    accept();
+  };
+  const range = { min: 0, max: Math.max(NUMBER_LIMIT, value), required: true };
+  return h('input', { type: 'number', inputmode: 'numeric', 'aria-label': 'How many', value, onkeydown, ...range });
+}
+
+function stepper(field) {
+  const step = (text, label, onpress) => h('button', { type: 'button', 'aria-label': label, onpress }, text);
+  const fewer = step('−', 'One fewer', () => field.stepDown());
+  return h('div.stepper', {}, fewer, field, step('+', 'One more', () => field.stepUp()));
+}

@@ -1,0 +1,99 @@
+// Cordons, drains and uncordons machines, as kubectl does.
+
+import { patch } from './actions.js';
+import { encoded, request } from './api.js';
+import { ask, attempt, tell } from './dialogs.js';
+import { changed, sleep } from './drawing.js';
+import { may } from './facts.js';
+import { NODES, PODS, listPath, objectPath, sub } from './resources.js';
+import { allPods } from './status.js';
+import { count, listed } from './words.js';
+
+/** Evictions that must wait are tried again this often, this many times; then the drain gives up and says so. */
+const RETRY_MS = 3000;
+const RETRIES_LIMIT = 1200;
+const MUST_WAIT = 429;
+const GONE = 404;
+
+/** The drains that this tab runs, by machine: `{ total, evicted, waitsFor }`. */
+export const drains = new Map();
+
+export const mayCordon = () => may('patch', NODES);
+export const mayDrain = () => mayCordon() && may('list', PODS) && may('create', sub(PODS, 'eviction'));
+
+const setCordoned = (name, unschedulable, onwarning) =>
+  patch(objectPath(NODES, { name }), 'merge', { spec: { unschedulable } }, { onwarning });
+
+export const cordon = name => attempt(warn => setCordoned(name, true, warn), `${name} takes no new pods.`);
+
+/** Also ends a drain of the machine. */
+export function uncordon(name) {
+  drains.delete(name);
+  return attempt(warn => setCordoned(name, null, warn), `${name} takes pods again.`);
+}
+
+export async function drain(name) {
+  const isLost = pod => pod.machine === name && pod.state !== 'done' && pod.workload.about.kind === 'Pod';
+  const lost = allPods().filter(isLost).map(pod => pod.name);
+  const lines = [
+    'Its pods are evicted, except those of DaemonSets, and it takes no new ones until you uncordon it.',
+    'Pods with a local volume cannot start elsewhere, and wait for it.',
+    lost.length > 0 && `Nothing starts these again: ${listed(lost)}.`,
+  ];
+  if (!(await ask({ title: `Drain ${name}?`, lines, yes: 'Drain', harmful: lost.length > 0 }))) return;
+  const progress = { total: 0, evicted: 0, waitsFor: '' };
+  const isWanted = () => drains.get(name) === progress;
+  drains.set(name, progress);
+  try {
+    await setCordoned(name, true);
+    await evictAll(await podsToEvict(name), progress, isWanted);
+    if (isWanted()) tell(`${name} is drained: ${count(progress.evicted, 'pod')} evicted.`);
+  } catch (error) {
+    tell(`${name} is not drained: ${error.message}`, { failed: true });
+  }
+  if (isWanted()) drains.delete(name);
+  changed();
+}
+
+async function podsToEvict(machine) {
+  const { items } = await request(listPath(PODS) + encoded`?fieldSelector=${`spec.nodeName=${machine}`}`);
+  const stays = ({ metadata, status }) =>
+    metadata.deletionTimestamp ||
+    ['Succeeded', 'Failed'].includes(status.phase) ||
+    metadata.ownerReferences?.some(owner => owner.kind === 'DaemonSet');
+  return items.filter(pod => !stays(pod)).map(({ metadata: { namespace, name } }) => ({ namespace, name }));
+}
+
+async function evictAll(pods, progress, isWanted) {
+  const left = new Set(pods);
+  progress.total = left.size;
+  for (let retries = 0; left.size > 0; retries++) {
+    if (retries > RETRIES_LIMIT) throw new Error(progress.waitsFor);
+    if (retries > 0) await sleep(RETRY_MS);
+    for (const pod of left) {
+      if (!isWanted()) return;
+      const refusal = await evict(pod);
+      if (refusal) progress.waitsFor = `${pod.name}: ${refusal}`;
+      else left.delete(pod);
+      progress.evicted = progress.total - left.size;
+      changed();
+    }
+  }
+}
+
+/** Resolves to why the eviction must wait, or to nothing once the pod is on its way out. */
+async function evict(metadata) {
+  const body = { apiVersion: 'policy/v1', kind: 'Eviction', metadata };
+  try {
+    await request(`${objectPath(PODS, metadata)}/eviction`, { method: 'POST', body });
+  } catch (error) {
+    if (error.status === MUST_WAIT) return error.message;
+    if (error.status !== GONE) throw error;
+  }
+  return undefined;
+}
+
+// The drain runs in this tab, so closing it would leave the machine half drained.
+addEventListener('beforeunload', event => {
+  if (drains.size > 0) event.preventDefault();
+});

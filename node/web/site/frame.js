@@ -1,0 +1,87 @@
+// What surrounds every page: the navigation, the theme, and the notices of a silent machine or a missing sign-in.
+
+import { NO_RELAY } from './api.js';
+import { h, icon } from './dom.js';
+import { button, command } from './parts.js';
+import { link } from './routes.js';
+import { openSearch } from './search.js';
+import { session } from './session.js';
+import { cluster, currentMachine, lookFrom, otherMachines } from './status.js';
+import { clock, count } from './words.js';
+
+/** How many other machines are offered when one is silent. */
+const OFFERED_LIMIT = 4;
+const THEME_ITEM = 'skein.theme';
+
+export const PAGES = ['Now', 'Workloads', 'Machines', 'Services', 'Volumes', 'Events'].map((title, index) => ({
+  title,
+  path: index ? title.toLowerCase() : '',
+}));
+
+const root = document.documentElement;
+const systemTheme = () => (matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light');
+root.dataset.theme = localStorage.getItem(THEME_ITEM) ?? '';
+
+function switchTheme() {
+  const next = (root.dataset.theme || systemTheme()) === 'dark' ? 'light' : 'dark';
+  // Switching back follows the system again.
+  root.dataset.theme = next === systemTheme() ? '' : next;
+  localStorage.setItem(THEME_ITEM, root.dataset.theme);
+}
+
+/** The navigation, with the page of the path `current` marked. */
+export function navigation(current) {
+  const { user, troubles = [] } = cluster.status ?? {};
+  const badge = [
+    h('span', { 'aria-hidden': 'true' }, troubles.length),
+    h('span.unseen', {}, `, ${count(troubles.length, 'problem')}`),
+  ];
+  const item = ({ title, path }) => {
+    const inside = [icon(title.toLowerCase()), h('span', {}, title), !path && troubles.length > 0 && h('b', {}, badge)];
+    return h('li', {}, h('a', { href: link(path), 'aria-current': path === current && 'page' }, inside));
+  };
+  const search = [icon('search'), h('span', {}, 'Search'), h('kbd', { 'aria-hidden': 'true' }, '/')];
+  return h(
+    'nav.rail',
+    { 'aria-label': 'Pages' },
+    button('Skip to content', () => document.querySelector('main').focus(), 'button.skip'),
+    h('a.brand', { href: link() }, icon('bird'), 'skein'),
+    h('button.search', { type: 'button', 'aria-label': 'Search', onpress: openSearch }, search),
+    h('ul', {}, PAGES.map(item)),
+    h(
+      'div.viewer',
+      {},
+      currentMachine() && h('p.from', {}, 'Seen from ', h('b', {}, currentMachine())),
+      user && h('p.user', {}, 'as ', h('b', {}, user)),
+      h('button.plain', { type: 'button', onpress: switchTheme }, icon('theme'), 'Light or dark'),
+    ),
+  );
+}
+
+/** Says that the page is no longer live, and offers other machines. */
+export function silenceNotice() {
+  const { silence, status, answeredAt } = cluster;
+  const hasRelay = silence.status !== NO_RELAY;
+  const who = hasRelay ? currentMachine() || 'The machine' : 'skein ui';
+  const then = status ? `This page shows how things were at ${clock(answeredAt)}.` : silence.message;
+  const offers = otherMachines().slice(0, OFFERED_LIMIT).map(name => button(`Look from ${name}`, () => lookFrom(name)));
+  return h(
+    'div.silence',
+    { role: 'alert' },
+    h('p', {}, h('b', {}, `${who} does not answer.`), ' ', !hasRelay && 'Is it still running? ', then),
+    hasRelay && h('div.buttons', {}, offers),
+  );
+}
+
+export function signedOut() {
+  return h(
+    'main.alone',
+    {},
+    h('p.brand', {}, icon('bird'), 'skein'),
+    h('h1', {}, 'You are signed out'),
+    session.reason && h('p', {}, session.reason),
+    h('p', {}, 'Run this on your own computer, and open the link that it prints:'),
+    command('skein ui'),
+    h('p.soft', {}, 'It uses your kubeconfig, so the page has the same rights as your kubectl.'),
+  );
+}

@@ -1,0 +1,71 @@
+// The list of machines, with their load and what they run.
+
+import { h, icon } from './dom.js';
+import { dots, empty, filter, rows, soft, top } from './parts.js';
+import { reach } from './reach.js';
+import { link, linkTo } from './routes.js';
+import { allPods, cluster } from './status.js';
+import { troubles } from './troubles.js';
+import { machineGauges } from './usage.js';
+import { age, byName, byState, count } from './words.js';
+
+/** How many workloads a machine's row names; its own page has all. */
+const CHIPS_LIMIT = 10;
+
+/** A machine's state and the word for it. */
+export function machineState({ reachable, ready, cordoned, since }) {
+  if (!reachable) return { state: 'gone', word: since ? `unreachable for ${age(since)}` : 'unreachable' };
+  if (!ready) return { state: 'bad', word: 'not ready' };
+  return cordoned ? { state: 'busy', word: 'cordoned' } : { state: 'ok', word: 'ready' };
+}
+
+export function machinesPage() {
+  const { field, fits } = filter('Filter machines');
+  const shown = cluster.status.machines.filter(machine => fits(machine.name));
+  return [
+    top('Machines', [], field),
+    troubles(({ about }) => about?.kind === 'Node'),
+    shown.length ? machineList(shown) : empty('No machine matches', 'Try fewer letters.'),
+    cluster.status.machines.length > 1 && reach(),
+  ];
+}
+
+export function machineList(machines) {
+  const gauges = machineGauges();
+  const pods = Map.groupBy(allPods().filter(pod => pod.state !== 'done'), pod => pod.machine);
+  const sorted = machines.toSorted(byName);
+  return rows('ul.machines', sorted, machine => row(machine, pods.get(machine.name) ?? [], gauges));
+}
+
+function row(machine, pods, gauges) {
+  const { name, reachable, role } = machine;
+  const { state, word } = machineState(machine);
+  const leads = reachable && cluster.status.leader?.name === name;
+  const notes = [leads && 'leads', state !== 'ok' && word, role === 'observer' && role].filter(Boolean);
+  return h(
+    `li.machine.${state}`,
+    { key: name },
+    h('div.name', {}, h('a', { href: link('machine', name) }, name), soft(leads && icon('bird'), notes.join(', '))),
+    h('div.load', {}, reachable && gauges(name)),
+    h('ul.chips', {}, chips(machine, pods)),
+  );
+}
+
+function chips(machine, pods) {
+  if (!pods.length) {
+    return machine.reachable && h('li.soft', {}, machine.pods ? count(machine.pods, 'pod') : 'No pods');
+  }
+  const groups = [...Map.groupBy(pods.toSorted(byState), pod => pod.workload)];
+  const more = groups.length - CHIPS_LIMIT;
+  return [
+    groups.slice(0, CHIPS_LIMIT).map(chip),
+    more > 0 && h('li', {}, h('a.chip.more', { href: link('machine', machine.name) }, `and ${more} more`)),
+  ];
+}
+
+function chip([{ about }, pods]) {
+  const words = [...Map.groupBy(pods, pod => pod.word)].map(([word, same]) => `${same.length} ${word}`).join(', ');
+  const label = `${about.name} in ${about.namespace}: ${words}`;
+  const attributes = { href: linkTo(about), 'aria-label': label, title: label };
+  return h('li', { key: about.path }, h('a.chip', attributes, h('span', {}, about.name), dots(pods)));
+}

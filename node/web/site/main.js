@@ -1,0 +1,78 @@
+// Starts the page, and draws the part of it that the address names.
+
+import { h, morph } from './dom.js';
+import { draw, drawWith } from './drawing.js';
+import { eventsPage } from './events.js';
+import { PAGES, navigation, signedOut, silenceNotice } from './frame.js';
+import { machinePage } from './machine.js';
+import { machinesPage } from './machines.js';
+import { nowPage } from './now.js';
+import { loading, top } from './parts.js';
+import { podPage } from './pod.js';
+import { route } from './routes.js';
+import { drawSearch } from './search.js';
+import { servicesPage } from './services.js';
+import { codeInAddress, session, signIn } from './session.js';
+import { cluster, pollStatus } from './status.js';
+import { volumesPage } from './volumes.js';
+import { workloadPage } from './workload.js';
+import { workloadsPage } from './workloads.js';
+
+/** By the first step of the address: the function that gets the other steps, and its place in the navigation. */
+const VIEWS = new Map([
+  ['', [nowPage, '']],
+  ['workloads', [workloadsPage, 'workloads']],
+  ['workload', [workloadPage, 'workloads']],
+  ['pod', [podPage, 'workloads']],
+  ['machines', [machinesPage, 'machines']],
+  ['machine', [machinePage, 'machines']],
+  ['services', [servicesPage, 'services']],
+  ['volumes', [volumesPage, 'volumes']],
+  ['events', [eventsPage, 'events']],
+]);
+
+const app = document.getElementById('app');
+/** Whether the address asks for a pod's logs, and they have not been scrolled to yet. */
+let seeksLogs = false;
+
+function drawAll() {
+  if (!session.key) {
+    for (const dialog of document.querySelectorAll('dialog')) dialog.close();
+    morph(app, h('div', { id: 'app' }, signedOut()));
+    document.title = 'Signed out · skein';
+    return;
+  }
+  const { status, silence } = cluster;
+  const [first, ...steps] = route();
+  const [view, place] = VIEWS.get(first) ?? VIEWS.get('');
+  const content = status ? view(...steps) : [top('skein', []), !silence && loading()];
+  const main = h('main', { tabindex: -1 }, silence && silenceNotice(), h('div.page', { key: location.hash }, content));
+  const announcement = h('p.unseen', { role: 'status' }, status?.headline);
+  morph(app, h('div.framed', { id: 'app' }, navigation(place), main, announcement));
+  drawSearch(PAGES);
+  const title = first ? app.querySelector('h1').textContent : 'Now';
+  document.title = `${status?.troubles.length ? `(${status.troubles.length}) ` : ''}${title} · skein`;
+  if (seeksLogs && document.getElementById('logs')) {
+    document.getElementById('logs').scrollIntoView({ block: 'nearest' });
+    seeksLogs = false;
+  }
+}
+
+function arrive() {
+  const [first, , , part] = route();
+  seeksLogs = first === 'pod' && part === 'logs';
+  scrollTo(0, 0);
+  draw();
+}
+
+addEventListener('hashchange', () => {
+  // A new link was pasted into a tab that is open already.
+  if (codeInAddress() !== null) return location.reload();
+  arrive();
+  document.querySelector('main').focus({ preventScroll: true });
+});
+
+await signIn();
+drawWith(drawAll);
+arrive();
+pollStatus();

@@ -1,0 +1,68 @@
+// The page of one pod: why it is where it is, its containers, its logs and a terminal.
+
+import { deletePod, mayDelete } from './actions.js';
+import { h } from './dom.js';
+import { eventsAbout } from './events.js';
+import { logs } from './logs.js';
+import { annotations, button, crumbs, facts, loading, missing, section, stateWord, top } from './parts.js';
+import { why } from './pods.js';
+import { PODS, objectPath } from './resources.js';
+import { link, linkTo } from './routes.js';
+import { allPods, isSame } from './status.js';
+import { terminalSection } from './terminal.js';
+import { troubles } from './troubles.js';
+import { podUsage } from './usage.js';
+import { watched } from './watch.js';
+import { age, count } from './words.js';
+
+export function podPage(namespace, name) {
+  if (!namespace || !name) return missing();
+  const list = watched(PODS, namespace);
+  const pod = list.items.find(pod => pod.metadata.name === name);
+  if (!pod) return list.loaded ? missing(name) : [top(name, []), loading()];
+  const about = { kind: 'Pod', namespace, name, path: objectPath(PODS, pod.metadata) };
+  const listed = allPods().find(pod => pod.name === name && pod.workload.about.namespace === namespace);
+  const owner = listed?.workload.about.kind === 'Pod' ? undefined : listed?.workload.about;
+  const machine = pod.spec.nodeName;
+  const line = [
+    // The watch may know of a new pod before the status does.
+    listed ? stateWord(listed) : h('span', {}, pod.status.phase),
+    h('span', {}, machine ? ['on ', h('a', { href: link('machine', machine) }, machine)] : 'on no machine'),
+    h('span', {}, `Pod in ${namespace}`),
+  ];
+  const hasOwner = pod.metadata.ownerReferences?.length > 0;
+  const remove = () => deletePod(about, hasOwner, owner ? linkTo(owner) : link('workloads'));
+  return [
+    crumbs(['Workloads', link('workloads')], owner && [owner.name, linkTo(owner)]),
+    top(name, line, mayDelete(about) && button('Delete', remove)),
+    troubles(one => isSame(one.about, about) || (one.pod === name && one.about?.namespace === namespace)),
+    why(about),
+    logs(about, [pod]),
+    terminalSection(pod),
+    section('Details', details(pod)),
+    eventsAbout(namespace, object => isSame(object, about)),
+    annotations(pod),
+  ];
+}
+
+function details({ metadata, spec, status }) {
+  const statuses = [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])];
+  const container = ({ name, image, command = [], args = [] }) => {
+    const { state = {}, restartCount } = statuses.find(status => status.name === name) ?? {};
+    const words = [image, containerState(state), restartCount > 0 && count(restartCount, 'restart')];
+    const typed = [...command, ...args].join(' ');
+    return [`Container ${name}`, [words.filter(Boolean).join(', '), typed && h('pre.command', {}, typed)]];
+  };
+  return facts([
+    ['Address', status.podIP],
+    ['Uses', podUsage(metadata.namespace)(metadata.namespace, metadata.name)],
+    ['Created', `${age(metadata.creationTimestamp)} ago`],
+    ...[...(spec.initContainers ?? []), ...spec.containers].map(container),
+  ]);
+}
+
+function containerState({ running, waiting, terminated }) {
+  if (running) return running.startedAt ? `running for ${age(running.startedAt)}` : 'running';
+  if (terminated) return `exited with code ${terminated.exitCode}`;
+  return waiting?.reason ? `waiting (${waiting.reason})` : 'not started';
+}

@@ -1,0 +1,40 @@
+// The parts that the pages of workloads, pods and machines share: the list of pods, and what `skein why` says.
+
+import { encoded } from './api.js';
+import { h } from './dom.js';
+import { allowed, polled } from './facts.js';
+import { loading, rows, section, stateWord } from './parts.js';
+import { resourceOf } from './resources.js';
+import { link } from './routes.js';
+import { podUsage } from './usage.js';
+import { byName, byState, count } from './words.js';
+
+const WHY_LIFE_MS = 4000;
+
+/** Pods of the status, the worst first, with their use as measured in `namespace`. */
+export function podList(pods, namespace, isOfOneMachine = false) {
+  const usage = podUsage(namespace);
+  const row = pod => {
+    const { name, machine, restarts } = pod;
+    const { namespace } = pod.workload.about;
+    const cells = [
+      h('b.name', {}, name),
+      stateWord(pod),
+      h('span.place', {}, isOfOneMachine ? namespace : machine || 'no machine'),
+      h('span.usage', {}, usage(namespace, name)),
+      h('span.restarts', {}, restarts > 0 && count(restarts, 'restart')),
+    ];
+    return h('li', { key: `${namespace}/${name}` }, h('a', { href: link('pod', namespace, name) }, cells));
+  };
+  return rows('ul.pods', pods.toSorted((a, b) => byState(a, b) || byName(a, b)), row);
+}
+
+/** Why an object is as it is, for whoever may get it. */
+export function why(about) {
+  const { kind, namespace, name } = about;
+  if (!allowed('get', resourceOf(about), namespace)) return false;
+  const object = kind === 'Pod' ? name : `${kind.toLowerCase()}/${name}`;
+  const { value, error } = polled(encoded`/skein/v1/why?namespace=${namespace}&object=${object}`, WHY_LIFE_MS);
+  if (!value) return section('Why', error ? h('p.soft', {}, error.message) : loading());
+  return value.lines.length > 0 && section('Why', rows('ul.why', value.lines, line => h('li', {}, line)));
+}

@@ -1,0 +1,122 @@
+// The page of Services and Ingresses: where each answers, and whether pods are ready behind it.
+
+import { h } from './dom.js';
+import { empty, filter, rows, section, soft, stateWord, top, whenLoaded } from './parts.js';
+import { ENDPOINT_SLICES, INGRESSES, SERVICES } from './resources.js';
+import { troubles } from './troubles.js';
+import { watchedWidely } from './watch.js';
+import { byMetadata, count, listed } from './words.js';
+
+/** How many ports of a Service, and how many routes of an Ingress, are shown; the others are counted. */
+const LINES_LIMIT = 20;
+/** A host that can be linked to: a DNS name or an IPv4 address, without a wildcard. */
+const PLAIN_HOST = /^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$/i;
+/** Ports that usually serve the web. Others get a link only if their name or `appProtocol` says so. */
+const WEB_PORTS = { 80: 'http', 443: 'https', 3000: 'http', 8000: 'http', 8080: 'http', 8443: 'https' };
+
+const addressesOf = ({ status }) => (status?.loadBalancer?.ingress ?? []).map(entry => entry.ip ?? entry.hostname);
+const lanNameOf = ({ metadata }) => metadata.annotations?.['skein.dev/lan-name'];
+
+export function servicesPage(initialFilter) {
+  const [services, ingresses] = [watchedWidely(SERVICES), watchedWidely(INGRESSES)];
+  const endpoints = endpointStates(services, watchedWidely(ENDPOINT_SLICES));
+  const { field, fits, text } = filter('Filter services', initialFilter);
+  const matches = object => {
+    const hosts = (object.spec?.rules ?? []).map(rule => rule.host);
+    return fits(object.metadata.name, object.metadata.namespace, lanNameOf(object), ...hosts);
+  };
+  const part = (title, list, name, row, hint) => {
+    const shown = list.items.filter(matches).sort(byMetadata);
+    const none = empty(`No ${title}`, text ? 'None matches the filter.' : hint);
+    const show = () => (shown.length ? rows(name, shown, object => row(object, endpoints)) : none);
+    return section(title, whenLoaded(list, title, show));
+  };
+  return [
+    top('Services', [], field),
+    troubles(({ about }) => about?.kind === 'Service' || about?.kind === 'Ingress'),
+    part('Ingresses', ingresses, 'ul.entries.ingresses', ingressRow, 'An Ingress gives a Service a host and a path.'),
+    part('Services', services, 'ul.entries.services', serviceRow, 'kubectl expose gives a workload an address.'),
+  ];
+}
+
+/** A function from a Service's namespace and name to its state and the word for it; false while that is unknown. */
+function endpointStates(services, slices) {
+  const byName = new Map(services.items.map(one => [`${one.metadata.namespace}/${one.metadata.name}`, one]));
+  const serviceOf = ({ metadata }) => `${metadata.namespace}/${metadata.labels?.['kubernetes.io/service-name']}`;
+  const slicesOf = Map.groupBy(slices.items, serviceOf);
+  return (namespace, name) => {
+    if ([services, slices].some(list => !list.loaded || list.forbidden)) return false;
+    const service = byName.get(`${namespace}/${name}`);
+    if (!service) return { state: 'bad', word: 'no such Service' };
+    if (service.spec.type === 'ExternalName') return { state: 'ok', word: 'a name outside' };
+    const all = (slicesOf.get(`${namespace}/${name}`) ?? []).flatMap(slice => slice.endpoints ?? []);
+    // Each machine answers the API's Service itself.
+    if (!all.length && namespace === 'default' && name === 'kubernetes') return { state: 'ok', word: 'the API' };
+    // An endpoint is in several slices if its ports differ.
+    const distinct = endpoints => new Set(endpoints.map(endpoint => endpoint.addresses?.[0])).size;
+    const [ready, total] = [distinct(all.filter(endpoint => endpoint.conditions?.ready !== false)), distinct(all)];
+    if (!ready) return { state: 'bad', word: 'no ready endpoint' };
+    return { state: ready < total ? 'busy' : 'ok', word: `${ready} of ${count(total, 'endpoint')} ready` };
+  };
+}
+
+/** A link, made from its parts so that no text of a user can change its scheme or host; else the plain address. */
+function webLink(scheme, host, port, path = '') {
+  const origin = `${scheme}://${host}${port ? `:${port}` : ''}`;
+  if (!PLAIN_HOST.test(host) || !URL.canParse(origin)) return `${origin}${path}`;
+  const url = new URL(origin);
+  url.pathname = path;
+  return h('a.outside', { href: url.href, target: '_blank', rel: 'noreferrer' }, `${url.origin}${path}`);
+}
+
+function entry({ metadata }, kind, state, lines) {
+  const more = lines.length - LINES_LIMIT;
+  return h(
+    'li',
+    { key: metadata.uid },
+    h('div.name', {}, h('h3', {}, metadata.name), soft(`${kind} in ${metadata.namespace}`)),
+    h('div.lines', {}, state, lines.slice(0, LINES_LIMIT), more > 0 && h('p.soft', {}, `and ${more} more`)),
+  );
+}
+
+function serviceRow(service, endpoints) {
+  const { metadata, spec } = service;
+  const addresses = [...addressesOf(service), ...(spec.externalIPs ?? [])];
+  const lanName = spec.type === 'LoadBalancer' && lanNameOf(service);
+  const host = lanName ? `${lanName}.local` : addresses[0];
+  const state = endpoints(metadata.namespace, metadata.name);
+  const inside = spec.externalName ?? (spec.clusterIP === 'None' ? 'headless' : spec.clusterIP);
+  return entry(service, spec.type ?? 'ClusterIP', state && h('p', {}, stateWord(state)), [
+    h('p', {}, soft('In the cluster '), `${metadata.name}.${metadata.namespace}`, inside && ` (${inside})`),
+    addresses.length > 0 && h('p', {}, soft('From outside '), listed(addresses)),
+    ...(spec.ports ?? []).map(port => portLine(port, host)),
+  ]);
+}
+
+function portLine({ name, port, targetPort = port, nodePort, protocol = 'TCP', appProtocol }, host) {
+  const scheme = protocol === 'TCP' && (/^https?/.exec(appProtocol ?? name ?? '')?.[0] ?? WEB_PORTS[port]);
+  const text = `${port}/${protocol} to ${targetPort}${nodePort ? `, node port ${nodePort}` : ''}`;
+  return h('p', {}, soft('Port '), text, host && [', at ', scheme ? webLink(scheme, host, port) : `${host}:${port}`]);
+}
+
+function ingressRow(ingress, endpoints) {
+  const { metadata, spec = {} } = ingress;
+  const addresses = addressesOf(ingress);
+  const covers = (pattern, host) => pattern === host || pattern === host?.replace(/^[^.]+/, '*');
+  const hasTls = host => spec.tls?.some(({ hosts }) => !hosts?.length || hosts.some(one => covers(one, host)));
+  const line = (from, { service } = {}) => {
+    const state = service && endpoints(metadata.namespace, service.name);
+    const to = service ? `${service.name}:${service.port?.number ?? service.port?.name}` : 'no Service';
+    return h('p.route', {}, h('span', {}, from, soft(' to '), to), state && stateWord(state));
+  };
+  const routes = (spec.rules ?? []).flatMap(({ host, http }) =>
+    (http?.paths ?? []).map(({ path = '/', backend }) =>
+      line(webLink(hasTls(host) ? 'https' : 'http', host || addresses[0] || '*', undefined, path), backend),
+    ),
+  );
+  return entry(ingress, 'Ingress', false, [
+    ...routes,
+    spec.defaultBackend && line('Anything else', spec.defaultBackend),
+    addresses.length > 0 && h('p', {}, soft('Served at '), listed(addresses)),
+  ]);
+}

@@ -1,0 +1,65 @@
+// Shows the status's troubles and merge conflicts in its own words, with buttons for what can be done from here.
+
+import { mayPatch, mayRestart, restart, settle } from './actions.js';
+import { h } from './dom.js';
+import { button, command, mark, rows } from './parts.js';
+import { link, linkTo, route } from './routes.js';
+import { cluster, findWorkload } from './status.js';
+import { clock, shortened } from './words.js';
+
+/** How many troubles are shown before "Show more". */
+const FIRST_LIMIT = 6;
+/** How many characters of a value fit on its button. */
+const BUTTON_CHARS_LIMIT = 22;
+
+/** The troubles for which `fits` holds; nothing if there are none. */
+export function troubles(fits = () => true) {
+  const found = cluster.status.troubles.filter(fits);
+  if (!found.length) return false;
+  const list = rows('ul.troubles', found, trouble, FIRST_LIMIT);
+  return h('section', { key: 'troubles' }, h('h2.unseen', {}, 'Problems'), list);
+}
+
+function trouble(one) {
+  const { id, level, title, detail, advice } = one;
+  const merge = cluster.status.merges.find(merge => merge.id === id);
+  const state = merge ? 'split' : level === 'error' ? 'bad' : 'busy';
+  const text = [
+    h('h3', {}, title),
+    merge ? values(merge) : detail && h('p', {}, detail),
+    advice && h('p', {}, advice),
+    one.command && command(one.command),
+  ];
+  const buttons = h('div.buttons', {}, merge ? choices(merge) : remedies(one));
+  return h(`li.trouble.${state}`, { key: id }, mark(state), h('div.what', {}, text), buttons);
+}
+
+function remedies({ about, pod: podName, level }) {
+  if (!about) return false;
+  const pod = findWorkload(about)?.pods.find(pod => pod.name === podName);
+  // Logs and a restart help only with a pod that has a machine that answers.
+  const hasRun = Boolean(pod?.machine) && pod.state !== 'gone';
+  const [details, [page]] = [linkTo(about), route()];
+  return [
+    hasRun && level === 'error' && page === '' && mayRestart(about) && button('Restart', () => restart(about)),
+    hasRun && page !== 'pod' && h('a.button', { href: link('pod', about.namespace, pod.name, 'logs') }, 'Logs'),
+    details && page === '' && h('a.button', { href: details }, 'Details'),
+  ];
+}
+
+function values({ field, values }) {
+  const row = ({ text, user, manager, machine, time, stands }) => {
+    const origin = [user && `by ${user}`, manager && `with ${manager}`, `on ${machine}`, `at ${clock(time)}`];
+    const fate = stands ? 'in effect' : 'not in effect';
+    return h('li', {}, h('code', {}, text), ` ${fate}, set ${origin.filter(Boolean).join(' ')}`);
+  };
+  return [h('p', {}, 'Values of ', h('code', {}, field), ':'), h('ul.values', {}, values.map(row))];
+}
+
+function choices(merge) {
+  const choice = value => {
+    const text = `${value.stands ? 'Keep' : 'Use'} ${shortened(value.text, BUTTON_CHARS_LIMIT)}`;
+    return button(text, () => settle(merge, value));
+  };
+  return mayPatch(merge.about) && merge.values.filter(value => value.patch).map(choice);
+}

@@ -1,0 +1,99 @@
+// The page of volumes: each claim, who uses it, and where its data is.
+
+import { h } from './dom.js';
+import { empty, filter, rows, soft, stateWord, top, whenLoaded } from './parts.js';
+import { CLAIMS, PODS, VOLUMES } from './resources.js';
+import { link } from './routes.js';
+import { troubles } from './troubles.js';
+import { watched, watchedWidely } from './watch.js';
+import { byMetadata } from './words.js';
+
+/** How many of a claim's pods are named; the others are counted. */
+const USERS_LIMIT = 4;
+/** A part of a condition's message that says how far a copy is. */
+const COPYING = /^copying to .+: (\d+) %$/;
+
+const conditionOf = (claim, type) => claim.status?.conditions?.find(condition => condition.type === type);
+
+export function volumesPage(initialFilter) {
+  const claims = watchedWidely(CLAIMS);
+  const volumes = new Map(watched(VOLUMES, '').items.map(volume => [volume.metadata.name, volume]));
+  const users = usersByClaim(watchedWidely(PODS).items);
+  const { field, fits, text } = filter('Filter volumes', initialFilter);
+  const shown = claims.items
+    .filter(({ metadata, spec }) => fits(metadata.name, metadata.namespace, spec.storageClassName))
+    .sort(byMetadata);
+  const row = claim => {
+    const pods = users.get(`${claim.metadata.namespace}/${claim.metadata.name}`) ?? [];
+    return claimRow(claim, volumes.get(claim.spec.volumeName), pods.map(({ pod }) => pod));
+  };
+  const none = empty('No volumes', text ? 'None matches the filter.' : 'A PersistentVolumeClaim creates one.');
+  return [
+    top('Volumes', [], field),
+    troubles(({ about }) => about?.kind === 'PersistentVolumeClaim'),
+    whenLoaded(claims, 'volumes', () => (shown.length ? rows('ul.entries.volumes', shown, row) : none)),
+  ];
+}
+
+function usersByClaim(pods) {
+  const uses = pods
+    .filter(pod => !['Succeeded', 'Failed'].includes(pod.status.phase))
+    .flatMap(pod => (pod.spec.volumes ?? []).map(volume => ({ pod, claim: volume.persistentVolumeClaim?.claimName })));
+  return Map.groupBy(uses.filter(use => use.claim), ({ pod, claim }) => `${pod.metadata.namespace}/${claim}`);
+}
+
+function claimRow(claim, volume, pods) {
+  const { metadata, spec, status } = claim;
+  const size = status?.capacity?.storage ?? spec.resources?.requests?.storage;
+  const kind = [size, spec.storageClassName].filter(Boolean).join(', ');
+  const lines = [h('p', {}, stateWord(claimState(claim, pods))), copies(claim), location(volume), usedBy(pods)];
+  return h(
+    'li',
+    { key: metadata.uid },
+    h('div.name', {}, h('h2', {}, metadata.name), soft(`${kind} in ${metadata.namespace}`)),
+    h('div.lines', {}, lines),
+  );
+}
+
+function claimState(claim, pods) {
+  const phase = claim.status?.phase;
+  if (claim.metadata.deletionTimestamp) return { state: 'busy', word: 'being deleted' };
+  if (phase === 'Lost') return { state: 'bad', word: 'lost its volume' };
+  if (phase !== 'Bound' && !pods.length) return { state: 'done', word: 'not used yet' };
+  if (phase !== 'Bound') return { state: 'busy', word: 'pending' };
+  if (conditionOf(claim, 'Moving')?.status === 'True') return { state: 'busy', word: 'moving' };
+  if (conditionOf(claim, 'Replicated')?.status === 'False') return { state: 'busy', word: 'too few copies' };
+  return { state: 'ok', word: 'ready' };
+}
+
+/** What the claim's conditions say of its copies. Both may mention the same copy. */
+function copies(claim) {
+  const parts = ['Replicated', 'Moving'].flatMap(type => conditionOf(claim, type)?.message?.split('; ') ?? []);
+  return [...new Set(parts)].map(text => {
+    const [, value] = COPYING.exec(text) ?? [];
+    return value ? h('div.progress', {}, h('label', {}, text, h('progress', { max: 100, value }))) : h('p', {}, text);
+  });
+}
+
+const machineLink = name => h('a', { href: link('machine', name) }, name);
+
+function location(volume) {
+  const { csi, nfs, nodeAffinity } = volume?.spec ?? {};
+  const holder = csi?.volumeAttributes?.holder;
+  if (holder) return h('p', {}, soft('Held by '), machineLink(holder));
+  if (nfs) return h('p', {}, soft('On NFS at '), `${nfs.server}:${nfs.path}`);
+  const terms = nodeAffinity?.required?.nodeSelectorTerms?.flatMap(term => term.matchExpressions ?? []) ?? [];
+  const hosts = terms.find(({ key, operator }) => key === 'kubernetes.io/hostname' && operator === 'In')?.values;
+  return hosts?.length === 1 && h('p', {}, soft('Only on '), machineLink(hosts[0]));
+}
+
+function usedBy(pods) {
+  const user = ({ metadata: { namespace, name }, spec }, index) => [
+    index > 0 && ', ',
+    h('a', { href: link('pod', namespace, name) }, name),
+    spec.nodeName && ` on ${spec.nodeName}`,
+  ];
+  const more = pods.length - USERS_LIMIT;
+  const names = [pods.slice(0, USERS_LIMIT).map(user), more > 0 && ` and ${more} more`];
+  return pods.length > 0 && h('p', {}, soft('Used by '), names);
+}

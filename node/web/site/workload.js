@@ -1,0 +1,86 @@
+// The page of one workload: its pods, their joint logs, its revisions, and the changes that it allows.
+
+import { deleteWorkload, mayDelete, mayPatch, mayRestart, mayScale, restart, rollBack, scale } from './actions.js';
+import { h } from './dom.js';
+import { eventsAbout } from './events.js';
+import { logs } from './logs.js';
+import { annotations, button, crumbs, empty, facts, missing, rows, section, soft, stateWord, top } from './parts.js';
+import { podList, why } from './pods.js';
+import { PODS, REPLICA_SETS, resourceOf } from './resources.js';
+import { link } from './routes.js';
+import { findWorkload, isSame } from './status.js';
+import { troubles } from './troubles.js';
+import { watched } from './watch.js';
+import { age } from './words.js';
+import { readiness } from './workloads.js';
+
+/** How many revisions are shown before "Show more". */
+const REVISIONS_LIMIT = 6;
+
+export function workloadPage(kind, namespace, name) {
+  const workload = findWorkload({ kind, namespace, name });
+  if (!workload) return missing(name);
+  const { about } = workload;
+  const [object] = watched(resourceOf(about), namespace, name).items;
+  const pods = workload.pods.map(pod => ({ ...pod, workload }));
+  const names = new Set(pods.map(pod => pod.name));
+  const podObjects = watched(PODS, namespace).items.filter(pod => names.has(pod.metadata.name));
+  const line = [stateWord(workload), h('span', {}, readiness(workload)), h('span', {}, `${kind} in ${namespace}`)];
+  return [
+    crumbs(['Workloads', link('workloads')]),
+    top(name, line, controls(workload)),
+    troubles(trouble => isSame(trouble.about, about)),
+    section('Pods', pods.length ? podList(pods, namespace) : empty('No pods', '')),
+    logs(about, podObjects),
+    kind === 'Deployment' && revisions(about, object),
+    why(about),
+    object && section('Details', details(object)),
+    eventsAbout(namespace, other => isSame(other, about) || (other.kind === 'Pod' && names.has(other.name))),
+    annotations(object),
+  ];
+}
+
+function controls(workload) {
+  const { about } = workload;
+  return [
+    mayScale(about) && button('Scale', () => scale(workload)),
+    mayRestart(about) && button('Restart', () => restart(about)),
+    mayDelete(about) && button('Delete', () => deleteWorkload(workload)),
+    mayPatch(about) === false && mayDelete(about) === false && soft('Read-only'),
+  ];
+}
+
+const imagesOf = template => (template?.spec?.containers ?? []).map(container => container.image).join(', ');
+
+function details({ metadata, spec, status }) {
+  return facts([
+    ['Images', imagesOf(spec.template ?? spec.jobTemplate?.spec?.template)],
+    ['Schedule', spec.schedule && `${spec.schedule}${spec.suspend ? ' (suspended)' : ''}`],
+    ['Last run', status?.lastScheduleTime && `${age(status.lastScheduleTime)} ago`],
+    ['Created', `${age(metadata.creationTimestamp)} ago`],
+  ]);
+}
+
+function revisions(about, deployment) {
+  const isOwned = set => set.metadata.ownerReferences?.some(owner => owner.uid === deployment?.metadata.uid);
+  const all = watched(REPLICA_SETS, about.namespace)
+    .items.filter(isOwned)
+    .map(({ metadata, spec: { template } }) => {
+      const number = Number(metadata.annotations?.['deployment.kubernetes.io/revision'] ?? 0);
+      return { number, metadata, template, images: imagesOf(template) };
+    })
+    .sort((a, b) => b.number - a.number);
+  const row = revision => {
+    const { number, metadata, template, images } = revision;
+    const isRestart = template.metadata?.annotations?.['kubectl.kubernetes.io/restartedAt'];
+    return h(
+      'li',
+      { key: metadata.uid },
+      h('b', {}, number),
+      h('span', {}, images, isRestart && soft(' restarted')),
+      h('span.age', {}, `${age(metadata.creationTimestamp)} ago`),
+      revision === all[0] ? soft('current') : mayPatch(about) && button('Roll back', () => rollBack(about, revision)),
+    );
+  };
+  return all.length > 1 && section('Revisions', rows('ul.revisions', all, row, REVISIONS_LIMIT));
+}

@@ -1,0 +1,125 @@
+// Starts Chromium, and checks what must hold on every page: a clean console, one origin, axe-core, and the width.
+
+import { existsSync } from 'node:fs';
+import { createRequire } from 'node:module';
+import { delimiter, join } from 'node:path';
+
+import { PATIENCE_MS, until } from './lab.mjs';
+
+if (!process.env.SKEIN_BROWSER_MODULES) throw new Error('set SKEIN_BROWSER_MODULES to the folder with node_modules');
+const require = createRequire(`${process.env.SKEIN_BROWSER_MODULES}/`);
+const { chromium } = require('playwright-core');
+const axe = require('axe-core');
+
+const FLAGS = ['--disable-gpu', '--disable-quic', '--disable-background-networking', '--disable-component-update'];
+const HEIGHTS = { 1280: 800, 390: 844 };
+/** Widths and colour schemes. Steps run in the last. */
+const LOOKS = [
+  ...(Number(process.env.SKEIN_ROUNDS) > 1 ? [[1280, 'dark'], [390, 'light']] : []),
+  [390, 'dark'],
+  [1280, 'light'],
+];
+
+export function launch() {
+  const executablePath = process.env.PATH.split(delimiter).map(folder => join(folder, 'chromium')).find(existsSync);
+  if (!executablePath) throw new Error('there is no chromium on the PATH');
+  return chromium.launch({ executablePath, args: FLAGS });
+}
+
+/** Runs in the page, and returns what is wrong with it. */
+async function inspect() {
+  const { violations } = await window.axe.run({ preload: false, resultTypes: ['violations'] });
+  const found = violations.map(({ id, nodes: [node] }) => `axe ${id} at ${node.target}: ${node.failureSummary}`);
+  const { scrollWidth, clientWidth } = document.documentElement;
+  if (scrollWidth > clientWidth) found.push(`it is ${scrollWidth} px wide`);
+  // The page has no such elements of its own, so they could only come from a user's text.
+  if (document.querySelector('body :is(img, script), a[href^="javascript" i]')) found.push('text became markup');
+  const slip = /\bundefined\b|\bNaN\b|\[object /.exec(document.body.innerText);
+  if (slip) found.push(`it says "${slip[0]}"`);
+  return found;
+}
+
+/** One user's browser. What is wrong without stopping a step is added to the set `problems`. */
+export class Visitor {
+  /** The HTTP status that the current step provokes, and that the console may therefore report. */
+  expectedStatus;
+
+  static async open(browser, link, outDir, problems) {
+    const viewport = { width: 1280, height: HEIGHTS[1280] };
+    const context = await browser.newContext({ viewport, colorScheme: 'light', reducedMotion: 'reduce' });
+    context.setDefaultTimeout(PATIENCE_MS);
+    const page = await context.newPage();
+    const visitor = Object.assign(new Visitor(), { page, origin: new URL(link).origin, outDir, problems });
+    visitor.#listen();
+    await page.goto(link);
+    return visitor;
+  }
+
+  #listen() {
+    const { page, problems, origin } = this;
+    page.on('pageerror', error => problems.add(`page error: ${error.stack}`));
+    page.on('console', message => {
+      if (message.type() !== 'error' || message.text().includes(`status of ${this.expectedStatus} `)) return;
+      problems.add(`console: ${message.text()} (${message.location().url})`);
+    });
+    const checkOrigin = sent => {
+      if (new URL(sent.url()).host !== new URL(origin).host) problems.add(`request to ${sent.url()}`);
+    };
+    page.on('request', checkOrigin);
+    page.on('websocket', checkOrigin);
+  }
+
+  key = () => this.page.evaluate(() => JSON.parse(localStorage.getItem('skein.sign-in')).key);
+  close = () => this.page.context().close();
+
+  /** Goes to a page without reloading. */
+  async go(path) {
+    await this.page.evaluate(
+      hash => location.hash === hash || new Promise(drawn => {
+        addEventListener('hashchange', () => drawn(), { once: true });
+        location.hash = hash;
+      }),
+      `#/${path}`,
+    );
+  }
+
+  /** The elements that match a selector and contain all of some texts. */
+  find(selector, ...texts) {
+    return texts.reduce((found, hasText) => found.filter({ hasText }), this.page.locator(selector));
+  }
+
+  sees = (selector, ...texts) => this.find(selector, ...texts).first().waitFor();
+  seesNo = (selector, ...texts) => this.find(selector, ...texts).first().waitFor({ state: 'detached' });
+
+  /** Presses the button or link of this name, in `within` or else in the page's main part. */
+  press(name, within = this.find('main')) {
+    const [button, link] = ['button', 'link'].map(role => within.getByRole(role, { name, exact: true }));
+    return button.or(link).first().click();
+  }
+
+  /** Answers the open question. */
+  answer = name => this.press(name, this.find('#ask'));
+
+  /** Follows a link of the navigation. */
+  navigate = title => this.find('.rail li a', title).click();
+
+  screenshot(name) {
+    return this.page.screenshot({ path: join(this.outDir, `${name}.png`), fullPage: true, caret: 'initial' });
+  }
+
+  /** Checks the current page at each width and in each colour scheme, and takes screenshots. */
+  async look(name) {
+    const { page } = this;
+    await this.seesNo('.loading');
+    // Evaluating leaves the content security policy in force, which a script element would have to break.
+    if (!(await page.evaluate(() => 'axe' in window))) await page.evaluate(`${axe.source}; undefined`);
+    for (const [width, colorScheme] of LOOKS) {
+      await page.setViewportSize({ width, height: HEIGHTS[width] });
+      await page.emulateMedia({ colorScheme });
+      await until('the window has its size', () => page.evaluate(width => innerWidth === width, width));
+      const label = `${name}-${width}-${colorScheme}`;
+      for (const problem of await page.evaluate(inspect)) this.problems.add(`${label}: ${problem}`);
+      await this.screenshot(label);
+    }
+  }
+}

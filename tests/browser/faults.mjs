@@ -1,0 +1,74 @@
+// The steps in which the lab cuts the network or stops a daemon, while the page stays open and is never reloaded.
+
+import assert from 'node:assert/strict';
+
+import { fault, until } from './lab.mjs';
+import { APPS, MARKUP } from './objects.mjs';
+
+const WEB = `${APPS}/deployments/web`;
+/** What each side of the partition writes into the same annotations. */
+const WRITTEN = { h1: { banner: `1${MARKUP}`, owner: 'ann' }, h5: { banner: `5${MARKUP}`, owner: 'bob' } };
+
+const trailing = visitor => visitor.find('.bird.unreachable').allTextContents();
+
+export async function partition({ admin, api }) {
+  await admin.navigate('Now');
+  await fault('partition');
+  try {
+    await admin.sees('.trouble', 'h4 and h5 are unreachable');
+    await admin.sees('.sides li', 'h1, h2 and h3 reach each other, but not h4 and h5.');
+    await admin.sees('.sides li', 'h4 and h5 reach each other, but not h1, h2 and h3.');
+    assert.deepEqual(await trailing(admin), ['h4', 'h5']);
+    for (const [machine, annotations] of Object.entries(WRITTEN)) {
+      await api.patch(`/at/${machine}${WEB}`, { metadata: { annotations } });
+    }
+    await admin.look('partition');
+    await admin.press('Look from h4');
+    await admin.sees('.trouble', 'h1, h2 and h3 are unreachable');
+    assert.deepEqual(await trailing(admin), ['h1', 'h2', 'h3']);
+    await admin.go('workload/Deployment/shop/web');
+    await admin.sees('.facts dd', WRITTEN.h5.banner);
+    await admin.navigate('Now');
+    await admin.press('Look from h1');
+    await admin.sees('.trouble', 'h4 and h5 are unreachable');
+  } finally {
+    await fault('heal');
+  }
+  await admin.seesNo('.bird.unreachable');
+  await admin.seesNo('.sides');
+}
+
+export async function merges({ admin, api }) {
+  const annotations = async () => (await api.get(WEB)).metadata.annotations;
+  await admin.sees('.trouble', 'banner', WRITTEN.h1.banner, WRITTEN.h5.banner, 'on h1', 'on h5');
+  await admin.sees('.trouble button', 'Keep');
+  await admin.look('merge');
+  const before = await annotations();
+  await admin.find('.trouble', 'banner').getByRole('button', { name: /^Use / }).click();
+  await admin.seesNo('.trouble', 'banner');
+  await admin.find('.trouble', 'owner').getByRole('button', { name: /^Keep / }).click();
+  await admin.seesNo('.trouble', 'owner');
+  const { banner, owner } = await annotations();
+  assert.equal(banner, Object.values(WRITTEN).find(side => side.banner !== before.banner).banner);
+  assert.equal(owner, before.owner);
+}
+
+export async function silence({ admin, api }) {
+  await admin.go('workload/Deployment/shop/web');
+  await admin.sees('main button', 'Scale');
+  await fault('stop h1');
+  try {
+    await admin.sees('.silence', 'h1 does not answer');
+    await admin.seesNo('main button', 'Scale');
+    await admin.navigate('Now');
+    await admin.look('silent');
+    await admin.press('Look from h2', admin.find('.silence'));
+    await admin.sees('.from', 'h2');
+    await admin.sees('.trouble', 'h1 is unreachable');
+    await admin.sees('.sides li', 'This computer cannot reach h1.');
+  } finally {
+    await fault('start h1');
+  }
+  await admin.seesNo('.bird.unreachable');
+  await until('h1 answers again', () => api.get('/at/h1/version'));
+}
