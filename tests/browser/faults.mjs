@@ -6,8 +6,13 @@ import { fault, until } from './lab.mjs';
 import { APPS, MARKUP } from './objects.mjs';
 
 const WEB = `${APPS}/deployments/web`;
+/** Enough further conflicts that the page does not show all at first. */
+const sizes = value => ({ width: value, height: value, depth: value });
 /** What each side of the partition writes into the same annotations. */
-const WRITTEN = { h1: { banner: `1${MARKUP}`, owner: 'ann' }, h5: { banner: `5${MARKUP}`, owner: 'bob' } };
+const WRITTEN = {
+  h1: { banner: `1${MARKUP}`, owner: 'ann', ...sizes('1') },
+  h5: { banner: `5${MARKUP}`, owner: 'bob', ...sizes('5') },
+};
 
 const trailing = visitor => visitor.find('.bird.unreachable').allTextContents();
 
@@ -40,6 +45,7 @@ export async function partition({ admin, api }) {
 
 export async function merges({ admin, api }) {
   const annotations = async () => (await api.get(WEB)).metadata.annotations;
+  await admin.find('.troubles .more button').click();
   await admin.sees('.trouble', 'banner', WRITTEN.h1.banner, WRITTEN.h5.banner, 'on h1', 'on h5');
   await admin.sees('.trouble button', 'Keep');
   await admin.look('merge');
@@ -51,6 +57,8 @@ export async function merges({ admin, api }) {
   const { banner, owner } = await annotations();
   assert.equal(banner, Object.values(WRITTEN).find(side => side.banner !== before.banner).banner);
   assert.equal(owner, before.owner);
+  await api.patch(WEB, { metadata: { annotations: sizes('3') } });
+  await admin.seesNo('.trouble.split');
 }
 
 export async function silence({ admin, api }) {

@@ -26,8 +26,9 @@ function trouble(one) {
   const state = merge ? 'split' : level === 'error' ? 'bad' : 'busy';
   const text = [
     h('h3', {}, title),
-    merge ? values(merge) : detail && h('p', {}, detail),
-    advice && h('p', {}, advice),
+    merge && values(merge),
+    // A merge's detail only repeats its values.
+    h('p', {}, [!merge && detail, advice].filter(Boolean).join(' ')),
     one.command && command(one.command),
   ];
   const buttons = h('div.buttons', {}, merge ? choices(merge) : remedies(one));
@@ -50,7 +51,7 @@ function remedies({ about, pod: podName, level }) {
 function values({ field, values }) {
   const row = ({ text, user, manager, machine, time, stands }) => {
     const origin = [user && `by ${user}`, manager && `with ${manager}`, `on ${machine}`, `at ${clock(time)}`];
-    const fate = stands ? 'in effect' : 'not in effect';
+    const fate = stands ? 'is in force' : 'is not in force';
     return h('li', {}, h('code', {}, text), ` ${fate}, set ${origin.filter(Boolean).join(' ')}`);
   };
   return [h('p', {}, 'Values of ', h('code', {}, field), ':'), h('ul.values', {}, values.map(row))];

@@ -45,12 +45,12 @@ function usersByClaim(pods) {
 function claimRow(claim, volume, pods) {
   const { metadata, spec, status } = claim;
   const size = status?.capacity?.storage ?? spec.resources?.requests?.storage;
-  const kind = [size, spec.storageClassName].filter(Boolean).join(', ');
+  const kind = [size, spec.storageClassName].filter(Boolean).join(' of class ');
   const lines = [h('p', {}, stateWord(claimState(claim, pods))), copies(claim), location(volume), usedBy(pods)];
   return h(
     'li',
     { key: metadata.uid },
-    h('div.name', {}, h('h2', {}, metadata.name), soft(`${kind} in ${metadata.namespace}`)),
+    h('div.name', {}, h('h2', {}, metadata.name), soft(`${kind}, in ${metadata.namespace}`)),
     h('div.lines', {}, lines),
   );
 }
