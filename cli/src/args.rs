@@ -12,6 +12,8 @@ use crate::demo::page;
 use crate::units;
 
 pub(crate) mod backup;
+pub(crate) mod look;
+pub(crate) mod service;
 
 /// The hidden subcommand that supervises one container of the `process` runtime. Only the daemon runs it.
 pub(crate) const SHIM_VERB: &str = "__shim";
@@ -22,8 +24,8 @@ const ROLES: &str = "member|observer|client";
 #[derive(Debug, Parser)]
 #[command(name = "skein", version, subcommand_required = true, arg_required_else_help = true)]
 #[command(
-    after_help = "Try it on one machine: skein demo\nUse kubectl for the rest: skein kubeconfig > skein.yaml, then kubectl \
-                  --kubeconfig skein.yaml"
+    after_help = "Try it on one machine: skein demo\nBegin a cluster: sudo skein service install\nDeploy with kubectl: \
+                  skein kubeconfig > skein.yaml, then kubectl --kubeconfig skein.yaml"
 )]
 pub(crate) struct Args {
     /// The node's data directory [default: /var/lib/skein as root, else ~/.local/share/skein]
@@ -37,6 +39,21 @@ pub(crate) struct Args {
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
+    /// Say whether all is well, and if not, what to do
+    Status(look::StatusFlags),
+    /// Open the cluster's web page, signed in as you
+    Ui(look::UiFlags),
+    /// List workloads and how they are
+    Ps(look::PsFlags),
+    /// Print the output of a pod, or of all pods of a workload
+    Logs(look::LogsFlags),
+    /// Run a command or a shell in a pod
+    Exec(look::ExecFlags),
+    /// Show the processor time and memory that machines and pods use
+    Top(look::TopFlags),
+    /// Install or uninstall this machine's node as a systemd service
+    #[command(subcommand)]
+    Service(service::ServiceVerb),
     /// Run this machine's node: found a cluster, or resume the one in the data directory
     Up(DaemonFlags),
     /// Join a cluster with a code from `skein invite` or a token from `skein token create`, then run as its node
@@ -74,15 +91,26 @@ pub(crate) enum Verb {
         user: String,
     },
     /// List nodes: alive, down, refused (violated the protocol), left, removed, or unvouched (admitted only by a removed node)
-    Peers,
+    Peers(look::Source),
     /// Show the current leader
-    Leader,
+    Leader(look::Source),
     /// Show objects as a table, and with --watch keep it up to date
-    Get(GetFlags),
+    Get(look::GetFlags),
     /// Explain a pod's placement, why it cannot reach a target, or which fields have conflicting concurrent writes
-    Why(WhyFlags),
+    Why(look::WhyFlags),
     /// Watch three nodes on this machine lose their leader and recover (under 40 s; cleans up afterwards)
     Demo(DemoFlags),
+    /// Print the completions for a shell
+    Completion {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+    /// Write the manual pages into a directory.
+    #[command(name = "__manual", hide = true)]
+    Manual {
+        /// The directory
+        directory: PathBuf,
+    },
     /// Serve the demo's page.
     #[command(name = "__serve", hide = true)]
     Serve(ServeFlags),
@@ -256,35 +284,6 @@ pub(crate) enum TokenVerb {
         /// Its id, as `skein token list` shows it
         id: String,
     },
-}
-
-/// Flags of `get`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct GetFlags {
-    /// The kind, such as pods, deployments or nodes
-    pub(crate) kind: String,
-    /// The namespace
-    #[arg(short, long, default_value = "default", conflicts_with = "all_namespaces")]
-    pub(crate) namespace: String,
-    /// List across all namespaces
-    #[arg(short = 'A', long)]
-    pub(crate) all_namespaces: bool,
-    /// Keep showing changes until interrupted
-    #[arg(short, long)]
-    pub(crate) watch: bool,
-}
-
-/// Flags of `why`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct WhyFlags {
-    /// A pod's name, or KIND/NAME of anything else, such as deployment/web
-    #[arg(value_name = "POD|KIND/NAME")]
-    pub(crate) object: String,
-    /// The target that the pod cannot reach: a pod, Service, host name or address, with an optional :PORT
-    pub(crate) to: Option<String>,
-    /// Its namespace
-    #[arg(short, long, default_value = "default")]
-    pub(crate) namespace: String,
 }
 
 /// Flags of `demo`.

@@ -1,5 +1,8 @@
-//! An HTTP/1.1 client for the Unix socket in a daemon's data directory, with one connection per request. The verbs
-//! build the requests.
+//! An HTTP/1.1 client for a daemon, over the Unix socket in its data directory or a kubeconfig, with one connection per
+//! request. The verbs build the requests.
+
+mod remote;
+mod session;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,8 +15,13 @@ use hyper::{Method, Request, Response, header};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use skein_node::api::server::SOCKET_FILE;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
+#[cfg(test)]
+pub(crate) use self::remote::tests::KUBECONFIG;
+pub(crate) use self::remote::{Protocol, Remote};
+pub(crate) use self::session::{Output, Session, SessionInput};
 use crate::failure::Failure;
 use crate::settings::ROOT_DATA_DIR;
 
@@ -27,6 +35,7 @@ const LINE_BYTES: usize = 4 << 20;
 /// The `Accept` header that requests a server-rendered Table.
 pub(crate) const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const JSON: &str = "application/json";
+const NEW_KUBECONFIG: &str = "the kubeconfig may be out of date; make a new one on a node: sudo skein kubeconfig";
 
 /// Why a request to the daemon failed.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +53,14 @@ pub(crate) enum ClientError {
     Denied {
         /// The socket.
         socket: PathBuf,
+    },
+    /// The kubeconfig's server does not answer.
+    #[error("{server} does not answer: {source}")]
+    Unreachable {
+        /// Its address.
+        server: String,
+        /// Why.
+        source: io::Error,
     },
     /// The daemon returned an error status.
     #[error("{message}")]
@@ -76,6 +93,13 @@ impl From<ClientError> for Failure {
                 failure.next(remedy(dir, is_elsewhere))
             }
             ClientError::Denied { .. } => failure.next("run this as the user who ran `skein up`, or as root"),
+            ClientError::Unreachable { source, .. } if source.kind() == io::ErrorKind::InvalidData => {
+                failure.next(NEW_KUBECONFIG)
+            }
+            ClientError::Unreachable { .. } => {
+                failure.next("any machine of the cluster will do: change `server` in the kubeconfig")
+            }
+            ClientError::Refused { code: 401, .. } => failure.next(NEW_KUBECONFIG),
             ClientError::Refused { retry_after_s: 1, .. } => failure.next("try again in a second"),
             ClientError::Refused { retry_after_s: seconds @ 2.., .. } => {
                 failure.next(format!("try again in {seconds} seconds"))
@@ -101,17 +125,55 @@ fn remedy(dir: &Path, is_elsewhere: bool) -> String {
     format!("{root}{start}, or name the right one with --data-dir DIR")
 }
 
+/// A connection to a daemon.
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+#[derive(Debug, Clone)]
+enum Target {
+    Socket(PathBuf),
+    Remote(Remote),
+}
+
 /// A client of one daemon.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
-    socket: PathBuf,
+    target: Target,
     limit: Duration,
 }
 
 impl Client {
     /// The daemon of a data directory.
     pub(crate) fn of(data_dir: &Path) -> Self {
-        Client { socket: data_dir.join(SOCKET_FILE), limit: ANSWER_LIMIT }
+        Client { target: Target::Socket(data_dir.join(SOCKET_FILE)), limit: ANSWER_LIMIT }
+    }
+
+    /// The daemon that a kubeconfig names.
+    pub(crate) fn over(remote: Remote) -> Self {
+        Client { target: Target::Remote(remote), limit: ANSWER_LIMIT }
+    }
+
+    /// Its kubeconfig, if it has one.
+    pub(crate) fn remote(&self) -> Option<&Remote> {
+        match &self.target {
+            Target::Remote(remote) => Some(remote),
+            Target::Socket(_) => None,
+        }
+    }
+
+    /// The namespace that was asked for, or else the kubeconfig's, or `default`.
+    pub(crate) fn namespace(&self, asked: Option<&str>) -> String {
+        let own = self.remote().map(Remote::namespace).filter(|namespace| !namespace.is_empty());
+        asked.or(own).unwrap_or("default").to_owned()
+    }
+
+    /// Begins to read a stream of bytes.
+    ///
+    /// # Errors
+    /// As [`Client::get`].
+    pub(crate) async fn stream(&self, path: &str) -> Result<Incoming, ClientError> {
+        Ok(self.lines(path, "*/*").await?.body)
     }
 
     /// A copy with a shorter timeout.
@@ -211,23 +273,38 @@ impl Client {
         body: Option<&Value>,
     ) -> Result<Response<Incoming>, ClientError> {
         let body = body.map(Value::to_string).unwrap_or_default();
-        let mut request = Request::builder().method(method).uri(path).header(header::HOST, "skein");
-        request = request.header(header::ACCEPT, accept).header(header::USER_AGENT, "skein");
+        let mut request = self.request().method(method).uri(path).header(header::ACCEPT, accept);
         if !body.is_empty() {
             request = request.header(header::CONTENT_TYPE, JSON);
         }
         let request = request.body(Full::new(Bytes::from(body)));
         let request = request.map_err(|error| ClientError::Broken(format!("{path}: {error}")))?;
-        let stream = UnixStream::connect(&self.socket).await.map_err(|source| match source.kind() {
-            io::ErrorKind::PermissionDenied => ClientError::Denied { socket: self.socket.clone() },
-            _ => ClientError::NoDaemon { socket: self.socket.clone(), source },
-        })?;
+        let stream = self.connect().await?;
         let broken = |error: hyper::Error| ClientError::Broken(error.to_string());
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
         // The connection ends with the response body, which reports its errors.
         tokio::spawn(async move { drop(connection.await) });
         let answer = tokio::time::timeout(self.limit, sender.send_request(request)).await;
         answer.map_err(|_| ClientError::Late(self.limit))?.map_err(broken)
+    }
+
+    /// A request with the headers that all have.
+    fn request(&self) -> hyper::http::request::Builder {
+        let request = self.remote().map_or_else(Request::builder, Remote::request);
+        request.header(header::HOST, "skein").header(header::USER_AGENT, "skein")
+    }
+
+    async fn connect(&self) -> Result<Box<dyn Stream>, ClientError> {
+        match &self.target {
+            Target::Remote(remote) => Ok(Box::new(remote.connect(Protocol::Http1).await?)),
+            Target::Socket(socket) => match UnixStream::connect(socket).await {
+                Ok(stream) => Ok(Box::new(stream)),
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    Err(ClientError::Denied { socket: socket.clone() })
+                }
+                Err(source) => Err(ClientError::NoDaemon { socket: socket.clone(), source }),
+            },
+        }
     }
 }
 
@@ -282,7 +359,7 @@ fn parse(bytes: &[u8]) -> Result<Value, ClientError> {
 }
 
 /// Converts an error response, using its Status message or else its text.
-fn refused(code: u16, body: &[u8]) -> ClientError {
+pub(crate) fn refused(code: u16, body: &[u8]) -> ClientError {
     let status: Value = serde_json::from_slice(body).unwrap_or_default();
     let text = String::from_utf8_lossy(body);
     let message = match status["message"].as_str() {

@@ -41,6 +41,11 @@ impl Failure {
         Failure::new("")
     }
 
+    /// An exit code alone, when all has been said.
+    pub(crate) fn exit(code: u8) -> Self {
+        Failure { code, ..Failure::unread() }
+    }
+
     /// Prints the error to stderr and returns the exit code.
     pub(crate) fn tell(&self) -> ExitCode {
         if self.what.is_empty() {

@@ -10,6 +10,8 @@ use crate::failure::Failure;
 pub(crate) struct Resource {
     /// Where its group and version are served.
     base: String,
+    /// Its kind, such as `Pod`.
+    pub(crate) kind: String,
     /// Its plural.
     name: String,
     namespaced: bool,
@@ -32,7 +34,8 @@ impl Resource {
             for resource in listed["resources"].as_array().into_iter().flatten().filter(|resource| is_whole(resource)) {
                 let name = resource["name"].as_str().unwrap_or_default().to_owned();
                 if is_called(resource, wanted) {
-                    return Ok(Resource { base, name, namespaced: resource["namespaced"] == true });
+                    let kind = resource["kind"].as_str().unwrap_or_default().to_owned();
+                    return Ok(Resource { base, kind, name, namespaced: resource["namespaced"] == true });
                 }
                 names.push(name);
             }
@@ -80,7 +83,7 @@ mod tests {
 
     #[test]
     fn what_has_no_namespace_is_served_outside_of_them() {
-        let resource = |namespaced| Resource { base: "/api/v1".into(), name: "x".into(), namespaced };
+        let resource = |namespaced| Resource { base: "/api/v1".into(), kind: "X".into(), name: "x".into(), namespaced };
         assert_eq!(resource(true).path(Some("shop")), "/api/v1/namespaces/shop/x");
         assert_eq!(resource(true).path(None), "/api/v1/x");
         assert_eq!(resource(false).path(Some("shop")), "/api/v1/x");

@@ -15,9 +15,11 @@ mod failure;
 mod injected;
 mod kinds;
 mod logging;
+mod progress;
 mod screen;
 mod settings;
 mod table;
+mod ui;
 mod units;
 mod verbs;
 
@@ -51,7 +53,10 @@ pub fn main() -> ExitCode {
     if verb.is_some_and(|verb| verb == PROCESS_COMMAND) {
         return serve_network(argv.next().as_deref().map(Path::new));
     }
-    let args = args::Args::parse();
+    let args = match args::Args::try_parse() {
+        Ok(args) => args,
+        Err(error) => return verbs::kubectls(&error).map_or_else(|| error.exit(), |failure| failure.tell()),
+    };
     // To the user a panic is an ordinary failure; the hook has already printed it in one line.
     let outcome = std::panic::catch_unwind(move || verbs::run(args));
     match outcome {

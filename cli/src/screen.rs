@@ -68,6 +68,11 @@ impl Screen {
     }
 }
 
+/// A text without control characters, by which whoever wrote it could command the terminal.
+pub(crate) fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
 /// Prints one text as it is.
 ///
 /// # Errors
@@ -77,8 +82,9 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
     out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(unread)
 }
 
+/// The failure to write to stdout.
 #[expect(clippy::needless_pass_by_value, reason = "it is what map_err hands over")]
-fn unread(error: io::Error) -> Failure {
+pub(crate) fn unread(error: io::Error) -> Failure {
     match error.kind() {
         // As when the output is piped into `head`.
         io::ErrorKind::BrokenPipe => Failure::unread(),

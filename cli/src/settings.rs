@@ -34,8 +34,8 @@ const SEAL_KEY: &str = "SKEIN_SEAL_KEY";
 pub(crate) struct Settings {
     /// The daemon's configuration.
     pub(crate) daemon: DaemonConfig,
-    /// The log filter.
-    pub(crate) log: String,
+    /// The log filter, if one was asked for.
+    pub(crate) log: Option<String>,
 }
 
 /// The data directory: as asked for, or where this user's data belongs.
@@ -83,7 +83,7 @@ pub(crate) fn resolve(flags: DaemonFlags, data_dir: PathBuf) -> Result<Settings,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         injected: None,
     };
-    Ok(Settings { daemon, log: flags.log.or(file.log).unwrap_or_else(|| "info".to_owned()) })
+    Ok(Settings { daemon, log: flags.log.or(file.log) })
 }
 
 /// The key or passphrase of a data directory, from flags, environment or settings file. The default is the key file
@@ -273,7 +273,7 @@ mod tests {
         assert_eq!(settings.daemon.name.as_deref(), Some("flagged"));
         assert_eq!(settings.daemon.listen, "10.0.0.1:1".parse().unwrap());
         assert_eq!(settings.daemon.api, "0.0.0.0:7443".parse().unwrap());
-        assert_eq!(settings.log, "debug");
+        assert_eq!(settings.log.as_deref(), Some("debug"));
     }
 
     #[test]

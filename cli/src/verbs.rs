@@ -4,26 +4,64 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::error::{ContextKind, ContextValue};
 use tokio::runtime::{Builder, Runtime};
 
+use crate::args::look::Source;
+use crate::args::service::ServiceVerb;
 use crate::args::{Args, Verb};
-use crate::client::Client;
-use crate::demo;
+use crate::client::{Client, Remote};
 use crate::failure::Failure;
-use crate::settings;
+use crate::{demo, settings, ui};
 
 mod backup;
 mod cluster;
 mod daemon;
+mod exec;
 mod get;
 mod invite;
 mod join;
+mod logs;
+mod manual;
 mod passphrase;
+mod pods;
 mod restore;
 mod seal;
+mod service;
+pub(crate) mod status;
+mod top;
 
 /// How long the daemon's background tasks may take to finish.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+/// What people try, and kubectl does.
+const KUBECTLS: [&str; 26] = [
+    "annotate",
+    "apply",
+    "attach",
+    "auth",
+    "autoscale",
+    "cordon",
+    "cp",
+    "create",
+    "debug",
+    "delete",
+    "describe",
+    "diff",
+    "drain",
+    "edit",
+    "events",
+    "explain",
+    "expose",
+    "label",
+    "patch",
+    "port-forward",
+    "rollout",
+    "run",
+    "scale",
+    "set",
+    "taint",
+    "uncordon",
+];
 
 /// Runs the requested verb.
 ///
@@ -32,7 +70,18 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) fn run(args: Args) -> Result<(), Failure> {
     let data_dir = args.data_dir;
     let client = || settings::data_dir(data_dir.clone()).map(|dir| Client::of(&dir));
+    let of = |source: &Source| choose_client(source, data_dir.clone());
     match args.verb {
+        Verb::Status(flags) => run_single_threaded(status::status(of(&flags.source)?, flags)),
+        Verb::Ui(flags) => run_single_threaded(ui::run(of(&flags.source)?, flags)),
+        Verb::Ps(flags) => run_single_threaded(status::ps(of(&flags.source)?, flags)),
+        Verb::Logs(flags) => run_single_threaded(logs::logs(of(&flags.source)?, flags)),
+        Verb::Exec(flags) => run_single_threaded(exec::exec(of(&flags.source)?, flags)),
+        Verb::Top(flags) => run_single_threaded(top::top(of(&flags.source)?, flags)),
+        Verb::Service(ServiceVerb::Install(flags)) => run_daemon(service::install(*flags, data_dir)),
+        Verb::Service(ServiceVerb::Uninstall(flags)) => run_daemon(service::uninstall(flags, data_dir)),
+        Verb::Completion { shell } => manual::completion(shell),
+        Verb::Manual { directory } => manual::pages(&directory),
         Verb::Up(flags) => up(flags, data_dir, None),
         Verb::Join(mut flags) => {
             let daemon = std::mem::take(&mut flags.daemon);
@@ -49,12 +98,38 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
         Verb::Token(verb) => run_single_threaded(cluster::token(client()?, verb)),
         Verb::Kubeconfig(flags) => run_single_threaded(cluster::kubeconfig(client()?, flags)),
         Verb::Revoke { user } => run_single_threaded(cluster::revoke(client()?, &user)),
-        Verb::Peers => run_single_threaded(cluster::peers(client()?)),
-        Verb::Leader => run_single_threaded(cluster::leader(client()?)),
-        Verb::Why(flags) => run_single_threaded(cluster::why(client()?, flags)),
-        Verb::Get(flags) => run_single_threaded(get::get(client()?, flags)),
+        Verb::Peers(source) => run_single_threaded(cluster::peers(of(&source)?)),
+        Verb::Leader(source) => run_single_threaded(cluster::leader(of(&source)?)),
+        Verb::Why(flags) => run_single_threaded(cluster::why(of(&flags.source)?, flags)),
+        Verb::Get(flags) => run_single_threaded(get::get(of(&flags.source)?, flags)),
         Verb::Demo(flags) => run_single_threaded(demo::run(flags)),
         Verb::Serve(flags) => run_single_threaded(demo::page::serve(flags)),
+    }
+}
+
+/// Points to kubectl, if the command line was refused for one of its verbs.
+pub(crate) fn kubectls(error: &clap::Error) -> Option<Failure> {
+    let ContextValue::String(verb) = error.get(ContextKind::InvalidSubcommand)? else { return None };
+    let is_first = std::env::args_os().nth(1).is_some_and(|first| first == **verb);
+    let next = "if kubectl does not know this cluster yet: sudo skein kubeconfig > skein.yaml; export KUBECONFIG=$PWD/skein.yaml";
+    (is_first && KUBECTLS.contains(&verb.as_str()))
+        .then(|| Failure::usage(format!("kubectl does that: kubectl {verb} ...")).next(next))
+}
+
+/// This user's node if there is one, even a stopped one, so that a node never shows another cluster unasked. Else kubectl's cluster.
+fn choose_client(source: &Source, data_dir: Option<PathBuf>) -> Result<Client, Failure> {
+    if let Some(path) = &source.kubeconfig {
+        return Remote::load(path).map(Client::over);
+    }
+    let is_named = data_dir.is_some();
+    let dir = settings::data_dir(data_dir)?;
+    let listed = std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty());
+    let usual = || Some(std::env::home_dir()?.join(".kube/config")).filter(|path| path.exists());
+    match listed.map_or_else(usual, |list| std::env::split_paths(&list).next()) {
+        Some(path) if !is_named && !skein_node::daemon::belongs_to_a_cluster(&dir) => {
+            Remote::load(&path).map(Client::over)
+        }
+        _ => Ok(Client::of(&dir)),
     }
 }
 
@@ -74,7 +149,7 @@ fn run_daemon(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Fai
 /// Runs a future on a single-threaded runtime.
 fn run_single_threaded(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
     let runtime = build_runtime(Builder::new_current_thread())?;
-    let result = runtime.block_on(work);
+    let result = runtime.block_on(Box::pin(work));
     // Do not wait for pending blocking reads.
     runtime.shutdown_background();
     result

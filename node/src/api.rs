@@ -20,6 +20,8 @@ pub mod health;
 pub mod hub;
 mod limits;
 pub mod logs;
+mod overview;
+mod page;
 pub mod paths;
 pub mod query;
 mod quotas;

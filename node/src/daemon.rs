@@ -36,6 +36,7 @@ mod enter;
 mod events;
 mod group_commit;
 pub mod identity;
+mod ingress;
 mod introduction;
 mod keys;
 mod lan_names;
@@ -43,11 +44,13 @@ mod machine;
 pub mod network;
 mod open_files;
 mod outbound;
+mod own_requests;
 mod sessions;
 #[cfg(test)]
 mod tests;
 pub mod token;
 mod tokens;
+mod uninstall;
 mod why;
 
 pub use admission::JoinError;
@@ -57,6 +60,7 @@ use core_task::Access;
 use enter::{NodeStorage, enter};
 use identity::{ClusterFile, IdentityError};
 use token::{JoinToken, ParseTokenError};
+pub use uninstall::clean_up;
 
 /// Maximum addresses that are remembered of one peer.
 pub(crate) const MAX_ADDRESSES: usize = 16;
@@ -152,6 +156,18 @@ pub enum DaemonError {
 /// # Errors
 /// When it cannot start. The next start resumes from what was written.
 pub async fn run(config: DaemonConfig) -> Result<(), DaemonError> {
+    start(config, true).await
+}
+
+/// Founds or joins the cluster and starts nothing, so that a service can [`run`] the node afterwards.
+///
+/// # Errors
+/// As [`run`].
+pub async fn enter_only(config: DaemonConfig) -> Result<(), DaemonError> {
+    start(config, false).await
+}
+
+async fn start(config: DaemonConfig, goes_on: bool) -> Result<(), DaemonError> {
     open_files::raise();
     identity::create_directory(&config.data_dir)?;
     let stop = CancellationToken::new();
@@ -183,6 +199,10 @@ pub async fn run(config: DaemonConfig) -> Result<(), DaemonError> {
     }
     let storage = NodeStorage { dir: &config.data_dir, seal: &seal, database: &mut database };
     let entry = enter(&config, storage, &mut rows, to_resume, admitted, &keys)?;
+    if !goes_on {
+        net.shutdown().await;
+        return Ok(());
+    }
     assemble(config, Startup { keys, seal, entry, database, rows, access, net, stop }, events).await
 }
 

@@ -1,4 +1,4 @@
-//! Names for the LAN: a Service can have one, by which everything that speaks multicast DNS finds it as
+//! Names for the LAN: a Service or an Ingress can have one, by which everything that speaks multicast DNS finds it as
 //! `http://NAME.local`. This module assigns the names and picks those that this node announces; it sends nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use skein_core::model::NODE_KIND;
 use skein_core::network::endpoints::NameIn;
+use skein_core::network::ingress::{self, INGRESS_KIND};
 use skein_core::network::plan::Reach;
 use skein_core::network::service::{SERVICE_KIND, ServiceSpec};
 use skein_core::node::Node;
@@ -17,12 +18,15 @@ use skein_kube::validate::LAN_NAME_ANNOTATION;
 /// The most names that one node announces. Those beyond, the youngest, are not found.
 pub const MAX_ANNOUNCED: usize = 64;
 
-/// A Service's request for a name.
+/// A Service or an Ingress: its stored kind and its name.
+pub type Owner = (&'static str, NameIn);
+
+/// A request for a name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct NameRequest {
     /// Its creation time. The oldest wins a contested name, identically on all peers.
     born: Hlc,
-    service: NameIn,
+    owner: Owner,
     name: String,
     /// Whether it is reachable at this node's addresses.
     is_served: bool,
@@ -31,10 +35,10 @@ struct NameRequest {
 /// The assignment of names, in one node's view.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names {
-    /// The names that this node announces, each with its Service.
-    pub announced: BTreeMap<String, NameIn>,
-    /// The Services that do not have the name that they ask for, and why, for a person.
-    pub refused: BTreeMap<NameIn, String>,
+    /// The names that this node announces, each with its owner.
+    pub announced: BTreeMap<String, Owner>,
+    /// Those that do not have the name that they ask for, and why, for a person.
+    pub refused: BTreeMap<Owner, String>,
 }
 
 /// The name that a Service asks for.
@@ -45,9 +49,10 @@ pub fn asked_by(service: &Value) -> Option<&str> {
     name.filter(|name| is_balanced && check::dns_label(name).is_none())
 }
 
-/// Computes the names for a node. A node without pod network cannot route to Services and announces none.
+/// Computes the names for a node. A node without pod network cannot route to Services and announces none. `has_proxy`:
+/// whether it serves Ingresses on port 80.
 #[must_use]
-pub fn of(node: &Node) -> Names {
+pub fn of(node: &Node, has_proxy: bool) -> Names {
     if node.status().network.address.is_none() {
         return Names::default();
     }
@@ -55,7 +60,35 @@ pub fn of(node: &Node) -> Names {
     let asking = node.projection().list(&services, None);
     let asking = asking.filter_map(|(object, shown)| asking_one(node, object, shown));
     let nodes = node.projection().list(&nodes, None).map(|(object, _)| object.name.to_string());
-    decide(asking.collect(), &nodes.collect())
+    let mut asking: Vec<NameRequest> = asking.collect();
+    for (born, ingress, value) in served_ingresses(node) {
+        let names = ingress::hosts(value)
+            .filter_map(|host| host.strip_suffix(".local"))
+            .filter(|name| check::dns_label(name).is_none());
+        asking.extend(names.map(|name| NameRequest {
+            born,
+            owner: (INGRESS_KIND, ingress.clone()),
+            name: name.to_owned(),
+            is_served: has_proxy,
+        }));
+    }
+    decide(asking, &nodes.collect())
+}
+
+/// The Ingresses that skein serves, with their creation times, oldest first.
+#[must_use]
+pub fn served_ingresses(node: &Node) -> Vec<(Hlc, NameIn, &Value)> {
+    let (ingresses, classes) = (Kind::new(INGRESS_KIND), Kind::new(ingress::CLASS_KIND));
+    let classes = || node.projection().list(&classes, None).map(|(object, class)| (&*object.name, &*class.value));
+    let served =
+        node.projection().list(&ingresses, None).filter(|(_, shown)| ingress::is_served(&shown.value, classes()));
+    let dated = served.filter_map(|(object, shown)| {
+        let born = node.store().object(shown.key.as_ref()?)?.born();
+        Some((born, (object.namespace.clone(), object.name.clone()), &*node.projection().get(object)?.value))
+    });
+    let mut dated: Vec<(Hlc, NameIn, &Value)> = dated.collect();
+    dated.sort_by_key(|(born, ..)| *born);
+    dated
 }
 
 fn asking_one(node: &Node, object: &ApiRef, shown: &Rendered) -> Option<NameRequest> {
@@ -63,7 +96,7 @@ fn asking_one(node: &Node, object: &ApiRef, shown: &Rendered) -> Option<NameRequ
     let born = node.store().object(shown.key.as_ref()?)?.born();
     let service: NameIn = (object.namespace.clone(), object.name.clone());
     let is_served = is_served(node, &service, &ServiceSpec::of(&shown.value));
-    Some(NameRequest { born, service, name, is_served })
+    Some(NameRequest { born, owner: (SERVICE_KIND, service), name, is_served })
 }
 
 /// Whether a Service is reachable at this node's addresses: on at least one port, and with a local pod if it only routes locally.
@@ -79,25 +112,29 @@ fn is_served(node: &Node, service: &NameIn, spec: &ServiceSpec) -> bool {
     has_port && (spec.external == Reach::Cluster || has_pod())
 }
 
-/// Gives each name to one Service. Node names are reserved, since a machine may announce its own.
+/// Gives each name to one Service, or to Ingresses. Node names are reserved, since a machine may announce its own.
 fn decide(mut asking: Vec<NameRequest>, nodes: &BTreeSet<String>) -> Names {
     asking.sort_unstable();
     let mut names = Names::default();
-    let mut holders: BTreeMap<String, NameIn> = BTreeMap::new();
-    for NameRequest { service, name, is_served, .. } in asking {
+    let mut holders: BTreeMap<String, Owner> = BTreeMap::new();
+    for NameRequest { owner, name, is_served, .. } in asking {
         let why = match holders.get(&name) {
             _ if nodes.contains(&name) => Some("a node has that name".to_owned()),
-            Some((namespace, own)) => Some(format!("Service {namespace}/{own} has had the name for longer")),
+            Some((INGRESS_KIND, _)) if owner.0 == INGRESS_KIND => continue,
+            Some((kind, (namespace, own))) => {
+                let kind = kind.split('.').next().unwrap_or_default();
+                Some(format!("{kind} {namespace}/{own} has had the name for longer"))
+            }
             None => None,
         };
         if let Some(why) = why {
-            names.refused.insert(service, format!("it is not found as {name}.local: {why}"));
+            names.refused.insert(owner, format!("it is not found as {name}.local: {why}"));
             continue;
         }
         if is_served && names.announced.len() < MAX_ANNOUNCED {
-            names.announced.insert(name.clone(), service.clone());
+            names.announced.insert(name.clone(), owner.clone());
         }
-        holders.insert(name, service);
+        holders.insert(name, owner);
     }
     names
 }
@@ -109,7 +146,12 @@ mod tests {
     use super::*;
 
     fn asking(born: u64, service: &str, name: &str, is_served: bool) -> NameRequest {
-        NameRequest { born: Hlc(born), service: ("shop".into(), service.into()), name: name.to_owned(), is_served }
+        NameRequest {
+            born: Hlc(born),
+            owner: (SERVICE_KIND, ("shop".into(), service.into())),
+            name: name.to_owned(),
+            is_served,
+        }
     }
 
     #[test]
@@ -122,15 +164,28 @@ mod tests {
             asking(0, "odd", "h1", true),
         ];
         let names = decide(all, &BTreeSet::from(["h1".to_owned()]));
-        let announced: Vec<(&str, &str)> = names.announced.iter().map(|(name, of)| (name.as_str(), &*of.1)).collect();
+        let announced: Vec<(&str, &str)> = names.announced.iter().map(|(name, of)| (name.as_str(), &*of.1.1)).collect();
         assert_eq!(announced, [("shop", "web")]);
-        let refused: Vec<(&str, &str)> = names.refused.iter().map(|(of, why)| (&*of.1, why.as_str())).collect();
+        let refused: Vec<(&str, &str)> = names.refused.iter().map(|(of, why)| (&*of.1.1, why.as_str())).collect();
         let expected = [
             ("late", "it is not found as shop.local: Service shop/web has had the name for longer"),
             ("near", "it is not found as music.local: Service shop/far has had the name for longer"),
             ("odd", "it is not found as h1.local: a node has that name"),
         ];
         assert_eq!(refused, expected);
+    }
+
+    #[test]
+    fn ingresses_share_a_name_with_each_other_and_not_with_a_service() {
+        let ingress = |born, name: &str| NameRequest {
+            owner: (INGRESS_KIND, ("shop".into(), name.into())),
+            ..asking(born, "", "shop", true)
+        };
+        let names =
+            decide(vec![ingress(1, "web"), ingress(2, "api"), asking(3, "late", "shop", true)], &BTreeSet::new());
+        let refused: Vec<&String> = names.refused.values().collect();
+        assert_eq!(refused, ["it is not found as shop.local: Ingress shop/web has had the name for longer"]);
+        assert_eq!(names.announced.len(), 1);
     }
 
     #[test]

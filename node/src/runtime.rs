@@ -15,6 +15,7 @@ mod logout;
 mod logs;
 mod probe;
 mod process;
+mod removal;
 mod timestamp;
 mod tokens;
 pub mod usage;
@@ -44,6 +45,7 @@ pub use self::executable_image::image_from_executable;
 pub use self::links::LinkRequest;
 pub use self::logs::{LogError, LogOptions, LogStream};
 pub use self::process::shim::shim_main;
+pub(crate) use self::removal::remove_all;
 pub use self::tokens::TokenSigner;
 pub use self::watchdog::{WATCHDOG_VERB, watchdog_main};
 

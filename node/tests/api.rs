@@ -35,6 +35,8 @@ mod limits;
 mod matrix;
 #[path = "api/named.rs"]
 mod named;
+#[path = "api/page.rs"]
+mod page;
 #[path = "api/parts.rs"]
 mod parts;
 #[path = "api/pods.rs"]

@@ -21,6 +21,7 @@ pub mod lab;
 pub mod lan_name;
 pub mod leftovers;
 pub mod load;
+pub mod machine;
 pub mod manifests;
 pub mod measure;
 pub mod netns;

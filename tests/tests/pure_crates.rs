@@ -18,7 +18,9 @@ fn the_simulator_holds_no_io() -> Outcome<()> {
 #[test]
 fn the_pure_crates_hold_no_io() -> Outcome<()> {
     let _turn = turn::of(module_path!());
-    ["skein-gossip", "skein-crdt-state", "skein-values", "skein-core", "skein-kube"].into_iter().try_for_each(no_io_in)
+    ["skein-gossip", "skein-crdt-state", "skein-values", "skein-core", "skein-kube", "skein-web"]
+        .into_iter()
+        .try_for_each(no_io_in)
 }
 
 #[test]

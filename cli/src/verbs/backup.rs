@@ -14,7 +14,7 @@ use crate::client::{Client, ClientError};
 use crate::failure::Failure;
 use crate::screen::print;
 use crate::table::Table;
-use crate::{settings, units};
+use crate::{progress, settings, units};
 
 /// The shortest interval of a schedule.
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
@@ -100,7 +100,7 @@ async fn list(client: &Client, source: &SourceFlags) -> Result<(), Failure> {
 
 async fn check(client: &Client, source: &SourceFlags, name: Option<&str>) -> Result<(), Failure> {
     let (_, repository, secret) = unlock(client, source).await?;
-    let checked = skein_backup::check(&repository, &secret, name).await?;
+    let checked = progress::during("reading every part", skein_backup::check(&repository, &secret, name)).await?;
     for backup in &checked {
         let verdict = if backup.problems.is_empty() { "intact" } else { "broken" };
         let problems: String = backup.problems.iter().map(|problem| format!("  {problem}\n")).collect();
@@ -160,7 +160,7 @@ async fn schedule(client: &Client, flag: &str) -> Result<Schedule, Failure> {
 pub(super) async fn ask<T: DeserializeOwned>(client: &Client, request: &Request) -> Result<T, Failure> {
     let body = serde_json::to_value(request).map_err(Failure::new)?;
     let mut lines = client.post_for_lines("/skein/v1/backups", &body).await?;
-    while let Some(line) = lines.next().await? {
+    while let Some(line) = progress::during("copying", lines.next()).await? {
         match serde_json::from_value(line).map_err(ClientError::OtherVersion)? {
             Progress::Line(line) => print(&format!("{line}\n"))?,
             Progress::Done(result) => return Ok(serde_json::from_value(result).map_err(ClientError::OtherVersion)?),

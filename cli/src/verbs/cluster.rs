@@ -6,12 +6,13 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use skein_node::api::backend::{LeaderInfo, PeerInfo, Removal, Rotated, TokenInfo};
 
-use crate::args::{KubeconfigFlags, RemoveFlags, TokenVerb, WhyFlags};
+use crate::args::look::WhyFlags;
+use crate::args::{KubeconfigFlags, RemoveFlags, TokenVerb};
 use crate::client::{Client, ClientError, encode};
 use crate::failure::Failure;
 use crate::screen::{Screen, print};
 use crate::table::Table;
-use crate::units;
+use crate::{progress, units};
 
 /// Prints the leader, name first.
 ///
@@ -94,15 +95,23 @@ pub(crate) async fn revoke(client: Client, user: &str) -> Result<(), Failure> {
 /// # Errors
 /// When the daemon is unreachable, leaving is refused, or this is the last machine and `yes` is false.
 pub(crate) async fn leave(client: Client, yes: bool) -> Result<(), Failure> {
-    let mut answer = client.get("/skein/v1/peers").await?;
-    let peers: Vec<PeerInfo> = read(answer["peers"].take())?;
-    if !yes && is_last(&peers) {
+    if !yes && is_last_machine(&client).await? {
         let what = "this is the last machine of its cluster: leaving would discard all cluster state, and no further writes would \
                     be possible";
         return Err(Failure::new(what)
             .next("skein leave --yes if you mean that; to switch it off for a while, stop the daemon"));
     }
-    Screen::stdout().print_lines(left_lines(&client.post("/skein/v1/leave", &json!({})).await?))
+    let left = progress::during("handing over, and stopping pods", client.post("/skein/v1/leave", &json!({}))).await?;
+    Screen::stdout().print_lines(left_lines(&left))
+}
+
+/// Whether no other machine belongs to this node's cluster.
+///
+/// # Errors
+/// When the daemon is unreachable.
+pub(super) async fn is_last_machine(client: &Client) -> Result<bool, Failure> {
+    let peers: Vec<PeerInfo> = read(client.get("/skein/v1/peers").await?["peers"].take())?;
+    Ok(is_last(&peers))
 }
 
 /// The output after a node has left.
@@ -186,7 +195,7 @@ fn now_ms() -> u64 {
 /// # Errors
 /// When the daemon is unreachable, or there is no such object.
 pub(crate) async fn why(client: Client, flags: WhyFlags) -> Result<(), Failure> {
-    let (object, namespace) = (encode(&flags.object), encode(&flags.namespace));
+    let (object, namespace) = (encode(&flags.object), encode(&client.namespace(flags.namespace.as_deref())));
     let to = flags.to.as_deref().map(|to| format!("&to={}", encode(to))).unwrap_or_default();
     let mut answer = client.get(&format!("/skein/v1/why?object={object}&namespace={namespace}{to}")).await?;
     let lines: Vec<String> = read(answer["lines"].take())?;

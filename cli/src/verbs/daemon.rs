@@ -1,12 +1,22 @@
 //! `up` and `join`: this process becomes the node's daemon.
 
-use skein_node::daemon;
+use std::io::{IsTerminal as _, stderr, stdout};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use skein_node::daemon::identity::ClusterFile;
+use skein_node::daemon::{self, DaemonConfig};
 use skein_node::pki::seal::Opener;
 
+use crate::client::Client;
 use crate::failure::Failure;
-use crate::logging;
+use crate::screen::Screen;
 use crate::settings::{self, Settings};
 use crate::verbs::join::Joining;
+use crate::{logging, progress};
+
+/// How often a starting daemon is asked whether it is ready.
+const ASK_EVERY: Duration = Duration::from_millis(100);
 
 /// Runs the daemon until it is told to stop or has left. With a code or a token it joins first; a client is given a kubeconfig
 /// instead, and no daemon runs.
@@ -14,36 +24,87 @@ use crate::verbs::join::Joining;
 /// # Errors
 /// When it cannot start.
 pub(crate) async fn run(settings: Settings, join: Option<Joining>) -> Result<(), Failure> {
-    logging::start(&settings.log)?;
+    // A person wants the next step and the warnings; a service's log wants all.
+    let is_watched = settings.log.is_none() && stdout().is_terminal() && stderr().is_terminal();
+    logging::start(settings.log.as_deref().unwrap_or(if is_watched { "warn" } else { "info" }))?;
     let mut config = settings.daemon;
     #[cfg(feature = "injected-bugs")]
     {
         config.injected = crate::injected::asked_for()?;
     }
-    if let Some(joining) = join {
-        let opener = config.opener.clone().map_or_else(|| Opener::beside(&config.data_dir), Ok);
-        let opener = opener.map_err(|error| settings::failure(&error))?;
-        let Some(token) = joining.token(&config.data_dir, &opener).await? else { return Ok(()) };
-        config.join = Some(token);
-        config.discard = joining.discard;
+    if !add_token(&mut config, join).await? {
+        return Ok(());
+    }
+    if is_watched && !daemon::is_running(&config.data_dir) {
+        tokio::spawn(greet(config.data_dir.clone()));
     }
     Box::pin(daemon::run(config)).await.map_err(|error| settings::failure(&error))
+}
+
+/// Exchanges a code for the token to join with. `false`: it was a client's, whose kubeconfig is printed.
+///
+/// # Errors
+/// When no member is found, or it is refused.
+pub(super) async fn add_token(config: &mut DaemonConfig, join: Option<Joining>) -> Result<bool, Failure> {
+    let Some(joining) = join else { return Ok(true) };
+    let opener = config.opener.clone().map_or_else(|| Opener::beside(&config.data_dir), Ok);
+    let opener = opener.map_err(|error| settings::failure(&error))?;
+    config.join = joining.token(&config.data_dir, &opener).await?;
+    config.discard = joining.discard;
+    Ok(config.join.is_some())
+}
+
+/// Waits until a daemon takes requests, for ever.
+pub(super) async fn until_ready(client: &Client) {
+    while client.text("/readyz").await.is_err() {
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+async fn greet(data_dir: PathBuf) -> Result<(), Failure> {
+    let client = Client::of(&data_dir);
+    progress::during("starting", until_ready(&client)).await;
+    let mut lines = next_steps(&client, &data_dir, false).await?;
+    lines.push(
+        "It runs until Ctrl-C, which leaves containers running. To run it at every boot instead: skein service install"
+            .to_owned(),
+    );
+    Screen::stdout().print_lines(lines)
+}
+
+/// What a node that has just started tells its user.
+///
+/// # Errors
+/// When the daemon is unreachable.
+pub(super) async fn next_steps(client: &Client, data_dir: &Path, has_kubeconfig: bool) -> Result<Vec<String>, Failure> {
+    let status = super::status::read(client).await?;
+    let sudo = if std::env::var_os("SUDO_USER").is_some() { "sudo " } else { "" };
+    let is_usual =
+        settings::data_dir(None).is_ok_and(|usual| usual == data_dir) || std::env::var_os("SKEIN_DATA_DIR").is_some();
+    let skein =
+        if is_usual { format!("{sudo}skein") } else { format!("{sudo}skein --data-dir {}", data_dir.display()) };
+    let deploy = match has_kubeconfig {
+        true => "kubectl apply -f FILE".to_owned(),
+        false => format!("{skein} kubeconfig > skein.yaml; kubectl --kubeconfig skein.yaml apply -f FILE"),
+    };
+    let mut lines = vec![match status.machines.len() {
+        0 | 1 => format!("{} is up, as a cluster of one machine.", status.machine),
+        machines => format!("{} is up, in a cluster of {machines} machines.", status.machine),
+    }];
+    if ClusterFile::load(data_dir).ok().flatten().is_some_and(|file| file.runtime.as_deref() == Some("process")) {
+        lines
+            .push("It runs pods as plain processes. For containers, start Docker and use --runtime docker.".to_owned());
+    }
+    let ui = if has_kubeconfig { "skein" } else { &skein };
+    lines.extend([String::new(), format!("  Add a machine:  {skein} invite"), format!("  Deploy:         {deploy}")]);
+    lines.extend([format!("  Look at it:     {ui} ui"), String::new()]);
+    Ok(lines)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use skein_node::daemon::DaemonError;
-
-    /// Otherwise systemd gives up after five quick failures, as while Docker starts.
-    #[test]
-    fn the_documented_service_is_started_again_however_often_it_fails() {
-        let page = include_str!("../../../docs/operating.md");
-        let file = page.split("```").nth(1).unwrap_or_default();
-        let (unit, service) = file.split_once("[Service]").unwrap_or_default();
-        assert!(unit.lines().any(|line| line == "StartLimitIntervalSec=0"), "{unit}");
-        assert!(service.lines().any(|line| line == "Restart=on-failure"), "{service}");
-    }
 
     #[test]
     fn the_daemons_hint_gets_a_line_of_its_own() {

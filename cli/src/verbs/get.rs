@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::args::GetFlags;
+use crate::args::look::{Format, GetFlags};
 use crate::client::{Client, ClientError, Lines, TABLE, encode};
 use crate::failure::Failure;
 use crate::kinds::Resource;
-use crate::screen::Screen;
+use crate::screen::{Screen, print};
 use crate::table::{self, Table};
 
 /// How often a table on a terminal is read again, so that ages do not stand still.
@@ -18,29 +18,78 @@ const REFRESH_EVERY: Duration = Duration::from_secs(10);
 /// How long to wait before a watch that ended is begun again.
 const PAUSE: Duration = Duration::from_millis(500);
 
+/// Which rows and columns are shown.
+#[derive(Debug, Clone, Default)]
+struct View {
+    with_namespace: bool,
+    is_wide: bool,
+    /// Empty: all.
+    names: Vec<String>,
+}
+
 /// Shows objects.
 ///
 /// # Errors
-/// When the daemon is unreachable, or there is no such kind.
+/// When the daemon is unreachable, or there is no such kind or object.
 pub(crate) async fn get(client: Client, flags: GetFlags) -> Result<(), Failure> {
-    let namespace = (!flags.all_namespaces).then_some(flags.namespace.as_str());
-    let path = Resource::find(&client, &flags.kind).await?.path(namespace);
+    let (kind, names) = match flags.kind.split_once('/') {
+        Some((kind, name)) => (kind, std::iter::once(name.to_owned()).chain(flags.names).collect()),
+        None => (flags.kind.as_str(), flags.names),
+    };
+    let namespace = (!flags.scope.all_namespaces).then(|| client.namespace(flags.scope.namespace.as_deref()));
+    let path = Resource::find(&client, kind).await?.path(namespace.as_deref());
+    if let Some(format @ (Format::Json | Format::Yaml)) = flags.output {
+        if flags.watch {
+            return Err(Failure::usage("--watch shows tables only").next("use kubectl get --watch for whole objects"));
+        }
+        let whole = whole(&client, &path, &names).await?;
+        return print(&if format == Format::Json {
+            format!("{whole:#}\n")
+        } else {
+            serde_yaml_ng::to_string(&whole).map_err(Failure::new)?
+        });
+    }
+    let view = View { with_namespace: namespace.is_none(), is_wide: flags.output.is_some(), names };
     let mut screen = Screen::stdout();
     if flags.watch {
-        return watch(&client, &path, flags.all_namespaces, &mut screen).await;
+        return watch(&client, &path, &view, &mut screen).await;
     }
-    let objects = Objects::read(&client, &path, flags.all_namespaces).await?;
+    let objects = Objects::read(&client, &path, &view).await?;
+    let place = namespace.map(|namespace| format!(" in namespace {namespace}")).unwrap_or_default();
+    if let Some(missing) = view.names.iter().find(|name| objects.rows.keys().all(|(_, own)| own != *name)) {
+        return Err(Failure::new(format!("{kind} \"{missing}\" not found{place}"))
+            .next(format!("list all with: skein get {kind} -A")));
+    }
     if objects.rows.is_empty() {
-        let place = if flags.all_namespaces { String::new() } else { format!(" in namespace {}", flags.namespace) };
-        return screen.print_lines([format!("there are no {}{place}", flags.kind)]);
+        return screen.print_lines([format!("there are no {kind}{place}")]);
     }
     screen.print_lines(objects.table().lines())
 }
 
-async fn watch(client: &Client, path: &str, all: bool, screen: &mut Screen) -> Result<(), Failure> {
+/// One named object, or else a List, as kubectl prints them.
+async fn whole(client: &Client, path: &str, names: &[String]) -> Result<Value, ClientError> {
+    let mut items = Vec::new();
+    for name in names {
+        items.push(client.get(&format!("{path}/{}", encode(name))).await?);
+    }
+    if names.is_empty() {
+        let mut list = client.get(path).await?;
+        items = list["items"].as_array_mut().map(std::mem::take).unwrap_or_default();
+        let kind = list["kind"].as_str().unwrap_or_default().trim_end_matches("List");
+        for item in &mut items {
+            (item["apiVersion"], item["kind"]) = (list["apiVersion"].clone(), kind.into());
+        }
+    }
+    for metadata in items.iter_mut().filter_map(|item| item["metadata"].as_object_mut()) {
+        metadata.remove("managedFields");
+    }
+    Ok(if names.len() == 1 { items.remove(0) } else { json!({"apiVersion": "v1", "kind": "List", "items": items}) })
+}
+
+async fn watch(client: &Client, path: &str, view: &View, screen: &mut Screen) -> Result<(), Failure> {
     let mut shown: Option<Objects> = None;
     loop {
-        let objects = Objects::read(client, path, all).await?;
+        let objects = Objects::read(client, path, view).await?;
         if screen.is_terminal() {
             screen.draw(&objects.table().lines())?;
         } else {
@@ -99,7 +148,7 @@ struct Objects {
     columns: Vec<String>,
     /// Which of the daemon's columns are shown.
     shown: Vec<usize>,
-    with_namespace: bool,
+    view: View,
     rows: BTreeMap<Name, Row>,
     /// The list's resourceVersion.
     version: String,
@@ -111,25 +160,32 @@ struct Row {
     version: String,
 }
 
+impl View {
+    fn rows<'a>(&self, table: &'a Value) -> Vec<&'a Value> {
+        let is_named = |row: &&Value| self.names.iter().any(|name| row["object"]["metadata"]["name"] == *name);
+        table["rows"].as_array().into_iter().flatten().filter(|row| self.names.is_empty() || is_named(row)).collect()
+    }
+}
+
 impl Objects {
-    async fn read(client: &Client, path: &str, with_namespace: bool) -> Result<Self, ClientError> {
-        Ok(Objects::of(&client.get_as(path, TABLE).await?, with_namespace))
+    async fn read(client: &Client, path: &str, view: &View) -> Result<Self, ClientError> {
+        Ok(Objects::of(&client.get_as(path, TABLE).await?, view))
     }
 
-    fn of(list: &Value, with_namespace: bool) -> Self {
+    fn of(list: &Value, view: &View) -> Self {
         let mut objects = Objects {
-            with_namespace,
+            view: view.clone(),
             version: list["metadata"]["resourceVersion"].as_str().unwrap_or("0").to_owned(),
             ..Objects::default()
         };
         for (at, column) in list["columnDefinitions"].as_array().into_iter().flatten().enumerate() {
-            // Lower-priority columns are for wide output.
-            if column["priority"].as_i64().unwrap_or(0) == 0 {
+            // Lower-priority columns are for wide output, but where a pod runs is always of interest.
+            if view.is_wide || column["priority"].as_i64().unwrap_or(0) == 0 || column["name"] == "Node" {
                 objects.columns.push(column["name"].as_str().unwrap_or_default().to_uppercase());
                 objects.shown.push(at);
             }
         }
-        for row in list["rows"].as_array().into_iter().flatten() {
+        for row in view.rows(list) {
             let (name, row) = objects.row(row);
             objects.rows.insert(name, row);
         }
@@ -140,7 +196,7 @@ impl Objects {
         let metadata = &row["object"]["metadata"];
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let namespace = text(&metadata["namespace"]);
-        let mut cells: Vec<String> = if self.with_namespace { vec![namespace.clone()] } else { Vec::new() };
+        let mut cells: Vec<String> = if self.view.with_namespace { vec![namespace.clone()] } else { Vec::new() };
         cells.extend(self.shown.iter().map(|&at| match &row["cells"][at] {
             Value::String(text) => text.clone(),
             Value::Null => String::new(),
@@ -153,7 +209,7 @@ impl Objects {
     fn change(&mut self, event: &Value) -> Vec<Vec<String>> {
         let gone = event["type"] == "DELETED";
         let mut changed = Vec::new();
-        for row in event["object"]["rows"].as_array().into_iter().flatten() {
+        for row in self.view.rows(&event["object"]) {
             let (name, row) = self.row(row);
             let before = if gone { self.rows.remove(&name) } else { self.rows.insert(name, row.clone()) };
             let mut cells = row.cells;
@@ -168,7 +224,7 @@ impl Objects {
     }
 
     fn table(&self) -> Table {
-        let namespace = self.with_namespace.then(|| "NAMESPACE".to_owned());
+        let namespace = self.view.with_namespace.then(|| "NAMESPACE".to_owned());
         let columns = namespace.into_iter().chain(self.columns.iter().cloned()).collect();
         Table { columns, rows: self.rows.values().map(|row| row.cells.clone()).collect() }
     }
@@ -177,7 +233,6 @@ impl Objects {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     fn row(name: &str, ready: &str, version: &str) -> Value {
         let metadata = json!({"name": name, "namespace": "shop", "resourceVersion": version});
@@ -195,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_list_is_shown_by_name_without_the_columns_for_those_who_want_more() {
-        let objects = Objects::of(&list(), true);
+        let objects = Objects::of(&list(), &View { with_namespace: true, ..View::default() });
         assert_eq!(objects.version, "7");
         let lines = objects.table().lines();
         let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
@@ -204,8 +259,14 @@ mod tests {
     }
 
     #[test]
+    fn names_choose_rows_and_wide_adds_columns() {
+        let objects = Objects::of(&list(), &View { is_wide: true, names: vec!["b".into()], ..View::default() });
+        assert_eq!(objects.table().rows, [["b", "0/1", "3", "hidden"]]);
+    }
+
+    #[test]
     fn changes_are_taken_and_only_those_that_show_are_worth_a_line() {
-        let mut objects = Objects::of(&list(), false);
+        let mut objects = Objects::of(&list(), &View::default());
         let event = |kind: &str, row: Value| json!({"type": kind, "object": {"rows": [row]}});
         assert!(objects.change(&event("MODIFIED", row("a", "1/1", "8"))).is_empty());
         assert_eq!(objects.change(&event("MODIFIED", row("b", "1/1", "9"))), [["b", "1/1", "3"]]);

@@ -31,9 +31,9 @@ pub(crate) async fn invite(client: Client, flags: InviteFlags) -> Result<(), Fai
     let mut screen = Screen::stdout();
     // A client receives a credential, which should not stay on screen.
     let rest = if matches!(flags.role, Role::Client) {
-        " > skein.yaml   (add --user NAME for another name than the login)"
+        " > skein.yaml   (add --user NAME for another name than the login)".to_owned()
     } else {
-        ""
+        format!("\nor, as its service:   sudo skein service install --join {code}")
     };
     screen.print_lines([format!(
         "on the other machine: skein join {code}{rest}\nit counts for {} and {} {}, or until three wrong codes were tried",

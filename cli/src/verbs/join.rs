@@ -14,6 +14,7 @@ use skein_node::pki::seal::Opener;
 
 use crate::args::JoinFlags;
 use crate::failure::Failure;
+use crate::progress;
 use crate::screen::print;
 use crate::settings::failure;
 
@@ -84,7 +85,12 @@ impl Joining {
         };
         let token = match &self.ticket {
             Ticket::Token(token) => token.clone(),
-            Ticket::Code(code) => joiner::redeem(code, &keys, &self.peers).await.map_err(|error| wrong(&error))?,
+            Ticket::Code(code) => {
+                let redeemed = Box::pin(joiner::redeem(code, &keys, &self.peers));
+                progress::during("looking for the machine that invites", redeemed)
+                    .await
+                    .map_err(|error| wrong(&error))?
+            }
         };
         if token.role == TokenRole::Client {
             let user = self.user.clone().or_else(login).ok_or_else(|| {

@@ -14,7 +14,7 @@ use crate::args::backup::RestoreFlags;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::screen::print;
-use crate::settings;
+use crate::{progress, settings};
 
 /// Restores, or without `--yes` shows what would change.
 ///
@@ -45,7 +45,7 @@ async fn found(flags: RestoreFlags, data_dir: PathBuf) -> Result<(), Failure> {
     if !flags.yes {
         return Err(unconfirmed());
     }
-    restore.verify().await?;
+    progress::during("checking the backup", restore.verify()).await?;
     // In the same range, Services keep their addresses.
     let range = restore.state().pod_range.as_ref().and_then(|range| range.parse().ok());
     settings.daemon.pod_range = settings.daemon.pod_range.or(range);

@@ -41,6 +41,8 @@ pub struct Conflict {
 pub struct Setting {
     /// The value as displayed.
     pub value: String,
+    /// The value itself, unless it is a Secret's or is stored outside the object.
+    pub plain: Option<Scalar>,
     /// The writer; empty if unknown.
     pub user: String,
     /// With which tool.
@@ -92,8 +94,9 @@ pub fn of(store: &Store, object: &ObjectState) -> Vec<Conflict> {
         let setting = |value: &Scalar, stamp, node, write| {
             let message = object.changes().get(&write).map_or("", |change| change.message.as_str());
             let Message { manager, user, .. } = Message::parse(message);
+            let plain = Some(value.clone()).filter(|_| kind != SECRET && !matches!(value, Scalar::Blob(_)));
             let value = if kind == SECRET { "a value that is not shown".to_owned() } else { display_value(value) };
-            Setting { value, user: user.to_owned(), manager: manager.to_owned(), node, stamp, write }
+            Setting { value, plain, user: user.to_owned(), manager: manager.to_owned(), node, stamp, write }
         };
         let kept = setting(&leaf.value, leaf.stamp, leaf.author, leaf.write);
         let resolve = |value: &Scalar| store.resolve(object.key(), value);

@@ -6,6 +6,7 @@
 pub mod action;
 pub mod address;
 pub mod endpoints;
+pub mod ingress;
 pub mod links;
 pub mod names;
 pub mod objects;

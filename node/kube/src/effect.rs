@@ -17,8 +17,6 @@ pub fn warning_of_create(resource: &Resource) -> Option<String> {
             "does not ask webhooks; what they would refuse or change is written as it is"
         }
         "APIService" => "serves its own groups alone; nothing is asked of that server",
-        "Ingress" => "does not route to it yet",
-        "IngressClass" => "has nothing that serves it yet",
         _ => return None,
     };
     Some(format!("skein stores this {kind} but {nothing}"))
@@ -42,7 +40,7 @@ pub fn warning_of_class(resource: &Resource, class: &Map<String, Value>) -> Opti
 pub fn warning_without_network(resource: &Resource) -> Option<String> {
     let nothing = match resource.kind_name {
         "Service" => "nothing is routed to it, and its name is nobody's",
-        "Endpoints" | "EndpointSlice" => "nothing is routed by it",
+        "Endpoints" | "EndpointSlice" | "Ingress" => "nothing is routed by it",
         "NetworkPolicy" => "nothing is cut off",
         _ => return None,
     };
@@ -53,8 +51,9 @@ pub fn warning_without_network(resource: &Resource) -> Option<String> {
 /// Whether skein derives this resource's status, regardless of client writes.
 #[must_use]
 pub fn derives_status(resource: &Resource) -> bool {
-    // A Service's status may also come from an external load balancer.
-    resource.subresource("status").is_some() && is_acted_on(resource) && resource.stored_kind != kind::SERVICE_KIND
+    // These may also get theirs from another load balancer or proxy.
+    let is_shared = resource.stored_kind == kind::SERVICE_KIND || resource.kind_name == "Ingress";
+    resource.subresource("status").is_some() && is_acted_on(resource) && !is_shared
 }
 
 /// Whether skein acts on this resource rather than only storing it.

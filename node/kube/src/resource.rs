@@ -270,6 +270,20 @@ const NAMESPACED: Resource = Resource {
 /// Defaults for cluster-scoped resources.
 const CLUSTER: Resource = Resource { namespaced: false, ..NAMESPACED };
 
+/// Finds a resource by plural, singular, short name or kind.
+#[must_use]
+pub fn called(text: &str) -> Option<&'static Resource> {
+    let text = text.to_ascii_lowercase();
+    let is_called = |resource: &&Resource| {
+        resource.plural == text
+            || resource.singular == text
+            || resource.kind_name.to_ascii_lowercase() == text
+            || resource.short_names.contains(&text.as_str())
+            || resource.qualified() == text
+    };
+    SERVED.iter().copied().find(is_called)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
 use skein_core::request::LOST_STATE;
-use skein_kube::resource::CLUSTER_ROLES;
+use skein_kube::resource::{self, CLUSTER_ROLES};
 use skein_kube::status::Status;
 use tokio::io::AsyncWriteExt as _;
 use tokio_util::io::ReaderStream;
@@ -19,7 +19,7 @@ use super::answer::{Answer, json_answer, set_content_type, text_answer};
 use super::backend::{AdminError, TokenOptions, TokenRole};
 use super::query::Query;
 use super::shell::{Call, Origin, Shell, now_ms};
-use super::{access, reachability, users};
+use super::{access, overview, reachability, users};
 
 /// The header of a stream that takes one request about backups. A node serves it to itself, and to no peer.
 pub(crate) const BACKUP_JOB_HEADER: &[u8] = br#"{"backupJob":{}}"#;
@@ -98,12 +98,14 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let both = matches!(verb, "tokens" | "invitations") && call.method == Method::GET;
     let made = matches!(verb, "tokens" | "invitations") && !both;
     let expected = if posted || made { Method::POST } else { Method::GET };
-    let known = private || matches!(verb, "peers" | "leader" | "why" | "state-hash");
+    let known = private || matches!(verb, "peers" | "leader" | "why" | "state-hash" | "status");
     if !known {
         return Err(Status::no_such_resource());
     }
-    let action = access::path_action(&call.method, call.path());
-    access::permit(shell, &call.caller.user, &action).await?;
+    // The status is filtered by its caller's rights.
+    if verb != "status" && !(verb == "why" && may_get_explained(shell, call).await?) {
+        access::permit(shell, &call.caller.user, &access::path_action(&call.method, call.path())).await?;
+    }
     if call.method != expected {
         return Err(Status::new(405, "MethodNotAllowed", format!("{verb} takes {expected}, not {}", call.method)));
     }
@@ -144,6 +146,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
             None => Err(Status::unavailable("no leader is known now: an election is in progress", 1)),
         },
         "why" => why(shell, call).await,
+        "status" => overview::serve(shell, call).await,
         _ => Ok(json_answer(StatusCode::OK, &json!({"hash": shell.backend.state_hash().await?}))),
     }
 }
@@ -251,9 +254,25 @@ fn grace(seconds: u64) -> Result<Duration, Status> {
     Ok(Duration::from_secs(seconds))
 }
 
+/// The object that `why` is asked about.
+fn explained(query: &Query) -> Option<&str> {
+    query.get("object").or_else(|| query.get("pod")).filter(|object| !object.is_empty())
+}
+
+/// Whether the caller may read the object that it asks about. A question about a connection concerns other objects too.
+async fn may_get_explained(shell: &Shell, call: &Call) -> Result<bool, Status> {
+    let query = Query::parse(call.uri.query())?;
+    let Some(object) = explained(&query).filter(|_| query.get("to").is_none()) else { return Ok(false) };
+    let (kind, name) = object.split_once('/').unwrap_or(("pod", object));
+    let Some(resource) = resource::called(kind) else { return Ok(false) };
+    let namespace = if resource.namespaced { query.get("namespace").unwrap_or("default") } else { "" };
+    let known = shell.known.now(&*shell.backend).await?;
+    Ok(known.policy.allows(&call.caller.user, &access::on_object(resource, "get", namespace, name, None)).is_some())
+}
+
 async fn why(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let query = Query::parse(call.uri.query())?;
-    let object = query.get("object").or_else(|| query.get("pod")).filter(|object| !object.is_empty());
+    let object = explained(&query);
     let needs = "why needs the name of a pod, or KIND/NAME (?object=NAME&namespace=NAME)";
     let object = object.ok_or_else(|| Status::bad_request(needs))?;
     let namespace = query.get("namespace").unwrap_or("default");

@@ -3,6 +3,7 @@
 //! How requests become these calls does not live here; the daemon implements [`Backend`] over its core, its network and
 //! its runtime.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use skein_core::request::{WriteError, WriteReply, WriteRequest};
 use skein_crdt_state::{Edit, Kind, ObjectKey};
 use skein_gossip::NodeId;
 pub use skein_kube::apply::Authored;
+use skein_web::status::MergedValue;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::broadcast;
 
@@ -121,6 +123,19 @@ pub struct LeaderInfo {
     pub quorate: bool,
     /// How long it still leads, in seconds.
     pub tenure_ends_in_seconds: f64,
+}
+
+/// What `/skein/v1/status` needs beyond objects.
+#[derive(Debug, Clone, Default)]
+pub struct Overview {
+    /// This node's name.
+    pub name: String,
+    /// Each node's API address, by name.
+    pub api_addresses: BTreeMap<String, String>,
+    /// Each field in conflict: its object, its path and its values.
+    pub conflicts: Vec<(ApiRef, String, Vec<MergedValue>)>,
+    /// What is wrong with Ingresses here.
+    pub ingress_problems: Vec<(ApiRef, String)>,
 }
 
 /// Which lines of which container to read. Also travels to the peer that runs the pod.
@@ -251,6 +266,11 @@ pub trait Backend: LogSource + UsageSource {
 
     /// The leader that this node follows, if there is one now.
     fn leader(&self) -> BoxFuture<'_, Result<Option<LeaderInfo>, AdminError>>;
+
+    /// See [`Overview`].
+    fn overview(&self) -> BoxFuture<'_, Result<Overview, Stopped>> {
+        Box::pin(std::future::ready(Ok(Overview::default())))
+    }
 
     /// Leaves the cluster; the daemon stops after the answer. Returns what is still running and how to stop it, if anything.
     fn leave(&self) -> BoxFuture<'_, Result<Option<String>, AdminError>>;

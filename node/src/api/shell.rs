@@ -36,7 +36,7 @@ use super::quotas::QuotaLocks;
 use super::streams::CLIENTS_LIMIT;
 use super::user_quotas::{QuotaPermit, UserQuotas};
 use super::watch::{WATCHES_LIMIT, WATCHES_OF_USER_LIMIT};
-use super::{admin, health, routes};
+use super::{admin, health, page, routes};
 use crate::metrics::Metrics;
 use crate::pki::ServerIdentity;
 use crate::pki::client::ClientCertificate;
@@ -262,6 +262,10 @@ impl Shell {
         line: &mut AuditGuard,
     ) -> Result<Answer, Status> {
         if let Some(answer) = health::answer(self, request.uri()).await {
+            line.entry().mark_health_check();
+            return Ok(answer);
+        }
+        if let Some(answer) = page::answer(request.method(), request.uri().path()) {
             line.entry().mark_health_check();
             return Ok(answer);
         }

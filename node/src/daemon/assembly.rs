@@ -30,7 +30,8 @@ use super::keys::KeyManager;
 use super::network::Network;
 use super::outbound::Outbound;
 use super::{
-    DaemonConfig, DaemonError, autoscaling, claims, copies, core_task, departure, identity, lan_names, machine, network,
+    DaemonConfig, DaemonError, autoscaling, claims, copies, core_task, departure, identity, ingress, lan_names,
+    machine, network,
 };
 use crate::api;
 use crate::api::remote_logs::LogServer;
@@ -75,6 +76,8 @@ struct Running {
     /// `None`: this machine keeps no copies of replicated volumes.
     volumes: Option<skein_volumes::Host>,
     copy_orders: watch::Sender<copies::Orders>,
+    network_plan: watch::Receiver<network::Wanted>,
+    proxy_report: watch::Sender<Arc<ingress::Report>>,
     key_manager: Arc<KeyManager>,
     book: Arc<Mutex<AddressBook>>,
     stop: CancellationToken,
@@ -121,12 +124,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let addresses = LocalAddresses::of(config);
     let node_config = node_config(config, &keys, &entry, &addresses)?;
     let runtime_kind = machine::runtime(config.runtime, entry.file.runtime.as_deref(), &rows);
-    let (mut node, damaged) = Node::start(node_config, clock.now(), rows)?;
-    let metrics = Arc::new(Metrics::default());
-    metrics.damaged_records.set(damaged.len() as u64);
-    for record in damaged {
-        error!(table = %record.table, key = %record.key, reason = %record.reason, "a record on disk is damaged; it is set aside and taken from the peers again");
-    }
+    let (mut node, metrics) = load_node(node_config, clock, rows)?;
     let (handle, receiver) = CoreHandle::new();
     let (disk, written) = start_disk(&config.data_dir, database)?;
     let key_manager = key_manager(config, &entry, seal, me, &handle, &net, &access)?;
@@ -135,11 +133,13 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
         start_runtime(config, runtime_kind, &entry, &keys, key_manager.identity(), links, &handle).await?;
     note_runtime(config, &entry.file, runtime.kind())?;
     let (wants_network, wanted) = watch::channel(network::Wanted::default());
+    let proxy_report = watch::Sender::default();
     let parts = network::Parts {
         core: handle.clone(),
         runtime: runtime.clone(),
-        wanted,
+        wanted: wanted.clone(),
         links: links_asked,
+        proxy: proxy_report.subscribe(),
         stop: stop.clone(),
     };
     let (network, found) = Box::pin(Network::begin(config, &keys, &entry.cluster, parts)).await;
@@ -175,6 +175,8 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
         runtime,
         volumes,
         copy_orders,
+        network_plan: wanted,
+        proxy_report,
         key_manager,
         book,
         stop,
@@ -183,6 +185,17 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
         network_task,
     };
     Ok((running, rotations))
+}
+
+/// Loads the node from its rows, and reports the damaged ones.
+fn load_node(config: NodeConfig, clock: Clock, rows: Rows) -> Result<(Node, Arc<Metrics>), DaemonError> {
+    let (node, damaged) = Node::start(config, clock.now(), rows)?;
+    let metrics = Arc::new(Metrics::default());
+    metrics.damaged_records.set(damaged.len() as u64);
+    for record in damaged {
+        error!(table = %record.table, key = %record.key, reason = %record.reason, "a record on disk is damaged; it is set aside and taken from the peers again");
+    }
+    Ok((node, metrics))
 }
 
 /// Builds the API's backend and spawns the background tasks. They have nothing to finish, so shutdown aborts them.
@@ -215,6 +228,7 @@ fn start_services(
         stop: stop.clone(),
         host: host.clone(),
         backup_jobs,
+        proxy: running.proxy_report.subscribe(),
         outbound: Outbound::default(),
         has_state: AtomicBool::default(),
     });
@@ -242,7 +256,9 @@ fn start_services(
         Streams { logs, sessions, usage: daemon.clone(), key_manager: key_manager.clone(), backups },
         book.clone(),
     ));
-    tasks.spawn(lan_names::run(handle.clone(), book.clone()));
+    let proxy = ingress::Proxy { daemon: daemon.clone(), api: opened.clone(), report: running.proxy_report.clone() };
+    tasks.spawn(proxy.run(running.network_plan.clone()));
+    tasks.spawn(lan_names::run(handle.clone(), book.clone(), daemon.proxy.clone()));
     tasks.spawn(remember(config.data_dir.clone(), handle.clone(), book.clone()));
     tasks.spawn(follow_addresses(addresses.clone(), handle.clone()));
     tasks.spawn(claims::run(config.data_dir.clone(), handle.clone()));

@@ -16,17 +16,18 @@ use skein_crdt_state::{ClusterId, Edit, Kind, ObjectKey};
 use skein_gossip::{NodeId, Now};
 use skein_net::NetHandle;
 use tokio::io::DuplexStream;
-use tokio::sync::{broadcast, mpsc};
+use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::addresses::LocalAddresses;
+use super::ingress;
 use super::keys::KeyManager;
 use super::outbound::{Held, Outbound};
 use super::why::why;
 use crate::api::admin::BACKUP_JOB_HEADER;
 use crate::api::backend::{
-    AdminError, ApiRef, Backend, Known, LeaderInfo, LogError, LogRequest, LogSource, LogStream, NodeUsage, PeerInfo,
-    PeerStream, ProjectedChange, Removal, Rendered, Rotated, Stopped, TokenInfo, TokenOptions, UsageSource,
+    AdminError, ApiRef, Backend, Known, LeaderInfo, LogError, LogRequest, LogSource, LogStream, NodeUsage, Overview,
+    PeerInfo, PeerStream, ProjectedChange, Removal, Rendered, Rotated, Stopped, TokenInfo, TokenOptions, UsageSource,
 };
 use crate::api::streams::node_side::SessionServer;
 use crate::core_handle::CoreHandle;
@@ -39,6 +40,7 @@ use crate::usage::Meter;
 mod fields;
 mod membership;
 mod metrics;
+mod overview;
 mod peers;
 
 use fields::{authored, edits};
@@ -67,6 +69,8 @@ pub(crate) struct Daemon {
     pub(crate) host: Arc<Host>,
     /// Takes this node's own requests about backups.
     pub(crate) backup_jobs: mpsc::Sender<DuplexStream>,
+    /// How the Ingress proxy does.
+    pub(crate) proxy: watch::Receiver<Arc<ingress::Report>>,
     /// Open streams to peers.
     pub(crate) outbound: Outbound,
     /// Whether the node has its cluster's state. Never reset.
@@ -218,6 +222,11 @@ impl Backend for Daemon {
         async move { self.ask(|node, now| leader(node, now)).await.map_err(stopped) }.boxed()
     }
 
+    fn overview(&self) -> BoxFuture<'_, Result<Overview, Stopped>> {
+        let proxy = self.proxy.borrow().clone();
+        self.ask(move |node, _| overview::of(node, &proxy)).boxed()
+    }
+
     fn leave(&self) -> BoxFuture<'_, Result<Option<String>, AdminError>> {
         self.leave_cluster().boxed()
     }
@@ -232,7 +241,9 @@ impl Backend for Daemon {
 
     fn why(&self, namespace: String, object: String) -> BoxFuture<'_, Result<Vec<String>, AdminError>> {
         async move {
-            let lines = self.ask(move |node, now| why(node, now, &namespace, &object)).await.map_err(stopped)?;
+            let proxy = self.proxy.borrow().clone();
+            let lines =
+                self.ask(move |node, now| why(node, now, &proxy, &namespace, &object)).await.map_err(stopped)?;
             lines.map_err(AdminError)
         }
         .boxed()

@@ -1,4 +1,4 @@
-//! Announces Services' LAN names by multicast DNS. Each node resolves them to its own addresses, so a name survives node failures.
+//! Announces the LAN names of Services and Ingresses by multicast DNS. Each node resolves them to its own addresses, so a name survives node failures.
 //! [`crate::lan_names`] selects the names.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,14 +8,15 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use mdns_sd::{HostnameResolutionEvent, IfKind, IfPredicate, ScopedIp, ServiceDaemon, ServiceInfo};
-use skein_core::network::endpoints::NameIn;
 use skein_net::is_container_bridge;
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::backend::reported_addresses;
 use super::identity::AddressBook;
+use super::ingress;
 use crate::core_handle::CoreHandle;
-use crate::lan_names::{self, Names};
+use crate::lan_names::{self, Names, Owner};
 
 /// A placeholder service type, needed to announce a host name.
 const SERVICE: &str = "_skein-name._tcp.local.";
@@ -31,12 +32,14 @@ const LEFT_FOR: Duration = Duration::from_secs(60);
 const TAKEN: &str = "LanNameTaken";
 
 /// Announces names while the core runs. `book` holds members' discovered addresses.
-pub(super) async fn run(core: CoreHandle, book: Arc<Mutex<AddressBook>>) {
+pub(super) async fn run(core: CoreHandle, book: Arc<Mutex<AddressBook>>, proxy: watch::Receiver<Arc<ingress::Report>>) {
     let mut announcer = Announcer { core, book, responder: None, announced: BTreeSet::new(), left: BTreeMap::new() };
     let mut reported = BTreeMap::new();
     let mut complaint = String::new();
     loop {
-        let looked = announcer.core.query(|node, _| (lan_names::of(node), node.leadership().mine)).await;
+        let has_proxy = proxy.borrow().has_http();
+        let looked =
+            announcer.core.query(move |node, _| (lan_names::of(node, has_proxy), node.leadership().mine)).await;
         let Ok((names, leads)) = looked else { return };
         // One event is enough.
         if leads && names.refused != reported {
@@ -129,11 +132,11 @@ impl Announcer {
         self.emit_events(service.map(|service| (service, why)).into_iter().collect()).await;
     }
 
-    /// Emits events about Services.
-    async fn emit_events(&self, news: Vec<(NameIn, String)>) {
+    /// Emits events about Services and Ingresses.
+    async fn emit_events(&self, news: Vec<(Owner, String)>) {
         let emitted = self.core.query(move |node, now| {
-            for (service, why) in news {
-                node.emit_service_event(now, &service, TAKEN, why);
+            for ((kind, name), why) in news {
+                node.emit_network_event(now, kind, &name, TAKEN, why);
             }
         });
         // A stopped core emits no events.

@@ -22,7 +22,7 @@ use hkdf::Hkdf;
 use sha2::Sha256;
 use skein_core::network::action::Action;
 use skein_core::network::names::Zone;
-use skein_core::network::plan::{Endpoint, Name, PEER_ENDPOINTS_LIMIT, Plan};
+use skein_core::network::plan::{Endpoint, Name, PEER_ENDPOINTS_LIMIT, Plan, Protocol};
 use skein_core::network::planner::Host;
 use skein_core::node::Input;
 use skein_crdt_state::ClusterId;
@@ -42,7 +42,7 @@ use zeroize::Zeroizing;
 use self::machine::Machine;
 use self::process_config::ProcessConfig;
 use self::runtime_dir::NetworkDirectory;
-use super::{DaemonConfig, PodRange};
+use super::{DaemonConfig, PodRange, ingress};
 use crate::core_handle::CoreHandle;
 use crate::runtime::{LinkRequest, RuntimeHandle};
 
@@ -75,6 +75,12 @@ pub(crate) struct Wanted {
     names: Option<Arc<Zone>>,
 }
 
+impl Wanted {
+    pub(super) fn plan(&self) -> Option<Arc<Plan>> {
+        self.plan.clone()
+    }
+}
+
 /// Forwards a network action from the core.
 pub(super) fn carry_out(action: Action, wanted: &watch::Sender<Wanted>, runtime: &RuntimeHandle) {
     match action {
@@ -90,6 +96,7 @@ pub(super) struct Parts {
     pub(super) runtime: RuntimeHandle,
     pub(super) wanted: watch::Receiver<Wanted>,
     pub(super) links: mpsc::Receiver<LinkRequest>,
+    pub(super) proxy: watch::Receiver<Arc<ingress::Report>>,
     pub(super) stop: CancellationToken,
 }
 
@@ -156,7 +163,7 @@ impl Network {
             tear_down(&runtime_dir.directory, &mut firewall).await;
         }
         let port = Some(config.listen.port()).filter(|port| *port > 0).unwrap_or(tunnel::PORT);
-        let machine = look(&parts.runtime).await.unwrap_or_else(|_| Machine::look());
+        let machine = look(&parts).await.unwrap_or_else(|_| Machine::look());
         let names_port = names::free_port();
         Ok(Network {
             parts,
@@ -254,7 +261,7 @@ impl Network {
                 return ControlFlow::Break(());
             }
         }
-        if let Ok(machine) = look(&self.parts.runtime).await
+        if let Ok(machine) = look(&self.parts).await
             && machine != self.machine
         {
             self.machine = machine;
@@ -362,6 +369,15 @@ impl Network {
     }
 }
 
+/// Removes the pod network if it is that of the stopped node in this data directory.
+pub(super) async fn remove(data_dir: &Path) {
+    if let Some(runtime_dir) = NetworkDirectory::left_by(data_dir) {
+        tear_down(&runtime_dir.directory, &mut Firewall::default()).await;
+        // It is in memory, and gone after a reboot at the latest.
+        let _ = std::fs::remove_dir_all(&runtime_dir.directory);
+    }
+}
+
 /// Removes the pod network, best effort.
 async fn tear_down(directory: &Path, firewall: &mut Firewall) {
     let directory = directory.to_owned();
@@ -387,9 +403,13 @@ fn secret(keys: &Keypair, cluster: &ClusterId) -> SecretKey {
 }
 
 /// Inspects the host.
-async fn look(runtime: &RuntimeHandle) -> Result<Machine, String> {
-    let published = timeout(ENGINE_LIMIT, runtime.published_ports()).await.map_err(|error| error.to_string())??;
+async fn look(parts: &Parts) -> Result<Machine, String> {
+    let published =
+        timeout(ENGINE_LIMIT, parts.runtime.published_ports()).await.map_err(|error| error.to_string())??;
     let mut machine = spawn_blocking(Machine::look).await.map_err(|error| error.to_string())?;
+    // The Ingress proxy gives way to Services.
+    let proxy = parts.proxy.borrow().clone();
+    machine.ports_in_use.retain(|(protocol, port)| *protocol != Protocol::Tcp || !proxy.ports.contains(port));
     machine.ports_in_use.extend(published);
     Ok(machine)
 }

@@ -22,6 +22,11 @@ pub(crate) fn raise() {
     }
 }
 
+/// How many files may be open.
+pub(crate) fn limit() -> u64 {
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(NEEDED, |(soft, _)| soft)
+}
+
 fn raised() -> nix::Result<u64> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     if soft < hard {

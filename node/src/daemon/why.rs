@@ -13,16 +13,23 @@ use skein_gossip::{NodeId, Now};
 use skein_kube::resource::{self, PODS, Resource};
 
 use super::backend::status_of;
+use super::ingress;
 use crate::lan_names;
 
 /// Explains an object: a pod by its name, anything else as `KIND/NAME`.
 ///
 /// # Errors
 /// When there is no such kind or object.
-pub(super) fn why(node: &mut Node, now: Now, namespace: &str, named: &str) -> Result<Vec<String>, String> {
+pub(super) fn why(
+    node: &mut Node,
+    now: Now,
+    proxy: &ingress::Report,
+    namespace: &str,
+    named: &str,
+) -> Result<Vec<String>, String> {
     let (resource, name) = match named.split_once('/') {
         None => (&PODS, named),
-        Some((kind, name)) => (called(kind).ok_or_else(|| format!("there is no kind \"{kind}\""))?, name),
+        Some((kind, name)) => (resource::called(kind).ok_or_else(|| format!("there is no kind \"{kind}\""))?, name),
     };
     let namespace = if resource.namespaced { namespace } else { "" };
     let object = ApiRef { kind: resource.kind(), namespace: namespace.into(), name: name.into() };
@@ -39,6 +46,9 @@ pub(super) fn why(node: &mut Node, now: Now, namespace: &str, named: &str) -> Re
     }
     sentences.extend(node.explain_quorum(&key));
     sentences.extend(of_network(node, &object));
+    if *resource == resource::INGRESSES {
+        sentences.extend(ingress::explain(node, proxy, &(object.namespace.clone(), object.name.clone())));
+    }
     let stored = |key: &ObjectKey| node.store().object(key).cloned();
     let disputes: Vec<String> = stored(&key).map(|object| disputes(node, &object)).unwrap_or_default();
     if *resource != PODS {
@@ -66,7 +76,8 @@ fn of_network(node: &Node, object: &ApiRef) -> Vec<String> {
         let at = node.name();
         let refused =
             refused.map(|refusal| format!("Port {} of {at} does not lead to it: {}.", refusal.port, refusal.why));
-        let unnamed = lan_names::of(node).refused.remove(&(object.namespace.clone(), object.name.clone()));
+        let unnamed =
+            lan_names::of(node, false).refused.remove(&(SERVICE_KIND, (object.namespace.clone(), object.name.clone())));
         return refused.chain(unnamed.map(|why| format!("On the LAN {why}."))).collect();
     }
     let is_node = object.kind.as_str() == NODE_KIND;
@@ -118,19 +129,6 @@ fn last_write(node: &Node, resource: &Resource, object: &Arc<ObjectState>) -> St
 
 fn name_of(node: &Node, id: &NodeId) -> String {
     node.store().members().get(id).map_or_else(|| id.short(), |member| member.name.clone())
-}
-
-/// Finds a resource by plural, singular, short name or kind.
-fn called(text: &str) -> Option<&'static Resource> {
-    let text = text.to_ascii_lowercase();
-    let is_called = |resource: &&Resource| {
-        resource.plural == text
-            || resource.singular == text
-            || resource.kind_name.to_ascii_lowercase() == text
-            || resource.short_names.contains(&text.as_str())
-            || resource.qualified() == text
-    };
-    resource::SERVED.iter().copied().find(is_called)
 }
 
 fn missing(resource: &Resource, namespace: &str, name: &str) -> String {

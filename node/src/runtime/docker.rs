@@ -117,6 +117,18 @@ impl DockerClient {
         self.remove_where(cluster, |container| container.node == node).await
     }
 
+    /// Stops all containers of one node of a cluster at once, each within `grace`.
+    pub async fn stop_containers_of_node(&self, cluster: &str, node: &str, grace: Duration) -> Result<(), String> {
+        let docker = self.0.docker().await?.with_timeout(grace.saturating_add(KILL_LIMIT));
+        let mut found = self.listed(&docker, cluster).await?;
+        found.retain(|(_, container)| container.node == node && container.is_running);
+        let options =
+            StopContainerOptions { t: i32::try_from(grace.as_secs()).ok(), ..StopContainerOptions::default() };
+        // One that fails is killed by its removal.
+        futures::future::join_all(found.iter().map(|(id, _)| docker.stop_container(id, Some(options.clone())))).await;
+        Ok(())
+    }
+
     async fn remove_where(&self, cluster: &str, wanted: impl Fn(&ListedContainer) -> bool) -> Result<usize, String> {
         let docker = self.0.docker().await?;
         let found = self.listed(&docker, cluster).await?;

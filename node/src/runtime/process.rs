@@ -12,7 +12,7 @@ mod log_reader;
 mod log_writer;
 mod session;
 pub(super) mod shim;
-mod state;
+pub(super) mod state;
 
 use std::collections::BTreeSet;
 use std::fs;

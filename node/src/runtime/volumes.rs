@@ -102,6 +102,13 @@ impl VolumeStore {
         }
     }
 
+    /// Removes the volumes of all pods, and their directory in memory.
+    pub(super) fn remove_everything(&self) {
+        self.sweep(&BTreeSet::new());
+        // It may never have been made.
+        let _ = fs::remove_dir(&self.memory);
+    }
+
     /// The path that a container mounts, of the host or of an NFS server. On the host a directory that a `subPath` names is made.
     ///
     /// # Errors

@@ -63,6 +63,11 @@ impl Watchdog {
         in_memory::read(&self.lock).filter(is_ours).map(|orders| orders.fences).unwrap_or_default()
     }
 
+    /// Removes its orders from memory.
+    pub(super) fn forget(&self) {
+        self.lock.parent().into_iter().for_each(in_memory::remove_all_of);
+    }
+
     /// Replaces the watchdog's fences, and starts it if necessary.
     pub(super) fn enforce(&self, fences: &[Fence]) -> io::Result<()> {
         in_memory::write(&self.lock, &Orders { fences: fences.to_vec(), ..self.orders.clone() })?;

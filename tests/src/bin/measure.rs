@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use skein_tests::daemon;
 use skein_tests::failure::{Failure, Outcome};
-use skein_tests::measure::{age, duel, idle, network, requests, soak, volumes, writes};
+use skein_tests::measure::{age, duel, first_hour, idle, ingress, network, requests, soak, volumes, writes};
 
 /// Measures skein on hosts and engines of this machine, beside what people would pick instead (needs root).
 #[derive(Parser)]
@@ -38,6 +38,21 @@ enum Verb {
         /// How many times each side runs
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=50))]
         runs: u8,
+    },
+    /// From three empty Debian machines to a page that answers by name in the LAN: commands and seconds
+    FirstHour {
+        /// The root folder that `tests/machine/debian` has made
+        #[arg(long, value_name = "FOLDER")]
+        root: PathBuf,
+    },
+    /// The Ingress proxy beside nginx, with and without TLS
+    Ingress {
+        /// How many times each side runs
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=50))]
+        rounds: u8,
+        /// For how long each time
+        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
+        seconds: u64,
     },
     /// Acknowledged writes and watches beside etcd, with three members and with one
     Etcd {
@@ -129,6 +144,8 @@ fn measure(args: Args) -> Outcome<()> {
             print(&age::run(percent.into())?);
             Ok(())
         }
+        Verb::FirstHour { root } => first_hour::run(&root).map(|text| print(&text)),
+        Verb::Ingress { rounds, seconds } => ingress::run(rounds.into(), seconds).map(|text| print(&text)),
         Verb::Soak { minutes } => soak::run(Duration::from_secs(minutes * 60)),
         Verb::Etcd { rounds, seconds } => {
             print(&writes::run(writes::Plan { rounds: rounds.into(), seconds })?);

@@ -78,7 +78,13 @@ const GUESTBOOK: &str = r#"#!/bin/sh
 printf 'Content-Type: text/plain\r\n\r\n%s\n' "$(redis-cli -h redis-slave get guest 2>&1)"
 "#;
 
-const FILES: [(&str, &str); 9] = [
+/// Says whom a proxy names as its client.
+const CLIENT: &str = r#"#!/bin/sh
+printf 'Content-Type: text/plain\r\n\r\n%s %s' "$HTTP_X_FORWARDED_FOR" "$HTTP_X_FORWARDED_PROTO"
+"#;
+
+const FILES: [(&str, &str); 10] = [
+    ("/www/cgi-bin/client", CLIENT),
     ("/etc/passwd", USERS),
     ("/usr/local/bin/serve", SERVE),
     ("/usr/local/bin/redis-server", REDIS),

@@ -394,14 +394,15 @@ impl Node {
     fn tell_refusal(&mut self, now: Now, refusal: &PortRefusal) {
         let PortRefusal { service, port, why } = refusal;
         let message = format!("port {port} of {} does not lead to it: {why}", self.config.name);
-        self.emit_service_event(now, service, "PortInUse", message);
+        self.emit_network_event(now, SERVICE_KIND, service, "PortInUse", message);
     }
 
-    /// Emits an event about a Service, for `kubectl describe`.
-    pub fn emit_service_event(&mut self, now: Now, (namespace, name): &NameIn, reason: &str, message: String) {
+    /// Emits a warning about a Service or an Ingress, for `kubectl describe`.
+    pub fn emit_network_event(&mut self, now: Now, kind: &str, about: &NameIn, reason: &str, message: String) {
+        let (namespace, name) = about;
         let namespace = NameKey::root(&Kind::new(crate::model::NAMESPACE_KIND), namespace);
-        let service = self.store.next_incarnation(&namespace).name_of_child(&Kind::new(SERVICE_KIND), name);
-        self.network_event(now, &self.store.next_incarnation(&service), reason, message);
+        let object = self.store.next_incarnation(&namespace).name_of_child(&Kind::new(kind), name);
+        self.network_event(now, &self.store.next_incarnation(&object), reason, message);
     }
 
     fn network_event(&mut self, now: Now, about: &ObjectKey, reason: &str, message: String) {

@@ -27,6 +27,7 @@ use crate::model::needs::{PodNeeds, text_map};
 use crate::model::taint::Taint;
 use crate::model::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 use crate::model::{DAEMON_SET_KIND, NAMESPACE_KIND};
+use crate::network::ingress;
 use crate::network::objects::{RANGE_KIND, range_of};
 use crate::network::service::SERVICE_KIND;
 use crate::request::grace::{self, SOONER_KIND};
@@ -393,7 +394,8 @@ impl Facts {
             }
             SLOT_KIND | POD_KIND => drop(open.insert(Unit::Pods(key.clone()))),
             SOONER_KIND => self.ends_sooner(sources, key, open),
-            SERVICE_KIND => self.service(sources, key, open),
+            SERVICE_KIND | ingress::INGRESS_KIND => self.service(sources, key, open),
+            ingress::CLASS_KIND => open.extend(self.balancers.iter().chain([key]).cloned().map(Unit::Object)),
             DAEMON_SET_KIND => self.daemon_set(sources, key, open),
             RANGE_KIND => self.network_begins(sources, open),
             VOLUME_CLAIM_KIND | VOLUME_KIND => open.extend(self.learn_storage(sources, key)),
@@ -406,7 +408,7 @@ impl Facts {
     fn service(&mut self, sources: &Sources<'_>, key: &ObjectKey, open: &mut BTreeSet<Unit>) {
         let live = sources.store.object(key).filter(|_| sources.store.is_live(key));
         let kind = live.and_then(|object| object.get("spec.type")).and_then(Scalar::as_str);
-        if kind == Some("LoadBalancer") {
+        if kind == Some("LoadBalancer") || (live.is_some() && key.kind().as_str() == ingress::INGRESS_KIND) {
             self.balancers.insert(key.clone());
         } else {
             self.balancers.remove(key);
@@ -421,7 +423,7 @@ impl Facts {
         open.extend(namespaces.chain(&self.balancers).cloned().map(Unit::Object));
     }
 
-    /// Where a Service is reached that each node's own address leads to.
+    /// Where a Service or an Ingress is reached that each node's own address leads to.
     pub(super) fn addresses_of_balancer(&self, sources: &Sources<'_>, key: &ObjectKey) -> Vec<Arc<str>> {
         if !self.balancers.contains(key) || range_of(sources.store).is_none() {
             return Vec::new();

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use skein_crdt_state::{ObjectKey, ObjectState, Store};
+use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
 use skein_gossip::NodeId;
 
 use super::event::DEFAULT_NAMESPACE;
@@ -20,6 +20,7 @@ use crate::model::NAMESPACE_KIND;
 use crate::model::needs::text_map;
 use crate::network::address::API_SERVICE;
 use crate::network::endpoints::{Endpoints, NameIn, PodFacts};
+use crate::network::ingress;
 use crate::network::objects::range_of;
 use crate::network::policy::{POLICY_KIND, Policies};
 use crate::network::service::{SERVICE_KIND, ServiceSpec};
@@ -162,6 +163,24 @@ impl Projection {
         }
         self.network = Some(seen);
     }
+}
+
+/// Puts the nodes' addresses into the status of a Service, or of an Ingress that no other controller serves.
+pub(super) fn show_addresses(store: &Store, made: &mut Made, addresses: &[Arc<str>]) {
+    if addresses.is_empty() {
+        return;
+    }
+    let is_service = made.object.kind.as_str() == SERVICE_KIND;
+    if !is_service {
+        let kind = Kind::new(ingress::CLASS_KIND);
+        let classes: Vec<_> = store.live(&kind).map(|class| (class.key().name(), class.to_json())).collect();
+        let is_written = made.value["status"]["loadBalancer"]["ingress"].is_array();
+        if is_written || !ingress::is_served(&made.value, classes.iter().map(|(name, class)| (*name, class))) {
+            return;
+        }
+    }
+    let entry = |ip| if is_service { json!({"ip": ip, "ipMode": "VIP"}) } else { json!({"ip": ip}) };
+    made.value["status"]["loadBalancer"] = json!({"ingress": addresses.iter().map(entry).collect::<Vec<_>>()});
 }
 
 /// The Service that leads to the API, which every cluster has that has a pod network.

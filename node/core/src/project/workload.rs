@@ -242,10 +242,7 @@ impl Facts {
                 let idle_event = trouble::of_idle(sources, object);
                 let mut made = self.render_plain(sources, object);
                 let addresses = self.addresses_of_balancer(sources, key);
-                if !addresses.is_empty() {
-                    let ingress: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
-                    made.value["status"]["loadBalancer"] = json!({ "ingress": ingress });
-                }
+                super::network::show_addresses(sources.store, &mut made, &addresses);
                 (std::iter::once(made).chain(idle_event).collect(), None)
             }
         }

@@ -46,7 +46,7 @@ pub static LEASES: Resource = Resource {
     ..NAMESPACED
 };
 
-/// Ingresses; they are stored only.
+/// Ingresses.
 pub static INGRESSES: Resource = Resource {
     stored_kind: "Ingress.networking.k8s.io",
     group: "networking.k8s.io",

@@ -39,7 +39,11 @@ pub(super) const INGRESS: &[Column] = &[
         let hosts = elements(&ingress["spec"]["rules"]).filter_map(|rule| rule["host"].as_str());
         some_of(&hosts.filter(|host| !host.is_empty()).map(str::to_owned).collect::<Vec<_>>(), "*")
     }),
-    Column::text("Address", |_, _| "".into()),
+    Column::text("Address", |ingress, _| {
+        let places = elements(&ingress["status"]["loadBalancer"]["ingress"]);
+        let places = places.filter_map(|one| one["ip"].as_str().or_else(|| one["hostname"].as_str()));
+        places.collect::<Vec<_>>().join(",").into()
+    }),
     Column::text("Ports", |ingress, _| {
         if elements(&ingress["spec"]["tls"]).next().is_some() { "80, 443".into() } else { "80".into() }
     }),

@@ -99,7 +99,7 @@ impl Entry {
         self.by.clone_from(&caller.by);
     }
 
-    /// Marks the request as a served health check.
+    /// Marks the request as a served health check, or as one for a file of the web page.
     pub fn mark_health_check(&mut self) {
         self.is_health_check = true;
     }

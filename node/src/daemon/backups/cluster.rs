@@ -5,11 +5,8 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 
-use axum::body::Body;
-use axum::http::{Request, header};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use skein_backup::objects::{Object, name_owners};
 use skein_backup::transfer::{self, Snapshot, Source};
@@ -25,7 +22,8 @@ use skein_kube::resource::{self, EVENTS, NAMESPACES, PERSISTENT_VOLUME_CLAIMS, R
 
 use super::{Backups, schedule};
 use crate::api::backend::{ApiRef, Backend as _, PeerStream};
-use crate::api::shell::{Origin, now_ms};
+use crate::api::shell::now_ms;
+use crate::daemon::own_requests;
 
 /// The start of the header of a stream that reads a volume. The claim's key follows.
 const HEADER: &str = "backup-volume ";
@@ -199,20 +197,8 @@ impl Backups {
     }
 
     async fn request(&self, method: &str, path: &str, body: &Value) -> std::result::Result<Value, Refusal> {
-        let failed = |code, error: &dyn std::fmt::Display| Refusal { code, message: error.to_string() };
-        let shell = self.api.get().ok_or_else(|| failed(503, &"the API has not started yet"))?;
-        let content_type = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-        let request = Request::builder().method(method).uri(path).header(header::USER_AGENT, MANAGER);
-        let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
-        let request = request.header(header::CONTENT_TYPE, content_type).body(body);
-        let request = request.map_err(|error| failed(400, &error))?;
-        let (head, body) = Box::pin(shell.answer(Origin::Socket, None, request)).await.into_parts();
-        let bytes = body.collect().await.map_err(|error| failed(500, &error))?.to_bytes();
-        let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-        if head.status.is_success() {
-            return Ok(answer);
-        }
-        Err(failed(head.status.as_u16(), &answer["message"].as_str().unwrap_or("the API gave no reason")))
+        let sent = own_requests::send(&self.api, MANAGER, method, path, body).await;
+        sent.map_err(|(code, message)| Refusal { code, message })
     }
 }
 

@@ -30,9 +30,21 @@ impl NetworkDirectory {
     /// # Errors
     /// When another daemon holds it or it is unusable. The error is a user-facing sentence fragment.
     pub(super) fn take(cluster: &ClusterId, data_dir: &Path) -> Result<Self, String> {
-        let namespace = fs::metadata("/proc/self/ns/net").map(|found| found.ino());
-        let namespace = namespace.map_err(|error| format!("its network namespace cannot be seen: {error}"))?;
-        Self::take_in(Path::new(RUN).join(format!("skein-network-{namespace}")), cluster, data_dir)
+        let directory = Self::path().map_err(|error| format!("its network namespace cannot be seen: {error}"))?;
+        Self::take_in(directory, cluster, data_dir)
+    }
+
+    /// Locks the directory if the node in this data directory was the last to hold it.
+    pub(super) fn left_by(data_dir: &Path) -> Option<Self> {
+        let directory = Self::path().ok()?;
+        let mut lock = Flock::lock(File::open(directory.join(OWNER)).ok()?, FlockArg::LockExclusiveNonblock).ok()?;
+        let holder = io::read_to_string(&mut *lock).ok()?;
+        let is_its = Path::new(holder.split_once(' ')?.1) == data_dir;
+        is_its.then_some(NetworkDirectory { directory, is_from_other_cluster: false, _lock: lock })
+    }
+
+    fn path() -> io::Result<PathBuf> {
+        Ok(Path::new(RUN).join(format!("skein-network-{}", fs::metadata("/proc/self/ns/net")?.ino())))
     }
 
     fn take_in(directory: PathBuf, cluster: &ClusterId, data_dir: &Path) -> Result<Self, String> {

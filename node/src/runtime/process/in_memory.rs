@@ -23,6 +23,13 @@ pub(super) fn place(dir: &Path) -> PathBuf {
     Path::new(MEMORY_ROOT).join(format!("skein-process-{hash}")).join(name)
 }
 
+/// Removes the records of all state directories in `root`, if there are any.
+pub(in crate::runtime) fn remove_all_of(root: &Path) {
+    if let Some(directory) = place(&root.join("any")).parent() {
+        let _ = fs::remove_dir_all(directory);
+    }
+}
+
 /// Writes it for this user alone.
 ///
 /// # Errors

@@ -1,0 +1,213 @@
+//! Reads a kubeconfig's current context, and connects to its server.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD as BASE64;
+use hyper::header::{AUTHORIZATION, HeaderValue};
+use hyper::http::request::Builder;
+use hyper::{Request, Uri};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use super::ClientError;
+use crate::failure::Failure;
+
+const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+
+/// What a connection speaks.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Protocol {
+    Http1,
+    Http2,
+}
+
+/// A server, and how to prove who one is to it.
+#[derive(Debug, Clone)]
+pub(crate) struct Remote {
+    host: String,
+    port: u16,
+    tls: Arc<ClientConfig>,
+    /// Marked as sensitive, so it is never printed.
+    authorization: Option<HeaderValue>,
+    namespace: String,
+}
+
+impl Remote {
+    /// Reads a kubeconfig.
+    ///
+    /// # Errors
+    /// When it is unreadable, or needs what `skein kubeconfig` never writes, such as a credential plugin.
+    pub(crate) fn load(path: &Path) -> Result<Self, Failure> {
+        let read = fs::read(path).map_err(|error| error.to_string());
+        read.and_then(|bytes| Remote::parse(&decode(&bytes), path.parent().unwrap_or(path))).map_err(|why| {
+            Failure::usage(format!("the kubeconfig {} cannot be used: {why}", path.display()))
+                .next("make one on a node, with: sudo skein kubeconfig > skein.yaml")
+        })
+    }
+
+    /// Reads a kubeconfig's text. Its files are relative to `directory`.
+    ///
+    /// # Errors
+    /// As [`Remote::load`]; the reason never quotes a credential.
+    pub(crate) fn parse(text: &str, directory: &Path) -> Result<Self, String> {
+        let not_yaml =
+            |error: serde_yaml_ng::Error| format!("line {} is not YAML", error.location().map_or(1, |at| at.line()));
+        let config: Value = serde_yaml_ng::from_str(text).map_err(not_yaml)?;
+        let named = |kind: &str, name: &Value| {
+            let mut all = config[format!("{kind}s")].as_array().into_iter().flatten();
+            all.find(|one| one["name"] == *name)
+                .map(|one| &one[kind])
+                .ok_or_else(|| format!("it has no current {kind}"))
+        };
+        let context = named("context", &config["current-context"])?;
+        let (cluster, user) = (named("cluster", &context["cluster"])?, named("user", &context["user"])?);
+        let server = cluster["server"].as_str().and_then(|server| server.parse::<Uri>().ok());
+        let server =
+            server.filter(|server| server.scheme_str() == Some("https")).ok_or("its server is no https:// URL")?;
+        let token = match (user["token"].as_str(), user["tokenFile"].as_str()) {
+            (None, Some(file)) => Some(String::from_utf8_lossy(&read(directory, file)?).into_owned()),
+            (token, _) => token.map(str::to_owned),
+        };
+        let authorization = token.map(|token| HeaderValue::try_from(format!("Bearer {}", token.trim()))).transpose();
+        let mut authorization = authorization.map_err(|_| "its token is not text")?;
+        authorization.iter_mut().for_each(|value| value.set_sensitive(true));
+        let identity = pem(user, "client-certificate", directory)?.zip(pem(user, "client-key", directory)?);
+        if authorization.is_none() && identity.is_none() {
+            return Err("its user has neither a token nor a client certificate".to_owned());
+        }
+        let roots = pem(cluster, "certificate-authority", directory)?.ok_or("it has no certificate-authority")?;
+        Ok(Remote {
+            host: server.host().unwrap_or_default().trim_matches(['[', ']']).to_owned(),
+            port: server.port_u16().unwrap_or(443),
+            tls: Arc::new(
+                tls(&roots, identity).map_err(|error| format!("a certificate or key in it is damaged: {error}"))?,
+            ),
+            namespace: context["namespace"].as_str().unwrap_or_default().to_owned(),
+            authorization,
+        })
+    }
+
+    /// The context's namespace; empty if it has none.
+    pub(crate) fn namespace(&self) -> &str {
+        &self.namespace
+    }
+
+    /// The same cluster and user at another machine.
+    pub(crate) fn at(&self, address: std::net::SocketAddr) -> Self {
+        Remote { host: address.ip().to_string(), port: address.port(), ..self.clone() }
+    }
+
+    /// The server's host and port.
+    pub(crate) fn server(&self) -> String {
+        if self.host.contains(':') {
+            format!("[{}]:{}", self.host, self.port)
+        } else {
+            format!("{}:{}", self.host, self.port)
+        }
+    }
+
+    /// A request with the credential.
+    pub(crate) fn request(&self) -> Builder {
+        self.authorization.iter().fold(Request::builder(), |request, token| request.header(AUTHORIZATION, token))
+    }
+
+    /// Opens a connection.
+    ///
+    /// # Errors
+    /// When the server does not answer, or is not of this cluster.
+    pub(crate) async fn connect(&self, protocol: Protocol) -> Result<TlsStream<TcpStream>, ClientError> {
+        let mut tls = ClientConfig::clone(&self.tls);
+        tls.alpn_protocols =
+            vec![if matches!(protocol, Protocol::Http2) { b"h2".to_vec() } else { b"http/1.1".to_vec() }];
+        let connected = tokio::time::timeout(CONNECT_LIMIT, async {
+            let name = ServerName::try_from(self.host.clone()).map_err(io::Error::other)?;
+            let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
+            stream.set_nodelay(true)?;
+            TlsConnector::from(Arc::new(tls)).connect(name, stream).await
+        });
+        let connected = connected.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        connected.map_err(|source| ClientError::Unreachable { server: self.server(), source })
+    }
+}
+
+/// PowerShell's `>` writes UTF-16, and Windows' editors add a byte order mark.
+fn decode(bytes: &[u8]) -> String {
+    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
+    };
+    match bytes {
+        [0xFF, 0xFE, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
+    }
+}
+
+fn read(directory: &Path, file: &str) -> Result<Vec<u8>, String> {
+    fs::read(directory.join(file)).map_err(|error| format!("{file}: {error}"))
+}
+
+/// A field that is given as `FIELD-data` or as a file.
+fn pem(entry: &Value, field: &str, directory: &Path) -> Result<Option<Vec<u8>>, String> {
+    match entry[format!("{field}-data")].as_str() {
+        Some(data) => BASE64.decode(data.trim()).map(Some).map_err(|_| format!("its {field}-data is not base64")),
+        None => entry[field].as_str().map(|file| read(directory, file)).transpose(),
+    }
+}
+
+fn tls(authorities: &[u8], identity: Option<(Vec<u8>, Vec<u8>)>) -> Result<ClientConfig, Box<dyn std::error::Error>> {
+    let mut roots = RootCertStore::empty();
+    for authority in CertificateDer::pem_slice_iter(authorities) {
+        roots.add(authority?)?;
+    }
+    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots);
+    let Some((chain, key)) = identity else { return Ok(builder.with_no_client_auth()) };
+    let chain = CertificateDer::pem_slice_iter(&chain).collect::<Result<_, _>>()?;
+    Ok(builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(&key)?)?)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// A kubeconfig whose server is a closed port of this machine.
+    pub(crate) const KUBECONFIG: &str = "current-context: b\n\
+        contexts: [{name: a, context: {}}, {name: b, context: {cluster: c, user: u, namespace: shop}}]\n\
+        clusters: [{name: c, cluster: {server: 'https://127.0.0.1:1', certificate-authority-data: ''}}]\n\
+        users: [{name: u, user: {token: hush}}]\n";
+
+    #[test]
+    fn a_kubeconfig_is_read_in_every_encoding_that_shells_write() {
+        let windows = format!("\u{feff}{}", KUBECONFIG.replace('\n', "\r\n"));
+        let wide = |bytes: fn(u16) -> [u8; 2]| windows.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+        for bytes in [KUBECONFIG.into(), windows.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
+            let remote = Remote::parse(&decode(&bytes), Path::new("")).unwrap();
+            assert_eq!((remote.server().as_str(), remote.namespace()), ("127.0.0.1:1", "shop"));
+            assert!(!format!("{remote:?}").contains("hush"));
+        }
+    }
+
+    #[test]
+    fn what_a_kubeconfig_lacks_is_named() {
+        let wrong = [
+            ("current-context: b", "current-context: z", "it has no current context"),
+            ("https://", "http://", "its server is no https:// URL"),
+            ("token: hush", "exec: {}", "its user has neither a token nor a client certificate"),
+            ("{token: hush}", "{token: hush", "line 4 is not YAML"),
+            (KUBECONFIG, "", "it has no current context"),
+        ];
+        for (old, new, why) in wrong {
+            assert_eq!(Remote::parse(&KUBECONFIG.replace(old, new), Path::new("")).unwrap_err(), why);
+        }
+    }
+}

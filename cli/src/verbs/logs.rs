@@ -1,0 +1,94 @@
+//! `logs`: one pod's output as it is, or that of a workload's pods with the pod's name before each line.
+
+use std::io::{self, Write as _};
+
+use futures::future::join_all;
+use http_body_util::BodyExt as _;
+
+use super::pods;
+use crate::args::look::LogsFlags;
+use crate::client::{Client, ClientError};
+use crate::failure::{FAILED, Failure};
+use crate::screen::unread;
+
+/// The most pods that are read at once, the worst first. A note says so if there are more.
+const MAX_PODS: usize = 16;
+/// A longer line is broken, in bytes.
+const MAX_LINE_BYTES: usize = 64 << 10;
+
+/// Prints logs.
+///
+/// # Errors
+/// When there is no such pod, or a log cannot be read. The others are printed all the same.
+pub(crate) async fn logs(client: Client, flags: LogsFlags) -> Result<(), Failure> {
+    let (namespace, mut pods) = pods::find(&client, &flags.place).await?;
+    if let [pod] = &pods[..] {
+        return print_one(&client, (&namespace, &pod.name), &flags, None).await;
+    }
+    if pods.len() > MAX_PODS {
+        Failure::new(format!("showing {MAX_PODS} of {} pods", pods.len())).next("name a pod to see its log").tell();
+        pods.truncate(MAX_PODS);
+    }
+    let width = pods.iter().map(|pod| pod.name.len()).max().unwrap_or(0);
+    let reads = pods.iter().map(async |pod| {
+        let read = print_one(&client, (&namespace, &pod.name), &flags, Some(format!("{:width$} | ", pod.name))).await;
+        read.map_err(|failure| failure.tell()).is_ok()
+    });
+    if join_all(reads).await.contains(&false) { Err(Failure::exit(FAILED)) } else { Ok(()) }
+}
+
+async fn print_one(
+    client: &Client,
+    pod: (&str, &str),
+    flags: &LogsFlags,
+    prefix: Option<String>,
+) -> Result<(), Failure> {
+    let LogsFlags { follow, previous, timestamps, tail, since, place, .. } = flags;
+    let mut path = pods::path(client, pod, "log", place).await?;
+    path.push_str(&format!("&follow={follow}&previous={previous}&timestamps={timestamps}"));
+    path.extend(tail.map(|lines| format!("&tailLines={lines}")));
+    path.extend(since.map(|since| format!("&sinceSeconds={}", since.as_secs().max(1))));
+    let (mut body, mut rest) = (client.stream(&path).await?, Vec::new());
+    while let Some(frame) = body.frame().await {
+        let bytes = frame.map_err(|error| ClientError::Broken(error.to_string()))?.into_data().unwrap_or_default();
+        match &prefix {
+            Some(prefix) => write(&whole_lines(&mut rest, &bytes, prefix))?,
+            None => write(&bytes)?,
+        }
+    }
+    prefix.filter(|_| !rest.is_empty()).map_or(Ok(()), |prefix| write(&whole_lines(&mut rest, b"\n", &prefix)))
+}
+
+/// The lines that these bytes complete, each with its prefix. What follows the last is kept in `rest`.
+fn whole_lines(rest: &mut Vec<u8>, bytes: &[u8], prefix: &str) -> Vec<u8> {
+    let mut lines = Vec::new();
+    for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+        rest.extend(part);
+        if rest.len() > MAX_LINE_BYTES && !rest.ends_with(b"\n") {
+            rest.push(b'\n');
+        }
+        if rest.ends_with(b"\n") {
+            lines.extend(prefix.as_bytes());
+            lines.append(rest);
+        }
+    }
+    lines
+}
+
+fn write(bytes: &[u8]) -> Result<(), Failure> {
+    let mut out = io::stdout().lock();
+    out.write_all(bytes).and_then(|()| out.flush()).map_err(unread)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_of_several_pods_are_never_mixed() {
+        let mut rest = Vec::new();
+        assert_eq!(whole_lines(&mut rest, b"one\ntw", "a | "), b"a | one\n");
+        assert_eq!(whole_lines(&mut rest, b"o\n\n", "a | "), b"a | two\na | \n");
+        assert!(whole_lines(&mut rest, &vec![b'x'; MAX_LINE_BYTES + 1], "").ends_with(b"x\n") && rest.is_empty());
+    }
+}

@@ -1,0 +1,116 @@
+//! Finds the containers that a name on the command line stands for.
+
+use skein_web::status::{Pod, Workload};
+
+use super::status;
+use crate::args::look::Place;
+use crate::client::{Client, encode};
+use crate::failure::Failure;
+use crate::kinds::Resource;
+
+/// The pods of a name, the worst first, and their namespace.
+///
+/// # Errors
+/// When the name is no pod or workload, or several, or the workload has no pods.
+pub(super) async fn find(client: &Client, place: &Place) -> Result<(String, Vec<Pod>), Failure> {
+    let namespace = client.namespace(place.namespace.as_deref());
+    let (kind, name) = match place.name.split_once('/') {
+        Some((kind, name)) => (Some(Resource::find(client, kind).await?.kind), name),
+        None => (None, place.name.as_str()),
+    };
+    let pods = choose(status::read(client).await?.workloads, &namespace, kind.as_deref(), name)?;
+    Ok((namespace, pods))
+}
+
+fn choose(all: Vec<Workload>, namespace: &str, kind: Option<&str>, name: &str) -> Result<Vec<Pod>, Failure> {
+    let named = all.into_iter().filter_map(|mut workload| {
+        if workload.about.name != name || kind.is_some_and(|kind| kind != workload.about.kind) {
+            workload.pods.retain(|pod| pod.name == name && kind.is_none_or(|kind| kind == "Pod"));
+            workload.pods.first()?;
+            "Pod".clone_into(&mut workload.about.kind);
+        }
+        Some(workload)
+    });
+    let (mut here, elsewhere): (Vec<_>, Vec<_>) = named.partition(|workload| workload.about.namespace == namespace);
+    let full = |workload: &Workload| format!("{}/{name}", workload.about.kind.to_lowercase());
+    match &here[..] {
+        [] => {
+            let next =
+                elsewhere.first().map(|other| format!("there is one in another: add -n {}", other.about.namespace));
+            Err(Failure::new(format!("there is no pod or workload {name} in namespace {namespace}"))
+                .next(next.as_deref().unwrap_or("list them with: skein ps")))
+        }
+        [one] if one.pods.is_empty() => {
+            Err(Failure::new(format!("{name} has no pods"))
+                .next(format!("see: skein why {} -n {namespace}", full(one))))
+        }
+        [_] => Ok(here.remove(0).pods),
+        several => {
+            let names: Vec<String> = several.iter().map(full).collect();
+            Err(Failure::usage(format!("several things are called {name}"))
+                .next(format!("name one: {}", names.join(", "))))
+        }
+    }
+}
+
+/// The path of a pod's subresource, with the container as the start of its query.
+///
+/// # Errors
+/// When the pod is gone.
+pub(super) async fn path(
+    client: &Client,
+    (namespace, pod): (&str, &str),
+    part: &str,
+    place: &Place,
+) -> Result<String, Failure> {
+    let path = format!("/api/v1/namespaces/{}/pods/{}", encode(namespace), encode(pod));
+    let pod = client.get(&path).await?;
+    let default = pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"].as_str();
+    let container = place.container.as_deref().or(default).or(pod["spec"]["containers"][0]["name"].as_str());
+    Ok(format!("{path}/{part}?container={}", encode(container.unwrap_or_default())))
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_web::status::{About, State};
+
+    use super::*;
+
+    fn workload(kind: &str, name: &str, pods: &[&str]) -> Workload {
+        let pod = |name: &&str| Pod {
+            name: (*name).into(),
+            machine: String::new(),
+            state: State::Ok,
+            word: String::new(),
+            restarts: 0,
+        };
+        let about = About { kind: kind.into(), namespace: "shop".into(), name: name.into(), path: String::new() };
+        Workload {
+            about,
+            ready: 0,
+            wanted: 0,
+            state: State::Ok,
+            word: String::new(),
+            image: String::new(),
+            pods: pods.iter().map(pod).collect(),
+        }
+    }
+
+    #[test]
+    fn a_name_is_a_workload_or_a_pod_and_never_guessed() {
+        let all = [
+            workload("Deployment", "web", &["web-a", "web-b"]),
+            workload("Job", "web", &["web-j"]),
+            workload("Job", "idle", &[]),
+        ];
+        let count = |namespace, kind, name| choose(all.to_vec(), namespace, kind, name).map(|pods| pods.len());
+        assert_eq!([count("shop", Some("Deployment"), "web"), count("shop", None, "web-b")], [Ok(2), Ok(1)]);
+        assert_eq!(
+            count("shop", None, "web"),
+            Err(Failure::usage("several things are called web").next("name one: deployment/web, job/web"))
+        );
+        let absent = Failure::new("there is no pod or workload web-a in namespace default");
+        assert_eq!(count("default", None, "web-a"), Err(absent.next("there is one in another: add -n shop")));
+        assert!(count("shop", None, "idle").is_err() && count("shop", Some("Job"), "web-a").is_err());
+    }
+}

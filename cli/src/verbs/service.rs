@@ -1,0 +1,195 @@
+//! `service install` and `service uninstall`: the node as a systemd service, from its first start to its last trace.
+
+mod kubeconfig;
+mod systemd;
+mod unit;
+
+use std::io::{self, IsTerminal as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Parser as _;
+use serde_json::json;
+use skein_node::daemon::identity::ClusterFile;
+use skein_node::daemon::{self, DaemonConfig, belongs_to_a_cluster, is_running};
+use skein_node::pki::seal::Opener;
+use skein_node::runtime::{DockerClient, RuntimeKind};
+use tokio::time::{sleep, timeout};
+
+use self::systemd::Systemd;
+use super::daemon::{add_token, next_steps, until_ready};
+use super::join::Joining;
+use crate::args::service::{InstallFlags, UninstallFlags};
+use crate::args::{Args, DaemonFlags, JoinFlags, Verb};
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::progress;
+use crate::screen::{Screen, print};
+use crate::settings::{self, failure};
+
+/// How long the daemon may take to start, and to stop.
+const START_LIMIT: Duration = Duration::from_secs(60);
+const STOP_LIMIT: Duration = Duration::from_secs(30);
+const ENGINE_LIMIT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Founds, joins or resumes a cluster, and starts the service. Without flags, an installed service keeps its own.
+///
+/// # Errors
+/// When systemd does not run, a setting is wrong or joining fails; then there is no new service. Or when it does not start.
+pub(crate) async fn install(flags: InstallFlags, data_dir: Option<PathBuf>) -> Result<(), Failure> {
+    let systemd = Systemd::find()?;
+    let InstallFlags { join, peers, discard, daemon } = flags;
+    let (daemon, data_dir) = match installed(&systemd)? {
+        Some(installed) if data_dir.is_none() && unit::flags(&daemon)?.is_empty() => installed,
+        _ => (daemon, data_dir),
+    };
+    let dir = settings::data_dir(data_dir)?;
+    let unit = systemd.prepare(&unit::command(&daemon, &dir)?)?;
+    let mut config = settings::resolve(daemon, dir.clone())?.daemon;
+    let ticket =
+        JoinFlags { ticket: join, token_file: None, peers, user: None, discard, daemon: DaemonFlags::default() };
+    let joining = (!ticket.ticket.is_empty()).then(|| Joining::of(ticket)).transpose()?;
+    let founds = joining.is_none() && !belongs_to_a_cluster(&dir);
+    if is_running(&dir) && (joining.is_some() || !systemd.is_active()) {
+        let next = if systemd.is_active() { "skein service uninstall" } else { "Ctrl-C in its terminal" };
+        return Err(
+            Failure::new(format!("a skein daemon runs on {}", dir.display())).next(format!("stop it first: {next}"))
+        );
+    }
+    if !is_running(&dir) {
+        check_engine(&config).await?;
+        if !add_token(&mut config, joining).await? {
+            return Ok(());
+        }
+        progress::during("joining", Box::pin(daemon::enter_only(config))).await.map_err(|error| failure(&error))?;
+    }
+    systemd.install(&unit)?;
+    let client = Client::of(&dir);
+    if progress::during("starting", timeout(START_LIMIT, until_ready(&client))).await.is_err() {
+        return Err(Failure::new("the service is installed, but does not start")
+            .next(format!("read why: {}", systemd.log_command())));
+    }
+    let written = if founds { kubeconfig::write_for_user(&client.text("/skein/v1/kubeconfig").await?) } else { None };
+    let mut lines = next_steps(&client, &dir, written.is_some()).await?;
+    lines.extend(written.map(|path| format!("The administrator's kubeconfig is in {}.", path.display())));
+    lines.push(systemd.note());
+    Screen::stdout().print_lines(lines)
+}
+
+/// A service would otherwise settle on plain processes for good, with nobody reading its log.
+async fn check_engine(config: &DaemonConfig) -> Result<(), Failure> {
+    if config.runtime != RuntimeKind::Auto || belongs_to_a_cluster(&config.data_dir) {
+        return Ok(());
+    }
+    let engine = DockerClient::new(config.docker_host.as_deref()).map_err(|error| failure(&error))?;
+    let next =
+        "install Docker (apt install docker.io) and use sudo, or run pods as plain processes with --runtime process";
+    engine.answers(ENGINE_LIMIT).await.map_err(|why| Failure::new(why).next(next))
+}
+
+/// The flags and the data directory of the installed service.
+fn installed(systemd: &Systemd) -> Result<Option<(DaemonFlags, Option<PathBuf>)>, Failure> {
+    let Some(command) = systemd.installed_command() else { return Ok(None) };
+    match Args::try_parse_from(command) {
+        Ok(Args { data_dir, verb: Verb::Up(flags) }) => Ok(Some((flags, data_dir))),
+        _ => Err(Failure::new(format!("{} does not run `skein up`", systemd.path().display()))
+            .next("remove that file, and try again")),
+    }
+}
+
+/// Stops the node and removes all that it runs. Its data is deleted only if the user says so.
+///
+/// # Errors
+/// When nobody can be asked about the data or the node cannot leave; then nothing was changed. Or when something cannot be
+/// removed; then it can be run again.
+pub(crate) async fn uninstall(flags: UninstallFlags, asked_dir: Option<PathBuf>) -> Result<(), Failure> {
+    let systemd = Systemd::find()?;
+    let (daemon, own_dir) = installed(&systemd)?.unwrap_or_else(|| (DaemonFlags::default(), asked_dir.clone()));
+    let dir = settings::data_dir(own_dir)?;
+    if asked_dir.is_some() && settings::data_dir(asked_dir)? != dir {
+        return Err(Failure::usage(format!("the service's node is in {}", dir.display())).next("leave --data-dir out"));
+    }
+    let config = settings::resolve(daemon, dir.clone())?.daemon;
+    let name = ClusterFile::load(&dir).map_err(|error| failure(&error))?.map(|file| file.name);
+    if is_running(&dir) && !systemd.is_active() {
+        return Err(Failure::new(format!("a skein daemon that is not the service runs on {}", dir.display()))
+            .next("stop it first"));
+    }
+    let client = Client::of(&dir);
+    let is_last = super::cluster::is_last_machine(&client).await.ok();
+    let deletes = name.is_some() && !flags.keep_data && (flags.delete_data || ask_to_delete(&dir, is_last)?);
+    if deletes && std::env::home_dir().is_some_and(|home| home.starts_with(&dir)) {
+        return Err(Failure::usage(format!("{} holds your own files too", dir.display()))
+            .next("use --keep-data, and delete skein's by hand"));
+    }
+    if deletes && is_last == Some(false) {
+        let next = "nothing was changed; to delete the data all the same, uninstall with --keep-data and then with --delete-data";
+        let left =
+            progress::during("handing over, and stopping pods", client.post("/skein/v1/leave", &json!({}))).await;
+        left.map_err(|error| Failure::new(format!("this machine cannot leave its cluster: {error}")).next(next))?;
+    }
+    systemd.stop()?;
+    let stopped = async {
+        while is_running(&dir) {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(STOP_LIMIT, stopped)
+        .await
+        .map_err(|_| Failure::new("the daemon does not stop").next(format!("read why: {}", systemd.log_command())))?;
+    progress::during("removing containers and the pod network", daemon::clean_up(&config))
+        .await
+        .map_err(|error| failure(&error))?;
+    if deletes {
+        delete(&config)?;
+    }
+    systemd.remove()?;
+    let (dir, gone) = (dir.display(), "skein's service, containers, firewall rules and routes are gone.");
+    print(&match (name, deletes, is_last) {
+        (None, ..) => format!("There is no service any more, and no node in {dir}.\n"),
+        (_, false, _) => format!("{gone}\nIts data stays in {dir}; skein service install resumes it.\n"),
+        (Some(name), true, None) => format!(
+            "{gone} So is {dir}.\nIt was not running, and could not leave. On another machine, run: skein remove {name}\n"
+        ),
+        _ => format!("{gone} So is {dir}.\n"),
+    })
+}
+
+fn ask_to_delete(dir: &Path, is_last: Option<bool>) -> Result<bool, Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::usage(format!("what should become of the data in {}?", dir.display()))
+            .next("add --keep-data or --delete-data"));
+    }
+    let whose = match is_last {
+        Some(true) => "This is the last machine: the cluster and all its volumes would be gone for good.",
+        _ => "This machine would leave its cluster. Volumes that only it has would be gone for good.",
+    };
+    print(&format!("Delete {} with all that is in it?\n{whose}\nType delete, or keep: ", dir.display()))?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(Failure::new)?;
+    match answer.trim().to_lowercase().as_str() {
+        "delete" => Ok(true),
+        "keep" => Ok(false),
+        _ => Err(Failure::new("nothing was changed")),
+    }
+}
+
+/// Deletes the data directory, and its key if skein chose that file.
+fn delete(config: &DaemonConfig) -> Result<(), Failure> {
+    let dir = &config.data_dir;
+    let left = |error: io::Error| {
+        Failure::new(format!("{} cannot be deleted: {error}", dir.display())).next("delete the rest by hand")
+    };
+    match std::fs::remove_dir_all(dir) {
+        // It is a disk's mount point, and empty now.
+        Err(error)
+            if error.kind() == io::ErrorKind::ResourceBusy
+                && dir.read_dir().is_ok_and(|mut rest| rest.next().is_none()) => {}
+        removed => removed.map_err(left)?,
+    }
+    match Opener::beside(dir) {
+        Ok(Opener::KeyFile(key)) if config.opener.is_none() => std::fs::remove_file(key).map_err(left),
+        _ => Ok(()),
+    }
+}

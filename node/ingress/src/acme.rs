@@ -1,0 +1,202 @@
+//! Gets and renews certificates by ACME (RFC 8555), with HTTP-01 challenges.
+//!
+//! Only a leader with a majority orders, so a partition makes one order. The account and each open order are kept in one Secret:
+//! every node can answer a challenge, and the next leader finishes the same order or keeps the same back-off.
+
+mod account;
+mod order;
+mod settings;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD as BASE64;
+use serde_json::{Value, json};
+use skein_core::network::endpoints::NameIn;
+use skein_core::network::ingress;
+
+use self::account::{Attempt, Stored};
+pub use self::settings::Settings;
+use crate::Desired;
+use crate::certificate::{CHAIN, Certificate, KEY};
+
+/// The namespace and name of the ConfigMap with the [`Settings`], and of the Secret with the account.
+pub const ACCOUNT: (&str, &str) = ("kube-system", "skein-acme");
+/// Marks a Secret that skein wrote and may replace. Its value is the directory that issued it.
+const ISSUER_ANNOTATION: &str = "skein.dev/acme-directory";
+const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+/// How long to wait after noting an attempt: until all nodes have the account, and a leader that was cut off knows so.
+const SETTLE: Duration = Duration::from_secs(3);
+/// How long an attempt may take.
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(120);
+/// The wait after the first failure and the longest, in seconds. It triples, which stays below Let's Encrypt's five failures
+/// an hour.
+const BACK_OFF_S: (i64, i64) = (100, 6 * 3600);
+
+/// What ordering needs of the cluster.
+pub trait Cluster: Sync {
+    /// Whether this node leads, backed by a majority.
+    fn is_in_charge(&self) -> impl Future<Output = bool> + Send;
+
+    /// A Secret as it is now.
+    fn secret(&self, name: &NameIn) -> impl Future<Output = Option<Value>> + Send;
+
+    /// Creates a Secret, or merges this into the existing one. The error is for the user.
+    fn write_secret(&self, secret: Value, exists: bool) -> impl Future<Output = Result<(), String>> + Send;
+}
+
+/// Answers challenges from the account's public key alone, so no node needs to know of an order.
+#[derive(Debug, Default)]
+pub(crate) struct Challenges {
+    thumbprint: String,
+    hosts: BTreeSet<String>,
+}
+
+impl Challenges {
+    pub(crate) fn of(desired: &Desired) -> Self {
+        let Some(thumbprint) = Stored::of(desired).thumbprint() else { return Challenges::default() };
+        let ours = desired
+            .routing
+            .certificates
+            .iter()
+            .filter(|wanted| is_ours(desired.secrets.get(&wanted.secret).map(|secret| &**secret)));
+        Challenges { thumbprint, hosts: ours.flat_map(|wanted| desired.acme.orderable(wanted)).collect() }
+    }
+
+    /// The key authorization, if the request is a challenge.
+    pub(crate) fn answer(&self, host: &str, path: &str) -> Option<String> {
+        let token = path.strip_prefix(CHALLENGE_PATH)?;
+        let is_token =
+            !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        (is_token && self.hosts.contains(host)).then(|| format!("{token}.{}", self.thumbprint))
+    }
+}
+
+/// Whether skein may write this Secret: it is missing, or skein wrote it.
+fn is_ours(secret: Option<&Value>) -> bool {
+    secret.is_none_or(|secret| secret["metadata"]["annotations"][ISSUER_ANNOTATION].is_string())
+}
+
+/// The hosts that a Secret's certificate is ordered for: those of all Ingresses that share it. Empty: none is ordered.
+fn hosts_of(desired: &Desired, secret: &NameIn) -> Vec<String> {
+    let sharing = desired.routing.certificates.iter().filter(|wanted| wanted.secret == *secret);
+    let hosts: BTreeSet<String> = sharing.flat_map(|wanted| desired.acme.orderable(wanted)).collect();
+    let is_ours = is_ours(desired.secrets.get(secret).map(|secret| &**secret));
+    hosts.into_iter().filter(|_| is_ours).collect()
+}
+
+/// Why the last attempt at a certificate failed, if it did and the certificate is still due.
+pub(crate) fn last_failure(desired: &Desired, wanted: &ingress::Certificate, now_s: i64) -> Option<String> {
+    let attempt = Stored::of(desired).attempt(&wanted.secret, &hosts_of(desired, &wanted.secret))?;
+    let secret = desired.secrets.get(&wanted.secret).map(|secret| &**secret);
+    let matters = !attempt.failure.is_empty() && is_due(secret, &attempt.hosts, &attempt.directory, now_s);
+    matters.then_some(attempt.failure)
+}
+
+/// Whether a certificate is missing, is for other hosts or of another issuer, or has a third of its time left.
+fn is_due(secret: Option<&Value>, hosts: &[String], directory: &str, now_s: i64) -> bool {
+    let secret = secret.filter(|secret| secret["metadata"]["annotations"][ISSUER_ANNOTATION] == directory);
+    let Some(Ok(certificate)) = secret.map(Certificate::of) else { return true };
+    let (from_s, until_s) = certificate.validity_s;
+    !hosts.iter().all(|host| certificate.covers(host)) || now_s >= until_s - (until_s - from_s) / 3
+}
+
+/// Orders the first certificate that is due, if this node is in charge. Call it regularly, one call at a time. `now_s` counts from
+/// the Unix epoch.
+///
+/// # Errors
+/// When the attempt fails. The reason is also stored, and becomes a [`Problem`](crate::Problem) on all nodes.
+pub async fn renew(cluster: &impl Cluster, desired: &Desired, now_s: i64) -> Result<(), String> {
+    if desired.routing.certificates.is_empty() || !cluster.is_in_charge().await {
+        return Ok(());
+    }
+    let mut stored = Stored::of(desired);
+    let due = desired.routing.certificates.iter().find_map(|wanted| {
+        let (hosts, secret) = (hosts_of(desired, &wanted.secret), desired.secrets.get(&wanted.secret));
+        let attempt =
+            stored.attempt(&wanted.secret, &hosts).unwrap_or_else(|| Attempt::new(&desired.acme, hosts.clone()));
+        let is_wanted = !hosts.is_empty() && attempt.retry_at_s <= now_s;
+        (is_wanted && is_due(secret.map(|secret| &**secret), &hosts, &desired.acme.directory, now_s))
+            .then_some((&wanted.secret, attempt))
+    });
+    let Some((name, mut attempt)) = due else { return Ok(()) };
+    let attempted =
+        tokio::time::timeout(ATTEMPT_LIMIT, Box::pin(obtain(cluster, &mut stored, name, &mut attempt))).await;
+    let Err(failure) = attempted.unwrap_or_else(|_| Err("the certificate authority took too long".to_owned())) else {
+        return Ok(());
+    };
+    attempt.retry_at_s = now_s + BACK_OFF_S.0.saturating_mul(3_i64.saturating_pow(attempt.failures)).min(BACK_OFF_S.1);
+    attempt.fail(&failure);
+    stored.note(cluster, name, Some(&attempt)).await?;
+    Err(failure)
+}
+
+/// Carries an attempt on as far as this node stays in charge.
+async fn obtain(
+    cluster: &impl Cluster,
+    stored: &mut Stored<'_>,
+    name: &NameIn,
+    attempt: &mut Attempt,
+) -> Result<(), String> {
+    let account = stored.account(cluster).await?;
+    let resumed = order::resume(&account, attempt).await?;
+    let mut order = match resumed {
+        Some(order) => order,
+        None => {
+            // A node that cannot store the outcome must not order.
+            stored.note(cluster, name, Some(attempt)).await?;
+            tokio::time::sleep(SETTLE).await;
+            if !cluster.is_in_charge().await {
+                return Ok(());
+            }
+            let order = order::begin(&account, attempt).await?;
+            stored.note(cluster, name, Some(attempt)).await?;
+            order
+        }
+    };
+    let chain = order::finish(&mut order, attempt).await?;
+    let existing = cluster.secret(name).await;
+    if is_ours(existing.as_ref()) {
+        let secret = json!({
+            "metadata": {"namespace": &*name.0, "name": &*name.1, "annotations": {ISSUER_ANNOTATION: attempt.directory}},
+            "type": "kubernetes.io/tls",
+            "data": {CHAIN: BASE64.encode(chain), KEY: BASE64.encode(&attempt.key)},
+        });
+        cluster.write_secret(secret, existing.is_some()).await?;
+        tracing::info!(hosts = %attempt.hosts.join(", "), "a certificate was issued");
+    }
+    stored.note(cluster, name, None).await
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::tests::tls_secret;
+
+    #[test]
+    fn a_certificate_is_renewed_with_a_third_of_its_time_left_or_for_a_new_host_or_issuer() {
+        let mut secret = tls_secret("a.test").0;
+        secret["metadata"] = json!({"annotations": {ISSUER_ANNOTATION: "https://ca"}});
+        let (from_s, until_s) = Certificate::of(&secret).unwrap().validity_s;
+        let due = |host: &str, issuer, percent| {
+            is_due(Some(&secret), &[host.into()], issuer, from_s + (until_s - from_s) * percent / 100)
+        };
+        assert!(!due("a.test", "https://ca", 66));
+        assert!(due("a.test", "https://ca", 67) && due("b.test", "https://ca", 1) && due("a.test", "https://other", 1));
+    }
+
+    #[test]
+    fn a_secret_that_a_user_wrote_is_never_replaced() {
+        assert!(is_ours(None) && !is_ours(Some(&tls_secret("a.test").0)));
+    }
+
+    #[test]
+    fn a_challenge_is_answered_for_own_hosts_and_real_tokens_alone() {
+        let challenges = Challenges { thumbprint: "T".into(), hosts: ["a.org".to_owned()].into() };
+        let answer = |host, token: &str| challenges.answer(host, &format!("{CHALLENGE_PATH}{token}"));
+        assert_eq!(answer("a.org", "x-1").as_deref(), Some("x-1.T"));
+        assert_eq!([answer("b.org", "x"), answer("a.org", "<b>"), answer("a.org", "")], [None, None, None]);
+    }
+}

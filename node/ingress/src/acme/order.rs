@@ -1,0 +1,100 @@
+//! The steps of one order with the certificate authority. Each can be repeated, by any node.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use instant_acme::{
+    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, NewOrder, Order, OrderStatus,
+    RetryPolicy,
+};
+use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+
+use super::account::Attempt;
+
+const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(45));
+
+/// The attempt's order, if it has one that can still succeed.
+pub(super) async fn resume(account: &Account, attempt: &Attempt) -> Result<Option<Order>, String> {
+    if attempt.order.is_empty() {
+        return Ok(None);
+    }
+    match account.order(attempt.order.clone()).await {
+        Ok(mut order) => Ok((order.state().status != OrderStatus::Invalid).then_some(order)),
+        // The authority has forgotten it.
+        Err(Error::Api(_)) => Ok(None),
+        Err(error) => Err(explain(error)),
+    }
+}
+
+/// Places an order, and notes it in the attempt with a new key.
+pub(super) async fn begin(account: &Account, attempt: &mut Attempt) -> Result<Order, String> {
+    let key = KeyPair::generate().map_err(|error| error.to_string())?;
+    let identifiers: Vec<Identifier> = attempt.hosts.iter().cloned().map(Identifier::Dns).collect();
+    let order = account.new_order(&NewOrder::new(&identifiers)).await.map_err(explain)?;
+    (attempt.order, attempt.key) = (order.url().to_owned(), key.serialize_pem());
+    Ok(order)
+}
+
+/// Takes an order from wherever it stands to its certificate chain in PEM.
+pub(super) async fn finish(order: &mut Order, attempt: &Attempt) -> Result<String, String> {
+    if order.state().status == OrderStatus::Pending {
+        offer_proofs(order).await.map_err(explain)?;
+        let polled = order.poll_ready(&POLLING).await;
+        if !matches!(polled, Ok(OrderStatus::Ready)) {
+            let why = failed_proof(order)
+                .await
+                .or(polled.err().map(explain))
+                .unwrap_or_else(|| "the order was refused".to_owned());
+            return Err(format!("{why}; the name must lead to port 80 of a node"));
+        }
+    }
+    if order.state().status == OrderStatus::Ready {
+        let request = signing_request(attempt).map_err(|error| error.to_string())?;
+        order.finalize_csr(request.der()).await.map_err(explain)?;
+    }
+    order.poll_certificate(&POLLING).await.map_err(explain)
+}
+
+async fn offer_proofs(order: &mut Order) -> Result<(), Error> {
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization?;
+        if authorization.status != AuthorizationStatus::Pending {
+            continue;
+        }
+        let mut challenge = authorization
+            .challenge(ChallengeType::Http01)
+            .ok_or(Error::Str("the authority offers no HTTP-01 challenge"))?;
+        if challenge.status == ChallengeStatus::Pending {
+            challenge.set_ready().await?;
+        }
+    }
+    Ok(())
+}
+
+/// The authority's own words on a challenge that failed.
+async fn failed_proof(order: &mut Order) -> Option<String> {
+    let mut authorizations = order.authorizations();
+    while let Some(Ok(mut authorization)) = authorizations.next().await {
+        let state = authorization.refresh().await.ok()?;
+        if let Some(detail) = state.challenges.iter().find_map(|challenge| challenge.error.as_ref()?.detail.as_ref()) {
+            return Some(format!("{}: {detail}", state.identifier()));
+        }
+    }
+    None
+}
+
+fn signing_request(attempt: &Attempt) -> Result<rcgen::CertificateSigningRequest, rcgen::Error> {
+    let mut parameters = CertificateParams::new(attempt.hosts.clone())?;
+    parameters.distinguished_name = DistinguishedName::new();
+    parameters.serialize_request(&KeyPair::from_pem(&attempt.key)?)
+}
+
+/// An error with its deepest cause, which is the one that says what to mend.
+#[expect(clippy::needless_pass_by_value, reason = "it is what map_err hands over")]
+pub(super) fn explain(error: Error) -> String {
+    match std::iter::successors(error.source(), |cause| (*cause).source()).last() {
+        Some(cause) => format!("the certificate authority cannot be reached: {cause}"),
+        None => error.to_string(),
+    }
+}

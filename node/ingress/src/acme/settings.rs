@@ -1,0 +1,91 @@
+//! Which certificate authority is asked, and for which hosts.
+
+use serde_json::Value;
+use skein_core::network::ingress::Certificate;
+
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+/// Domains that no public authority certifies (RFCs 2606, 6761, 8375), and those that home routers use.
+const PRIVATE: [&str; 14] = [
+    "arpa",
+    "corp",
+    "example",
+    "example.com",
+    "example.net",
+    "example.org",
+    "fritz.box",
+    "home",
+    "internal",
+    "invalid",
+    "lan",
+    "localdomain",
+    "localhost",
+    "test",
+];
+
+/// The cluster's ACME settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    /// The URL of the authority's directory; `off`: nothing is ordered.
+    pub directory: String,
+    /// The account's contact; may be empty.
+    pub email: String,
+    /// Further roots in PEM, for the connection to the authority; may be empty.
+    pub ca: String,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings::of(&Value::Null)
+    }
+}
+
+impl Settings {
+    /// Reads the ConfigMap; `Null` gives the defaults.
+    #[must_use]
+    pub fn of(config_map: &Value) -> Self {
+        let text = |key: &str| config_map["data"][key].as_str().unwrap_or_default().trim().to_owned();
+        let directory = Some(text("directory")).filter(|directory| !directory.is_empty());
+        Settings {
+            directory: directory.unwrap_or_else(|| LETS_ENCRYPT.to_owned()),
+            email: text("email"),
+            ca: text("ca"),
+        }
+    }
+
+    /// Those hosts of a certificate that the authority can be asked for. An authority of your own gets private names too.
+    pub(crate) fn orderable(&self, wanted: &Certificate) -> Vec<String> {
+        let is_in = |host: &str, domain: &str| {
+            host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+        };
+        let is_public = |host: &str| {
+            host.contains('.') && !is_in(host, "local") && !PRIVATE.iter().any(|domain| is_in(host, domain))
+        };
+        let (is_on, is_own) = (!self.directory.eq_ignore_ascii_case("off"), self.directory != LETS_ENCRYPT);
+        // A wildcard cannot be proved over HTTP.
+        wanted
+            .hosts
+            .iter()
+            .filter(|host| is_on && !host.starts_with('*') && (is_own || is_public(host)))
+            .cloned()
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_public_authority_is_asked_for_public_names_alone() {
+        let hosts =
+            ["*.shop.de", "contest", "nas.fritz.box", "shop.contest", "shop.de", "shop.local", "www.example.com"];
+        let name = ("shop".into(), "web".into());
+        let wanted = Certificate { ingress: Clone::clone(&name), secret: name, hosts: hosts.map(str::to_owned).into() };
+        let with = |directory: &str| Settings::of(&json!({"data": {"directory": directory}})).orderable(&wanted);
+        assert_eq!(with(""), ["shop.contest", "shop.de"]);
+        assert_eq!(with("https://ca.lan/acme"), hosts[1..]);
+        assert_eq!(with("Off\n"), [""; 0]);
+    }
+}

@@ -1,0 +1,94 @@
+//! The bodies that pass through the proxy. None is buffered.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use tokio::sync::OwnedSemaphorePermit;
+
+type Polled = Poll<Option<Result<Frame<Bytes>, hyper::Error>>>;
+
+/// A request's body, lent to one attempt at a time. An attempt takes it when it first reads, so one that could not connect
+/// leaves it to the next.
+#[derive(Debug)]
+pub(crate) struct Upload {
+    /// `None`: the request has no body.
+    shared: Option<Arc<Mutex<Option<Incoming>>>>,
+    taken: Option<Incoming>,
+    size: SizeHint,
+}
+
+impl Upload {
+    pub(crate) fn new(body: Incoming) -> Self {
+        let size = body.size_hint();
+        Upload { shared: (!body.is_end_stream()).then(|| Arc::new(Mutex::new(Some(body)))), taken: None, size }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.shared.is_none()
+    }
+
+    /// The body for another attempt. `None`: an earlier one has begun to read it.
+    pub(crate) fn lend(&self) -> Option<Upload> {
+        let is_there = |shared: &Arc<Mutex<_>>| Option::is_some(&shared.lock().unwrap_or_else(PoisonError::into_inner));
+        let lent = || Upload { shared: self.shared.clone(), taken: None, size: self.size };
+        self.shared.as_ref().is_none_or(is_there).then(lent)
+    }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+        if let Some(shared) = self.shared.take() {
+            self.taken = shared.lock().unwrap_or_else(PoisonError::into_inner).take();
+        }
+        self.taken.as_mut().map_or(Poll::Ready(None), |body| Pin::new(body).poll_frame(cx))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.shared.is_none() && self.taken.as_ref().is_none_or(Body::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.taken.as_ref().map_or_else(|| self.size, Body::size_hint)
+    }
+}
+
+/// A response's body.
+#[derive(Debug)]
+pub(crate) enum Reply {
+    /// The proxy's own; `None`: it is empty, or was sent.
+    Own(Option<Bytes>),
+    /// A backend's, which counts as an open request until it ends.
+    Relayed { body: Incoming, _permit: OwnedSemaphorePermit },
+}
+
+impl Body for Reply {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+        match self.get_mut() {
+            Reply::Own(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
+            Reply::Relayed { body, .. } => Pin::new(body).poll_frame(cx),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Reply::Own(text) => text.is_none(),
+            Reply::Relayed { body, .. } => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Reply::Own(text) => SizeHint::with_exact(text.as_ref().map_or(0, |text| text.len() as u64)),
+            Reply::Relayed { body, .. } => body.size_hint(),
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Keeps this node's proxy as the cluster's objects say: opens and closes its ports, loads certificates, and lists what is wrong.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use rustls::sign::CertifiedKey;
+use serde_json::Value;
+use skein_core::network::endpoints::NameIn;
+use skein_core::network::ingress::{self, Routing};
+
+use crate::acme::{self, Challenges, Settings};
+use crate::certificate::{self, Certificate};
+use crate::forward::Config;
+use crate::server::{Listener, Server};
+use crate::tls::Certificates;
+
+/// The most names in the self-signed certificate. It is sent for the others too.
+const MAX_SELF_SIGNED_NAMES: usize = 100;
+
+/// The ports to listen on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ports {
+    /// For HTTP.
+    pub http: u16,
+    /// For HTTPS.
+    pub https: u16,
+}
+
+impl Ports {
+    /// 80 and 443.
+    pub const STANDARD: Ports = Ports { http: 80, https: 443 };
+}
+
+/// What the cluster wants of this node's proxy.
+#[derive(Debug, Clone, Default)]
+pub struct Desired {
+    /// The served Ingresses. With none, the proxy stops.
+    pub routing: Routing,
+    /// Those Secrets that exist of its certificates and of [`acme::ACCOUNT`].
+    pub secrets: BTreeMap<NameIn, Arc<Value>>,
+    /// How certificates are ordered.
+    pub acme: Settings,
+    /// The ports that others have on this node, each with the reason.
+    pub taken_ports: BTreeMap<u16, String>,
+}
+
+/// Something that keeps an Ingress from working as written.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Problem {
+    /// The Ingress.
+    pub ingress: NameIn,
+    /// The reason of its event.
+    pub reason: &'static str,
+    /// What is wrong and what to do, as part of a sentence.
+    pub message: String,
+}
+
+impl Problem {
+    /// The reason of the only problem that differs between nodes.
+    pub const PORT_IN_USE: &'static str = "PortInUse";
+}
+
+/// This node's proxy. It has no threads and no ports while there is no Ingress.
+#[derive(Debug)]
+pub struct Controller {
+    node: String,
+    ports: Ports,
+    max_connections: usize,
+    listeners: BTreeMap<u16, Listener>,
+    server: Option<Server>,
+    /// Each Secret as it was last read, since parsing keys is slow.
+    loaded: BTreeMap<NameIn, (Arc<Value>, Result<Certificate, String>)>,
+    self_signed: Option<(Vec<String>, Arc<CertifiedKey>)>,
+}
+
+impl Controller {
+    /// A proxy on the node of this name. Beyond `max_connections`, clients wait; beyond as many open requests, they get 503.
+    #[must_use]
+    pub fn new(node: String, ports: Ports, max_connections: usize) -> Self {
+        let (listeners, loaded) = (BTreeMap::new(), BTreeMap::new());
+        Controller { node, ports, max_connections, listeners, server: None, loaded, self_signed: None }
+    }
+
+    /// The ports that it listens on now.
+    #[must_use]
+    pub fn open_ports(&self) -> BTreeSet<u16> {
+        self.listeners.keys().copied().collect()
+    }
+
+    /// Applies the cluster's state, and returns all problems. A port that is in use is tried again by each call. `now_s` counts
+    /// from the Unix epoch.
+    pub fn apply(&mut self, desired: &Desired, now_s: i64) -> BTreeSet<Problem> {
+        let routing = &desired.routing;
+        if routing.ingresses.is_empty() {
+            *self = Controller::new(std::mem::take(&mut self.node), self.ports, self.max_connections);
+            return BTreeSet::new();
+        }
+        let problem = |ingress: &NameIn, reason, message: &String| Problem {
+            ingress: ingress.clone(),
+            reason,
+            message: message.clone(),
+        };
+        let mut problems: BTreeSet<Problem> =
+            routing.problems.iter().map(|(ingress, why)| problem(ingress, "IngressInvalid", why)).collect();
+        self.loaded.retain(|name, (read, _)| desired.secrets.get(name).is_some_and(|secret| Arc::ptr_eq(secret, read)));
+        let mut certificates = Certificates::default();
+        for wanted in &routing.certificates {
+            let (key, why) = self.load(wanted, desired, now_s);
+            let hosts = if wanted.hosts.is_empty() { &[String::new()][..] } else { &wanted.hosts };
+            for (host, key) in hosts.iter().filter_map(|host| Some((host, key.clone()?))) {
+                certificates.by_host.entry(host.clone()).or_insert(key);
+            }
+            problems.extend(why.map(|why| problem(&wanted.ingress, "CertificateProblem", &why)));
+        }
+        certificates.self_signed = self.self_signed(routing, &certificates);
+        let mut config = Config {
+            table: routing.table.clone(),
+            certificates,
+            challenges: Challenges::of(desired),
+            has_https: false,
+        };
+        for (port, why) in self.listen(&desired.taken_ports) {
+            let is_tls = |ingress: &&NameIn| routing.certificates.iter().any(|wanted| wanted.ingress == **ingress);
+            let concerned = routing.ingresses.iter().filter(|ingress| port == self.ports.http || is_tls(ingress));
+            let message = format!("port {port} of {} does not lead to it: {why}", self.node);
+            problems.extend(concerned.map(|ingress| problem(ingress, Problem::PORT_IN_USE, &message)));
+        }
+        config.has_https = self.listeners.contains_key(&self.ports.https);
+        if let Some(server) = &self.server {
+            server.forwarder.configure(config);
+        }
+        problems
+    }
+
+    /// Opens the free ports and closes the taken ones. Returns why each closed one is closed.
+    fn listen(&mut self, taken: &BTreeMap<u16, String>) -> Vec<(u16, String)> {
+        let mut closed = Vec::new();
+        for port in [self.ports.http, self.ports.https] {
+            if let Some(why) = taken.get(&port) {
+                self.listeners.remove(&port);
+                closed.push((port, why.clone()));
+            } else if let Err(error) = self.open(port) {
+                let is_used = error.kind() == io::ErrorKind::AddrInUse;
+                closed.push((
+                    port,
+                    if is_used { "a process of this machine listens there".to_owned() } else { error.to_string() },
+                ));
+            }
+        }
+        closed
+    }
+
+    fn open(&mut self, port: u16) -> io::Result<()> {
+        if !self.listeners.contains_key(&port) {
+            let server = match &self.server {
+                Some(server) => server,
+                None => self.server.insert(Server::start(self.max_connections)?),
+            };
+            self.listeners.insert(port, server.listen(port, port == self.ports.https)?);
+        }
+        Ok(())
+    }
+
+    /// A certificate if its Secret has one, and what is wrong with it.
+    fn load(
+        &mut self,
+        wanted: &ingress::Certificate,
+        desired: &Desired,
+        now_s: i64,
+    ) -> (Option<Arc<CertifiedKey>>, Option<String>) {
+        let name = &wanted.secret.1;
+        let failure = acme::last_failure(desired, wanted, now_s)
+            .map(|why| format!("no certificate was issued for Secret {name}: {why}"));
+        let Some(secret) = desired.secrets.get(&wanted.secret) else {
+            let next = format!(
+                "create it with: kubectl create secret tls {name} -n {} --cert FILE --key FILE",
+                wanted.secret.0
+            );
+            let is_ordered = !desired.acme.orderable(wanted).is_empty();
+            return (
+                None,
+                failure.or_else(|| {
+                    (!is_ordered)
+                        .then(|| format!("its certificate is self-signed, because there is no Secret {name}; {next}"))
+                }),
+            );
+        };
+        let (_, read) =
+            self.loaded.entry(wanted.secret.clone()).or_insert_with(|| (secret.clone(), Certificate::of(secret)));
+        let certificate = match read {
+            Ok(certificate) => certificate,
+            Err(why) => return (None, Some(format!("Secret {name} cannot be used: {why}"))),
+        };
+        let expired =
+            (certificate.validity_s.1 < now_s).then(|| format!("the certificate in Secret {name} has expired"));
+        let other = wanted.hosts.iter().find(|host| !certificate.covers(host));
+        let other = other.map(|host| format!("the certificate in Secret {name} is not for {host}"));
+        (Some(certificate.key.clone()), failure.or(expired).or(other))
+    }
+
+    /// The same one for as long as its hosts are, so that a browser's exception lasts.
+    fn self_signed(&mut self, routing: &Routing, certificates: &Certificates) -> Option<Arc<CertifiedKey>> {
+        let hosts = routing.certificates.iter().flat_map(|wanted| &wanted.hosts).filter(|host| !certificates.has(host));
+        let hosts: Vec<String> = hosts.take(MAX_SELF_SIGNED_NAMES).cloned().collect();
+        if self.self_signed.as_ref().is_none_or(|(known, _)| *known != hosts) {
+            self.self_signed = certificate::self_signed(hosts.clone()).map(|key| (hosts, key));
+        }
+        self.self_signed.as_ref().map(|(_, key)| key.clone())
+    }
+}

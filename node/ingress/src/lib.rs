@@ -1,0 +1,15 @@
+//! Serves Ingresses: a reverse proxy on ports 80 and 443, and certificates by ACME. The routing rules are in
+//! `skein_core::network::ingress`; the daemon feeds a [`Controller`] and calls [`acme::renew`].
+
+pub mod acme;
+mod body;
+mod certificate;
+mod controller;
+mod forward;
+mod request;
+mod server;
+#[cfg(test)]
+mod tests;
+mod tls;
+
+pub use controller::{Controller, Desired, Ports, Problem};

@@ -1,0 +1,115 @@
+//! `/skein/v1/status`: gathers what the caller may list. The words are `skein-web`'s.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use skein_kube::authorize::{Policy, User};
+use skein_kube::resource::{
+    self, CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, JOBS, NAMESPACES, NODES, PERSISTENT_VOLUME_CLAIMS, PODS, REPLICA_SETS,
+    Resource, STATEFUL_SETS,
+};
+use skein_kube::status::Status;
+use skein_web::status::{self, About, Facts, Leader, Merge};
+
+use super::access;
+use super::answer::{Answer, json_answer};
+use super::backend::ApiRef;
+use super::query::Query;
+use super::shell::{Call, Shell, now_ms};
+
+const LISTED: [&Resource; 8] =
+    [&PODS, &REPLICA_SETS, &DEPLOYMENTS, &STATEFUL_SETS, &DAEMON_SETS, &JOBS, &CRON_JOBS, &PERSISTENT_VOLUME_CLAIMS];
+
+/// What a user may list, remembered by kind and namespace.
+struct Rights<'a> {
+    policy: &'a Policy,
+    user: &'a User,
+    known: BTreeMap<(&'static str, String), bool>,
+}
+
+impl Rights<'_> {
+    fn may_list(&mut self, resource: &'static Resource, namespace: &str) -> bool {
+        let allows = || self.policy.allows(self.user, &access::on(resource, "list", namespace, "", None)).is_some();
+        *self.known.entry((resource.stored_kind, namespace.to_owned())).or_insert_with(allows)
+    }
+
+    /// The object, if it is visible.
+    fn see(&mut self, object: &ApiRef) -> Option<About> {
+        let resource = resource::of_kind(&object.kind).filter(|resource| self.may_list(resource, &object.namespace))?;
+        Some(about(resource, &object.namespace, &object.name))
+    }
+}
+
+fn about(resource: &Resource, namespace: &str, name: &str) -> About {
+    let root = if resource.group.is_empty() { "/api" } else { "/apis" };
+    let place = if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
+            char::from(byte).into()
+        } else {
+            format!("%{byte:02X}")
+        }
+    };
+    let path = format!(
+        "{root}/{}{place}/{}/{}",
+        resource.api_version(),
+        resource.plural,
+        name.bytes().map(encode).collect::<String>()
+    );
+    About { kind: resource.kind_name.to_owned(), namespace: namespace.to_owned(), name: name.to_owned(), path }
+}
+
+/// Answers whoever may list pods in some namespace. That shows machines' names and addresses anyway, so all machines are shown.
+///
+/// # Errors
+/// 403 for other users.
+pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
+    let (backend, user) = (&*shell.backend, &call.caller.user);
+    let known = shell.known.now(backend).await?;
+    let mut rights = Rights { policy: &known.policy, user, known: BTreeMap::new() };
+    if !rights.may_list(&PODS, "") {
+        let namespaces = backend.list(NAMESPACES.kind(), None).await?;
+        if !namespaces
+            .iter()
+            .filter_map(|one| one.value["metadata"]["name"].as_str())
+            .any(|name| rights.may_list(&PODS, name))
+        {
+            access::permit(shell, user, &access::on(&PODS, "list", "", "", None)).await?;
+        }
+    }
+    let is_whole = Query::parse(call.uri.query())?.get("only") != Some("machines");
+    let overview = backend.overview().await?;
+    let mut facts = Facts {
+        now_ms: now_ms(),
+        machine: overview.name,
+        user: user.name.clone(),
+        leader: backend.leader().await?.map(|leader| Leader { name: leader.name, quorate: leader.quorate }),
+        addresses: overview.api_addresses,
+        nodes: backend.list(NODES.kind(), None).await?.iter().map(|node| node.value.clone()).collect(),
+        ..Facts::default()
+    };
+    if is_whole {
+        for resource in LISTED {
+            for object in backend.list(resource.kind(), None).await? {
+                let [namespace, name] =
+                    ["namespace", "name"].map(|field| object.value["metadata"][field].as_str().unwrap_or_default());
+                if rights.may_list(resource, namespace) {
+                    facts.objects.push((about(resource, namespace, name), object.value.clone()));
+                }
+            }
+        }
+        for (object, field, values) in overview.conflicts {
+            facts.merges.extend(rights.see(&object).map(|about| Merge {
+                id: format!("merge {} {field}", about.path),
+                about,
+                field,
+                values,
+            }));
+        }
+        let problems = overview.ingress_problems.into_iter();
+        facts.ingress_problems =
+            problems.filter_map(|(ingress, problem)| Some((rights.see(&ingress)?, problem))).collect();
+    }
+    Ok(json_answer(StatusCode::OK, &status::Status::of(facts)))
+}

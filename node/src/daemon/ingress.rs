@@ -1,0 +1,212 @@
+//! Feeds the Ingress proxy (`skein-ingress`) from the core, lets it order certificates, and reports its problems.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use serde_json::Value;
+use skein_core::network::endpoints::NameIn;
+use skein_core::network::ingress::{INGRESS_KIND, Routing};
+use skein_core::network::plan::{Plan, Protocol};
+use skein_core::node::Node;
+use skein_core::project::{ApiRef, ProjectedChange};
+use skein_ingress::{Controller, Desired, Ports, Problem, acme};
+use skein_kube::resource::{CONFIG_MAPS, INGRESS_CLASSES, INGRESSES, Resource, SECRETS};
+use tokio::sync::{broadcast, watch};
+use tokio::time::{interval, sleep, timeout};
+use tracing::{info, warn};
+
+use super::backend::Daemon;
+use super::network::Wanted;
+use super::{open_files, own_requests};
+use crate::api::backend::Backend as _;
+use crate::api::shell::{Shell, now_ms};
+use crate::lan_names;
+
+/// How often taken ports are tried again, and certificates looked at.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The least time between two updates, so that a rollout's many changes do not occupy the core.
+const UPDATE_GAP: Duration = Duration::from_millis(20);
+/// The pause after a failed order, in case its back-off could not be stored.
+const FAILURE_PAUSE: Duration = Duration::from_secs(10);
+/// The most connections of clients. Each may need another to a backend, and half of all open files are left to the daemon.
+const MAX_CONNECTIONS: u64 = 16_384;
+
+/// How this node's proxy does.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Report {
+    /// The ports that it listens on.
+    pub(super) ports: BTreeSet<u16>,
+    pub(super) problems: BTreeSet<Problem>,
+}
+
+impl Report {
+    pub(super) fn has_http(&self) -> bool {
+        self.ports.contains(&Ports::STANDARD.http)
+    }
+}
+
+/// The proxy's dependencies.
+pub(super) struct Proxy {
+    pub(super) daemon: Arc<Daemon>,
+    pub(super) api: Arc<OnceLock<Arc<Shell>>>,
+    pub(super) report: watch::Sender<Arc<Report>>,
+}
+
+impl Proxy {
+    /// Serves Ingresses while the core runs. `network` changes whenever endpoints do.
+    pub(super) async fn run(self, network: watch::Receiver<Wanted>) {
+        let desired = watch::Sender::default();
+        tokio::select! {
+            _ = self.follow(network, &desired) => {}
+            () = self.renew_certificates(&desired) => {}
+        }
+    }
+
+    async fn follow(&self, mut network: watch::Receiver<Wanted>, latest: &watch::Sender<Arc<Desired>>) -> Option<()> {
+        let name = self.daemon.ask(|node, _| node.name().to_owned()).await.ok()?;
+        let connections = usize::try_from((open_files::limit() / 4).min(MAX_CONNECTIONS)).ok()?;
+        let mut controller = Controller::new(name, Ports::STANDARD, connections);
+        let mut tick = interval(POLL_INTERVAL);
+        let (mut published, mut told) = (BTreeSet::new(), BTreeSet::new());
+        loop {
+            let is_idle = latest.borrow().routing.ingresses.is_empty();
+            tokio::select! {
+                _ = tick.tick() => if !is_idle {
+                    published = timeout(POLL_INTERVAL / 10, self.daemon.runtime.published_ports()).await.ok().and_then(Result::ok).unwrap_or(published);
+                },
+                Ok(()) = network.changed(), if !is_idle => {}
+                // Subscribed anew each time: a subscription that is not read would keep all changes in memory.
+                () = async { relevant_change(self.daemon.changes()).await }, if !is_idle => {}
+            }
+            let plan = network.borrow_and_update().plan();
+            let (mut desired, leads) = self.daemon.ask(|node, _| (read(node), node.leadership().mine)).await.ok()?;
+            desired.taken_ports = taken_ports(plan.as_deref(), &published);
+            let problems = controller.apply(&desired, now_s());
+            // Every node finds the same problems, but for its ports.
+            let to_tell = problems.iter().filter(|problem| leads || problem.reason == Problem::PORT_IN_USE);
+            let before = std::mem::replace(&mut told, to_tell.cloned().collect());
+            self.emit_events(told.difference(&before).cloned().collect()).await;
+            let report = Report { ports: controller.open_ports(), problems };
+            if report.ports != self.report.borrow().ports {
+                info!(ports = ?report.ports, "the ports that serve Ingresses have changed");
+            }
+            self.report.send_replace(Arc::new(report));
+            latest.send_replace(Arc::new(desired));
+            sleep(UPDATE_GAP).await;
+        }
+    }
+
+    async fn emit_events(&self, problems: Vec<Problem>) {
+        if !problems.is_empty() {
+            let emitted = self.daemon.ask(move |node, now| {
+                for Problem { ingress, reason, message } in problems {
+                    node.emit_network_event(now, INGRESS_KIND, &ingress, reason, message);
+                }
+            });
+            // A stopped core emits no events.
+            let _ = emitted.await;
+        }
+    }
+
+    async fn renew_certificates(&self, latest: &watch::Sender<Arc<Desired>>) {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let desired = latest.borrow().clone();
+            if let Err(why) = acme::renew(self, &desired, now_s()).await {
+                warn!("a certificate could not be ordered: {why}");
+                sleep(FAILURE_PAUSE).await;
+            }
+        }
+    }
+}
+
+impl acme::Cluster for Proxy {
+    async fn is_in_charge(&self) -> bool {
+        let leads = self.daemon.ask(|node, _| node.leadership().mine && node.leadership().quorate);
+        leads.await.unwrap_or(false) && self.daemon.has_state().await
+    }
+
+    async fn secret(&self, name: &NameIn) -> Option<Value> {
+        self.daemon.get(named(&SECRETS, name)).await.ok()?.map(|secret| Value::clone(&secret.value))
+    }
+
+    async fn write_secret(&self, secret: Value, exists: bool) -> Result<(), String> {
+        let [namespace, name] =
+            ["namespace", "name"].map(|field| secret["metadata"][field].as_str().unwrap_or_default());
+        let secrets = format!("/api/v1/namespaces/{namespace}/secrets");
+        let (method, path) = if exists { ("PATCH", format!("{secrets}/{name}")) } else { ("POST", secrets) };
+        let written = own_requests::send(&self.api, "skein-acme", method, &path, &secret).await;
+        written.map(drop).map_err(|(_, why)| format!("Secret {name} cannot be written: {why}"))
+    }
+}
+
+/// Waits for a change of what Ingresses are made of, other than endpoints. One that is missed is found by the next poll.
+async fn relevant_change(mut changes: broadcast::Receiver<Arc<Vec<ProjectedChange>>>) {
+    let kinds = [&INGRESSES, &INGRESS_CLASSES, &SECRETS].map(|resource| resource.stored_kind);
+    while changes
+        .recv()
+        .await
+        .is_ok_and(|batch| batch.iter().all(|change| !kinds.contains(&change.object.kind.as_str())))
+    {}
+}
+
+fn named(resource: &Resource, (namespace, name): &NameIn) -> ApiRef {
+    ApiRef { kind: resource.kind(), namespace: namespace.clone(), name: name.clone() }
+}
+
+/// A node without pod network reaches no backends, and so serves nothing.
+fn read(node: &Node) -> Desired {
+    let Some(seen) = node.projection().network().filter(|_| node.status().network.address.is_some()) else {
+        return Desired::default();
+    };
+    let routing = Routing::of(
+        lan_names::served_ingresses(node).into_iter().map(|(_, name, ingress)| (name, ingress)),
+        &seen.endpoints,
+    );
+    let value =
+        |resource, name: &NameIn| node.projection().get(&named(resource, name)).map(|found| found.value.clone());
+    let account: NameIn = (acme::ACCOUNT.0.into(), acme::ACCOUNT.1.into());
+    let secrets = routing.certificates.iter().map(|wanted| &wanted.secret).chain([&account]);
+    let secrets = secrets.filter_map(|name| Some((name.clone(), value(&SECRETS, name)?))).collect();
+    let acme = acme::Settings::of(&value(&CONFIG_MAPS, &account).unwrap_or_default());
+    Desired { routing, secrets, acme, taken_ports: BTreeMap::new() }
+}
+
+/// The ports that the packet filter leads elsewhere: binding them would succeed, and get nothing.
+fn taken_ports(plan: Option<&Plan>, published: &BTreeSet<(Protocol, u16)>) -> BTreeMap<u16, String> {
+    let holder = |port: u16| {
+        let is_it = |protocol, number| (protocol, number) == (Protocol::Tcp, port);
+        let mut services = plan.iter().flat_map(|plan| &plan.services);
+        let service =
+            services.find(|service| service.ports.iter().any(|own| own.on_nodes && is_it(own.protocol, own.port)));
+        let is_host_port = plan.iter().flat_map(|plan| &plan.host_ports).any(|own| is_it(own.protocol, own.port));
+        let service = service.map(|service| format!("Service {} has it", service.name));
+        let pod = is_host_port.then(|| "a pod here has it as hostPort".to_owned());
+        service
+            .or(pod)
+            .or_else(|| published.contains(&(Protocol::Tcp, port)).then(|| "a container here has it".to_owned()))
+    };
+    [Ports::STANDARD.http, Ports::STANDARD.https].into_iter().filter_map(|port| Some((port, holder(port)?))).collect()
+}
+
+/// The lines of `skein why` about an Ingress.
+pub(super) fn explain(node: &Node, proxy: &Report, ingress: &NameIn) -> Vec<String> {
+    if !lan_names::served_ingresses(node).iter().any(|(_, name, _)| name == ingress) {
+        return vec!["Its IngressClass names another controller, so skein leaves it alone.".to_owned()];
+    }
+    let ports: Vec<String> = proxy.ports.iter().map(u16::to_string).collect();
+    let served = match node.status().network.address {
+        None => format!("{} has no pod network, and does not serve it.", node.name()),
+        Some(_) if ports.is_empty() => format!("{} has no port for it.", node.name()),
+        Some(_) => format!("{} serves it on port {}.", node.name(), ports.join(" and ")),
+    };
+    let problems =
+        proxy.problems.iter().filter(|problem| problem.ingress == *ingress).map(|problem| problem.message.clone());
+    let unnamed = lan_names::of(node, true).refused.remove(&(INGRESS_KIND, ingress.clone()));
+    std::iter::once(served).chain(problems.chain(unnamed).map(|problem| format!("But {problem}."))).collect()
+}
+
+fn now_s() -> i64 {
+    i64::try_from(now_ms() / 1000).unwrap_or(i64::MAX)
+}

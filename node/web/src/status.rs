@@ -1,0 +1,244 @@
+//! Is all well, and if not, what to do: the answer of `/skein/v1/status`, made from the objects that a user may see.
+
+mod machines;
+mod merge;
+mod pod;
+#[cfg(test)]
+mod tests;
+mod troubles;
+mod words;
+mod workloads;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::merge::{Merge, MergedValue};
+use self::words::count;
+
+/// The most troubles in an answer, the worst first. The headline counts all.
+pub const MAX_TROUBLES: usize = 100;
+
+/// An object.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct About {
+    /// Its kind, such as `Deployment`.
+    pub kind: String,
+    /// Its namespace; empty if it has none.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// Its path in the API.
+    pub path: String,
+}
+
+/// What a status is made from.
+#[derive(Debug, Default)]
+pub struct Facts {
+    /// The time, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// The machine that answers.
+    pub machine: String,
+    /// The user who asks.
+    pub user: String,
+    /// The leader that it follows.
+    pub leader: Option<Leader>,
+    /// Each machine's API address, by name.
+    pub addresses: BTreeMap<String, String>,
+    /// The nodes.
+    pub nodes: Vec<Arc<Value>>,
+    /// The pods, workloads and claims that the user may list.
+    pub objects: Vec<(About, Arc<Value>)>,
+    /// Fields in conflict.
+    pub merges: Vec<Merge>,
+    /// What is wrong with Ingresses, as parts of sentences.
+    pub ingress_problems: Vec<(About, String)>,
+}
+
+/// How bad something is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    /// Something does not run.
+    Error,
+    /// It runs, and wants a look.
+    Warning,
+    /// Nothing is wrong.
+    #[default]
+    Ok,
+}
+
+/// How a pod or a workload is, the worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    /// It needs somebody.
+    Bad,
+    /// Its machine is unreachable.
+    Gone,
+    /// It starts or stops.
+    Busy,
+    /// It is ready.
+    Ok,
+    /// It is not meant to run now.
+    Done,
+}
+
+/// The leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Leader {
+    /// Its name.
+    pub name: String,
+    /// Whether a majority of the voters backs it.
+    pub quorate: bool,
+}
+
+/// A node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Machine {
+    /// Its name.
+    pub name: String,
+    /// `member` or `observer`.
+    pub role: String,
+    /// Whether the machine that answers reaches it.
+    pub reachable: bool,
+    /// Whether it can run pods.
+    pub ready: bool,
+    /// Whether it takes no new pods.
+    pub cordoned: bool,
+    /// Since when it is unreachable, in RFC 3339.
+    pub since: Option<String>,
+    /// Its API's address and port; empty if unknown.
+    pub api: String,
+    /// Its daemon's version.
+    pub version: String,
+    /// How many of the visible pods are on it and have not ended.
+    pub pods: usize,
+}
+
+/// What a user created to run pods, or a pod without an owner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Workload {
+    /// Which.
+    pub about: About,
+    /// How many pods are ready; of a Job, have succeeded.
+    pub ready: u64,
+    /// How many should be.
+    pub wanted: u64,
+    /// How it is.
+    pub state: State,
+    /// The same in a few words.
+    pub word: String,
+    /// Its first container's image.
+    pub image: String,
+    /// Its pods, the worst first.
+    pub pods: Vec<Pod>,
+}
+
+/// A pod of a workload.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pod {
+    /// Its name.
+    pub name: String,
+    /// Its machine; empty while it has none.
+    pub machine: String,
+    /// How it is.
+    pub state: State,
+    /// The same in a few words.
+    pub word: String,
+    /// How often its containers were restarted.
+    pub restarts: u64,
+}
+
+/// Something that needs somebody. Texts that do not apply are empty.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trouble {
+    /// The same for as long as it lasts.
+    pub id: String,
+    /// How bad it is.
+    pub level: Level,
+    /// The object, if it is about one.
+    pub about: Option<About>,
+    /// The pod that shows it.
+    pub pod: Option<String>,
+    /// What is wrong.
+    pub title: String,
+    /// Why.
+    pub detail: String,
+    /// What to do.
+    pub advice: String,
+    /// A shell command that helps.
+    pub command: String,
+}
+
+/// The cluster as one machine sees it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Status {
+    /// That machine.
+    pub machine: String,
+    /// The user who asked.
+    pub user: String,
+    /// The level of the worst trouble.
+    pub level: Level,
+    /// Whether all is well, in a sentence.
+    pub headline: String,
+    /// What runs, and who leads.
+    pub summary: String,
+    /// The leader; `None` during an election.
+    pub leader: Option<Leader>,
+    /// The machines, by name.
+    pub machines: Vec<Machine>,
+    /// The workloads, by namespace and name.
+    pub workloads: Vec<Workload>,
+    /// See [`MAX_TROUBLES`].
+    pub troubles: Vec<Trouble>,
+    /// The merges among the troubles.
+    pub merges: Vec<Merge>,
+}
+
+impl Status {
+    /// Takes time in proportion to the objects.
+    #[must_use]
+    pub fn of(mut facts: Facts) -> Self {
+        let machines = machines::of(&facts);
+        let mut troubles = machines::troubles(&facts, &machines);
+        let workloads = workloads::of(&facts, &mut troubles);
+        troubles.extend(troubles::of_others(&facts));
+        troubles.sort_by_key(|trouble| trouble.level);
+        let headline = match troubles.len() {
+            0 => "All is well.".to_owned(),
+            1 => "1 thing needs a look.".to_owned(),
+            many => format!("{many} things need a look."),
+        };
+        troubles.truncate(MAX_TROUBLES);
+        facts.merges.retain(|merge| troubles.iter().any(|trouble| trouble.id == merge.id));
+        Status {
+            level: troubles.first().map_or(Level::Ok, |worst| worst.level),
+            summary: summary(&facts, &machines),
+            machine: facts.machine,
+            user: facts.user,
+            leader: facts.leader,
+            merges: facts.merges,
+            headline,
+            machines,
+            workloads,
+            troubles,
+        }
+    }
+}
+
+fn summary(facts: &Facts, machines: &[Machine]) -> String {
+    let reached: Vec<&Machine> = machines.iter().filter(|machine| machine.reachable).collect();
+    let pods = count(reached.iter().map(|machine| machine.pods).sum(), "pod");
+    let runs = match (reached.len(), machines.len()) {
+        (1, 1) => format!("1 machine runs {pods}."),
+        (some, all) if some == all => format!("{all} machines run {pods}."),
+        (some, all) => format!("{} reaches {some} of {all} machines, with {pods}.", facts.machine),
+    };
+    match &facts.leader {
+        Some(leader) => format!("{runs} {} leads.", leader.name),
+        None => format!("{runs} A leader is being elected."),
+    }
+}

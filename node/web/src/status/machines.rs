@@ -1,0 +1,117 @@
+//! The machines, and what is wrong with them.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use skein_values::time::age;
+
+use super::words::{condition, list, sentence, text};
+use super::{About, Facts, Level, Machine, Trouble};
+
+pub(super) fn of(facts: &Facts) -> Vec<Machine> {
+    let mut pods: BTreeMap<&str, usize> = BTreeMap::new();
+    for (_, pod) in facts.objects.iter().filter(|(about, _)| about.kind == "Pod") {
+        if !["Succeeded", "Failed"].contains(&text(&pod["status"]["phase"])) {
+            *pods.entry(text(&pod["spec"]["nodeName"])).or_default() += 1;
+        }
+    }
+    let machine = |node: &Value| {
+        let (name, ready) = (text(&node["metadata"]["name"]), condition(node, "Ready"));
+        let observes = node["metadata"]["labels"]["node-role.kubernetes.io/observer"].is_string();
+        let reachable = ready["status"] != "Unknown" || ready["reason"] == "NodeStatusNeverUpdated";
+        Machine {
+            name: name.to_owned(),
+            role: if observes { "observer" } else { "member" }.to_owned(),
+            reachable,
+            ready: ready["status"] == "True",
+            cordoned: node["spec"]["unschedulable"] == true && !observes,
+            since: ready["lastTransitionTime"].as_str().filter(|_| !reachable).map(str::to_owned),
+            api: facts.addresses.get(name).cloned().unwrap_or_default(),
+            version: text(&node["status"]["nodeInfo"]["kubeletVersion"]).to_owned(),
+            pods: pods.get(name).copied().unwrap_or(0),
+        }
+    };
+    facts.nodes.iter().map(|node| machine(node)).collect()
+}
+
+pub(super) fn troubles(facts: &Facts, machines: &[Machine]) -> Vec<Trouble> {
+    let no_majority = facts.leader.as_ref().filter(|leader| !leader.quorate).map(|_| Trouble {
+        id: "majority".to_owned(),
+        level: Level::Error,
+        title: format!("{} reaches no majority of the machines.", facts.machine),
+        detail: "Most workloads keep running and changes are accepted. Those with replicated volumes or the policy quorum wait.".to_owned(),
+        advice: "Bring the others back, or remove those that are gone for good.".to_owned(),
+        command: "skein peers".to_owned(),
+        ..Trouble::default()
+    });
+    let unwell = facts.nodes.iter().zip(machines).filter(|(_, machine)| machine.reachable);
+    let unwell = unwell.filter_map(|(node, machine)| unwell_one(node, machine, machines.len()));
+    no_majority.into_iter().chain(unreachable(facts, machines)).chain(unwell).collect()
+}
+
+fn unreachable(facts: &Facts, machines: &[Machine]) -> Option<Trouble> {
+    let away: Vec<&Machine> = machines.iter().filter(|machine| !machine.reachable).collect();
+    let since = away.iter().filter_map(|machine| machine.since.as_deref()).min();
+    let since =
+        since.map(|since| format!("{} has had no answer for {}.", facts.machine, age(Some(since), facts.now_ms)));
+    let (is, advice) = match away[..] {
+        [] => return None,
+        [one] => ("is", format!("Check its power and network. If it is gone for good, run: skein remove {}", one.name)),
+        _ => (
+            "are",
+            "Check their power and network. If they still run, their changes are merged when they return.".to_owned(),
+        ),
+    };
+    Some(Trouble {
+        id: "unreachable".to_owned(),
+        level: Level::Warning,
+        title: format!(
+            "{} {is} unreachable.",
+            list(&away.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>())
+        ),
+        detail: since.unwrap_or_default(),
+        advice,
+        ..Trouble::default()
+    })
+}
+
+fn unwell_one(node: &Value, machine: &Machine, machines: usize) -> Option<Trouble> {
+    let [ready, disk, network] = ["Ready", "DiskPressure", "NetworkUnavailable"].map(|kind| condition(node, kind));
+    let is_member = machine.role == "member";
+    let (level, what, why, advice) = if disk["status"] == "True" {
+        (Level::Error, "cannot write to its disk", disk, "Make room on that disk.")
+    } else if is_member && ready["status"] == "False" {
+        (Level::Error, "cannot run containers", ready, "Start Docker there.")
+    } else if network["reason"] == "TunnelBlocked" {
+        (
+            Level::Error,
+            "cannot reach the pods of other machines",
+            network,
+            "Open that port in the firewalls between them.",
+        )
+    } else if is_member && network["status"] == "True" && machines > 1 {
+        (
+            Level::Warning,
+            "has no pod network",
+            network,
+            "Other machines cannot reach its pods. Mend the cause, and restart skein there.",
+        )
+    } else {
+        return None;
+    };
+    let name = machine.name.clone();
+    Some(Trouble {
+        id: format!("machine {name}"),
+        level,
+        title: format!("{name} {what}."),
+        detail: sentence(text(&why["message"])),
+        advice: advice.to_owned(),
+        about: Some(About {
+            kind: "Node".to_owned(),
+            namespace: String::new(),
+            path: format!("/api/v1/nodes/{name}"),
+            name,
+        }),
+        ..Trouble::default()
+    })
+}

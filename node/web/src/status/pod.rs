@@ -1,0 +1,103 @@
+//! How one pod is, and what to do about it.
+
+use serde_json::Value;
+use skein_values::time::parse_rfc3339;
+
+use super::State;
+use super::words::{condition, elements, sentence, text};
+
+/// For how long after a crash a container that runs again still counts as crashing, in milliseconds.
+const CRASH_MEMORY_MS: u64 = 60_000;
+/// How long a pod may take to get ready, or to get its volumes, before it needs a look, in milliseconds.
+const START_PATIENCE_MS: u64 = 120_000;
+
+/// How a pod is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Health {
+    pub(super) state: State,
+    /// Follows a name: "web keeps crashing".
+    pub(super) word: &'static str,
+    pub(super) detail: String,
+    pub(super) advice: &'static str,
+    /// The command that tells more, without the pod's name.
+    pub(super) command: &'static str,
+}
+
+const WHY: &str = "skein why";
+
+impl Health {
+    pub(super) fn plain(state: State, word: &'static str) -> Self {
+        Health { state, word, detail: String::new(), advice: "", command: WHY }
+    }
+
+    pub(super) fn bad(word: &'static str, detail: &str, advice: &'static str, command: &'static str) -> Self {
+        Health { state: State::Bad, word, detail: sentence(detail), advice, command }
+    }
+
+    pub(super) fn of(pod: &Value, now_ms: u64) -> Self {
+        let status = &pod["status"];
+        match text(&status["phase"]) {
+            "Succeeded" => return Health::plain(State::Done, "finished"),
+            "Failed" => return Health::bad("has failed", text(&status["message"]), "Read its output.", "skein logs"),
+            _ if status["reason"] == "NodeLost" => return Health::plain(State::Gone, "unreachable"),
+            _ if pod["metadata"]["deletionTimestamp"].is_string() => return Health::plain(State::Busy, "stopping"),
+            _ => {}
+        }
+        if let Some(health) = containers(pod).find_map(|container| of_container(container, now_ms)) {
+            return health;
+        }
+        let (scheduled, ready) = (condition(pod, "PodScheduled"), condition(pod, "Ready"));
+        if scheduled["reason"] == "Unschedulable" {
+            return Health::bad("fits no machine", text(&scheduled["message"]), "Ask for less, or add a machine.", WHY);
+        }
+        let since = ready["lastTransitionTime"].as_str().or(pod["metadata"]["creationTimestamp"].as_str());
+        let is_late = since.and_then(parse_rfc3339).is_some_and(|since_ms| now_ms > since_ms + START_PATIENCE_MS);
+        let mut waiting = containers(pod).map(|container| text(&container["state"]["waiting"]["message"]));
+        match waiting.find(|message| !message.is_empty()) {
+            _ if ready["status"] == "True" => Health::plain(State::Ok, "ready"),
+            _ if is_late && status["phase"] == "Running" => Health::bad(
+                "does not get ready",
+                "it runs, but its readiness probe fails",
+                "Read its output.",
+                "skein logs",
+            ),
+            Some(message) if is_late => Health::bad("does not start", message, "", WHY),
+            _ if text(&pod["spec"]["nodeName"]).is_empty() => Health::plain(State::Busy, "waiting for a machine"),
+            _ => Health::plain(State::Busy, "starting"),
+        }
+    }
+}
+
+pub(super) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    elements(&pod["status"]["initContainerStatuses"]).chain(elements(&pod["status"]["containerStatuses"]))
+}
+
+fn of_container(container: &Value, now_ms: u64) -> Option<Health> {
+    let (waiting, state) = (&container["state"]["waiting"], &container["state"]);
+    let ended =
+        if state["terminated"].is_object() { &state["terminated"] } else { &container["lastState"]["terminated"] };
+    let is_recent = parse_rfc3339(text(&ended["finishedAt"])).is_some_and(|at_ms| now_ms < at_ms + CRASH_MEMORY_MS);
+    let has_crashed = is_recent && ended["exitCode"] != 0 && container["restartCount"].as_u64() > Some(1);
+    let message = text(&waiting["message"]);
+    match text(&waiting["reason"]) {
+        "ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" => Some(Health::bad(
+            "cannot get its image",
+            message,
+            "Check the image's name and tag, and imagePullSecrets.",
+            WHY,
+        )),
+        "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" => {
+            Some(Health::bad("cannot start", message, "", WHY))
+        }
+        reason if reason == "CrashLoopBackOff" || has_crashed => {
+            let name = text(&container["name"]);
+            let (detail, advice) = match ended["reason"].as_str() {
+                Some("OOMKilled") => (format!("container {name} ran out of memory"), "Raise its memory limit."),
+                _ => (format!("container {name} exited with code {}", ended["exitCode"]), "Read its last output."),
+            };
+            let command = if state["running"].is_object() { "skein logs --previous" } else { "skein logs" };
+            Some(Health::bad("keeps crashing", &detail, advice, command))
+        }
+        _ => None,
+    }
+}

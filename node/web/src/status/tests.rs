@@ -1,0 +1,141 @@
+use serde_json::json;
+
+use super::*;
+
+/// 2026-01-01T00:10:00Z.
+const NOW_MS: u64 = 1_767_226_200_000;
+
+fn node(name: &str, ready: &str) -> Arc<Value> {
+    let ready =
+        json!({"type": "Ready", "status": ready, "lastTransitionTime": "2026-01-01T00:07:00Z", "message": "no engine"});
+    Arc::new(json!({"metadata": {"name": name}, "status": {"conditions": [ready]}}))
+}
+
+fn object(kind: &str, name: &str, owner: Option<(&str, &str)>, mut value: Value) -> (About, Arc<Value>) {
+    value["metadata"]["name"] = name.into();
+    value["metadata"]["ownerReferences"] =
+        owner.iter().map(|(kind, name)| json!({"kind": kind, "name": name, "controller": true})).collect();
+    (About { kind: kind.into(), namespace: "shop".into(), name: name.into(), path: name.into() }, Arc::new(value))
+}
+
+fn pod(name: &str, owner: (&str, &str), status: &Value) -> (About, Arc<Value>) {
+    object("Pod", name, Some(owner), json!({"spec": {"nodeName": "a"}, "status": status}))
+}
+
+fn ready() -> Value {
+    json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]})
+}
+
+/// Two machines and a Deployment of two pods, the second with this status.
+fn facts(second: &Value) -> Facts {
+    Facts {
+        now_ms: NOW_MS,
+        machine: "a".into(),
+        leader: Some(Leader { name: "a".into(), quorate: true }),
+        nodes: vec![node("a", "True"), node("b", "True")],
+        objects: vec![
+            object("Deployment", "web", None, json!({"spec": {"replicas": 2}})),
+            object("ReplicaSet", "web-1", Some(("Deployment", "web")), json!({})),
+            pod("web-1-a", ("ReplicaSet", "web-1"), &ready()),
+            pod("web-1-b", ("ReplicaSet", "web-1"), second),
+        ],
+        ..Facts::default()
+    }
+}
+
+#[test]
+fn a_healthy_cluster_is_two_sentences() {
+    let status = Status::of(facts(&ready()));
+    assert_eq!((&*status.headline, &*status.summary), ("All is well.", "2 machines run 2 pods. a leads."));
+    let [web] = &status.workloads[..] else { panic!("{:?}", status.workloads) };
+    assert_eq!(
+        (&*web.about.kind, web.ready, web.wanted, web.state, web.pods.len()),
+        ("Deployment", 2, 2, State::Ok, 2)
+    );
+}
+
+#[test]
+fn a_pod_in_trouble_gives_its_workload_a_reason_and_a_command() {
+    let waits = |reason: &str| {
+        let state = json!({"waiting": {"reason": reason, "message": "not found"}});
+        json!({"containerStatuses": [{"name": "app", "state": state, "lastState": {"terminated": {"exitCode": 3}}}]})
+    };
+    let unready = |since: &str| json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "False", "lastTransitionTime": since}]});
+    let cases = [
+        (
+            waits("CrashLoopBackOff"),
+            "shop/web keeps crashing.",
+            "Container app exited with code 3.",
+            "skein logs web-1-b -n shop",
+        ),
+        (waits("ImagePullBackOff"), "shop/web cannot get its image.", "Not found.", "skein why web-1-b -n shop"),
+        (
+            json!({"reason": "NodeLost"}),
+            "shop/web has pods on an unreachable machine.",
+            "",
+            "skein why web-1-b -n shop",
+        ),
+        (
+            unready("2026-01-01T00:00:00Z"),
+            "shop/web does not get ready.",
+            "It runs, but its readiness probe fails.",
+            "skein logs web-1-b -n shop",
+        ),
+    ];
+    for (pod, title, detail, command) in cases {
+        let status = Status::of(facts(&pod));
+        let trouble = &status.troubles[0];
+        assert_eq!((&*trouble.title, &*trouble.detail, &*trouble.command), (title, detail, command));
+        assert_eq!((status.level, &*status.headline), (Level::Warning, "1 thing needs a look."));
+    }
+    let starting = Status::of(facts(&unready("2026-01-01T00:09:50Z")));
+    assert_eq!((starting.level, &*starting.workloads[0].word), (Level::Ok, "starting"));
+}
+
+#[test]
+fn machines_in_trouble_are_named_and_errors_come_first() {
+    let mut facts = facts(&ready());
+    facts.nodes = vec![node("a", "True"), node("b", "Unknown"), node("c", "Unknown"), node("d", "False")];
+    let status = Status::of(facts);
+    let titles: Vec<&str> = status.troubles.iter().map(|trouble| &*trouble.title).collect();
+    assert_eq!(titles, ["d cannot run containers.", "b and c are unreachable."]);
+    assert_eq!(status.troubles[1].detail, "a has had no answer for 3m.");
+    assert_eq!(status.summary, "a reaches 2 of 4 machines, with 2 pods. a leads.");
+}
+
+#[test]
+fn a_cron_job_is_as_its_newest_job_ended() {
+    let job = |name: &str, minute: u8, outcome: &str| {
+        let metadata = json!({"creationTimestamp": format!("2026-01-01T00:0{minute}:00Z")});
+        object(
+            "Job",
+            name,
+            Some(("CronJob", "sum")),
+            json!({"metadata": metadata, "status": {"conditions": [{"type": outcome, "status": "True"}]}}),
+        )
+    };
+    let word = |failed_at| {
+        let failed = pod("sum-1-x", ("Job", "sum-1"), &json!({"phase": "Failed"}));
+        let objects = vec![
+            object("CronJob", "sum", None, json!({})),
+            job("sum-1", failed_at, "Failed"),
+            job("sum-2", 2, "Complete"),
+            failed,
+        ];
+        Status::of(Facts { objects, ..Facts::default() }).workloads.remove(0).word
+    };
+    assert_eq!([word(1), word(3)], ["scheduled", "has failed"]);
+}
+
+#[test]
+fn troubles_are_bounded_and_all_are_counted() {
+    let failed = |i| object("Pod", &format!("p{i}"), None, json!({"status": {"phase": "Failed"}}));
+    let status = Status::of(Facts { objects: (0..150).map(failed).collect(), ..Facts::default() });
+    assert_eq!((status.troubles.len(), &*status.headline), (MAX_TROUBLES, "150 things need a look."));
+}
+
+#[test]
+fn a_name_stays_one_word_of_a_command() {
+    let about = About { kind: "Role".into(), name: "a'; b".into(), ..About::default() };
+    assert_eq!(about.why(), r"skein why 'role/a'\''; b'");
+}

@@ -1,0 +1,74 @@
+//! Small helpers for sentences and for reading objects.
+
+use serde_json::Value;
+
+use super::About;
+
+/// How many names a sentence lists before it counts the rest.
+const MAX_NAMES: usize = 4;
+
+pub(super) fn count(number: usize, thing: &str) -> String {
+    if number == 1 { format!("1 {thing}") } else { format!("{number} {thing}s") }
+}
+
+/// `a`, `a and b`, `a, b and c`, `a, b, c and 7 more`.
+pub(super) fn list(names: &[&str]) -> String {
+    match names {
+        [] => String::new(),
+        [one] => (*one).to_owned(),
+        _ if names.len() > MAX_NAMES => {
+            format!("{} and {} more", names[..MAX_NAMES - 1].join(", "), names.len() + 1 - MAX_NAMES)
+        }
+        [most @ .., last] => format!("{} and {last}", most.join(", ")),
+    }
+}
+
+/// A message with a full stop, and a capital letter unless it begins with a name such as `app.conf` or `h1:`.
+pub(super) fn sentence(text: &str) -> String {
+    let mut text = text.trim().trim_end_matches('.').to_owned();
+    let is_word = text.split(' ').next().is_some_and(|first| first.bytes().all(|byte| byte.is_ascii_lowercase()));
+    if let Some(first) = text.get_mut(..1).filter(|_| is_word) {
+        first.make_ascii_uppercase();
+    }
+    if text.is_empty() { text } else { text + "." }
+}
+
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub(super) fn elements(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+/// An object's condition of this type, or `Null`.
+pub(super) fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
+    elements(&object["status"]["conditions"]).find(|condition| condition["type"] == kind).unwrap_or(&Value::Null)
+}
+
+impl About {
+    /// Its name, after its namespace unless that is the default.
+    pub(super) fn title(&self) -> String {
+        if self.is_in_default() { self.name.clone() } else { format!("{}/{}", self.namespace, self.name) }
+    }
+
+    /// A command about it or its pod, with the flag for its namespace.
+    pub(super) fn command(&self, start: &str, object: &str) -> String {
+        // A role's name may hold anything.
+        let is_plain = object.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._/:".contains(&byte));
+        let object = if is_plain { object.to_owned() } else { format!("'{}'", object.replace('\'', r"'\''")) };
+        if self.is_in_default() {
+            format!("{start} {object}")
+        } else {
+            format!("{start} {object} -n {}", self.namespace)
+        }
+    }
+
+    pub(super) fn why(&self) -> String {
+        self.command("skein why", &format!("{}/{}", self.kind.to_lowercase(), self.name))
+    }
+
+    fn is_in_default(&self) -> bool {
+        ["", "default"].contains(&self.namespace.as_str())
+    }
+}

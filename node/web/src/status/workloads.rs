@@ -1,0 +1,144 @@
+//! Groups pods under the workload that a user created, and says how each workload is.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::pod::{self, Health};
+use super::words::{condition, elements, text};
+use super::{About, Facts, Level, Pod, State, Trouble, Workload};
+
+const KINDS: [&str; 7] = ["CronJob", "DaemonSet", "Deployment", "Job", "Pod", "ReplicaSet", "StatefulSet"];
+/// How many owners are followed, since references may form a circle. A CronJob's pod has two.
+const MAX_OWNERS: usize = 3;
+
+/// Namespace, name and kind.
+type Key<'a> = (&'a str, &'a str, &'a str);
+
+/// A workload with its pods and, of a CronJob, its Jobs.
+struct Group<'a> {
+    about: &'a About,
+    object: &'a Value,
+    pods: Vec<(Health, &'a Value)>,
+    jobs: Vec<&'a Value>,
+}
+
+/// The workloads. Those that need somebody are added to `troubles`.
+pub(super) fn of(facts: &Facts, troubles: &mut Vec<Trouble>) -> Vec<Workload> {
+    let all = facts.objects.iter().filter(|(about, _)| KINDS.contains(&about.kind.as_str()));
+    let all: BTreeMap<Key<'_>, (&About, &Value)> =
+        all.map(|(about, object)| ((&*about.namespace, &*about.name, &*about.kind), (about, &**object))).collect();
+    let owner = |key: &Key<'_>| {
+        let mut owners = elements(&all.get(key)?.1["metadata"]["ownerReferences"]);
+        let owner = owners.find(|owner| owner["controller"] == true)?;
+        all.get(&(key.0, text(&owner["name"]), text(&owner["kind"])))
+            .map(|(about, _)| (&*about.namespace, &*about.name, &*about.kind))
+    };
+    let mut groups: BTreeMap<Key<'_>, Group<'_>> = BTreeMap::new();
+    for (key, (_, object)) in &all {
+        let top = std::iter::successors(Some(*key), |key| owner(key)).take(1 + MAX_OWNERS).last().unwrap_or(*key);
+        let (about, top_object) = all[&top];
+        let group = groups.entry(top).or_insert_with(|| Group {
+            about,
+            object: top_object,
+            pods: Vec::new(),
+            jobs: Vec::new(),
+        });
+        match key.2 {
+            "Pod" => group.pods.push((Health::of(object, facts.now_ms), object)),
+            "Job" => group.jobs.push(object),
+            _ => {}
+        }
+    }
+    groups.into_values().map(|group| group.finish(troubles)).collect()
+}
+
+impl Group<'_> {
+    fn finish(mut self, troubles: &mut Vec<Trouble>) -> Workload {
+        self.pods.sort_by_key(|(health, _)| health.state);
+        let (ready, wanted) = self.counts();
+        let (health, pod) = self.health(ready, wanted);
+        let about = self.about.clone();
+        if matches!(health.state, State::Bad | State::Gone) {
+            let is_gone = health.state == State::Gone;
+            troubles.push(Trouble {
+                id: format!("workload {}", about.path),
+                level: if ready == 0 { Level::Error } else { Level::Warning },
+                title: format!(
+                    "{} {}.",
+                    about.title(),
+                    if is_gone { "has pods on an unreachable machine" } else { health.word }
+                ),
+                detail: health.detail,
+                advice: health.advice.to_owned(),
+                command: pod.map_or_else(|| about.why(), |pod| about.command(health.command, pod)),
+                pod: pod.map(str::to_owned),
+                about: Some(about.clone()),
+            });
+        }
+        let specs = ["/spec/template/spec", "/spec/jobTemplate/spec/template/spec", "/spec"];
+        let spec = specs.into_iter().find_map(|path| self.object.pointer(path)).unwrap_or(&Value::Null);
+        let pod = |(health, pod): &(Health, &Value)| Pod {
+            name: text(&pod["metadata"]["name"]).to_owned(),
+            machine: text(&pod["spec"]["nodeName"]).to_owned(),
+            state: health.state,
+            word: health.word.to_owned(),
+            restarts: pod::containers(pod).filter_map(|container| container["restartCount"].as_u64()).sum(),
+        };
+        let (word, image) = (health.word.to_owned(), text(&spec["containers"][0]["image"]).to_owned());
+        Workload { about, ready, wanted, state: health.state, word, image, pods: self.pods.iter().map(pod).collect() }
+    }
+
+    fn counts(&self) -> (u64, u64) {
+        let (spec, status) = (&self.object["spec"], &self.object["status"]);
+        let ready = self.pods.iter().filter(|(health, _)| health.state == State::Ok).count() as u64;
+        match self.about.kind.as_str() {
+            "Job" => (status["succeeded"].as_u64().unwrap_or(0), spec["completions"].as_u64().unwrap_or(1)),
+            "CronJob" => (ready, elements(&status["active"]).count() as u64),
+            "DaemonSet" => (ready, status["desiredNumberScheduled"].as_u64().unwrap_or(0)),
+            _ => (ready, spec["replicas"].as_u64().unwrap_or(1)),
+        }
+    }
+
+    /// How it is, and the pod that shows it.
+    fn health(&self, ready: u64, wanted: u64) -> (Health, Option<&str>) {
+        let kind = self.about.kind.as_str();
+        // Only a bare pod's failure is final: others are replaced, or count towards their Job's limit.
+        let worst = self.pods.iter().find(|(_, pod)| kind == "Pod" || pod["status"]["phase"] != "Failed");
+        let worst = worst.map(|(health, pod)| (health.clone(), pod["metadata"]["name"].as_str()));
+        match worst {
+            Some(worst) if kind == "Pod" || worst.0.state == State::Bad => worst,
+            _ if matches!(kind, "Job" | "CronJob") => self.of_jobs(),
+            _ if wanted == 0 => (Health::plain(State::Done, "stopped"), None),
+            _ if ready >= wanted => (Health::plain(State::Ok, "ready"), None),
+            Some(worst) if worst.0.state == State::Gone => worst,
+            _ => {
+                let refused = condition(self.object, "ReplicaFailure");
+                let bad = (refused["status"] == "True")
+                    .then(|| Health::bad("gets no pods", text(&refused["message"]), "", ""));
+                (bad.unwrap_or_else(|| Health::plain(State::Busy, "starting")), None)
+            }
+        }
+    }
+
+    /// A Job's outcome, or that of a CronJob's newest.
+    fn of_jobs(&self) -> (Health, Option<&str>) {
+        let newest = self.jobs.iter().max_by_key(|job| text(&job["metadata"]["creationTimestamp"]));
+        let [failed, complete] =
+            ["Failed", "Complete"].map(|kind| newest.map_or(&Value::Null, |job| condition(job, kind)));
+        if failed["status"] == "True" {
+            let failures = self.pods.iter().filter(|(health, _)| health.state == State::Bad);
+            let last =
+                failures.map(|(_, pod)| &pod["metadata"]).max_by_key(|metadata| text(&metadata["creationTimestamp"]));
+            let health = Health::bad("has failed", text(&failed["message"]), "Read its output.", "skein logs");
+            return (health, last.and_then(|metadata| metadata["name"].as_str()));
+        }
+        let (state, word) = match newest.is_none() || complete["status"] == "True" {
+            _ if self.object["spec"]["suspend"] == true => (State::Done, "suspended"),
+            true if self.about.kind == "CronJob" => (State::Done, "scheduled"),
+            true => (State::Done, "finished"),
+            false => (State::Busy, "running"),
+        };
+        (Health::plain(state, word), None)
+    }
+}

@@ -1,0 +1,103 @@
+//! skein as a service on three machines: installed by the README's commands, resumed, and gone again without a trace.
+
+use std::path::Path;
+
+use skein_tests::daemon::{self, Start};
+use skein_tests::failure::{Outcome, ensure};
+use skein_tests::lab::Lab;
+use skein_tests::machine::Machine;
+use skein_tests::measure::first_hour::{answers_by_name, boot, set_up};
+use skein_tests::steps::Steps;
+use skein_tests::{cluster, pod_network, turn};
+
+const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/hello.yaml");
+const UNIT: &str = "/etc/systemd/system/skein.service";
+
+type Step = fn(&Lab, &[Machine<'_>]) -> Outcome<String>;
+
+#[test]
+fn a_service_is_installed_joins_and_leaves_nothing_behind() -> Outcome<()> {
+    let _turn = turn::of(module_path!());
+    let lab = Lab::build(3, 1)?;
+    let machines = boot(&lab, Path::new("/"))?;
+    for machine in &machines {
+        std::fs::copy(daemon::binary()?, machine.path("/root/skein"))?;
+        std::fs::copy(EXAMPLE, machine.path("/root/hello.yaml"))?;
+    }
+    let mut steps = Steps::of("the first hour");
+    let all: [(&str, Step); 4] = [
+        ("a service that cannot work is not installed", nothing_is_half_installed),
+        ("eight commands lead to a page in the LAN", page_answers),
+        ("a node that keeps its data leaves nothing running, and resumes", keeps_data),
+        ("a node that deletes its data leaves its cluster", deletes_data),
+    ];
+    for (name, step) in all {
+        steps.run(name, || step(&lab, &machines), || (1..=3).map(|number| cluster::log_of(&lab, number)).collect());
+    }
+    steps.end()
+}
+
+fn refuses(machine: &Machine<'_>, line: &str, words: &str) -> Outcome<()> {
+    let (code, said) = machine.attempt(line)?;
+    ensure(code != 0 && said.contains(words), || format!("`{line}` exited with {code}: {said}"))
+}
+
+fn nothing_is_half_installed(_: &Lab, machines: &[Machine<'_>]) -> Outcome<String> {
+    let machine = &machines[0];
+    refuses(machine, "PATH=/nowhere ./skein service install", "systemd does not answer")?;
+    refuses(machine, "./skein service install --docker-host unix:///root/none.sock", "--runtime process")?;
+    refuses(machine, "./skein service install --join 42-no-such-code", "skein invite")?;
+    refuses(machine, "SKEIN_PASSPHRASE=secret ./skein service install", "--passphrase-file")?;
+    let has_node = Start::on(machine.host).directory().join("cluster.json").exists();
+    ensure(!machine.path(UNIT).exists() && !has_node, || "there is a unit or a node".to_owned())?;
+    Ok(String::new())
+}
+
+fn page_answers(lab: &Lab, machines: &[Machine<'_>]) -> Outcome<String> {
+    let typed = set_up(machines, "install skein /usr/local/bin/", "hello.yaml")?;
+    let waited = answers_by_name(lab, &[1, 2, 3])?;
+    let complaints = machines[1].run(&format!("systemd-analyze verify {UNIT}"))?;
+    ensure(!complaints.contains("skein"), || complaints.clone())?;
+    let status = machines[2].run("skein status --wait 1m")?;
+    ensure(status.starts_with("All is well. 3 machines run 3 pods."), || status.clone())?;
+    Ok(format!("{} commands, and {:.1} s after the last", typed.len(), waited.as_secs_f64()))
+}
+
+fn nothing_runs(machine: &Machine<'_>) -> Outcome<()> {
+    let containers = machine.host.engine()?.all_containers("skein.dev/cluster")?;
+    let processes = pod_network::processes(machine.host);
+    ensure(containers.is_empty() && processes.is_empty(), || {
+        format!("left: {} containers, {processes:?}", containers.len())
+    })?;
+    let network = machine.run("nft list ruleset; iptables-save; ip route show table all; ip rule; ip link")?;
+    let left: Vec<&str> = network
+        .lines()
+        .filter(|line| ["skein", "skp", "sk+", "10.160."].iter().any(|mark| line.contains(mark)))
+        .collect();
+    ensure(left.is_empty() && !machine.path(UNIT).exists(), || format!("its unit is left, or: {left:#?}"))
+}
+
+fn keeps_data(lab: &Lab, machines: &[Machine<'_>]) -> Outcome<String> {
+    let machine = &machines[2];
+    refuses(machine, "skein service uninstall", "add --keep-data or --delete-data")?;
+    ensure(nothing_runs(machine).is_err(), || "nothing runs, though nothing was asked for".to_owned())?;
+    machine.run("skein service uninstall --keep-data")?;
+    nothing_runs(machine)?;
+    let said = machine.run("skein service install")?;
+    ensure(said.starts_with("h3 is up, in a cluster of 3 machines."), || said.clone())?;
+    answers_by_name(lab, &[1, 2, 3]).map(|_| String::new())
+}
+
+fn deletes_data(lab: &Lab, machines: &[Machine<'_>]) -> Outcome<String> {
+    let gone = |machine: &Machine<'_>| {
+        machine.run("skein service uninstall --delete-data")?;
+        let directory = Start::on(machine.host).directory().to_owned();
+        ensure(!directory.exists() && !directory.with_extension("seal").exists(), || "its data is left".to_owned())?;
+        nothing_runs(machine)
+    };
+    gone(&machines[2])?;
+    let peers = machines[0].run("skein peers")?;
+    ensure(peers.lines().any(|line| line.starts_with("h3") && line.contains("left")), || peers.clone())?;
+    answers_by_name(lab, &[1, 2])?;
+    machines[..2].iter().try_for_each(gone).map(|()| String::new())
+}

@@ -1,0 +1,197 @@
+//! Ingresses on three hosts, seen by curl from a fourth, on which Let's Encrypt's test server runs too.
+
+use std::cell::RefCell;
+use std::process::Stdio;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use skein_tests::cluster::Cluster;
+use skein_tests::daemon::Start;
+use skein_tests::failure::{Outcome, ensure};
+use skein_tests::image::services;
+use skein_tests::lab::{Lab, output};
+use skein_tests::manifests::{self, apps, core};
+use skein_tests::requests::{self, Client};
+use skein_tests::steps::Steps;
+use skein_tests::turn;
+use skein_tests::wait::eventually;
+
+const MEMBERS: [usize; 3] = [1, 2, 3];
+const OUTSIDE: usize = 4;
+const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
+const PATIENCE: Duration = Duration::from_secs(60);
+
+type Step = fn(&Cluster) -> Outcome<String>;
+
+const STEPS: [(&str, Step); 5] = [
+    ("every node serves an Ingress, and names the client", every_node_serves),
+    ("a rolling update fails no request", rolling_update),
+    ("both sides of a cut want a certificate, and one order is made", one_order),
+    ("a name that leads nowhere is explained", failed_order),
+    ("a Service takes the port, and without Ingresses the ports are closed", ports_are_given_up),
+];
+
+#[test]
+fn ingresses_are_served_by_every_node_with_certificates_that_come_by_themselves() -> Outcome<()> {
+    let _turn = turn::of(module_path!());
+    let cluster = RefCell::new(Cluster::form(Lab::build(3, 1)?, 3)?);
+    services::give(cluster.borrow().lab(), &MEMBERS)?;
+    let mut steps = Steps::of("Ingress");
+    for (name, step) in STEPS {
+        steps.run(name, || step(&cluster.borrow()), || cluster.borrow_mut().evidence());
+    }
+    steps.end()
+}
+
+/// An Ingress that leads a host to the Service `web`, with TLS if the host is of `.test`.
+fn ingress(name: &str, host: &str) -> Value {
+    let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+    let rule = json!({"host": host, "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}});
+    let tls = if host.ends_with(".test") { json!([{"hosts": [host]}]) } else { json!([]) };
+    json!({"metadata": {"name": name}, "spec": {"rules": [rule], "tls": tls}})
+}
+
+/// What curl prints for a URL, whose host is taken to be this member.
+fn curl(cluster: &Cluster, member: usize, url: &str, flags: &[&str]) -> Outcome<String> {
+    let mut curl = cluster.lab().host(OUTSIDE).netns.command("curl");
+    curl.args(["-q", "-sS", "--noproxy", "*", "--max-time", "5", "--connect-to"]);
+    let done = output(curl.arg(format!("::{}:", cluster.lab().host(member).address())).args(flags).arg(url))?;
+    ensure(done.status.success(), || String::from_utf8_lossy(&done.stderr).into_owned())?;
+    Ok(String::from_utf8_lossy(&done.stdout).into_owned())
+}
+
+fn says(what: &str, words: &str, ask: impl Fn() -> Outcome<String>) -> Outcome<()> {
+    eventually(what, PATIENCE, || ask().and_then(|said| ensure(said.contains(words), || said.clone()))).map(drop)
+}
+
+fn skein(cluster: &Cluster, member: usize, arguments: &[&str]) -> Outcome<String> {
+    Ok(String::from_utf8_lossy(&Start::on(cluster.lab().host(member)).skein(arguments)?.stdout).into_owned())
+}
+
+fn every_node_serves(cluster: &Cluster) -> Outcome<String> {
+    let api = cluster.api(1);
+    api.create(INGRESSES, &ingress("web", "web"))?;
+    says("the missing Service", "There is no Service web; create it.", || skein(cluster, 2, &["status"]))?;
+    let mut web = manifests::web("web", 3);
+    let probe = json!({"tcpSocket": {"port": 8080}, "periodSeconds": 1});
+    web["spec"]["template"]["spec"] =
+        json!({"containers": [{"name": "web", "image": services::NAME, "readinessProbe": probe}]});
+    api.create(&apps("default", "deployments"), &web)?;
+    let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]});
+    api.create(&core("default", "services"), &json!({"metadata": {"name": "web"}, "spec": spec}))?;
+    for member in MEMBERS {
+        says("the page", "10.99.0.4 http", || curl(cluster, member, "http://web/cgi-bin/client", &[]))?;
+    }
+    says("another host", "No Ingress has this host", || curl(cluster, 1, "http://other/", &[]))?;
+    says("its addresses", "10.99.0.1,10.99.0.2,10.99.0.3", || cluster.kubectl_output(3, &["get", "ingress"], ""))?;
+    says("all pods", "All is well.", || skein(cluster, 2, &["status", "--wait", "30s"])).map(|()| String::new())
+}
+
+fn rolling_update(cluster: &Cluster) -> Outcome<String> {
+    let lab = cluster.lab();
+    let clients = MEMBERS
+        .map(|member| Client { from: lab.host(OUTSIDE).netns.clone(), to: (lab.host(member).address(), 80).into() });
+    requests::during(&clients, Duration::ZERO, || {
+        cluster.kubectl_output(1, &["rollout", "restart", "deployment/web"], "")?;
+        cluster.kubectl_output(1, &["rollout", "status", "deployment/web", "--timeout=90s"], "").map(drop)
+    })
+}
+
+/// Starts pebble, for which `shop.test` is h2 and `lost.test` a host without a web server, and makes it the cluster's authority.
+fn start_authority(cluster: &Cluster) -> Outcome<()> {
+    let host = cluster.lab().host(OUTSIDE);
+    let made = rcgen::generate_simple_self_signed([host.address().to_string()])?;
+    let config = json!({"pebble": {
+        "listenAddress": "0.0.0.0:14000", "managementListenAddress": "0.0.0.0:15000",
+        "certificate": "tls.crt", "privateKey": "tls.key", "httpPort": 80, "tlsPort": 443,
+    }});
+    let hosts = "10.99.0.2 shop.test\n10.99.0.4 lost.test\n".to_owned();
+    let files = [
+        ("tls.crt", made.cert.pem()),
+        ("tls.key", made.signing_key.serialize_pem()),
+        ("pebble.json", config.to_string()),
+        ("hosts", hosts),
+    ];
+    files.iter().try_for_each(|(name, text)| std::fs::write(host.directory.join(name), text))?;
+    let mut pebble = host.netns.command("unshare");
+    pebble.args([
+        "--mount",
+        "sh",
+        "-c",
+        "mount --bind hosts /etc/hosts && exec pebble -config pebble.json >pebble.log 2>&1",
+    ]);
+    pebble.env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").env("PEBBLE_VA_NOSLEEP", "1");
+    // It ends with the lab.
+    drop(pebble.current_dir(&host.directory).stdin(Stdio::null()).spawn()?);
+    let (root, _) =
+        eventually("pebble", PATIENCE, || curl(cluster, OUTSIDE, "https://pebble:15000/roots/0", &["--insecure"]))?;
+    std::fs::write(host.directory.join("root.pem"), root)?;
+    let data = json!({"directory": format!("https://{}:14000/dir", host.address()), "ca": made.cert.pem()});
+    cluster
+        .api(1)
+        .create(&core("kube-system", "configmaps"), &json!({"metadata": {"name": "skein-acme"}, "data": data}))?;
+    MEMBERS.into_iter().try_for_each(|member| {
+        says("the settings", "14000", || cluster.api(member).get_text(&core("kube-system", "configmaps/skein-acme")))
+    })
+}
+
+fn orders(cluster: &Cluster) -> Outcome<usize> {
+    Ok(std::fs::read_to_string(cluster.lab().host(OUTSIDE).directory.join("pebble.log"))?
+        .matches("Added order")
+        .count())
+}
+
+fn one_order(cluster: &Cluster) -> Outcome<String> {
+    start_authority(cluster)?;
+    let root = cluster.lab().host(OUTSIDE).directory.join("root.pem").display().to_string();
+    let trusted = |member| {
+        let flags = ["--cacert", &root, "--location", "--write-out", " HTTP/%{http_version}"];
+        says("a trusted page", "10.99.0.4 https HTTP/2", || {
+            curl(cluster, member, "http://shop.test/cgi-bin/client", &flags)
+        })
+    };
+    cluster.lab().partition(&[1], &[2, 3])?;
+    let apart = || {
+        cluster.agreed_leader(&[1], PATIENCE)?;
+        [1, 3]
+            .into_iter()
+            .try_for_each(|member| cluster.api(member).create(INGRESSES, &ingress("shop", "shop.test")).map(drop))?;
+        trusted(3)?;
+        says("a self-signed page", "https", || curl(cluster, 1, "https://shop.test/cgi-bin/client", &["--insecure"]))
+    };
+    let apart = apart();
+    cluster.lab().heal_all()?;
+    apart?;
+    trusted(1)?;
+    let orders = orders(cluster)?;
+    ensure(orders == 1, || format!("{orders} orders were made")).map(|()| String::new())
+}
+
+fn failed_order(cluster: &Cluster) -> Outcome<String> {
+    cluster.api(1).create(INGRESSES, &ingress("lost", "lost.test"))?;
+    let words = "the name must lead to port 80 of a node";
+    for member in MEMBERS {
+        says("the reason", words, || skein(cluster, member, &["why", "ingress/lost"]))?;
+    }
+    says("its event", words, || cluster.kubectl_output(1, &["describe", "ingress", "lost"], ""))?;
+    let orders = orders(cluster)?;
+    ensure(orders == 2, || format!("{orders} orders were made for two names"))?;
+    skein(cluster, 1, &["why", "ingress/lost"])
+}
+
+fn ports_are_given_up(cluster: &Cluster) -> Outcome<String> {
+    let (api, web) = (cluster.api(1), core("default", "services/web"));
+    api.patch(&web, &json!({"spec": {"type": "LoadBalancer"}}))?;
+    let words = "port 80 of h2 does not lead to it: Service default/web has it";
+    says("the lost port", words, || skein(cluster, 2, &["why", "ingress/web"]))?;
+    curl(cluster, 2, "http://any/", &["--fail"])?;
+    api.delete(&web)?;
+    says("the port again", "No pod is ready", || curl(cluster, 2, "http://web/", &[]))?;
+    api.delete(INGRESSES)?;
+    for (member, port) in [(1, 80), (2, 443)] {
+        let to = (cluster.lab().host(member).address(), port).into();
+        let is_closed = || cluster.lab().host(OUTSIDE).netns.connect(to, PATIENCE).is_err();
+        eventually("a closed port", PATIENCE, || ensure(is_closed(), || format!("{to} is open")))?;
+    }
+    Ok(String::new())
+}

@@ -1,0 +1,89 @@
+//! A laptop with kubeconfigs looks at a cluster of five hosts: with the command line, and with Chromium through `skein ui`.
+//! What the browser does is in `tests/browser/`. Its screenshots stay in `SKEIN_SCREENSHOTS`, if that names a directory.
+
+use std::cell::RefCell;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use skein_tests::cluster::Cluster;
+use skein_tests::daemon::{self, Start};
+use skein_tests::failure::{Failure, Outcome, ensure};
+use skein_tests::lab::Lab;
+use skein_tests::steps::{Steps, say};
+use skein_tests::turn;
+
+mod verbs;
+
+const LAPTOP: usize = 6;
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/browser/page.mjs");
+/// Where `tests/install` puts what the script needs.
+const MODULES: &str = "/usr/local/lib/skein/browser";
+/// How long the script may take, in seconds.
+const PATIENCE_S: &str = "900";
+/// Each user, and the flags of their kubeconfig.
+const USERS: [(&str, &[&str]); 3] = [
+    ("admin", &[]),
+    ("vera", &["--user", "vera", "--role", "view", "--certificate"]),
+    ("ed", &["--user", "ed", "--role", "edit", "--namespace", "shop"]),
+];
+
+#[test]
+fn a_laptop_sees_and_runs_the_cluster_with_its_users_rights() -> Outcome<()> {
+    let _turn = turn::of(module_path!());
+    let cluster = Cluster::form(Lab::build(5, 1)?, 5)?;
+    cluster.namespace("shop")?;
+    for (user, flags) in USERS {
+        let kubeconfig = Start::on(cluster.lab().host(1)).skein_output(&[&["kubeconfig"], flags].concat())?;
+        std::fs::write(cluster.lab().host(LAPTOP).directory.join(user), kubeconfig)?;
+    }
+    let (cluster, mut steps) = (RefCell::new(cluster), Steps::of("the page and the command line"));
+    steps.run("the command line", || verbs::all(&cluster.borrow()), || cluster.borrow_mut().evidence());
+    steps.run("the page", || browse(&mut cluster.borrow_mut()), || cluster.borrow_mut().evidence());
+    steps.end()
+}
+
+/// `skein` on the laptop, as a user.
+fn skein(cluster: &Cluster, user: &str) -> Outcome<Command> {
+    let laptop = cluster.lab().host(LAPTOP);
+    let mut skein = laptop.netns.command(daemon::binary()?);
+    skein.env("KUBECONFIG", laptop.directory.join(user)).env_remove("SKEIN_DATA_DIR").stdin(Stdio::null());
+    Ok(skein)
+}
+
+/// Starts `skein ui`, which ends with the lab, and returns its link.
+fn link(cluster: &Cluster, user: &str) -> Outcome<String> {
+    let mut ui = skein(cluster, user)?.args(["ui", "--no-browser"]).stdout(Stdio::piped()).spawn()?;
+    let link = ui.stdout.take().and_then(|out| BufReader::new(out).lines().next());
+    Ok(link.ok_or_else(|| Failure::new("skein ui printed no link"))??)
+}
+
+fn browse(cluster: &mut Cluster) -> Outcome<String> {
+    let laptop = cluster.lab().host(LAPTOP);
+    let screenshots =
+        std::env::var_os("SKEIN_SCREENSHOTS").map_or_else(|| laptop.directory.join("screenshots"), PathBuf::from);
+    std::fs::create_dir_all(&screenshots)?;
+    let mut node = laptop.netns.command("timeout");
+    node.args([PATIENCE_S, "node", SCRIPT]).arg(screenshots).env("SKEIN_BROWSER_MODULES", MODULES);
+    for (user, _) in USERS {
+        node.arg(link(cluster, user)?);
+    }
+    let mut node = node.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let (mut answers, asked) =
+        node.stdin.take().zip(node.stdout.take()).ok_or_else(|| Failure::new("node has no pipes"))?;
+    for line in BufReader::new(asked).lines() {
+        match line?.as_str() {
+            "@partition" => cluster.lab().partition(&[1, 2, 3], &[4, 5])?,
+            "@heal" => cluster.lab().heal_all()?,
+            "@stop h1" => cluster.daemon(1).stop()?,
+            "@start h1" => drop(cluster.start_again(1)?),
+            report => {
+                say(&format!("   {report}"));
+                continue;
+            }
+        }
+        answers.write_all(b"done\n")?;
+    }
+    let status = node.wait()?;
+    ensure(status.success(), || format!("the script ended with {status}")).map(|()| String::new())
+}

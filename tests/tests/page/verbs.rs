@@ -1,0 +1,66 @@
+//! `status`, `ps`, `get`, `logs`, `exec`, `top` and `why`, typed on the laptop.
+
+use std::time::Duration;
+
+use serde_json::json;
+use skein_tests::cluster::Cluster;
+use skein_tests::failure::{Outcome, ensure};
+use skein_tests::lab::output;
+use skein_tests::manifests::{self, apps};
+use skein_tests::wait::eventually;
+
+const PATIENCE: Duration = Duration::from_secs(90);
+
+/// A user, a command line, its exit code, and what its output holds.
+type Row = (&'static str, &'static str, i32, &'static [&'static str]);
+
+const WHILE_WELL: [Row; 16] = [
+    ("admin", "status --wait", 0, &["All is well. 5 machines run 2 pods."]),
+    ("ed", "status", 0, &["All is well. 5 machines run 0 pods."]),
+    ("vera", "ps", 0, &["default     talk   Deployment   2/2     ready"]),
+    ("vera", "get pods", 0, &["NODE\n", "Running"]),
+    ("vera", "get deploy talk -o wide", 0, &["IMAGES", "bb:1"]),
+    ("vera", "get deployment/talk -o yaml", 0, &["kind: Deployment\n", "replicas: 2\n"]),
+    ("vera", "get pods -o json", 0, &["\"kind\": \"List\"", "\"kind\": \"Pod\""]),
+    ("vera", "get pods nobody", 1, &["pods \"nobody\" not found in namespace default"]),
+    ("vera", "logs talk --tail 1", 0, &["talk-", " | hello\n"]),
+    ("vera", "why deployment/talk", 0, &["written"]),
+    ("ed", "why deployment/talk -n default", 1, &["forbidden"]),
+    ("admin", "exec talk -- expr 1 - 1", 1, &["0\n"]),
+    ("vera", "exec talk true", 1, &["forbidden"]),
+    ("ed", "logs talk -n default", 1, &["there is no pod or workload talk"]),
+    ("admin", "top", 0, &["MACHINE", "h5", "POD", "talk-"]),
+    ("admin", "apply -f x", 2, &["kubectl does that: kubectl apply"]),
+];
+
+const WHILE_CRASHING: [Row; 2] = [
+    ("vera", "status", 1, &["error: talk keeps crashing.\n  Container web exited with code 3.", "$ skein logs "]),
+    ("ed", "status", 0, &["All is well."]),
+];
+
+pub(super) fn all(cluster: &Cluster) -> Outcome<String> {
+    let (api, deployments) = (cluster.api(1), apps("default", "deployments"));
+    let talk = |replicas, script: &str| {
+        let mut talk = manifests::sleeper("talk", replicas);
+        talk["spec"]["template"]["spec"]["containers"][0]["command"] = json!(["sh", "-c", script]);
+        talk
+    };
+    let end = || api.delete(&format!("{deployments}/talk"));
+    api.create(&deployments, &talk(2, "trap exit TERM; echo hello; sleep 600 & wait"))?;
+    WHILE_WELL.into_iter().try_for_each(|row| holds(cluster, row))?;
+    end()?;
+    api.create(&deployments, &talk(1, "exit 3"))?;
+    WHILE_CRASHING.into_iter().try_for_each(|row| holds(cluster, row))?;
+    end()?;
+    holds(cluster, ("admin", "ps", 0, &["nothing runs here yet"])).map(|()| String::new())
+}
+
+fn holds(cluster: &Cluster, (user, line, code, parts): Row) -> Outcome<()> {
+    let typed = || {
+        let done = output(super::skein(cluster, user)?.args(line.split(' ')))?;
+        let said = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into_owned();
+        let is_right = done.status.code() == Some(code) && parts.iter().all(|part| said.contains(part));
+        ensure(is_right, || format!("{}: {said}", done.status))
+    };
+    eventually(&format!("skein {line}, as {user}"), PATIENCE, typed).map(drop)
+}
