@@ -69,7 +69,7 @@ fn nothing_runs(machine: &Machine<'_>) -> Outcome<()> {
     ensure(containers.is_empty() && processes.is_empty(), || {
         format!("left: {} containers, {processes:?}", containers.len())
     })?;
-    let network = machine.run("nft list ruleset; iptables-save; ip route show table all; ip rule; ip link")?;
+    let network = machine.run("nft list ruleset; iptables-save; ip route show table all; ip rule; ip -brief link")?;
     let left: Vec<&str> = network
         .lines()
         .filter(|line| ["skein", "skp", "sk+", "10.160."].iter().any(|mark| line.contains(mark)))

@@ -18,7 +18,7 @@ use serde_json::Value;
 pub use self::merge::{Merge, MergedValue};
 use self::words::count;
 
-/// The most troubles in an answer, the worst first. The headline counts all.
+/// The most troubles in an answer; the headline counts all. Those of machines come first, since they cause others, then the worst.
 pub const MAX_TROUBLES: usize = 100;
 
 /// An object.
@@ -203,10 +203,13 @@ impl Status {
     #[must_use]
     pub fn of(mut facts: Facts) -> Self {
         let machines = machines::of(&facts);
-        let mut troubles = machines::troubles(&facts, &machines);
-        let workloads = workloads::of(&facts, &mut troubles);
-        troubles.extend(troubles::of_others(&facts));
+        let (mut troubles, mut others) = (machines::troubles(&facts, &machines), Vec::new());
+        let workloads = workloads::of(&facts, &mut others);
+        others.extend(troubles::of_others(&facts));
         troubles.sort_by_key(|trouble| trouble.level);
+        others.sort_by_key(|trouble| trouble.level);
+        troubles.append(&mut others);
+        let level = troubles.iter().map(|trouble| trouble.level).min().unwrap_or_default();
         let headline = match troubles.len() {
             0 => "All is well.".to_owned(),
             1 => "1 thing needs a look.".to_owned(),
@@ -215,7 +218,7 @@ impl Status {
         troubles.truncate(MAX_TROUBLES);
         facts.merges.retain(|merge| troubles.iter().any(|trouble| trouble.id == merge.id));
         Status {
-            level: troubles.first().map_or(Level::Ok, |worst| worst.level),
+            level,
             summary: summary(&facts, &machines),
             machine: facts.machine,
             user: facts.user,

@@ -1,10 +1,12 @@
 //! How one pod is, and what to do about it.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::Value;
 use skein_values::time::parse_rfc3339;
 
 use super::State;
-use super::words::{condition, elements, sentence, text};
+use super::words::{condition, elements, list, sentence, text};
 
 /// For how long after a crash a container that runs again still counts as crashing, in milliseconds.
 const CRASH_MEMORY_MS: u64 = 60_000;
@@ -48,7 +50,12 @@ impl Health {
         }
         let (scheduled, ready) = (condition(pod, "PodScheduled"), condition(pod, "Ready"));
         if scheduled["reason"] == "Unschedulable" {
-            return Health::bad("fits no machine", text(&scheduled["message"]), "Ask for less, or add a machine.", WHY);
+            return Health::bad(
+                "fits no machine",
+                &misfits(text(&scheduled["message"])),
+                "Change what it asks for, or add a machine.",
+                WHY,
+            );
         }
         let since = ready["lastTransitionTime"].as_str().or(pod["metadata"]["creationTimestamp"].as_str());
         let is_late = since.and_then(parse_rfc3339).is_some_and(|since_ms| now_ms > since_ms + START_PATIENCE_MS);
@@ -66,6 +73,20 @@ impl Health {
             _ => Health::plain(State::Busy, "starting"),
         }
     }
+}
+
+/// The scheduler's `... [a: WHY; b: WHY]` as `a and b: WHY`.
+fn misfits(message: &str) -> String {
+    let Some((_, each)) = message.strip_suffix(']').and_then(|message| message.split_once(" [")) else {
+        return message.to_owned();
+    };
+    let mut by_reason: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (machine, reason) in each.split("; ").filter_map(|one| one.split_once(": ")) {
+        by_reason.entry(reason).or_default().insert(machine);
+    }
+    let reasons =
+        by_reason.into_iter().map(|(reason, machines)| format!("{}: {reason}", list(&Vec::from_iter(machines))));
+    format!("on {}", reasons.collect::<Vec<_>>().join("; on "))
 }
 
 pub(super) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {

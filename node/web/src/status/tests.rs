@@ -61,7 +61,15 @@ fn a_pod_in_trouble_gives_its_workload_a_reason_and_a_command() {
         json!({"containerStatuses": [{"name": "app", "state": state, "lastState": {"terminated": {"exitCode": 3}}}]})
     };
     let unready = |since: &str| json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "False", "lastTransitionTime": since}]});
+    let message = "0/3 nodes are available. [b: it is full; c: it is cordoned; a: it is full]";
+    let unplaced = json!({"conditions": [{"type": "PodScheduled", "reason": "Unschedulable", "message": message}]});
     let cases = [
+        (
+            unplaced,
+            "shop/web fits no machine.",
+            "On c: it is cordoned; on a and b: it is full.",
+            "skein why web-1-b -n shop",
+        ),
         (
             waits("CrashLoopBackOff"),
             "shop/web keeps crashing.",

@@ -43,9 +43,9 @@ fn of_merge(merge: &Merge) -> Trouble {
     });
     Trouble {
         id: merge.id.clone(),
-        detail: format!("{}: {}.", merge.field, values.collect::<Vec<_>>().join("; ")),
+        detail: format!("{}.", values.collect::<Vec<_>>().join("; ")),
         advice: "Set the field again, to the value that you want.".to_owned(),
         command: merge.about.why(),
-        ..warning(&merge.about, format!("{} was changed on two machines at once.", merge.about.title()))
+        ..warning(&merge.about, format!("{} has a conflict in {}.", merge.about.title(), merge.field))
     }
 }
