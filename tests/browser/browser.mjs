@@ -13,12 +13,12 @@ const axe = require('axe-core');
 
 const FLAGS = ['--disable-gpu', '--disable-quic', '--disable-background-networking', '--disable-component-update'];
 const HEIGHTS = { 1280: 800, 390: 844 };
-/** Widths and colour schemes. Steps run in the last. */
-const LOOKS = [
-  ...(Number(process.env.SKEIN_ROUNDS) > 1 ? [[1280, 'dark'], [390, 'light']] : []),
-  [390, 'dark'],
-  [1280, 'light'],
-];
+/** Widths and colour schemes. Steps run in the first. */
+const LOOKS = [[1280, 'light'], [390, 'dark'], [1280, 'dark'], [390, 'light']];
+let turn = 0;
+
+/** All looks in a long run. A short one has time for one on each page, and alternates between the first two. */
+const nextLooks = () => (Number(process.env.SKEIN_ROUNDS) > 1 ? LOOKS : [LOOKS[turn++ % 2]]);
 
 export function launch() {
   const executablePath = process.env.PATH.split(delimiter).map(folder => join(folder, 'chromium')).find(existsSync);
@@ -107,19 +107,24 @@ export class Visitor {
     return this.page.screenshot({ path: join(this.outDir, `${name}.png`), fullPage: true, caret: 'initial' });
   }
 
-  /** Checks the current page at each width and in each colour scheme, and takes screenshots. */
+  /** Checks the current page's accessibility and layout, and takes screenshots. */
   async look(name) {
     const { page } = this;
     await this.seesNo('.loading');
     // Evaluating leaves the content security policy in force, which a script element would have to break.
     if (!(await page.evaluate(() => 'axe' in window))) await page.evaluate(`${axe.source}; undefined`);
-    for (const [width, colorScheme] of LOOKS) {
-      await page.setViewportSize({ width, height: HEIGHTS[width] });
-      await page.emulateMedia({ colorScheme });
-      await until('the window has its size', () => page.evaluate(width => innerWidth === width, width));
-      const label = `${name}-${width}-${colorScheme}`;
+    for (const look of nextLooks()) {
+      await this.#switchTo(look);
+      const label = [name, ...look].join('-');
       for (const problem of await page.evaluate(inspect)) this.problems.add(`${label}: ${problem}`);
       await this.screenshot(label);
     }
+    await this.#switchTo(LOOKS[0]);
+  }
+
+  async #switchTo([width, colorScheme]) {
+    await this.page.setViewportSize({ width, height: HEIGHTS[width] });
+    await this.page.emulateMedia({ colorScheme });
+    await until('the window has its size', () => this.page.evaluate(width => innerWidth === width, width));
   }
 }
