@@ -15,10 +15,10 @@ export async function deployment({ admin, api }) {
   for (const step of ['One more', 'One fewer', 'One fewer']) await admin.answer(step);
   await admin.look('scale');
   await admin.answer('Scale');
+  await admin.press('Close', admin.find('.note', 'web is scaled to 1 pod'));
+  assert.equal(await admin.find('.note').count(), 0);
   await admin.sees('.top', '1 of 1');
   assert.equal((await spec()).replicas, 1);
-  await admin.press('Close', admin.find('#notice'));
-  await admin.seesNo('.note');
 
   const containers = (await spec()).template.spec.containers.map(container => ({ ...container, image: 'bb:2' }));
   await api.patch(path, { spec: { template: { spec: { containers } } } });

@@ -7,7 +7,7 @@ import { APPS, MARKUP } from './objects.mjs';
 
 const WEB = `${APPS}/deployments/web`;
 /** Enough further conflicts that the page does not show all at first. */
-const sizes = value => ({ width: value, height: value, depth: value });
+const sizes = value => ({ width: value, height: value, depth: value, weight: value });
 /** What each side of the partition writes into the same annotations. */
 const WRITTEN = {
   h1: { banner: `1${MARKUP}`, owner: 'ann', ...sizes('1') },
@@ -29,7 +29,7 @@ export async function partition({ admin, api }) {
     }
     await admin.look('partition');
     await admin.press('Look from h4');
-    await admin.sees('.trouble', 'h1, h2 and h3 are unreachable');
+    await admin.sees('.sky', 'h4 reaches 2 of 5 machines');
     assert.deepEqual(await trailing(admin), ['h1', 'h2', 'h3']);
     await admin.go('workload/Deployment/shop/web');
     await admin.sees('.facts dd', WRITTEN.h5.banner);
@@ -64,6 +64,7 @@ export async function merges({ admin, api }) {
 export async function silence({ admin, api }) {
   await admin.go('workload/Deployment/shop/web');
   await admin.sees('main button', 'Scale');
+  assert.equal(await admin.find('.from b').textContent(), 'h1');
   await fault('stop h1');
   try {
     await admin.sees('.silence', 'h1 does not answer');

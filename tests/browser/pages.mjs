@@ -53,6 +53,7 @@ export async function machines({ admin }) {
   await admin.press('h2');
   await admin.sees('.pods li', 'sensor');
   await admin.sees('.facts', 'Capacity');
+  await admin.sees('main button', 'Drain');
   await admin.look('machine');
   await admin.press('Look from h2');
   await admin.sees('.from', 'h2');

@@ -19,7 +19,8 @@ const GONE = 404;
 export const drains = new Map();
 
 export const mayCordon = () => may('patch', NODES);
-export const mayDrain = () => mayCordon() && may('list', PODS) && may('create', sub(PODS, 'eviction'));
+/** Asks for all rights at once, so that the buttons appear together and none moves under the pointer. */
+export const mayDrain = () => [mayCordon(), may('list', PODS), may('create', sub(PODS, 'eviction'))].every(Boolean);
 
 const setCordoned = (name, unschedulable, onwarning) =>
   patch(objectPath(NODES, { name }), 'merge', { spec: { unschedulable } }, { onwarning });

@@ -19,8 +19,9 @@ export function nowPage() {
   const asOf = silence && h('p', {}, `As of ${clock(answeredAt)}`);
   return [
     h('header.sky', {}, h('div.words', {}, asOf, h('h1', {}, headline), h('p', {}, summary)), flight(status)),
-    troubles(),
+    // A partition comes first, since it causes most troubles that come with it.
     machines.some(machine => !machine.reachable) && reach(),
+    troubles(),
     machines.length === 1 &&
       may('patch', NODES) &&
       step('Add a machine', 'Run this on the first machine, and what it prints on the next:', 'skein invite'),

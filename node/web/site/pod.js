@@ -13,7 +13,7 @@ import { terminalSection } from './terminal.js';
 import { troubles } from './troubles.js';
 import { podUsage } from './usage.js';
 import { watched } from './watch.js';
-import { age, count } from './words.js';
+import { age, count, quoted } from './words.js';
 
 export function podPage(namespace, name) {
   if (!namespace || !name) return missing();
@@ -50,7 +50,7 @@ function details({ metadata, spec, status }) {
   const container = ({ name, image, command = [], args = [] }) => {
     const { state = {}, restartCount } = statuses.find(status => status.name === name) ?? {};
     const words = [image, containerState(state), restartCount > 0 && count(restartCount, 'restart')];
-    const typed = [...command, ...args].join(' ');
+    const typed = [...command, ...args].map(quoted).join(' ');
     return [`Container ${name}`, [words.filter(Boolean).join(', '), typed && h('pre.command', {}, typed)]];
   };
   return facts([

@@ -48,10 +48,8 @@ function endpointStates(services, slices) {
     if ([services, slices].some(list => !list.loaded || list.forbidden)) return false;
     const service = byName.get(`${namespace}/${name}`);
     if (!service) return { state: 'bad', word: 'no such Service' };
-    if (service.spec.type === 'ExternalName') return { state: 'ok', word: 'a name outside' };
+    if (service.spec.type === 'ExternalName') return { state: 'ok', word: 'an alias' };
     const all = (slicesOf.get(`${namespace}/${name}`) ?? []).flatMap(slice => slice.endpoints ?? []);
-    // Each machine answers the API's Service itself.
-    if (!all.length && namespace === 'default' && name === 'kubernetes') return { state: 'ok', word: 'the API' };
     // An endpoint is in several slices if its ports differ.
     const distinct = endpoints => new Set(endpoints.map(endpoint => endpoint.addresses?.[0])).size;
     const [ready, total] = [distinct(all.filter(endpoint => endpoint.conditions?.ready !== false)), distinct(all)];

@@ -35,7 +35,8 @@ const HINT = 'To leave the terminal, press Shift+Tab, or Escape and then Tab. Sh
 /** The section that offers a terminal in each running container, to those who may have one. */
 export function terminalSection({ metadata, status }) {
   // Over a WebSocket the API asks for both rights.
-  if (!['create', 'get'].every(verb => allowed(verb, sub(PODS, 'exec'), metadata.namespace))) return false;
+  const rights = ['create', 'get'].map(verb => allowed(verb, sub(PODS, 'exec'), metadata.namespace));
+  if (!rights.every(Boolean)) return false;
   const state = pageState(`terminal ${metadata.uid}`, { container: undefined, opened: 0 });
   const choose = container => () => {
     Object.assign(state, { container, opened: state.opened + 1 });

@@ -23,7 +23,7 @@ export function machineGauges() {
       const [use, all] = [amount(used.get(name)[what]), amount(nodes.get(name)?.[what])];
       return all ? gauge(label, percent(Math.min(1, use / all)), use / all) : gauge(label, format(use));
     };
-    return used.has(name) && [one('CPU', 'cpu', cores => cores.toFixed(2)), one('Memory', 'memory', bytes)];
+    return used.has(name) && [one('CPU', 'cpu', cores => `${cores.toFixed(2)} cores`), one('Memory', 'memory', bytes)];
   };
 }
 

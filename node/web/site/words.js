@@ -42,7 +42,14 @@ export function amount(quantity) {
   return number * (UNITS[unit] ?? 1);
 }
 
-export const bytes = n => (n >= 2 ** 30 ? `${(n / 2 ** 30).toFixed(1)} GiB` : `${Math.round(n / 2 ** 20)} MiB`);
+export function bytes(n) {
+  if (n >= UNITS.Gi) return `${(n / UNITS.Gi).toFixed(1)} GiB`;
+  return n >= UNITS.Mi ? `${Math.round(n / UNITS.Mi)} MiB` : `${Math.round(n / UNITS.Ki)} KiB`;
+}
+
+/** A word of a command, as a shell would need it. */
+export const quoted = word => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+
 export const percent = share => `${Math.round(share * 100)} %`;
 
 export const byName = (a, b) => collator.compare(a.name, b.name);
