@@ -65,14 +65,13 @@ function arrive() {
   draw();
 }
 
+await signIn();
+drawWith(drawAll);
 addEventListener('hashchange', () => {
   // A new link was pasted into a tab that is open already.
   if (codeInAddress() !== null) return location.reload();
   arrive();
   document.querySelector('main').focus({ preventScroll: true });
 });
-
-await signIn();
-drawWith(drawAll);
 arrive();
 pollStatus();
