@@ -16,12 +16,13 @@ const step = (title, text, typed) => section(title, h('p.soft', {}, text), comma
 export function nowPage() {
   const { status, silence, answeredAt } = cluster;
   const { headline, summary, machines, workloads } = status;
+  const isSplit = machines.some(machine => !machine.reachable);
   const asOf = silence && h('p', {}, `As of ${clock(answeredAt)}`);
   return [
     h('header.sky', {}, h('div.words', {}, asOf, h('h1', {}, headline), h('p', {}, summary)), flight(status)),
     // A partition comes first, since it causes most troubles that come with it.
-    machines.some(machine => !machine.reachable) && reach(),
-    troubles(),
+    isSplit && reach(),
+    troubles(() => true, isSplit),
     machines.length === 1 &&
       may('patch', NODES) &&
       step('Add a machine', 'Run this on the first machine, and what it prints on the next:', 'skein invite'),

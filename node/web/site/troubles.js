@@ -12,12 +12,12 @@ const FIRST_LIMIT = 6;
 /** How many characters of a value fit on its button. */
 const BUTTON_CHARS_LIMIT = 22;
 
-/** The troubles for which `fits` holds; nothing if there are none. */
-export function troubles(fits = () => true) {
+/** The troubles for which `fits` holds, if any. They need a visible title only below another section. */
+export function troubles(fits, isTitled = false) {
   const found = cluster.status.troubles.filter(fits);
   if (!found.length) return false;
   const list = rows('ul.troubles', found, trouble, FIRST_LIMIT);
-  return h('section', { key: 'troubles' }, h('h2.unseen', {}, 'Problems'), list);
+  return h('section', { key: 'troubles' }, h(isTitled ? 'h2' : 'h2.unseen', {}, 'Problems'), list);
 }
 
 function trouble(one) {
