@@ -22,12 +22,13 @@ async fn the_status_and_why_tell_of_nothing_that_their_user_may_not_read() {
     let world = World::new().await;
     world.fake.put("Namespace", "", "shop", &json!({}));
     for (namespace, name) in [("shop", "till"), ("default", "canary")] {
-        world.fake.put("Pod", namespace, name, &json!({"status": {"phase": "Failed"}}));
+        let pod = world.fake.put("Pod", namespace, name, &json!({"spec": {"nodeName": "a"}}));
+        world.fake.report(&pod, &json!({"phase": "Failed"}));
     }
     world.bind("alice", "view", "shop");
     let ask = async |user, path: &str| world.user(user, &[], "GET", path).send().await;
     let seen = ask("alice", STATUS).await;
-    assert_eq!(seen.json()["troubles"][0]["title"], "shop/till has failed.");
+    assert_eq!(seen.json()["troubles"][0]["title"], "shop/till has failed.", "{}", seen.text);
     assert!(!seen.text.contains("canary") && world.request("GET", STATUS).send().await.text.contains("canary"));
     assert_eq!(ask("bob", STATUS).await.status.as_u16(), 403);
     let questions = [

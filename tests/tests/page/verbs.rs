@@ -1,9 +1,12 @@
 //! `status`, `ps`, `get`, `logs`, `exec`, `top` and `why`, typed on the laptop.
 
+use std::io::Write as _;
+use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::json;
 use skein_tests::cluster::Cluster;
+use skein_tests::daemon;
 use skein_tests::failure::{Outcome, ensure};
 use skein_tests::lab::output;
 use skein_tests::manifests::{self, apps};
@@ -48,11 +51,28 @@ pub(super) fn all(cluster: &Cluster) -> Outcome<String> {
     let end = || api.delete(&format!("{deployments}/talk"));
     api.create(&deployments, &talk(2, "trap exit TERM; echo hello; sleep 600 & wait"))?;
     WHILE_WELL.into_iter().try_for_each(|row| holds(cluster, row))?;
+    shell_has_a_terminal(cluster)?;
     end()?;
     api.create(&deployments, &talk(1, "exit 3"))?;
     WHILE_CRASHING.into_iter().try_for_each(|row| holds(cluster, row))?;
     end()?;
     holds(cluster, ("admin", "ps", 0, &["nothing runs here yet"])).map(|()| String::new())
+}
+
+fn shell_has_a_terminal(cluster: &Cluster) -> Outcome<()> {
+    let laptop = cluster.lab().host(super::LAPTOP);
+    let mut script = laptop.netns.command("script");
+    script.args(["--quiet", "--return", "--command", r#""$SKEIN" exec talk --kubeconfig admin"#, "/dev/null"]);
+    script.env("SKEIN", daemon::binary()?).env("SHELL", "/bin/sh").current_dir(&laptop.directory);
+    let mut script = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    // Kept open, or the terminal would get an end of file.
+    let mut keys = script.stdin.take();
+    keys.as_mut().map(|keys| keys.write_all(b"test -t 0 && echo $((6 * 7)); exit 5\n")).transpose()?;
+    let done = script.wait_with_output()?;
+    let said = String::from_utf8_lossy(&done.stdout);
+    ensure(done.status.code() == Some(5) && said.contains("42"), || {
+        format!("the shell ended with {}: {said}", done.status)
+    })
 }
 
 fn holds(cluster: &Cluster, (user, line, code, parts): Row) -> Outcome<()> {
