@@ -1,5 +1,5 @@
-//! Announces the LAN names of Services and Ingresses by multicast DNS. Each node resolves them to its own addresses, so a name survives node failures.
-//! [`crate::lan_names`] selects the names.
+//! Announces the LAN names of Services and Ingresses by multicast DNS. Each node resolves them to its own addresses, so a name
+//! survives node failures. [`crate::lan_names`] selects the names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
