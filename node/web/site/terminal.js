@@ -16,6 +16,8 @@ const ROWS = 24;
 const COLUMNS_LIMIT = 500;
 const SCROLL_LIMIT = 1000;
 const FEWEST_COLUMNS = 20;
+/** How long a width must last before it counts, since narrowing cuts the ends of lines for good. */
+const RESIZE_SETTLE_MS = 500;
 /** Longer input is sent in pieces of this many characters. */
 const INPUT_PIECES = /.{1,4096}/gsu;
 /** How many messages wait for the connection; further ones are dropped. */
@@ -81,7 +83,11 @@ class Terminal {
     const query = new URLSearchParams({ container, stdin: true, stdout: true, tty: true });
     for (const word of ['sh', '-c', SHELL]) query.append('command', word);
     this.#connect(`${objectPath(PODS, metadata)}/exec?${query}`, signal);
-    const observer = new ResizeObserver(() => this.#resize());
+    let settling;
+    const observer = new ResizeObserver(() => {
+      clearTimeout(settling);
+      settling = setTimeout(() => this.#resize(), RESIZE_SETTLE_MS);
+    });
     observer.observe(this.#screen);
     signal.addEventListener('abort', () => observer.disconnect());
   }
@@ -122,7 +128,7 @@ class Terminal {
   }
 
   #resize() {
-    if (this.#socket.readyState !== WebSocket.OPEN) return;
+    if (this.#socket.readyState !== WebSocket.OPEN || !this.#screen.clientWidth) return;
     const fitting = Math.floor(this.#screen.clientWidth / this.#cell.getBoundingClientRect().width) || 0;
     const columns = Math.max(FEWEST_COLUMNS, Math.min(COLUMNS_LIMIT, fitting));
     if (columns !== this.#columns) this.#send({ size: [columns, ROWS] });
