@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use skein_core::model::JOB_KIND;
 use skein_core::model::job::JobSpec;
+use skein_core::slot::SLOT_KIND;
 use skein_core::slot::past::Past;
 use skein_crdt_state::{Kind, ObjectState, Store};
 
@@ -13,10 +14,13 @@ use crate::world::World;
 /// A Job that has not ended, or whose indexes have not done what was asked for.
 pub(super) fn check(world: &World) -> Option<String> {
     let store = world.hosts.iter().find_map(|host| host.node.as_ref())?.store();
-    store.live(&Kind::new(JOB_KIND)).filter(|one| !is_stranded(world, one.key())).find_map(|job| amiss(store, job))
+    store
+        .live(&Kind::new(JOB_KIND))
+        .filter(|one| !is_stranded(world, one.key()))
+        .find_map(|job| amiss(world, store, job))
 }
 
-fn amiss(store: &Store, job: &ObjectState) -> Option<String> {
+fn amiss(world: &World, store: &Store, job: &ObjectState) -> Option<String> {
     let spec = JobSpec::of(job);
     let Some(end) = spec.end.filter(|end| end.is_complete) else {
         return Some(format!("{} is not complete", job.key()));
@@ -26,7 +30,12 @@ fn amiss(store: &Store, job: &ObjectState) -> Option<String> {
         *successes.entry(slot.key().name()).or_default() += 1;
     }
     let wanted: Vec<String> = (0..spec.completions.unwrap_or(1)).map(|index| index.to_string()).collect();
-    let is_as_wanted =
-        successes.len() == wanted.len() && wanted.iter().all(|index| successes.get(&**index) == Some(&1));
+    // A disk may have damaged the only record of a success that the Job's end had counted.
+    let was_damaged = |index: &str| {
+        let slot = job.key().child(&Kind::new(SLOT_KIND), index, 1);
+        (0..world.hosts.len()).any(|host| world.oracle.was_damaged_at(host, &slot))
+    };
+    let is_as_wanted = successes.keys().all(|index| wanted.iter().any(|own| own == index))
+        && wanted.iter().all(|index| successes.get(&**index).map_or_else(|| was_damaged(index), |count| *count == 1));
     (!is_as_wanted).then(|| format!("{} ended ({}) with successes of {successes:?}", job.key(), end.reason))
 }

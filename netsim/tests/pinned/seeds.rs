@@ -423,3 +423,15 @@ fn the_pods_of_a_node_that_is_being_removed_may_move() {
 fn a_disk_that_is_replaced_after_it_acknowledged_had_the_write() {
     is_clean(&Knobs::draw(4_200_001_889));
 }
+
+/// A Job's pod claimed its slot back and finished. Another pod of the slot ran on, waiting for a replacement that was never started.
+#[test]
+fn no_pod_outlives_a_displaced_one_that_finished_its_slot() {
+    is_clean(&Knobs::draw(5_200_000_389));
+}
+
+/// A node that was alone completed a Job, and then its disk damaged the record of one success.
+#[test]
+fn a_job_stays_complete_when_the_only_record_of_an_index_is_damaged() {
+    is_clean(&Knobs::draw(5_200_000_860));
+}

@@ -102,7 +102,7 @@ pub struct SlotFacts {
     pub ends: bool,
     /// Whether its pods may run only with a lease. It means nothing while `template` is an error.
     pub needs_lease: bool,
-    /// Whether a pod placed in it has run to its end, as a Job's does. That pod will never be ready.
+    /// Whether a pod that was placed in it, or has claimed it, has run to its end, as a Job's does. That pod will never be ready.
     pub has_finished: bool,
 }
 

@@ -179,7 +179,7 @@ impl Node {
         let pods: Vec<(NodeId, WriteId)> = placed.chain(kept).collect();
         let cluster = self.config.cluster;
         let (mut ready, mut uids) = (BTreeSet::new(), BTreeSet::new());
-        for (node, write) in pods {
+        for &(node, write) in &pods {
             let uid = pod_uid(&cluster, slot, &write);
             if self.serves(&node, &uid) {
                 ready.insert(write);
@@ -193,7 +193,7 @@ impl Node {
         // A template is completed from the workload and then cached, so it is not read before the workload is here.
         let template = policy.and_then(|_| self.template_of(&object));
         let gates_passed = self.gates_passed(&object, &template, &values, &uids);
-        let has_finished = self.has_finished(slot, &template, &values);
+        let has_finished = self.has_finished(slot, &template, &pods);
         self.pods.note(slot, uids);
         let mut names = template.as_ref().map(|template| template.sources.clone()).unwrap_or_default();
         let added = if ephemeral::has_any(&object) {
@@ -228,11 +228,11 @@ impl Node {
     }
 
     /// See [`SlotFacts::has_finished`]. A pod that always restarts never finishes: if it fails, it is replaced.
-    fn has_finished(&self, slot: &ObjectKey, template: &Template, values: &[Value]) -> bool {
+    fn has_finished(&self, slot: &ObjectKey, template: &Template, pods: &[(NodeId, WriteId)]) -> bool {
         let status_of =
-            |value: &Value| self.pod_report(&value.placement.node?, &pod_uid(&self.config.cluster, slot, &value.write));
+            |(node, write): &(NodeId, WriteId)| self.pod_report(node, &pod_uid(&self.config.cluster, slot, write));
         template.as_ref().is_ok_and(|template| template.spec.restart_policy != RestartPolicy::Always)
-            && values.iter().filter_map(status_of).any(|it| matches!(it.phase, Phase::Succeeded | Phase::Failed))
+            && pods.iter().filter_map(status_of).any(|it| matches!(it.phase, Phase::Succeeded | Phase::Failed))
     }
 
     /// The partition policy of a slot. Until it is known no pod starts, since it may need a lease.
