@@ -3,7 +3,7 @@
 //!
 //! A dedicated thread writes, so requests never wait for the disk. When the queue is full, entries are dropped and the
 //! log records how many. Health checks are skipped. Unauthenticated requests are logged once a minute per address, up
-//! to a global limit, so that they cannot push out other entries.
+//! to a global limit, and polls of the status once a minute per user, so that neither pushes out other entries.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, Write as _};
@@ -25,6 +25,7 @@ use crate::metrics::Metrics;
 pub mod entry;
 
 pub use entry::Entry;
+use entry::Poller;
 
 /// The log's name in the data directory. Older parts have a number behind it, the higher the older.
 pub const AUDIT_FILE: &str = "audit.log";
@@ -44,25 +45,20 @@ pub struct Audit {
     queue: SyncSender<Entry>,
     dropped: Arc<AtomicU64>,
     metrics: Arc<Metrics>,
+    started: Instant,
     strangers: Mutex<AnonymousLimiter>,
+    pollers: Mutex<LogThrottle<Poller>>,
 }
 
 /// The rate limiter for logging unauthenticated requests.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct AnonymousLimiter {
-    started: Instant,
     once: LogThrottle<IpAddr>,
     /// The current minute, and the entries logged in it.
     minute: u64,
     written: u32,
     /// The number of suppressed entries.
     suppressed: u64,
-}
-
-impl Default for AnonymousLimiter {
-    fn default() -> Self {
-        AnonymousLimiter { started: Instant::now(), once: LogThrottle::default(), minute: 0, written: 0, suppressed: 0 }
-    }
 }
 
 impl AnonymousLimiter {
@@ -76,11 +72,14 @@ impl AnonymousLimiter {
             self.suppressed += 1;
             return None;
         }
-        let now = skein_gossip::Instant(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
-        let suppressed = self.once.should_log(now, address)?;
+        let suppressed = self.once.should_log(instant(elapsed), address)?;
         self.written += 1;
         Some(suppressed + std::mem::take(&mut self.suppressed))
     }
+}
+
+fn instant(elapsed: Duration) -> skein_gossip::Instant {
+    skein_gossip::Instant(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
 }
 
 impl Audit {
@@ -99,26 +98,38 @@ impl Audit {
     }
 
     fn of(queue: SyncSender<Entry>, dropped: Arc<AtomicU64>, metrics: Arc<Metrics>) -> Self {
-        Audit { queue, dropped, metrics, strangers: Mutex::default() }
+        Audit {
+            queue,
+            dropped,
+            metrics,
+            started: Instant::now(),
+            strangers: Mutex::default(),
+            pollers: Mutex::default(),
+        }
     }
 
     /// Queues an entry, unless it is filtered out or the queue is full. Never blocks.
     pub fn write(&self, entry: Entry) {
-        if entry.is_health_check() {
-            return;
-        }
-        let entry = match entry.stranger() {
-            None => entry,
-            Some(address) => {
-                let mut strangers = self.strangers.lock().unwrap_or_else(PoisonError::into_inner);
-                let elapsed = strangers.started.elapsed();
-                let Some(suppressed) = strangers.should_log(elapsed, address) else { return };
-                entry.truncated(suppressed)
-            }
-        };
+        let Some(entry) = self.filter(entry) else { return };
         if self.queue.try_send(entry).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             self.metrics.audit_dropped.increment();
+        }
+    }
+
+    /// The entry as it is logged. `None`: it is left out.
+    fn filter(&self, entry: Entry) -> Option<Entry> {
+        let elapsed = self.started.elapsed();
+        if entry.is_health_check() {
+            None
+        } else if let Some(address) = entry.stranger() {
+            let mut strangers = self.strangers.lock().unwrap_or_else(PoisonError::into_inner);
+            Some(entry.truncated(strangers.should_log(elapsed, address)?))
+        } else if let Some(poller) = entry.poller() {
+            let mut pollers = self.pollers.lock().unwrap_or_else(PoisonError::into_inner);
+            Some(entry.after(pollers.should_log(instant(elapsed), poller)?))
+        } else {
+            Some(entry)
         }
     }
 }
@@ -208,8 +219,11 @@ impl Log {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use skein_kube::authorize::User;
+
     use super::entry::tests::entry;
     use super::*;
+    use crate::api::access::Caller;
 
     #[test]
     fn the_log_is_bounded_and_keeps_the_latest() {
@@ -240,6 +254,22 @@ mod tests {
         assert_eq!(many(2, &mut strangers), ANONYMOUS_PER_MINUTE as usize);
         let suppressed = strangers.should_log(at(180), IpAddr::from([10, 0, 2, 1]));
         assert_eq!(suppressed, Some(256 - u64::from(ANONYMOUS_PER_MINUTE)));
+    }
+
+    #[test]
+    fn an_open_page_is_written_down_once_a_minute_for_each_user() {
+        let audit = Audit::of(sync_channel(1).0, Arc::default(), Arc::default());
+        let written = |user: &str, path, code| {
+            let caller = Caller { user: User::new(user.to_owned(), []), by: None };
+            let request = || {
+                let mut request = entry("GET", path);
+                request.set_caller(&caller);
+                request.end(code, Duration::ZERO)
+            };
+            (0..5).filter_map(|_| audit.filter(request())).count()
+        };
+        assert_eq!([written("ada", "/skein/v1/status", 200), written("bob", "/skein/v1/status", 200)], [1, 1]);
+        assert_eq!([written("ada", "/skein/v1/status", 403), written("ada", "/api/v1/secrets", 200)], [5, 5]);
     }
 
     #[test]

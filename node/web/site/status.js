@@ -5,6 +5,9 @@ import { changed, draw, sleep } from './drawing.js';
 import { session, setMachine } from './session.js';
 
 const POLL_MS = 1000;
+/** The status of a large cluster takes longer to make, so the pause is this many times that time, up to a limit. */
+const PAUSE_FACTOR = 4;
+const PAUSE_LIMIT_MS = 5000;
 /** After how many failures in a row a machine counts as silent. One slow answer should not hide every button. */
 const FAILURES_LIMIT = 2;
 /** How many machines' names outlive a reload, to be offered when the first request already fails. */
@@ -25,8 +28,10 @@ let failures = 0;
 /** Polls for as long as the user is signed in, but not in a hidden tab. */
 export async function pollStatus() {
   while (session.key) {
+    const begun = performance.now();
     if (!document.hidden) await refresh();
-    await sleep(POLL_MS);
+    const pause = failures > 0 ? 0 : Math.min((performance.now() - begun) * PAUSE_FACTOR, PAUSE_LIMIT_MS);
+    await sleep(Math.max(pause, POLL_MS));
   }
 }
 

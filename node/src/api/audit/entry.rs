@@ -41,9 +41,12 @@ pub struct Entry {
     is_health_check: bool,
     code: u16,
     took: Duration,
-    /// The number of unauthenticated requests suppressed before this one.
+    /// The number of requests of its kind that were suppressed before this one.
     suppressed: u64,
 }
+
+/// Who polls the status: the user's name, and that of whoever impersonates them.
+pub(super) type Poller = (String, Option<String>);
 
 /// Which object or resource a path is about.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -115,6 +118,18 @@ impl Entry {
     pub fn truncated(self, suppressed: u64) -> Self {
         let (path, agent) = (cut(&self.path, ANONYMOUS_TEXT_LIMIT), cut(&self.agent, ANONYMOUS_TEXT_LIMIT));
         Entry { suppressed, path, agent, reference: None, ..self }
+    }
+
+    /// Records how many requests of its kind were suppressed before it.
+    pub(super) fn after(self, suppressed: u64) -> Self {
+        Entry { suppressed, ..self }
+    }
+
+    /// Who asked, if it is an answered request for the status, which an open web page repeats every second.
+    pub(super) fn poller(&self) -> Option<Poller> {
+        let is_poll = self.code == 200 && self.method == "GET" && self.path == "/skein/v1/status";
+        let user = self.user.as_ref().filter(|_| is_poll)?;
+        Some((user.name.clone(), self.by.as_ref().map(|by| by.name.clone())))
     }
 
     /// Whether it only asks for the node's health.
