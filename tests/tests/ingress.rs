@@ -23,11 +23,13 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 type Step = fn(&Cluster) -> Outcome<String>;
 
-const STEPS: [(&str, Step); 5] = [
+const STEPS: [(&str, Step); 7] = [
     ("every node serves an Ingress, and names the client", every_node_serves),
     ("a rolling update fails no request", rolling_update),
     ("both sides of a cut want a certificate, and one order is made", one_order),
     ("a name that leads nowhere is explained", failed_order),
+    ("a change of the settings ends the wait after a failure", order_after_all),
+    ("a certificate is replaced when a host is added", replaced_certificate),
     ("a Service takes the port, and without Ingresses the ports are closed", ports_are_given_up),
 ];
 
@@ -141,28 +143,29 @@ fn orders(cluster: &Cluster) -> Outcome<usize> {
         .count())
 }
 
+/// Waits until a member redirects to HTTPS, and has pebble's certificate for a host.
+fn is_trusted(cluster: &Cluster, member: usize, host: &str) -> Outcome<()> {
+    let root = cluster.lab().host(OUTSIDE).directory.join("root.pem").display().to_string();
+    let flags = ["--cacert", &root, "--location", "--write-out", " HTTP/%{http_version}"];
+    let url = format!("http://{host}/cgi-bin/client");
+    says("a trusted page", "10.99.0.4 https HTTP/2", || curl(cluster, member, &url, &flags))
+}
+
 fn one_order(cluster: &Cluster) -> Outcome<String> {
     start_authority(cluster)?;
-    let root = cluster.lab().host(OUTSIDE).directory.join("root.pem").display().to_string();
-    let trusted = |member| {
-        let flags = ["--cacert", &root, "--location", "--write-out", " HTTP/%{http_version}"];
-        says("a trusted page", "10.99.0.4 https HTTP/2", || {
-            curl(cluster, member, "http://shop.test/cgi-bin/client", &flags)
-        })
-    };
     cluster.lab().partition(&[1], &[2, 3])?;
     let apart = || {
         cluster.agreed_leader(&[1], PATIENCE)?;
         [1, 3]
             .into_iter()
             .try_for_each(|member| cluster.api(member).create(INGRESSES, &ingress("shop", "shop.test")).map(drop))?;
-        trusted(3)?;
+        is_trusted(cluster, 3, "shop.test")?;
         says("a self-signed page", "https", || curl(cluster, 1, "https://shop.test/cgi-bin/client", &["--insecure"]))
     };
     let apart = apart();
     cluster.lab().heal_all()?;
     apart?;
-    trusted(1)?;
+    is_trusted(cluster, 1, "shop.test")?;
     let orders = orders(cluster)?;
     ensure(orders == 1, || format!("{orders} orders were made")).map(|()| String::new())
 }
@@ -177,6 +180,27 @@ fn failed_order(cluster: &Cluster) -> Outcome<String> {
     let orders = orders(cluster)?;
     ensure(orders == 2, || format!("{orders} orders were made for two names"))?;
     skein(cluster, 1, &["why", "ingress/lost"])
+}
+
+/// The back-off is longer than the patience.
+fn order_after_all(cluster: &Cluster) -> Outcome<String> {
+    let hosts = "10.99.0.2 shop.test www.shop.test\n10.99.0.1 lost.test\n";
+    std::fs::write(cluster.lab().host(OUTSIDE).directory.join("hosts"), hosts)?;
+    // Go's resolver reads that file at most every five seconds.
+    std::thread::sleep(Duration::from_secs(5));
+    let settings = core("kube-system", "configmaps/skein-acme");
+    cluster.api(1).patch(&settings, &json!({"data": {"email": "admin@example.org"}}))?;
+    is_trusted(cluster, 2, "lost.test").map(|()| String::new())
+}
+
+/// A renewal takes the same way.
+fn replaced_certificate(cluster: &Cluster) -> Outcome<String> {
+    let hosts = ["shop.test", "www.shop.test"];
+    let rules = hosts.map(|host| ingress("shop", host)["spec"]["rules"][0].take());
+    cluster
+        .api(2)
+        .patch(&format!("{INGRESSES}/shop"), &json!({"spec": {"rules": rules, "tls": [{"hosts": hosts}]}}))?;
+    hosts.into_iter().rev().try_for_each(|host| is_trusted(cluster, 3, host)).map(|()| String::new())
 }
 
 fn ports_are_given_up(cluster: &Cluster) -> Outcome<String> {

@@ -126,10 +126,15 @@ pub async fn renew(cluster: &impl Cluster, desired: &Desired, now_s: i64) -> Res
     let Err(failure) = attempted.unwrap_or_else(|_| Err("the certificate authority took too long".to_owned())) else {
         return Ok(());
     };
-    attempt.retry_at_s = now_s + BACK_OFF_S.0.saturating_mul(3_i64.saturating_pow(attempt.failures)).min(BACK_OFF_S.1);
+    attempt.retry_at_s = now_s + back_off_s(attempt.failures);
     attempt.fail(&failure);
     stored.note(cluster, name, Some(&attempt)).await?;
     Err(failure)
+}
+
+/// The wait after a failure that follows so many others.
+fn back_off_s(earlier_failures: u32) -> i64 {
+    BACK_OFF_S.0.saturating_mul(3_i64.saturating_pow(earlier_failures)).min(BACK_OFF_S.1)
 }
 
 /// Carries an attempt on as far as this node stays in charge.
@@ -185,6 +190,12 @@ mod tests {
         };
         assert!(!due("a.test", "https://ca", 66));
         assert!(due("a.test", "https://ca", 67) && due("b.test", "https://ca", 1) && due("a.test", "https://other", 1));
+    }
+
+    #[test]
+    fn no_hour_has_more_than_five_failures_and_no_wait_is_endless() {
+        assert!((0..4).map(back_off_s).sum::<i64>() > 3600);
+        assert_eq!([0, 1, 5, u32::MAX].map(back_off_s), [100, 300, 6 * 3600, 6 * 3600]);
     }
 
     #[test]

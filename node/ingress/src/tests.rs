@@ -152,6 +152,20 @@ async fn what_cannot_be_relayed_is_answered_with_its_reason() {
 }
 
 #[tokio::test]
+async fn headers_beyond_the_limit_are_refused() {
+    let (_proxy, ports) = start(&desired(&[backend().await]));
+    for (kilobytes, expected) in [(60, b"HTTP/1.1 200"), (200, b"HTTP/1.1 431")] {
+        let mut stream = connect(ports.http).await;
+        let request = format!("GET / HTTP/1.1\r\nhost: a.test\r\ncookie: {}\r\n\r\n", "x".repeat(kilobytes << 10));
+        // The proxy may close the connection before all is sent.
+        let _ = stream.write_all(request.as_bytes()).await;
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, expected);
+    }
+}
+
+#[tokio::test]
 async fn an_upload_goes_to_another_endpoint_when_one_is_gone() {
     let (_proxy, ports) = start(&desired(&[backend().await, free_port(), free_port()]));
     for _ in 0..10 {
