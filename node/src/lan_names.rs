@@ -61,7 +61,7 @@ pub fn of(node: &Node, has_proxy: bool) -> Names {
     let asking = asking.filter_map(|(object, shown)| asking_one(node, object, shown));
     let nodes = node.projection().list(&nodes, None).map(|(object, _)| object.name.to_string());
     let mut asking: Vec<NameRequest> = asking.collect();
-    for (born, ingress, value) in served_ingresses(node) {
+    for (born, ingress, value) in node.served_ingresses() {
         let names = ingress::hosts(value)
             .filter_map(|host| host.strip_suffix(".local"))
             .filter(|name| check::dns_label(name).is_none());
@@ -73,22 +73,6 @@ pub fn of(node: &Node, has_proxy: bool) -> Names {
         }));
     }
     decide(asking, &nodes.collect())
-}
-
-/// The Ingresses that skein serves, with their creation times, oldest first.
-#[must_use]
-pub fn served_ingresses(node: &Node) -> Vec<(Hlc, NameIn, &Value)> {
-    let (ingresses, classes) = (Kind::new(INGRESS_KIND), Kind::new(ingress::CLASS_KIND));
-    let classes = || node.projection().list(&classes, None).map(|(object, class)| (&*object.name, &*class.value));
-    let served =
-        node.projection().list(&ingresses, None).filter(|(_, shown)| ingress::is_served(&shown.value, classes()));
-    let dated = served.filter_map(|(object, shown)| {
-        let born = node.store().object(shown.key.as_ref()?)?.born();
-        Some((born, (object.namespace.clone(), object.name.clone()), &*node.projection().get(object)?.value))
-    });
-    let mut dated: Vec<(Hlc, NameIn, &Value)> = dated.collect();
-    dated.sort_by_key(|(born, ..)| *born);
-    dated
 }
 
 fn asking_one(node: &Node, object: &ApiRef, shown: &Rendered) -> Option<NameRequest> {

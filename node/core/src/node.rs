@@ -33,6 +33,7 @@ mod fixture;
 mod folding;
 mod frame;
 mod handover;
+mod ingresses;
 mod inspect;
 mod interface;
 mod introduction;

@@ -3,6 +3,7 @@
 //! How the cells of each kind are made lives in the modules below.
 
 use serde_json::{Value, json};
+use skein_values::json::elements;
 
 use crate::convert;
 use crate::negotiate::TableVersion;
@@ -195,11 +196,6 @@ pub(crate) fn text_or(value: &Value, otherwise: &str) -> Value {
 /// A number, zero when it is missing.
 pub(crate) fn count(value: &Value) -> i64 {
     value.as_i64().unwrap_or(0)
-}
-
-/// The elements of a list, none when it is missing.
-pub(crate) fn elements(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 /// A field of each element of a list, with commas.

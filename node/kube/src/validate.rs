@@ -257,11 +257,6 @@ fn forbid_updates(fields: &[&str], old: &Map<String, Value>, new: &Map<String, V
     }
 }
 
-/// The elements of a list, none when it is missing.
-fn elements(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
 /// Whether a value is empty.
 pub(crate) fn is_empty(value: &Value) -> bool {
     match value {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use skein_kube::authorize::{Policy, User};
 use skein_kube::resource::{
     self, CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, JOBS, NAMESPACES, NODES, PERSISTENT_VOLUME_CLAIMS, PODS, REPLICA_SETS,
@@ -20,6 +21,8 @@ use super::shell::{Call, Shell, now_ms};
 
 const LISTED: [&Resource; 8] =
     [&PODS, &REPLICA_SETS, &DEPLOYMENTS, &STATEFUL_SETS, &DAEMON_SETS, &JOBS, &CRON_JOBS, &PERSISTENT_VOLUME_CLAIMS];
+/// The bytes of a name that are percent-encoded in a path.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 /// What a user may list, remembered by kind and namespace.
 struct Rights<'a> {
@@ -44,19 +47,8 @@ impl Rights<'_> {
 fn about(resource: &Resource, namespace: &str, name: &str) -> About {
     let root = if resource.group.is_empty() { "/api" } else { "/apis" };
     let place = if namespace.is_empty() { String::new() } else { format!("/namespaces/{namespace}") };
-    let encode = |byte: u8| {
-        if byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
-            char::from(byte).into()
-        } else {
-            format!("%{byte:02X}")
-        }
-    };
-    let path = format!(
-        "{root}/{}{place}/{}/{}",
-        resource.api_version(),
-        resource.plural,
-        name.bytes().map(encode).collect::<String>()
-    );
+    let segment = utf8_percent_encode(name, ENCODED);
+    let path = format!("{root}/{}{place}/{}/{segment}", resource.api_version(), resource.plural);
     About { kind: resource.kind_name.to_owned(), namespace: namespace.to_owned(), name: name.to_owned(), path }
 }
 

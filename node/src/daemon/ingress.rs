@@ -160,10 +160,8 @@ fn read(node: &Node) -> Desired {
     let Some(seen) = node.projection().network().filter(|_| node.status().network.address.is_some()) else {
         return Desired::default();
     };
-    let routing = Routing::of(
-        lan_names::served_ingresses(node).into_iter().map(|(_, name, ingress)| (name, ingress)),
-        &seen.endpoints,
-    );
+    let routing =
+        Routing::of(node.served_ingresses().into_iter().map(|(_, name, ingress)| (name, ingress)), &seen.endpoints);
     let value =
         |resource, name: &NameIn| node.projection().get(&named(resource, name)).map(|found| found.value.clone());
     let account: NameIn = (acme::ACCOUNT.0.into(), acme::ACCOUNT.1.into());
@@ -192,7 +190,7 @@ fn taken_ports(plan: Option<&Plan>, published: &BTreeSet<(Protocol, u16)>) -> BT
 
 /// The lines of `skein why` about an Ingress.
 pub(super) fn explain(node: &Node, proxy: &Report, ingress: &NameIn) -> Vec<String> {
-    if !lan_names::served_ingresses(node).iter().any(|(_, name, _)| name == ingress) {
+    if !node.served_ingresses().iter().any(|(_, name, _)| name == ingress) {
         return vec!["Its IngressClass names another controller, so skein leaves it alone.".to_owned()];
     }
     let ports: Vec<String> = proxy.ports.iter().map(u16::to_string).collect();

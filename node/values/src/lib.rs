@@ -2,6 +2,7 @@
 //! knowledge of whole objects.
 
 pub mod copies;
+pub mod json;
 pub mod kind;
 pub mod quantity;
 pub mod selector;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use skein_values::json::elements;
 use skein_values::selector::lenient::Condition;
 
 /// A pod's node affinity; empty by default.
@@ -28,10 +29,10 @@ impl NodeAffinity {
     pub fn of(affinity: &Value) -> Self {
         let nodes = &affinity["nodeAffinity"];
         let required = &nodes["requiredDuringSchedulingIgnoredDuringExecution"];
-        let preferred = list(&nodes["preferredDuringSchedulingIgnoredDuringExecution"]);
+        let preferred = elements(&nodes["preferredDuringSchedulingIgnoredDuringExecution"]);
         let weight = |value: &Value| value.as_u64().and_then(|weight| u32::try_from(weight.min(100)).ok()).unwrap_or(0);
         NodeAffinity {
-            required: required.is_object().then(|| list(&required["nodeSelectorTerms"]).map(Term::of).collect()),
+            required: required.is_object().then(|| elements(&required["nodeSelectorTerms"]).map(Term::of).collect()),
             preferred: preferred.map(|term| (weight(&term["weight"]), Term::of(&term["preference"]))).collect(),
         }
     }
@@ -39,7 +40,7 @@ impl NodeAffinity {
     /// Reads `spec.nodeAffinity` of a PersistentVolume.
     pub(super) fn of_volume(affinity: &Value) -> Self {
         let required =
-            affinity.get("required").map(|required| list(&required["nodeSelectorTerms"]).map(Term::of).collect());
+            affinity.get("required").map(|required| elements(&required["nodeSelectorTerms"]).map(Term::of).collect());
         NodeAffinity { required, preferred: Vec::new() }
     }
 
@@ -59,7 +60,7 @@ impl NodeAffinity {
 
 impl Term {
     fn of(term: &Value) -> Self {
-        let conditions = |field: &str| list(&term[field]).map(Condition::of).collect();
+        let conditions = |field: &str| elements(&term[field]).map(Condition::of).collect();
         Term { labels: conditions("matchExpressions"), fields: conditions("matchFields") }
     }
 
@@ -70,10 +71,6 @@ impl Term {
             && self.labels.iter().all(|condition| condition.holds(labels.get(&condition.key).map(String::as_str)))
             && self.fields.iter().all(|condition| condition.holds(of_field(&condition.key)))
     }
-}
-
-pub(super) fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 #[cfg(test)]

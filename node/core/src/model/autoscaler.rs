@@ -3,6 +3,7 @@
 use serde::Deserialize as _;
 use serde_json::Value;
 use skein_crdt_state::ObjectState;
+use skein_values::json::elements;
 pub use skein_values::kind::AUTOSCALER_KIND;
 
 use super::quantity::Quantity;
@@ -140,7 +141,7 @@ impl Autoscaler {
             target: (text("kind"), text("name")),
             least,
             most: count(&spec["maxReplicas"]).unwrap_or(least).max(least),
-            metrics: list(&spec["metrics"]).map(Metric::of).collect(),
+            metrics: elements(&spec["metrics"]).map(Metric::of).collect(),
             up: Rules::of(&spec["behavior"]["scaleUp"], 0, vec![four, all]),
             down: Rules::of(&spec["behavior"]["scaleDown"], 300, vec![all]),
         }
@@ -172,7 +173,7 @@ impl Metric {
 
 impl Rules {
     fn of(value: &Value, window_s: u64, policies: Vec<Policy>) -> Self {
-        let own: Vec<Policy> = list(&value["policies"]).filter_map(Policy::of).collect();
+        let own: Vec<Policy> = elements(&value["policies"]).filter_map(Policy::of).collect();
         let tolerance = Quantity::deserialize(&value["tolerance"]).ok().map(Quantity::millis);
         Rules {
             window_ms: value["stabilizationWindowSeconds"].as_u64().unwrap_or(window_s).min(MAX_SECONDS) * 1000,
@@ -195,8 +196,4 @@ impl Policy {
             period_ms: value["periodSeconds"].as_u64()?.min(MAX_SECONDS) * 1000,
         })
     }
-}
-
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }

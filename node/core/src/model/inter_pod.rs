@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::affinity::list;
 use super::needs::text_map;
 use super::selector::LabelSelector;
 
@@ -82,7 +82,7 @@ impl InterPod {
     /// Reads a pod, or a template of pods, in a namespace.
     #[must_use]
     pub fn of(pod: &Value, namespace: &str) -> Self {
-        let terms = |kind: &str, when: &str| list(&pod["spec"]["affinity"][kind][when]).take(MAX_TERMS);
+        let terms = |kind: &str, when: &str| elements(&pod["spec"]["affinity"][kind][when]).take(MAX_TERMS);
         let weighted = |kind: &str, sign: i64| {
             let weight = move |one: &Value| sign * one["weight"].as_i64().unwrap_or(0).clamp(0, 100);
             terms(kind, PREFERRED).map(move |one| (weight(one), Term::of(&one["podAffinityTerm"])))
@@ -93,7 +93,10 @@ impl InterPod {
             affinity: terms("podAffinity", REQUIRED).map(Term::of).collect(),
             anti_affinity: terms("podAntiAffinity", REQUIRED).map(Term::of).collect(),
             preferred: weighted("podAffinity", 1).chain(weighted("podAntiAffinity", -1)).collect(),
-            spread: list(&pod["spec"]["topologySpreadConstraints"]).take(MAX_TERMS).map(SpreadConstraint::of).collect(),
+            spread: elements(&pod["spec"]["topologySpreadConstraints"])
+                .take(MAX_TERMS)
+                .map(SpreadConstraint::of)
+                .collect(),
             uses_index: false,
         };
         let by_index = |term: &Term| INDEX_LABELS.iter().any(|key| term.mentions(key));
@@ -131,7 +134,7 @@ impl<'a> Replica<'a> {
 impl Term {
     fn of(term: &Value) -> Self {
         let selector = |field: &str| term[field].is_object().then(|| LabelSelector::of(&term[field]));
-        let strings = |field: &str| list(&term[field]).filter_map(Value::as_str).map(str::to_owned).collect();
+        let strings = |field: &str| elements(&term[field]).filter_map(Value::as_str).map(str::to_owned).collect();
         Term {
             topology_key: term["topologyKey"].as_str().unwrap_or_default().to_owned(),
             selector: selector("labelSelector"),

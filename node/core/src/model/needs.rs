@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::affinity::{self, NodeAffinity};
+use super::affinity::NodeAffinity;
 use super::data::keeps_data;
 use super::inter_pod::InterPod;
 use super::quantity::Quantity;
@@ -139,9 +140,9 @@ impl PodNeeds {
 
 /// The first release ignores unknown fields: it would wait for a sidecar to exit, and mount empty directories.
 fn newer_feature(spec: &Value) -> Option<&'static str> {
-    let has_volume = |kind: &str| affinity::list(&spec["volumes"]).any(|volume| volume[kind].is_object());
+    let has_volume = |kind: &str| elements(&spec["volumes"]).any(|volume| volume[kind].is_object());
     let features = [
-        ("sidecars", affinity::list(&spec["initContainers"]).any(is_sidecar)),
+        ("sidecars", elements(&spec["initContainers"]).any(is_sidecar)),
         ("readiness gates", spec["readinessGates"][0].is_object()),
         ("persistent volumes", has_volume("persistentVolumeClaim")),
         ("NFS volumes", has_volume("nfs")),

@@ -10,9 +10,10 @@ use serde_json::Value;
 use skein_crdt_state::layout::NOTE_PREFIX;
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
+use skein_values::json::elements;
 pub use skein_values::kind::STORAGE_CLASS_KIND;
 
-use super::affinity::{NodeAffinity, list};
+use super::affinity::NodeAffinity;
 use super::needs::text_map;
 use super::pod::volume::HostPath;
 use super::quantity::Quantity;
@@ -249,5 +250,5 @@ fn bytes(resources: &Value) -> u64 {
 }
 
 fn strings(value: &Value) -> impl Iterator<Item = String> {
-    list(value).filter_map(Value::as_str).map(str::to_owned)
+    elements(value).filter_map(Value::as_str).map(str::to_owned)
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use skein_values::json::elements;
 pub use skein_values::kind::QUOTA_KIND;
 use skein_values::selector::lenient::Condition;
 
 use super::POD_KIND;
-use super::affinity::list;
 use super::needs::{EPHEMERAL_STORAGE, PodNeeds};
 use super::persistent_volume::VolumeRequest;
 use super::quantity::{Quantity, format_bytes};
@@ -37,12 +37,12 @@ impl PodTraits {
         let specifies = MANDATORY.map(|(field, name)| {
             // A limit stands in for a request.
             let has = |resources: &Value| !(resources[field][name].is_null() && resources["limits"][name].is_null());
-            list(&spec["containers"]).chain(list(&spec["initContainers"])).all(|one| has(&one["resources"]))
+            elements(&spec["containers"]).chain(elements(&spec["initContainers"])).all(|one| has(&one["resources"]))
         });
         let kinds =
             ["podAffinity", "podAntiAffinity"].into_iter().filter_map(|kind| spec["affinity"][kind].as_object());
         let mut terms =
-            kinds.flat_map(Map::values).flat_map(list).map(|term| term.get("podAffinityTerm").unwrap_or(term));
+            kinds.flat_map(Map::values).flat_map(elements).map(|term| term.get("podAffinityTerm").unwrap_or(term));
         PodTraits {
             specifies,
             has_deadline: spec["activeDeadlineSeconds"].is_number(),
@@ -146,7 +146,7 @@ fn of_service(spec: &Value) -> BTreeMap<String, u64> {
     let is_balancer = spec["type"] == "LoadBalancer";
     let allocates = spec["type"] == "NodePort" || (is_balancer && spec["allocateLoadBalancerNodePorts"] != false);
     let has_own = |port: &Value| is_balancer && port["nodePort"].as_u64().is_some_and(|number| number > 0);
-    let ports = list(&spec["ports"]).filter(|port| allocates || has_own(port)).count();
+    let ports = elements(&spec["ports"]).filter(|port| allocates || has_own(port)).count();
     BTreeMap::from([
         (count_name(SERVICE_KIND), 1),
         ("services.loadbalancers".to_owned(), u64::from(is_balancer)),
@@ -221,8 +221,8 @@ impl Quota {
     #[must_use]
     pub fn of(name: &str, spec: &Value) -> Self {
         let hard = spec["hard"].as_object().into_iter().flatten();
-        let plain = list(&spec["scopes"]).map(|scope| json!({"key": scope, "operator": "Exists"}));
-        let selected = list(&spec["scopeSelector"]["matchExpressions"])
+        let plain = elements(&spec["scopes"]).map(|scope| json!({"key": scope, "operator": "Exists"}));
+        let selected = elements(&spec["scopeSelector"]["matchExpressions"])
             .map(|one| json!({"key": one["scopeName"], "operator": one["operator"], "values": one["values"]}));
         Quota {
             name: name.to_owned(),

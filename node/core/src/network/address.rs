@@ -10,10 +10,11 @@ use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use skein_crdt_state::{Hlc, ObjectKey};
+use skein_values::json::elements;
 
 use super::endpoints::NameIn;
 use super::plan::Protocol;
-use super::service::{ServiceSpec, ServiceType, list, number, protocol};
+use super::service::{ServiceSpec, ServiceType, number, protocol};
 use super::subnet::ClusterRange;
 
 /// The ports that Services may have on nodes.
@@ -195,13 +196,13 @@ impl ServiceAllocator {
     fn give_ports(&self, name: (&str, &str), old: &Value, spec: &mut Value) -> Vec<Refusal> {
         let mut refusals = Vec::new();
         let gives = spec["allocateLoadBalancerNodePorts"] != false || spec["type"] != "LoadBalancer";
-        let mut own: BTreeSet<(Protocol, u16)> = list(&spec["ports"])
+        let mut own: BTreeSet<(Protocol, u16)> = elements(&spec["ports"])
             .filter_map(|port| Some((protocol(&port["protocol"]), number(&port["nodePort"])?)))
             .collect();
         let had = |port: &Value| {
             let is_same =
                 |old: &&Value| old["port"] == port["port"] && protocol(&old["protocol"]) == protocol(&port["protocol"]);
-            list(&old["ports"]).find(is_same).and_then(|old| number(&old["nodePort"]))
+            elements(&old["ports"]).find(is_same).and_then(|old| number(&old["nodePort"]))
         };
         let Some(ports) = spec.get_mut("ports").and_then(Value::as_array_mut) else { return refusals };
         for (i, port) in ports.iter_mut().enumerate().filter(|(_, port)| port.is_object()) {
@@ -336,8 +337,8 @@ fn is_usable(services: &Ipv4Net, address: Ipv4Addr, name: (&str, &str)) -> bool 
 
 /// Pods only have IPv4, so `PreferDualStack` gets IPv4.
 fn families(spec: &mut Value) -> Option<Refusal> {
-    let six = list(&spec["ipFamilies"]).position(|family| family == "IPv6");
-    if let Some(i) = six.filter(|_| !list(&spec["ipFamilies"]).any(|family| family == "IPv4")) {
+    let six = elements(&spec["ipFamilies"]).position(|family| family == "IPv6");
+    if let Some(i) = six.filter(|_| !elements(&spec["ipFamilies"]).any(|family| family == "IPv4")) {
         return Some(Refusal::new(format!("spec.ipFamilies[{i}]"), "IPv6", "not configured on this cluster"));
     }
     if spec["ipFamilyPolicy"] == "RequireDualStack" {

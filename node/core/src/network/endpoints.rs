@@ -8,9 +8,10 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use serde_json::Value;
+use skein_values::json::elements;
 
 use super::plan::Protocol;
-use super::service::{Port, ServiceSpec, Target, list, number, protocol};
+use super::service::{Port, ServiceSpec, Target, number, protocol};
 use crate::model::needs::{is_sidecar, text_map};
 
 /// The label that names the Service of a manually managed slice.
@@ -106,10 +107,10 @@ impl PodFacts {
         if matches!(status["phase"].as_str(), Some("Succeeded" | "Failed")) {
             return None;
         }
-        let own = list(&status["conditions"]).find(|condition| condition["type"] == "Ready");
+        let own = elements(&status["conditions"]).find(|condition| condition["type"] == "Ready");
         // Those that run beside the others have ports too.
-        let beside = list(&spec["initContainers"]).filter(|container| is_sidecar(container));
-        let ports = list(&spec["containers"]).chain(beside).flat_map(|container| list(&container["ports"]));
+        let beside = elements(&spec["initContainers"]).filter(|container| is_sidecar(container));
+        let ports = elements(&spec["containers"]).chain(beside).flat_map(|container| elements(&container["ports"]));
         let named = ports.filter_map(|port| {
             let name = port["name"].as_str().filter(|name| !name.is_empty())?;
             Some((name.to_owned(), protocol(&port["protocol"]), number(&port["containerPort"])?))
@@ -197,7 +198,7 @@ impl Endpoints {
 
     /// Applies manually managed Endpoints, used by the Service of that name if it has no selector.
     pub fn endpoints(&mut self, name: &NameIn, endpoints: Option<&Value>) {
-        let written = endpoints.map(|endpoints| list(&endpoints["subsets"]).map(Written::of_subset).collect());
+        let written = endpoints.map(|endpoints| elements(&endpoints["subsets"]).map(Written::of_subset).collect());
         self.write(&name.0, format!("endpoints/{}", name.1), Some(&*name.1), written);
     }
 
@@ -305,9 +306,9 @@ impl Written {
     fn of_slice(slice: &Value) -> Self {
         let condition =
             |endpoint: &Value, name: &str, default| endpoint["conditions"][name].as_bool().unwrap_or(default);
-        let places = list(&slice["endpoints"]).flat_map(|endpoint| {
+        let places = elements(&slice["endpoints"]).flat_map(|endpoint| {
             let ready = condition(endpoint, "ready", true);
-            let addresses = list(&endpoint["addresses"]).filter_map(|address| address.as_str()?.parse().ok());
+            let addresses = elements(&endpoint["addresses"]).filter_map(|address| address.as_str()?.parse().ok());
             addresses.map(move |address| Endpoint {
                 serving: condition(endpoint, "serving", ready),
                 terminating: condition(endpoint, "terminating", false),
@@ -320,7 +321,7 @@ impl Written {
     fn of_subset(subset: &Value) -> Self {
         let lists = [("addresses", true), ("notReadyAddresses", false)];
         let places = lists.into_iter().flat_map(|(field, ready)| {
-            list(&subset[field]).filter_map(move |one| Some(place(one["ip"].as_str()?.parse().ok()?, ready, one)))
+            elements(&subset[field]).filter_map(move |one| Some(place(one["ip"].as_str()?.parse().ok()?, ready, one)))
         });
         Written { ports: written_ports(&subset["ports"]), places: places.collect() }
     }
@@ -353,7 +354,7 @@ fn place(address: Ipv4Addr, ready: bool, of: &Value) -> Endpoint {
 
 fn written_ports(ports: &Value) -> Vec<(String, Protocol, Option<u16>)> {
     let name = |port: &Value| port["name"].as_str().unwrap_or_default().to_owned();
-    list(ports).map(|port| (name(port), protocol(&port["protocol"]), number(&port["port"]))).collect()
+    elements(ports).map(|port| (name(port), protocol(&port["protocol"]), number(&port["port"]))).collect()
 }
 
 /// Whether a Service's selector holds. An empty one selects nothing.

@@ -11,11 +11,12 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 
 use serde_json::Value;
+use skein_values::json::elements;
 
 pub use self::table::{Backend, Route, Table};
 use super::endpoints::{Endpoints, NameIn};
 use super::plan::{ENDPOINTS_LIMIT, Protocol};
-use super::service::{Port, ServiceType, list};
+use super::service::{Port, ServiceType};
 
 /// The stored kind of Ingresses.
 pub const INGRESS_KIND: &str = "Ingress.networking.k8s.io";
@@ -74,7 +75,7 @@ pub fn is_served<'a>(ingress: &Value, classes: impl IntoIterator<Item = (&'a str
 
 /// The hosts that an Ingress's rules name.
 pub fn hosts(ingress: &Value) -> impl Iterator<Item = &str> {
-    list(&ingress["spec"]["rules"]).filter_map(|rule| rule["host"].as_str()).filter(|host| !host.is_empty())
+    elements(&ingress["spec"]["rules"]).filter_map(|rule| rule["host"].as_str()).filter(|host| !host.is_empty())
 }
 
 impl Routing {
@@ -97,10 +98,10 @@ impl Routing {
 /// An Ingress's certificates, for the hosts that are not `certified` yet.
 fn certificates(name: &NameIn, ingress: &Value, certified: &mut BTreeSet<String>) -> Vec<Certificate> {
     let mut by_secret: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for entry in list(&ingress["spec"]["tls"]) {
+    for entry in elements(&ingress["spec"]["tls"]) {
         let secret = entry["secretName"].as_str().filter(|secret| !secret.is_empty());
         let secret = secret.map_or_else(|| format!("{}-tls", name.1), str::to_owned);
-        let named: Vec<&str> = list(&entry["hosts"]).filter_map(Value::as_str).collect();
+        let named: Vec<&str> = elements(&entry["hosts"]).filter_map(Value::as_str).collect();
         let named = if named.is_empty() { hosts(ingress).collect() } else { named };
         let new = named.into_iter().map(str::to_owned).filter(|host| certified.insert(host.clone()));
         by_secret.entry(secret).or_default().extend(new);
@@ -148,9 +149,9 @@ impl<'a> Reader<'a> {
     fn add_routes(&mut self, table: &mut Table) {
         let spec = &self.ingress["spec"];
         let mut own = Vec::new();
-        for rule in list(&spec["rules"]) {
+        for rule in elements(&spec["rules"]) {
             let host = rule["host"].as_str().unwrap_or_default();
-            for path in list(&rule["http"]["paths"]) {
+            for path in elements(&rule["http"]["paths"]) {
                 let (text, is_exact) = (path["path"].as_str().unwrap_or("/"), path["pathType"] == "Exact");
                 own.push((host, text, is_exact, self.route(&path["backend"])));
             }
@@ -164,7 +165,7 @@ impl<'a> Reader<'a> {
         }
         if spec["defaultBackend"].is_object() {
             let route = self.route(&spec["defaultBackend"]);
-            let rules = list(&spec["rules"]).map(|rule| rule["host"].as_str().unwrap_or_default());
+            let rules = elements(&spec["rules"]).map(|rule| rule["host"].as_str().unwrap_or_default());
             let own_hosts: Vec<&str> = rules.collect();
             for host in if own_hosts.is_empty() { vec![""] } else { own_hosts } {
                 table.insert_default(host, route.clone());

@@ -7,11 +7,12 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use serde_json::Value;
+use skein_values::json::elements;
 pub use skein_values::kind::POLICY_KIND;
 
 use super::endpoints::{Endpoints, NameIn, PodFacts};
 use super::plan::{Allowed, Block, Name, Peers, Policy, PortRange, Protocol};
-use super::service::{list, number, protocol};
+use super::service::{number, protocol};
 use crate::model::selector::LabelSelector;
 
 /// The pods that a selector matches.
@@ -269,17 +270,18 @@ impl Group {
 impl Spec {
     fn of(namespace: &Arc<str>, policy: &Value) -> Self {
         let spec = &policy["spec"];
-        let types = list(&spec["policyTypes"]).filter_map(Value::as_str).collect::<Vec<_>>();
+        let types = elements(&spec["policyTypes"]).filter_map(Value::as_str).collect::<Vec<_>>();
         // `policyTypes` defaults to Ingress, plus Egress if there is an egress rule.
         let has_type = |name: &str, by_default: bool| if types.is_empty() { by_default } else { types.contains(&name) };
-        let rules = |field: &str, side: &str| list(&spec[field]).map(|rule| Rule::of(namespace, rule, side)).collect();
+        let rules =
+            |field: &str, side: &str| elements(&spec[field]).map(|rule| Rule::of(namespace, rule, side)).collect();
         Spec {
             selected: Group {
                 within: Within::Namespace(namespace.clone()),
                 pods: LabelSelector::of(&spec["podSelector"]),
             },
             ingress: has_type("Ingress", true).then(|| rules("ingress", "from")),
-            egress: has_type("Egress", list(&spec["egress"]).next().is_some()).then(|| rules("egress", "to")),
+            egress: has_type("Egress", elements(&spec["egress"]).next().is_some()).then(|| rules("egress", "to")),
         }
     }
 
@@ -294,8 +296,8 @@ impl Spec {
 impl Rule {
     fn of(namespace: &Arc<str>, rule: &Value, side: &str) -> Self {
         Rule {
-            sides: list(&rule[side]).filter_map(|side| Side::of(namespace, side)).collect(),
-            ports: list(&rule["ports"]).filter_map(Port::of).collect(),
+            sides: elements(&rule[side]).filter_map(|side| Side::of(namespace, side)).collect(),
+            ports: elements(&rule["ports"]).filter_map(Port::of).collect(),
         }
     }
 }
@@ -303,7 +305,7 @@ impl Rule {
 impl Side {
     fn of(namespace: &Arc<str>, side: &Value) -> Option<Self> {
         if let Some(range) = side["ipBlock"]["cidr"].as_str() {
-            let except = list(&side["ipBlock"]["except"]).filter_map(|less| less.as_str()?.parse().ok());
+            let except = elements(&side["ipBlock"]["except"]).filter_map(|less| less.as_str()?.parse().ok());
             // IPv6 blocks are ignored: pods have no IPv6 address.
             return Some(Side::Block(Block { range: range.parse().ok()?, except: except.collect() }));
         }

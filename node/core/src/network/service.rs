@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use serde_json::Value;
+use skein_values::json::elements;
 pub use skein_values::kind::SERVICE_KIND;
 
 use super::plan::{Protocol, Reach};
@@ -116,7 +117,7 @@ impl ServiceSpec {
             address: text("clusterIP").parse().ok().filter(|_| has_address),
             headless: has_address && text("clusterIP") == "None",
             selector: text_map(spec.get("selector")),
-            ports: list(&spec["ports"]).filter_map(Port::of).collect(),
+            ports: elements(&spec["ports"]).filter_map(Port::of).collect(),
             all_ports: annotation(ALL_PORTS) == "true",
             external_name: text("externalName").trim_end_matches('.').to_owned(),
             names: names.take(MAX_NAMES).map(str::to_lowercase).collect(),
@@ -179,19 +180,15 @@ pub(super) fn number(value: &Value) -> Option<u16> {
     value.as_u64().and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0)
 }
 
-pub(super) fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
 /// Those of a list that can be read.
 fn parsed<T: std::str::FromStr>(value: &Value) -> Vec<T> {
-    list(value).filter_map(|text| text.as_str()?.parse().ok()).collect()
+    elements(value).filter_map(|text| text.as_str()?.parse().ok()).collect()
 }
 
 /// The allowed sources. If ranges are given but none is IPv4, all are denied; an empty list would allow all.
 fn source_ranges(value: &Value) -> Vec<Ipv4Net> {
     let ranges = parsed(value);
-    if ranges.is_empty() && list(value).next().is_some() {
+    if ranges.is_empty() && elements(value).next().is_some() {
         return vec![Ipv4Net::new_assert(Ipv4Addr::BROADCAST, 32)];
     }
     ranges

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use skein_values::json::elements;
 
 use crate::resource::PODS;
 use crate::schema::readiness::CONDITIONS;
@@ -35,7 +36,7 @@ pub fn gate_changes(pod: &Value, status: &Value, fields: FieldValidation) -> Res
     let mut changes = GateChanges { warnings: findings.warnings, ..GateChanges::default() };
     let shown = &pod["status"]["conditions"];
     let gates: Vec<&str> =
-        list(&pod["spec"]["readinessGates"]).filter_map(|gate| gate["conditionType"].as_str()).collect();
+        elements(&pod["spec"]["readinessGates"]).filter_map(|gate| gate["conditionType"].as_str()).collect();
     for gate in &gates {
         let new = of_type(&written, gate);
         if let Some(problem) = new.and_then(|condition| problem_of(gate, condition)) {
@@ -50,7 +51,7 @@ pub fn gate_changes(pod: &Value, status: &Value, fields: FieldValidation) -> Res
         !gates.contains(&kind) && of_type(shown, kind).is_none_or(|old| old["status"] != condition["status"])
     };
     let mut others = status.as_object().into_iter().flatten().filter(|(field, _)| *field != "conditions");
-    if list(&written).any(is_dropped) || others.any(|(field, value)| pod["status"][field] != *value) {
+    if elements(&written).any(is_dropped) || others.any(|(field, value)| pod["status"][field] != *value) {
         changes.warnings.push("status: only the conditions that spec.readinessGates names are kept".to_owned());
     }
     Ok(changes)
@@ -62,10 +63,6 @@ fn problem_of(gate: &str, condition: &Value) -> Option<Problem> {
         return Some(Problem::not_supported(format!("{here}.status"), &condition["status"], &STATUSES));
     }
     (condition.to_string().len() > MAX_CONDITION_BYTES).then(|| Problem::too_long(here, MAX_CONDITION_BYTES))
-}
-
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 /// The last one counts: a JSON patch may append a type that is there already.

@@ -1,9 +1,10 @@
 //! The cells of Jobs and CronJobs.
 
 use serde_json::Value;
+use skein_values::json::elements;
 
 use super::workload::{CONTAINERS, IMAGES, SELECTOR};
-use super::{AGE, Cells, Column, NAME, count, elements, joined, text_or};
+use super::{AGE, Cells, Column, NAME, count, joined, text_or};
 use crate::time;
 
 pub(super) const JOB: &[Column] = &[

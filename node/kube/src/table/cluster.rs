@@ -1,8 +1,9 @@
 //! The cells of nodes, namespaces, ConfigMaps, Secrets, Services and Events.
 
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::{AGE, Cells, Column, NAME, count, elements, labels, text_or};
+use super::{AGE, Cells, Column, NAME, count, labels, text_or};
 
 pub(super) const NAMESPACE: &[Column] =
     &[NAME, Column::text("Status", |object, _| text_or(&object["status"]["phase"], "Active")), AGE];

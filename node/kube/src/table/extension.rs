@@ -1,9 +1,10 @@
 //! The cells of PersistentVolumes, CSI drivers, webhooks and APIServices.
 
 use serde_json::Value;
+use skein_values::json::elements;
 
 use super::policy::access_modes;
-use super::{AGE, Column, NAME, elements, text_or};
+use super::{AGE, Column, NAME, text_or};
 
 pub(super) const VOLUME: &[Column] = &[
     NAME,

@@ -1,8 +1,9 @@
 //! The cells of endpoints, slices, service accounts, Leases, Ingresses and network policies.
 
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::{AGE, Cells, Column, NAME, count, elements, labels, text_or};
+use super::{AGE, Cells, Column, NAME, count, labels, text_or};
 
 /// How many of several values a cell names.
 const SHOWN: usize = 3;

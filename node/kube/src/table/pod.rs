@@ -1,8 +1,9 @@
 //! The cells of pods. The status column is derived from the containers, as in Kubernetes' printer.
 
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::{AGE, Cells, Column, NAME, count, elements, text_or};
+use super::{AGE, Cells, Column, NAME, count, text_or};
 use crate::{sidecar, time};
 
 pub(super) const COLUMNS: &[Column] = &[

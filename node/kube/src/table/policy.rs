@@ -1,8 +1,9 @@
 //! The cells of autoscalers, budgets, quotas, classes, claims and roles.
 
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::{AGE, Cells, Column, NAME, count, elements, text_or};
+use super::{AGE, Cells, Column, NAME, count, text_or};
 
 /// The placeholder for a missing metric.
 const UNKNOWN: &str = "<unknown>";

@@ -1,8 +1,9 @@
 //! The cells of Deployments, ReplicaSets, StatefulSets and DaemonSets.
 
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::{AGE, Cells, Column, NAME, count, elements, joined, labels};
+use super::{AGE, Cells, Column, NAME, count, joined, labels};
 
 pub(super) const DEPLOYMENT: &[Column] = &[
     NAME,

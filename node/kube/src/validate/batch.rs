@@ -1,8 +1,9 @@
 //! Validation of Jobs and CronJobs: pods, indexes and schedules.
 
 use serde_json::{Map, Value};
+use skein_values::json::elements;
 
-use super::{elements, is_empty, metadata, pod, workload};
+use super::{is_empty, metadata, pod, workload};
 use crate::selector::LabelSelector;
 use crate::status::Problem;
 

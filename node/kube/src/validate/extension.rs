@@ -1,8 +1,9 @@
 //! Validation of PersistentVolumes, webhooks and APIServices.
 
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::{elements, is_empty};
+use super::is_empty;
 use crate::status::Problem;
 
 /// The volume sources; exactly one must be set.

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::{elements, is_empty, workload};
+use super::{is_empty, workload};
 use crate::check;
 use crate::status::Problem;
 

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value};
+use skein_values::json::elements;
 
 use crate::quantity::Quantity;
 use crate::status::Problem;
@@ -91,7 +92,7 @@ pub(super) fn declared_immutable(old: &Map<String, Value>, new: &Map<String, Val
 
 /// A claim's spec, or that of a template of claims.
 pub(super) fn claim(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
-    let modes: Vec<&str> = super::elements(&spec["accessModes"]).filter_map(Value::as_str).collect();
+    let modes: Vec<&str> = elements(&spec["accessModes"]).filter_map(Value::as_str).collect();
     if modes.is_empty() {
         problems.push(Problem::required(format!("{path}.accessModes"), "at least 1 access mode is required"));
     } else if modes.contains(&"ReadWriteOncePod") && modes.len() > 1 {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use skein_values::json::elements;
 
 use crate::check;
 use crate::quantity::Quantity;
@@ -31,7 +32,7 @@ pub(super) fn spec(spec: &Value, claims: &Value, path: &str, problems: &mut Vec<
     let host_network = spec["hostNetwork"] == true;
     let mut host_ports = BTreeSet::new();
     let mut volumes = volumes::volumes(spec, path, problems);
-    volumes.extend(list(claims).filter_map(|claim| text(&claim["metadata"]["name"])));
+    volumes.extend(elements(claims).filter_map(|claim| text(&claim["metadata"]["name"])));
     init_containers(spec, path, problems);
     restart_policies(spec, path, problems);
     readiness_gates(&spec["readinessGates"], &format!("{path}.readinessGates"), problems);
@@ -40,7 +41,7 @@ pub(super) fn spec(spec: &Value, claims: &Value, path: &str, problems: &mut Vec<
         let why = "ShareProcessNamespace and HostPID cannot both be enabled";
         problems.push(Problem::invalid(format!("{path}.shareProcessNamespace"), &true.into(), why));
     }
-    if path != "spec" && list(&spec["ephemeralContainers"]).next().is_some() {
+    if path != "spec" && elements(&spec["ephemeralContainers"]).next().is_some() {
         let why = "ephemeral containers not allowed in pod template";
         problems.push(Problem::forbidden(format!("{path}.ephemeralContainers"), why));
     }
@@ -66,7 +67,7 @@ pub(super) fn spec(spec: &Value, claims: &Value, path: &str, problems: &mut Vec<
     affinity::affinity(&spec["affinity"], &format!("{path}.affinity"), problems);
     let constraints = &spec["topologySpreadConstraints"];
     affinity::spread(constraints, &format!("{path}.topologySpreadConstraints"), problems);
-    for (i, toleration) in list(&spec["tolerations"]).enumerate() {
+    for (i, toleration) in elements(&spec["tolerations"]).enumerate() {
         check_toleration(toleration, &format!("{path}.tolerations[{i}]"), problems);
     }
 }
@@ -75,17 +76,17 @@ pub(super) fn spec(spec: &Value, claims: &Value, path: &str, problems: &mut Vec<
 fn all_containers<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String)> {
     let lists = ["initContainers", "containers", "ephemeralContainers"].into_iter();
     let of = |name: &'static str| {
-        list(&spec[name]).enumerate().map(move |(i, container)| (container, format!("{path}.{name}[{i}]")))
+        elements(&spec[name]).enumerate().map(move |(i, container)| (container, format!("{path}.{name}[{i}]")))
     };
     lists.flat_map(of).collect()
 }
 
 fn readiness_gates(gates: &Value, path: &str, problems: &mut Vec<Problem>) {
-    let count = list(gates).count();
+    let count = elements(gates).count();
     if count > MAX_READINESS_GATES {
         problems.push(Problem::too_many(path, count, MAX_READINESS_GATES));
     }
-    for (i, gate) in list(gates).enumerate() {
+    for (i, gate) in elements(gates).enumerate() {
         if text(&gate["conditionType"]).is_some_and(|kind| BUILT_IN_CONDITIONS.contains(&kind)) {
             let why = "a pod's readiness follows from this condition already; name one that a client writes";
             problems.push(Problem::invalid(format!("{path}[{i}].conditionType"), &gate["conditionType"], why));
@@ -96,7 +97,7 @@ fn readiness_gates(gates: &Value, path: &str, problems: &mut Vec<Problem>) {
 /// The only policy that a container may have of its own is the one that makes an init container a sidecar.
 fn restart_policies(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
     for name in ["initContainers", "containers"] {
-        for (i, container) in list(&spec[name]).enumerate() {
+        for (i, container) in elements(&spec[name]).enumerate() {
             let Some(policy) = text(&container["restartPolicy"]) else { continue };
             let here = format!("{path}.{name}[{i}].restartPolicy");
             match policy {
@@ -113,8 +114,9 @@ fn restart_policies(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
 
 /// Init containers other than sidecars cannot have probes. Names must be unique across all containers.
 fn init_containers(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
-    let names: BTreeSet<&str> = list(&spec["containers"]).filter_map(|container| text(&container["name"])).collect();
-    for (i, container) in list(&spec["initContainers"]).enumerate() {
+    let names: BTreeSet<&str> =
+        elements(&spec["containers"]).filter_map(|container| text(&container["name"])).collect();
+    for (i, container) in elements(&spec["initContainers"]).enumerate() {
         let here = format!("{path}.initContainers[{i}]");
         if text(&container["name"]).is_some_and(|name| names.contains(name)) {
             problems.push(Problem::duplicate(format!("{here}.name"), &container["name"]));
@@ -133,12 +135,12 @@ fn names(config: &Value, path: &str, problems: &mut Vec<Problem>) {
     for (field, limit, what) in
         [("nameservers", MAX_NAME_SERVERS, "nameservers"), ("searches", MAX_SEARCHES, "search paths")]
     {
-        if list(&config[field]).count() > limit {
+        if elements(&config[field]).count() > limit {
             let why = format!("must not have more than {limit} {what}");
             problems.push(Problem::invalid(format!("{path}.{field}"), &config[field], &why));
         }
     }
-    for (i, search) in list(&config["searches"]).enumerate() {
+    for (i, search) in elements(&config["searches"]).enumerate() {
         let whole = search.as_str().unwrap_or_default();
         // The root domain and underscores are allowed.
         let plain = whole.strip_suffix('.').unwrap_or(whole).replace('_', "x");
@@ -156,7 +158,7 @@ fn ports(
     problems: &mut Vec<Problem>,
 ) {
     let mut names = BTreeSet::new();
-    for (i, port) in list(&container["ports"]).enumerate() {
+    for (i, port) in elements(&container["ports"]).enumerate() {
         let here = format!("{path}.ports[{i}]");
         if let Some(name) = text(&port["name"])
             && !names.insert(name)
@@ -176,7 +178,7 @@ fn ports(
 }
 
 fn environment_sources(container: &Value, path: &str, problems: &mut Vec<Problem>) {
-    for (i, source) in list(&container["envFrom"]).enumerate() {
+    for (i, source) in elements(&container["envFrom"]).enumerate() {
         let here = format!("{path}.envFrom[{i}]");
         match (source["configMapRef"].is_object(), source["secretRef"].is_object()) {
             (false, false) => {
@@ -193,7 +195,7 @@ fn environment_sources(container: &Value, path: &str, problems: &mut Vec<Problem
 }
 
 fn environment(container: &Value, path: &str, problems: &mut Vec<Problem>) {
-    for (i, variable) in list(&container["env"]).enumerate() {
+    for (i, variable) in elements(&container["env"]).enumerate() {
         let Some(from) = variable["valueFrom"].as_object() else { continue };
         let here = format!("{path}.env[{i}].valueFrom");
         if text(&variable["value"]).is_some() {
@@ -272,7 +274,7 @@ fn security_context(context: &Value, path: &str, problems: &mut Vec<Problem>) {
         let why = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
         problems.push(Problem::invalid(path, context, why));
     }
-    if list(&context["capabilities"]["add"]).any(|name| name == "CAP_SYS_ADMIN" || name == "SYS_ADMIN") {
+    if elements(&context["capabilities"]["add"]).any(|name| name == "CAP_SYS_ADMIN" || name == "SYS_ADMIN") {
         let why = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
         problems.push(Problem::invalid(path, context, why));
     }
@@ -306,10 +308,6 @@ fn check_toleration(toleration: &Value, path: &str, problems: &mut Vec<Problem>)
         let why = "effect must be 'NoExecute' when `tolerationSeconds` is set";
         problems.push(Problem::invalid(format!("{path}.effect"), &toleration["effect"], why));
     }
-}
-
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 fn text(value: &Value) -> Option<&str> {

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::{elements, is_empty, workload};
+use super::{is_empty, workload};
 use crate::built_in::SYSTEM_PRIORITIES;
 use crate::quantity::Quantity;
 use crate::status::Problem;

@@ -1,8 +1,9 @@
 //! Validation of roles and role bindings.
 
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::{elements, is_empty};
+use super::is_empty;
 use crate::status::Problem;
 
 /// A role of a namespace, or of the cluster.

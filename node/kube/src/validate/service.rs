@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
+use skein_values::json::elements;
 
-use super::{elements, is_empty};
+use super::is_empty;
 use crate::check;
 use crate::defaults::service::is_open;
 use crate::schema::Check;

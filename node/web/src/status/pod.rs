@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use skein_values::json::elements;
 use skein_values::time::parse_rfc3339;
 
 use super::State;
-use super::words::{condition, elements, list, sentence, text};
+use super::words::{condition, list, sentence, text};
 
 /// For how long after a crash a container that runs again still counts as crashing, in milliseconds.
 const CRASH_MEMORY_MS: u64 = 60_000;

@@ -1,6 +1,7 @@
 //! Small helpers for sentences and for reading objects.
 
 use serde_json::Value;
+use skein_values::json::elements;
 
 use super::About;
 
@@ -35,10 +36,6 @@ pub(super) fn sentence(text: &str) -> String {
 
 pub(super) fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
-}
-
-pub(super) fn elements(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
 }
 
 /// An object's condition of this type, or `Null`.

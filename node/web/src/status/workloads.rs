@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use skein_values::json::elements;
 
 use super::pod::{self, Health};
-use super::words::{condition, elements, text};
+use super::words::{condition, text};
 use super::{About, Facts, Level, Pod, State, Trouble, Workload};
 
 const KINDS: [&str; 7] = ["CronJob", "DaemonSet", "Deployment", "Job", "Pod", "ReplicaSet", "StatefulSet"];

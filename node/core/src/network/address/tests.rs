@@ -75,7 +75,7 @@ fn what_a_service_has_it_keeps_when_it_is_changed_and_may_not_be_changed_itself(
     };
     let (after, refusals) = change(json!({"type": "NodePort", "ports": [{"port": 80}, {"port": 81}]}));
     assert_eq!((refusals, address(&after)), (vec![], address(&before)));
-    let ports: Vec<&Value> = list(&after["spec"]["ports"]).map(|port| &port["nodePort"]).collect();
+    let ports: Vec<&Value> = elements(&after["spec"]["ports"]).map(|port| &port["nodePort"]).collect();
     assert!(ports[0] == &before["spec"]["ports"][0]["nodePort"] && ports[0] != ports[1]);
     let (_, refusals) = change(json!({"clusterIP": "10.191.0.77", "ports": [{"port": 80}]}));
     assert_eq!(refusals[0].why, "may not change once set");
@@ -89,7 +89,7 @@ fn ports_of_the_nodes_are_given_alike_for_two_protocols_and_checked_when_they_ar
     let mut book = ServiceAllocator::default();
     let both = json!({"type": "NodePort", "ports": [{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]});
     let dns = given(&book, "dns", &both).unwrap();
-    let ports: Vec<u16> = list(&dns["spec"]["ports"]).filter_map(|port| number(&port["nodePort"])).collect();
+    let ports: Vec<u16> = elements(&dns["spec"]["ports"]).filter_map(|port| number(&port["nodePort"])).collect();
     assert!(ports[0] == ports[1] && NODE_PORTS.contains(&ports[0]));
     book.note(&key("dns"), Some((Hlc(1), &dns)));
     let asks = |port: u16| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});

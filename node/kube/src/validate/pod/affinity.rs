@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::{list, text};
+use super::text;
 use crate::status::Problem;
 use crate::validate::{is_empty, workload};
 
@@ -18,17 +19,17 @@ const MAX_TERMS: usize = 64;
 /// Checks the affinity of a pod.
 pub(super) fn affinity(affinity: &Value, path: &str, problems: &mut Vec<Problem>) {
     let (nodes, here) = (&affinity["nodeAffinity"], format!("{path}.nodeAffinity"));
-    for (i, found) in list(&nodes[REQUIRED]["nodeSelectorTerms"]).enumerate() {
+    for (i, found) in elements(&nodes[REQUIRED]["nodeSelectorTerms"]).enumerate() {
         term(found, &format!("{here}.{REQUIRED}.nodeSelectorTerms[{i}]"), problems);
     }
-    for (i, found) in list(&nodes[PREFERRED]).enumerate() {
+    for (i, found) in elements(&nodes[PREFERRED]).enumerate() {
         term(&found["preference"], &format!("{here}.{PREFERRED}[{i}].preference"), problems);
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
         for when in [REQUIRED, PREFERRED] {
             let (terms, here) = (&affinity[kind][when], format!("{path}.{kind}.{when}"));
             bound(terms, &here, problems);
-            for (i, found) in list(terms).enumerate() {
+            for (i, found) in elements(terms).enumerate() {
                 if when == REQUIRED {
                     pod_selector(found, &format!("{here}[{i}]"), problems);
                 } else {
@@ -42,7 +43,7 @@ pub(super) fn affinity(affinity: &Value, path: &str, problems: &mut Vec<Problem>
 /// Checks the topology spread constraints of a pod.
 pub(super) fn spread(constraints: &Value, path: &str, problems: &mut Vec<Problem>) {
     bound(constraints, path, problems);
-    for (i, constraint) in list(constraints).enumerate() {
+    for (i, constraint) in elements(constraints).enumerate() {
         pod_selector(constraint, &format!("{path}[{i}]"), problems);
         if constraint["minDomains"].is_number() && constraint["whenUnsatisfiable"] == "ScheduleAnyway" {
             let why = "can only use minDomains if whenUnsatisfiable=DoNotSchedule, not ScheduleAnyway";
@@ -52,7 +53,7 @@ pub(super) fn spread(constraints: &Value, path: &str, problems: &mut Vec<Problem
 }
 
 fn bound(terms: &Value, path: &str, problems: &mut Vec<Problem>) {
-    if list(terms).count() > MAX_TERMS {
+    if elements(terms).count() > MAX_TERMS {
         problems.push(Problem::ignored(path, &format!("skein heeds the first {MAX_TERMS} entries and no more")));
     }
 }
@@ -68,8 +69,8 @@ fn pod_selector(term: &Value, path: &str, problems: &mut Vec<Problem>) {
             problems.push(Problem::forbidden(format!("{path}.{field}"), why));
         }
     }
-    let mismatched: BTreeSet<&str> = list(&term["mismatchLabelKeys"]).filter_map(text).collect();
-    for (i, key) in list(&term["matchLabelKeys"]).enumerate() {
+    let mismatched: BTreeSet<&str> = elements(&term["mismatchLabelKeys"]).filter_map(text).collect();
+    for (i, key) in elements(&term["matchLabelKeys"]).enumerate() {
         if text(key).is_some_and(|key| mismatched.contains(key)) {
             let why = "exists in both matchLabelKeys and mismatchLabelKeys";
             problems.push(Problem::invalid(format!("{path}.matchLabelKeys[{i}]"), key, why));
@@ -78,12 +79,12 @@ fn pod_selector(term: &Value, path: &str, problems: &mut Vec<Problem>) {
 }
 
 fn term(term: &Value, path: &str, problems: &mut Vec<Problem>) {
-    for (i, requirement) in list(&term["matchExpressions"]).enumerate() {
+    for (i, requirement) in elements(&term["matchExpressions"]).enumerate() {
         values(requirement, &format!("{path}.matchExpressions[{i}]"), problems);
     }
-    for (i, requirement) in list(&term["matchFields"]).enumerate() {
+    for (i, requirement) in elements(&term["matchFields"]).enumerate() {
         let here = format!("{path}.matchFields[{i}]");
-        let count = list(&requirement["values"]).count();
+        let count = elements(&requirement["values"]).count();
         if !matches!(text(&requirement["operator"]), Some("In" | "NotIn")) {
             let why = "not a valid selector operator";
             problems.push(Problem::invalid(format!("{here}.operator"), &requirement["operator"], why));
@@ -99,7 +100,7 @@ fn term(term: &Value, path: &str, problems: &mut Vec<Problem>) {
 }
 
 fn values(requirement: &Value, path: &str, problems: &mut Vec<Problem>) {
-    let (here, count) = (format!("{path}.values"), list(&requirement["values"]).count());
+    let (here, count) = (format!("{path}.values"), elements(&requirement["values"]).count());
     match text(&requirement["operator"]) {
         Some("In" | "NotIn") if count == 0 => {
             problems.push(Problem::required(here, "must be specified when `operator` is 'In' or 'NotIn'"));

@@ -1,8 +1,8 @@
 //! A pod's mutable fields: images, active deadline and added tolerations.
 
 use serde_json::{Map, Value};
+use skein_values::json::elements;
 
-use super::list;
 use crate::status::Problem;
 
 /// The lists of containers whose images may change.
@@ -20,11 +20,11 @@ pub(in crate::validate) fn change(old: &Map<String, Value>, new: &Map<String, Va
         return;
     }
     for field in LISTS {
-        if list(&old[field]).count() != list(&new[field]).count() {
+        if elements(&old[field]).count() != elements(&new[field]).count() {
             let why = "pod updates may not add or remove containers";
             return problems.push(Problem::forbidden(format!("spec.{field}"), why));
         }
-        let images: Vec<Value> = list(&new[field]).map(|container| container["image"].clone()).collect();
+        let images: Vec<Value> = elements(&new[field]).map(|container| container["image"].clone()).collect();
         let containers = old.get_mut(field).and_then(Value::as_array_mut);
         for (container, image) in containers.into_iter().flatten().zip(images) {
             container["image"] = image;
@@ -59,8 +59,8 @@ fn tolerations(old: &Value, new: &Value, problems: &mut Vec<Problem>) {
         fields.remove("tolerationSeconds");
         fields
     };
-    let is_there = |known: &Value| list(new).any(|one| without_seconds(one) == without_seconds(known));
-    if !list(old).all(is_there) {
+    let is_there = |known: &Value| elements(new).any(|one| without_seconds(one) == without_seconds(known));
+    if !elements(old).all(is_there) {
         let why = "existing toleration can not be modified except its tolerationSeconds";
         problems.push(Problem::forbidden("spec.tolerations", why));
     }

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use skein_values::json::elements;
 
-use super::{list, text};
+use super::text;
 use crate::status::Problem;
 
 /// The volume sources, in lookup order.
@@ -20,7 +21,7 @@ const MAX_AUDIENCE_BYTES: usize = 512;
 /// Checks a pod's volumes. Returns their names.
 pub(super) fn volumes<'a>(spec: &'a Value, path: &str, problems: &mut Vec<Problem>) -> BTreeSet<&'a str> {
     let mut names = BTreeSet::new();
-    for (i, volume) in list(&spec["volumes"]).enumerate() {
+    for (i, volume) in elements(&spec["volumes"]).enumerate() {
         let here = format!("{path}.volumes[{i}]");
         names.extend(text(&volume["name"]));
         one_kind(volume, &KINDS, &here, "volume", problems);
@@ -33,7 +34,7 @@ pub(super) fn volumes<'a>(spec: &'a Value, path: &str, problems: &mut Vec<Proble
             problems.push(Problem::invalid(format!("{here}.hostPath.path"), &host_path.into(), why));
         }
         downward_files(&volume["downwardAPI"], &format!("{here}.downwardAPI"), problems);
-        for (j, source) in list(&volume["projected"]["sources"]).enumerate() {
+        for (j, source) in elements(&volume["projected"]["sources"]).enumerate() {
             let here = format!("{here}.projected.sources[{j}]");
             one_kind(source, &PROJECTIONS, &here, "projection", problems);
             downward_files(&source["downwardAPI"], &format!("{here}.downwardAPI"), problems);
@@ -59,7 +60,7 @@ fn token(source: &Value, path: &str, problems: &mut Vec<Problem>) {
 
 /// Checks what a container mounts.
 pub(super) fn mounts(container: &Value, volumes: &BTreeSet<&str>, path: &str, problems: &mut Vec<Problem>) {
-    for (i, mount) in list(&container["volumeMounts"]).enumerate() {
+    for (i, mount) in elements(&container["volumeMounts"]).enumerate() {
         let here = format!("{path}.volumeMounts[{i}]");
         if text(&mount["name"]).is_some_and(|name| !volumes.contains(name)) {
             problems.push(Problem::not_found(format!("{here}.name"), &mount["name"]));
@@ -97,7 +98,7 @@ fn one_kind(value: &Value, kinds: &[&str], path: &str, what: &str, problems: &mu
 }
 
 fn downward_files(source: &Value, path: &str, problems: &mut Vec<Problem>) {
-    for (i, file) in list(&source["items"]).enumerate() {
+    for (i, file) in elements(&source["items"]).enumerate() {
         let here = format!("{path}.items[{i}]");
         match (file["fieldRef"].is_object(), file["resourceFieldRef"].is_object()) {
             (true, true) => {

@@ -1,0 +1,25 @@
+//! Which Ingresses this cluster serves. Their rules are in [`crate::network::ingress`].
+
+use serde_json::Value;
+use skein_crdt_state::{Hlc, Kind};
+
+use super::Node;
+use crate::network::endpoints::NameIn;
+use crate::network::ingress::{CLASS_KIND, INGRESS_KIND, is_served};
+
+impl Node {
+    /// The Ingresses that skein serves, with their creation times, oldest first.
+    #[must_use]
+    pub fn served_ingresses(&self) -> Vec<(Hlc, NameIn, &Value)> {
+        let (projection, ingresses, classes) = (self.projection(), Kind::new(INGRESS_KIND), Kind::new(CLASS_KIND));
+        let classes = || projection.list(&classes, None).map(|(object, class)| (&*object.name, &*class.value));
+        let served = projection.list(&ingresses, None).filter(|(_, shown)| is_served(&shown.value, classes()));
+        let dated = served.filter_map(|(object, shown)| {
+            let born = self.store().object(shown.key.as_ref()?)?.born();
+            Some((born, (object.namespace.clone(), object.name.clone()), &*projection.get(object)?.value))
+        });
+        let mut dated: Vec<(Hlc, NameIn, &Value)> = dated.collect();
+        dated.sort_by_key(|(born, ..)| *born);
+        dated
+    }
+}
