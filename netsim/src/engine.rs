@@ -153,6 +153,16 @@ impl Engine {
         RuntimeEvent::Started(holder.info.clone())
     }
 
+    /// The same for a daemon that has died meanwhile. The engine still makes the container, but only a daemon changes an address.
+    pub fn attach_unattended(&mut self, rng: &mut Rng, wall_ms: u64, faults: &Faults, network: PodNetwork) {
+        let id = network.id.clone();
+        let address = self.containers.get(&id).map(|holder| holder.info.ip.clone());
+        self.attach(rng, wall_ms, faults, network);
+        if let Some((holder, address)) = self.containers.get_mut(&id).zip(address) {
+            holder.info.ip = address;
+        }
+    }
+
     /// A container ends by itself; `None`: it did not run.
     pub fn end(&mut self, wall_ms: u64, id: &ContainerRef, code: Option<i32>) -> Option<Exit> {
         let container = self.containers.get_mut(id)?;

@@ -50,9 +50,11 @@ impl World {
     pub(super) fn attached(&mut self, number: usize, start: u64, network: PodNetwork) {
         let wall_ms = self.hosts[number].wall_ms(self.now_us);
         let faults = if self.busy { self.knobs.faults } else { crate::knobs::Faults::default() };
-        let event = self.hosts[number].engine.attach(&mut self.chance.engines, wall_ms, &faults, network);
-        if self.hosts[number].start == start {
-            self.input(number, Input::Runtime(event));
+        let (host, rng) = (&mut self.hosts[number], &mut self.chance.engines);
+        if host.start != start {
+            return host.engine.attach_unattended(rng, wall_ms, &faults, network);
         }
+        let event = host.engine.attach(rng, wall_ms, &faults, network);
+        self.input(number, Input::Runtime(event));
     }
 }

@@ -435,3 +435,9 @@ fn no_pod_outlives_a_displaced_one_that_finished_its_slot() {
 fn a_job_stays_complete_when_the_only_record_of_an_index_is_damaged() {
     is_clean(&Knobs::draw(5_200_000_860));
 }
+
+/// A daemon asked for a pod's network and died, and the next one gave the pod another address before the engine had finished.
+#[test]
+fn a_dead_daemon_changes_no_address() {
+    is_clean(&Knobs::draw(5_200_002_022));
+}
