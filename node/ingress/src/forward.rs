@@ -1,5 +1,6 @@
 //! Answers one request: finds its route, picks an endpoint, retries where that is safe, and relays upgraded connections.
 
+use std::io;
 use std::net::SocketAddrV4;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -20,21 +21,14 @@ use tracing::debug;
 
 use crate::acme::Challenges;
 use crate::body::{Reply, Upload};
+use crate::pool::{CONNECT_LIMIT, Failure, IDLE_LIMIT, Pool, SILENCE_LIMIT};
 use crate::request::{self, Client};
 use crate::tls::Certificates;
 
 /// How many endpoints a request tries at most; then it is answered with 502.
 const ATTEMPTS: usize = 3;
-const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 /// How long a request without a body waits for its response's head; then it is answered with 504.
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
-/// How long a backend's machine may acknowledge nothing before its connection counts as broken.
-const SILENCE_LIMIT: Duration = Duration::from_secs(30);
-/// How long an idle connection to a backend is kept. Less than the 5 s after which Node.js and Apache close theirs, because a
-/// request that meets a closing connection cannot always be repeated.
-const IDLE_LIMIT: Duration = Duration::from_secs(4);
-/// The most idle connections to one endpoint; more are closed.
-const MAX_IDLE: usize = 256;
 
 /// All that a request is answered by. Replaced as a whole.
 #[derive(Debug, Default)]
@@ -50,7 +44,7 @@ pub(crate) struct Config {
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     config: RwLock<Arc<Config>>,
-    http1: legacy::Client<HttpConnector, Upload>,
+    pub(crate) http1: Arc<Pool>,
     http2: legacy::Client<HttpConnector, Upload>,
     requests: Arc<Semaphore>,
     turn: AtomicU64,
@@ -68,11 +62,11 @@ impl Forwarder {
         connector.set_keepalive(Some(SILENCE_LIMIT));
         connector.set_tcp_user_timeout(Some(SILENCE_LIMIT));
         let mut builder = legacy::Client::builder(TokioExecutor::new());
-        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_LIMIT).pool_max_idle_per_host(MAX_IDLE);
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_LIMIT);
         builder.set_host(false);
         Forwarder {
             config: RwLock::default(),
-            http1: builder.build(connector.clone()),
+            http1: Arc::default(),
             http2: builder.http2_only(true).build(connector),
             requests: Arc::new(Semaphore::new(max_requests)),
             turn: AtomicU64::new(0),
@@ -138,29 +132,44 @@ impl Forwarder {
         if endpoints.is_empty() {
             return Err((StatusCode::SERVICE_UNAVAILABLE, "No pod is ready for this; see skein status."));
         }
-        let client = if head.version == Version::HTTP_2 { &self.http2 } else { &self.http1 };
+        let path = head.uri.path_and_query().ok_or(BROKEN)?;
         let first = self.pick(endpoints.len());
         for endpoint in (first..first + ATTEMPTS).map(|index| endpoints[index % endpoints.len()]) {
             let mut request = Request::new(upload.lend().ok_or(BROKEN)?);
             (*request.method_mut(), *request.version_mut()) = (head.method.clone(), head.version);
-            (*request.uri_mut(), *request.headers_mut()) =
-                (at(endpoint, &head.uri).ok_or(BROKEN)?, head.headers.clone());
-            let sent = client.request(request);
+            (*request.uri_mut(), *request.headers_mut()) = (path.clone().into(), head.headers.clone());
+            let sent = async {
+                match head.version {
+                    Version::HTTP_2 => Box::pin(self.send_http2(endpoint, request)).await,
+                    _ => self.http1.send(endpoint, request).await,
+                }
+            };
             // An upload or a gRPC stream may rightly take longer.
             let outcome =
                 if upload.is_empty() { tokio::time::timeout(ANSWER_LIMIT, sent).await } else { Ok(sent.await) };
             match outcome.map_err(|_| (StatusCode::GATEWAY_TIMEOUT, "The application did not answer in time."))? {
                 Ok(response) => return Ok(response),
-                Err(error) => {
+                Err(Failure { was_sent, error }) => {
                     debug!(%endpoint, ?error, "a backend of an Ingress failed");
                     let is_repeatable = upload.is_empty() && head.method.is_idempotent();
-                    if !error.is_connect() && !is_repeatable {
+                    if was_sent && !is_repeatable {
                         break;
                     }
                 }
             }
         }
         Err(BROKEN)
+    }
+
+    async fn send_http2(
+        &self,
+        endpoint: SocketAddrV4,
+        mut request: Request<Upload>,
+    ) -> Result<Response<Incoming>, Failure> {
+        let unsent = || Failure { was_sent: false, error: io::ErrorKind::InvalidInput.into() };
+        *request.uri_mut() = at(endpoint, request.uri()).ok_or_else(unsent)?;
+        let sent = self.http2.request(request).await;
+        sent.map_err(|error| Failure { was_sent: !error.is_connect(), error: io::Error::other(error) })
     }
 
     /// An index below `count`. Steps of the golden ratio spread evenly, also over the requests of one backend among many.

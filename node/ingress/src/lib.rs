@@ -6,6 +6,7 @@ mod body;
 mod certificate;
 mod controller;
 mod forward;
+mod pool;
 mod request;
 mod server;
 #[cfg(test)]

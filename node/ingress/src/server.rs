@@ -61,6 +61,7 @@ impl Server {
         let tls = Arc::new(tls_config(forwarder.clone()).map_err(io::Error::other)?);
         let runtime =
             Builder::new_multi_thread().worker_threads(threads).thread_name("ingress").enable_all().build()?;
+        runtime.spawn(forwarder.http1.clone().sweep());
         Ok(Server { forwarder, connections: Arc::new(Semaphore::new(max_connections)), tls, runtime: Some(runtime) })
     }
 
@@ -166,6 +167,8 @@ where
         return builder.serve_connection(TokioIo::new(stream), service).await;
     }
     let mut builder = http1::Builder::new();
+    // Copying into one buffer costs less than a vectored write.
+    builder.writev(false);
     builder.timer(TokioTimer::new()).header_read_timeout(HEAD_LIMIT).max_buf_size(HEAD_BYTES as usize);
     builder.serve_connection(TokioIo::new(stream), service).with_upgrades().await
 }

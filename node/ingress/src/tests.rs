@@ -4,6 +4,7 @@
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;
@@ -21,6 +22,7 @@ use skein_core::network::ingress::Routing;
 use skein_core::network::service::ServiceSpec;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
 
 use crate::{Controller, Desired, Ports};
 
@@ -152,6 +154,53 @@ async fn what_cannot_be_relayed_is_answered_with_its_reason() {
 }
 
 #[tokio::test]
+async fn a_whole_url_without_a_path_reaches_the_backend_as_its_root() {
+    let (_proxy, ports) = start(&desired(&[backend().await]));
+    for (line, expected) in [("GET http://a.test", "GET /\n"), ("GET http://a.test?q", "GET /?q\n")] {
+        let answer = ask(ports.http, line, "host: a.test", "").await;
+        assert!(answer.contains(expected), "{answer}");
+    }
+}
+
+async fn read_head(stream: &mut TcpStream) -> String {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(stream.read_u8().await.unwrap());
+    }
+    String::from_utf8(head).unwrap()
+}
+
+#[tokio::test]
+async fn a_backends_connection_is_used_again_until_either_side_finds_it_idle() {
+    const PAUSE: Duration = Duration::from_millis(200);
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let (_proxy, ports) = start(&desired(&[listener.local_addr().unwrap().port()]));
+    let answer = async |stream: &mut TcpStream| {
+        read_head(stream).await;
+        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\n").await.unwrap();
+        sleep(PAUSE).await;
+        stream.write_all(b"late").await.unwrap();
+    };
+    let backend = async {
+        let mut first = listener.accept().await.unwrap().0;
+        answer(&mut first).await;
+        answer(&mut first).await;
+        drop(first);
+        let mut second = listener.accept().await.unwrap().0;
+        answer(&mut second).await;
+        assert_eq!(second.read(&mut [0]).await.unwrap(), 0, "the proxy closes it");
+    };
+    let client = async {
+        // A POST is never repeated, so each must meet an open connection.
+        for _ in 0..3 {
+            assert!(ask(ports.http, "POST /", "host: a.test", "").await.ends_with("late"));
+            sleep(PAUSE).await;
+        }
+    };
+    timeout(Duration::from_secs(30), async { tokio::join!(backend, client) }).await.unwrap();
+}
+
+#[tokio::test]
 async fn headers_beyond_the_limit_are_refused() {
     let (_proxy, ports) = start(&desired(&[backend().await]));
     for (kilobytes, expected) in [(60, b"HTTP/1.1 200"), (200, b"HTTP/1.1 431")] {
@@ -182,11 +231,8 @@ async fn a_websocket_is_relayed_both_ways() {
         .write_all(b"GET / HTTP/1.1\r\nhost: a.test\r\nconnection: Upgrade\r\nupgrade: websocket\r\n\r\n")
         .await
         .unwrap();
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        head.push(stream.read_u8().await.unwrap());
-    }
-    assert!(head.starts_with(b"HTTP/1.1 101"), "{}", String::from_utf8_lossy(&head));
+    let head = read_head(&mut stream).await;
+    assert!(head.starts_with("HTTP/1.1 101"), "{head}");
     stream.write_u32(7311).await.unwrap();
     assert_eq!(stream.read_u32().await.unwrap(), 7311);
 }
