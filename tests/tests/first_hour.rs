@@ -1,14 +1,17 @@
 //! skein as a service on three machines: installed by the README's commands, resumed, and gone again without a trace.
 
 use std::path::Path;
+use std::time::Duration;
 
+use skein_tests::copies::{self, KEEPER, RECEIVER, WORKER};
 use skein_tests::daemon::{self, Start};
 use skein_tests::failure::{Outcome, ensure};
 use skein_tests::lab::Lab;
 use skein_tests::machine::Machine;
 use skein_tests::measure::first_hour::{answers_by_name, boot, set_up};
 use skein_tests::steps::Steps;
-use skein_tests::{cluster, pod_network, turn};
+use skein_tests::wait::eventually;
+use skein_tests::{cluster, image, pod_network, turn};
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/hello.yaml");
 const UNIT: &str = "/etc/systemd/system/skein.service";
@@ -25,9 +28,10 @@ fn a_service_is_installed_joins_and_leaves_nothing_behind() -> Outcome<()> {
         std::fs::copy(EXAMPLE, machine.path("/root/hello.yaml"))?;
     }
     let mut steps = Steps::of("the first hour");
-    let all: [(&str, Step); 4] = [
+    let all: [(&str, Step); 5] = [
         ("a service that cannot work is not installed", nothing_is_half_installed),
         ("eight commands lead to a page in the LAN", page_answers),
+        ("the third machine mounts a replicated volume", mounts_volume),
         ("a node that keeps its data leaves nothing running, and resumes", keeps_data),
         ("a node that deletes its data leaves its cluster", deletes_data),
     ];
@@ -63,11 +67,29 @@ fn page_answers(lab: &Lab, machines: &[Machine<'_>]) -> Outcome<String> {
     Ok(format!("{} commands, and {:.1} s after the last", typed.len(), waited.as_secs_f64()))
 }
 
+/// Its pod never starts, since the lab's engine does not see this machine's mounts.
+fn mounts_volume(_: &Lab, machines: &[Machine<'_>]) -> Outcome<String> {
+    let container = copies::container("db", image::NAME, "trap exit TERM; sleep 3600 & wait", "data");
+    let set = copies::stateful_set("db", &[container], &[copies::volume("data")], &["h3"]);
+    std::fs::write(machines[0].path("/root/db.json"), format!("{}{set}", copies::claim("data", "32Mi", "")))?;
+    machines[0].run("kubectl apply -f db.json")?;
+    let is_mounted = || ensure(!mounts(&machines[2])?.is_empty(), || "nothing is mounted".to_owned());
+    eventually("the volume", Duration::from_secs(90), is_mounted).map(|_| String::new())
+}
+
+/// The mounts below a machine's data directory.
+fn mounts(machine: &Machine<'_>) -> Outcome<Vec<String>> {
+    let below = format!(" {}/", Start::on(machine.host).directory().display());
+    Ok(machine.run("cat /proc/mounts")?.lines().filter(|line| line.contains(&below)).map(str::to_owned).collect())
+}
+
 fn nothing_runs(machine: &Machine<'_>) -> Outcome<()> {
     let containers = machine.host.engine()?.all_containers("skein.dev/cluster")?;
-    let processes = pod_network::processes(machine.host);
-    ensure(containers.is_empty() && processes.is_empty(), || {
-        format!("left: {} containers, {processes:?}", containers.len())
+    let mut processes = pod_network::processes(machine.host);
+    processes.extend(copies::processes(machine.host, &[KEEPER, WORKER, RECEIVER]));
+    let mounts = mounts(machine)?;
+    ensure(containers.is_empty() && processes.is_empty() && mounts.is_empty(), || {
+        format!("left: {} containers, {processes:?}, {mounts:?}", containers.len())
     })?;
     let network = machine.run("nft list ruleset; iptables-save; ip route show table all; ip rule; ip -brief link")?;
     let left: Vec<&str> = network
