@@ -441,3 +441,9 @@ fn a_job_stays_complete_when_the_only_record_of_an_index_is_damaged() {
 fn a_dead_daemon_changes_no_address() {
     is_clean(&Knobs::draw(5_200_002_022));
 }
+
+/// A node got a newcomer's claim before the record that admits the newcomer, and so never stopped the pod that had lost the slot.
+#[test]
+fn a_status_that_arrives_before_its_member_counts_later() {
+    is_clean(&Knobs::draw(5_200_003_971));
+}

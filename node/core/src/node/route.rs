@@ -377,6 +377,8 @@ impl Node {
         self.timers.clear(&Wait::Members);
         let members = self.store.members().active().clone();
         let was_known = self.known_members.contains(&self.me);
+        let new: Vec<NodeId> =
+            members.difference(&self.known_members).copied().filter(|node| *node != self.me).collect();
         self.known_members.clone_from(&members);
         if !was_known && members.contains(&self.me) {
             if self.has_state() {
@@ -396,7 +398,8 @@ impl Node {
         self.election.on_removed(removed.collect());
         self.election.handle(now, ToElection::Members(members.clone()));
         let gone: Vec<NodeId> = self.claims_by_node.keys().filter(|node| !members.contains(node)).copied().collect();
-        gone.into_iter().for_each(|node| self.node_reported(now, node));
+        // Only a member's status counts, and it may have arrived before the record that admits its node.
+        gone.into_iter().chain(new).for_each(|node| self.node_reported(now, node));
         self.effects.push_back(Effect::Members(members));
         self.aliveness_changed(now);
     }
