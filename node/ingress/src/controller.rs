@@ -11,7 +11,7 @@ use skein_core::network::ingress::{self, Routing};
 
 use crate::acme::{self, Challenges, Settings};
 use crate::certificate::{self, Certificate};
-use crate::forward::Config;
+use crate::config::Config;
 use crate::server::{Listener, Server};
 use crate::tls::Certificates;
 
@@ -128,7 +128,7 @@ impl Controller {
         }
         config.has_https = self.listeners.contains_key(&self.ports.https);
         if let Some(server) = &self.server {
-            server.forwarder.configure(config);
+            server.config.set(config);
         }
         problems
     }
@@ -155,7 +155,7 @@ impl Controller {
         if !self.listeners.contains_key(&port) {
             let server = match &self.server {
                 Some(server) => server,
-                None => self.server.insert(Server::start(self.max_connections)?),
+                None => self.server.insert(Server::start(Server::threads(), self.max_connections)?),
             };
             self.listeners.insert(port, server.listen(port, port == self.ports.https)?);
         }

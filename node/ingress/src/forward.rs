@@ -2,8 +2,8 @@
 
 use std::io;
 use std::net::SocketAddrV4;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,35 +15,24 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{Request, Response, StatusCode, Uri, Version};
 use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use skein_core::network::ingress::{Backend, Table};
+use skein_core::network::ingress::Backend;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::debug;
 
-use crate::acme::Challenges;
 use crate::body::{Reply, Upload};
-use crate::pool::{CONNECT_LIMIT, Failure, IDLE_LIMIT, Pool, SILENCE_LIMIT};
+use crate::config::CurrentConfig;
+use crate::pool::{self, Failure, IDLE_LIMIT, Pool};
 use crate::request::{self, Client};
-use crate::tls::Certificates;
 
 /// How many endpoints a request tries at most; then it is answered with 502.
 const ATTEMPTS: usize = 3;
 /// How long a request without a body waits for its response's head; then it is answered with 504.
 const ANSWER_LIMIT: Duration = Duration::from_secs(60);
 
-/// All that a request is answered by. Replaced as a whole.
-#[derive(Debug, Default)]
-pub(crate) struct Config {
-    pub(crate) table: Table,
-    pub(crate) certificates: Certificates,
-    pub(crate) challenges: Challenges,
-    /// Whether this node has the HTTPS port, and so can redirect to it.
-    pub(crate) has_https: bool,
-}
-
-/// The state that all connections share.
+/// The state that the connections of one thread share.
 #[derive(Debug)]
 pub(crate) struct Forwarder {
-    config: RwLock<Arc<Config>>,
+    config: Arc<CurrentConfig>,
     pub(crate) http1: Arc<Pool>,
     http2: legacy::Client<HttpConnector, Upload>,
     requests: Arc<Semaphore>,
@@ -54,31 +43,18 @@ pub(crate) struct Forwarder {
 type Refusal = (StatusCode, &'static str);
 
 impl Forwarder {
-    /// With `max_requests` open, further ones are answered with 503.
-    pub(crate) fn new(max_requests: usize) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        connector.set_connect_timeout(Some(CONNECT_LIMIT));
-        connector.set_keepalive(Some(SILENCE_LIMIT));
-        connector.set_tcp_user_timeout(Some(SILENCE_LIMIT));
+    /// Each open request holds a permit of `requests`; without one it is answered with 503.
+    pub(crate) fn new(config: Arc<CurrentConfig>, requests: Arc<Semaphore>) -> Self {
         let mut builder = legacy::Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_LIMIT);
         builder.set_host(false);
         Forwarder {
-            config: RwLock::default(),
+            config,
             http1: Arc::default(),
-            http2: builder.http2_only(true).build(connector),
-            requests: Arc::new(Semaphore::new(max_requests)),
+            http2: builder.http2_only(true).build(pool::connector()),
+            requests,
             turn: AtomicU64::new(0),
         }
-    }
-
-    pub(crate) fn config(&self) -> Arc<Config> {
-        self.config.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    pub(crate) fn configure(&self, config: Config) {
-        *self.config.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
     }
 
     pub(crate) async fn answer(&self, request: Request<Incoming>, client: &Client) -> Response<Reply> {
@@ -90,7 +66,7 @@ impl Forwarder {
         let (mut head, body) = request.into_parts();
         let authority = request::authority(&head).ok_or(NO_HOST)?;
         let backend = {
-            let (config, host) = (self.config(), request::host(&authority).ok_or(NO_HOST)?);
+            let (config, host) = (self.config.get(), request::host(&authority).ok_or(NO_HOST)?);
             let path = request::path(head.uri.path());
             let path = path.ok_or((StatusCode::BAD_REQUEST, "The path must begin with / and hold no .. segment."))?;
             if let Some(proof) = config.challenges.answer(&host, &path) {

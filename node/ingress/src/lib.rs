@@ -4,6 +4,7 @@
 pub mod acme;
 mod body;
 mod certificate;
+mod config;
 mod controller;
 mod forward;
 mod pool;
@@ -12,5 +13,6 @@ mod server;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod worker;
 
 pub use controller::{Controller, Desired, Ports, Problem};

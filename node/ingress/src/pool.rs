@@ -10,21 +10,21 @@ use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
-use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use hyper::service::Service as _;
+use hyper::{Request, Response, Uri};
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::service::TowerToHyperService;
+use tokio::time::sleep;
 
 use crate::body::Upload;
 
-pub(crate) const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+const CONNECT_LIMIT: Duration = Duration::from_secs(2);
 /// How long a backend's machine may acknowledge nothing before its connection counts as broken.
-pub(crate) const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 /// How long an idle connection is kept at most. Less than the 5 s after which Node.js and Apache close theirs, because a
 /// request that meets a closing connection cannot always be repeated.
 pub(crate) const IDLE_LIMIT: Duration = Duration::from_secs(4);
-/// The most idle connections to one endpoint; more are closed.
+/// The most idle connections of a thread to one endpoint; more are closed.
 const MAX_IDLE: usize = 256;
 
 /// Why a request has no response.
@@ -124,16 +124,41 @@ impl Pool {
     }
 }
 
+/// Opens connections to backends, for HTTP/2 too.
+pub(crate) fn connector() -> HttpConnector {
+    let mut connector = HttpConnector::new();
+    connector.set_nodelay(true);
+    connector.set_connect_timeout(Some(CONNECT_LIMIT));
+    connector.set_keepalive(Some(SILENCE_LIMIT));
+    connector.set_tcp_user_timeout(Some(SILENCE_LIMIT));
+    connector
+}
+
 async fn connect(endpoint: SocketAddrV4) -> io::Result<SendRequest<Upload>> {
-    let stream = timeout(CONNECT_LIMIT, TcpStream::connect(endpoint)).await??;
-    let socket = SockRef::from(&stream);
-    socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE_LIMIT))?;
-    socket.set_tcp_user_timeout(Some(SILENCE_LIMIT))?;
+    let uri = Uri::try_from(format!("http://{endpoint}")).map_err(io::Error::other)?;
+    let stream = TowerToHyperService::new(connector()).call(uri).await.map_err(io::Error::other)?;
     // Copying into one buffer costs less than a vectored write.
-    let (sender, connection) =
-        http1::Builder::new().writev(false).handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+    let (sender, connection) = http1::Builder::new().writev(false).handshake(stream).await.map_err(io::Error::other)?;
     // Its errors reach the request or the body that they concern.
     tokio::spawn(connection.with_upgrades());
     Ok(sender)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use hyper_util::rt::TokioIo;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_so_many_idle_connections_are_kept_for_each_endpoint() {
+        let (pool, [busy, other]) =
+            (Pool::default(), [1, 2].map(|port| SocketAddrV4::new([127, 0, 0, 1].into(), port)));
+        for endpoint in std::iter::repeat_n(busy, MAX_IDLE + 10).chain([other]) {
+            pool.keep(endpoint, http1::handshake(TokioIo::new(tokio::io::empty())).await.unwrap().0);
+        }
+        assert_eq!([busy, other].map(|endpoint| std::iter::from_fn(|| pool.take(endpoint)).count()), [MAX_IDLE, 1]);
+    }
 }

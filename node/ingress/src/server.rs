@@ -10,19 +10,18 @@ use std::time::Duration;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use rustls::server::{ClientHello, ResolvesServerCert};
-use rustls::sign::CertifiedKey;
 use socket2::{Domain, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use crate::config::CurrentConfig;
 use crate::forward::Forwarder;
 use crate::request::Client;
+use crate::worker::Worker;
 
 /// The most threads; fewer on smaller machines.
 const MAX_THREADS: usize = 4;
@@ -41,10 +40,12 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The running proxy. Dropping it closes all its connections.
 #[derive(Debug)]
 pub(crate) struct Server {
-    pub(crate) forwarder: Arc<Forwarder>,
+    pub(crate) config: Arc<CurrentConfig>,
     connections: Arc<Semaphore>,
     tls: Arc<rustls::ServerConfig>,
-    runtime: Option<Runtime>,
+    /// Never empty. The first also accepts for all.
+    workers: Arc<[Worker]>,
+    _stop: Vec<DropGuard>,
 }
 
 /// An open port. Dropping it closes the port, but not its connections.
@@ -54,20 +55,24 @@ pub(crate) struct Listener {
 }
 
 impl Server {
-    /// With `max_connections` open, further clients wait in the kernel's queue.
-    pub(crate) fn start(max_connections: usize) -> io::Result<Self> {
-        let threads = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2).min(MAX_THREADS));
-        let forwarder = Arc::new(Forwarder::new(max_connections));
-        let tls = Arc::new(tls_config(forwarder.clone()).map_err(io::Error::other)?);
-        let runtime =
-            Builder::new_multi_thread().worker_threads(threads).thread_name("ingress").enable_all().build()?;
-        runtime.spawn(forwarder.http1.clone().sweep());
-        Ok(Server { forwarder, connections: Arc::new(Semaphore::new(max_connections)), tls, runtime: Some(runtime) })
+    /// How many threads suit this machine: half its cores, up to [`MAX_THREADS`].
+    pub(crate) fn threads() -> usize {
+        std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2).min(MAX_THREADS))
+    }
+
+    /// Starts `threads`, at least one. With `max_connections` open, further clients wait in the kernel's queue.
+    pub(crate) fn start(threads: usize, max_connections: usize) -> io::Result<Self> {
+        let config = Arc::<CurrentConfig>::default();
+        let tls = Arc::new(tls_config(config.clone()).map_err(io::Error::other)?);
+        let [connections, requests] = [(); 2].map(|()| Arc::new(Semaphore::new(max_connections)));
+        let started = (0..threads.max(1)).map(|_| Worker::start(Forwarder::new(config.clone(), requests.clone())));
+        let (workers, stop) = started.collect::<io::Result<(Vec<_>, Vec<_>)>>()?;
+        Ok(Server { config, connections, tls, workers: workers.into(), _stop: stop })
     }
 
     /// Listens on a port of all addresses.
     pub(crate) fn listen(&self, port: u16, is_tls: bool) -> io::Result<Listener> {
-        let runtime = self.runtime.as_ref().ok_or(io::ErrorKind::NotConnected)?;
+        let runtime = &self.workers[0].runtime;
         let _entered = runtime.enter();
         let listener = match bind((Ipv6Addr::UNSPECIFIED, port).into()) {
             // The machine has no IPv6.
@@ -76,32 +81,18 @@ impl Server {
         }?;
         let tls = is_tls.then(|| TlsAcceptor::from(self.tls.clone()));
         let stop = CancellationToken::new();
-        let accepting = accept(listener, tls, self.forwarder.clone(), self.connections.clone());
+        let accepting = accept(listener, tls, self.workers.clone(), self.connections.clone());
         runtime.spawn(stop.clone().run_until_cancelled_owned(accepting));
         Ok(Listener { _stop: stop.drop_guard() })
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        // Waiting for a runtime is not allowed on another runtime's thread.
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
-fn tls_config(forwarder: Arc<Forwarder>) -> Result<rustls::ServerConfig, rustls::Error> {
+fn tls_config(certificates: Arc<CurrentConfig>) -> Result<rustls::ServerConfig, rustls::Error> {
     let builder = rustls::ServerConfig::builder_with_provider(crate::certificate::provider());
-    let mut config = builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_cert_resolver(forwarder);
+    let mut config =
+        builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
-}
-
-impl ResolvesServerCert for Forwarder {
-    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.config().certificates.find(hello.server_name().unwrap_or_default())
-    }
 }
 
 /// Accepted connections inherit these options.
@@ -119,14 +110,17 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, forwarder: Arc<Forwarder>, room: Arc<Semaphore>) {
-    while let Ok(permit) = room.clone().acquire_owned().await {
-        let Ok((stream, from)) = listener.accept().await else {
+/// Gives each worker a connection in turn.
+async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, workers: Arc<[Worker]>, room: Arc<Semaphore>) {
+    for worker in workers.iter().cycle() {
+        let Ok(permit) = room.clone().acquire_owned().await else { return };
+        let accepted = listener.accept().await.and_then(|(stream, from)| Ok((stream.into_std()?, from)));
+        let Ok((stream, from)) = accepted else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let (tls, forwarder) = (tls.clone(), forwarder.clone());
-        tokio::spawn(async move {
+        let (tls, forwarder) = (tls.clone(), worker.forwarder.clone());
+        worker.runtime.spawn(async move {
             if let Err(error) = open(stream, from, tls, forwarder).await {
                 tracing::debug!(%from, %error, "a connection to an Ingress failed");
             }
@@ -136,11 +130,12 @@ async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, forwarder: Arc<
 }
 
 async fn open(
-    stream: TcpStream,
+    stream: std::net::TcpStream,
     from: SocketAddr,
     tls: Option<TlsAcceptor>,
     forwarder: Arc<Forwarder>,
 ) -> io::Result<()> {
+    let stream = TcpStream::from_std(stream)?;
     let shared = Arc::new((forwarder, Client::new(from.ip(), tls.is_some())));
     if let Some(tls) = tls {
         let stream = timeout(HANDSHAKE_LIMIT, tls.accept(stream)).await??;

@@ -24,6 +24,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
+use crate::config::Config;
+use crate::server::{Listener, Server};
 use crate::{Controller, Desired, Ports};
 
 fn name(name: &str) -> NameIn {
@@ -198,6 +200,47 @@ async fn a_backends_connection_is_used_again_until_either_side_finds_it_idle() {
         }
     };
     timeout(Duration::from_secs(30), async { tokio::join!(backend, client) }).await.unwrap();
+}
+
+/// A proxy of several threads, whatever this machine has.
+fn start_threads(threads: usize, backend: u16) -> (Server, Listener, u16) {
+    let (server, port) = (Server::start(threads, 1000).unwrap(), free_port());
+    server.config.set(Config { table: desired(&[backend]).routing.table, ..Config::default() });
+    let listener = server.listen(port, false).unwrap();
+    (server, listener, port)
+}
+
+const GET: &[u8] = b"GET / HTTP/1.1\r\nhost: a.test\r\n\r\n";
+const NO_CONTENT: &[u8] = b"HTTP/1.1 204 No Content\r\n\r\n";
+
+#[tokio::test]
+async fn threads_take_clients_in_turn_and_close_all_when_the_proxy_stops() {
+    const THREADS: usize = 3;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let (server, _listener, port) = start_threads(THREADS, listener.local_addr().unwrap().port());
+    let test = async {
+        let (mut clients, mut backends) = (Vec::new(), Vec::new());
+        for turn in 0..2 * THREADS {
+            let mut client = connect(port).await;
+            client.write_all(GET).await.unwrap();
+            // Each thread opens a connection of its own, and uses it again.
+            if turn < THREADS {
+                backends.push(listener.accept().await.unwrap().0);
+            }
+            read_head(&mut backends[turn % THREADS]).await;
+            backends[turn % THREADS].write_all(NO_CONTENT).await.unwrap();
+            assert!(read_head(&mut client).await.starts_with("HTTP/1.1 204"));
+            clients.push(client);
+        }
+        drop(server);
+        for mut stream in clients.into_iter().chain(backends) {
+            assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
+        }
+        while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.is_ok() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(Duration::from_secs(30), test).await.unwrap();
 }
 
 #[tokio::test]

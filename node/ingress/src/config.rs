@@ -1,0 +1,40 @@
+//! What requests are answered by, shared among the proxy's threads.
+
+use std::sync::{Arc, PoisonError, RwLock};
+
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use skein_core::network::ingress::Table;
+
+use crate::acme::Challenges;
+use crate::tls::Certificates;
+
+/// All that a request is answered by.
+#[derive(Debug, Default)]
+pub(crate) struct Config {
+    pub(crate) table: Table,
+    pub(crate) certificates: Certificates,
+    pub(crate) challenges: Challenges,
+    /// Whether this node has the HTTPS port, and so can redirect to it.
+    pub(crate) has_https: bool,
+}
+
+/// The one in force. It is replaced as a whole.
+#[derive(Debug, Default)]
+pub(crate) struct CurrentConfig(RwLock<Arc<Config>>);
+
+impl CurrentConfig {
+    pub(crate) fn get(&self) -> Arc<Config> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set(&self, config: Config) {
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
+    }
+}
+
+impl ResolvesServerCert for CurrentConfig {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.get().certificates.find(hello.server_name().unwrap_or_default())
+    }
+}
