@@ -23,13 +23,14 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 type Step = fn(&Cluster) -> Outcome<String>;
 
-const STEPS: [(&str, Step); 7] = [
+const STEPS: [(&str, Step); 8] = [
     ("every node serves an Ingress, and names the client", every_node_serves),
     ("a rolling update fails no request", rolling_update),
     ("both sides of a cut want a certificate, and one order is made", one_order),
     ("a name that leads nowhere is explained", failed_order),
     ("a change of the settings ends the wait after a failure", order_after_all),
     ("a certificate is replaced when a host is added", replaced_certificate),
+    ("a pod takes the port of its node as hostPort, and gives it back", host_port_comes_first),
     ("a Service takes the port, and without Ingresses the ports are closed", ports_are_given_up),
 ];
 
@@ -201,6 +202,19 @@ fn replaced_certificate(cluster: &Cluster) -> Outcome<String> {
         .api(2)
         .patch(&format!("{INGRESSES}/shop"), &json!({"spec": {"rules": rules, "tls": [{"hosts": hosts}]}}))?;
     hosts.into_iter().rev().try_for_each(|host| is_trusted(cluster, 3, host)).map(|()| String::new())
+}
+
+fn host_port_comes_first(cluster: &Cluster) -> Outcome<String> {
+    let container = json!({"name": "own", "image": services::NAME, "ports": [{"containerPort": 8080, "hostPort": 80}]});
+    let spec = json!({"nodeName": "h3", "terminationGracePeriodSeconds": 1, "containers": [container]});
+    cluster.api(1).create(&core("default", "pods"), &json!({"metadata": {"name": "own"}, "spec": spec}))?;
+    let words = "port 80 of h3 does not lead to it: a pod here has it as hostPort";
+    says("the lost port", words, || skein(cluster, 3, &["why", "ingress/web"]))?;
+    eventually("the pod's page", PATIENCE, || curl(cluster, 3, "http://other/", &["--fail"]))?;
+    says("another node", "No Ingress has this host", || curl(cluster, 2, "http://other/", &[]))?;
+    cluster.api(1).delete(&core("default", "pods/own"))?;
+    says("the port again", "No Ingress has this host", || curl(cluster, 3, "http://other/", &[]))
+        .map(|()| String::new())
 }
 
 fn ports_are_given_up(cluster: &Cluster) -> Outcome<String> {
