@@ -135,6 +135,11 @@ impl Disk {
         self.rows.keys()
     }
 
+    /// Whether it would refuse a batch now.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.failure.is_some()
+    }
+
     /// Whether it has refused and has taken nothing since.
     #[must_use]
     pub fn refuses(&self) -> bool {

@@ -32,7 +32,9 @@ impl Leaderless {
         let is_in = |host: &usize| {
             world.hosts[*host].node.as_ref().is_some_and(|node| node.store().members().is_active(&node.me()))
         };
-        let disturbed = disturbed || up.iter().all(|host| world.observes(*host) || !is_in(host));
+        // A candidate stores its own vote before it leads.
+        let could_lead = |host: &usize| !world.observes(*host) && is_in(host) && !world.hosts[*host].disk.is_failing();
+        let disturbed = disturbed || !up.iter().any(could_lead);
         if up != self.up || led || disturbed {
             *self = Leaderless { up, since_us: world.now_us };
         }

@@ -447,3 +447,9 @@ fn a_dead_daemon_changes_no_address() {
 fn a_status_that_arrives_before_its_member_counts_later() {
     is_clean(&Knobs::draw(5_200_003_971));
 }
+
+/// The last member that was up could not store its vote for nine seconds, and so rightly did not lead.
+#[test]
+fn a_lone_node_with_a_failing_disk_need_not_lead() {
+    is_clean(&Knobs::draw(5_200_004_951));
+}
