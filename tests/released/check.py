@@ -92,7 +92,9 @@ def wanted(item):
 def open_store(bench, release):
     work = bench.work
     with tarfile.open(release / "data.tar.gz") as tar:
-        tar.extractall(work, filter="data")
+        # Debian 12's Python has no filters yet.
+        tar.extraction_filter = getattr(tarfile, "data_filter", None)
+        tar.extractall(work)
     for node in ("n1", "n2"):
         address = f"127.0.9.{node[1]}"
         bench.start(node, "up", "--data-dir", work / node, "--listen", f"{address}:19111", "--api", f"{address}:19443", "--runtime", "process", "--name", node)
