@@ -27,6 +27,14 @@ def lines(path):
     return path.read_text().splitlines()
 
 
+def unpack(release, into):
+    """The data directories that a release has written."""
+    with tarfile.open(release / "data.tar.gz") as tar:
+        # Debian 12's Python has no filters yet.
+        tar.extraction_filter = getattr(tarfile, "data_filter", None)
+        tar.extractall(into)
+
+
 class Bench:
     """A folder, and daemons that run on data directories in it; both are gone at the end."""
 
@@ -91,10 +99,7 @@ def wanted(item):
 
 def open_store(bench, release):
     work = bench.work
-    with tarfile.open(release / "data.tar.gz") as tar:
-        # Debian 12's Python has no filters yet.
-        tar.extraction_filter = getattr(tarfile, "data_filter", None)
-        tar.extractall(work)
+    unpack(release, work)
     for node in ("n1", "n2"):
         address = f"127.0.9.{node[1]}"
         bench.start(node, "up", "--data-dir", work / node, "--listen", f"{address}:19111", "--api", f"{address}:19443", "--runtime", "process", "--name", node)

@@ -5,11 +5,11 @@ The first release's two data directories are started with SKEIN. The format chan
 first node at one of its flushes or writes, a later one each round. Started again without its peer, it must show every object.
 Needs strace, the right to attach it, and kubectl. Uses loopback addresses alone.
 """
-import itertools, json, subprocess, sys, tarfile, time
+import itertools, json, subprocess, sys, time
 
 # Every folder here is taken for a release, so Python must leave none.
 sys.dont_write_bytecode = True
-from check import HERE, Bench, check, fails, missing, wanted
+from check import HERE, Bench, check, fails, missing, wanted, unpack
 
 RELEASE = HERE / "a88805d"
 LOG_BYTES = 2 << 20
@@ -44,8 +44,7 @@ def lost(bench):
 def kill_at(skein, call, file, number):
     """One round. Returns whether the node made that many calls on the file before the change was over."""
     with Bench(skein) as bench:
-        with tarfile.open(RELEASE / "data.tar.gz") as tar:
-            tar.extractall(bench.work, filter="data")
+        unpack(RELEASE, bench.work)
         log = bench.work / "n1/state.wal"
         has_log = lambda: log.exists() and log.stat().st_size >= LOG_BYTES
         first = start(bench, "n1")
