@@ -45,6 +45,7 @@ mod meta;
 mod network;
 mod own;
 mod own_writes;
+mod paths;
 mod pods;
 mod queries;
 mod quorum;
@@ -54,6 +55,7 @@ mod release;
 mod route;
 mod sender;
 mod shutdown;
+mod sites;
 mod spread;
 mod start;
 mod token;
@@ -122,6 +124,8 @@ pub struct Node {
     handovers: handover::Handovers,
     recreations: recreation::Recreations,
     reach: reach::Reach,
+    paths: paths::KnownPaths,
+    sites: skein_model::sites::Sites,
     departure: departure::Departure,
     outbox: disk::Outbox,
     /// The disk batch that holds each vote record, by the record's sequence number.

@@ -12,6 +12,7 @@ use skein_gossip::{NodeId, Offence};
 use skein_model::copies::{Inventory, Order};
 use skein_model::lease::Fence;
 use skein_model::network::planner::{Host, Observed};
+use skein_model::paths::Link;
 use skein_model::rendered::ProjectedChange;
 use skein_model::request::{
     AdmissionError, AdmissionRequest, LeaveError, RequestId, RotateError, WriteError, WriteReply, WriteRequest,
@@ -37,6 +38,10 @@ pub enum Input {
     LinkUp(NodeId),
     /// The last connection to a member is gone.
     LinkDown(NodeId),
+    /// What the transport has measured of a link that is up; again when that changes.
+    Measured(NodeId, Link),
+    /// A member at another site has dialled this address and reached this node.
+    DialledAt(std::net::SocketAddr),
     /// A frame from a member.
     Frame {
         /// The authenticated sender.

@@ -9,6 +9,8 @@ use skein_crdt_state::StoreChange;
 use skein_election::{self as election, Input as ToElection};
 use skein_gossip::membership::{self, Input as ToMembership};
 use skein_gossip::{NodeId, Now, Offence};
+use skein_model::objects::NODE_KIND;
+use skein_model::paths::PATHS;
 use skein_model::request::WriteError;
 
 use super::decision;
@@ -47,8 +49,11 @@ impl Node {
                 self.departure.hand_off().forget(&peer);
                 self.out_of_reach(now, peer);
                 self.decisions.decider_unlinked(peer);
+                self.link_lost(now, &peer);
                 self.membership.handle(now, ToMembership::LinkDown(peer));
             }
+            Input::Measured(peer, link) => self.link_measured(now, peer, link),
+            Input::DialledAt(address) => self.dialled_at(now, address),
             Input::Frame { from, bytes } => self.frame(now, from, &bytes),
             Input::Write(id, request) => self.write(now, id, *request),
             Input::Writes(writes) => self.write_together(now, writes),
@@ -211,6 +216,7 @@ impl Node {
                 Wait::Reseal => self.reseal(now),
                 Wait::Depart => self.depart_or_stay(now),
                 Wait::Network => self.plan_network(now),
+                Wait::Paths => self.report_paths(now),
                 Wait::Daemons => self.run_daemons(now),
                 Wait::Copies => self.copies.is_due = true,
             }
@@ -325,6 +331,10 @@ impl Node {
             match change {
                 StoreChange::Members => self.members_changed_soon(now),
                 StoreChange::Report(node, section) if &**section == "node" => self.node_reported(now, *node),
+                StoreChange::Report(node, section) if &**section == PATHS => self.paths_reported(now, *node),
+                StoreChange::Object(key) if [NODE_KIND, super::release::KIND].contains(&key.kind().as_str()) => {
+                    self.paths_changed(now);
+                }
                 StoreChange::EditLost(key, by) => self.edit_lost(now, key, by),
                 StoreChange::Epochs => self.epochs_changed(now),
                 StoreChange::Report(..) | StoreChange::Object(_) => {}
@@ -399,7 +409,11 @@ impl Node {
         self.election.handle(now, ToElection::Members(members.clone()));
         let gone: Vec<NodeId> = self.bids_by_node.keys().filter(|node| !members.contains(node)).copied().collect();
         // Only a member's status counts, and it may have arrived before the record that admits its node.
-        gone.into_iter().chain(new).for_each(|node| self.node_reported(now, node));
+        for node in gone.into_iter().chain(new) {
+            self.node_reported(now, node);
+            self.paths_reported(now, node);
+        }
+        self.paths_changed(now);
         self.effects.push_back(Effect::Members(members));
         self.aliveness_changed(now);
     }

@@ -147,6 +147,8 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         handovers: BTreeMap::new(),
         recreations: BTreeMap::new(),
         reach: super::reach::Reach::default(),
+        paths: super::paths::KnownPaths::default(),
+        sites: skein_model::sites::Sites::default(),
         departure: super::departure::Departure::default(),
         outbox: super::disk::Outbox::default(),
         election_batches: BTreeMap::new(),

@@ -39,4 +39,6 @@ pub(crate) enum Wait {
     Daemons,
     /// To step the replicated volumes.
     Copies,
+    /// To report the far links.
+    Paths,
 }

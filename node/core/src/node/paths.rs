@@ -1,0 +1,133 @@
+//! This node's links as the transport has measured them, its report of the far ones, and the ways to a peer that cannot be dialled.
+//! The rules are in [`skein_model::paths`].
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use skein_gossip::{NodeId, Now};
+use skein_model::paths::{self, FarLink, Link, MAX_REPORTED, PATHS, Paths, Route, TunnelPath};
+use skein_model::release::{SECOND_RELEASE, THIRD_RELEASE};
+
+use super::{Node, Wait};
+
+/// How soon after a change the report is made, so that links that come up together make one.
+const REPORT_AFTER: Duration = Duration::from_millis(50);
+/// The most addresses remembered at which other sites have dialled this node; the oldest give way.
+const MAX_DIALLED_AT: usize = 4;
+
+/// What a node knows of the ways between members.
+#[derive(Debug, Default)]
+pub(crate) struct KnownPaths {
+    /// The links that are up and measured.
+    links: BTreeMap<NodeId, Link>,
+    /// The tunnel's paths to far peers.
+    tunnels: BTreeMap<NodeId, TunnelPath>,
+    /// The members' reports, this node's included.
+    reports: BTreeMap<NodeId, Paths>,
+    /// See [`Paths::dialled_at`].
+    dialled_at: Vec<SocketAddr>,
+}
+
+impl Node {
+    /// What is measured of the link to a peer. `None`: it is down, is not measured yet, or leads to an earlier release.
+    #[must_use]
+    pub fn link(&self, peer: &NodeId) -> Option<&Link> {
+        self.paths.links.get(peer)
+    }
+
+    /// A member's report of its far links; this node's own too.
+    #[must_use]
+    pub fn paths_of(&self, node: &NodeId) -> Option<&Paths> {
+        self.paths.reports.get(node)
+    }
+
+    /// The lowest round trip to a peer, from end to end. Zero if it is not known.
+    #[must_use]
+    pub fn round_trip(&self, peer: &NodeId) -> Duration {
+        let Some(link) = self.link(peer) else { return Duration::ZERO };
+        let Route::Relay(relay) = link.route else { return link.round_trip };
+        let onward_ms = self.paths_of(&relay).and_then(|paths| paths.direct_ms(peer)).unwrap_or(0);
+        link.round_trip + Duration::from_millis(onward_ms.into())
+    }
+
+    /// The members to ask for a circuit to a peer that does not answer a dial, the best first.
+    #[must_use]
+    pub fn relays_to(&self, peer: &NodeId) -> Vec<NodeId> {
+        paths::relays_to(peer, &self.paths.links, &self.paths.reports, |relay| !self.sites.roams(relay))
+    }
+
+    /// A link was measured for the first time, or is different now.
+    pub(super) fn link_measured(&mut self, now: Now, peer: NodeId, link: Link) {
+        if self.peers.linked.contains(&peer) && self.paths.links.insert(peer, link) != Some(link) {
+            self.paths_changed(now);
+        }
+    }
+
+    pub(super) fn link_lost(&mut self, now: Now, peer: &NodeId) {
+        if self.paths.links.remove(peer).is_some() {
+            self.paths_changed(now);
+        }
+    }
+
+    /// A member at another site has dialled this address and reached this node.
+    pub(super) fn dialled_at(&mut self, now: Now, address: SocketAddr) {
+        if !self.paths.dialled_at.contains(&address) {
+            self.paths.dialled_at.insert(0, address);
+            self.paths.dialled_at.truncate(MAX_DIALLED_AT);
+            self.paths_changed(now);
+        }
+    }
+
+    /// The tunnel's paths to all far peers that have one.
+    pub(super) fn tunnel_paths_changed(&mut self, now: Now, tunnels: BTreeMap<NodeId, TunnelPath>) {
+        if self.paths.tunnels != tunnels {
+            self.paths.tunnels = tunnels;
+            self.paths_changed(now);
+        }
+    }
+
+    /// A member's report changed, or the member is gone.
+    pub(super) fn paths_reported(&mut self, now: Now, node: NodeId) {
+        let report = Paths::of(&self.store, &node).filter(|_| self.store.members().is_active(&node));
+        if self.paths.reports.get(&node) == report.as_ref() {
+            return;
+        }
+        match report {
+            Some(report) => drop(self.paths.reports.insert(node, report)),
+            None => drop(self.paths.reports.remove(&node)),
+        }
+        self.paths_changed(now);
+    }
+
+    /// Schedules [`Node::report_paths`]. Cheap to repeat.
+    pub(super) fn paths_changed(&mut self, now: Now) {
+        if self.timers.get(&Wait::Paths).is_none() {
+            self.timers.set(Wait::Paths, now.mono + REPORT_AFTER);
+        }
+    }
+
+    /// Reports the far links, and updates what depends on links or on the members' reports.
+    pub(super) fn report_paths(&mut self, now: Now) {
+        let is_understood = self.config.speaks >= THIRD_RELEASE && self.release() >= SECOND_RELEASE;
+        if !is_understood || self.departure.has_left() {
+            return;
+        }
+        let reported = |(peer, link): (&NodeId, &Link)| {
+            let round_trip_ms = u32::try_from(self.round_trip(peer).as_millis()).unwrap_or(u32::MAX);
+            let tunnel = self.paths.tunnels.get(peer).copied();
+            (*peer, FarLink { route: link.route, is_inbound: link.is_inbound, round_trip_ms, tunnel })
+        };
+        let mut far: Vec<_> = self.paths.links.iter().filter(|(_, link)| !link.is_near()).map(reported).collect();
+        far.sort_by_key(|(_, link)| link.route);
+        far.truncate(MAX_REPORTED);
+        let dialled_at = self.paths.dialled_at.clone();
+        let report = Paths { far: far.into_iter().collect(), is_dialled: !dialled_at.is_empty(), dialled_at };
+        match postcard::to_stdvec(&report) {
+            Ok(body) => self.publish(now, PATHS, &body),
+            Err(error) => self.effects.push_back(super::Effect::Notice(format!("this node's paths: {error}"))),
+        }
+        self.update_sites(now);
+        self.want_plan(now);
+    }
+}

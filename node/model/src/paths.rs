@@ -1,0 +1,187 @@
+//! How members reach each other, and which of them can relay between two that cannot dial each other.
+//!
+//! 1. A link is *near* if it is direct, crosses no NAT and has a round trip under 5 ms. Every other link is *far*.
+//! 2. A node reports only its far links, so the report stays empty in a cluster of one site. That it reports at all says that it
+//!    takes and relays circuits; earlier releases do neither.
+//! 3. A relay needs a direct link to both ends. There are never two relays in a row.
+//! 4. A member without a far link relays for nobody who is near it. So a cluster of one site has no circuits, and a cut in it stays a cut.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skein_crdt_state::Store;
+use skein_gossip::NodeId;
+
+/// The section of a node's reports that holds its [`Paths`].
+pub const PATHS: &str = "paths";
+/// Links with this round trip or more are far.
+pub const FAR_FROM: Duration = Duration::from_millis(5);
+/// The most links in a report, which keeps it within a section's size. Relayed ones are left out first.
+pub const MAX_REPORTED: usize = 512;
+/// The most relays that are tried for one peer.
+pub const MAX_RELAYS: usize = 3;
+
+/// What carries a link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Route {
+    /// A TCP connection between the two machines.
+    Direct,
+    /// A TCP connection within the pod network's tunnel.
+    Tunnel,
+    /// A circuit through this member.
+    Relay(NodeId),
+}
+
+/// What carries the pod network's packets to a far peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TunnelPath {
+    /// UDP between the two machines.
+    Direct,
+    /// UDP through this member.
+    Relay(NodeId),
+    /// A stream of the link.
+    Stream,
+}
+
+/// What the transport has measured of a link. There is none of a link to an earlier release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Link {
+    /// What carries it.
+    pub route: Route,
+    /// The peer's end as this node sees it; of a circuit, the relay's.
+    pub address: IpAddr,
+    /// Whether the peer dialled.
+    pub is_inbound: bool,
+    /// Whether the two ends see different addresses, so that a NAT lies between them. Both come to the same result.
+    pub is_translated: bool,
+    /// The lowest round trip so far. Of a circuit, that to the relay.
+    pub round_trip: Duration,
+}
+
+impl Link {
+    /// Whether the peer is at this node's site, going by this link.
+    #[must_use]
+    pub fn is_near(&self) -> bool {
+        self.route == Route::Direct && !self.is_translated && self.round_trip < FAR_FROM
+    }
+}
+
+/// A far link, as its node reports it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FarLink {
+    /// What carries it.
+    pub route: Route,
+    /// Whether the peer dialled.
+    pub is_inbound: bool,
+    /// The lowest round trip from end to end, in milliseconds.
+    pub round_trip_ms: u32,
+    /// What carries the pods' packets; `None`: nothing does, or one of the two has no pod network.
+    pub tunnel: Option<TunnelPath>,
+}
+
+/// A node's far links that are up.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Paths {
+    /// By peer.
+    pub far: BTreeMap<NodeId, FarLink>,
+    /// Whether a member at another site has ever dialled it.
+    pub is_dialled: bool,
+    /// Its addresses, with port, at which it has been dialled from other sites.
+    pub dialled_at: Vec<std::net::SocketAddr>,
+}
+
+impl Paths {
+    /// A node's report. `None`: it has none yet, or runs an earlier release.
+    #[must_use]
+    pub fn of(store: &Store, node: &NodeId) -> Option<Self> {
+        postcard::from_bytes(&store.report(node, PATHS)?.body).ok()
+    }
+
+    /// The round trip to a peer, if the link is far and direct.
+    #[must_use]
+    pub fn direct_ms(&self, peer: &NodeId) -> Option<u32> {
+        self.far.get(peer).filter(|link| link.route == Route::Direct).map(|link| link.round_trip_ms)
+    }
+}
+
+/// The members through which `target` may be reached, the shortest way first. `links` are this node's; `may_relay` leaves out those
+/// that should not.
+#[must_use]
+pub fn relays_to(
+    target: &NodeId,
+    links: &BTreeMap<NodeId, Link>,
+    reports: &BTreeMap<NodeId, Paths>,
+    may_relay: impl Fn(&NodeId) -> bool,
+) -> Vec<NodeId> {
+    let of_target = reports.get(target);
+    let way = |(relay, link): (&NodeId, &Link)| {
+        let report = reports.get(relay).filter(|_| relay != target && link.route == Route::Direct)?;
+        let first_ms = u32::try_from(link.round_trip.as_millis()).unwrap_or(u32::MAX);
+        // The relay's report is the fresher one: the target's may date from before it moved.
+        let (doubt, second_ms) = match (report.direct_ms(target), report.far.contains_key(target)) {
+            (Some(ms), _) => (0, ms),
+            (None, true) => return None,
+            // Links within a site are not reported, so the target may be the relay's neighbour.
+            (None, false) if !link.is_near() => (1, of_target.and_then(|paths| paths.direct_ms(relay)).unwrap_or(0)),
+            (None, false) => return None,
+        };
+        may_relay(relay).then_some((doubt, first_ms.saturating_add(second_ms), *relay))
+    };
+    let mut ways: Vec<(u8, u32, NodeId)> = links.iter().filter_map(way).collect();
+    ways.sort_unstable();
+    ways.into_iter().take(MAX_RELAYS).map(|(_, _, relay)| relay).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn id(n: u8) -> NodeId {
+        NodeId([n; 32])
+    }
+
+    fn link(route: Route, ms: u64) -> Link {
+        let (address, round_trip) = (IpAddr::from([192, 0, 2, 1]), Duration::from_millis(ms));
+        Link { route, address, is_inbound: false, is_translated: false, round_trip }
+    }
+
+    fn report(far: &[(u8, Route, u32)]) -> Paths {
+        let link = |&(peer, route, round_trip_ms): &(u8, Route, u32)| {
+            (id(peer), FarLink { route, is_inbound: true, round_trip_ms, tunnel: None })
+        };
+        Paths { far: far.iter().map(link).collect(), ..Paths::default() }
+    }
+
+    #[test]
+    fn the_relay_with_the_lowest_sum_comes_first_and_one_that_may_have_no_link_last() {
+        let links = [(1, 10), (2, 30), (3, 6)].map(|(n, ms)| (id(n), link(Route::Direct, ms))).into();
+        let reports = [
+            (id(1), report(&[(9, Route::Direct, 90)])),
+            (id(2), report(&[(9, Route::Direct, 20)])),
+            (id(3), report(&[])),
+        ];
+        let reports = reports.into();
+        assert_eq!(relays_to(&id(9), &links, &reports, |_| true), [id(2), id(1), id(3)]);
+        assert_eq!(relays_to(&id(9), &links, &reports, |relay| *relay != id(2)), [id(1), id(3)]);
+    }
+
+    #[test]
+    fn neither_an_earlier_release_nor_a_relayed_member_relays() {
+        let links = [
+            (id(1), link(Route::Direct, 10)),
+            (id(2), link(Route::Relay(id(1)), 10)),
+            (id(3), link(Route::Direct, 10)),
+        ];
+        let reports = [(id(2), report(&[(9, Route::Direct, 20)])), (id(3), report(&[(9, Route::Relay(id(2)), 20)]))];
+        assert_eq!(relays_to(&id(9), &links.into(), &reports.into(), |_| true), []);
+    }
+
+    #[test]
+    fn a_neighbour_relays_only_to_another_site() {
+        let links = [(id(1), link(Route::Direct, 0))].into();
+        assert_eq!(relays_to(&id(9), &links, &[(id(1), report(&[]))].into(), |_| true), []);
+        assert_eq!(relays_to(&id(9), &links, &[(id(1), report(&[(9, Route::Direct, 20)]))].into(), |_| true), [id(1)]);
+    }
+}
