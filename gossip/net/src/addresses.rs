@@ -20,7 +20,12 @@ pub fn is_container_bridge(interface: &str) -> bool {
 
 /// Whether to advertise this listen address. `asked` holds the configured IP addresses.
 pub(crate) fn is_announced(ip: IpAddr, asked: &BTreeSet<IpAddr>) -> bool {
-    is_announced_given(ip, asked, &bridge_addresses())
+    is_announced_given(ip, asked, &addresses_of(is_container_bridge))
+}
+
+/// Whether this is the node's own address in the pod network.
+pub(crate) fn is_in_tunnel(ip: IpAddr) -> bool {
+    addresses_of(|interface| interface == "skein0").contains(&ip)
 }
 
 fn is_announced_given(ip: IpAddr, asked: &BTreeSet<IpAddr>, bridges: &BTreeSet<IpAddr>) -> bool {
@@ -39,10 +44,10 @@ fn is_docker_default(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V4(ip) if ip.octets()[..2] == [172, 17])
 }
 
-fn bridge_addresses() -> BTreeSet<IpAddr> {
+fn addresses_of(is_wanted: impl Fn(&str) -> bool) -> BTreeSet<IpAddr> {
     let Ok(interfaces) = getifaddrs() else { return BTreeSet::new() };
     interfaces
-        .filter(|interface| is_container_bridge(&interface.interface_name))
+        .filter(|interface| is_wanted(&interface.interface_name))
         .filter_map(|interface| {
             let address = interface.address?;
             let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));

@@ -20,11 +20,13 @@ use libp2p::swarm::{
 use libp2p::{PeerId, Stream, StreamProtocol, connection_limits, identify};
 use skein_gossip::NodeId;
 use skein_gossip::fair_pool::{FairPool, Full};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use self::handler::{Handler, HandlerEvent};
+use crate::circuit::{self, Circuit};
 use crate::ids::{ip_addr, node_id, peer_id};
 use crate::mdns::Mdns;
+use crate::path::Ends;
 use crate::refusal::Refusal;
 use crate::shared::Shared;
 use crate::{AdmissionError, HANDSHAKES, HANDSHAKES_OF_ADDRESS, Lane, OpenError, STRANGERS, STRANGERS_OF_ADDRESS};
@@ -44,11 +46,19 @@ pub(crate) enum Protocol {
     Lane(Lane),
     Stream,
     Admission,
+    Path,
+    Circuit,
 }
 
 impl Protocol {
-    pub(crate) const ALL: [Protocol; 4] =
-        [Protocol::Lane(Lane::Control), Protocol::Lane(Lane::Bulk), Protocol::Stream, Protocol::Admission];
+    pub(crate) const ALL: [Protocol; 6] = [
+        Protocol::Lane(Lane::Control),
+        Protocol::Lane(Lane::Bulk),
+        Protocol::Stream,
+        Protocol::Admission,
+        Protocol::Path,
+        Protocol::Circuit,
+    ];
 
     pub(crate) fn name(self) -> StreamProtocol {
         StreamProtocol::new(match self {
@@ -56,6 +66,8 @@ impl Protocol {
             Protocol::Lane(Lane::Bulk) => "/skein/bulk/1",
             Protocol::Stream => "/skein/stream/1",
             Protocol::Admission => "/skein/admission/1",
+            Protocol::Path => "/skein/path/1",
+            Protocol::Circuit => "/skein/circuit/1",
         })
     }
 
@@ -69,6 +81,8 @@ pub(crate) enum Purpose {
     Lane(Lane),
     Stream { header: Bytes, reply: oneshot::Sender<Result<crate::Stream, OpenError>> },
     Admission { request: Bytes, reply: oneshot::Sender<Result<Bytes, AdmissionError>> },
+    Path(Ends),
+    Circuit { permit: OwnedSemaphorePermit, reply: oneshot::Sender<Circuit> },
 }
 
 impl Purpose {
@@ -77,6 +91,8 @@ impl Purpose {
             Purpose::Lane(lane) => Protocol::Lane(*lane),
             Purpose::Stream { .. } => Protocol::Stream,
             Purpose::Admission { .. } => Protocol::Admission,
+            Purpose::Path(_) => Protocol::Path,
+            Purpose::Circuit { .. } => Protocol::Circuit,
         }
     }
 }
@@ -205,7 +221,8 @@ impl NetworkBehaviour for Links {
         _: &Multiaddr,
         from: &Multiaddr,
     ) -> Result<(), ConnectionDenied> {
-        let Some(address) = ip_addr(from) else { return Ok(()) };
+        // Circuits are counted by their relay.
+        let Some(address) = ip_addr(from).filter(|_| circuit::relay_of(from).is_none()) else { return Ok(()) };
         self.begin_handshake(connection, address).map_err(|refusal| {
             self.shared.refuse(address, refusal);
             ConnectionDenied::new(Denied(refusal))

@@ -1,4 +1,4 @@
-//! A byte stream between members, with at most 64 KB in flight in each direction.
+//! A byte stream between members, with a bounded [`Window`] in each direction.
 //!
 //! Yamux alone lets a stream fill the socket's buffer, behind which a probe would wait. So data go in small chunks, and
 //! the receiver acknowledges what was read before more is sent. Data and acknowledgements share the stream:
@@ -9,13 +9,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
 use futures::future::try_join3;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf, ReadHalf, WriteHalf};
-use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
+use tokio::sync::{Notify, mpsc};
 use tokio_util::compat::Compat;
 
-use crate::BULK_IN_FLIGHT;
+use crate::FAR_IN_FLIGHT;
+use crate::window::Window;
 
 /// The maximum chunk size in bytes.
 pub(crate) const CHUNK: usize = 16 * 1024;
@@ -33,12 +35,12 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// The stream counts against `permit` until it has ended.
-    pub(crate) fn over(stream: Compat<libp2p::Stream>, permit: Option<OwnedSemaphorePermit>) -> Self {
-        Self::over_io(stream, permit)
+    /// `held` is dropped once the stream has ended.
+    pub(crate) fn over(stream: Compat<libp2p::Stream>, window: Window, held: Box<dyn Send>) -> Self {
+        Self::over_io(stream, window, held)
     }
 
-    fn over_io<S>(stream: S, permit: Option<OwnedSemaphorePermit>) -> Self
+    fn over_io<S>(stream: S, window: Window, held: Box<dyn Send>) -> Self
     where
         S: AsyncRead + AsyncWrite + Send + 'static,
     {
@@ -49,10 +51,10 @@ impl Stream {
             let (remote_read, remote_write) = tokio::io::split(stream);
             let (local_read, local_write) = tokio::io::split(inner);
             let mut local_write = local_write;
-            let result = carry(remote_read, remote_write, local_read, &mut local_write).await;
+            let result = carry(remote_read, remote_write, local_read, &mut local_write, window).await;
             // Set before the pipe closes, so that its reader sees the error.
             flag.store(result.is_err(), Ordering::Release);
-            drop(permit);
+            drop(held);
         });
         Self { pipe, broken }
     }
@@ -96,6 +98,7 @@ async fn carry<S: AsyncRead + AsyncWrite>(
     remote_write: WriteHalf<S>,
     local_read: ReadHalf<DuplexStream>,
     local_write: &mut WriteHalf<DuplexStream>,
+    window: Window,
 ) -> io::Result<()> {
     // Flow control bounds these channels: `receive` fails if the peer exceeds its credit.
     let (arrived, arrivals) = mpsc::unbounded_channel();
@@ -105,7 +108,7 @@ async fn carry<S: AsyncRead + AsyncWrite>(
     try_join3(
         receive(remote_read, arrived, grants.clone(), unread.clone()),
         deliver(arrivals, local_write, consumed, unread),
-        send(local_read, remote_write, acks, &grants),
+        send(local_read, remote_write, acks, &grants, window),
     )
     .await
     .map(|_| ())
@@ -130,7 +133,7 @@ async fn receive<S: AsyncRead>(
                 let len = remote.read_u32().await? as usize;
                 let waiting = unread.fetch_add(len, Ordering::AcqRel);
                 let Some(arrived) =
-                    arrived.as_ref().filter(|_| (1..=CHUNK).contains(&len) && waiting + len <= BULK_IN_FLIGHT)
+                    arrived.as_ref().filter(|_| (1..=CHUNK).contains(&len) && waiting + len <= FAR_IN_FLIGHT)
                 else {
                     return Err(io::ErrorKind::InvalidData.into());
                 };
@@ -168,18 +171,21 @@ async fn send<S: AsyncWrite>(
     mut remote: WriteHalf<S>,
     mut acks: mpsc::UnboundedReceiver<usize>,
     grants: &Grants,
+    mut window: Window,
 ) -> io::Result<()> {
     let mut buffer = vec![0; CHUNK];
-    let (mut credit, mut ended, mut received_all) = (BULK_IN_FLIGHT, false, false);
+    let (mut ended, mut received_all) = (false, false);
     while !(ended && received_all) {
-        let room = credit.min(CHUNK);
+        let room = window.room().min(CHUNK);
         tokio::select! {
             read = acks.recv(), if !received_all => match read {
                 Some(read) => write_head(&mut remote, READ, read).await?,
                 None => received_all = true,
             },
             () = grants.more.notified() => {
-                credit = credit.saturating_add(grants.bytes.swap(0, Ordering::AcqRel)).min(BULK_IN_FLIGHT);
+                if !window.acknowledged(Instant::now(), grants.bytes.swap(0, Ordering::AcqRel)) {
+                    return Err(io::ErrorKind::InvalidData.into());
+                }
             }
             read = local.read(&mut buffer[..room]), if !ended && room > 0 => match read? {
                 0 => {
@@ -187,7 +193,7 @@ async fn send<S: AsyncWrite>(
                     ended = true;
                 }
                 read => {
-                    credit -= read;
+                    window.sent(Instant::now(), read);
                     write_head(&mut remote, DATA, read).await?;
                     remote.write_all(&buffer[..read]).await?;
                 }
@@ -210,10 +216,15 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::BULK_IN_FLIGHT;
+
+    fn near(io: DuplexStream) -> Stream {
+        Stream::over_io(io, Window::new(Arc::default()), Box::new(()))
+    }
 
     fn pair() -> (Stream, Stream) {
         let (a, b) = tokio::io::duplex(1 << 20);
-        (Stream::over_io(a, None), Stream::over_io(b, None))
+        (near(a), near(b))
     }
 
     #[tokio::test]
@@ -270,7 +281,7 @@ mod tests {
     async fn a_peer_that_sends_more_than_it_may_or_breaks_off_is_an_error_and_not_an_end() {
         for noise in [vec![9; 10], [vec![DATA, 0, 1, 0, 0], vec![0; 65536]].concat(), vec![DATA, 0, 0, 0, 9, 1]] {
             let (raw, ours) = tokio::io::duplex(1 << 20);
-            let mut stream = Stream::over_io(ours, None);
+            let mut stream = near(ours);
             let mut raw = raw;
             raw.write_all(&noise).await.unwrap();
             drop(raw);

@@ -1,9 +1,11 @@
 //! The swarm task: tracks connections, picks each member's link and closes stale ones. Frames pass through the tasks in `lanes`.
 
 mod admission_limiter;
+mod dialling;
 mod discovery;
 mod inbound;
 mod peers;
+mod relay;
 mod strangers;
 mod swarm;
 
@@ -14,27 +16,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, ListenError, SwarmEvent};
 use libp2p::{Swarm, connection_limits, identify, mdns};
 use skein_gossip::{NodeId, Offence};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_util::compat::FuturesAsyncReadCompatExt;
 
 use self::admission_limiter::AdmissionLimiter;
 use self::peers::{Connection, Peer};
-use self::strangers::fail;
 pub(crate) use self::swarm::new_swarm;
-use self::swarm::{dial_addresses, listen, listen_on_links};
+use self::swarm::{listen, listen_on_links};
 use crate::admission;
 use crate::behaviour::{Behaviour, BehaviourEvent, LinksEvent, Protocol, Purpose, StreamEvent};
+use crate::circuit::{self, Circuit, Circuits, Switchboard};
 use crate::lanes::{self, Flows, Reader, Report};
 use crate::neighbours::Neighbours;
 use crate::refusal::Refusal;
 use crate::shared::Shared;
+use crate::window::Window;
 use crate::{
-    AdmissionError, DUPLICATE_LIFETIME, DUPLICATE_LIMIT, FLUSH_LIMIT, Lane, NetConfig, NetError, NetEvent, OpenError,
-    STALL_LIMIT, Stream, addresses, ids,
+    AdmissionError, CIRCUITS_RELAYED, DUPLICATE_LIFETIME, DUPLICATE_LIMIT, FLUSH_LIMIT, Lane, NetConfig, NetError,
+    NetEvent, OpenError, Route, STALL_LIMIT, Stream, Ways, addresses, ids,
 };
 
 /// The interval between link checks.
@@ -46,9 +48,10 @@ const FLUSH_CHECK: Duration = Duration::from_millis(5);
 pub(crate) enum Command {
     Dial {
         peer: NodeId,
-        addrs: Vec<SocketAddr>,
+        ways: Ways,
     },
     Disconnect(NodeId),
+    Discovery(bool),
     AccessChanged,
     Offence {
         peer: NodeId,
@@ -90,6 +93,11 @@ pub(crate) struct Driver {
     /// Dials to addresses with an unknown peer id, and their requesters.
     meetings: BTreeMap<ConnectionId, oneshot::Sender<Result<NodeId, AdmissionError>>>,
     neighbours: Option<Neighbours>,
+    /// The settings by which discovery is resumed, and whether it is on.
+    discovery: (NetConfig, bool),
+    switchboard: Switchboard,
+    /// Permits for the circuits that this node relays.
+    relayed: Arc<Semaphore>,
 }
 
 impl Driver {
@@ -102,7 +110,8 @@ impl Driver {
     ) -> Result<Self, NetError> {
         let keypair = ids::libp2p_keypair(&config.keypair).map_err(|error| NetError::Key(error.to_string()))?;
         let asked: BTreeSet<_> = config.listen.iter().chain(&config.advertise).map(SocketAddr::ip).collect();
-        let mut swarm = new_swarm(config, &keypair, &shared, &asked)?;
+        let (circuits, switchboard) = Circuits::new();
+        let mut swarm = new_swarm(config, &keypair, &shared, &asked, circuits)?;
         for addr in &config.listen {
             listen(&mut swarm, *addr)?;
             listen_on_links(&mut swarm, *addr);
@@ -124,6 +133,9 @@ impl Driver {
             reports_non_members: config.reports_non_members,
             meetings: BTreeMap::new(),
             neighbours,
+            discovery: (config.clone(), true),
+            switchboard,
+            relayed: Arc::new(Semaphore::new(CIRCUITS_RELAYED)),
         })
     }
 
@@ -138,6 +150,7 @@ impl Driver {
             tokio::select! {
                 event = self.swarm.select_next_some() => self.swarm_event(event).await,
                 Some(report) = self.reports.recv() => self.report(report).await,
+                Some(request) = self.switchboard.requests.recv() => self.open_circuit(request.relay, request.reply),
                 _ = tick.tick() => self.tick().await,
                 (peer, addrs) = discovery::next(&mut self.neighbours) => self.neighbour(peer, addrs).await,
                 command = self.commands.recv() => match command {
@@ -160,7 +173,8 @@ impl Driver {
 
     async fn command(&mut self, command: Command) {
         match command {
-            Command::Dial { peer, addrs } => self.dial(peer, &addrs, false),
+            Command::Dial { peer, ways } => self.dial(peer, ways),
+            Command::Discovery(is_on) => self.set_discovery(is_on),
             Command::Disconnect(peer) => self.disconnect(peer).await,
             Command::Offence { peer, offence, what } => self.offence(peer, offence, &what).await,
             Command::AccessChanged => self.check_access().await,
@@ -175,39 +189,11 @@ impl Driver {
             }
             Command::Admission { peer, addrs, request, reply } => {
                 let purpose = Purpose::Admission { request, reply };
-                self.ask(peer, &addrs, purpose);
+                self.ask(peer, addrs, purpose);
             }
             Command::Meet { addr, reply } => self.meet(addr, reply),
             // Handled by the loop, which it ends.
             Command::Shutdown(_) => {}
-        }
-    }
-
-    /// Dials unless a dial is in progress or the link is healthy. `force` dials even with a healthy link.
-    fn dial(&mut self, peer: NodeId, addrs: &[SocketAddr], force: bool) {
-        let (now_ms, me) = (self.shared.now_ms(), self.shared.me);
-        if self.shared.is_banned(&peer) {
-            return;
-        }
-        if self.shared.is_member(&peer) {
-            addrs.iter().for_each(|addr| self.shared.guard.learn(addr.ip()));
-            self.remember_announced(peer);
-        }
-        let entry = self.entry(peer);
-        entry.remember(addrs);
-        let healthy = entry.link().is_some_and(|link| !link.is_suspect(now_ms));
-        if entry.dialing.is_some() || peer == me || (healthy && !force) {
-            return;
-        }
-        let targets: Vec<_> = entry.addrs.iter().flat_map(|addr| dial_addresses(*addr)).collect();
-        let opts = DialOpts::peer_id(ids::peer_id(&peer))
-            .condition(PeerCondition::Always)
-            .addresses(targets)
-            .allocate_new_port()
-            .build();
-        entry.dialing = Some(opts.connection_id());
-        if let Err(error) = self.swarm.dial(opts) {
-            self.dial_failed(peer, &error.to_string());
         }
     }
 
@@ -216,26 +202,12 @@ impl Driver {
         self.peers.entry(peer).or_insert_with(|| Peer::new(now))
     }
 
-    fn dial_failed(&mut self, peer: NodeId, reason: &str) {
-        self.shared.counters.dials_failed.add(1);
-        tracing::debug!(%peer, reason, "dial failed");
-        let Some(entry) = self.peers.get_mut(&peer) else { return };
-        entry.dialing = None;
-        if entry.connections.is_empty() {
-            fail(peer, entry.waiting.drain(..), reason);
-        }
-        self.forget_if_unused(peer);
-    }
-
     async fn swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         match event {
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
-                let (Ok(peer), Some(addr)) = (ids::node_id(&peer_id), ids::socket_addr(endpoint.get_remote_address()))
-                else {
-                    return;
-                };
-                let dialed = endpoint.is_dialer();
-                self.connected(peer, connection_id, addr, dialed);
+                if let Ok(peer) = ids::node_id(&peer_id) {
+                    self.connected(peer, connection_id, endpoint.get_remote_address(), endpoint.is_dialer());
+                }
             }
             SwarmEvent::ConnectionClosed { peer_id, connection_id, .. } => {
                 if let Ok(peer) = ids::node_id(&peer_id) {
@@ -246,9 +218,8 @@ impl Driver {
                 self.inbound_failed(&send_back_addr, error);
             }
             SwarmEvent::OutgoingConnectionError { peer_id: Some(peer_id), connection_id, error } => {
-                let Ok(peer) = ids::node_id(&peer_id) else { return };
-                if self.peers.get(&peer).is_some_and(|entry| entry.dialing == Some(connection_id)) {
-                    self.dial_failed(peer, &error.to_string());
+                if let Ok(peer) = ids::node_id(&peer_id) {
+                    self.dial_failed(peer, connection_id, &error);
                 }
             }
             SwarmEvent::OutgoingConnectionError { peer_id: None, connection_id, error } => {
@@ -261,9 +232,8 @@ impl Driver {
                 }
             }
             SwarmEvent::ExpiredListenAddr { address, .. } => {
-                if let Some(addr) = ids::socket_addr(&address).filter(|addr| !self.advertise.contains(addr)) {
-                    self.swarm.remove_external_address(&ids::tcp(addr));
-                    self.shared.withdraw(&addr);
+                if let Some(addr) = ids::socket_addr(&address) {
+                    self.address_lost(addr).await;
                 }
             }
             SwarmEvent::Behaviour(BehaviourEvent::Links(event)) => self.stream_event(event).await,
@@ -282,19 +252,25 @@ impl Driver {
         }
     }
 
-    fn connected(&mut self, peer: NodeId, id: ConnectionId, addr: SocketAddr, dialed: bool) {
-        let now_ms = self.shared.now_ms();
+    fn connected(&mut self, peer: NodeId, id: ConnectionId, address: &libp2p::Multiaddr, dialed: bool) {
+        let Some(addr) = ids::socket_addr(address) else { return };
+        // A circuit has the socket of its relay's link.
+        let socket = self.shared.sockets.to(addr);
+        let route = match (circuit::relay_of(address), &socket) {
+            (Some(relay), _) => Route::Relay(relay),
+            (None, Some(socket)) if addresses::is_in_tunnel(socket.ends.own) => Route::Tunnel,
+            (None, _) => Route::Direct,
+        };
+        let connection = Connection::new(id, addr, route, socket, dialed, self.shared.now_ms());
         if let Some(reply) = self.meetings.remove(&id) {
             let _ = reply.send(Ok(peer));
         }
         let entry = self.entry(peer);
-        if entry.dialing == Some(id) {
-            entry.dialing = None;
-        }
-        if dialed {
+        entry.dials.succeeded(id);
+        if dialed && route == Route::Direct {
             entry.remember(&[addr]);
         }
-        entry.connections.push(Connection::new(id, addr, dialed, now_ms));
+        entry.connections.push(connection);
         for purpose in std::mem::take(&mut entry.waiting) {
             self.swarm.behaviour_mut().links.open(peer, id, purpose);
         }
@@ -311,7 +287,8 @@ impl Driver {
             },
             _ => Refusal::Handshake,
         };
-        if let Some(address) = ids::ip_addr(from) {
+        // A caller that has found another way meanwhile leaves its circuit in the middle of the handshake.
+        if let Some(address) = ids::ip_addr(from).filter(|_| circuit::relay_of(from).is_none()) {
             self.shared.refuse(address, refusal);
         }
     }
@@ -322,7 +299,7 @@ impl Driver {
         let was_linked = entry.link().is_some();
         entry.connections.retain(|connection| connection.id != id);
         let link_lost = was_linked && entry.link().is_none();
-        self.shared.set_route(peer, entry.route());
+        self.use_best(peer).await;
         self.forget_if_unused(peer);
         self.count_connections();
         if link_lost {
@@ -375,15 +352,24 @@ impl Driver {
             StreamEvent::Inbound { protocol: Protocol::Admission, stream } => {
                 self.admission_from(peer, connection, stream);
             }
+            StreamEvent::Inbound { protocol: Protocol::Circuit, stream } => self.circuit_from(peer, connection, stream),
+            StreamEvent::Inbound { protocol: Protocol::Path, stream } => self.ends_from(peer, connection, stream),
+            StreamEvent::Opened { purpose: Purpose::Circuit { permit, reply }, stream } => {
+                // The requester may have given up.
+                let _ = reply.send(Circuit::new(stream, permit));
+            }
+            StreamEvent::Opened { purpose: Purpose::Path(ends), stream } => drop(tokio::spawn(ends.write(stream))),
             StreamEvent::Opened { purpose: Purpose::Lane(lane), stream } => {
                 self.outbound_lane_opened(peer, connection, lane, stream).await;
             }
             StreamEvent::Opened { purpose: Purpose::Stream { header, reply }, stream } => {
+                let Some(carrier) = self.peers.get(&peer).and_then(|entry| entry.find(connection)) else { return };
+                let (window, held) = (Window::new(carrier.is_far.clone()), Box::new(carrier.streams.clone()));
                 tokio::spawn(async move {
                     let mut stream = stream.compat();
                     let written = admission::write_block(&mut stream, &header).await;
-                    let _ =
-                        reply.send(written.map(|()| Stream::over(stream, None)).map_err(|_| OpenError::Closed(peer)));
+                    let stream = written.map(|()| Stream::over(stream, window, held));
+                    let _ = reply.send(stream.map_err(|_| OpenError::Closed(peer)));
                 });
             }
             StreamEvent::Opened { purpose: Purpose::Admission { request, reply }, stream } => {
@@ -432,8 +418,9 @@ impl Driver {
     async fn outbound_lane_opened(&mut self, peer: NodeId, id: ConnectionId, lane: Lane, stream: libp2p::Stream) {
         let (shared, report) = (self.shared.clone(), self.report.clone());
         let Some(connection) = self.peers.get_mut(&peer).and_then(|entry| entry.connection(id)) else { return };
+        let window = Window::new(connection.is_far.clone());
         connection.write(lane, move |queue| async move {
-            let written = lanes::write(lane, stream.compat(), queue, &shared, STALL_LIMIT).await;
+            let written = lanes::write(lane, stream.compat(), queue, window, &shared, STALL_LIMIT).await;
             if written.is_err_and(|error| error.kind() == std::io::ErrorKind::TimedOut) {
                 let _ = report.send(Report::Stalled { peer, connection: id }).await;
             }
@@ -449,13 +436,25 @@ impl Driver {
         let now_ms = self.shared.now_ms();
         let Some(entry) = self.peers.get_mut(&peer) else { return };
         let had_link = entry.link().is_some();
-        let Some(connection) = entry.connection(id) else { return };
-        let addr = connection.addr;
-        connection.set_linked(now_ms);
+        let Some(connection) = entry.set_linked(id, now_ms) else { return };
+        let (addr, route) = (connection.addr, connection.route);
+        if let Some(ends) = connection.own_ends() {
+            self.swarm.behaviour_mut().links.open(peer, id, Purpose::Path(ends));
+        }
         self.shared.guard.learn(addr.ip());
-        self.shared.set_route(peer, entry.route());
+        self.shared.set_queues(peer, entry.queues());
         if !had_link {
-            self.emit(NetEvent::LinkUp { peer, addr }).await;
+            self.emit(NetEvent::LinkUp { peer, addr, route }).await;
+        }
+        self.use_best(peer).await;
+    }
+
+    /// Sends frames over a peer's best connection from now on, and reports its path if that is news.
+    async fn use_best(&mut self, peer: NodeId) {
+        let Some(entry) = self.peers.get_mut(&peer) else { return };
+        self.shared.set_queues(peer, entry.queues());
+        if let Some(path) = entry.changed_path() {
+            self.emit(NetEvent::Measured { peer, path }).await;
         }
     }
 
@@ -465,9 +464,17 @@ impl Driver {
                 let Some(entry) = self.peers.get_mut(&peer) else { return };
                 if let Some(connection) = entry.connection(connection) {
                     connection.lane_gone(lane);
-                    self.shared.set_route(peer, entry.route());
+                    self.shared.set_queues(peer, entry.queues());
                 }
             }
+            Report::Ends { peer, connection, ends } => {
+                if let Some(connection) = self.peers.get_mut(&peer).and_then(|entry| entry.connection(connection)) {
+                    connection.their_ends = Some(ends);
+                    self.use_best(peer).await;
+                }
+            }
+            Report::Relay { from, to, circuit } => self.relay(from, to, circuit),
+            Report::RelayDue { peer } => self.relay_due(peer),
             Report::Stalled { peer, connection } => {
                 if self.peers.get(&peer).is_some_and(|entry| entry.find(connection).is_some()) {
                     self.shared.refuse(peer, Refusal::Stalled);
@@ -520,6 +527,7 @@ impl Driver {
         let (mut silent, mut doubted, mut surplus, mut stayed) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for (peer, entry) in &mut self.peers {
             entry.reap_tasks();
+            entry.note_silence(now_ms);
             if !self.shared.is_member(peer) {
                 stayed.extend(entry.stayed(now_ms).map(|(id, addr)| (*peer, id, addr)));
             }
@@ -537,7 +545,12 @@ impl Driver {
             self.close(peer, id).await;
         }
         for peer in doubted {
-            self.dial(peer, &[], true);
+            self.dial_again(peer);
+            self.emit(NetEvent::Suspect { peer }).await;
+        }
+        for peer in self.peers.keys().copied().collect::<Vec<_>>() {
+            self.use_best(peer).await;
+            self.improve(peer);
         }
         for (peer, id) in surplus {
             self.close(peer, id).await;
@@ -550,7 +563,7 @@ impl Driver {
 
     /// Flushes the queued frames, then closes all connections.
     async fn shut_down(&mut self) {
-        self.shared.clear_routes();
+        self.shared.clear_queues();
         for connection in self.peers.values_mut().flat_map(|entry| &mut entry.connections) {
             connection.finish();
         }

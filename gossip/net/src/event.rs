@@ -7,14 +7,14 @@ use bytes::Bytes;
 use skein_gossip::{NodeId, Offence};
 use tokio::sync::oneshot;
 
-use crate::{MAX_BULK_FRAME, MAX_CONTROL_FRAME, Stream};
+use crate::{MAX_BULK_FRAME, MAX_CONTROL_FRAME, Path, Route, Stream};
 
 /// One of the two frame channels between members. Frames are ordered only within a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
     /// Small and urgent: probes, votes, broadcasts. Frames of at most 16 KB.
     Control,
-    /// Large transfers such as anti-entropy. Frames of at most 2 MiB, with 64 KB in flight.
+    /// Large transfers such as anti-entropy. Frames of at most 2 MiB, with 64 KB in flight within a site.
     Bulk,
 }
 
@@ -36,8 +36,22 @@ pub enum NetEvent {
     LinkUp {
         /// The member.
         peer: NodeId,
-        /// Its end of the connection.
+        /// Its end of the connection; of a circuit, the relay's.
         addr: SocketAddr,
+        /// What carries it at first.
+        route: Route,
+    },
+    /// What carries a link that is up: soon after it has come up, and when that changes. Never of a link to an earlier release.
+    Measured {
+        /// The member.
+        peer: NodeId,
+        /// Its link's path.
+        path: Path,
+    },
+    /// A link has been silent for 4 seconds, and is dialled again where it was. Repeated each second. A dial adds other ways.
+    Suspect {
+        /// The member.
+        peer: NodeId,
     },
     /// The last connection with this member is gone, or was silent for 8 seconds.
     LinkDown {

@@ -37,6 +37,23 @@ impl Net {
     }
 }
 
+/// How a peer may be reached.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Ways {
+    /// Its own addresses.
+    pub addrs: Vec<SocketAddr>,
+    /// Its address in the pod network, while the tunnel leads there without a relay.
+    pub tunnel: Option<SocketAddr>,
+    /// The members that may have a direct link to it, the best first.
+    pub relays: Vec<NodeId>,
+}
+
+impl From<Vec<SocketAddr>> for Ways {
+    fn from(addrs: Vec<SocketAddr>) -> Self {
+        Ways { addrs, ..Ways::default() }
+    }
+}
+
 /// A cloneable handle to the network, which runs until [`NetHandle::shutdown`].
 #[derive(Clone)]
 pub struct NetHandle {
@@ -51,10 +68,15 @@ impl NetHandle {
         self.shared.me
     }
 
-    /// Dials all addresses concurrently, for at most 2 seconds, unless the peer has a healthy link or is being dialled. Only success
-    /// produces an event.
-    pub fn dial(&self, peer: NodeId, addrs: Vec<SocketAddr>) {
-        self.command(Command::Dial { peer, addrs });
+    /// Dials a peer in all these ways, unless it has a healthy link that is as good, or is being dialled so. Only success produces an
+    /// event.
+    pub fn dial(&self, peer: NodeId, ways: impl Into<Ways>) {
+        self.command(Command::Dial { peer, ways: ways.into() });
+    }
+
+    /// Stops or resumes mDNS, if it is configured.
+    pub fn set_discovery(&self, is_on: bool) {
+        self.command(Command::Discovery(is_on));
     }
 
     /// Queues a frame for a member. The frame is dropped and counted if there is no link, the queue is full or it exceeds
@@ -187,16 +209,28 @@ pub enum OpenError {
     Busy,
 }
 
+/// Why an address did not lead to a peer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}{reason}", .addr.map_or_else(String::new, |addr| format!("{addr}: ")))]
+pub struct DialFailure {
+    /// The address; `None`: none was dialled.
+    pub addr: Option<SocketAddr>,
+    /// Whether another node answered.
+    pub is_another_node: bool,
+    /// What happened, as part of a sentence.
+    pub reason: String,
+}
+
 /// Why an admission got no answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdmissionError {
     /// No node with this id answers at the addresses.
-    #[error("cannot reach {peer}: {reason}")]
+    #[error("cannot reach {peer}: {}", .failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Unreachable {
         /// The peer.
         peer: NodeId,
         /// What happened at each address.
-        reason: String,
+        failures: Vec<DialFailure>,
     },
     /// Nobody answers at an address.
     #[error("nobody answers there: {0}")]

@@ -28,6 +28,14 @@ pub fn peer_id(node: &NodeId) -> PeerId {
     PeerId::from_bytes(&wrapped).unwrap_or_else(|_| PeerId::random())
 }
 
+/// The node that a dial is for. libp2p appends it to each address.
+pub(crate) fn dialled_node(addr: &Multiaddr) -> Option<NodeId> {
+    match addr.iter().last()? {
+        Protocol::P2p(peer) => node_id(&peer).ok(),
+        _ => None,
+    }
+}
+
 /// The key as libp2p wants it.
 pub(crate) fn libp2p_keypair(keypair: &Keypair) -> Result<identity::Keypair, identity::DecodingError> {
     identity::Keypair::ed25519_from_bytes(keypair.secret())

@@ -3,7 +3,7 @@
 //! Each side opens and writes one stream per lane. A frame is a length (u32, big endian) and that many bytes.
 //!
 //! 1. Control frames and bulk frames have separate lanes, so that a large transfer does not delay the failure detector's probes.
-//! 2. The reader acknowledges bulk data, and the writer keeps at most 64 KB in flight. Both lanes share one TCP connection, so a control
+//! 2. The reader acknowledges bulk data, and the writer keeps only its [`Window`] in flight. Both lanes share one TCP connection, so a control
 //!    frame waits behind whatever bulk data was written before it.
 //! 3. An idle control lane carries an empty frame as a heartbeat. So silence means that the link is down, whatever TCP reports.
 //! 4. A frame's length is checked against its lane's limit, and memory is allocated as the bytes arrive. A peer cannot take memory merely
@@ -26,11 +26,12 @@ use skein_gossip::{Instant, NodeId, Offence};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
+use crate::circuit::Circuit;
 use crate::credit::CHUNK;
+use crate::path::Ends;
 use crate::shared::Shared;
-use crate::{
-    BULK_BYTES, BULK_FRAMES, BULK_IN_FLIGHT, CONTROL_BYTES, CONTROL_FRAMES, FLOOD_GRACE, HEARTBEAT, Lane, NetEvent,
-};
+use crate::window::Window;
+use crate::{BULK_BYTES, BULK_FRAMES, CONTROL_BYTES, CONTROL_FRAMES, FLOOD_GRACE, HEARTBEAT, Lane, NetEvent};
 
 /// Small frames are batched up to this many bytes per flush.
 const BATCH: usize = 64 * 1024;
@@ -44,6 +45,12 @@ pub(crate) enum Report {
     Stalled { peer: NodeId, connection: ConnectionId },
     /// The peer broke the protocol.
     Violation { peer: NodeId, connection: ConnectionId, offence: Offence, what: &'static str },
+    /// The peer has said how it sees a connection.
+    Ends { peer: NodeId, connection: ConnectionId, ends: Ends },
+    /// A member wants a circuit to another.
+    Relay { from: NodeId, to: NodeId, circuit: Circuit },
+    /// It is time to try the next relay.
+    RelayDue { peer: NodeId },
 }
 
 /// A peer's rate limiters, shared by its connections.
@@ -194,12 +201,13 @@ pub(crate) async fn write<S: AsyncRead + AsyncWrite + Unpin>(
     lane: Lane,
     mut stream: S,
     mut queue: mpsc::Receiver<Bytes>,
+    window: Window,
     shared: &Shared,
     patience: Duration,
 ) -> io::Result<()> {
     match lane {
         Lane::Control => write_control(&mut stream, &mut queue, shared, patience).await?,
-        Lane::Bulk => write_bulk(&mut stream, &mut queue, shared, patience).await?,
+        Lane::Bulk => write_bulk(&mut stream, &mut queue, window, shared, patience).await?,
     }
     stream.shutdown().await?;
     // A peer discards unread frames when the connection closes. It drops the stream once it has read them all.
@@ -248,20 +256,22 @@ fn append(batch: &mut Vec<u8>, frame: &Bytes, shared: &Shared) {
 async fn write_bulk<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     queue: &mut mpsc::Receiver<Bytes>,
+    mut window: Window,
     shared: &Shared,
     patience: Duration,
 ) -> io::Result<()> {
-    let mut under_way = 0;
     while let Some(frame) = queue.recv().await {
         taken(patience, stream.write_all(&u32::try_from(frame.len()).unwrap_or(u32::MAX).to_be_bytes())).await?;
         for chunk in frame.chunks(CHUNK) {
-            while under_way + chunk.len() > BULK_IN_FLIGHT {
+            while window.room() < chunk.len() {
                 let read = taken(patience, stream.read_u32()).await? as usize;
-                under_way = usize::checked_sub(under_way, read).ok_or(io::ErrorKind::InvalidData)?;
+                if !window.acknowledged(std::time::Instant::now(), read) {
+                    return Err(io::ErrorKind::InvalidData.into());
+                }
             }
             taken(patience, stream.write_all(chunk)).await?;
             taken(patience, stream.flush()).await?;
-            under_way += chunk.len();
+            window.sent(std::time::Instant::now(), chunk.len());
         }
         count_sent(shared, Lane::Bulk, frame.len());
     }

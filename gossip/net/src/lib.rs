@@ -2,11 +2,13 @@
 //!
 //! A peer is identified by its key. Two members share a *link*: a control lane for small, urgent frames, a bulk lane
 //! that never delays it, and byte streams for logs and the like. Non-members can only request admission; the daemon is
-//! asked about membership each time. Frames are opaque here.
+//! asked about membership each time. Frames are opaque here. Members that cannot dial each other are linked by a *circuit*
+//! through a third.
 
 mod addresses;
 mod admission;
 mod behaviour;
+mod circuit;
 mod config;
 mod credit;
 mod driver;
@@ -19,9 +21,11 @@ mod links;
 mod mdns;
 mod metrics;
 mod neighbours;
+mod path;
 mod refusal;
 mod shared;
 mod sniff;
+mod window;
 
 #[cfg(test)]
 mod tests;
@@ -30,8 +34,9 @@ pub use self::addresses::is_container_bridge;
 pub use self::config::{NetConfig, NetError};
 pub use self::credit::Stream;
 pub use self::event::{Lane, NetEvent};
-pub use self::handle::{AdmissionError, Net, NetHandle, OpenError};
+pub use self::handle::{AdmissionError, DialFailure, Net, NetHandle, OpenError, Ways};
 pub use self::ids::{NotANode, node_id, peer_id};
 pub use self::limits::*;
 pub use self::metrics::NetMetrics;
+pub use self::path::{Path, Route};
 pub use self::refusal::{OffenceCounts, Refusal, Refusals};

@@ -14,10 +14,20 @@ pub const CONTROL_QUEUE: usize = 1024;
 pub const BULK_QUEUE: usize = 32;
 /// Unacknowledged bytes of bulk on one lane or stream; the sender waits.
 pub const BULK_IN_FLIGHT: usize = 64 * 1024;
+/// How far that may grow on a link between sites. A peer that sends more loses the stream.
+pub const FAR_IN_FLIGHT: usize = 512 * 1024;
 /// The longest header of a stream, in bytes; opening with a longer one is an error, receiving one drops the connection.
 pub const MAX_STREAM_HEADER: usize = 16 * 1024;
 /// Streams that one peer may have open to us; more are closed at once and counted.
 pub const STREAMS_PER_PEER: usize = 128;
+/// Circuits that pass over the link to one member, whether they end here or are relayed; more are closed and counted.
+pub const CIRCUITS_PER_PEER: usize = 512;
+/// Circuits that this node relays for all members together; more are closed and counted.
+pub const CIRCUITS_RELAYED: usize = 4096;
+/// Circuits that wait to be opened, or to be accepted. Further dials fail, and further arrivals wait.
+pub const CIRCUITS_WAITING: usize = 64;
+/// How long setting up a circuit may take, handshakes included: five round trips over two long lines.
+pub const CIRCUIT_LIMIT: Duration = Duration::from_secs(5);
 /// The longest admission request, in bytes; longer ones are refused.
 pub const MAX_ADMISSION: usize = 64 * 1024;
 /// The longest admission reply, in bytes; longer ones are refused. It carries the membership records of a possibly large cluster.
@@ -42,7 +52,7 @@ pub const STRANGER_LIFETIME: Duration = Duration::from_secs(30);
 /// Each may hold 256 KB that nobody reads.
 pub const STREAMS_OF_STRANGER: usize = 16;
 /// Streams that are open at a time on a connection with a member, of both sides together; one more ends the connection.
-pub const STREAMS_OF_MEMBER: usize = 2 * STREAMS_PER_PEER + 32;
+pub const STREAMS_OF_MEMBER: usize = 2 * (STREAMS_PER_PEER + CIRCUITS_PER_PEER) + 32;
 /// Streams in protocol negotiation; further ones wait.
 pub const NEGOTIATIONS: usize = 32;
 /// Concurrent inbound handshakes from addresses without a known member; more are refused.

@@ -27,7 +27,8 @@ use crate::shared::Shared;
 const QUERY_EVERY: Duration = Duration::from_secs(60);
 
 pub(crate) struct Mdns {
-    inner: mdns::tokio::Behaviour,
+    /// `None` while it is turned off.
+    inner: Option<mdns::tokio::Behaviour>,
     asked: BTreeSet<IpAddr>,
     me: PeerId,
     shared: Arc<Shared>,
@@ -37,28 +38,37 @@ pub(crate) struct Mdns {
 
 impl Mdns {
     pub(crate) fn new(me: PeerId, asked: BTreeSet<IpAddr>, shared: Arc<Shared>) -> std::io::Result<Self> {
-        Ok(Self { inner: begin(me)?, asked, me, shared, listens: BTreeMap::new() })
+        Ok(Self { inner: Some(begin(me)?), asked, me, shared, listens: BTreeMap::new() })
     }
 
     /// Where a peer has announced itself.
     pub(crate) fn addresses_of(&mut self, peer: PeerId) -> Vec<SocketAddr> {
         // libp2p exposes them only as dial candidates, and ignores the dial's id.
         let dial = ConnectionId::new_unchecked(0);
-        let known = self.inner.handle_pending_outbound_connection(dial, Some(peer), &[], Endpoint::Dialer);
+        let Some(inner) = &mut self.inner else { return Vec::new() };
+        let known = inner.handle_pending_outbound_connection(dial, Some(peer), &[], Endpoint::Dialer);
         known.iter().flatten().filter_map(socket_addr).collect()
+    }
+
+    /// Closes its sockets, or opens them again.
+    pub(crate) fn set_on(&mut self, is_on: bool) {
+        match (is_on, &self.inner) {
+            (true, None) => self.begin_again(),
+            (true, Some(_)) => {}
+            (false, _) => self.inner = None,
+        }
     }
 
     /// Restarts discovery. The next query finds the real peers again.
     fn begin_again(&mut self) {
-        self.shared.refuse("the local network", Refusal::Announced);
-        match begin(self.me) {
-            Ok(inner) => self.inner = inner,
+        let inner = match begin(self.me) {
+            Ok(inner) => self.inner.insert(inner),
             // It goes on with what it has; the next announcement tries again.
             Err(error) => return tracing::debug!(%error, "mDNS could not begin anew"),
-        }
+        };
         for (addr, listener_id) in &self.listens {
             let event = FromSwarm::NewListenAddr(NewListenAddr { listener_id: *listener_id, addr });
-            self.inner.on_swarm_event(event);
+            inner.on_swarm_event(event);
         }
     }
 }
@@ -104,7 +114,9 @@ impl NetworkBehaviour for Mdns {
         if let FromSwarm::ExpiredListenAddr(old) = &event {
             self.listens.remove(old.addr);
         }
-        self.inner.on_swarm_event(event);
+        if let Some(inner) = &mut self.inner {
+            inner.on_swarm_event(event);
+        }
     }
 
     fn on_connection_handler_event(&mut self, _: PeerId, _: ConnectionId, event: Infallible) {
@@ -112,9 +124,10 @@ impl NetworkBehaviour for Mdns {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<mdns::Event, Infallible>> {
-        if self.inner.discovered_nodes().len() > ANNOUNCED {
+        if self.inner.as_ref().is_some_and(|inner| inner.discovered_nodes().len() > ANNOUNCED) {
+            self.shared.refuse("the local network", Refusal::Announced);
             self.begin_again();
         }
-        self.inner.poll(cx)
+        self.inner.as_mut().map_or(Poll::Pending, |inner| inner.poll(cx))
     }
 }

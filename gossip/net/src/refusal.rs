@@ -55,11 +55,13 @@ pub enum Refusal {
     Busy,
     /// A non-link-local IPv6 peer connected, and IPv6 is not configured.
     NotOnLink,
+    /// A member reached its limit of circuits, or this node relays as many as it may.
+    Circuits,
 }
 
 impl Refusal {
     /// All of them.
-    pub const ALL: [Refusal; 18] = [
+    pub const ALL: [Refusal; 19] = [
         Refusal::Handshake,
         Refusal::HandshakesOfAddress,
         Refusal::Handshakes,
@@ -78,6 +80,7 @@ impl Refusal {
         Refusal::Announced,
         Refusal::Busy,
         Refusal::NotOnLink,
+        Refusal::Circuits,
     ];
 
     /// How metrics and the log name it.
@@ -102,6 +105,7 @@ impl Refusal {
             Refusal::Announced => "announced",
             Refusal::Busy => "busy",
             Refusal::NotOnLink => "not-on-link",
+            Refusal::Circuits => "circuits",
         }
     }
 }

@@ -1,4 +1,4 @@
-//! State shared by the handle, tasks and swarm: the membership check, routes and counters.
+//! State shared by the handle, tasks and swarm: the membership check, queues and counters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -11,14 +11,15 @@ use skein_gossip::NodeId;
 use tokio::sync::mpsc;
 
 use crate::metrics::Counters;
+use crate::path::Sockets;
 use crate::refusal::{Guard, Refusal};
 use crate::{Lane, NetMetrics};
 
 type Access = dyn Fn(&NodeId) -> bool + Send + Sync;
 
-/// The queues of the newest connection with a member.
+/// The queues of the connection that carries a member's link.
 #[derive(Debug, Clone)]
-pub(crate) struct Route {
+pub(crate) struct Queues {
     pub control: mpsc::Sender<Bytes>,
     pub bulk: mpsc::Sender<Bytes>,
 }
@@ -27,10 +28,11 @@ pub(crate) struct Shared {
     pub me: NodeId,
     pub counters: Counters,
     pub guard: Guard,
+    pub sockets: Sockets,
     /// The origin of [`Shared::now_ms`].
     start: Instant,
     access: Box<Access>,
-    routes: RwLock<BTreeMap<NodeId, Route>>,
+    queues: RwLock<BTreeMap<NodeId, Queues>>,
     announced: RwLock<BTreeSet<SocketAddr>>,
 }
 
@@ -40,9 +42,10 @@ impl Shared {
             me,
             counters: Counters::default(),
             guard: Guard::default(),
+            sockets: Sockets::default(),
             start: Instant::now(),
             access: Box::new(access),
-            routes: RwLock::default(),
+            queues: RwLock::default(),
             announced: RwLock::default(),
         }
     }
@@ -84,11 +87,11 @@ impl Shared {
     pub(crate) fn send(&self, peer: &NodeId, lane: Lane, bytes: Bytes) {
         let fits = !bytes.is_empty() && bytes.len() <= lane.max_frame();
         let queued = fits && {
-            let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
-            routes.get(peer).is_some_and(|route| {
+            let all = self.queues.read().unwrap_or_else(PoisonError::into_inner);
+            all.get(peer).is_some_and(|queues| {
                 let queue = match lane {
-                    Lane::Control => &route.control,
-                    Lane::Bulk => &route.bulk,
+                    Lane::Control => &queues.control,
+                    Lane::Bulk => &queues.bulk,
                 };
                 queue.try_send(bytes).is_ok()
             })
@@ -98,17 +101,17 @@ impl Shared {
         }
     }
 
-    pub(crate) fn set_route(&self, peer: NodeId, route: Option<Route>) {
-        let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
-        match route {
-            Some(route) => routes.insert(peer, route),
-            None => routes.remove(&peer),
+    pub(crate) fn set_queues(&self, peer: NodeId, queues: Option<Queues>) {
+        let mut all = self.queues.write().unwrap_or_else(PoisonError::into_inner);
+        match queues {
+            Some(queues) => all.insert(peer, queues),
+            None => all.remove(&peer),
         };
-        self.counters.links.set(routes.len());
+        self.counters.links.set(all.len());
     }
 
-    pub(crate) fn clear_routes(&self) {
-        self.routes.write().unwrap_or_else(PoisonError::into_inner).clear();
+    pub(crate) fn clear_queues(&self) {
+        self.queues.write().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
     pub(crate) fn announce(&self, addr: SocketAddr) -> bool {

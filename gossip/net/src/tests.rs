@@ -18,11 +18,13 @@ use tokio::sync::mpsc;
 use tokio_util::compat::FuturesAsyncReadCompatExt;
 
 use crate::behaviour::{Behaviour, BehaviourEvent, Purpose, StreamEvent};
+use crate::circuit::Circuits;
 use crate::shared::Shared;
 use crate::{
     AdmissionError, Lane, Net, NetConfig, NetError, NetEvent, NetHandle, OpenError, Refusal, SILENCE_LIMIT, driver, ids,
 };
 
+mod circuits;
 mod limits;
 
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -314,7 +316,7 @@ impl Raw {
     async fn connect(n: u8, target: NodeId, addr: SocketAddr) -> Self {
         let shared = Arc::new(Shared::new(key(n).node_id(), |_| true));
         let keypair = ids::libp2p_keypair(&key(n)).unwrap();
-        let mut swarm = driver::new_swarm(&config(n), &keypair, &shared, &BTreeSet::new()).unwrap();
+        let mut swarm = driver::new_swarm(&config(n), &keypair, &shared, &BTreeSet::new(), Circuits::new().0).unwrap();
         swarm.dial(ids::tcp(addr)).unwrap();
         let mut raw = Self { swarm, target, connection: None, identified: None };
         while raw.connection.is_none() || raw.identified.is_none() {

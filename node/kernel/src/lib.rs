@@ -2,7 +2,8 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsRawFd as _, BorrowedFd};
+use std::time::Duration;
 
 pub mod loop_device;
 pub mod priority;
@@ -29,6 +30,20 @@ pub fn start_writeback(file: &File, offset: u64, bytes: u64) {
     let (offset, bytes) = (offset.cast_signed(), bytes.cast_signed());
     // SAFETY: the call takes only numbers, and the descriptor is open while it is borrowed.
     unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, libc::SYNC_FILE_RANGE_WRITE) };
+}
+
+/// The lowest round trip that a TCP connection has had in the last minutes. The kernel measures it, so a busy machine does not
+/// lengthen it. `None`: nothing was acknowledged yet, or this is no TCP socket.
+#[must_use]
+pub fn lowest_round_trip(socket: BorrowedFd<'_>) -> Option<Duration> {
+    // `struct tcp_info` up to `tcpi_min_rtt`, which `libc` lacks.
+    let mut info = [u32::MAX; 38];
+    let mut length = libc::socklen_t::try_from(size_of_val(&info)).ok()?;
+    let to = info.as_mut_ptr().cast();
+    // SAFETY: the kernel writes at most `length` bytes, and any bytes are valid numbers.
+    checked(unsafe { libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, to, &raw mut length) })
+        .ok()?;
+    info.last().filter(|micros| **micros != u32::MAX).map(|micros| Duration::from_micros((*micros).into()))
 }
 
 fn checked(result: libc::c_int) -> io::Result<libc::c_int> {

@@ -38,6 +38,30 @@ impl Driver {
         }
     }
 
+    /// The machine no longer has an address. TCP would wait for minutes for it to come back.
+    pub(super) async fn address_lost(&mut self, addr: SocketAddr) {
+        if !self.advertise.contains(&addr) {
+            self.swarm.remove_external_address(&ids::tcp(addr));
+            self.shared.withdraw(&addr);
+        }
+        let all = self.peers.iter().flat_map(|(peer, entry)| entry.connections.iter().map(move |one| (*peer, one)));
+        let dead = all.filter(|(_, one)| one.socket.as_ref().is_some_and(|socket| socket.ends.own == addr.ip()));
+        for (peer, id) in dead.map(|(peer, one)| (peer, one.id)).collect::<Vec<_>>() {
+            self.close(peer, id).await;
+        }
+    }
+
+    /// Stops or resumes mDNS, if it is configured.
+    pub(super) fn set_discovery(&mut self, is_on: bool) {
+        if std::mem::replace(&mut self.discovery.1, is_on) == is_on {
+            return;
+        }
+        self.neighbours = if is_on { neighbours(&self.discovery.0, &self.shared) } else { None };
+        if let Some(mdns) = self.swarm.behaviour_mut().mdns.as_mut() {
+            mdns.set_on(is_on);
+        }
+    }
+
     pub(super) async fn neighbour(&mut self, peer: NodeId, addrs: Vec<SocketAddr>) {
         for addr in addrs {
             self.found(peer, addr).await;

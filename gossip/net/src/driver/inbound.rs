@@ -5,7 +5,10 @@ use skein_gossip::{NodeId, Offence};
 use tokio_util::compat::FuturesAsyncReadCompatExt;
 
 use super::Driver;
+use crate::lanes::Report;
+use crate::path::Ends;
 use crate::refusal::Refusal;
+use crate::window::Window;
 use crate::{MAX_STREAM_HEADER, NetEvent, OPEN_LIMIT, Stream, admission};
 
 impl Driver {
@@ -17,12 +20,13 @@ impl Driver {
             return;
         };
         let reader = self.reader(peer, connection, entry.flows.clone());
+        let (window, held) = (Window::new(connection.is_far.clone()), Box::new((permit, connection.streams.clone())));
         tokio::spawn(async move {
             let mut stream = stream.compat();
             let head = admission::read_block(&mut stream, MAX_STREAM_HEADER);
             match tokio::time::timeout(OPEN_LIMIT, head).await {
                 Ok(Ok(header)) => {
-                    let stream = Stream::over(stream, Some(permit));
+                    let stream = Stream::over(stream, window, held);
                     let _ = reader.events.send(NetEvent::Stream { peer, header, stream }).await;
                 }
                 Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
@@ -31,6 +35,19 @@ impl Driver {
                 }
                 _ => reader.shared.refuse(peer, Refusal::StreamHead),
             }
+        });
+    }
+
+    /// Reads how a member sees a connection.
+    pub(super) fn ends_from(&mut self, peer: NodeId, connection: ConnectionId, stream: libp2p::Stream) {
+        let permit = self.peers.get(&peer).and_then(|entry| entry.streams.clone().try_acquire_owned().ok());
+        let Some(permit) = permit else { return self.shared.refuse(peer, Refusal::Streams) };
+        let report = self.report.clone();
+        tokio::spawn(async move {
+            if let Ok(Ok(ends)) = tokio::time::timeout(OPEN_LIMIT, Ends::read(stream)).await {
+                let _ = report.send(Report::Ends { peer, connection, ends }).await;
+            }
+            drop(permit);
         });
     }
 

@@ -13,13 +13,21 @@ use skein_gossip::Instant;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::dialling::Dials;
 use crate::behaviour::Purpose;
 use crate::lanes::Flows;
-use crate::shared::Route;
-use crate::{BULK_QUEUE, CONTROL_QUEUE, DOUBT_AFTER, Lane, SILENCE_LIMIT, STRANGER_LIFETIME, STREAMS_PER_PEER};
+use crate::path::{Ends, Socket};
+use crate::shared::Queues;
+use crate::window::IsFar;
+use crate::{
+    BULK_QUEUE, CIRCUITS_PER_PEER, CONTROL_QUEUE, DOUBT_AFTER, DUPLICATE_LIFETIME, Lane, Path, Route, SILENCE_LIMIT,
+    STRANGER_LIFETIME, STREAMS_PER_PEER,
+};
 
 /// How many addresses of a peer are remembered; the oldest give way.
 const ADDRESSES: usize = 16;
+/// From this round trip on, the usual window no longer fills a line of 100 Mbit/s.
+const FAR_FROM: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub(super) struct Peer {
@@ -27,12 +35,15 @@ pub(super) struct Peer {
     pub connections: Vec<Connection>,
     /// Where it can be dialled, the latest last.
     pub addrs: VecDeque<SocketAddr>,
-    /// The dial that is under way.
-    pub dialing: Option<ConnectionId>,
+    pub dials: Dials,
     /// What to do when it is reached.
     pub waiting: Vec<Purpose>,
     pub streams: Arc<Semaphore>,
+    /// Permits for halves of circuits, whichever side opened them.
+    pub circuits: Arc<Semaphore>,
     pub flows: Arc<Flows>,
+    /// What the daemon was last told of its link.
+    reported: Option<Path>,
 }
 
 impl Peer {
@@ -40,16 +51,50 @@ impl Peer {
         Self {
             connections: Vec::new(),
             addrs: VecDeque::new(),
-            dialing: None,
+            dials: Dials::default(),
             waiting: Vec::new(),
             streams: Arc::new(Semaphore::new(STREAMS_PER_PEER)),
+            circuits: Arc::new(Semaphore::new(CIRCUITS_PER_PEER)),
             flows: Arc::new(Flows::new(now)),
+            reported: None,
         }
     }
 
-    /// The connection that carries frames: the newest of those that can.
+    /// The connection that carries frames: of those that are heard, the one with the best route, and of those the newest.
     pub(super) fn link(&self) -> Option<&Connection> {
-        self.connections.iter().rev().find(|connection| connection.linked)
+        let linked = self.connections.iter().rev().filter(|connection| connection.linked);
+        linked.min_by_key(|connection| (connection.is_doubted(), connection.route.rank()))
+    }
+
+    /// A connection can carry frames now.
+    pub(super) fn set_linked(&mut self, id: ConnectionId, now_ms: u64) -> Option<&mut Connection> {
+        let new = self.find(id)?;
+        // A peer that dials anew may have moved, and then its old connections are dead, however good their route was.
+        if !new.linked && !new.dialed {
+            let old = self.connections.iter_mut().filter(|old| old.id != id && old.age(now_ms) > DUPLICATE_LIFETIME);
+            old.for_each(Connection::doubt);
+        }
+        self.note_silence(now_ms);
+        let connection = self.connection(id)?;
+        connection.linked = true;
+        connection.doubted_after_ms = None;
+        connection.heard.store(now_ms, Ordering::Relaxed);
+        Some(connection)
+    }
+
+    pub(super) fn note_silence(&mut self, now_ms: u64) {
+        self.connections.iter_mut().filter(|connection| connection.is_suspect(now_ms)).for_each(Connection::doubt);
+    }
+
+    /// The path of the link, if it is known and was not reported yet.
+    pub(super) fn changed_path(&mut self) -> Option<Path> {
+        let Some(link) = self.link() else {
+            self.reported = None;
+            return None;
+        };
+        let path = link.path()?;
+        link.is_far.store(path.route != Route::Direct || path.round_trip >= FAR_FROM, Ordering::Relaxed);
+        (self.reported.replace(path) != Some(path)).then_some(path)
     }
 
     pub(super) fn newest(&self) -> Option<&Connection> {
@@ -68,18 +113,21 @@ impl Peer {
         self.connections.iter().map(|connection| connection.id).collect()
     }
 
-    pub(super) fn route(&self) -> Option<Route> {
+    pub(super) fn queues(&self) -> Option<Queues> {
         let link = self.link()?;
-        Some(Route { control: link.control.sender.clone()?, bulk: link.bulk.sender.clone()? })
+        Some(Queues { control: link.control.sender.clone()?, bulk: link.bulk.sender.clone()? })
     }
 
     /// Whether the entry is still needed.
     pub(super) fn is_used(&self) -> bool {
-        !self.connections.is_empty() || self.dialing.is_some() || !self.waiting.is_empty()
+        !self.connections.is_empty() || self.dials.is_busy() || !self.waiting.is_empty()
     }
 
     pub(super) fn remember(&mut self, addrs: &[SocketAddr]) {
         for addr in addrs {
+            if !self.addrs.contains(addr) {
+                self.dials.learned_address();
+            }
             self.addrs.retain(|known| known != addr);
             self.addrs.push_back(*addr);
         }
@@ -94,11 +142,15 @@ impl Peer {
         self.connections.iter().filter(silent).map(|connection| connection.id)
     }
 
-    /// The connections that a newer link has replaced for long enough.
+    /// The connections that another link has replaced for long enough. One with a worse route stays until its streams end.
     pub(super) fn surplus(&self, now_ms: u64, lifetime: Duration) -> impl Iterator<Item = ConnectionId> {
         let link = self.link().filter(|link| link.age(now_ms) > lifetime && !link.is_suspect(now_ms));
-        let keep = link.map(|link| link.id);
-        let older = move |connection: &&Connection| keep.is_some_and(|keep| connection.id != keep);
+        let older = move |connection: &&Connection| {
+            let is_used = || Arc::strong_count(&connection.streams) > 1;
+            link.is_some_and(|link| {
+                connection.id != link.id && !(connection.route.rank() > link.route.rank() && is_used())
+            })
+        };
         let old = move |connection: &&Connection| connection.age(now_ms) > lifetime;
         self.connections.iter().filter(older).filter(old).map(|connection| connection.id)
     }
@@ -119,7 +171,19 @@ impl Peer {
 #[derive(Debug)]
 pub(super) struct Connection {
     pub id: ConnectionId,
+    /// The other end; of a circuit, the relay's.
     pub addr: SocketAddr,
+    pub route: Route,
+    /// Its socket; of a circuit, that of the relay's link.
+    pub socket: Option<Arc<Socket>>,
+    /// How the peer sees that.
+    pub their_ends: Option<Ends>,
+    has_sent_ends: bool,
+    pub is_far: IsFar,
+    /// Each of its streams holds a clone.
+    pub streams: Arc<()>,
+    /// It gives way to all others until it is heard later than this.
+    doubted_after_ms: Option<u64>,
     /// Whether it is outbound.
     dialed: bool,
     /// When it last received data.
@@ -134,10 +198,24 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(id: ConnectionId, addr: SocketAddr, dialed: bool, now_ms: u64) -> Self {
+    pub(super) fn new(
+        id: ConnectionId,
+        addr: SocketAddr,
+        route: Route,
+        socket: Option<Arc<Socket>>,
+        dialed: bool,
+        now_ms: u64,
+    ) -> Self {
         Self {
             id,
             addr,
+            route,
+            socket,
+            their_ends: None,
+            has_sent_ends: false,
+            is_far: IsFar::default(),
+            streams: Arc::default(),
+            doubted_after_ms: None,
             dialed,
             heard: Arc::new(AtomicU64::new(now_ms)),
             since_ms: now_ms,
@@ -149,9 +227,32 @@ impl Connection {
         }
     }
 
-    pub(super) fn set_linked(&mut self, now_ms: u64) {
-        self.linked = true;
-        self.heard.store(now_ms, Ordering::Relaxed);
+    /// The ends of its socket, the first time: the peer is to learn them. A circuit has none.
+    pub(super) fn own_ends(&mut self) -> Option<Ends> {
+        let is_due = !std::mem::replace(&mut self.has_sent_ends, true) && !matches!(self.route, Route::Relay(_));
+        self.socket.as_ref().filter(|_| is_due).map(|socket| socket.ends)
+    }
+
+    /// `None`: the peer has not said how it sees the connection.
+    fn path(&self) -> Option<Path> {
+        let socket = self.socket.as_ref()?;
+        let theirs = if matches!(self.route, Route::Relay(_)) { None } else { Some(self.their_ends?) };
+        Some(Path {
+            route: self.route,
+            address: socket.ends.other.ip(),
+            is_inbound: !self.dialed,
+            dialled_at: theirs.filter(|_| !self.dialed && self.route == Route::Direct).map(|theirs| theirs.other),
+            is_translated: theirs.is_some_and(|theirs| socket.ends.is_translated(&theirs)),
+            round_trip: socket.round_trip().unwrap_or(Duration::ZERO),
+        })
+    }
+
+    fn doubt(&mut self) {
+        self.doubted_after_ms = Some(self.heard.load(Ordering::Relaxed));
+    }
+
+    fn is_doubted(&self) -> bool {
+        self.doubted_after_ms.is_some_and(|after_ms| self.heard.load(Ordering::Relaxed) <= after_ms)
     }
 
     /// Whether it was silent for so long that another connection should be tried.

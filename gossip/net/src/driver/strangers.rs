@@ -9,20 +9,20 @@ use tokio::sync::oneshot;
 
 use super::Driver;
 use crate::behaviour::Purpose;
-use crate::{AdmissionError, WAITING_PER_PEER, ids};
+use crate::{AdmissionError, DialFailure, WAITING_PER_PEER, ids};
 
 impl Driver {
     /// Asks a peer to be admitted, once it is reached.
-    pub(super) fn ask(&mut self, peer: NodeId, addrs: &[SocketAddr], purpose: Purpose) {
+    pub(super) fn ask(&mut self, peer: NodeId, addrs: Vec<SocketAddr>, purpose: Purpose) {
         let entry = self.entry(peer);
         if let Some(connection) = entry.newest() {
             let id = connection.id;
             self.swarm.behaviour_mut().links.open(peer, id, purpose);
         } else if entry.waiting.len() < WAITING_PER_PEER {
             entry.waiting.push(purpose);
-            self.dial(peer, addrs, false);
-        } else {
-            fail(peer, [purpose], "too many requests wait for it");
+            self.dial(peer, addrs.into());
+        } else if let Purpose::Admission { reply, .. } = purpose {
+            let _ = reply.send(Err(AdmissionError::Busy));
         }
     }
 
@@ -49,10 +49,10 @@ impl Driver {
 }
 
 /// Fails the requests waiting for an unreachable peer.
-pub(super) fn fail(peer: NodeId, purposes: impl IntoIterator<Item = Purpose>, reason: &str) {
+pub(super) fn fail(peer: NodeId, purposes: impl IntoIterator<Item = Purpose>, failures: &[DialFailure]) {
     for purpose in purposes {
         if let Purpose::Admission { reply, .. } = purpose {
-            let _ = reply.send(Err(AdmissionError::Unreachable { peer, reason: reason.to_owned() }));
+            let _ = reply.send(Err(AdmissionError::Unreachable { peer, failures: failures.to_vec() }));
         }
     }
 }

@@ -3,18 +3,24 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::future::ready;
+use futures::{AsyncRead, AsyncWrite};
 use libp2p::core::ConnectedPoint;
+use libp2p::core::muxing::StreamMuxerBox;
+use libp2p::core::transport::Boxed;
 use libp2p::core::upgrade::Version;
 use libp2p::{PeerId, Swarm, Transport, connection_limits, identify, identity, noise, tcp, yamux};
 
 use crate::behaviour::{Behaviour, Links};
+use crate::circuit::Circuits;
 use crate::links::LinkTcp;
 use crate::mdns::Mdns;
 use crate::shared::Shared;
 use crate::sniff::{Other, Sniffed};
 use crate::{
-    CONNECTIONS_PER_PEER, DIAL_LIMIT, HANDSHAKES_IN_ALL, NEGOTIATIONS, NetConfig, NetError, OPEN_LIMIT,
+    CIRCUIT_LIMIT, CONNECTIONS_PER_PEER, DIAL_LIMIT, HANDSHAKES_IN_ALL, NEGOTIATIONS, NetConfig, NetError, OPEN_LIMIT,
     STREAMS_OF_MEMBER, STREAMS_OF_STRANGER, ids,
 };
 
@@ -24,44 +30,22 @@ pub(crate) fn new_swarm(
     keypair: &identity::Keypair,
     shared: &Arc<Shared>,
     asked: &BTreeSet<IpAddr>,
+    circuits: Circuits,
 ) -> Result<Swarm<Behaviour>, NetError> {
     let me = keypair.public().to_peer_id();
     let noise = noise::Config::new(keypair).map_err(|error| NetError::Key(error.to_string()))?;
+    let sockets = shared.sockets.clone();
     let tcp = LinkTcp(tcp::tokio::Transport::new(tcp::Config::default().nodelay(true)))
-        .upgrade(Version::V1Lazy)
-        .authenticate(noise)
-        .multiplex_ext({
-            let shared = shared.clone();
-            move |peer: &PeerId, _: &ConnectedPoint| {
-                let is_member = ids::node_id(peer).is_ok_and(|node| shared.is_member(&node));
-                let mut config = yamux::Config::default();
-                config.set_max_num_streams(if is_member { STREAMS_OF_MEMBER } else { STREAMS_OF_STRANGER });
-                config
-            }
-        })
-        .timeout(DIAL_LIMIT);
-    let tcp = {
-        let shared = shared.clone();
-        tcp.map(move |(peer, inner), endpoint| {
-            let address = ids::ip_addr(endpoint.get_remote_address());
-            let other = Other { peer: ids::node_id(&peer).ok(), address, shared };
-            (peer, Sniffed { inner, other })
-        })
-    };
+        .and_then(move |stream, _| ready(sockets.watch(stream)));
+    // Circuits come first, since their addresses begin like those of TCP.
+    let transport = secured(circuits, noise.clone(), shared, CIRCUIT_LIMIT)
+        .or_transport(secured(tcp, noise, shared, DIAL_LIMIT))
+        .map(|either, _| either.into_inner());
     #[cfg(feature = "quic")]
-    let transport = {
-        use futures::future::Either;
-        use libp2p::core::muxing::StreamMuxerBox;
-        let quic = libp2p::quic::tokio::Transport::new(libp2p::quic::Config::new(keypair));
-        tcp.or_transport(quic)
-            .map(|either, _| match either {
-                Either::Left((peer, muxer)) => (peer, StreamMuxerBox::new(muxer)),
-                Either::Right((peer, muxer)) => (peer, StreamMuxerBox::new(muxer)),
-            })
-            .boxed()
-    };
-    #[cfg(not(feature = "quic"))]
-    let transport = tcp.map(|(peer, muxer), _| (peer, libp2p::core::muxing::StreamMuxerBox::new(muxer))).boxed();
+    let transport = libp2p::quic::tokio::Transport::new(libp2p::quic::Config::new(keypair))
+        .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
+        .or_transport(transport)
+        .map(|either, _| either.into_inner());
 
     let limits = connection_limits::ConnectionLimits::default()
         .with_max_pending_incoming(Some(HANDSHAKES_IN_ALL))
@@ -83,7 +67,46 @@ pub(crate) fn new_swarm(
     let swarm_config = libp2p::swarm::Config::with_tokio_executor()
         .with_idle_connection_timeout(OPEN_LIMIT)
         .with_max_negotiating_inbound_streams(NEGOTIATIONS);
-    Ok(Swarm::new(transport, behaviour, me, swarm_config))
+    Ok(Swarm::new(transport.boxed(), behaviour, me, swarm_config))
+}
+
+/// The node at a dialled address is not the one that the dial is for.
+#[derive(Debug, thiserror::Error)]
+#[error("another node answers there")]
+pub(super) struct AnotherNode;
+
+/// Runs Noise and Yamux over a transport's connections, within a time limit for the handshakes.
+fn secured<T>(
+    transport: T,
+    noise: noise::Config,
+    shared: &Arc<Shared>,
+    limit: Duration,
+) -> Boxed<(PeerId, StreamMuxerBox)>
+where
+    T: Transport + Send + Unpin + 'static,
+    T::Output: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    T::Error: Send + Sync + 'static,
+    T::Dial: Send + 'static,
+    T::ListenerUpgrade: Send + 'static,
+{
+    let (members, shared) = (shared.clone(), shared.clone());
+    let yamux = move |peer: &PeerId, _: &ConnectedPoint| {
+        let is_member = ids::node_id(peer).is_ok_and(|node| members.is_member(&node));
+        let mut config = yamux::Config::default();
+        config.set_max_num_streams(if is_member { STREAMS_OF_MEMBER } else { STREAMS_OF_STRANGER });
+        config
+    };
+    let upgraded = transport.upgrade(Version::V1Lazy).authenticate(noise).multiplex_ext(yamux).timeout(limit);
+    let checked = upgraded.and_then(move |(peer, inner), endpoint| {
+        let (address, node) = (endpoint.get_remote_address(), ids::node_id(&peer).ok());
+        // libp2p checks this only after it has chosen the first address that answers, and so fails the whole dial.
+        if endpoint.is_dialer() && ids::dialled_node(address).is_some_and(|wanted| Some(wanted) != node) {
+            return ready(Err(AnotherNode));
+        }
+        let other = Other { peer: node, address: ids::ip_addr(address), shared };
+        ready(Ok((peer, StreamMuxerBox::new(Sniffed { inner, other }))))
+    });
+    Transport::boxed(checked)
 }
 
 /// Listens, failing if the port is in use.

@@ -182,7 +182,14 @@ async fn a_writer_ends_only_when_the_peer_has_read_its_last_frame() {
         frames.try_send(Bytes::from_static(b"goodbye")).unwrap();
         drop(frames);
         let shared = Shared::new(key(1).node_id(), |_| true);
-        let mut writer = Box::pin(lanes::write(lane, ours, queue, &shared, PATIENCE));
+        let mut writer = Box::pin(lanes::write(
+            lane,
+            ours,
+            queue,
+            crate::window::Window::new(std::sync::Arc::default()),
+            &shared,
+            PATIENCE,
+        ));
         assert!(futures::poll!(&mut writer).is_pending(), "{lane:?}");
         let mut read = Vec::new();
         tokio::io::copy(&mut theirs, &mut read).await.unwrap();
@@ -202,7 +209,9 @@ async fn a_peer_that_takes_nothing_of_what_it_is_sent_is_given_up() {
         }
         let shared = Shared::new(key(1).node_id(), |_| true);
         let (start, patience) = (Instant::now(), Duration::from_millis(300));
-        let written = lanes::write(lane, ours, queue, &shared, patience).await;
+        let written =
+            lanes::write(lane, ours, queue, crate::window::Window::new(std::sync::Arc::default()), &shared, patience)
+                .await;
         assert_eq!(written.unwrap_err().kind(), std::io::ErrorKind::TimedOut, "{lane:?}");
         assert!(start.elapsed() < PATIENCE, "{lane:?}: {:?}", start.elapsed());
         drop(theirs);
