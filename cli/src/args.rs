@@ -311,6 +311,9 @@ pub(crate) enum TokenVerb {
         /// For clients: the RBAC role to grant, such as view or edit [default: view]
         #[arg(long, value_name = "NAME")]
         grant: Option<String>,
+        /// Dial the joining machine at this address, for up to an hour: for a public one that cannot reach any member [port: 7311]
+        #[arg(long, value_name = "ADDRESS", value_parser = units::peer_address)]
+        call: Option<std::net::SocketAddr>,
     },
     /// List all tokens by id, without revealing their secrets
     List,

@@ -74,6 +74,14 @@ pub(crate) fn short(duration: Duration) -> String {
     }
 }
 
+/// Parses an IP address with or without the port for peers.
+pub(crate) fn peer_address(text: &str) -> Result<std::net::SocketAddr, String> {
+    let bare = |_| text.parse::<std::net::IpAddr>().map(|ip| (ip, 7311).into());
+    text.parse()
+        .or_else(bare)
+        .map_err(|_| "give the machine's IP address, such as 203.0.113.7 or 203.0.113.7:7311".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -28,6 +28,7 @@ mod autoscaling;
 mod backend;
 mod background;
 pub mod backups;
+mod calling;
 mod checkup;
 mod claims;
 mod clock;
@@ -49,6 +50,7 @@ mod notify;
 mod open_files;
 mod outbound;
 mod own_requests;
+mod public;
 mod stopping;
 #[cfg(test)]
 mod tests;

@@ -44,8 +44,12 @@ pub(crate) async fn peers(client: Client) -> Result<(), Failure> {
 /// When the daemon is unreachable or refuses the request.
 pub(crate) async fn token(client: Client, verb: TokenVerb) -> Result<(), Failure> {
     match verb {
-        TokenVerb::Create { uses, ttl, role, grant } => {
-            let asked = json!({"uses": uses, "ttl_seconds": ttl.as_secs(), "role": role.as_str(), "grant": grant});
+        TokenVerb::Create { uses, ttl, role, grant, call } => {
+            let mut asked = json!({"uses": uses, "ttl_seconds": ttl.as_secs(), "role": role.as_str(), "grant": grant});
+            // A daemon of an earlier release refuses a field that it does not know.
+            if let Some(address) = call {
+                asked["call"] = json!(address);
+            }
             let answer = client.post("/skein/v1/tokens", &asked).await?;
             let token: String = read(answer["token"].clone())?;
             print(&format!("{token}\n"))

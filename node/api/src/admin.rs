@@ -43,6 +43,7 @@ struct TokenRequest {
     ttl_seconds: u64,
     role: TokenRole,
     grant: Option<String>,
+    call: Option<std::net::SocketAddr>,
 }
 
 #[derive(Deserialize)]
@@ -76,7 +77,13 @@ fn default_grace() -> u64 {
 
 impl Default for TokenRequest {
     fn default() -> Self {
-        TokenRequest { uses: DEFAULT_USES, ttl_seconds: DEFAULT_TTL_SECONDS, role: TokenRole::default(), grant: None }
+        TokenRequest {
+            uses: DEFAULT_USES,
+            ttl_seconds: DEFAULT_TTL_SECONDS,
+            role: TokenRole::default(),
+            grant: None,
+            call: None,
+        }
     }
 }
 
@@ -176,8 +183,11 @@ async fn token_ask(shell: &Arc<Shell>, call: &Call, max_uses: u32, max_seconds: 
         let role = json!({"kind": "ClusterRole", "name": grant});
         known.policy.referred(&role, "").ok_or_else(|| Status::not_found(&CLUSTER_ROLES, grant))?;
     }
-    let TokenRequest { uses, ttl_seconds, role, grant } = request;
-    Ok(TokenOptions { uses, ttl: Duration::from_secs(ttl_seconds), role, grant })
+    if request.call.is_some() && request.role == TokenRole::Client {
+        return Err(Status::bad_request("call: a client listens nowhere, and so cannot be called".to_owned()));
+    }
+    let TokenRequest { uses, ttl_seconds, role, grant, call } = request;
+    Ok(TokenOptions { uses, ttl: Duration::from_secs(ttl_seconds), role, grant, call })
 }
 
 /// Hands a request to the daemon and streams its progress, since a backup outlasts any request's time limit.

@@ -98,6 +98,8 @@ pub struct TokenOptions {
     pub role: TokenRole,
     /// The role that a client is given; `None`: `view`.
     pub grant: Option<String>,
+    /// The address of a joiner that this node is to dial, because it cannot dial any member.
+    pub call: Option<std::net::SocketAddr>,
 }
 
 /// A token as `skein token list` shows it: nothing of its secret.

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -17,6 +18,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use skein_model::network::public::is_global;
 use skein_pki::ServerIdentity;
 use skein_pki::client::{ClientCertificate, Subject};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -262,6 +264,12 @@ async fn accept_tls(listener: TcpListener, tls: Arc<Tls>, shell: Arc<Shell>, tas
             }
         };
         let address = from.ip().to_canonical();
+        let is_own = || stream.local_addr().is_ok_and(|own| own.ip().to_canonical() == address);
+        if shell.is_guarded.load(Ordering::Relaxed) && is_global(address) && !is_own() {
+            // Under one name, since the internet has more addresses than a log has room.
+            shell.refuse(&"the internet", "guarded");
+            continue;
+        }
         let connection_permit = limits.enter(address);
         let (shell, tls) = (shell.clone(), tls.clone());
         tasks.spawn(async move {

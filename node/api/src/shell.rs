@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -99,6 +100,8 @@ pub struct Shell {
     pub refusal_log: Mutex<LogThrottle<(String, &'static str)>>,
     /// Cancelled when the daemon stops.
     pub stop: CancellationToken,
+    /// Whether clients with global addresses are refused.
+    pub is_guarded: AtomicBool,
     pub(super) quota_turns: QuotaLocks,
     started: Instant,
 }
@@ -184,6 +187,7 @@ impl Shell {
         Shell {
             backend,
             hub,
+            is_guarded: AtomicBool::new(false),
             quota_turns: QuotaLocks::default(),
             known,
             audit: OnceLock::new(),

@@ -47,6 +47,7 @@ mod own;
 mod own_writes;
 mod paths;
 mod pods;
+mod public;
 mod queries;
 mod quorum;
 mod reach;
@@ -126,6 +127,8 @@ pub struct Node {
     reach: reach::Reach,
     paths: paths::KnownPaths,
     sites: skein_model::sites::Sites,
+    /// See [`Node::set_joined_earlier`].
+    joined_earlier: bool,
     departure: departure::Departure,
     outbox: disk::Outbox,
     /// The disk batch that holds each vote record, by the record's sequence number.

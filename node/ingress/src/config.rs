@@ -19,6 +19,8 @@ pub(crate) struct Config {
     pub(crate) logins: Logins,
     /// Whether this node has the HTTPS port, and so can redirect to it.
     pub(crate) has_https: bool,
+    /// Whether clients with global addresses get only public routes.
+    pub(crate) is_guarded: bool,
 }
 
 impl Config {

@@ -8,6 +8,7 @@ use rustls::sign::CertifiedKey;
 use serde_json::Value;
 use skein_model::network::endpoints::NameIn;
 use skein_model::network::ingress::{self, Routing};
+use skein_model::network::public::is_public_name;
 
 use crate::acme::{self, Challenges, Settings};
 use crate::certificate::{self, Certificate};
@@ -51,6 +52,8 @@ pub struct Desired {
     pub release: u32,
     /// The ports that others have on this node, each with the reason.
     pub taken_ports: BTreeMap<u16, String>,
+    /// Whether the internet gets only what is meant for it.
+    pub is_guarded: bool,
 }
 
 /// Something that keeps an Ingress from working as written.
@@ -147,7 +150,7 @@ impl Controller {
             for (host, key) in hosts.iter().filter_map(|host| Some((host, key.clone()?))) {
                 certificates.by_host.entry(host.clone()).or_insert(key);
             }
-            let is_private = !wanted.hosts.iter().any(|host| Settings::is_public(host));
+            let is_private = !wanted.hosts.iter().any(|host| is_public_name(host));
             let is_home = hosts.iter().all(|host| home::is_private(host) && certificates.has_made(host));
             let why = why.map(|why| if is_home { why.replacen(SELF_SIGNED, HOME_SIGNED, 1) } else { why });
             problems.extend(why.map(|why| Problem {
@@ -162,6 +165,7 @@ impl Controller {
             challenges: Challenges::of(desired),
             logins: self.logins.clone(),
             has_https: false,
+            is_guarded: desired.is_guarded,
         };
         self.closed = self.listen(&desired.taken_ports).into_iter().collect();
         for (&port, why) in &self.closed {

@@ -16,6 +16,7 @@ pub mod objects;
 pub mod plan;
 pub mod planner;
 pub mod policy;
+pub mod public;
 pub mod service;
 pub mod subnet;
 pub mod visits;

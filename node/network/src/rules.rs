@@ -1,10 +1,11 @@
 //! Generates the nftables table for a plan, and the script that turns one table into the next.
 //!
 //! The output is for `nft -f -`, which applies it atomically and is run elsewhere. Each part is documented where it is
-//! built: `base` has the static rules, `services` and `policies` the rest. `nft list table ip skein` shows the same
+//! built: `base` has the static rules, `services`, `policies` and `internet` the rest. `nft list table ip skein` shows the same
 //! names.
 
 mod base;
+mod internet;
 mod policies;
 mod services;
 
@@ -70,6 +71,7 @@ impl Table {
         services::add_host_ports(&mut table, &plan.host_ports);
         services::add(&mut table, plan);
         policies::add(&mut table, &plan.policies);
+        internet::add(&mut table, plan);
         for pod in &plan.pods {
             table.element(LOOPS, format!("{0} . {0}", pod.address), "");
         }

@@ -13,6 +13,7 @@ use skein_core::node::KnownToken;
 use skein_crdt_state::{ClusterId, Edit, Envelope, Operation, Scalar};
 use skein_gossip::NodeId;
 use skein_gossip::once::LogThrottle;
+use skein_model::network::public::is_global;
 use skein_model::request::{
     AdmissionError, AdmissionRequest, Durability, TokenRole, WriteError, WriteOp, WriteRequest,
 };
@@ -33,8 +34,6 @@ use crate::joining::wire::{self, JoinRequest};
 /// Retry limits for contacting a token's members, which may be restarting.
 const ROUNDS: usize = 5;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
-/// The transport's error when a connection reaches the wrong node.
-const WRONG_PEER: &str = "Unexpected peer ID";
 /// The response to a malformed request.
 const UNREADABLE: &str = "the question cannot be read; run the same version of skein on both machines";
 /// Attempts to count a client token's use under contention.
@@ -67,16 +66,16 @@ pub enum JoinError {
     Refused(#[from] AdmissionError),
     /// Nobody answered.
     #[error(
-        "none of the token's {asked} member(s) can be reached ({why}); check that this machine is on the same network and that they run, or ask for a new token"
+        "none of the token's {asked} member(s) can be reached ({why}); check that they run and that this machine is on their network. If it is the first outside that network, let a member call it: make the token with skein token create --call ADDRESS"
     )]
     Unreachable {
         /// How many were asked.
         asked: usize,
-        /// The last error.
+        /// What happened at each address.
         why: String,
     },
     /// A different node answered at the member's address.
-    #[error("at {} another node answers than the one that made the token: the token is for another cluster, or for one that was given up; ask for a token of the cluster that runs there now", .addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
+    #[error("at {} another node answers than the one that made the token: the token is for another cluster, for one that was given up, or for another site with the same addresses; ask for a token of the cluster that runs there now", .addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
     AnotherNode {
         /// The addresses tried.
         addresses: Vec<SocketAddr>,
@@ -107,25 +106,53 @@ pub(crate) async fn become_client(net: &NetHandle, token: &JoinToken, user: &str
     Ok(answer?)
 }
 
-/// Asks one member after the other until one answers.
+/// Asks one member after the other until one answers. A wrong node at one address does not end that, since another site may have the
+/// same addresses; nor does a member that has not heard of the token yet.
 async fn ask(net: &NetHandle, token: &JoinToken, question: &JoinRequest) -> Result<(NodeId, Bytes), JoinError> {
     let question = Bytes::from(question.encode());
-    let mut why = "the token names none".to_owned();
+    let mut errors = Vec::new();
     for round in 0..ROUNDS {
         if round > 0 {
             tokio::time::sleep(ROUND_PAUSE).await;
         }
+        errors.clear();
+        let mut unaware = None;
         for (peer, addresses) in &token.peers {
             match net.admission(*peer, addresses.clone(), question.clone()).await {
+                Ok(answer) if is_unknown_token(&answer) => unaware = Some((*peer, answer)),
                 Ok(answer) => return Ok((*peer, answer)),
-                Err(error) if error.to_string().contains(WRONG_PEER) => {
-                    return Err(JoinError::AnotherNode { addresses: addresses.clone() });
-                }
-                Err(error) => why = error.to_string(),
+                Err(error) => errors.push(error),
             }
         }
+        if let Some(unaware) = unaware {
+            return Ok(unaware);
+        }
     }
-    Err(JoinError::Unreachable { asked: token.peers.len(), why })
+    Err(unreachable(&errors))
+}
+
+fn is_unknown_token(answer: &[u8]) -> bool {
+    matches!(
+        postcard::take_from_bytes::<Result<(), AdmissionError>>(answer),
+        Ok((Err(AdmissionError::UnknownToken), _))
+    )
+}
+
+/// The error for a token whose members all failed so.
+fn unreachable(errors: &[skein_net::AdmissionError]) -> JoinError {
+    let (mut reasons, mut addresses) = (Vec::new(), Vec::new());
+    for error in errors {
+        let skein_net::AdmissionError::Unreachable { failures, .. } = error else {
+            reasons.push(error.to_string());
+            continue;
+        };
+        reasons.extend(failures.iter().map(ToString::to_string));
+        addresses.extend(failures.iter().filter(|failure| failure.is_another_node).filter_map(|failure| failure.addr));
+    }
+    if !addresses.is_empty() && addresses.len() == reasons.len() {
+        return JoinError::AnotherNode { addresses };
+    }
+    JoinError::Unreachable { asked: errors.len(), why: reasons.join("; ") }
 }
 
 fn read_answer(bytes: &[u8], token: &JoinToken, peer: NodeId) -> Result<Admitted, JoinError> {
@@ -134,7 +161,9 @@ fn read_answer(bytes: &[u8], token: &JoinToken, peer: NodeId) -> Result<Admitted
     let epochs = Epochs::from_bytes(&answer.secrets, "the member's answer").map_err(|_| JoinError::Unreadable)?;
     let mut peers: AddressBook = answer.peers.into_iter().take(MAX_PEERS).collect();
     for (id, addresses) in &token.peers {
-        peers.entry(*id).or_insert_with(|| addresses.clone());
+        // A member behind a forwarded port does not list the address at which it has just answered.
+        let known = peers.entry(*id).or_default();
+        known.extend(addresses.iter().filter(|address| !known.contains(address)).copied().collect::<Vec<_>>());
     }
     info!(%peer, "admitted");
     Ok(Admitted { members: answer.members, epochs, peers })
@@ -237,11 +266,11 @@ impl AdmissionService {
         info!(%stranger, %name, "admitted a node");
         let mut book = self.book.lock().unwrap_or_else(PoisonError::into_inner).clone();
         book.insert(self.me, self.addresses.peers());
-        Ok(Answer {
-            members,
-            secrets: self.key_manager.epochs().to_short_bytes(),
-            peers: book.into_iter().take(MAX_PEERS).collect(),
-        })
+        // A joiner at another site learns the rest through those that it can dial.
+        let mut peers: Vec<_> = book.into_iter().collect();
+        peers.sort_by_key(|(id, addresses)| *id != self.me && !addresses.iter().any(|address| is_global(address.ip())));
+        peers.truncate(MAX_PEERS);
+        Ok(Answer { members, secrets: self.key_manager.epochs().to_short_bytes(), peers })
     }
 
     /// Verifies an unknown peer's proof of membership.

@@ -13,7 +13,7 @@ use skein_core::node::{Input, Node, NodeConfig};
 use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::{ClusterId, MergeCache};
 use skein_gossip::{Keypair, NodeId};
-use skein_model::release::SUPPORTED_RELEASE;
+use skein_model::release::{SUPPORTED_RELEASE, THIRD_RELEASE};
 use skein_net::{NetEvent, NetHandle};
 use skein_pki::ServerIdentity;
 use skein_pki::epochs::KeyRotation;
@@ -42,7 +42,7 @@ use super::outbound::Outbound;
 use super::stopping::{self, Signals, Stop};
 use super::{
     DaemonConfig, DaemonError, autoscaling, checkup, claims, copies, core_task, identity, ingress, lan_names, machine,
-    network, notify,
+    network, notify, public,
 };
 use crate::core_handle::CoreHandle;
 use crate::disk::{Disk, Rows, Written};
@@ -131,6 +131,9 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let node_config = node_config(config, &keys, &entry, &addresses)?;
     let runtime_kind = machine::runtime(config.runtime, entry.file.runtime.as_deref(), &rows);
     let (mut node, metrics) = load_node(node_config, clock, rows)?;
+    if entry.file.joined_with < THIRD_RELEASE {
+        node.set_joined_earlier();
+    }
     let (handle, receiver) = CoreHandle::new();
     let (disk, written) = start_disk(&config.data_dir, database)?;
     let key_manager = key_manager(config, &entry, seal, me, &handle, &net, &access)?;
@@ -308,9 +311,13 @@ async fn start_api(
     let cluster = daemon.cluster.to_string();
     let addresses = daemon.addresses.clone();
     let url = move || addresses.api().first().map(|at| format!("https://{at}")).unwrap_or_default();
+    let (core, net) = (daemon.core.clone(), daemon.net.clone());
     let shell = Arc::new(api::shell::Shell::new(daemon, metrics, identity, cluster, Box::new(url)));
     // The admission service needs the API to issue credentials to clients with a token.
     let _ = opened.set(shell.clone());
+    if public::apply(&core, &net, &shell).await.is_ok() {
+        tokio::spawn(public::follow(core, net, shell.clone()));
+    }
     Ok(api::server::listen(shell, config.api, &config.data_dir).await?)
 }
 

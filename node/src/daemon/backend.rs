@@ -47,8 +47,8 @@ mod peers;
 use fields::{authored, edits};
 #[cfg(test)]
 pub(super) use membership::{NamedMember, find_member};
+pub(super) use peers::{addresses_of, reported_addresses, status_of, token_peers};
 use peers::{leader, peers};
-pub(super) use peers::{reported_addresses, status_of, token_peers};
 
 /// The buffer size per direction of a session with a local pod.
 const SESSION_PIPE_BYTES: usize = 16 << 10;

@@ -18,6 +18,7 @@ use skein_gossip::{NodeId, Now};
 use skein_model::network::arp::ArpState;
 use skein_model::network::exposure::{host_ports_of, port_name, ports_of_ingress};
 use skein_model::network::ingress::INGRESS_KIND;
+use skein_model::network::public::Offer;
 use skein_model::network::service::{SERVICE_KIND, ServiceSpec};
 use skein_model::network::visits::{self, Target};
 use skein_model::objects::volume_claim::MOUNTS_FOLDER;
@@ -79,7 +80,8 @@ pub(super) fn of_member(node: &Node, id: &NodeId) -> Option<Checkup> {
 pub(super) fn port_warnings(node: &Node, name: &ApiRef, object: &Value) -> Vec<String> {
     let (mut warnings, ports) = if name.kind.as_str() == SERVICE_KIND {
         let spec = ServiceSpec::of(object);
-        let (warnings, has_address) = node.service_warnings(&(name.namespace.clone(), name.name.clone()), &spec);
+        let (mut warnings, has_address) = node.service_warnings(&(name.namespace.clone(), name.name.clone()), &spec);
+        warnings.extend(super::public::service_warning(node, &spec));
         (warnings, if has_address { BTreeSet::new() } else { spec.balanced_ports() })
     } else if name.kind.as_str() == INGRESS_KIND {
         (Vec::new(), ports_of_ingress(object))
@@ -127,7 +129,10 @@ async fn watch_ports(
             daemon.ask(warn_of_policies).await?;
         }
         let (addresses, host_ports) = daemon.ask(|node, _| (addresses(node), host_ports(node))).await?;
+        let offer = daemon.ask(|node, _| node.offer()).await?;
         let checkup = Checkup {
+            is_guarded: offer.is_guarded(),
+            is_exposed: offer == Offer::AllAsBefore,
             ignores_memory_limits,
             proxy_ports,
             closed_ports,

@@ -1,6 +1,7 @@
 //! The task that owns the node's state machine (the *core*): feeds it inputs and executes its effects, one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -8,7 +9,6 @@ use bytes::Bytes;
 use skein_core::node::{Effect, Input, Lane, Node};
 use skein_crdt_state::Rotation;
 use skein_gossip::NodeId;
-use skein_model::status::NodeStatus;
 use skein_net::NetHandle;
 use skein_pki::epochs::KeyRotation;
 use skein_runtime::RuntimeHandle;
@@ -163,7 +163,7 @@ fn carry_out(shell: &Shell, node: &Node, held: &mut Held, effect: Effect) {
             let convert = |rotation: &Rotation| KeyRotation { epoch: rotation.epoch, lapse_ms: rotation.lapse_ms };
             shell.rotations.send_replace(Some(rotations.iter().map(convert).collect()));
         }
-        Effect::Dial(peer) => shell.net.dial(peer, addresses_of(shell, node, &peer)),
+        Effect::Dial(peer) => shell.net.dial(peer, ways_to(shell, node, &peer)),
         Effect::Members(members) => set_members(shell, &members),
         Effect::Changed(changes) => shell.handle.publish(changes),
         Effect::Leadership(leadership) => {
@@ -202,14 +202,19 @@ fn set_members(shell: &Shell, members: &BTreeSet<NodeId>) {
     shell.net.access_changed();
 }
 
-/// A peer's advertised addresses, then its previously known ones. Also updates the address book.
-fn addresses_of(shell: &Shell, node: &Node, peer: &NodeId) -> Vec<std::net::SocketAddr> {
-    let report = node.store().report(peer, "node");
-    let status = report.and_then(|report| postcard::from_bytes::<NodeStatus>(&report.body).ok());
-    let advertised = status.into_iter().flat_map(|status| status.peer_addresses).filter_map(|text| text.parse().ok());
+fn ways_to(shell: &Shell, node: &Node, peer: &NodeId) -> skein_net::Ways {
+    let addrs = addresses_of(shell, node, peer);
+    let port = super::backend::status_of(node, peer).and_then(|status| status.peer_addresses.first()?.parse().ok());
+    let tunnel =
+        node.tunnel_address(peer).zip(port).map(|(ip, own): (_, SocketAddr)| SocketAddr::from((ip, own.port())));
+    skein_net::Ways { addrs, tunnel, relays: node.relays_to(peer) }
+}
+
+/// A peer's reported addresses, then its previously known ones. Also updates the address book.
+fn addresses_of(shell: &Shell, node: &Node, peer: &NodeId) -> Vec<SocketAddr> {
     let mut book = shell.book.lock().unwrap_or_else(PoisonError::into_inner);
     let known = book.entry(*peer).or_default();
-    let mut addresses: Vec<std::net::SocketAddr> = advertised.collect();
+    let mut addresses = super::backend::addresses_of(node, peer);
     addresses.extend(known.iter().filter(|at| !addresses.contains(at)).copied().collect::<Vec<_>>());
     addresses.truncate(super::MAX_ADDRESSES);
     known.clone_from(&addresses);

@@ -11,6 +11,8 @@ use skein_api::streams::node_side::SessionServer;
 use skein_api::usage;
 use skein_core::node::Input;
 use skein_gossip::{NodeId, Offence};
+use skein_model::network::public::is_global;
+use skein_model::paths::{Link, Route};
 use skein_net::NetEvent;
 use tokio::sync::mpsc;
 use tracing::{debug, warn};
@@ -62,12 +64,16 @@ pub(super) async fn forward(
 ) {
     while let Some(event) = events.recv().await {
         let input = match event {
-            NetEvent::LinkUp { peer, addr } => {
-                debug!(%peer, %addr, "link up");
-                // If the core has stopped, the next input finds that out.
-                let _ = core.input(Input::LinkedAt(peer, addr.ip().to_canonical())).await;
+            NetEvent::LinkUp { peer, addr, route } => {
+                debug!(%peer, %addr, ?route, "link up");
+                if route == skein_net::Route::Direct {
+                    // If the core has stopped, the next input finds that out.
+                    let _ = core.input(Input::LinkedAt(peer, addr.ip().to_canonical())).await;
+                }
                 Input::LinkUp(peer)
             }
+            NetEvent::Measured { peer, path } => measured(&core, peer, path).await,
+            NetEvent::Suspect { peer } => Input::LinkSuspect(peer),
             NetEvent::LinkDown { peer } => {
                 debug!(%peer, "link down");
                 Input::LinkDown(peer)
@@ -112,6 +118,22 @@ pub(super) async fn forward(
             return;
         }
     }
+}
+
+async fn measured(core: &CoreHandle, peer: NodeId, path: skein_net::Path) -> Input {
+    debug!(%peer, ?path, "link measured");
+    let skein_net::Path { route, address, is_inbound, dialled_at, is_translated, round_trip } = path;
+    let route = match route {
+        skein_net::Route::Direct => Route::Direct,
+        skein_net::Route::Tunnel => Route::Tunnel,
+        skein_net::Route::Relay(relay) => Route::Relay(relay),
+    };
+    let link = Link { route, address, is_inbound, is_translated, round_trip };
+    // A slow link within a LAN does not show that other sites can dial.
+    if let Some(own) = dialled_at.filter(|own| !link.is_near() && (is_translated || is_global(own.ip()))) {
+        let _ = core.input(Input::DialledAt(own)).await;
+    }
+    Input::Measured(peer, link)
 }
 
 /// Logs the name of a temporarily blocked peer. `skein peers` shows the block while it lasts.

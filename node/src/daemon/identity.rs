@@ -36,6 +36,9 @@ pub struct ClusterFile {
     /// The container runtime, `docker` or `process`, if recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runtime: Option<String>,
+    /// The release of the program that made this file; 0: one of the first two.
+    #[serde(default)]
+    pub joined_with: u32,
 }
 
 /// Where peers were last known to be.
@@ -95,6 +98,7 @@ impl ClusterFile {
             name: name.to_owned(),
             founding: founding.map(hex::encode),
             runtime: None,
+            joined_with: skein_model::release::SUPPORTED_RELEASE,
         }
     }
 

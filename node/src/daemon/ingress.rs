@@ -212,7 +212,8 @@ fn read(node: &Node) -> Desired {
     let acme = acme::Settings::of(&value(&CONFIG_MAPS, &account).unwrap_or_default());
     let kept = node.network_host().into_iter().flat_map(|host| &host.kept_ports);
     let kept = kept.filter(|(protocol, _)| *protocol == Protocol::Tcp).map(|(_, port)| (*port, KEPT.to_owned()));
-    Desired { routing, secrets, acme, release: node.release(), taken_ports: kept.collect() }
+    let is_guarded = node.offer().is_guarded();
+    Desired { routing, secrets, acme, release: node.release(), taken_ports: kept.collect(), is_guarded }
 }
 
 /// The ports that the packet filter leads elsewhere: binding them would succeed, and get nothing.
@@ -249,6 +250,7 @@ pub(super) fn explain(node: &Node, proxy: &Report, ingress: &NameIn) -> Vec<Stri
     let unnamed = lan_names::of(node, true).refused.remove(&(INGRESS_KIND, ingress.clone()));
     std::iter::once(served)
         .chain(super::why::of_address(node, None))
+        .chain(super::public::explain_ingress(node, ingress))
         .chain(problems.chain(unnamed).map(|problem| format!("But {problem}.")))
         .collect()
 }

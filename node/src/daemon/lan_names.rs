@@ -39,8 +39,12 @@ pub(super) async fn run(core: CoreHandle, book: Arc<Mutex<AddressBook>>, proxy: 
     loop {
         let has_proxy = proxy.borrow().has_http();
         let looked =
-            announcer.core.query(move |node, _| (lan_names::of(node, has_proxy), node.leadership().mine)).await;
-        let Ok((names, leads)) = looked else { return };
+            announcer.core.query(move |node, _| (lan_names::of(node, has_proxy), node.leadership().mine, node.offer()));
+        let Ok((mut names, leads, offer)) = looked.await else { return };
+        if super::public::silences_mdns(offer) {
+            names.announced.clear();
+            announcer.stop();
+        }
         // One event is enough.
         if leads && names.refused != reported {
             let news = names.refused.iter().filter(|(service, why)| reported.get(*service) != Some(*why));
@@ -113,12 +117,16 @@ impl Announcer {
     /// Resets the responder after an error, unless it was only busy.
     fn begin_again(&mut self, error: &mdns_sd::Error) {
         if *error != mdns_sd::Error::Again {
-            if let Some(responder) = self.responder.take() {
-                // Stops its thread, if still running.
-                let _ = responder.shutdown();
-            }
-            self.announced.clear();
+            self.stop();
         }
+    }
+
+    fn stop(&mut self) {
+        if let Some(responder) = self.responder.take() {
+            // Stops its thread, if still running.
+            let _ = responder.shutdown();
+        }
+        self.announced.clear();
     }
 
     /// Yields a name to the machine that holds it, and reports that once.

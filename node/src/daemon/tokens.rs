@@ -8,6 +8,7 @@ use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Operation, Scalar};
 use skein_model::request::{Durability, WriteError, WriteOp, WriteRequest};
 
 use super::backend::{Daemon, stopped, token_peers};
+use super::calling;
 use super::token::{ID_DIGITS, JoinToken};
 use crate::core_handle::CoreHandle;
 use crate::joining::invitations::Offer;
@@ -22,6 +23,12 @@ impl Daemon {
             let text = "a token may be used at least once and is valid for more than no time and at most a year";
             return Err(AdminError(text.into()));
         }
+        let busy =
+            |_| AdminError("call: too many machines are being called; wait until their tokens have expired".into());
+        let call = ask
+            .call
+            .map(|address| calling::CALLS.try_acquire().map(|permit| (address, permit)).map_err(busy))
+            .transpose()?;
         let mut secret = [0; 16];
         getrandom::fill(&mut secret).map_err(|error| AdminError(format!("no random bytes: {error}")))?;
         let (me, own) = (self.me, self.addresses.peers());
@@ -43,6 +50,16 @@ impl Daemon {
         let hash = hex::encode(token.hash());
         let name = NameKey::root(&Kind::new(TOKEN_KIND), &hash);
         write(&self.core, WriteOp::Create { name, edits }, hash).await?;
+        if let Some((address, permit)) = call {
+            let call = calling::call(self.core.clone(), self.net.clone(), address);
+            let call = tokio::time::timeout(ask.ttl.min(calling::MAX_CALLING), call);
+            tokio::spawn(async move {
+                if call.await.is_err() {
+                    tracing::warn!(%address, "no machine has joined at the address that was called; make a new token");
+                }
+                drop(permit);
+            });
+        }
         Ok(token)
     }
 

@@ -87,7 +87,10 @@ fn of_network(node: &Node, object: &ApiRef) -> Vec<String> {
         let unnamed =
             lan_names::of(node, false).refused.remove(&(SERVICE_KIND, (object.namespace.clone(), object.name.clone())));
         let address = of_address(node, Some(&(object.namespace.clone(), object.name.clone())));
-        return address.into_iter().chain(refused).chain(unnamed.map(|why| format!("On the LAN {why}."))).collect();
+        let lines = address.into_iter().chain(refused).chain(unnamed.map(|why| format!("On the LAN {why}.")));
+        return lines
+            .chain(super::public::explain_service(node, &(object.namespace.clone(), object.name.clone())))
+            .collect();
     }
     let is_node = object.kind.as_str() == NODE_KIND;
     let at = if is_node {

@@ -2,6 +2,7 @@
 
 mod backups;
 mod checkup;
+mod exposed;
 mod machines;
 mod merge;
 mod notifications;

@@ -38,6 +38,8 @@ pub enum Input {
     LinkUp(NodeId),
     /// The last connection to a member is gone.
     LinkDown(NodeId),
+    /// A link has been silent for so long that another way to the member should be tried.
+    LinkSuspect(NodeId),
     /// What the transport has measured of a link that is up; again when that changes.
     Measured(NodeId, Link),
     /// A member at another site has dialled this address and reached this node.

@@ -380,6 +380,7 @@ impl Node {
         self.network.exposure = self.exposure(&self.balancers());
         let node_name = self.projection.node_name(&self.me);
         let (none, nobody) = (Endpoints::default(), Policies::default());
+        self.note_far_nodes();
         let changed = self.projection.network_mut().and_then(|seen| seen.drain_changed()).unwrap_or_default();
         let seen = self.projection.network();
         let (endpoints, policies) = seen.map_or((&none, &nobody), |seen| (&seen.endpoints, &seen.policies));
@@ -404,6 +405,7 @@ impl Node {
             observed: &self.network.observed,
             linked_at: &self.network.linked_at,
             older: &self.older(),
+            is_guarded: self.offer().is_guarded(),
         };
         let Some((plan, refused)) = self.network.hold.plan(&from, &self.network.order) else { return };
         if let Some(zone) = zone.filter(|zone| self.network.names.as_deref() != Some(zone)) {

@@ -1,15 +1,16 @@
 //! This node's links as the transport has measured them, its report of the far ones, and the ways to a peer that cannot be dialled.
 //! The rules are in [`skein_model::paths`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use skein_gossip::membership::DIALS_PER_TICK;
 use skein_gossip::{NodeId, Now};
 use skein_model::paths::{self, FarLink, Link, MAX_REPORTED, PATHS, Paths, Route, TunnelPath};
 use skein_model::release::{SECOND_RELEASE, THIRD_RELEASE};
 
-use super::{Node, Wait};
+use super::{Effect, Node, Wait};
 
 /// How soon after a change the report is made, so that links that come up together make one.
 const REPORT_AFTER: Duration = Duration::from_millis(50);
@@ -27,6 +28,8 @@ pub(crate) struct KnownPaths {
     reports: BTreeMap<NodeId, Paths>,
     /// See [`Paths::dialled_at`].
     dialled_at: Vec<SocketAddr>,
+    /// The members without a link that were last found to have a relay.
+    relayable: BTreeSet<NodeId>,
 }
 
 impl Node {
@@ -82,6 +85,13 @@ impl Node {
     /// The tunnel's paths to all far peers that have one.
     pub(super) fn tunnel_paths_changed(&mut self, now: Now, tunnels: BTreeMap<NodeId, TunnelPath>) {
         if self.paths.tunnels != tunnels {
+            let is_direct =
+                |tunnels: &BTreeMap<NodeId, TunnelPath>, peer: &NodeId| tunnels.get(peer) == Some(&TunnelPath::Direct);
+            let peers: BTreeSet<&NodeId> = tunnels.keys().chain(self.paths.tunnels.keys()).collect();
+            // The transport learns by a dial whether the tunnel is a way to the peer.
+            let changed =
+                peers.into_iter().filter(|peer| is_direct(&tunnels, peer) != is_direct(&self.paths.tunnels, peer));
+            self.effects.extend(changed.map(|peer| Effect::Dial(*peer)));
             self.paths.tunnels = tunnels;
             self.paths_changed(now);
         }
@@ -121,13 +131,30 @@ impl Node {
         let mut far: Vec<_> = self.paths.links.iter().filter(|(_, link)| !link.is_near()).map(reported).collect();
         far.sort_by_key(|(_, link)| link.route);
         far.truncate(MAX_REPORTED);
-        let dialled_at = self.paths.dialled_at.clone();
+        // Those of earlier runs stay, since they may be all that other sites know of this node.
+        let earlier = self.paths_of(&self.me).into_iter().flat_map(|paths| &paths.dialled_at);
+        let earlier = earlier.filter(|address| !self.paths.dialled_at.contains(address));
+        let dialled_at: Vec<SocketAddr> =
+            self.paths.dialled_at.iter().chain(earlier).take(MAX_DIALLED_AT).copied().collect();
         let report = Paths { far: far.into_iter().collect(), is_dialled: !dialled_at.is_empty(), dialled_at };
         match postcard::to_stdvec(&report) {
             Ok(body) => self.publish(now, PATHS, &body),
-            Err(error) => self.effects.push_back(super::Effect::Notice(format!("this node's paths: {error}"))),
+            Err(error) => self.effects.push_back(Effect::Notice(format!("this node's paths: {error}"))),
         }
+        self.dial_through_new_relays();
         self.update_sites(now);
         self.want_plan(now);
+    }
+
+    /// The failure detector would dial these too, but up to a second later.
+    fn dial_through_new_relays(&mut self) {
+        if self.paths.reports.values().all(|paths| paths.far.is_empty()) {
+            return self.paths.relayable.clear();
+        }
+        let unlinked = self.store.members().active().difference(&self.peers.linked).filter(|peer| **peer != self.me);
+        let relayable: BTreeSet<NodeId> = unlinked.filter(|peer| !self.relays_to(peer).is_empty()).copied().collect();
+        let new = relayable.difference(&self.paths.relayable).take(DIALS_PER_TICK);
+        self.effects.extend(new.map(|peer| Effect::Dial(*peer)));
+        self.paths.relayable = relayable;
     }
 }

@@ -52,6 +52,7 @@ impl Node {
                 self.link_lost(now, &peer);
                 self.membership.handle(now, ToMembership::LinkDown(peer));
             }
+            Input::LinkSuspect(peer) => self.effects.push_back(Effect::Dial(peer)),
             Input::Measured(peer, link) => self.link_measured(now, peer, link),
             Input::DialledAt(address) => self.dialled_at(now, address),
             Input::Frame { from, bytes } => self.frame(now, from, &bytes),

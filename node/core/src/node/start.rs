@@ -148,6 +148,7 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         recreations: BTreeMap::new(),
         reach: super::reach::Reach::default(),
         paths: super::paths::KnownPaths::default(),
+        joined_earlier: false,
         sites: skein_model::sites::Sites::default(),
         departure: super::departure::Departure::default(),
         outbox: super::disk::Outbox::default(),

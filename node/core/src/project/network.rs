@@ -61,6 +61,14 @@ impl Seen {
         is_changed.then(|| std::mem::take(&mut self.changed))
     }
 
+    /// Notes which nodes are at other sites, by name. Any Service may lead elsewhere then.
+    pub fn set_far_nodes(&mut self, names: BTreeSet<Arc<str>>) {
+        if self.endpoints.set_far_nodes(names) {
+            self.changed.extend(self.endpoints.services().map(|(name, _)| name.clone()));
+            self.is_changed = true;
+        }
+    }
+
     /// Records an object's current rendering.
     fn take_in(&mut self, object: &ApiRef, shown: Option<&Rendered>) {
         let name = (object.namespace.clone(), object.name.clone());

@@ -2,25 +2,9 @@
 
 use serde_json::Value;
 use skein_model::network::ingress::Certificate;
+use skein_model::network::public::is_public_name;
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
-/// Domains that no public authority certifies (RFCs 2606, 6761, 8375), and those that home routers use.
-const PRIVATE: [&str; 14] = [
-    "arpa",
-    "corp",
-    "example",
-    "example.com",
-    "example.net",
-    "example.org",
-    "fritz.box",
-    "home",
-    "internal",
-    "invalid",
-    "lan",
-    "localdomain",
-    "localhost",
-    "test",
-];
 
 /// The cluster's ACME settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,12 +36,6 @@ impl Settings {
         }
     }
 
-    /// Whether a public authority would certify a host.
-    pub(crate) fn is_public(host: &str) -> bool {
-        let is_in = |domain: &str| host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
-        host.contains('.') && !is_in("local") && !PRIVATE.into_iter().any(is_in)
-    }
-
     /// Those hosts of a certificate that the authority can be asked for. An authority of your own gets private names too.
     pub(crate) fn orderable(&self, wanted: &Certificate) -> Vec<String> {
         let (is_on, is_own) = (!self.directory.eq_ignore_ascii_case("off"), self.directory != LETS_ENCRYPT);
@@ -65,7 +43,7 @@ impl Settings {
         wanted
             .hosts
             .iter()
-            .filter(|host| is_on && !host.starts_with('*') && (is_own || Settings::is_public(host)))
+            .filter(|host| is_on && !host.starts_with('*') && (is_own || is_public_name(host)))
             .cloned()
             .collect()
     }

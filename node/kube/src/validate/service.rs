@@ -18,6 +18,8 @@ pub const LAN_NAME_ANNOTATION: &str = "skein.dev/lan-name";
 const NAMES_ANNOTATION: &str = "skein.dev/names";
 /// The annotation of a Service that passes every port.
 const ALL_PORTS_ANNOTATION: &str = "skein.dev/all-ports";
+/// The annotations that are `true` or `false`.
+const FLAG_ANNOTATIONS: [&str; 3] = [ALL_PORTS_ANNOTATION, "skein.dev/all-sites", "skein.dev/public"];
 /// Maximum addresses: one of each family.
 const MAX_ADDRESSES: usize = 2;
 /// Maximum number of aliases.
@@ -70,9 +72,10 @@ fn annotations(annotations: &Value, kind: &str, problems: &mut Vec<Problem>) {
         );
         problems.push(Problem::invalid(field(NAMES_ANNOTATION), &json!(name), &why));
     }
-    let all_ports = &annotations[ALL_PORTS_ANNOTATION];
-    if !matches!(all_ports.as_str(), None | Some("true" | "false")) {
-        problems.push(Problem::not_supported(field(ALL_PORTS_ANNOTATION), all_ports, &["true", "false"]));
+    for flag in FLAG_ANNOTATIONS {
+        if !matches!(annotations[flag].as_str(), None | Some("true" | "false")) {
+            problems.push(Problem::not_supported(field(flag), &annotations[flag], &["true", "false"]));
+        }
     }
 }
 

@@ -95,6 +95,8 @@ pub struct Endpoints {
     written: BTreeMap<(Arc<str>, Arc<str>, String), Vec<Written>>,
     /// The Service that an object wrote about last.
     written_about: BTreeMap<(Arc<str>, String), Arc<str>>,
+    /// The nodes at other sites, by name.
+    far_nodes: BTreeSet<Arc<str>>,
     changed: Parts,
 }
 
@@ -249,6 +251,24 @@ impl Endpoints {
         let pods = served.into_iter().flat_map(|served| served.pods.iter());
         let pods = pods.filter_map(move |pod| self.endpoint(service, pod));
         pods.chain(served.map(|_| self.written_for(service)).into_iter().flatten())
+    }
+
+    /// Where a Service's new connections go from this node: to its ready endpoints, and of those to this site's if there are any.
+    #[must_use]
+    pub fn nearest(&self, service: &NameIn) -> Vec<Endpoint> {
+        let mut ready: Vec<Endpoint> = self.of(service).filter(|endpoint| endpoint.ready).collect();
+        let is_near = |endpoint: &Endpoint| endpoint.node.as_ref().is_none_or(|node| !self.far_nodes.contains(node));
+        if self.spec(service).is_some_and(|spec| !spec.all_sites) && ready.iter().any(is_near) {
+            ready.retain(is_near);
+        }
+        ready
+    }
+
+    /// Notes which nodes are at other sites. `false`: they are the same as before.
+    pub fn set_far_nodes(&mut self, names: BTreeSet<Arc<str>>) -> bool {
+        let is_changed = self.far_nodes != names;
+        self.far_nodes = names;
+        is_changed
     }
 
     /// The pods in one slice of a Service. `None`: no such slice or Service.

@@ -25,6 +25,7 @@ pub use self::table::{Backend, Route, Table};
 use super::endpoints::{Endpoints, NameIn};
 use super::names::ZONE;
 use super::plan::{ENDPOINTS_LIMIT, Protocol};
+use super::public::is_for_internet;
 use super::service::{Port, ServiceSpec, ServiceType, Target};
 
 /// The stored kind of Ingresses.
@@ -118,14 +119,15 @@ impl Routing {
             let is_unchanged = unchanged.contains(&name);
             let mut annotations = Annotations::of(&name, ingress, is_unchanged);
             let options = std::mem::take(&mut annotations.options);
-            let (http, https) = annotations.ports;
+            let ((http, https), is_public) = (annotations.ports, annotations.is_public);
             routing.logins.extend(options.login.clone().map(|login| (name.clone(), login)));
             routing.certificates.extend(certificates(&name, ingress, annotations.wants_tls, &mut certified));
             let mut reader = Reader { name: &name, endpoints, is_unchanged, annotations, options: Arc::default() };
             reader.set_options(options);
             let rules = reader.rules(&ingress["spec"]);
             let mut problems = reader.annotations.problems;
-            for rule in rules {
+            for mut rule in rules {
+                rule.route.is_public = is_public.unwrap_or_else(|| is_for_internet(rule.host));
                 for is_tls in [http.then_some(false), https.then_some(true)].into_iter().flatten() {
                     let holder = routing.table.insert(rule.host, rule.place.clone(), is_tls, rule.route.clone());
                     if holder != name && !matches!(rule.place, Place::Default) {
@@ -251,7 +253,7 @@ impl Reader<'_> {
             Backend::default()
         });
         let backend = if self.annotations.is_withheld { withheld() } else { Arc::new(backend) };
-        Route { ingress: self.name.clone(), backend, options: self.options.clone(), rewrite: None }
+        Route { ingress: self.name.clone(), backend, options: self.options.clone(), rewrite: None, is_public: false }
     }
 
     fn backend(&self, backend: &Value) -> Result<Backend, String> {
@@ -284,7 +286,7 @@ impl Reader<'_> {
     fn port(&self, service: &NameIn, wanted: &Value) -> Result<Backend, String> {
         let spec = self.spec(service)?;
         let index = port_index(spec, wanted).ok_or_else(|| no_port(&service.1, wanted))?;
-        let ready = self.endpoints.of(service).filter(|endpoint| endpoint.ready);
+        let ready = self.endpoints.nearest(service).into_iter();
         let places = ready.filter_map(|one| Some(SocketAddrV4::new(one.address, (*one.ports.get(index)?)?)));
         Ok(Backend { endpoints: places.take(ENDPOINTS_LIMIT).collect(), ..self.protocol(spec, spec.ports.get(index)) })
     }

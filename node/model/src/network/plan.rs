@@ -68,6 +68,9 @@ pub struct Outside {
     pub is_stub_taken: bool,
     /// The pods that reach the proxy here whatever their egress policies say, since all of these are older than that rule.
     pub proxy_clients: BTreeSet<Ipv4Addr>,
+    /// On a [guarded](super::public) node, the only Services that visitors with global addresses reach.
+    #[serde(default)]
+    pub public_services: Option<Vec<Name>>,
 }
 
 impl Outside {

@@ -137,6 +137,8 @@ pub struct Sources<'a> {
     pub linked_at: &'a BTreeMap<NodeId, IpAddr>,
     /// What keeps the rules of earlier releases.
     pub older: &'a Older,
+    /// Whether the internet gets only what is meant for it.
+    pub is_guarded: bool,
 }
 
 /// Builds plans, caching the part for each Service.
@@ -212,12 +214,18 @@ impl NetworkPlanner {
                 spared: spared(from, &services, &host_ports),
                 is_stub_taken: from.older.host_ports.contains(&(Protocol::Udp, 53)),
                 proxy_clients: from.older.proxy_clients(&policies),
+                public_services: from.is_guarded.then(|| self.public_services(from.endpoints)),
             },
             services,
             host_ports,
             policies,
         };
         Some((plan, refused))
+    }
+
+    fn public_services(&self, endpoints: &Endpoints) -> Vec<Name> {
+        let is_public = |name: &NameIn| endpoints.spec(name).is_some_and(|spec| spec.is_public == Some(true));
+        self.services.iter().filter(|(name, _)| is_public(name)).map(|(_, service)| service.name.clone()).collect()
     }
 
     fn lan_addresses(&self, from: &Sources<'_>) -> Vec<LanAddress> {
@@ -287,7 +295,7 @@ fn service(name: &NameIn, spec: &ServiceSpec, endpoints: &Endpoints, node_name: 
     if spec.headless || spec.kind == ServiceType::ExternalName {
         return None;
     }
-    let ready: Vec<_> = endpoints.of(name).filter(|endpoint| endpoint.ready).collect();
+    let ready = endpoints.nearest(name);
     let is_here = |node: Option<&str>| node == Some(node_name);
     let backends = |port: &dyn Fn(&super::endpoints::Endpoint) -> Option<u16>| -> Vec<Backend> {
         let at = ready.iter().filter_map(|one| Some((one, port(one)?)));
@@ -415,6 +423,7 @@ mod tests {
             policies: &Policies::default(),
             exposure: &Exposure::of(&balancers, proxy_ports, settings),
             observed,
+            is_guarded: false,
             older: &Older { host_ports: [(Protocol::Tcp, 631)].into(), ..Older::default() },
             linked_at: &[(id(2), IpAddr::from([192, 168, 1, 2]))].into(),
         };

@@ -17,6 +17,8 @@ use crate::objects::needs::text_map;
 const NAMES: &str = "skein.dev/names";
 /// The annotation that makes a Service pass every port, `"true"`.
 const ALL_PORTS: &str = "skein.dev/all-ports";
+/// The annotation that makes a Service lead to the pods of all sites alike, `"true"`.
+const ALL_SITES: &str = "skein.dev/all-sites";
 /// The annotation with the protocol that a Service's pods expect from an Ingress.
 const SCHEME: &str = "traefik.ingress.kubernetes.io/service.serversscheme";
 /// The annotations in which skein notes a LoadBalancer's address on the LAN, and the ports of the nodes that it waits for.
@@ -59,6 +61,10 @@ pub struct ServiceSpec {
     pub ports: Vec<Port>,
     /// Whether it passes every port.
     pub all_ports: bool,
+    /// Whether it leads to other sites although the own one has a ready pod.
+    pub all_sites: bool,
+    /// Whether guarded nodes offer it to the internet; `None`: it does not say, so they do not.
+    pub is_public: Option<bool>,
     /// `externalName`.
     pub external_name: String,
     /// What its pods expect from an Ingress, such as `https`.
@@ -137,6 +143,8 @@ impl ServiceSpec {
             selector: text_map(spec.get("selector")),
             ports: elements(&spec["ports"]).filter_map(Port::of).collect(),
             all_ports: annotation(ALL_PORTS) == "true",
+            all_sites: annotation(ALL_SITES) == "true",
+            is_public: annotation(super::public::ANNOTATION).parse().ok(),
             external_name: text("externalName").trim_end_matches('.').to_owned(),
             scheme: Some(annotation(SCHEME).to_owned()).filter(|scheme| !scheme.is_empty()),
             names: names.take(MAX_NAMES).map(str::to_lowercase).collect(),

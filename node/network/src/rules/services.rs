@@ -69,12 +69,17 @@ pub(super) fn spread(service: &Service) -> Table {
     table
 }
 
+/// The suffix of a port's chain names.
+pub(super) fn key_of(service: &Service, port: &ServicePort) -> String {
+    let number = if port.port == 0 { "any".to_owned() } else { port.port.to_string() };
+    format!("{}/{}-{number}", service.name, port.protocol)
+}
+
 /// One port of a Service, while its chains are made.
 struct Port<'a> {
     cluster: Ipv4Net,
     service: &'a Service,
     port: &'a ServicePort,
-    /// The suffix of its chain names.
     key: String,
     all: Vec<Target>,
     here: Vec<Target>,
@@ -89,7 +94,6 @@ struct Target {
 
 impl<'a> Port<'a> {
     fn new(cluster: Ipv4Net, service: &'a Service, port: &'a ServicePort) -> Self {
-        let number = if port.port == 0 { "any".to_owned() } else { port.port.to_string() };
         let targets = |fits: fn(&Backend) -> bool| -> Vec<Target> {
             let found = port.endpoints.iter().filter(|endpoint| fits(endpoint)).map(|endpoint| Target {
                 address: endpoint.address,
@@ -106,7 +110,7 @@ impl<'a> Port<'a> {
             cluster,
             service,
             port,
-            key: format!("{}/{}-{number}", service.name, port.protocol),
+            key: key_of(service, port),
             all: targets(|_| true),
             here: targets(|endpoint| endpoint.here),
         }

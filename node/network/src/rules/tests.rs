@@ -477,3 +477,20 @@ fn what_is_older_than_the_upgrade_keeps_the_proxy_and_the_stub() {
     assert_eq!(table.rules("policy-proxy")[0], "ip saddr { 10.160.1.2 } accept");
     assert!(!table.whole().contains("127.0.0.53"));
 }
+
+#[test]
+fn a_guarded_node_leads_the_internet_only_to_public_services() {
+    let on_nodes = |number| ServicePort {
+        on_nodes: true,
+        node_port: Some(30_000 + number),
+        ..port(Protocol::Tcp, number, both())
+    };
+    let private = Service { name: Name::new("default/nas").unwrap(), ..service(vec![on_nodes(445)]) };
+    let services = vec![service(vec![on_nodes(25)]), private];
+    assert!(!table_of(services.clone()).whole().contains("internet"));
+    let outside = Outside { public_services: Some(vec![services[0].name.clone()]), ..Outside::default() };
+    let table = Table::of(&Plan { services, outside, ..plan() });
+    assert!(table.rules("nat-pre")[0].ends_with("192.168.0.0/16 } goto internet"), "{:?}", table.rules("nat-pre"));
+    let way = |number| format!("fib daddr type local meta l4proto tcp th dport {number} goto ext-default/web/tcp-25");
+    assert_eq!(table.rules("internet"), [way(30_025), way(25)]);
+}

@@ -17,11 +17,22 @@ use crate::daemon::token::MAX_TOKEN_PEERS;
 pub(crate) fn reported_addresses(node: &Node) -> AddressBook {
     let mut book = AddressBook::new();
     for member in node.store().members().iter().filter(|member| member.is_active() && member.id != node.me()) {
-        let Some(status) = status_of(node, &member.id) else { continue };
-        let addresses = status.peer_addresses.iter().filter_map(|text| text.parse().ok());
-        book.insert(member.id, addresses.take(MAX_ADDRESSES).collect());
+        let addresses = addresses_of(node, &member.id);
+        book.extend((!addresses.is_empty()).then_some((member.id, addresses)));
     }
     book
+}
+
+/// Where other sites have dialled a member, then the addresses that it reports.
+pub(in crate::daemon) fn addresses_of(node: &Node, id: &NodeId) -> Vec<SocketAddr> {
+    let own = status_of(node, id).into_iter().flat_map(|status| status.peer_addresses);
+    with_dialled(node, id, own.filter_map(|text| text.parse().ok()))
+}
+
+fn with_dialled(node: &Node, id: &NodeId, own: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+    let dialled = node.paths_of(id).map_or(&[][..], |paths| &paths.dialled_at);
+    let own = own.into_iter().filter(|address| !dialled.contains(address));
+    dialled.iter().copied().chain(own).take(MAX_ADDRESSES).collect()
 }
 
 /// The status that a member reports.
@@ -29,12 +40,19 @@ pub(in crate::daemon) fn status_of(node: &Node, id: &NodeId) -> Option<NodeStatu
     postcard::from_bytes(&node.store().report(id, "node")?.body).ok()
 }
 
-/// This node first, then the other live members that can admit nodes.
+/// This node and other live members that can admit nodes. Those that other sites have dialled come first, since a joiner anywhere
+/// reaches them.
 pub(in crate::daemon) fn token_peers(node: &Node, me: NodeId, own: Vec<SocketAddr>) -> Vec<(NodeId, Vec<SocketAddr>)> {
     let others = reported_addresses(node)
         .into_iter()
         .filter(|(id, _)| node.alive().contains(id) && !node.store().members().is_observer(id));
-    std::iter::once((me, own)).chain(others).take(MAX_TOKEN_PEERS).collect()
+    let is_in_a_lan = |(id, _): &(NodeId, _)| node.paths_of(id).is_none_or(|paths| !paths.is_dialled);
+    let mut others: Vec<_> = others.collect();
+    others.sort_by_key(is_in_a_lan);
+    let mut peers: Vec<_> =
+        std::iter::once((me, with_dialled(node, &me, own))).chain(others).take(MAX_TOKEN_PEERS).collect();
+    peers.sort_by_key(is_in_a_lan);
+    peers
 }
 
 pub(super) fn peers(node: &Node, refused: &[NodeId]) -> Vec<PeerInfo> {

@@ -27,6 +27,10 @@ pub struct Checkup {
     pub ignores_memory_limits: bool,
     /// Whether its firewall passes only those of its pods' packets whose address is translated, as it is for DNS and Services.
     pub are_pods_blocked: bool,
+    /// Whether it offers the internet only what is meant for it.
+    pub is_guarded: bool,
+    /// Whether it offers the internet all that it offers a LAN, only because it did so before its upgrade.
+    pub is_exposed: bool,
     /// The ports that its own programs have, as `tcp/80`.
     pub host_ports: BTreeSet<String>,
     /// What it knows of the addresses that move between machines.

@@ -52,6 +52,7 @@ pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
     let labelled = if exposed.is_empty() { Labelled::new() } else { labelled(facts) };
     let mut troubles = of_ingresses(facts);
     troubles.extend(of_addresses(facts));
+    troubles.extend(super::exposed::troubles(facts));
     for one in &exposed {
         let name = (one.about.namespace.as_str(), one.about.name.as_str());
         troubles.extend(closed.get(&name).map(|closed| without_port(facts, one.about, closed)));

@@ -49,6 +49,15 @@ impl Node {
         Exposure::of(balancers, ports.collect(), settings)
     }
 
+    /// Lets Services prefer the pods of this node's site.
+    pub(super) fn note_far_nodes(&mut self) {
+        let far = self.store.members().active().iter().filter(|node| self.sites.are_apart(&self.me, node));
+        let far = far.map(|node| self.projection.node_name(node)).collect();
+        if let Some(seen) = self.projection.network_mut() {
+            seen.set_far_nodes(far);
+        }
+    }
+
     pub(super) fn older(&self) -> Older {
         let since_s = self.third_release_ms() / 1000;
         let is_older = |name: &NameIn| {

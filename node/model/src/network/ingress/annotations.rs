@@ -82,6 +82,8 @@ pub(super) struct Annotations {
     /// Whether its paths are regular expressions.
     pub(super) uses_regex: bool,
     pub(super) rewrite_target: Option<String>,
+    /// Whether guarded nodes offer it to the internet; `None`: its hosts' names decide.
+    pub(super) is_public: Option<bool>,
     /// Whether its routes answer 503, because serving them would do harm.
     pub(super) is_withheld: bool,
     pub(super) problems: Vec<String>,
@@ -105,6 +107,10 @@ impl Annotations {
         let all = ingress["metadata"]["annotations"].as_object().into_iter().flatten();
         let all = all.filter_map(|(key, value)| Annotation::new(key, value.as_str()?));
         let mut reader = Reader { unread: all.collect(), read: Annotations::default() };
+        // Only new nodes guard, so this need not wait. A value that is wrong keeps the internet out.
+        if reader.unread.iter().any(|one| one.name == "public") {
+            reader.read.is_public = Some(reader.flag("public") == Some(true));
+        }
         if is_unchanged {
             reader.postpone();
         }

@@ -35,6 +35,8 @@ pub struct Route {
     pub options: Arc<Options>,
     /// How the path changes.
     pub rewrite: Option<Arc<Rewrite>>,
+    /// Whether a guarded node offers it to the internet.
+    pub is_public: bool,
 }
 
 /// The paths that a route is for.

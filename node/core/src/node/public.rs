@@ -1,0 +1,51 @@
+//! Whether this node is public, and what it offers the internet. The rules are in [`skein_model::network::public`].
+
+use std::net::SocketAddr;
+
+use skein_crdt_state::Scalar;
+use skein_gossip::NodeId;
+use skein_model::network::public::{LABEL_LEAF, Offer, is_global};
+use skein_model::paths::Route;
+use skein_model::release::THIRD_RELEASE;
+use skein_model::status::NodeStatus;
+
+use super::Node;
+
+impl Node {
+    /// What this node offers visitors with global addresses.
+    #[must_use]
+    pub fn offer(&self) -> Offer {
+        let object = self.own_node_object().and_then(|key| self.store.object(&key));
+        let label = object.and_then(|object| object.get(LABEL_LEAF)).and_then(Scalar::as_str);
+        let mut dialled_at = self.paths_of(&self.me).into_iter().flat_map(|paths| &paths.dialled_at);
+        let is_reached = has_global_address(&self.status) || dialled_at.any(|address| is_global(address.ip()));
+        Offer::of(label, is_reached && (object.is_none() || self.has_other_sites()), self.joined_earlier)
+    }
+
+    /// Says that this node joined its cluster with an earlier release. Call it right after the start.
+    pub fn set_joined_earlier(&mut self) {
+        self.joined_earlier = true;
+    }
+
+    /// Errs towards yes, and does not wait for the sites to be stored.
+    fn has_other_sites(&self) -> bool {
+        let is_far =
+            |peer: &NodeId| self.link(peer).is_some_and(|link| link.is_translated || link.route != Route::Direct);
+        // Until all members are upgraded there are no sites, and links to the others are not measured.
+        let is_in_a_lan = |member: &NodeId| {
+            let status = self.store.report(member, "node").and_then(|report| postcard::from_bytes(&report.body).ok());
+            *member != self.me && status.is_none_or(|status| !has_global_address(&status))
+        };
+        self.sites.are_several()
+            || self.peers.linked.iter().any(is_far)
+            || (self.release() < THIRD_RELEASE && self.store.members().active().iter().any(is_in_a_lan))
+    }
+}
+
+fn has_global_address(status: &NodeStatus) -> bool {
+    status
+        .peer_addresses
+        .iter()
+        .filter_map(|text| text.parse::<SocketAddr>().ok())
+        .any(|address| is_global(address.ip()))
+}

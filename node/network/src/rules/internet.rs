@@ -1,0 +1,56 @@
+//! What visitors with global addresses reach on a [guarded](skein_model::network::public) node.
+//!
+//! Their packets are translated only for public Services. All others arrive at the host as they were sent, as if there were no Services
+//! and no host ports, and so the host's own firewall applies to them.
+
+use std::net::IpAddr;
+
+use skein_model::network::public::PRIVATE_RANGES;
+
+use super::services::key_of;
+use super::{Table, set};
+use crate::plan::{Plan, Service, ServicePort};
+
+/// Where a node receives the copies of replicated volumes.
+const COPIES_PORT: u16 = 7312;
+
+/// Call it last, since it leads to the chains of Services.
+pub(super) fn add(table: &mut Table, plan: &Plan) {
+    let Some(public) = &plan.outside.public_services else { return };
+    let from_internet = format!("iifname != \"lo\" iifname != \"sk*\" ip saddr != {}", set(PRIVATE_RANGES));
+    let offered = plan.services.iter().filter(|service| public.contains(&service.name));
+    let ports = offered.flat_map(|service| service.ports.iter().map(move |port| (service, port)));
+    let ways = ports.flat_map(|(service, port)| ways_to(table, plan, service, port)).collect();
+    table.chain("internet".to_owned(), ways);
+    if let Some(chain) = table.chains.get_mut("nat-pre") {
+        chain.rules.insert(0, format!("{from_internet} goto internet"));
+    }
+    // A neighbour in the provider's network could name this node as its router to the pods.
+    let routed = format!("ct state new oifname \"sk*\" {from_internet} ct status & dnat == 0 drop");
+    table.hook("internet-fwd", "filter hook forward priority -7", vec![routed]);
+
+    // Two rented servers beside each other send copies outside the tunnel.
+    let members = plan.peers.iter().flat_map(|peer| &peer.endpoints).map(|endpoint| endpoint.address);
+    let members: Vec<IpAddr> = members.filter(IpAddr::is_ipv4).collect();
+    let but_members = if members.is_empty() { String::new() } else { format!(" ip saddr != {}", set(members)) };
+    let copies = format!("tcp dport {COPIES_PORT} {from_internet}{but_members} drop");
+    table.hook("internet-in", "filter hook input priority -2", vec![copies]);
+}
+
+/// The rules that lead to one port of a Service. They name its own chains, since the maps may lead the same port elsewhere.
+fn ways_to(table: &Table, plan: &Plan, service: &Service, port: &ServicePort) -> Vec<String> {
+    let chain =
+        |way: &str| Some(format!("{way}-{}", key_of(service, port))).filter(|name| table.chains.contains_key(name));
+    let Some(outer) = chain("ext") else { return Vec::new() };
+    let balanced = chain("lb").unwrap_or_else(|| outer.clone());
+    let way = |place: &str, number: u16, to: &str| {
+        format!("{place} meta l4proto {} th dport {number} goto {to}", port.protocol)
+    };
+    let at = |address| format!("ip daddr {address}");
+    let mut ways =
+        Vec::from_iter(service.external_addresses.iter().map(|address| way(&at(*address), port.port, &outer)));
+    ways.extend(plan.outside.address_of(&service.name).map(|address| way(&at(address), port.port, &balanced)));
+    ways.extend(port.node_port.map(|number| way("fib daddr type local", number, &outer)));
+    ways.extend(port.on_nodes.then(|| way("fib daddr type local", port.port, &balanced)));
+    ways
+}
