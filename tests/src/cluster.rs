@@ -71,6 +71,19 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Lets a further host join, and waits until all peers show all members as ready.
+    ///
+    /// # Errors
+    /// As [`Cluster::form`].
+    pub fn join(&mut self, number: usize, start: &Start, token: &str) -> Outcome<()> {
+        let kubeconfig = serde_json::from_slice(&std::fs::read(kubeconfig_path(&self.lab, 1))?)?;
+        write_kubeconfig(&self.lab, number, &kubeconfig)?;
+        let mut daemon = start.join(token)?;
+        let ready = daemon.wait_ready();
+        self.daemons.insert(number, daemon);
+        ready.and_then(|_| self.wait_formed())
+    }
+
     /// Opens the cluster that another process formed on `lab` and detached. Dropping it leaves the daemons running.
     ///
     /// # Errors

@@ -59,6 +59,18 @@ impl Start {
         Self { netns: host.netns.clone(), directory, flags, log: host.directory.join("skein.log"), program: None }
     }
 
+    /// The same, listening on all addresses as a daemon does by default.
+    pub fn on_all_addresses(host: &Host) -> Self {
+        Self::on(host).without("listen").without("api")
+    }
+
+    /// The same with a flag that takes no value.
+    #[must_use]
+    pub fn with_switch(mut self, flag: &str) -> Self {
+        self.flags.push(format!("--{flag}"));
+        self
+    }
+
     /// The same with another value for `flag`, or with the flag when it was not there.
     #[must_use]
     pub fn with(self, flag: &str, value: impl std::fmt::Display) -> Self {
@@ -89,6 +101,26 @@ impl Start {
     pub fn of_program(mut self, program: &Path) -> Self {
         self.program = Some(program.to_owned());
         self
+    }
+
+    /// The same as the user `nobody`, with a copy of the program and a folder that this user can reach.
+    ///
+    /// # Errors
+    /// When the files cannot be made.
+    pub fn as_nobody(self) -> Outcome<Self> {
+        use std::os::unix::fs::PermissionsExt as _;
+        let home = self.directory.parent().ok_or_else(|| Failure::new("a data directory has a parent"))?.to_owned();
+        let (copy, wrapper) = (home.join("program"), home.join("as-nobody"));
+        std::fs::copy(self.program()?, &copy)?;
+        std::fs::write(
+            &wrapper,
+            format!("#!/bin/sh\nexec setpriv --reuid 65534 --regid 65534 --clear-groups {} \"$@\"\n", copy.display()),
+        )?;
+        for path in [&wrapper, &home].into_iter().map(PathBuf::as_path).chain(home.parent()) {
+            std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755))?;
+        }
+        crate::netns::run(std::process::Command::new("chown").args(["-R", "65534:65534"]).arg(&home))?;
+        Ok(self.of_program(&wrapper))
     }
 
     fn program(&self) -> Outcome<&Path> {

@@ -1,9 +1,10 @@
 //! Creates, reopens and power-cycles hosts on one bridge, from 10.99.0.1 up, each with an optional Docker engine.
-//! `links` partitions and heals their network. Daemons are managed in `daemon` and `cluster`.
+//! `links` partitions and heals their network; `internet` turns it into sites behind routers. Daemons are managed in `daemon` and `cluster`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
 use self::links::port;
@@ -18,9 +19,12 @@ use crate::steps::say;
 
 mod cable;
 mod disk;
+mod internet;
+mod line;
 mod links;
 
 pub use self::cable::SelfGiven;
+pub use self::internet::Router;
 
 /// The first three octets of every address; the fourth is the host's number.
 const NETWORK: [u8; 3] = [10, 99, 0];
@@ -36,6 +40,8 @@ pub struct Lab {
     directory: PathBuf,
     lan: Netns,
     hosts: Vec<Host>,
+    /// The lines with a delay.
+    lines: Vec<line::Line>,
     detached: bool,
 }
 
@@ -50,12 +56,14 @@ pub struct Host {
     /// Where its files are.
     pub directory: PathBuf,
     engine: Option<Engine>,
+    /// Its IPv4 address, which changes when it is plugged into another network.
+    address: AtomicU32,
 }
 
 impl Host {
     /// Its address.
     pub fn address(&self) -> IpAddr {
-        address(self.number)
+        Ipv4Addr::from(self.address.load(Ordering::Relaxed)).into()
     }
 
     /// Where its daemon listens for peers.
@@ -144,9 +152,16 @@ impl Lab {
             let name = format!("h{number}");
             let netns = Netns::existing(leftovers::namespace_name(directory, &name));
             let directory = directory.join(&name);
-            Host { engine: Engine::find(&directory), name, number, netns, directory }
+            Host {
+                engine: Engine::find(&directory),
+                name,
+                number,
+                netns,
+                directory,
+                address: address(number).to_bits().into(),
+            }
         });
-        Ok(Self { directory: directory.to_owned(), lan, hosts: hosts.collect(), detached: true })
+        Ok(Self { directory: directory.to_owned(), lan, hosts: hosts.collect(), lines: Vec::new(), detached: true })
     }
 
     /// Detaches the lab, so that it outlives this value and this process.
@@ -161,7 +176,7 @@ impl Lab {
         let lan = Netns::create(leftovers::namespace_name(&directory, "lan"));
         let lan = lan.inspect_err(|_| leftovers::remove(&directory))?;
         // From here on, dropping the lab cleans up a partial build.
-        let mut lab = Self { directory, lan, hosts: Vec::new(), detached: false };
+        let mut lab = Self { directory, lan, hosts: Vec::new(), lines: Vec::new(), detached: false };
         netns::ip(&format!("-n {} link add br0 type bridge", lab.lan.name()))?;
         netns::ip(&format!("-n {} link set br0 up", lab.lan.name()))?;
         for number in 1..=count + bare {
@@ -309,7 +324,7 @@ impl Lab {
         netns::ip(&format!("-n {own} link set eth0 up"))?;
         let directory = self.directory.join(&name);
         std::fs::create_dir_all(&directory)?;
-        self.hosts.push(Host { name, number, netns, directory, engine: None });
+        self.hosts.push(Host { name, number, netns, directory, engine: None, address: address.to_bits().into() });
         Ok(())
     }
 }
@@ -348,8 +363,8 @@ fn mac_address(number: usize) -> String {
     format!("02:00:00:00:00:{number:02x}")
 }
 
-fn address(number: usize) -> IpAddr {
+fn address(number: usize) -> Ipv4Addr {
     let [a, b, c] = NETWORK;
     // MAX_HOSTS is far below 255.
-    IpAddr::V4(Ipv4Addr::new(a, b, c, u8::try_from(number).unwrap_or(u8::MAX)))
+    Ipv4Addr::new(a, b, c, u8::try_from(number).unwrap_or(u8::MAX))
 }

@@ -29,6 +29,7 @@ pub mod pod_network;
 pub mod process;
 pub mod requests;
 pub mod requirements;
+pub mod sites;
 pub mod standing;
 pub mod steps;
 pub mod trace;

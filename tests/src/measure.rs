@@ -8,6 +8,7 @@ pub mod bars;
 pub mod duel;
 pub mod figures;
 pub mod first_hour;
+pub mod hybrid;
 pub mod idle;
 pub mod ingress;
 pub mod network;

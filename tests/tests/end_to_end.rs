@@ -21,6 +21,7 @@ mod durability;
 mod engine_down;
 mod first_hour;
 mod five_hosts;
+mod hybrid;
 mod ingress;
 mod introduction;
 mod invite;

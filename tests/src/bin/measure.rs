@@ -45,6 +45,8 @@ enum Verb {
         #[arg(long, value_name = "FOLDER")]
         root: PathBuf,
     },
+    /// Two sites behind routers, beside nebula: paths, throughput, and the gaps when a relay is lost or a host moves
+    Hybrid,
     /// The Ingress proxy beside nginx, with and without TLS
     Ingress {
         /// How many times each side runs
@@ -126,6 +128,10 @@ fn measure(args: Args) -> Outcome<()> {
         }
         Verb::Network { runs } => {
             print(&network::run(runs.into())?);
+            Ok(())
+        }
+        Verb::Hybrid => {
+            print(&skein_tests::measure::hybrid::run()?);
             Ok(())
         }
         Verb::Idle { nodes, pods, seconds } => {

@@ -1,0 +1,97 @@
+//! Joining from anywhere, and the paths that result.
+
+use skein_tests::built;
+use skein_tests::failure::ensure;
+use skein_tests::sites::{peer, says};
+use skein_tests::wait::eventually;
+
+use super::*;
+
+fn token(cluster: &Cluster, at: usize, flags: &[&str]) -> Outcome<String> {
+    skein(cluster, at, &[&["token", "create"], flags].concat())
+}
+
+fn call(cluster: &mut Cluster, start: &Start) -> Outcome<()> {
+    let address = cluster.lab().host(SERVER).address().to_string();
+    let token = token(cluster, HOME[0], &["--call", &address])?;
+    cluster.join(SERVER, start, &token)
+}
+
+pub(super) fn server(World { cluster, .. }: &mut World) -> Outcome<String> {
+    let start = Start::on_all_addresses(cluster.lab().host(SERVER));
+    call(cluster, &start).map(|()| String::new())
+}
+
+pub(super) fn office(World { cluster, .. }: &mut World) -> Outcome<String> {
+    // The second finds the first at the address of the member that made its token.
+    for (joiner, issuer) in [(OFFICE, SERVER), (SECOND_IN_OFFICE, HOME[0])] {
+        let token = token(cluster, issuer, &[])?;
+        cluster.join(joiner, &Start::on_all_addresses(cluster.lab().host(joiner)), &token)?;
+    }
+    Ok(String::new())
+}
+
+pub(super) fn paths(World { cluster, router }: &mut World) -> Outcome<String> {
+    let (link, tunnel) = match router {
+        Router::Home | Router::Bare => ("tunnel", "direct"),
+        Router::Symmetric => ("relay h4", "relay h4"),
+        Router::NoUdp => ("relay h4", "stream"),
+    };
+    for pair in HOME.into_iter().flat_map(|home| [(home, OFFICE), (OFFICE, home)]) {
+        says(cluster, pair, "tunnel", tunnel, TIMEOUT)?;
+        says(cluster, pair, "path", link, TIMEOUT)?;
+    }
+    // Without a pod network there is no tunnel to punch.
+    says(cluster, (HOME[0], SECOND_IN_OFFICE), "path", "relay h4", TIMEOUT)?;
+    eventually("three sites", TIMEOUT, || {
+        let site = |of| peer(cluster, SERVER, of).map(|peer| peer["site"].to_string());
+        let sites = [site(HOME[0])?, site(HOME[1])?, site(OFFICE)?, site(SECOND_IN_OFFICE)?, site(SERVER)?];
+        let [home, home_too, office, office_too, server] = &sites;
+        ensure(home == home_too && office == office_too && home != office && ![home, office].contains(&server), || {
+            format!("{sites:?}")
+        })
+    })?;
+    let warned = || {
+        let printed = Start::on(cluster.lab().host(HOME[0])).skein(&["status"])?.stdout;
+        let printed = String::from_utf8_lossy(&printed).into_owned();
+        ensure(printed.contains("relay") && printed.contains("h4"), || printed)
+    };
+    eventually("a word of the sole relay", TIMEOUT, warned)?;
+    Ok(format!("\n{}", skein(cluster, HOME[0], &["peers"])?))
+}
+
+#[test]
+#[ignore = "a series; tests/long runs it"]
+fn a_relay_needs_no_root_and_a_home_may_have_a_node_of_the_last_release() -> Outcome<()> {
+    let mut world = world(Router::Home, 0)?;
+    let cluster = &mut world.cluster;
+    let start = Start::on_all_addresses(cluster.lab().host(SERVER));
+    let (code, refusal) = start.refused(&["join", &token(cluster, HOME[0], &[])?])?;
+    let is_helpful = refusal.contains("192.168.1.2:7311: no answer") && refusal.contains("--call");
+    ensure(code != 0 && is_helpful, || format!("a join without a call ended with {code}: {refusal}"))?;
+    let unprivileged = start.as_nobody()?;
+    call(cluster, &unprivileged)?;
+    let joined = token(cluster, SERVER, &[])?;
+    cluster.join(OFFICE, &Start::on_all_addresses(cluster.lab().host(OFFICE)), &joined)?;
+    says(cluster, (HOME[0], OFFICE), "path", "relay h4", TIMEOUT)?;
+
+    // A cluster that has not agreed on this release yet: its founder has the last.
+    let old = built::released("7819d014")?;
+    let mut lab = Lab::build(0, 6)?;
+    for (host, router) in [(1, 5), (2, 5), (OFFICE, 6)] {
+        if host != 2 {
+            lab.make_router(router, Router::Home, 1, DELAY)?;
+        }
+        lab.plug_into(host, router, [192, 168, 1, 1 + u8::try_from(host)?])?;
+    }
+    lab.make_public(SERVER, Duration::ZERO)?;
+    let start = |host: &skein_tests::lab::Host| Start::on_all_addresses(host);
+    let mut mixed =
+        Cluster::form_with(lab, 2, |host| if host.number == 1 { start(host).of_program(&old) } else { start(host) })?;
+    let called = token(&mixed, 2, &["--call", &mixed.lab().host(SERVER).address().to_string()])?;
+    mixed.join(SERVER, &start(mixed.lab().host(SERVER)), &called)?;
+    let joined = token(&mixed, SERVER, &[])?;
+    mixed.join(OFFICE, &start(mixed.lab().host(OFFICE)), &joined)?;
+    says(&mixed, (2, OFFICE), "path", "relay h4", TIMEOUT)?;
+    mixed.namespace("mixed")
+}
