@@ -6,6 +6,7 @@
 pub mod action;
 pub mod address;
 pub mod arp;
+pub mod chooser;
 pub mod endpoints;
 pub mod exposure;
 pub mod ingress;

@@ -7,12 +7,13 @@ mod key;
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
+use skein_gossip::NodeId;
 
 pub use self::key::{NotAKey, PublicKey};
 
@@ -24,6 +25,8 @@ pub const DEVICE: &str = "skein0";
 pub const POD_LINK_PREFIX: &str = "skp";
 /// The tunnel's per-packet overhead over IPv6.
 pub const TUNNEL_OVERHEAD: u32 = 80;
+/// The MTU of routes to far peers. Lines between sites often take less than Ethernet, and say nothing when they drop a packet.
+pub const FAR_MTU: u32 = 1280;
 
 /// The most endpoints that one port of a Service leads to. Those beyond get no connections.
 pub const ENDPOINTS_LIMIT: usize = 1000;
@@ -127,6 +130,21 @@ pub struct Peer {
     pub subnet: Ipv4Net,
     /// The node's own address, in `subnet`.
     pub address: Ipv4Addr,
+    /// Set if the path to it is chosen by probes, see [`super::chooser`]. Then `endpoints` are not used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub far: Option<Far>,
+}
+
+/// What the tunnel needs to know of a peer at another site or behind a NAT.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Far {
+    /// The member, whose link carries its packets as a last resort.
+    pub node: NodeId,
+    /// Where it may answer without a punch; [`PEER_ENDPOINTS_LIMIT`] at most count.
+    pub addresses: Vec<SocketAddr>,
+    /// The members that may relay to it, by their addresses in the pod network.
+    pub relays: Vec<Ipv4Addr>,
 }
 
 /// An address outside of the tunnel.
@@ -402,6 +420,7 @@ mod tests {
                 }],
                 subnet: "10.160.2.0/24".parse().unwrap(),
                 address: Ipv4Addr::new(10, 160, 2, 1),
+                far: None,
             }],
             pods: Vec::new(),
             services: Vec::new(),

@@ -287,7 +287,7 @@ fn peer(from: &Sources<'_>, id: &NodeId, status: &NodeStatus) -> Option<Peer> {
             endpoints.push(endpoint);
         }
     }
-    Some(Peer { key, endpoints, subnet, address: address_of_node(&subnet) })
+    Some(Peer { key, endpoints, subnet, address: address_of_node(&subnet), far: None })
 }
 
 /// A Service's packet filter entry. `None`: it only has DNS names.

@@ -1,0 +1,315 @@
+//! The paths to one member, the probes on them, and the choice among them.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use super::path::{Path, SHORT_TIMEOUT};
+use super::punch::{Ends, Note, Punch, SILENCE, Step};
+use super::wire::{self, Body, Probe, Ticket};
+use super::{Member, Output, Own, Way};
+use crate::network::plan::PEER_ENDPOINTS_LIMIT;
+use crate::paths::MAX_RELAYS;
+
+/// The most paths to one member. Beyond that a new one replaces one that is down and not planned, or is left out.
+const MAX_PATHS: usize = 24;
+/// How long after its last packet a member counts as busy.
+const BUSY_FOR: Duration = Duration::from_secs(2);
+
+/// The sequence numbers seen of the member's process.
+#[derive(Clone, Copy)]
+struct Window {
+    run: u64,
+    highest: u64,
+    /// Bit `n` stands for `highest - n`. Older numbers count as seen.
+    seen: u64,
+}
+
+impl Window {
+    /// Records a number; `false` if it was seen before.
+    fn admit(&mut self, sequence: u64) -> bool {
+        let shifted = |bits: u64, by: u64| if by < 64 { bits << by } else { 0 };
+        if sequence > self.highest {
+            (self.seen, self.highest) = (shifted(self.seen, sequence - self.highest), sequence);
+        }
+        let bit = shifted(1, self.highest - sequence);
+        let is_new = bit & !self.seen != 0;
+        self.seen |= bit;
+        is_new
+    }
+}
+
+pub(super) struct Contact {
+    pub(super) member: Member,
+    pub(super) chosen: Option<Way>,
+    /// When packets last passed.
+    pub(super) used: Option<Duration>,
+    paths: Vec<Path>,
+    paths_made: u32,
+    sequence: u64,
+    /// Only an answer to our own ping can name the member's process: anything else may be a recording.
+    window: Option<Window>,
+    /// When a ping of an unknown process was last returned.
+    challenged: Option<Duration>,
+    ours: Note,
+    theirs: Note,
+    punch: Punch,
+}
+
+impl Contact {
+    pub(super) fn new(member: Member) -> Self {
+        Self {
+            member,
+            chosen: None,
+            used: None,
+            paths: Vec::new(),
+            paths_made: 0,
+            sequence: 0,
+            window: None,
+            challenged: None,
+            ours: Note::default(),
+            theirs: Note::default(),
+            punch: Punch::default(),
+        }
+    }
+
+    pub(super) fn plan(&mut self, member: Member, is_relay: bool) {
+        let mut ways = Vec::new();
+        if member.is_far || is_relay {
+            ways.extend(member.addresses.iter().take(PEER_ENDPOINTS_LIMIT).copied().map(Way::Direct));
+        }
+        if member.is_far {
+            ways.extend(member.relays.iter().take(MAX_RELAYS).copied().map(Way::Relay));
+            ways.push(Way::Stream);
+        }
+        // What the plan no longer has is dropped at once only if it never answered.
+        self.paths.retain(|path| path.was_up || !path.is_planned || ways.contains(&path.way));
+        for path in &mut self.paths {
+            path.is_planned = false;
+        }
+        for way in ways {
+            if let Some(path) = self.path(way) {
+                path.is_planned = true;
+            }
+        }
+        self.member = member;
+    }
+
+    pub(super) fn adopt(&mut self, own: &mut Own, ways: &[(Way, u32)], chosen: Option<Way>) {
+        for (way, round_trip_ms) in ways {
+            if let Some(path) = self.path(*way) {
+                (path.is_up, path.was_up) = (true, true);
+                path.round_trip = Duration::from_millis(u64::from(*round_trip_ms));
+            }
+        }
+        self.chosen = chosen;
+        self.choose(Duration::ZERO, own);
+    }
+
+    /// The paths that are up, with their round trips in milliseconds.
+    pub(super) fn answering(&self) -> impl Iterator<Item = (Way, u32)> {
+        let up = self.paths.iter().filter(|path| path.is_up);
+        up.map(|path| (path.way, u32::try_from(path.round_trip.as_millis()).unwrap_or(u32::MAX)))
+    }
+
+    /// The address at which a far member sees this node, and whether that may date from before a move.
+    pub(super) fn saw(&self) -> Option<(SocketAddr, bool)> {
+        let chosen = self.paths.iter().find(|path| Some(path.way) == self.chosen && self.member.is_far)?;
+        Some((chosen.saw?, chosen.is_doubted))
+    }
+
+    pub(super) fn doubt(&mut self) {
+        self.paths.iter_mut().for_each(Path::doubt);
+    }
+
+    /// The path of a way, which is made if there is room.
+    fn path(&mut self, way: Way) -> Option<&mut Path> {
+        if self.paths.iter().all(|path| path.way != way) {
+            if self.paths.len() == MAX_PATHS {
+                let spare = self.paths.iter().position(|path| !path.was_up && !path.is_planned)?;
+                self.paths.remove(spare);
+            }
+            self.paths_made = self.paths_made.wrapping_add(1);
+            self.paths.push(Path::new(way, self.paths_made));
+        }
+        self.paths.iter_mut().find(|path| path.way == way)
+    }
+
+    /// Handles an authentic probe.
+    pub(super) fn receive(&mut self, now: Duration, own: &mut Own, way: Way, probe: &Probe) {
+        let is_known = self.window.is_some_and(|window| window.run == probe.run);
+        if is_known && !self.window.as_mut().is_some_and(|window| window.admit(probe.sequence)) {
+            return;
+        }
+        match probe.body {
+            Body::Ping(_) => self.pinged(now, way, is_known),
+            Body::Pong(ticket, saw) => {
+                if ticket.run != own.run || !self.answered(now, own, way, &ticket, saw) {
+                    return;
+                }
+                if !is_known {
+                    // Pings from before this answer are refused.
+                    self.window = Some(Window { run: probe.run, highest: probe.sequence, seen: u64::MAX });
+                }
+            }
+        }
+        if self.window.is_some_and(|window| (window.run, window.highest) == (probe.run, probe.sequence)) {
+            self.noted(probe.note);
+        }
+        self.advance(now, own);
+        // After our own ping, so that the member answers that before it sends packets this way.
+        if let Body::Ping(ticket) = probe.body {
+            let saw = if let Way::Direct(source) = way { Some(source) } else { None };
+            self.send(own, way, Body::Pong(ticket, saw));
+        }
+    }
+
+    /// A ping is returned if its way or its process is new to us.
+    fn pinged(&mut self, now: Duration, way: Way, is_known: bool) {
+        let may_challenge = !is_known && self.challenged.is_none_or(|at| now >= at + SHORT_TIMEOUT);
+        if may_challenge {
+            self.challenged = Some(now);
+        }
+        if let Some(path) = self.path(way) {
+            path.is_wanted |= may_challenge || (is_known && !path.is_up);
+        }
+    }
+
+    fn answered(&mut self, now: Duration, own: &mut Own, way: Way, ticket: &Ticket, saw: Option<SocketAddr>) -> bool {
+        let Some(path) = self.paths.iter_mut().find(|path| path.way == way) else { return false };
+        let is_new = !path.is_up;
+        if !path.answer(now, ticket, saw) {
+            return false;
+        }
+        if is_new {
+            let (round_trip_ms, is_direct) = (path.round_trip.as_millis(), path.is_direct());
+            own.decide(now, self.member.address, format_args!("{way} answers in {round_trip_ms} ms"));
+            // The member may have moved there.
+            let others = self.paths.iter_mut().filter(|path| path.is_up && path.is_direct() && path.way != way);
+            others.filter(|_| is_direct).for_each(Path::doubt);
+        }
+        true
+    }
+
+    fn noted(&mut self, note: Note) {
+        let before = std::mem::replace(&mut self.theirs, note);
+        let has_moved = note.observed.is_some() && note.observed != before.observed;
+        if has_moved || (before.has_direct && !note.has_direct) {
+            self.paths.iter_mut().filter(|path| path.is_up && path.is_direct()).for_each(Path::doubt);
+        }
+    }
+
+    /// Does what is due.
+    pub(super) fn advance(&mut self, now: Duration, own: &mut Own) {
+        let address = self.member.address;
+        for path in &mut self.paths {
+            let has_hop = own.hop(address, path.way).is_some();
+            if path.has_ended(now) || !has_hop {
+                if path.is_up {
+                    own.decide(now, address, format_args!("{} no longer answers", path.way));
+                }
+                path.restart();
+            }
+        }
+        let has_path = self.paths.iter().any(|path| path.is_up);
+        self.paths.retain(|path| !path.is_spent(has_path) && (path.is_planned || own.hop(address, path.way).is_some()));
+        self.choose(now, own);
+        let ends = own.observed.zip(self.theirs.observed);
+        self.punch(now, own, ends);
+        self.ping(now, own, ends);
+    }
+
+    fn choose(&mut self, now: Duration, own: &mut Own) {
+        let rank = |path: &&Path| {
+            let class = match path.way {
+                Way::Direct(_) => u8::from(path.is_doubted),
+                Way::Relay(_) => 2,
+                Way::Stream => 3,
+            };
+            // Changing between paths of one kind would only reorder packets.
+            (class, Some(path.way) != self.chosen, path.round_trip)
+        };
+        let best = self.paths.iter().filter(|path| path.is_up).min_by_key(rank).map(|path| path.way);
+        let address = self.member.address;
+        match best {
+            Some(Way::Direct(at)) => own.direct.insert(address, at),
+            _ => own.direct.remove(&address),
+        };
+        if std::mem::replace(&mut self.chosen, best) != best {
+            match best {
+                Some(way) => own.decide(now, address, format_args!("takes {way}")),
+                None => own.decide(now, address, format_args!("has no path")),
+            }
+        }
+    }
+
+    fn has_direct(&self) -> bool {
+        matches!(self.chosen, Some(Way::Direct(_)))
+    }
+
+    /// Takes the punch's steps that are due, and tells the member of any news.
+    fn punch(&mut self, now: Duration, own: &mut Own, ends: Option<Ends>) {
+        let (address, has_direct) = (self.member.address, self.has_direct());
+        let is_needed = self.member.is_far && !has_direct;
+        if !is_needed {
+            self.punch = Punch::default();
+        }
+        while is_needed && let Some(step) = self.punch.step(now, ends, &self.theirs, self.chosen.is_some()) {
+            match step {
+                Step::Open(to, ttl) => {
+                    own.outputs.push_back(Output::Open(to, ttl));
+                    own.decide(now, address, format_args!("punch: sent to {to} with a TTL of {ttl}"));
+                }
+                Step::Probe(to) => {
+                    self.path(Way::Direct(to)).into_iter().for_each(Path::restart);
+                    own.decide(now, address, format_args!("punch: both ends are open, so {to} is probed"));
+                }
+                Step::GiveUp(to) => {
+                    self.paths.retain(|path| path.is_planned || path.way != Way::Direct(to));
+                    let seconds = SILENCE.as_secs();
+                    own.decide(now, address, format_args!("punch: failed, so {to} is left alone for {seconds} s"));
+                }
+            }
+        }
+        let is_willing = is_needed && own.observed.is_some() && !self.punch.is_silent(now, ends);
+        let note = Note { observed: own.observed, has_direct, is_willing, opened: self.punch.opened() };
+        if std::mem::replace(&mut self.ours, note) != note {
+            for path in self.paths.iter_mut().filter(|path| path.is_up && !path.is_direct()) {
+                path.is_wanted = true;
+            }
+        }
+    }
+
+    fn ping(&mut self, now: Duration, own: &mut Own, ends: Option<Ends>) {
+        let is_used = self.used.is_some_and(|used| now < used + BUSY_FOR);
+        let (chosen, has_direct) = (self.chosen, self.has_direct());
+        let spared = self.punch.spared(ends).filter(|_| chosen.is_some()).map(Way::Direct);
+        for at in 0..self.paths.len() {
+            let path = &mut self.paths[at];
+            let (way, is_chosen) = (path.way, Some(path.way) == chosen);
+            // One direct path is enough, but an address that the member's pings come from is checked: it may have moved.
+            let rests = !path.is_up && path.is_planned && ((path.is_direct() && has_direct) || Some(way) == spared);
+            let is_in_turn = !rests && path.is_due(now, is_chosen && is_used, chosen.is_none());
+            if !(is_in_turn || path.is_wanted) || own.hop(self.member.address, way).is_none() {
+                continue;
+            }
+            let is_first_miss = is_in_turn && path.is_first_miss();
+            let ticket = Ticket { run: own.run, path: path.id, sequence: self.sequence + 1, sent: now };
+            path.ask(now, ticket.sequence, is_in_turn);
+            self.send(own, way, Body::Ping(ticket));
+            if is_first_miss && let Way::Relay(relay) = way {
+                own.suspects.insert(relay);
+            }
+            // So that it is known which of the others work by the time that this one ends.
+            if is_first_miss && is_chosen {
+                self.paths.iter_mut().filter(|path| path.way != way).for_each(Path::doubt);
+            }
+        }
+    }
+
+    fn send(&mut self, own: &mut Own, way: Way, body: Body) {
+        let Some(hop) = own.hop(self.member.address, way) else { return };
+        self.sequence += 1;
+        let probe = Probe { run: own.run, sequence: self.sequence, body, note: self.ours };
+        own.outputs.push_back(Output::Send(hop, wire::seal(&self.member.secret, own.address, &probe)));
+    }
+}
