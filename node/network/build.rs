@@ -5,8 +5,17 @@ use std::{fs, io};
 
 /// The network process's modules. The rest of this crate is the daemon's.
 const OWN: [&str; 9] = ["command", "links/device", "names", "netlink", "plan", "process", "rules", "seat", "tunnel"];
-/// Its file formats are defined elsewhere.
-const READ: [&str; 3] = ["plan.rs", "plan/key.rs", "names.rs"];
+/// Its file formats and its choice of paths are defined elsewhere.
+const READ: [&str; 8] = [
+    "plan.rs",
+    "plan/key.rs",
+    "names.rs",
+    "chooser.rs",
+    "chooser/contact.rs",
+    "chooser/path.rs",
+    "chooser/punch.rs",
+    "chooser/wire.rs",
+];
 /// The crates whose faults would be its own.
 const BUILT_ON: [&str; 3] = ["boringtun", "hickory-proto", "tun-rs"];
 

@@ -8,7 +8,7 @@ use std::io;
 use crate::command::{CommandError, IPTABLES, NFT};
 use crate::firewalld::Firewalld;
 use crate::flows::{self, Ways};
-use crate::plan::{GATEWAY, Plan};
+use crate::plan::{DEVICE, GATEWAY, Plan};
 use crate::rules::{TABLE, Table};
 
 /// Our table's entry chain. If it has its rules, the table was not flushed.
@@ -21,6 +21,8 @@ pub struct Firewall {
     /// Where UDP was last led.
     datagrams: Option<Ways>,
     firewalld: Firewalld,
+    /// See [`Firewall::admit_far_peers`].
+    peer_port: Option<u16>,
 }
 
 impl Firewall {
@@ -44,6 +46,12 @@ impl Firewall {
         self.firewalld.range = Some(plan.node.cluster);
         self.forget_flows(plan).await;
         Ok(())
+    }
+
+    /// Has [`Firewall::restore_rules`] accept this TCP port and the next one from the tunnel: the daemon's and the volumes'. Returns
+    /// whether that is news.
+    pub fn admit_far_peers(&mut self, peer_port: u16) -> bool {
+        self.peer_port.replace(peer_port) != Some(peer_port)
     }
 
     /// Deletes stale conntrack entries, so that active UDP clients move to current endpoints.
@@ -81,7 +89,7 @@ impl Firewall {
                 missing = true;
             }
         }
-        for rule in missing_accept_rules(&IPTABLES.run(&["-w", "5", "-S"], "").await?) {
+        for rule in missing_accept_rules(&IPTABLES.run(&["-w", "5", "-S"], "").await?, self.peer_port) {
             let rule: Vec<&str> = ["-w", "5", "-I"].into_iter().chain(rule.split(' ')).collect();
             IPTABLES.run(&rule, "").await?;
             missing = true;
@@ -106,7 +114,7 @@ impl Firewall {
 }
 
 /// The rules that are missing from a filter table, as `iptables -S` lists it: each a chain and what follows it.
-fn missing_accept_rules(listing: &str) -> Vec<String> {
+fn missing_accept_rules(listing: &str, peer_port: Option<u16>) -> Vec<String> {
     let has = |start: &str| listing.lines().any(|line| line.starts_with(start));
     // Docker leaves this chain to others. Where it is not, a chain without rules and with the policy ACCEPT needs none of ours.
     let guards = |chain: &str| has(&format!("-A {chain} ")) || !has(&format!("-P {chain} ACCEPT"));
@@ -118,6 +126,7 @@ fn missing_accept_rules(listing: &str) -> Vec<String> {
     }
     if guards("INPUT") {
         wanted.extend(to_host());
+        wanted.extend(peer_port.map(from_far_peers));
     }
     wanted.retain(|rule| !listing.lines().any(|line| line.strip_prefix("-A ") == Some(rule)));
     wanted
@@ -138,8 +147,15 @@ fn to_host() -> [String; 3] {
     ]
 }
 
+fn from_far_peers(peer_port: u16) -> String {
+    format!("INPUT -i {DEVICE} -p tcp -m tcp --dport {peer_port}:{} -j ACCEPT", peer_port.saturating_add(1))
+}
+
 fn is_way_through(rule: &str) -> bool {
-    ["DOCKER-USER", "FORWARD"].into_iter().flat_map(forwarded).chain(to_host()).any(|own| own == rule)
+    // An earlier daemon may have had another port.
+    let peer_port: Option<u16> = rule.split([' ', ':']).find_map(|word| word.parse().ok());
+    let own = ["DOCKER-USER", "FORWARD"].into_iter().flat_map(forwarded).chain(to_host());
+    own.chain(peer_port.map(from_far_peers)).any(|own| own == rule)
 }
 
 #[cfg(test)]
@@ -151,22 +167,25 @@ mod tests {
 
     #[test]
     fn dockers_own_chain_for_others_lets_pods_through() {
-        assert_eq!(missing_accept_rules(DOCKER), ["DOCKER-USER -i sk+ -j ACCEPT", "DOCKER-USER -o sk+ -j ACCEPT"]);
+        assert_eq!(
+            missing_accept_rules(DOCKER, None),
+            ["DOCKER-USER -i sk+ -j ACCEPT", "DOCKER-USER -o sk+ -j ACCEPT"]
+        );
     }
 
     #[test]
     fn what_is_there_is_not_added_again() {
         let one = format!("{DOCKER}-A DOCKER-USER -i sk+ -j ACCEPT\n");
-        assert_eq!(missing_accept_rules(&one), ["DOCKER-USER -o sk+ -j ACCEPT"]);
+        assert_eq!(missing_accept_rules(&one, None), ["DOCKER-USER -o sk+ -j ACCEPT"]);
         let guarded = "-P INPUT DROP\n-P FORWARD DROP\n";
-        let added: String = missing_accept_rules(guarded).iter().map(|rule| format!("-A {rule}\n")).collect();
-        assert_eq!(missing_accept_rules(&format!("{guarded}{added}")), [""; 0]);
+        let added: String = missing_accept_rules(guarded, None).iter().map(|rule| format!("-A {rule}\n")).collect();
+        assert_eq!(missing_accept_rules(&format!("{guarded}{added}"), None), [""; 0]);
     }
 
     #[test]
     fn a_firewall_that_drops_lets_pods_through_and_reach_names_and_the_api() {
         assert_eq!(
-            missing_accept_rules("-P INPUT DROP\n-P FORWARD DROP\n-P OUTPUT ACCEPT\n"),
+            missing_accept_rules("-P INPUT DROP\n-P FORWARD DROP\n-P OUTPUT ACCEPT\n", None),
             [
                 "FORWARD -i sk+ -j ACCEPT",
                 "FORWARD -o sk+ -j ACCEPT",
@@ -178,7 +197,15 @@ mod tests {
     }
 
     #[test]
+    fn far_peers_reach_the_daemon_and_the_volumes_through_the_tunnel() {
+        let missing = missing_accept_rules("-P INPUT DROP\n-P FORWARD ACCEPT\n", Some(7311));
+        assert!(missing.contains(&"INPUT -i skein0 -p tcp -m tcp --dport 7311:7312 -j ACCEPT".to_owned()));
+        assert!(missing.iter().all(|rule| is_way_through(rule)));
+        assert!(!is_way_through("INPUT -i skein0 -p tcp -m tcp --dport 22 -j ACCEPT"));
+    }
+
+    #[test]
     fn a_host_without_a_firewall_gets_no_rules() {
-        assert_eq!(missing_accept_rules("-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n"), [""; 0]);
+        assert_eq!(missing_accept_rules("-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-P OUTPUT ACCEPT\n", None), [""; 0]);
     }
 }

@@ -15,7 +15,7 @@ use futures::TryStreamExt as _;
 use ipnet::Ipv4Net;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressScope};
-use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo};
 use rtnetlink::{Handle, LinkUnspec};
 
 use crate::plan::{DEVICE, GATEWAY, Name, POD_LINK_PREFIX, Plan};
@@ -55,6 +55,8 @@ struct Link {
     alias: String,
     up: bool,
     mtu: u32,
+    /// Whether it is the kernel's own tunnel.
+    is_wireguard: bool,
 }
 
 /// Reconciles links, addresses, routes and rules with `plan`. The result names the pods that got no link, and why.
@@ -64,8 +66,14 @@ struct Link {
 pub async fn apply(plan: &Plan) -> Result<Vec<(Name, LinkError)>, LinkError> {
     let handle = connect().while_doing(|| "open a netlink connection".to_owned())?;
     let mut links = list(&handle).await?;
+    let has_far_peers = plan.peers.iter().any(|peer| peer.far.is_some());
+    if let Some(index) = links.get(DEVICE).filter(|link| link.is_wireguard && has_far_peers).map(|link| link.index) {
+        // Its addresses and routes go with it, and are made again below.
+        handle.link().del(index).execute().await.while_doing(|| format!("delete the kernel's tunnel {DEVICE}"))?;
+        links.remove(DEVICE);
+    }
     if !links.contains_key(DEVICE) {
-        device::create(&handle).await?;
+        device::create(&handle, has_far_peers).await?;
         links = list(&handle).await?;
     }
     let device = links.get(DEVICE).cloned();
@@ -110,18 +118,19 @@ async fn list(handle: &Handle) -> Result<BTreeMap<String, Link>, LinkError> {
     let mut all = handle.link().get().execute();
     let mut found = BTreeMap::new();
     while let Some(message) = all.try_next().await.while_doing(|| "list the links of this host".to_owned())? {
-        let (mut name, mut alias, mut mtu) = (String::new(), String::new(), 0);
+        let (mut name, mut alias, mut mtu, mut is_wireguard) = (String::new(), String::new(), 0, false);
         for attribute in message.attributes {
             match attribute {
                 LinkAttribute::IfName(text) => name = text,
                 LinkAttribute::IfAlias(text) => alias = text,
                 LinkAttribute::Mtu(bytes) => mtu = bytes,
+                LinkAttribute::LinkInfo(info) => is_wireguard = info.contains(&LinkInfo::Kind(InfoKind::Wireguard)),
                 _ => {}
             }
         }
         if name == DEVICE || name.starts_with(POD_LINK_PREFIX) {
             let up = message.header.flags.contains(LinkFlags::Up);
-            found.insert(name, Link { index: message.header.index, alias, up, mtu });
+            found.insert(name, Link { index: message.header.index, alias, up, mtu, is_wireguard });
         }
     }
     Ok(found)

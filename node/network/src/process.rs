@@ -24,8 +24,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use skein_model::network::chooser::Report;
 
 use crate::names::{Names, Server};
+use crate::plan::Peer;
 use crate::seat::{self, Control, Incoming, Seat};
 use crate::tunnel::{Kernel, Mesh, Search, Tunnel, Userspace};
 
@@ -40,6 +42,8 @@ const MESH: &str = "mesh.json";
 const NAMES: &str = "names.json";
 /// The file with the API's endpoints.
 const API: &str = "api.json";
+/// The process's report of its paths to far peers.
+const PATHS: &str = "paths.json";
 /// The process's name and `argv[0]`, set because the path that starts it is uninformative.
 const PROCESS_NAME: (&CStr, &str) = (c"skein-network", "skein");
 /// Allocator settings that turn off huge pages and release freed memory. Without them the process holds about 40 MB.
@@ -59,6 +63,32 @@ const START_LIMIT: Duration = Duration::from_secs(5);
 /// When the file cannot be written. The process keeps its previous configuration.
 pub fn write_mesh(directory: &Path, mesh: &Mesh) -> io::Result<()> {
     write(directory, MESH, mesh)
+}
+
+/// The peers with which the tunnel was last configured.
+///
+/// # Errors
+/// When the file cannot be read.
+pub fn peers(directory: &Path) -> io::Result<Vec<Peer>> {
+    Ok(read::<Mesh>(directory, MESH)?.map_or_else(Vec::new, |mesh| mesh.peers))
+}
+
+/// The paths to far peers, as last reported. `None`: there has been no far peer.
+///
+/// # Errors
+/// When the file cannot be read.
+pub fn read_paths(directory: &Path) -> io::Result<Option<Report>> {
+    read(directory, PATHS)
+}
+
+pub(crate) fn write_paths(directory: &Path, report: &Report) -> io::Result<()> {
+    write(directory, PATHS, report)
+}
+
+/// The socket at which the daemon takes packets for its links to far peers.
+#[must_use]
+pub fn stream_socket(directory: &Path) -> PathBuf {
+    directory.join("stream.socket")
 }
 
 /// Writes the DNS configuration.
@@ -142,7 +172,7 @@ pub fn stop(directory: &Path) -> io::Result<()> {
             let _ = kill(Pid::from_raw(id), Signal::SIGTERM);
         }
     }
-    for config_file in [MESH, NAMES, API] {
+    for config_file in [MESH, NAMES, API, PATHS] {
         match std::fs::remove_file(directory.join(config_file)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -181,7 +211,8 @@ pub fn run(directory: &Path) -> io::Result<Infallible> {
     })?;
     serving.reload_dns()?;
     serving.reload_tunnel()?;
-    roaming::watch(directory.join(MESH))?;
+    let userspace = Arc::clone(&serving.userspace);
+    roaming::watch(directory.join(MESH), move || userspace.get().into_iter().for_each(Userspace::moved))?;
     api::watch(directory.join(API))?;
     if is_successor {
         if let Some(userspace) = serving.userspace.get() {
@@ -197,7 +228,9 @@ pub fn run(directory: &Path) -> io::Result<Infallible> {
         })?;
     }
     loop {
-        changes.read_events()?;
+        if changes.read_events()?.iter().all(|event| event.name.as_deref().is_some_and(|name| name == PATHS)) {
+            continue;
+        }
         for (file, reloaded) in [(NAMES, serving.reload_dns()), (MESH, serving.reload_tunnel())] {
             if let Err(error) = reloaded {
                 tracing::error!("cannot follow a change of {file}: {error}");
@@ -225,6 +258,10 @@ fn listen(seat: &Seat, userspace: &OnceLock<Userspace>, names: &Arc<OnceLock<Ser
             (Ok(Incoming::Control(control)), Some(userspace)) => userspace.on_control(control),
             (Ok(Incoming::Packet(from, packet)), Some(userspace)) => userspace.take(from, packet),
             (Ok(Incoming::Decrypted(packet)), Some(userspace)) => userspace.deliver_decrypted(packet),
+            // The kernel's tunnel has no sessions to hand over, so the successor need not wait for any.
+            (Ok(Incoming::Control(Control::Hello)), None) => {
+                seat.send_control(&Control::Known(Vec::new()));
+            }
             (Ok(_), None) => {}
             (Err(error), _) => tracing::warn!("the other network process: {error}"),
         }
@@ -274,7 +311,7 @@ impl Serving {
         let Some(mesh) = read::<Mesh>(&self.directory, MESH)? else { return Ok(()) };
         if let Some(tunnel) = &mut self.tunnel {
             return match tunnel.set(&mesh) {
-                // The key or port changed, so a new process must take over.
+                // The key or port changed, or the first far peer has come, so a new process must take over.
                 Err(error) if error.kind() == io::ErrorKind::Unsupported => self.spawn_successor(),
                 other => other,
             };
@@ -339,7 +376,7 @@ mod tests {
     #[test]
     fn the_tunnels_key_goes_with_the_process() {
         let directory = tempfile::tempdir().unwrap();
-        let mesh = Mesh { secret: SecretKey::from([1; 32]), port: 7311, peers: Vec::new() };
+        let mesh = Mesh { secret: SecretKey::from([1; 32]), port: 7311, peers: Vec::new(), address: None };
         write_mesh(directory.path(), &mesh).unwrap();
         for _ in 0..2 {
             stop(directory.path()).unwrap();

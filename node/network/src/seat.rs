@@ -59,7 +59,7 @@ const DECRYPTED: u8 = u8::MAX;
 
 /// One of the two seats.
 pub(crate) struct Seat {
-    directory: PathBuf,
+    pub(crate) directory: PathBuf,
     /// Whether this is the second seat.
     pub(crate) second: bool,
     socket: UnixDatagram,

@@ -1,16 +1,19 @@
 //! The tunnel between nodes: WireGuard, in the kernel where it has it, else in this process.
 //!
 //! Both implement one trait; the device that [`crate::links`] creates determines which is used. Routes decide which
-//! packets enter the tunnel.
+//! packets enter the tunnel. Only this process can choose paths to far peers: the kernel neither shares its socket nor adds a header.
 
 mod kernel;
+mod mss;
+mod paths;
 mod peers;
 mod queues;
+mod stream;
 mod userspace;
 mod wire;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +36,15 @@ pub struct Mesh {
     pub port: u16,
     /// The other nodes. Any other key is rejected as soon as this is applied.
     pub peers: Vec<Peer>,
+    /// This node's address in the pod network, by which far peers know it. Earlier releases wrote none.
+    #[serde(default)]
+    pub address: Option<Ipv4Addr>,
+}
+
+impl Mesh {
+    fn has_far_peers(&self) -> bool {
+        self.peers.iter().any(|peer| peer.far.is_some())
+    }
 }
 
 /// A kernel or userspace tunnel.
@@ -40,7 +52,8 @@ pub trait Tunnel: Send {
     /// Applies `mesh`. Sessions with remaining peers continue.
     ///
     /// # Errors
-    /// When the kernel refuses. `Unsupported` when this implementation cannot change its key or port while it runs.
+    /// When the kernel refuses. `Unsupported` when this implementation cannot change its key or port while it runs, or
+    /// cannot serve far peers.
     fn set(&mut self, mesh: &Mesh) -> io::Result<()>;
 }
 

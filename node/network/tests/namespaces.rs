@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+#[path = "namespaces/far.rs"]
+mod far;
 #[path = "namespaces/lab.rs"]
 mod lab;
 #[path = "namespaces/names.rs"]

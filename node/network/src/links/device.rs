@@ -12,13 +12,19 @@ use crate::plan::DEVICE;
 
 use super::{ErrorContext as _, LinkError};
 
-pub(super) async fn create(handle: &Handle) -> Result<(), LinkError> {
+/// Far peers need the tunnel in a process.
+pub(super) async fn create(handle: &Handle, has_far_peers: bool) -> Result<(), LinkError> {
     // Fails if the kernel lacks WireGuard, which is how support is detected.
-    if handle.link().add(LinkWireguard::new(DEVICE).build()).execute().await.is_ok() {
+    if !has_far_peers && handle.link().add(LinkWireguard::new(DEVICE).build()).execute().await.is_ok() {
         return Ok(());
     }
     open().map(|_| ()).while_doing(|| {
-        format!("make the device {DEVICE} (the kernel has neither WireGuard nor /dev/net/tun for us; is this an unprivileged container?)")
+        let lack = if has_far_peers {
+            "nodes at other sites are reached through /dev/net/tun"
+        } else {
+            "the kernel has neither WireGuard nor /dev/net/tun for us"
+        };
+        format!("make the device {DEVICE} ({lack}; is this an unprivileged container?)")
     })
 }
 

@@ -8,11 +8,11 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use futures::TryStreamExt as _;
 use ipnet::Ipv4Net;
-use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteScope, RouteType};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteScope, RouteType};
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use rtnetlink::{Handle, IpVersion, RouteMessageBuilder};
 
-use crate::plan::Plan;
+use crate::plan::{FAR_MTU, Plan};
 
 use super::{ErrorContext as _, LinkError, alone};
 
@@ -21,6 +21,8 @@ const MAIN: u32 = 254;
 /// One number for the pods' routing table, our routes' metric in the main table, and the priority of the rule that
 /// selects the pods' table. The rule for local pods comes one before it.
 const OURS: u32 = 5182;
+/// `1 << RTAX_MTU`. Older kernels heed a route's MTU for forwarded packets only if it is locked.
+const LOCK_MTU: u32 = 1 << 2;
 
 /// The route fields that we manage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +32,8 @@ struct Route {
     metric: u32,
     /// The output link and preferred source. `None`: unreachable.
     by: Option<(u32, Ipv4Addr)>,
+    /// `None`: the link's.
+    mtu: Option<u32>,
 }
 
 /// A routing rule: source, destination, priority and table.
@@ -44,19 +48,21 @@ struct Rule {
 /// The routes of a plan. `pods` has the link of each pod's address.
 fn wanted(plan: &Plan, device: u32, pods: &BTreeMap<Ipv4Addr, u32>) -> BTreeSet<Route> {
     let node = &plan.node;
-    let away = plan.peers.iter().map(|peer| peer.subnet).filter(|subnet| *subnet != node.subnet);
-    let away = away.chain([node.services]).flat_map(|to| {
+    let away = plan.peers.iter().filter(|peer| peer.subnet != node.subnet);
+    let away = away.map(|peer| (peer.subnet, peer.far.as_ref().map(|_| FAR_MTU.min(node.mtu))));
+    let away = away.chain([(node.services, None)]).flat_map(|(to, mtu)| {
         let by = Some((device, node.address));
-        [Route { table: MAIN, to, metric: OURS, by }, Route { table: OURS, to, metric: 0, by }]
+        [Route { table: MAIN, to, metric: OURS, by, mtu }, Route { table: OURS, to, metric: 0, by, mtu }]
     });
     let here = pods.iter().map(|(pod, link)| Route {
         table: MAIN,
         to: alone(*pod),
         metric: 0,
         by: Some((*link, node.address)),
+        mtu: None,
     });
     // Traffic to a deleted pod fails at once instead of going to the LAN's router.
-    let nobody = Route { table: MAIN, to: node.subnet, metric: OURS, by: None };
+    let nobody = Route { table: MAIN, to: node.subnet, metric: OURS, by: None, mtu: None };
     away.chain(here).chain([nobody]).collect()
 }
 
@@ -75,7 +81,7 @@ pub(super) async fn apply(
     let links: BTreeSet<u32> = pods.values().copied().chain([device]).collect();
     let there = list(handle, &links).await?;
     for route in wanted.iter().filter(|route| !there.contains_key(route)) {
-        // Replaces a route that differs only in link or source, so there is never a gap.
+        // Replaces a route that differs only in link, source or MTU, so there is never a gap.
         let added = handle.route().add(route.message()).replace().execute().await;
         added.while_doing(|| format!("add the route to {}", route.to))?;
     }
@@ -104,16 +110,19 @@ impl Route {
         let to = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(self.to.addr(), self.to.prefix_len());
         let to = to.table_id(self.table);
         let to = if self.metric == 0 { to } else { to.priority(self.metric) };
-        match self.by {
+        let mut message = match self.by {
             Some((link, source)) => to.output_interface(link).pref_source(source).scope(RouteScope::Link).build(),
             None => to.kind(RouteType::Unreachable).build(),
-        }
+        };
+        let metrics = self.mtu.map(|mtu| vec![RouteMetric::Lock(LOCK_MTU), RouteMetric::Mtu(mtu)]);
+        message.attributes.extend(metrics.map(RouteAttribute::Metrics));
+        message
     }
 
     /// Reads a route of the kernel; `None` if it cannot be one of ours.
     fn read(message: &RouteMessage) -> Option<Self> {
         let (mut table, mut metric, mut link, mut source) = (u32::from(message.header.table), 0, None, None);
-        let mut to = Ipv4Addr::UNSPECIFIED;
+        let (mut to, mut mtu) = (Ipv4Addr::UNSPECIFIED, None);
         for attribute in &message.attributes {
             match attribute {
                 RouteAttribute::Table(number) => table = *number,
@@ -121,6 +130,10 @@ impl Route {
                 RouteAttribute::Oif(index) => link = Some(*index),
                 RouteAttribute::PrefSource(RouteAddress::Inet(address)) => source = Some(*address),
                 RouteAttribute::Destination(RouteAddress::Inet(address)) => to = *address,
+                RouteAttribute::Metrics(metrics) => {
+                    mtu =
+                        metrics.iter().find_map(|one| if let RouteMetric::Mtu(mtu) = one { Some(*mtu) } else { None });
+                }
                 _ => {}
             }
         }
@@ -130,7 +143,7 @@ impl Route {
             RouteType::Unicast => Some((link?, source.unwrap_or(Ipv4Addr::UNSPECIFIED))),
             _ => return None,
         };
-        Some(Self { table, to, metric, by })
+        Some(Self { table, to, metric, by, mtu })
     }
 }
 

@@ -20,8 +20,9 @@ const CALM: Duration = Duration::from_millis(100);
 /// The discard port.
 const DISCARD: u16 = 9;
 
-/// Watches the addresses of this host on a thread of its own. `mesh` is the file that names the peers.
-pub(super) fn watch(mesh: PathBuf) -> io::Result<()> {
+/// Watches the addresses of this host on a thread of its own. `mesh` is the file that names the peers. `moved` is called on
+/// each change too.
+pub(super) fn watch(mesh: PathBuf, moved: impl Fn() + Send + 'static) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let groups =
         [MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr, MulticastGroup::Ipv4Route, MulticastGroup::Ipv6Route];
@@ -37,6 +38,7 @@ pub(super) fn watch(mesh: PathBuf) -> io::Result<()> {
             while let Some((message, _)) = messages.next().await {
                 if is_move(&message) {
                     while tokio::time::timeout(CALM, messages.next()).await.is_ok_and(|more| more.is_some()) {}
+                    moved();
                     speak(&mesh);
                 }
             }

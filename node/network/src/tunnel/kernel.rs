@@ -54,6 +54,9 @@ pub struct Kernel {
 
 impl Tunnel for Kernel {
     fn set(&mut self, mesh: &Mesh) -> io::Result<()> {
+        if mesh.has_far_peers() {
+            return Err(io::Error::new(io::ErrorKind::Unsupported, "it cannot choose paths to other sites"));
+        }
         let connection = Connection::open(NETLINK_GENERIC)?;
         let family = family(&connection)?;
         let mut there = BTreeMap::new();
@@ -250,11 +253,12 @@ mod tests {
             endpoints: vec![Endpoint { address: at.parse().unwrap(), port: 7311, interface: None }],
             subnet: format!("10.64.{seed}.0/24").parse().unwrap(),
             address: format!("10.64.{seed}.1").parse().unwrap(),
+            far: None,
         }
     }
 
     fn mesh(peers: Vec<Peer>) -> Mesh {
-        Mesh { secret: SecretKey::from([9; 32]), port: 7311, peers }
+        Mesh { secret: SecretKey::from([9; 32]), port: 7311, peers, address: None }
     }
 
     fn bytes(messages: Vec<Message>) -> Vec<Vec<u8>> {

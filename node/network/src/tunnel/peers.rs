@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
+use skein_model::network::chooser::wire;
 
 use super::{Mesh, resolve};
 use crate::plan::{self, Endpoint, PEER_ENDPOINTS_LIMIT, PEERS_LIMIT};
@@ -32,6 +33,7 @@ pub(super) struct Peer {
     index: u32,
     tunnel: Mutex<Tunn>,
     place: Mutex<PeerLocation>,
+    probe_secret: OnceLock<[u8; 32]>,
 }
 
 /// A peer's endpoints.
@@ -45,10 +47,14 @@ struct PeerLocation {
     waiting: Option<(Instant, Instant)>,
     /// Its candidate endpoints.
     known: Vec<Endpoint>,
+    /// Its address in the pod network, if it is far. Then neither `at` nor `known` says where packets go.
+    far: Option<Ipv4Addr>,
+    /// Whether packets have passed since that was last asked.
+    is_used: bool,
 }
 
 /// Ignores poisoning: a panic cannot leave this data inconsistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -62,6 +68,46 @@ impl Peer {
     pub(super) fn heard_from(&self, at: SocketAddr) {
         let mut place = lock(&self.place);
         (place.at, place.heard, place.waiting) = (Some(at), Some(Instant::now()), None);
+        place.is_used = true;
+    }
+
+    /// Its address in the pod network, if it is far.
+    pub(super) fn far(&self) -> Option<Ipv4Addr> {
+        lock(&self.place).far
+    }
+
+    /// As [`Peer::far`], for a packet that is about to be sent.
+    pub(super) fn use_far(&self) -> Option<Ipv4Addr> {
+        let mut place = lock(&self.place);
+        place.is_used = true;
+        place.far
+    }
+
+    /// As [`Peer::far`], if packets have passed since the last call.
+    pub(super) fn take_used(&self) -> Option<Ipv4Addr> {
+        let mut place = lock(&self.place);
+        std::mem::take(&mut place.is_used).then_some(place.far)?
+    }
+
+    /// Whether packets wait for a session.
+    pub(super) fn is_waiting(&self) -> bool {
+        lock(&self.place).waiting.is_some()
+    }
+
+    /// The key of the probes between it and the node with this secret key.
+    pub(super) fn probe_secret(&self, own: &StaticSecret) -> [u8; 32] {
+        let key = PublicKey::from(*self.key.as_bytes());
+        *self.probe_secret.get_or_init(|| wire::probe_secret(own.diffie_hellman(&key).as_bytes()))
+    }
+
+    fn plan(&self, wanted: &plan::Peer) {
+        let mut place = lock(&self.place);
+        place.known = wanted.endpoints.iter().take(PEER_ENDPOINTS_LIMIT).cloned().collect();
+        let far = wanted.far.as_ref().map(|_| wanted.address);
+        if std::mem::replace(&mut place.far, far).is_some() && far.is_none() {
+            // It was last heard at another site, or through a relay.
+            (place.at, place.heard) = (None, None);
+        }
     }
 
     /// Where it last was.
@@ -158,9 +204,15 @@ impl PeerTable {
                 let index = this.free_index(&wanted.key, old);
                 let key = PublicKey::from(*wanted.key.as_bytes());
                 let tunnel = Tunn::new(this.secret.clone(), key, None, None, index, Some(Arc::clone(&limiter)));
-                Arc::new(Peer { key: wanted.key, index, tunnel: Mutex::new(tunnel), place: Mutex::default() })
+                Arc::new(Peer {
+                    key: wanted.key,
+                    index,
+                    tunnel: Mutex::new(tunnel),
+                    place: Mutex::default(),
+                    probe_secret: OnceLock::new(),
+                })
             });
-            lock(&peer.place).known = wanted.endpoints.iter().take(PEER_ENDPOINTS_LIMIT).cloned().collect();
+            peer.plan(wanted);
             this.ranges.push((wanted.subnet.network(), wanted.subnet.broadcast(), Arc::clone(&peer)));
             this.by_index.insert(peer.index, Arc::clone(&peer));
             this.by_key.insert(wanted.key, peer);
@@ -225,11 +277,12 @@ mod tests {
             endpoints: vec![Endpoint { address: at.ip(), port: at.port(), interface: None }],
             address: subnet.addr(),
             subnet,
+            far: None,
         }
     }
 
     fn mesh(peers: Vec<plan::Peer>) -> Mesh {
-        Mesh { secret: SecretKey::from([1; 32]), port: 0, peers }
+        Mesh { secret: SecretKey::from([1; 32]), port: 0, peers, address: None }
     }
 
     #[test]

@@ -1,10 +1,13 @@
 //! Userspace WireGuard on `boringtun`: moves packets between the TUN device and a UDP socket.
 //!
 //! Its speed comes from batching: both sides transfer many packets per call, and single packets are gathered while more
-//! are pending. There are three threads: one per direction and one for timers.
+//! are pending. There are three threads: one per direction and one for timers. Far peers add those of `far.rs`.
+
+mod far;
+mod outbox;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
@@ -15,11 +18,15 @@ use boringtun::noise::handshake::parse_handshake_anon;
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Packet, Tunn, TunnResult};
 use nix::poll::{PollFd, PollFlags, poll};
+use skein_model::network::chooser::Way;
+use skein_model::network::chooser::wire::{FROM_RELAY, PROBE, relay_run, split_header};
 use tun_rs::{GROTable, IDEAL_BATCH_SIZE, SyncDevice, VIRTIO_NET_HDR_LEN};
 
+use self::outbox::Outbox;
+use super::paths::{Paths, Relay};
 use super::peers::{Peer, PeerTable};
 use super::queues::Queues;
-use super::wire::{BATCH_BYTES, BATCH_PACKETS, Wire};
+use super::wire::Wire;
 use super::{Mesh, Tunnel};
 use crate::seat::{Control, Seat};
 
@@ -41,6 +48,8 @@ const TAKE_OVER_LIMIT: Duration = Duration::from_secs(2);
 const LEAVE_POLL_MS: u8 = 250;
 /// The first byte of a packet with data.
 const DATA: u8 = 4;
+/// Stands for the source of a packet that came through a relay or the daemon.
+const INDIRECT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// The userspace tunnel. It runs until the process exits.
 #[derive(Clone)]
@@ -52,6 +61,10 @@ struct Shared {
     wire: Wire,
     ends: Queues,
     limiter: RateLimiter,
+    /// For handshakes that members pass on. They have no address to prove, so a flood from strangers must not count against them.
+    indirect_limiter: RateLimiter,
+    paths: Paths,
+    serves_far_peers: AtomicBool,
     seat: Arc<Seat>,
     /// Whether new sessions are a successor's.
     succeeded: AtomicBool,
@@ -67,9 +80,12 @@ impl Tunnel for Userspace {
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         }
         let roster = PeerTable::new(mesh, self.0.seat.second, Some(&self.0.roster()));
+        if *old != *mesh {
+            self.0.paths.set(mesh, &roster);
+        }
         *self.0.roster.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(roster);
         *old = mesh.clone();
-        Ok(())
+        self.0.serve_far_peers(mesh)
     }
 }
 
@@ -84,6 +100,9 @@ impl Userspace {
         let shared = Arc::new(Shared {
             mesh: Mutex::new(mesh.clone()),
             limiter: RateLimiter::new(&roster.public, SESSIONS_PER_SECOND),
+            indirect_limiter: RateLimiter::new(&roster.public, SESSIONS_PER_SECOND),
+            paths: Paths::new(&seat.directory, mesh, &roster)?,
+            serves_far_peers: AtomicBool::new(false),
             roster: RwLock::new(Arc::new(roster)),
             wire: Wire::open(mesh.port)?,
             ends: Queues::default(),
@@ -98,7 +117,13 @@ impl Userspace {
             let shared = Arc::clone(&shared);
             thread::Builder::new().name(name.to_owned()).spawn(move || work(&shared))?;
         }
+        shared.serve_far_peers(mesh)?;
         Ok(Self(shared))
+    }
+
+    /// Has the paths to far peers prove themselves, since this host's address may have changed.
+    pub(crate) fn moved(&self) {
+        self.0.paths.start_afresh(&self.0.wire);
     }
 
     /// Makes sessions with all peers that the predecessor is in touch with. Returns when they are there, or after 2 seconds.
@@ -143,6 +168,7 @@ impl Userspace {
         match control {
             Control::Hello => {
                 self.0.succeeded.store(true, Ordering::Relaxed);
+                self.0.paths.hand_over();
                 let known = self.0.roster().peers().filter_map(|peer| Some((peer.key, peer.connected_at()?))).collect();
                 self.0.seat.send_control(&Control::Known(known));
             }
@@ -163,7 +189,7 @@ impl Userspace {
     /// Handles a packet passed on by the predecessor or successor.
     pub(crate) fn take(&self, from: SocketAddr, packet: &[u8]) {
         let mut inbox = Inbox::new(1);
-        self.0.take(&self.0.roster(), packet, from, true, &mut inbox);
+        self.0.receive(&self.0.roster(), packet, from, true, &mut inbox);
         self.0.deliver(&mut inbox);
     }
 }
@@ -207,8 +233,19 @@ impl Shared {
 
     /// Sends one message to wherever the peer may be.
     fn send(&self, peer: &Peer, message: &[u8]) {
+        if let Some(member) = peer.use_far() {
+            return self.paths.send_one(&self.wire, self.paths.routes().hop(member), message);
+        }
         for goal in peer.destinations(message) {
             self.wire.send(message, message.len(), goal);
+        }
+    }
+
+    /// Answers a message. Only answered probes choose a far peer's path, so there its source does not count.
+    fn reply(&self, peer: &Peer, message: &[u8], from: SocketAddr) {
+        match peer.far() {
+            Some(_) => self.send(peer, message),
+            None => self.wire.send(message, message.len(), from),
         }
     }
 
@@ -218,6 +255,7 @@ impl Shared {
         loop {
             thread::sleep(TICK);
             self.limiter.reset_count();
+            self.indirect_limiter.reset_count();
             for peer in self.roster().peers() {
                 let due = peer.tunnel().update_timers(&mut room);
                 if let TunnResult::WriteToNetwork(message) = due {
@@ -245,8 +283,8 @@ impl Shared {
             for _ in 0..FRAMES_LIMIT {
                 match device.recv_multiple(&mut frame, &mut packets, &mut sizes, 0) {
                     Ok(count) => {
-                        for (packet, size) in packets[..count].iter().zip(&sizes) {
-                            outbox.add(&roster, &packet[..*size]);
+                        for (packet, size) in packets[..count].iter_mut().zip(&sizes) {
+                            outbox.add(&roster, &mut packet[..*size]);
                         }
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -268,6 +306,7 @@ impl Shared {
     fn serve_peers(self: &Arc<Self>) {
         let mut room = vec![0; 65_535];
         let mut inbox = Inbox::new(IDEAL_BATCH_SIZE);
+        let mut relay = Relay::new();
         loop {
             let received = match self.wire.receive(&mut room) {
                 Ok(received) => received,
@@ -279,8 +318,18 @@ impl Shared {
                 }
             };
             let roster = self.roster();
-            for packet in room[..received.bytes].chunks(received.packet) {
-                self.take(&roster, packet, received.from, false, &mut inbox);
+            let mut at = 0;
+            while at < received.bytes {
+                let rest = &mut room[at..received.bytes];
+                let run = relay_run(rest, received.packet);
+                if run > 0 {
+                    relay.pass_on(&self.paths, &self.wire, received.from, &mut rest[..run], received.packet);
+                    at += run;
+                    continue;
+                }
+                let packet = &rest[..received.packet.min(rest.len())];
+                self.receive(&roster, packet, received.from, false, &mut inbox);
+                at += packet.len();
                 if inbox.is_full() {
                     self.deliver(&mut inbox);
                 }
@@ -304,7 +353,33 @@ impl Shared {
         }
     }
 
-    /// Handles one packet from the network: payload goes to the inbox, and control messages are acted on.
+    /// Handles one packet for this node, whichever way it came.
+    fn receive(
+        self: &Arc<Self>,
+        roster: &PeerTable,
+        packet: &[u8],
+        from: SocketAddr,
+        passed_on: bool,
+        inbox: &mut Inbox,
+    ) {
+        let (way, source, inner) = match split_header(FROM_RELAY, packet) {
+            Some((_, inner)) => match self.paths.routes().member_at(from) {
+                Some(relay) => (Way::Relay(relay), INDIRECT, inner),
+                None => return,
+            },
+            None if from == INDIRECT => (Way::Stream, from, packet),
+            None => (Way::Direct(from), from, packet),
+        };
+        if inner.first() != Some(&PROBE) {
+            self.take(roster, inner, source, passed_on, inbox);
+        } else if !self.paths.is_handed_over() {
+            self.paths.receive(&self.wire, way, inner);
+        } else if !passed_on {
+            self.seat.forward_encrypted(from, packet);
+        }
+    }
+
+    /// Handles one of WireGuard's packets: payload goes to the inbox, and control messages are acted on.
     fn take(self: &Arc<Self>, roster: &PeerTable, packet: &[u8], from: SocketAddr, passed_on: bool, inbox: &mut Inbox) {
         let Ok(message) = Tunn::parse_incoming_packet(packet) else { return };
         let number = match &message {
@@ -328,7 +403,8 @@ impl Shared {
             (_, Some(number)) => roster.by_session(number),
             _ => None,
         };
-        if let Some(peer) = peer {
+        // A near peer is answered at the packet's source, so there must be one.
+        if let Some(peer) = peer.filter(|peer| from != INDIRECT || peer.far().is_some()) {
             self.open(roster, peer, packet, from, inbox);
         }
     }
@@ -336,6 +412,9 @@ impl Shared {
     /// Whether to process a handshake. Under load, the initiator is sent a cookie that it must echo.
     fn admit(&self, packet: &[u8], from: SocketAddr) -> bool {
         let mut room = [0; ANSWER_BYTES];
+        if from == INDIRECT {
+            return self.indirect_limiter.verify_packet(None, packet, &mut room).is_ok();
+        }
         match self.limiter.verify_packet(Some(from.ip()), packet, &mut room) {
             Ok(_) => true,
             Err(TunnResult::WriteToNetwork(control)) => {
@@ -360,10 +439,10 @@ impl Shared {
                 peer.heard_from(from);
                 // From now on the peer sends to this process, so it must be able to deliver.
                 self.open_beside();
-                self.wire.send(answer, answer.len(), from);
+                self.reply(peer, answer, from);
                 let mut room = vec![0; PACKET_BYTES];
                 while let TunnResult::WriteToNetwork(waited) = tunnel.decapsulate(None, &[], &mut room) {
-                    self.wire.send(waited, waited.len(), from);
+                    self.reply(peer, waited, from);
                 }
             }
             TunnResult::WriteToTunnelV4(inner, source) => {
@@ -419,78 +498,8 @@ impl Inbox {
     }
 }
 
-/// A batch of encrypted packets for one peer. All have the same length, except that the last may be shorter.
-struct Outbox<'a> {
-    shared: &'a Shared,
-    room: Vec<u8>,
-    /// What is to be sent lies before this.
-    end: usize,
-    count: usize,
-    packet: usize,
-    goal: Option<(Arc<Peer>, SocketAddr)>,
-}
-
-impl<'a> Outbox<'a> {
-    fn new(shared: &'a Shared) -> Self {
-        Self { shared, room: vec![0; BATCH_BYTES + 2 * PACKET_BYTES], end: 0, count: 0, packet: 0, goal: None }
-    }
-
-    /// Seals a packet of this node for the peer that it goes to.
-    fn add(&mut self, roster: &PeerTable, packet: &[u8]) {
-        let Some(peer) = destination(packet).and_then(|to| roster.owner(to)) else { return };
-        if !self.goal.as_ref().is_some_and(|(last, _)| Arc::ptr_eq(last, peer)) {
-            self.flush();
-        }
-        let sealed = peer.tunnel().encapsulate(packet, &mut self.room[self.end..]);
-        let length = match sealed {
-            TunnResult::WriteToNetwork(sealed) if sealed[0] == DATA => sealed.len(),
-            TunnResult::WriteToNetwork(initiation) => return self.shared.await_session(peer, Some(initiation)),
-            TunnResult::Done => return self.shared.await_session(peer, None),
-            _ => return,
-        };
-        if self.goal.is_none() {
-            self.goal = peer.at().map(|at| (Arc::clone(peer), at));
-        }
-        if self.count > 0 && length > self.packet {
-            self.send();
-            // It begins the next batch.
-            self.room.copy_within(self.end..self.end + length, 0);
-            self.end = 0;
-        }
-        if self.count == 0 {
-            self.packet = length;
-        }
-        self.end += length;
-        self.count += 1;
-        if length < self.packet || self.count == BATCH_PACKETS || self.end + self.packet > BATCH_BYTES {
-            self.send();
-            self.end = 0;
-        }
-    }
-
-    /// Sends what lies there.
-    fn send(&mut self) {
-        if let (Some((_, goal)), 1..) = (&self.goal, self.count) {
-            self.shared.wire.send(&self.room[..self.end], self.packet, *goal);
-        }
-        self.count = 0;
-    }
-
-    /// Sends what lies there, and begins again.
-    fn flush(&mut self) {
-        self.send();
-        (self.end, self.goal) = (0, None);
-    }
-}
-
 /// Room for as many packets as come at once, each as long as the device takes them. They lie close together, which is faster.
 fn rooms(device: &SyncDevice) -> Vec<Vec<u8>> {
     let longest = device.mtu().map_or(PACKET_BYTES, |bytes| usize::from(bytes).min(PACKET_BYTES));
     vec![vec![0; longest]; IDEAL_BATCH_SIZE]
-}
-
-/// Where an IPv4 packet goes.
-fn destination(packet: &[u8]) -> Option<Ipv4Addr> {
-    let four = packet.first()? >> 4 == 4;
-    four.then(|| packet.get(16..)?.first_chunk::<4>().copied().map(Ipv4Addr::from))?
 }

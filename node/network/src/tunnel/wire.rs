@@ -4,7 +4,6 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6, UdpSocket};
 use std::os::fd::AsRawFd as _;
 
-use nix::cmsg_space;
 use nix::errno::Errno;
 use nix::sys::socket::{
     ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, SockaddrIn6, SockaddrLike, recvmsg, sendmsg, setsockopt,
@@ -28,6 +27,10 @@ const SEAL_BYTES: usize = 32;
 pub(crate) fn packets_per_batch(mtu: u32) -> u32 {
     (BATCH_BYTES / (mtu as usize + SEAL_BYTES)).clamp(1, BATCH_PACKETS) as u32
 }
+
+/// Room for the one control message that is received, aligned as its header is.
+#[repr(align(8))]
+struct ControlRoom([u8; 32]);
 
 /// The socket.
 pub(super) struct Wire {
@@ -81,10 +84,19 @@ impl Wire {
         }
     }
 
+    /// Sends an IPv4 packet that dies after `ttl` hops. If it cannot be sent, it is dropped.
+    pub(super) fn send_short_lived(&self, bytes: &[u8], to: SocketAddr, ttl: u8) {
+        let _ = self.send_with(bytes, &[ControlMessage::Ipv4Ttl(&i32::from(ttl))], to);
+    }
+
     fn send_at_once(&self, bytes: &[u8], packet: usize, to: SocketAddr) -> Result<(), Errno> {
         let size = u16::try_from(packet).unwrap_or(u16::MAX);
         let cut = [ControlMessage::UdpGsoSegments(&size)];
         let control = if bytes.len() > packet { &cut[..] } else { &[] };
+        self.send_with(bytes, control, to)
+    }
+
+    fn send_with(&self, bytes: &[u8], control: &[ControlMessage<'_>], to: SocketAddr) -> Result<(), Errno> {
         match to {
             SocketAddr::V4(to) if !self.six => self.send_to(bytes, control, &SockaddrIn::from(to)),
             SocketAddr::V4(to) => {
@@ -127,9 +139,9 @@ impl Wire {
         room: &mut [u8],
         address: impl FnOnce(A) -> SocketAddr,
     ) -> io::Result<Received> {
-        let mut control = cmsg_space!(i32);
+        let mut control = ControlRoom([0; 32]);
         let mut slices = [IoSliceMut::new(room)];
-        let got = recvmsg::<A>(self.socket.as_raw_fd(), &mut slices, Some(&mut control), MsgFlags::empty())?;
+        let got = recvmsg::<A>(self.socket.as_raw_fd(), &mut slices, Some(&mut control.0[..]), MsgFlags::empty())?;
         let packet = got.cmsgs()?.find_map(|message| match message {
             ControlMessageOwned::UdpGroSegments(size) => usize::try_from(size).ok(),
             _ => None,

@@ -254,7 +254,7 @@ impl Host {
     /// This host as a peer entry for others.
     pub(crate) fn as_peer(&self, endpoints: Vec<Endpoint>) -> Peer {
         let Node { address, subnet, .. } = self.plan.node;
-        Peer { key: self.secret().public(), endpoints, subnet, address }
+        Peer { key: self.secret().public(), endpoints, subnet, address, far: None }
     }
 
     fn secret(&self) -> SecretKey {
@@ -265,7 +265,12 @@ impl Host {
     pub(crate) fn connect(&mut self, peers: &[Peer]) {
         self.plan.peers = peers.iter().filter(|peer| peer.address != self.plan.node.address).cloned().collect();
         self.apply();
-        let mesh = Mesh { secret: self.secret(), port: PORT, peers: self.plan.peers.clone() };
+        let mesh = Mesh {
+            secret: self.secret(),
+            port: PORT,
+            peers: self.plan.peers.clone(),
+            address: Some(self.plan.node.address),
+        };
         process::write_mesh(self.directory.path(), &mesh).unwrap();
         self.ensure_process();
     }
