@@ -48,6 +48,8 @@ kinds! {
     BackupJob: r#"{"backupJob":{}}"#, 2;
     /// Brings a restored folder to the node that is to keep it.
     Restore: "restore-volume ", 3;
+    /// Carries the pod network's sealed packets to a far peer that no UDP reaches.
+    Tunnel: "tunnel-packets", 3;
 }
 
 impl StreamKind {

@@ -154,6 +154,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     };
     let (network, found) = Box::pin(Network::begin(config, &keys, &entry.cluster, parts)).await;
     node.handle(clock.now(), found);
+    network.iter().for_each(|network| node.handle(clock.now(), network.earlier_peers()));
     let network_task = network.map(|network| tokio::spawn(network.run()));
     let volumes = copies::open(config, &keys, &entry.cluster);
     volumes.iter().for_each(|host| node.handle(clock.now(), copies::first_input(host, &entry.cluster)));
@@ -260,11 +261,12 @@ fn start_services(
     // Taken, so that the backup's secret is forgotten after the restore.
     tasks.spawn(backups.clone().run(jobs, config.restore.take()));
     let logs = Arc::new(LogServer::new(daemon.clone()));
+    let bridge = network::Bridge::start(&mut tasks, handle, net, &running.network_plan);
     tasks.spawn(forward(
         events,
         handle.clone(),
         admission,
-        Streams { logs, sessions, usage: daemon.clone(), key_manager: key_manager.clone(), backups },
+        Streams { logs, sessions, usage: daemon.clone(), key_manager: key_manager.clone(), backups, bridge },
         book.clone(),
     ));
     let proxy = ingress::Proxy { daemon: daemon.clone(), api: opened.clone(), report: running.proxy_report.clone() };

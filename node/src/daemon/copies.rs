@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use hkdf::Hkdf;
@@ -12,6 +12,7 @@ use skein_core::node::{Input, Node};
 use skein_crdt_state::{ClusterId, ObjectKey};
 use skein_gossip::{Keypair, NodeId};
 use skein_model::copies::{CopyState, Inventory, Link, Observed, Order, Report, SNAPSHOT_KIND, Service, Serving};
+use skein_model::network::chooser::is_private;
 use skein_model::status::NodeStatus;
 use skein_volumes::{Host, LinkState, Observation, Peer, State};
 use tokio::sync::watch;
@@ -239,11 +240,25 @@ fn peers(node: &Node) -> BTreeMap<NodeId, Peer> {
     let store = node.store();
     let peer = |id: &NodeId| {
         let status: NodeStatus = postcard::from_bytes(&store.report(id, "node")?.body).ok()?;
-        let addresses =
+        let reported =
             status.peer_addresses.iter().filter_map(|text| text.parse().ok()).map(receiver_address).collect();
+        let addresses = with_tunnel(reported, node.far_address(id));
         Some((*id, Peer { addresses, key: Report::of(store, id)?.key, required: None }))
     };
     store.members().active().iter().filter(|id| **id != node.me()).filter_map(peer).collect()
+}
+
+/// Adds a far peer's address in the pod network. It comes last, unless the others are private and so lead nowhere, or to a machine of
+/// this site. That one lacks the peer's key, so the next address is tried.
+fn with_tunnel(reported: Vec<SocketAddr>, tunnel: Option<Ipv4Addr>) -> Vec<SocketAddr> {
+    // An advertised port may be a router's, so each is tried.
+    let ports: BTreeSet<u16> = reported.iter().map(SocketAddr::port).collect();
+    let tunnel = ports.into_iter().filter_map(|port| Some(SocketAddr::from((tunnel?, port))));
+    if reported.iter().all(|address| is_private(address.ip())) {
+        tunnel.chain(reported).collect()
+    } else {
+        reported.into_iter().chain(tunnel).collect()
+    }
 }
 
 /// Copies of another cluster, as after `skein join --discard`, are left out, and so left alone.
@@ -305,5 +320,20 @@ fn serving(seen: &skein_volumes::Serving) -> Serving {
         is_mounted: seen.is_mounted,
         has_failed: seen.failure.is_some(),
         links: seen.links.iter().filter_map(|(node, status)| Some((node.parse().ok()?, link(status.state)))).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tunnel_is_dialled_last_unless_the_other_addresses_are_private() {
+        let [lan, public, within] =
+            [[192, 168, 1, 10], [203, 0, 113, 7], [10, 160, 2, 1]].map(|ip: [u8; 4]| SocketAddr::from((ip, 7312)));
+        let far = Some(Ipv4Addr::new(10, 160, 2, 1));
+        assert_eq!(with_tunnel(vec![lan], None), [lan]);
+        assert_eq!(with_tunnel(vec![lan], far), [within, lan]);
+        assert_eq!(with_tunnel(vec![public, lan], far), [public, lan, within]);
     }
 }

@@ -22,6 +22,7 @@ use super::admission::AdmissionService;
 use super::backups::Backups;
 use super::identity::AddressBook;
 use super::keys::KeyManager;
+use super::network::Bridge;
 use crate::core_handle::CoreHandle;
 
 /// The handlers of incoming streams.
@@ -32,6 +33,7 @@ pub(super) struct Streams {
     pub(super) usage: Arc<dyn UsageSource>,
     pub(super) key_manager: Arc<KeyManager>,
     pub(super) backups: Arc<Backups>,
+    pub(super) bridge: Arc<Bridge>,
 }
 
 impl Streams {
@@ -45,6 +47,7 @@ impl Streams {
                 Some(StreamKind::Keys) => self.key_manager.serve(peer, &header, stream).await,
                 Some(StreamKind::Volume) => self.backups.serve_volume(&header, stream).await,
                 Some(StreamKind::Restore) => Box::pin(self.backups.receive_volume(&header, stream)).await,
+                Some(StreamKind::Tunnel) => self.bridge.serve(peer, stream).await,
                 Some(StreamKind::BackupJob) | None => {
                     warn!(%peer, "a peer requested a kind of stream that this node does not serve; it may have a newer skein");
                     stream_kind::refuse(stream).await;

@@ -3,6 +3,7 @@
 //!
 //! The network outlives the daemon and is removed when the node leaves its cluster.
 
+mod bridge;
 mod kept;
 mod machine;
 mod outside;
@@ -44,6 +45,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
+pub(super) use self::bridge::Bridge;
 use self::kept::KeptPorts;
 use self::machine::Machine;
 use self::process_config::ProcessConfig;
@@ -195,6 +197,14 @@ impl Network {
             tries: Some(0),
             complaint: String::new(),
         })
+    }
+
+    /// The peers that the tunnel has from the daemon's last run. The core must receive this before it runs.
+    pub(super) fn earlier_peers(&self) -> Input {
+        Input::TunnelPeers(process::peers(&self.runtime_dir.directory).unwrap_or_else(|error| {
+            warn!("far nodes are not reached until they have reported again: {error}");
+            Vec::new()
+        }))
     }
 
     fn host(&self) -> Host {
@@ -355,11 +365,18 @@ impl Network {
     async fn serve(&mut self, plan: &Plan, names: Option<Arc<Zone>>, is_check: bool) -> Result<(), String> {
         self.firewall.apply(plan).await.map_err(|error| error.to_string())?;
         // The first check lets pod traffic through other programs' rules.
-        let (is_first, is_check) = (self.tries.is_some(), is_check || self.tries.is_some());
+        let is_news = plan.peers.iter().any(|peer| peer.far.is_some()) && self.firewall.admit_far_peers(self.port);
+        let is_first = self.tries.is_some() || is_news;
+        let is_check = is_check || is_first;
         if is_check && self.firewall.restore_rules().await.map_err(|error| error.to_string())? && !is_first {
             info!("somebody had taken the pod network's rules out of the packet filter; they are there again");
         }
-        let mesh = Mesh { secret: self.secret.clone(), port: self.port, peers: plan.peers.clone() };
+        let mesh = Mesh {
+            secret: self.secret.clone(),
+            port: self.port,
+            peers: plan.peers.clone(),
+            address: Some(plan.node.address),
+        };
         let upstream = self.machine.upstream.clone();
         let process_config = ProcessConfig {
             mesh: Some(mesh),
@@ -517,6 +534,7 @@ mod tests {
                 endpoints: endpoints.iter().map(endpoint).collect(),
                 subnet: "10.160.2.0/24".parse().unwrap(),
                 address: Ipv4Addr::new(10, 160, 2, 1),
+                far: None,
             }],
             pods: pods.iter().map(pod).collect(),
             services: Vec::new(),

@@ -103,6 +103,10 @@ pub enum Input {
     Network(Result<Box<Host>, String>),
     /// The addresses in the pod network at which no other node answers; again for as long as there are any.
     TunnelsBlocked(BTreeSet<Ipv4Addr>),
+    /// The tunnel's peers as the daemon's last run left them. It comes before the first plan, if at all.
+    TunnelPeers(Vec<skein_model::network::plan::Peer>),
+    /// The path of each far peer that has one, by its address in the pod network; on every change.
+    TunnelPaths(std::collections::BTreeMap<Ipv4Addr, skein_model::network::chooser::Way>),
     /// What came of the pod network's plan; on every change.
     NetworkObserved(Observed),
     /// The address at which a member was connected.

@@ -1,6 +1,7 @@
 //! The pod network: this node reports its capabilities, takes a subnet and updates its host's plan. The leader picks the cluster range and
 //! reassigns Service addresses lost to older Services.
 
+mod far;
 mod outside;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -77,6 +78,7 @@ pub(crate) struct Network {
     observed: Observed,
     /// See [`Sources::linked_at`].
     linked_at: BTreeMap<NodeId, IpAddr>,
+    far: far::FarPeers,
     /// See [`NetworkStatus::blocked`].
     blocked: Vec<String>,
     /// Whether the last plan and the last names were not handed over yet.
@@ -126,10 +128,7 @@ impl Node {
         let is_silent = |status: &NodeStatus| status.network.address.is_some_and(|at| addresses.contains(&at));
         let members = self.network.members.iter();
         let heard = members.filter(|(node, status)| is_silent(status) && self.peers.alive.contains(*node));
-        let sentence = |(node, status): (&NodeId, &NodeStatus)| {
-            let (from, to) = (&self.config.name, self.projection.node_name(node));
-            format!("UDP {} from {from} to {to} seems blocked", status.network.port)
-        };
+        let sentence = |(node, status): (&NodeId, &NodeStatus)| self.blocked_sentence(node, status.network.port);
         let blocked: Vec<String> = heard.take(MAX_BLOCKED).map(sentence).collect();
         let before = std::mem::replace(&mut self.network.blocked, blocked.clone());
         let own = self.own_node_object();
@@ -391,12 +390,13 @@ impl Node {
             self.network.order = std::iter::once(api).chain(self.network.book.in_order()).collect();
         }
         let zone = (!changed.is_empty() || self.network.names.is_none()).then(|| Zone::of(endpoints));
+        let subnets = subnets(&self.store, &range);
         let from = Sources {
             me: &self.me,
             node_name: &node_name,
             host: &host,
             range: &range,
-            subnets: &subnets(&self.store, &range),
+            subnets: &subnets,
             members: &self.network.members,
             pods: self.agent.attached().collect(),
             endpoints,
@@ -407,7 +407,8 @@ impl Node {
             older: &self.older(),
             is_guarded: self.offer().is_guarded(),
         };
-        let Some((plan, refused)) = self.network.hold.plan(&from, &self.network.order) else { return };
+        let Some((mut plan, refused)) = self.network.hold.plan(&from, &self.network.order) else { return };
+        self.plan_far_peers(&mut plan, &host, &subnets);
         if let Some(zone) = zone.filter(|zone| self.network.names.as_deref() != Some(zone)) {
             (self.network.names, self.network.unsent.1) = (Some(Arc::new(zone)), true);
         }

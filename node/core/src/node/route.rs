@@ -69,6 +69,8 @@ impl Node {
             Input::Addresses { address, peers, api } => self.moved(now, address, peers, api),
             Input::Network(host) => self.host_network(now, host),
             Input::TunnelsBlocked(addresses) => self.tunnels_blocked(now, &addresses),
+            Input::TunnelPeers(peers) => self.restore_far_peers(peers),
+            Input::TunnelPaths(ways) => self.tunnel_paths(now, &ways),
             Input::NetworkObserved(observed) => self.network_observed(now, observed),
             Input::LinkedAt(peer, address) => self.linked_at(now, peer, address),
             Input::SignAgain => self.agent.handle(now, agent::Input::SignAgain),

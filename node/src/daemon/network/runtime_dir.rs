@@ -43,7 +43,7 @@ impl NetworkDirectory {
         is_its.then_some(NetworkDirectory { directory, is_from_other_cluster: false, _lock: lock })
     }
 
-    fn path() -> io::Result<PathBuf> {
+    pub(super) fn path() -> io::Result<PathBuf> {
         Ok(Path::new(RUN).join(format!("skein-network-{}", fs::metadata("/proc/self/ns/net")?.ino())))
     }
 

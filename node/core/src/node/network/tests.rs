@@ -3,6 +3,8 @@
 
 use serde_json::json;
 use skein_crdt_state::{Edit, Scalar};
+use skein_model::network::chooser::Way;
+use skein_model::network::plan::{Far, Peer};
 use skein_model::network::subnet::Subnets;
 use skein_model::objects::{PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
 
@@ -175,4 +177,27 @@ fn a_load_balancer_gets_an_address_of_the_range_and_the_leader_notes_it() {
     assert_eq!(plan(&mut fixture).unwrap().outside.addresses[0].address, Ipv4Addr::new(10, 170, 0, 11));
     let stored = fixture.node.store.object(&key).unwrap().to_json();
     assert_eq!(stored["metadata"]["annotations"]["skein.dev/lan-address"], "10.170.0.11");
+}
+
+#[test]
+fn a_far_peer_of_the_last_run_stays_in_the_plan_without_a_report_or_a_link() {
+    let mut fixture = founder(1);
+    let other = keys(1).node_id();
+    let range = range_of(&fixture.node.store).unwrap();
+    let subnet = subnets(&fixture.node.store, &range).choose(&range, &other, &[]).unwrap();
+    let address = address_of_node(&subnet);
+    let object = NameKey::root(&Kind::new(NODE_KIND), "n1").with_incarnation(1);
+    let [first, second] = subnet_edits(&subnet);
+    let provider = Edit::set(PROVIDER_ID_LEAF, Scalar::str(&format!("{PROVIDER_ID_PREFIX}{other}")));
+    fixture.node.store.edit(now(6000), &object, &[provider, first, second], "m").unwrap();
+    let far = Some(Far { node: other, addresses: Vec::new(), relays: Vec::new() });
+    let peer = Peer { key: [8; 32].into(), endpoints: Vec::new(), subnet, address, far };
+    fixture.node.handle(now(6000), Input::TunnelPeers(vec![peer.clone()]));
+    pass(&mut fixture, 6000);
+    assert_eq!(plan(&mut fixture).unwrap().peers, [peer]);
+
+    for (way, dialled) in [(Way::Direct("203.0.113.7:7311".parse().unwrap()), Some(address)), (Way::Stream, None)] {
+        fixture.node.handle(now(12_000), Input::TunnelPaths([(address, way)].into()));
+        assert_eq!((fixture.node.tunnel_address(&other), fixture.node.far_address(&other)), (dialled, Some(address)));
+    }
 }
