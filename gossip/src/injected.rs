@@ -90,11 +90,17 @@ pub enum Bug {
     StaleCopyGoesOn,
     /// A pod that has lost its slot stops before the winner is ready.
     LoserStopsAtOnce,
+    /// The pods of a silent site are replaced as soon as those of a single node.
+    SiteNotWaitedFor,
+    /// The copies of a volume go to any site.
+    CopiesAtAnySite,
+    /// A node that roams stays a voter.
+    LaptopKeepsVote,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 40] = [
+    pub const ALL: [Bug; 43] = [
         Bug::VoteBeforeDisk,
         Bug::DeletionForgotten,
         Bug::PromiseBeforeDisk,
@@ -135,6 +141,9 @@ impl Bug {
         Bug::UnknownEntryIsNotMade,
         Bug::StaleCopyGoesOn,
         Bug::LoserStopsAtOnce,
+        Bug::SiteNotWaitedFor,
+        Bug::CopiesAtAnySite,
+        Bug::LaptopKeepsVote,
     ];
 }
 

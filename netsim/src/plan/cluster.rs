@@ -187,6 +187,8 @@ impl Cluster {
     /// Who is here.
     pub(super) fn component(&self) -> Component {
         Component {
+            unwitnessed: std::collections::BTreeMap::new(),
+            unsure_of_site: std::collections::BTreeSet::new(),
             me: self.store.me(),
             alive: self.here.keys().copied().collect(),
             last_contact: self.last_contact.clone(),

@@ -24,6 +24,7 @@ mod order;
 mod preemption;
 pub(crate) mod quotas;
 mod score;
+mod sites;
 mod spread;
 mod topology;
 
@@ -34,6 +35,7 @@ use order::Order;
 use preemption::Preemption;
 pub use preemption::Victim;
 use score::NodeScore;
+use sites::SiteRanking;
 use topology::Topology;
 
 /// A pod that needs a node.
@@ -96,6 +98,9 @@ pub struct Room<'a> {
     spread: BTreeMap<ObjectKey, Vec<u32>>,
     /// The nodes as they stand for the group that was asked for last.
     order: Option<(Order, Wanted, Topology)>,
+    sites: SiteRanking<'a>,
+    /// How their sites rank for that group, by node.
+    site_ranks: BTreeMap<usize, usize>,
     /// Groups without a feasible node, with lazily computed reasons.
     refused: BTreeMap<ObjectKey, Option<Arc<str>>>,
     /// Those of them that the next pod which is placed may help, by their affinity or their spread.
@@ -146,6 +151,8 @@ impl<'a> Room<'a> {
             leaving,
             spread: BTreeMap::new(),
             order: None,
+            sites: SiteRanking::new(view),
+            site_ranks: BTreeMap::new(),
             refused: BTreeMap::new(),
             refused_for_now: Vec::new(),
             existing: Existing::new(view),
@@ -207,10 +214,12 @@ impl<'a> Room<'a> {
     pub fn best_among(&mut self, nodes: &BTreeSet<NodeId>, ask: &Ask<'_>) -> Option<NodeId> {
         self.count_spread(ask);
         let topology = Topology::of(self, ask.needs, ask.index);
-        let best = nodes.iter().filter_map(|node| index_of(&self.nodes, node)).min_by_key(|i| {
+        let among: Vec<usize> = nodes.iter().filter_map(|node| index_of(&self.nodes, node)).collect();
+        let ranks = self.sites.ranks(&self.nodes, &among, ask);
+        let best = among.into_iter().min_by_key(|i| {
             let is_hopeless = self.refusal(*i, ask.needs, &topology).map(|refusal| !refusal.is_for_other_pods());
             let (room, of_group) = (&self.nodes[*i], self.spread.get(ask.group).map(|counts| counts[*i]));
-            (is_hopeless, ask.avoid == Some(room.node.id), of_group, room.used.pods())
+            (is_hopeless, ask.avoid == Some(room.node.id), ranks.get(i).copied(), of_group, room.used.pods())
         });
         best.map(|i| self.nodes[i].node.id)
     }
@@ -308,13 +317,15 @@ impl<'a> Room<'a> {
         if !fitting.is_empty() {
             self.count_spread(ask);
         }
+        self.site_ranks = self.sites.ranks(&self.nodes, &fitting, ask);
         let (mut order, wanted) = (Order::new(ask.group), Wanted::of(&ask.needs.images));
         // Keys are long to compare, and nodes are many.
         let [of_group, of_workload] = [ask.group, ask.workload].map(|owner| self.spread.get(owner));
         let count = |counts: Option<&Vec<u32>>, i: usize| counts.map_or(0, |counts| counts[i]);
         for i in fitting {
             let (of_group, of_workload) = (count(of_group, i), count(of_workload, i));
-            order.insert(i, score::standing(&self.nodes[i], ask.needs, &wanted, of_group, of_workload));
+            let standing = score::standing(&self.nodes[i], ask.needs, &wanted, of_group, of_workload);
+            order.insert(i, standing.at_site(self.site_ranks.get(&i)));
         }
         (order, wanted, Topology::of(self, ask.needs, ask.index))
     }
@@ -323,6 +334,7 @@ impl<'a> Room<'a> {
     fn standing(&self, wanted: &Wanted, i: usize, ask: &Ask<'_>) -> NodeScore {
         let count = |owner: &ObjectKey| self.spread.get(owner).map_or(0, |counts| counts[i]);
         score::standing(&self.nodes[i], ask.needs, wanted, count(ask.group), count(ask.workload))
+            .at_site(self.site_ranks.get(&i))
     }
 
     fn take(&mut self, i: usize, ask: &Ask<'_>) {

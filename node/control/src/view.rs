@@ -41,6 +41,8 @@ pub use volumes::{VolumeClaimView, VolumeClaims};
 
 /// A node is lost after this long without contact, unless a pod's toleration overrides it.
 pub const LOST_AFTER: Duration = Duration::from_millis(1500);
+/// How long the pods of a lost node wait if its whole site is silent. Lines drop for seconds, and such pods most likely still run.
+pub const SITE_LOST_AFTER: Duration = Duration::from_secs(20);
 
 /// The reachable part of the cluster, according to this node's failure detector.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,6 +53,10 @@ pub struct Component {
     pub alive: BTreeSet<NodeId>,
     /// When each was last in contact, by this node's own clock. One that is missing counts from when it was first missed.
     pub last_contact: BTreeMap<NodeId, Instant>,
+    /// The members at other sites whose silence may be their site's, each with the earliest time at which it may have begun.
+    pub unwitnessed: BTreeMap<NodeId, Instant>,
+    /// The members that may not have stored their site yet.
+    pub unsure_of_site: BTreeSet<NodeId>,
     /// The members that were seen within 24 hours and did not leave.
     pub seen_24h: BTreeSet<NodeId>,
     /// Whether a majority of voters supports this leader.
@@ -157,6 +163,29 @@ pub struct NodeView {
     pub last_contact: Instant,
     /// Whether it is lost: not alive, or not in contact for [`LOST_AFTER`].
     pub lost: bool,
+    /// Where it is.
+    pub place: Place,
+}
+
+/// A node's site, and what follows from it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Place {
+    /// Its site; `None`: the main one.
+    pub site: Option<Arc<str>>,
+    /// Whether it moves or sleeps.
+    pub roams: bool,
+    /// Whether it may not have stored its site yet.
+    pub is_unsure: bool,
+    /// If it is lost together with its site: since when that is silent.
+    pub silent_since: Option<Instant>,
+}
+
+impl Place {
+    /// The site's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.site.as_deref().unwrap_or(skein_model::sites::MAIN_SITE)
+    }
 }
 
 impl NodeView {

@@ -90,6 +90,8 @@ pub(crate) struct Peers {
     pub(crate) seen_ms: BTreeMap<NodeId, u64>,
     /// When a frame last came from a node.
     pub(crate) heard: BTreeMap<NodeId, Instant>,
+    /// The longest round trip to another site, which timeouts gain.
+    pub(crate) round_trip: std::time::Duration,
 }
 
 /// The node.
@@ -129,6 +131,7 @@ pub struct Node {
     sites: skein_model::sites::Sites,
     /// See [`Node::set_joined_earlier`].
     joined_earlier: bool,
+    surroundings: sites::Surroundings,
     departure: departure::Departure,
     outbox: disk::Outbox,
     /// The disk batch that holds each vote record, by the record's sequence number.

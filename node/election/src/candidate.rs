@@ -73,7 +73,7 @@ impl Election {
         }
         let term = self.next_term();
         self.timers.clear(&Timer::Silence);
-        self.timers.set(Timer::Answers, now + self.config.campaign + self.slack);
+        self.timers.set(Timer::Answers, now + self.config.campaign + self.round_trip + self.slack);
         self.role = Role::PreVoting(PreVoteRound { term, granted: [self.me].into(), refused: BTreeSet::new() });
         let set = self.record.voters.at;
         self.ask_all(&Frame::PreVote { term, set });
@@ -89,7 +89,7 @@ impl Election {
         for timer in [Timer::Silence, Timer::Turn, Timer::Heartbeat, Timer::Tenure] {
             self.timers.clear(&timer);
         }
-        self.timers.set(Timer::Answers, now + self.config.campaign + self.slack);
+        self.timers.set(Timer::Answers, now + self.config.campaign + self.round_trip + self.slack);
         let (granted, vote_counts, refused) = <(BTreeSet<_>, BTreeSet<_>, BTreeSet<_>)>::default();
         self.role = Role::Candidate(Campaign {
             term,

@@ -73,9 +73,11 @@ impl Election {
         let fresh = |(_, a): &(&NodeId, &Answers)| a.answered.is_some_and(|at| latest.since(at) < self.config.silence);
         let answering = leader_state.answers.iter().filter(fresh).map(|(node, _)| *node);
         let reachable = answering.filter(|node| self.alive.contains(node)).chain([self.me]).collect();
-        let unwanted = leader_state.answers.iter().filter(|(_, a)| a.unwanted).map(|(node, _)| *node).collect();
+        let mut unwanted: BTreeSet<NodeId> =
+            leader_state.answers.iter().filter(|(_, a)| a.unwanted).map(|(node, _)| *node).collect();
         let members = if self.members.is_empty() { &self.alive } else { &self.members };
-        let members = &members.difference(&self.observers).copied().collect();
+        let members = &members.difference(&self.observers).copied().collect::<BTreeSet<NodeId>>();
+        self.exclude_roaming(members, &mut unwanted);
         self.record.voters.step(&Wish { members, reachable: &reachable, unwanted: &unwanted, leader: self.me })
     }
 
@@ -120,11 +122,12 @@ impl Election {
 
     /// A leader that is a voter and whose vote does not count, since its disk went back in time, may change nothing of the voters: neither
     /// it nor anybody else would get a vote back, and those that were removed would keep theirs, until its tenure is over. Once it is
-    /// backed it asks another to take over.
+    /// backed it asks another to take over. So does one that roams.
     pub(super) fn give_way(&mut self, now: Instant) {
         let Role::Leader(leader_state) = &self.role else { return };
         let is_vote_void = self.record.vote_lost && self.record.voters.weights.contains_key(&self.me);
-        if is_vote_void && leader_state.asked.is_empty() && self.is_quorate(leader_state, now) {
+        let gives_way = (is_vote_void && self.is_quorate(leader_state, now)) || self.leads_needlessly(now);
+        if gives_way && leader_state.asked.is_empty() {
             self.hand_over(now);
         }
     }

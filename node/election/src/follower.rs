@@ -2,7 +2,6 @@
 
 use skein_gossip::{Instant, NodeId};
 
-use super::rank::place;
 use super::voters::SetVersion;
 use super::wire::{Announcement, Frame, Stand};
 use super::{Election, Followed, Role, Timer};
@@ -128,7 +127,7 @@ impl Election {
         if let Some(lost) = self.followed.take_if(|f| f.is_direct) {
             self.silent = Some(lost.announcement.leader);
         }
-        let place = place(self.next_term(), &self.me, &self.electorate()).min(LAST_PLACE);
+        let place = self.own_place().min(LAST_PLACE);
         let stagger = self.config.stagger;
         let wait = stagger * u32::try_from(place).unwrap_or(0);
         let spread = if place == LAST_PLACE { stagger * 8 } else { stagger / 4 };

@@ -24,6 +24,8 @@ pub enum Input {
     Members(BTreeSet<NodeId>),
     /// The members that are observers: they neither vote nor lead.
     Observers(BTreeSet<NodeId>),
+    /// The members that move or sleep: they vote and lead only if nobody else can.
+    Roaming(BTreeSet<NodeId>),
     /// The reply to [`Output::Compare`]: a peer, or this node, has the same Lease decisions on disk as this leader had at some point
     /// since it wrote this voter set (invariant 19).
     DecisionsMatch {

@@ -93,6 +93,8 @@ impl Election {
     }
 
     pub(super) fn on_heartbeat_due(&mut self, now: Instant) {
+        let counts = |peer: &NodeId| *peer != self.me && !self.observers.contains(peer) && !self.does_without(peer);
+        let others: Vec<NodeId> = self.alive.iter().copied().filter(counts).collect();
         let Role::Leader(leader_state) = &mut self.role else { return };
         let answered = |peer: &&NodeId| {
             leader_state
@@ -101,8 +103,7 @@ impl Election {
                 .and_then(|a| a.answered)
                 .is_some_and(|at| now.since(at) < self.config.silence + self.slack)
         };
-        let others = || self.alive.iter().filter(|peer| **peer != self.me && !self.observers.contains(peer));
-        if others().filter(answered).count() * 2 >= others().count() {
+        if others.iter().filter(answered).count() * 2 >= others.len() {
             leader_state.heard_half = now;
         }
         if now.since(leader_state.heard_half) >= self.config.check_quorum_timeout + self.slack {
@@ -239,16 +240,18 @@ impl Election {
     /// Ends the tenure by asking the next responsive node in rank to campaign, preferring one whose vote counts. A lone leader starts a new
     /// tenure, unless it is about to go: then it asks all again, since a request may have been lost or come at a bad moment.
     pub(super) fn hand_over(&mut self, now: Instant) {
-        let electorate = self.electorate();
+        let successors = self.successors();
         let Role::Leader(leader_state) = &mut self.role else { return };
         let answers = |node: &NodeId| {
             let answered = leader_state.answers.get(node).and_then(|a| a.answered);
             answered.is_some_and(|at| now.since(at) < self.config.silence)
         };
-        let order = in_order(leader_state.term + 1, &electorate).into_iter();
+        let order = in_order(leader_state.term + 1, &successors).into_iter();
         let may = order.filter(|node| *node != self.me && answers(node) && !leader_state.asked.contains(node));
         // Of equals this is the first.
-        let next = may.min_by_key(|node| leader_state.answers.get(node).is_some_and(|answers| answers.unwanted));
+        let next = may.min_by_key(|node| {
+            (leader_state.answers.get(node).is_some_and(|answers| answers.unwanted), self.roaming.contains(node))
+        });
         let term = leader_state.term;
         let Some(next) = next else {
             leader_state.asked.clear();

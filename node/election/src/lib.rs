@@ -21,6 +21,7 @@ mod lost_vote;
 mod notified;
 mod observer;
 mod rank;
+mod roaming;
 pub mod voters;
 mod wire;
 
@@ -119,6 +120,7 @@ pub struct Election {
     alive: BTreeSet<NodeId>,
     members: BTreeSet<NodeId>,
     observers: BTreeSet<NodeId>,
+    roaming: BTreeSet<NodeId>,
     /// Removed nodes, which can no longer vote.
     removed: BTreeSet<NodeId>,
     role: Role,
@@ -136,6 +138,8 @@ pub struct Election {
     yielding: bool,
     /// How much longer than configured this node waits for others, because it is slow itself.
     slack: Duration,
+    /// The longest round trip to another site.
+    round_trip: Duration,
     timers: Timers<Timer>,
     outputs: VecDeque<Output>,
     notified: Leadership,
@@ -200,6 +204,7 @@ impl Election {
             alive: [me].into(),
             members: BTreeSet::new(),
             observers: BTreeSet::new(),
+            roaming: BTreeSet::new(),
             removed: BTreeSet::new(),
             role: Role::Follower,
             followed: None,
@@ -212,6 +217,7 @@ impl Election {
             retiring: false,
             yielding: false,
             slack: Duration::ZERO,
+            round_trip: Duration::ZERO,
             timers: Timers::default(),
             outputs: VecDeque::new(),
             notified: Leadership::default(),
@@ -236,6 +242,7 @@ impl Election {
                 self.improve_voters();
             }
             Input::Observers(observers) => self.on_observers(now, observers),
+            Input::Roaming(roaming) => self.on_roaming(now, roaming),
             Input::DecisionsMatch { peer, at, whole } => self.on_decisions_match(peer, at, whole),
             Input::Persisted(seq) => {
                 self.persisted = self.persisted.max(seq.min(self.seq));
@@ -311,7 +318,7 @@ impl Election {
     /// could replace it.
     #[must_use]
     pub fn is_retired(&self) -> bool {
-        let alone = self.electorate().len() == 1;
+        let alone = self.present().len() == 1;
         let votes = self.record.voters.weights.contains_key(&self.me);
         alone || (!votes && !matches!(self.role, Role::Leader(_)))
     }
@@ -430,8 +437,15 @@ impl Election {
         self.follow(now, None);
     }
 
-    /// The nodes whose majority elects: live members, except observers, peers that cannot persist votes and a silent leader.
+    /// The nodes whose majority elects.
     fn electorate(&self) -> BTreeSet<NodeId> {
+        let mut nodes = self.present();
+        nodes.retain(|node| !self.does_without(node));
+        nodes
+    }
+
+    /// The live members, except observers, peers that cannot persist votes and a silent leader.
+    fn present(&self) -> BTreeSet<NodeId> {
         let counts = |node: &&NodeId| {
             let is_heard = self.silent != Some(**node) && !self.mute.contains(*node);
             let votes = is_heard && !self.observers.contains(*node);

@@ -6,6 +6,12 @@ pub const CLASS: &str = "copies";
 pub const PROVISIONER: &str = "skein.dev/copies";
 /// The StorageClass parameter with the number of copies.
 pub const COUNT_PARAMETER: &str = "copies";
+/// The StorageClass parameter that says whether a volume's copies stay at one site, as by default, or may be at any.
+pub const SITES_PARAMETER: &str = "sites";
+/// Its value for the former.
+pub const ONE_SITE: &str = "one";
+/// Its value for the latter.
+pub const ANY_SITE: &str = "any";
 /// The number of copies where a class names none.
 pub const DEFAULT_COUNT: usize = 2;
 /// The most copies of one volume.

@@ -33,6 +33,10 @@ impl ReportedConditions {
             let Some(object) = node.object.as_ref().filter(|_| before.is_some_and(|before| before != ready)) else {
                 continue;
             };
+            if node.lost && node.place.roams {
+                builder.event(object, false, "NodeAsleep", format!("Node {} is asleep", node.name), "node-controller");
+                continue;
+            }
             let (reason, word) = if ready { ("NodeReady", "NodeReady") } else { ("NodeNotReady", "NodeNotReady") };
             let message = format!("Node {} status is now: {word}", node.name);
             builder.event(object, !ready, reason, message, "node-controller");

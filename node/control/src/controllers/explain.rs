@@ -15,7 +15,7 @@ use super::kind::short_name;
 use super::refill::{self, Allowed, Condition};
 use super::volumes::{self, VolumeConstraint, Volumes};
 use crate::scheduler::{Leaving, Room};
-use crate::view::{PodSetView, PodView, SlotView, View, WorkloadView};
+use crate::view::{NodeView, PodSetView, PodView, SITE_LOST_AFTER, SlotView, View, WorkloadView};
 
 /// Maximum number of pods explained per workload.
 const MAX_PODS_EXPLAINED: usize = 5;
@@ -135,6 +135,7 @@ fn of_pod(view: &View, slot: &ObjectKey, pod: &PodView) -> Vec<String> {
         }
         Some(_) => format!("It runs on {name}."),
     }];
+    sentences.extend(node.and_then(|node| of_place(view, node)));
     sentences.push(match pod.status.as_deref() {
         None => format!("{name} has not said anything of it yet."),
         Some(status) => {
@@ -142,6 +143,21 @@ fn of_pod(view: &View, slot: &ObjectKey, pod: &PodView) -> Vec<String> {
         }
     });
     sentences
+}
+
+/// Where a pod's node is, unless all are at one site and it stays there.
+fn of_place(view: &View, node: &NodeView) -> Option<String> {
+    let (name, site) = (&node.name, node.place.name());
+    match node.place.silent_since {
+        _ if node.lost && node.place.roams => Some(format!("{name} roams, and is asleep.")),
+        Some(since) if view.now.mono.since(since) < SITE_LOST_AFTER => Some(format!(
+            "The line to its site {site} may have dropped, so pods there are waited for {}.",
+            seconds(SITE_LOST_AFTER)
+        )),
+        _ => view.nodes.values().any(|other| other.place.site != node.place.site).then(|| {
+            format!("{name} is at the site {site}. New pods prefer the site with most pods of their namespace.")
+        }),
+    }
 }
 
 /// What a pod under the policy `quorum` does while it may not run.

@@ -1,7 +1,7 @@
 //! Rebalances pods after a node joins or returns: one at a time, from a node with several of a workload to one with none. The old pod runs
 //! until its replacement is ready, so disruption budgets are unaffected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skein_gossip::{Instant, NodeId};
@@ -106,8 +106,11 @@ impl<'v> Crowded<'v> {
         Some(Crowded { workload, set, slot, pod, counts })
     }
 
-    /// Where the scheduler would put it today, if that node has no pod of its workload.
+    /// Where the scheduler would put it today, if that node is at its site, stays there, and has no pod of its workload.
     fn target(&self, view: &View) -> Option<NodeId> {
+        let site = &view.nodes.get(&self.pod.node)?.place.site;
+        let near = view.nodes.values().filter(|node| node.place.site == *site && !node.place.roams);
+        let near: BTreeSet<NodeId> = near.map(|node| node.id).collect();
         let mut room = Room::new(view, Leaving::of(self.slot, self.set, &self.workload.key).into_iter().collect());
         let ask = Ask {
             name: &self.slot.key.name_key().to_string(),
@@ -117,9 +120,10 @@ impl<'v> Crowded<'v> {
             workload: &self.workload.key,
             avoid: None,
             only: None,
-            data_nodes: None,
+            // This confines the choice to those of them that have no pod of the group.
+            data_nodes: (near.len() < view.nodes.len()).then_some(&near),
         };
-        room.place(&ask).filter(|node| !self.counts.contains_key(node))
+        room.place(&ask).filter(|node| near.contains(node) && !self.counts.contains_key(node))
     }
 
     fn move_to(&self, view: &View, to: NodeId) -> Vec<Step> {

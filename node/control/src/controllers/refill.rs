@@ -17,7 +17,7 @@ use skein_model::status::Phase;
 
 use super::Step;
 use super::builder::{PendingPod, PlanBuilder, Target};
-use crate::view::{LOST_AFTER, NodeView, PodSetView, PodView, SlotView, View};
+use crate::view::{LOST_AFTER, NodeView, PodSetView, PodView, SITE_LOST_AFTER, SlotView, View};
 
 /// How long a reachable node's engine may be unresponsive before its pods are replaced.
 pub(super) const ENGINE_GRACE: Duration = Duration::from_secs(30);
@@ -86,7 +86,9 @@ fn lost(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition {
     if node.given_up && !node.alive {
         return Condition::Gone;
     }
-    when(view, due(node.last_contact, grace(needs, UNREACHABLE, LOST_AFTER)), Condition::Lost)
+    let with_site = node.place.silent_since.filter(|_| !injected::is(Bug::SiteNotWaitedFor));
+    let usual = with_site.map_or(LOST_AFTER, |since| since.since(node.last_contact) + SITE_LOST_AFTER);
+    when(view, due(node.last_contact, grace(needs, UNREACHABLE, usual)), Condition::Lost)
 }
 
 fn evicted_by_taint(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition {

@@ -42,6 +42,7 @@ struct NodeFacts {
     engine_down_since: Option<Instant>,
     /// For a lost node, the start of its grace period.
     silent_since: Option<Instant>,
+    site_silent_since: Option<Instant>,
     taints: Arc<[(Taint, Instant)]>,
 }
 
@@ -59,6 +60,7 @@ impl NodeFacts {
             labels: node.labels.clone(),
             engine_down_since: node.engine_down_since,
             silent_since: node.lost.then_some(node.last_contact),
+            site_silent_since: node.place.silent_since,
             taints: node.taints.clone(),
         }
     }

@@ -17,6 +17,8 @@ const LARGE_IMAGES_BYTES: u64 = 1 << 30;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NodeScore {
     blocking_taints: usize,
+    /// See `sites`.
+    site: usize,
     of_group: u32,
     /// How much the pods would rather be there.
     preference: Reverse<u32>,
@@ -27,11 +29,16 @@ pub(super) struct NodeScore {
 }
 
 impl NodeScore {
+    /// Adds the rank of the node's site, if sites differ.
+    pub(super) fn at_site(self, rank: Option<&usize>) -> Self {
+        NodeScore { site: rank.copied().unwrap_or(0), ..self }
+    }
+
     /// Adds inter-pod preferences; the lowest is best. The pod's own preferences outrank default spreading. Those of other pods rank
     /// below it, or one pod could attract all replicas of a workload to its node.
     pub(super) fn with(self, by_pods: Preference) -> impl Ord {
         let Preference { affinity, spread, of_others } = by_pods;
-        (self.blocking_taints, affinity, spread, self.of_group, self.preference, of_others, self)
+        (self.blocking_taints, affinity, spread, self.site, self.of_group, self.preference, of_others, self)
     }
 }
 
@@ -53,6 +60,7 @@ pub(super) fn standing(
     let taints = || room.node.taints.iter().map(|(taint, _)| taint);
     NodeScore {
         blocking_taints: if room.is_open { 0 } else { taints().filter(repelling).count() },
+        site: 0,
         of_group,
         preference: Reverse(needs.node_affinity.preference(&room.node.name, &room.node.labels)),
         of_workload,

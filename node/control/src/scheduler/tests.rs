@@ -51,6 +51,7 @@ fn node(n: u16) -> NodeView {
         alive: true,
         last_contact: Instant::ZERO,
         lost: false,
+        place: crate::view::Place::default(),
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skein_crdt_state::{ObjectKey, Store};
-use skein_gossip::Now;
+use skein_gossip::{NodeId, Now};
 
 use super::{Component, View, ViewCache, WorkloadView, lingering, nodes, owners, volumes, workloads};
 
@@ -24,6 +24,11 @@ impl View {
         seen.insert(component.me);
         // Observers run no pods, so they do not count.
         seen.retain(|id| !store.members().is_observer(id));
+        // Nor do those that roam, unless all do: their absence says nothing of a partition.
+        let stays = |id: &NodeId| nodes.get(id).is_none_or(|node| !node.place.roams);
+        if seen.iter().any(stays) {
+            seen.retain(stays);
+        }
         let here = seen.iter().filter(|id| nodes.get(*id).is_some_and(|node| !node.lost)).count();
         volumes::refresh(store, cache, &changes);
         cache.policies.refresh(store, &changes);

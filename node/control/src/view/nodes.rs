@@ -8,12 +8,13 @@ use skein_gossip::{NodeId, Now};
 use skein_model::objects::needs::text_map;
 use skein_model::objects::taint::Taint;
 use skein_model::objects::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
-use skein_model::release::SECOND_RELEASE;
+use skein_model::release::{SECOND_RELEASE, THIRD_RELEASE};
+use skein_model::sites::{MAIN_SITE, ROAMS_LABEL, SITE_LABEL};
 use skein_model::slot::Bids;
 use skein_model::status::{Bid, storage_of};
 
 use super::changes::Changes;
-use super::{Component, LOST_AFTER, NodeView, ViewCache};
+use super::{Component, LOST_AFTER, NodeView, Place, ViewCache};
 use crate::view::images::Images;
 use crate::view::used::Used;
 
@@ -96,6 +97,12 @@ pub(super) fn views(
         view.alive = me || component.alive.contains(id);
         view.lost = !me && (!view.alive || now.mono.since(last_contact) >= LOST_AFTER);
         view.last_contact = last_contact;
+        view.place.is_unsure = component.unsure_of_site.contains(id);
+        let unwitnessed = component.unwitnessed.get(id).filter(|_| view.lost);
+        view.place.silent_since = unwitnessed.map(|since| last_contact.max(*since));
+        if component.release.number < THIRD_RELEASE {
+            view.place = Place::default();
+        }
         view.used = cache.used.get(id).cloned().unwrap_or_default();
         Some((*id, view))
     };
@@ -155,6 +162,11 @@ fn look(store: &Store, component: &Component, now: Now, cache: &mut ViewCache, i
         alive: id == component.me,
         last_contact: now.mono,
         lost: false,
+        place: Place {
+            site: spec.labels.get(SITE_LABEL).filter(|site| *site != MAIN_SITE).map(|site| site.as_str().into()),
+            roams: spec.labels.get(ROAMS_LABEL).is_some_and(|roams| roams == "true"),
+            ..Place::default()
+        },
     };
     cache.nodes.entry(id).or_default().view = Some(view);
     status.map(|status| status.bids.clone()).unwrap_or_default()

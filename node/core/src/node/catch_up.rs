@@ -104,6 +104,7 @@ impl Node {
             self.members_changed(now);
         }
         self.ensure_node_object(now);
+        self.paths_changed(now);
         self.update_network(now);
         self.run_daemons(now);
         self.copies.is_due = true;

@@ -29,7 +29,7 @@ use super::{Frame, MAX_CONTROL_BYTES, Peers, Wait};
 
 /// The most writes that wait for their acknowledgement at once; one more is refused as busy.
 pub const MAX_PENDING_WRITES: usize = 4096;
-/// How long to wait for a peer's disk before replying with a warning.
+/// How long to wait for a peer's disk before replying with a warning, besides the round trip to other sites.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a decision waits for acceptors before its outcome is unknown. Longer than failure detection takes.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(5);
@@ -196,7 +196,7 @@ impl Pending {
         };
         self.writes.insert(token, write);
         if waits {
-            cx.timers.set(Wait::Durable(token), now.mono + PEER_TIMEOUT);
+            cx.timers.set(Wait::Durable(token), now.mono + PEER_TIMEOUT + cx.peers.round_trip);
         }
         None
     }
@@ -222,7 +222,7 @@ impl Pending {
             let push = self.next_token;
             let asked = cx.sender.push_to_store(cx.store, &frame, push, needed);
             for (id, reply) in replies {
-                let (token, until) = (self.take_token(), now.mono + PEER_TIMEOUT);
+                let (token, until) = (self.take_token(), now.mono + PEER_TIMEOUT + cx.peers.round_trip);
                 let write = PendingWrite {
                     to: ReplyTo::Client(id),
                     reply,

@@ -118,6 +118,8 @@ pub enum Input {
     /// This node's copies of replicated volumes. Given right after the start, before any runtime event, and on every change; never if it
     /// cannot keep copies.
     Copies(Box<Inventory>),
+    /// The machine has woken from a suspend.
+    Slept,
     /// The daemon is about to stop: the voters are asked to go on without this node until it is back.
     Stopping,
     /// The machine is about to go down: the node also hands over what it can, and stops its pods. See [`super::Node::stop_waits_for`].

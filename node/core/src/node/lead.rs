@@ -38,10 +38,13 @@ impl Node {
             let seen = self.peers.seen_ms.get(id).copied().unwrap_or(now.wall_ms);
             self.peers.alive.contains(id) || now.wall_ms.saturating_sub(seen) < EXPECTED_MS
         };
+        let last_contact = self.last_contacts(now);
         Component {
             me: self.me,
             alive: self.peers.alive.intersection(members.active()).copied().collect(),
-            last_contact: self.last_contacts(now),
+            unwitnessed: self.unwitnessed(&last_contact),
+            unsure_of_site: self.unsure_of_site(now),
+            last_contact,
             seen_24h: members.active().iter().copied().filter(expected).collect(),
             quorate: self.leadership().quorate,
             release: Release {

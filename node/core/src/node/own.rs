@@ -35,6 +35,9 @@ impl Node {
 
     /// The machine has other addresses: peers, users and the pods that start from now on are told.
     pub(super) fn moved(&mut self, now: Now, address: String, peers: Vec<String>, api: String) {
+        if address != self.config.address {
+            self.surroundings.forget_neighbours();
+        }
         self.agent.moved(&address, api.parse().ok().filter(|_| has_api(&self.config)));
         (self.config.address, self.config.peer_addresses, self.config.api_address) = (address, peers, api);
         self.status.address.clone_from(&self.config.address);

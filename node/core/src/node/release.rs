@@ -84,7 +84,7 @@ impl Node {
         self.peers.alive.contains(node) || now.wall_ms.saturating_sub(seen) < WAITS_MS
     }
 
-    fn understood_by(&self, node: &NodeId) -> u32 {
+    pub(super) fn understood_by(&self, node: &NodeId) -> u32 {
         if *node == self.me {
             return self.config.speaks;
         }

@@ -38,6 +38,7 @@ impl Node {
         match input {
             Input::LinkUp(peer) => {
                 self.peers.linked.insert(peer);
+                self.surroundings.linked(now, peer);
                 self.introductions.welcome(&peer);
                 self.membership.handle(now, ToMembership::LinkUp(peer));
                 self.exchange_over_new_link(peer);
@@ -53,7 +54,10 @@ impl Node {
                 self.membership.handle(now, ToMembership::LinkDown(peer));
             }
             Input::LinkSuspect(peer) => self.effects.push_back(Effect::Dial(peer)),
-            Input::Measured(peer, link) => self.link_measured(now, peer, link),
+            Input::Measured(peer, link) => {
+                self.surroundings.measured(peer, &link);
+                self.link_measured(now, peer, link);
+            }
             Input::DialledAt(address) => self.dialled_at(now, address),
             Input::Frame { from, bytes } => self.frame(now, from, &bytes),
             Input::Write(id, request) => self.write(now, id, *request),
@@ -76,6 +80,7 @@ impl Node {
             Input::SignAgain => self.agent.handle(now, agent::Input::SignAgain),
             Input::Fences(fences) => self.agent.handle(now, agent::Input::Fences(fences)),
             Input::Copies(inventory) => self.copies_observed(*inventory),
+            Input::Slept => self.slept(now),
             Input::Stopping => self.begin_stopping(now, false),
             Input::ShuttingDown => self.begin_stopping(now, true),
             Input::Persisted(batch) => self.persisted(now, batch),
@@ -137,7 +142,8 @@ impl Node {
         let Ok((frame, [])) = postcard::take_from_bytes::<Frame>(bytes) else {
             return self.offence(from, Offence::Unreadable, "a frame that cannot be read");
         };
-        self.peers.heard.insert(from, now.mono);
+        let before = self.peers.heard.insert(from, now.mono);
+        self.surroundings.heard(now, from, before);
         match frame {
             Frame::Membership(bytes) => self.membership_frame(now, from, bytes),
             Frame::Election(bytes) => {
@@ -220,6 +226,7 @@ impl Node {
                 Wait::Depart => self.depart_or_stay(now),
                 Wait::Network => self.plan_network(now),
                 Wait::Paths => self.report_paths(now),
+                Wait::Site => self.update_sites(now),
                 Wait::Daemons => self.run_daemons(now),
                 Wait::Copies => self.copies.is_due = true,
             }
@@ -232,6 +239,7 @@ impl Node {
             membership::Output::Alive(peer) => drop(self.peers.seen_ms.insert(peer, now.wall_ms)),
             membership::Output::Down(peer) => {
                 self.peers.seen_ms.insert(peer, now.wall_ms);
+                self.surroundings.declared_down(now, peer);
                 self.out_of_reach(now, peer);
             }
             membership::Output::Suspect(_) => {}

@@ -150,6 +150,7 @@ fn assemble(config: NodeConfig, store: Store, vote: VoteRecord, boot: u64) -> No
         paths: super::paths::KnownPaths::default(),
         joined_earlier: false,
         sites: skein_model::sites::Sites::default(),
+        surroundings: super::sites::Surroundings::default(),
         departure: super::departure::Departure::default(),
         outbox: super::disk::Outbox::default(),
         election_batches: BTreeMap::new(),
@@ -212,6 +213,8 @@ impl Node {
         }
         self.effects.push_back(Effect::Rotations(self.store.rotations()));
         self.members_changed(now);
+        self.paths_reported(now, self.me);
+        self.update_sites(now);
         self.restore_pods(now);
         if self.departure.has_left() {
             self.agent.handle(now, skein_agent::Input::Leave);

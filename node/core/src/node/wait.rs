@@ -41,4 +41,6 @@ pub(crate) enum Wait {
     Copies,
     /// To report the far links.
     Paths,
+    /// To move to another site.
+    Site,
 }

@@ -1,7 +1,7 @@
 //! Validation of VolumeSnapshots, and of the classes of replicated volumes and their snapshots.
 
 use serde_json::{Map, Value};
-use skein_values::copies::{COUNT_PARAMETER, MAX_COUNT, PROVISIONER};
+use skein_values::copies::{ANY_SITE, COUNT_PARAMETER, MAX_COUNT, ONE_SITE, PROVISIONER, SITES_PARAMETER};
 
 use super::is_empty;
 use crate::status::Problem;
@@ -13,8 +13,14 @@ pub(crate) fn storage_class(class: &Value, problems: &mut Vec<Problem>) {
     }
     for (name, value) in class["parameters"].as_object().into_iter().flatten() {
         let field = format!("parameters[{name}]");
-        if name != COUNT_PARAMETER {
-            let why = format!("the only parameter of {PROVISIONER} is {COUNT_PARAMETER}; remove this one");
+        if name == SITES_PARAMETER {
+            if *value != ONE_SITE && *value != ANY_SITE {
+                problems.push(Problem::invalid(field, value, &format!("must be {ONE_SITE} or {ANY_SITE}")));
+            }
+        } else if name != COUNT_PARAMETER {
+            let why = format!(
+                "the only parameters of {PROVISIONER} are {COUNT_PARAMETER} and {SITES_PARAMETER}; remove this one"
+            );
             problems.push(Problem::forbidden(field, &why));
         } else if !(1..=MAX_COUNT).any(|count| value.as_str() == Some(count.to_string().as_str())) {
             problems.push(Problem::invalid(field, value, &format!("must be a number from 1 to {MAX_COUNT}")));

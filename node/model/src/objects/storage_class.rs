@@ -16,6 +16,8 @@ pub struct StorageClass {
     pub waits_for_pod: bool,
     /// How many copies its volumes have; `None`: they are not replicated.
     pub copies: Option<usize>,
+    /// Whether those may be at different sites.
+    pub spans_sites: bool,
     /// Whether its provisioner gives folders.
     pub is_local: bool,
     /// Whether its volumes outlive their claims.
@@ -37,6 +39,7 @@ impl StorageClass {
             waits_for_pod: class["volumeBindingMode"] == "WaitForFirstConsumer",
             copies: (class["provisioner"] == copies::PROVISIONER)
                 .then(|| count.unwrap_or(copies::DEFAULT_COUNT).clamp(1, copies::MAX_COUNT)),
+            spans_sites: class["parameters"][copies::SITES_PARAMETER] == copies::ANY_SITE,
             is_local: class["provisioner"].as_str().is_some_and(storage::is_local_provisioner),
             retains: class["reclaimPolicy"] == "Retain",
         }

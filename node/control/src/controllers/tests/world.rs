@@ -252,6 +252,8 @@ impl World {
 
     pub(crate) fn component(&self) -> Component {
         Component {
+            unwitnessed: BTreeMap::new(),
+            unsure_of_site: BTreeSet::new(),
             me: self.store.me(),
             alive: self.here.clone(),
             last_contact: self.contact.clone(),

@@ -15,6 +15,8 @@ use crate::controllers::Step;
 use crate::scheduler::filter;
 use crate::view::{NodeView, PodView, View, VolumeClaimView, WorkloadView, uses_resources};
 
+mod sites;
+
 /// How long a node may be unreachable before its copies are made elsewhere. A reboot should not move data.
 const REPLACE_AFTER: Duration = Duration::from_secs(300);
 
@@ -97,7 +99,9 @@ impl<'v> Volumes<'v> {
         let view = self.view;
         let users = self.users_of(&volume.key.name_key());
         let is_unfit = |node: &NodeView| {
-            node.unschedulable || (node.lost && view.now.mono.since(node.last_contact) >= REPLACE_AFTER)
+            node.unschedulable
+                || self.keeps_none(volume, node)
+                || (node.lost && view.now.mono.since(node.last_contact) >= REPLACE_AFTER)
         };
         // A copy where its pods cannot run still keeps the data, so it is the second choice.
         let admits = |node: &NodeView| users.iter().all(|user| self.can_run(user, node));
@@ -118,6 +122,8 @@ impl<'v> Volumes<'v> {
         };
         let mut nodes: Vec<&NodeView> = view.nodes.values().collect();
         nodes.retain(|node| has_one(&node.id) || (may_get_one(node) && (!is_unfit(node) || waits_on(&node.id))));
+        let awaited = view.nodes.values().find(|node| waits_on(&node.id));
+        self.keep_to_one_site(volume, record, awaited, &mut nodes);
         let seed = crate::hash::seed(volume.key.name().as_bytes());
         nodes.sort_by_cached_key(|node| {
             let (id, is_named) = (&node.id, volume.chosen.iter().any(|name| **name == *node.name));
@@ -170,7 +176,7 @@ impl<'v> Volumes<'v> {
         let (nodes, otherwise) = match &volume.source {
             Source::Backup => return Err("waits for its data from a backup".to_owned()),
             Source::Empty => (
-                (*self.view.policies.copy_hosts).clone(),
+                self.first_hosts(volume)?,
                 "needs a node that can keep copies: one whose daemon is root and has /dev/fuse, loop devices and e2fsprogs".to_owned(),
             ),
             Source::Volume(name) => (
@@ -206,6 +212,7 @@ impl<'v> Volumes<'v> {
         if volume.targets().len() < volume.note.count {
             sentences.push(format!("It should have {} copies, but no other node can take one.", volume.note.count));
         }
+        sentences.extend(self.explain_sites(volume, record));
         let unreachable = volume.why_unreachable(|node| !view.is_lost(node), |node| view.node_name(node));
         sentences.extend(unreachable.map(|why| format!("It cannot be used: {why}")));
         sentences

@@ -1,0 +1,113 @@
+//! Keeps a volume's copies at one site, so that no flush waits for another.
+//!
+//! 1. A new volume begins at a site that has room for all its copies, and new copies go to the site of its primary.
+//! 2. The user may ask for more: nodes that the claim names, and any node if its class says so.
+//! 3. A copy that is elsewhere already stays. Only the user can weigh that against slower flushes.
+//! 4. Nodes that roam get no copies, unless they are named or all roam.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skein_gossip::NodeId;
+use skein_gossip::injected::{self, Bug};
+use skein_model::copies::{ANY_SITE, NODES_ANNOTATION, Record, SITES_PARAMETER, Volume};
+
+use crate::controllers::volumes::Volumes;
+use crate::view::NodeView;
+
+fn is_named(volume: &Volume, node: &NodeView) -> bool {
+    volume.chosen.iter().any(|name| **name == *node.name)
+}
+
+fn how_to_span() -> String {
+    format!(
+        "To accept flushes that wait for another site, name the nodes in the annotation {NODES_ANNOTATION}, or use a class with the \
+         parameter {SITES_PARAMETER}: {ANY_SITE}"
+    )
+}
+
+impl<'v> Volumes<'v> {
+    fn copy_hosts(&self) -> impl Iterator<Item = &'v NodeView> {
+        let view = self.view;
+        view.policies.copy_hosts.iter().filter_map(move |node| view.nodes.get(node))
+    }
+
+    /// Rule 4.
+    pub(super) fn keeps_none(&self, volume: &Volume, node: &NodeView) -> bool {
+        node.place.roams && !is_named(volume, node) && self.copy_hosts().any(|host| !host.place.roams)
+    }
+
+    /// Whether its class, or that of a snapshot's source, allows any site.
+    fn may_span(&self, volume: &Volume) -> bool {
+        let claim =
+            if volume.is_snapshot() { self.source_of(volume).map(|source| &source.key) } else { Some(&volume.key) };
+        let known = claim.and_then(|key| self.view.volume_claims.get(&key.name_key()));
+        known.is_some_and(|known| self.view.policies.classes.get(known.claim.request.class.as_deref()).spans_sites)
+            || injected::is(Bug::CopiesAtAnySite)
+    }
+
+    /// The nodes on which an empty volume may begin, or why no site will do.
+    pub(super) fn first_hosts(&self, volume: &Volume) -> Result<BTreeSet<NodeId>, String> {
+        let mut by_site: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+        for node in self.copy_hosts().filter(|node| !self.keeps_none(volume, node)) {
+            by_site.entry(node.place.name()).or_default().push(node.id);
+        }
+        if by_site.len() > 1 && volume.chosen.is_empty() && !self.may_span(volume) {
+            by_site.retain(|_, nodes| nodes.len() >= volume.count());
+            if by_site.is_empty() {
+                let count = volume.count();
+                return Err(format!(
+                    "needs {count} nodes at one site for its copies, and no site has as many. {}",
+                    how_to_span()
+                ));
+            }
+        }
+        let is_sure = |node: &NodeId| self.view.nodes.get(node).is_some_and(|node| !node.place.is_unsure);
+        let (sure, unsure): (BTreeSet<NodeId>, BTreeSet<NodeId>) = by_site.into_values().flatten().partition(is_sure);
+        Ok(if sure.is_empty() { unsure } else { sure })
+    }
+
+    /// Takes out the nodes that must not have a copy. `awaited` is a node on which a pod waits for the volume.
+    pub(super) fn keep_to_one_site(
+        &self,
+        volume: &Volume,
+        record: &Record,
+        awaited: Option<&NodeView>,
+        nodes: &mut Vec<&NodeView>,
+    ) {
+        if self.may_span(volume) {
+            return;
+        }
+        let holders = [&record.primary].into_iter().chain(&record.whole).chain(&record.members);
+        let home = holders.filter_map(|node| self.view.nodes.get(node)).min_by_key(|node| node.place.roams);
+        let had_one = |node: &NodeView| match volume.targets() {
+            targets if targets.is_empty() => record.members.contains(&node.id),
+            targets => targets.contains(&node.id),
+        };
+        // Its pod was placed before the leader knew of the first copy. The volume follows, with all its copies.
+        let is_elsewhere = |node: &NodeView| home.is_some_and(|home| home.place.site != node.place.site);
+        let follows = awaited.is_some_and(|node| is_elsewhere(node) && !had_one(node) && !node.place.roams);
+        let Some(anchor) = awaited.filter(|node| !node.place.roams).or(home) else { return };
+        nodes.retain(|node| {
+            let is_sure = !(node.place.is_unsure || anchor.place.is_unsure) || record.members.contains(&node.id);
+            let is_near = node.place.site == anchor.place.site && (is_sure || had_one(node));
+            let is_needed = node.id == anchor.id || awaited.is_some_and(|awaited| awaited.id == node.id);
+            is_near || is_needed || is_named(volume, node) || (had_one(node) && !follows)
+        });
+    }
+
+    /// Says that flushes wait for another site, or that copies are missing because they must not.
+    pub(super) fn explain_sites(&self, volume: &Volume, record: &Record) -> Option<String> {
+        let primary = self.view.nodes.get(&record.primary)?;
+        let is_far = |node: &NodeView| node.place.site != primary.place.site;
+        if let Some(far) = record.whole.iter().filter_map(|node| self.view.nodes.get(node)).find(|node| is_far(node)) {
+            return Some(format!(
+                "Each flush waits for {} at the site {}. To end that, name nodes of one site in the annotation {NODES_ANNOTATION}.",
+                far.name,
+                far.place.name()
+            ));
+        }
+        let is_short = volume.targets().len() < volume.count() && !self.may_span(volume);
+        (is_short && self.copy_hosts().any(|node| is_far(node) && !node.place.roams))
+            .then(|| format!("Its copies stay at the site {}. {}.", primary.place.name(), how_to_span()))
+    }
+}
