@@ -112,7 +112,7 @@ pub(crate) enum Verb {
         /// The user's name
         user: String,
     },
-    /// List nodes: alive, down, refused (violated the protocol), left, removed, or unvouched (admitted only by a removed node)
+    /// List nodes: alive, down, asleep, refused (violated the protocol), left, removed, or unvouched (admitted only by a removed node)
     Peers(look::Source),
     /// Show the current leader
     Leader(look::Source),
@@ -217,6 +217,13 @@ pub(crate) struct DaemonFlags {
     /// The node's name [default: the host name]
     #[arg(long, env = "SKEIN_NAME", hide_env_values = true, value_parser = units::node_name)]
     pub(crate) name: Option<String>,
+    /// The name of this machine's site, such as home [default: found from round trips]
+    #[arg(long, env = "SKEIN_SITE", hide_env_values = true, value_name = "NAME", value_parser = units::site_name)]
+    pub(crate) site: Option<String>,
+    /// This machine moves or sleeps, as a laptop does: it gets no vote, no copies, and pods last [default: once it has slept]
+    #[arg(long, env = "SKEIN_ROAMS", hide_env_values = true, value_name = "BOOL")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", hide_possible_values = true)]
+    pub(crate) roams: Option<bool>,
     /// How much to log to stderr: error, warn, info, debug, trace [default: info]
     #[arg(long, env = "SKEIN_LOG", hide_env_values = true, value_name = "LEVEL")]
     pub(crate) log: Option<String>,

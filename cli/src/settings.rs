@@ -22,7 +22,8 @@ pub(crate) const ROOT_DATA_DIR: &str = "/var/lib/skein";
 /// The file in the data directory that is read if it is there.
 const FILE_NAME: &str = "skein.toml";
 /// The keys allowed in the file.
-const KEYS: &str = "listen, api, advertise, runtime, docker-host, pod-range, name, log, seal-key, passphrase-file";
+const KEYS: &str =
+    "listen, api, advertise, runtime, docker-host, pod-range, name, site, roams, log, seal-key, passphrase-file";
 /// The environment variable for the passphrase.
 const PASSPHRASE: &str = "SKEIN_PASSPHRASE";
 /// The variables for the flags of the same names.
@@ -76,6 +77,8 @@ pub(crate) fn resolve(flags: DaemonFlags, data_dir: PathBuf) -> Result<Settings,
         docker_host: flags.docker_host.or(file.docker_host),
         pod_range: flags.pod_range.or(file.pod_range),
         name: flags.name.or(file.name),
+        site: flags.site.or(file.site),
+        roams: flags.roams.or(file.roams),
         join: None,
         discard: false,
         restore: None,
@@ -191,6 +194,8 @@ struct FileSettings {
     docker_host: Option<String>,
     pod_range: Option<PodRange>,
     name: Option<String>,
+    site: Option<String>,
+    roams: Option<bool>,
     log: Option<String>,
     seal_key: Option<PathBuf>,
     passphrase_file: Option<PathBuf>,
@@ -230,6 +235,8 @@ impl FileSettings {
             }
             "pod-range" => self.pod_range = Some(text(value, "a range such as \"10.32.0.0/12\"")?.parse()?),
             "name" => self.name = Some(units::node_name(text(value, "a name such as \"node-1\"")?)?),
+            "site" => self.site = Some(units::site_name(text(value, "a name such as \"home\"")?)?),
+            "roams" => self.roams = Some(value.as_bool().ok_or_else(|| expected("true or false", value))?),
             "log" => self.log = Some(text(value, "a level such as \"info\"")?.to_owned()),
             "seal-key" => self.seal_key = Some(text(value, "a path such as \"/media/stick/skein.seal\"")?.into()),
             "passphrase-file" => {
@@ -288,7 +295,7 @@ mod tests {
     fn every_setting_can_be_in_the_file() {
         let text = "listen = \"[::]:1\"\napi = \"0.0.0.0:2\"\nadvertise = [\"192.0.2.1:3\"]\nruntime = \"docker\"\n\
                     docker-host = \"unix:///d.sock\"\npod-range = \"10.32.0.0/12\"\nname = \"n\"\nlog = \"warn\"\n\
-                    seal-key = \"/s\"\npassphrase-file = \"/p\"\n";
+                    site = \"home\"\nroams = true\nseal-key = \"/s\"\npassphrase-file = \"/p\"\n";
         let settings = read(text).unwrap();
         assert_eq!(settings.advertise, ["192.0.2.1:3".parse().unwrap()]);
         assert_eq!(settings.runtime, Some(Runtime::Docker));

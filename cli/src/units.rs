@@ -63,6 +63,14 @@ pub(crate) fn node_name(text: &str) -> Result<String, String> {
     ))
 }
 
+/// Parses a site's name, which has the form of a node's.
+///
+/// # Errors
+/// When it has another.
+pub(crate) fn site_name(text: &str) -> Result<String, String> {
+    node_name(text).map_err(|rule| rule.replacen("node", "site", 1))
+}
+
 /// A duration in short form, such as `9m50s`: its two largest units.
 pub(crate) fn short(duration: Duration) -> String {
     let seconds = duration.as_secs();

@@ -90,6 +90,10 @@ pub struct DaemonConfig {
     pub pod_range: Option<PodRange>,
     /// The node's name; the machine's if there is none.
     pub name: Option<String>,
+    /// The node's site; by default it finds that out.
+    pub site: Option<String>,
+    /// Whether the node roams; by default it does once it has slept.
+    pub roams: Option<bool>,
     /// The join token. Without one, a cluster is created or resumed.
     pub join: Option<String>,
     /// When joining, archive the data directory's current cluster state once this node is admitted.

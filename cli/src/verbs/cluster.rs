@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use skein_api::backend::{LeaderInfo, PeerInfo, Removal, Rotated, TokenInfo};
-use skein_web::status::{Status, Trouble};
+use skein_web::status::{Place, Status, Trouble};
 
 use super::status;
 use crate::args::look::WhyFlags;
@@ -35,7 +35,13 @@ pub(crate) async fn leader(client: Client) -> Result<(), Failure> {
 pub(crate) async fn peers(client: Client) -> Result<(), Failure> {
     let mut answer = client.get("/skein/v1/peers").await?;
     let peers: Vec<PeerInfo> = read(answer["peers"].take())?;
-    Screen::stdout().print_lines(peers_table(peers).lines())
+    let has_places = Place::differ(peers.iter().map(|peer| &peer.place));
+    let mut lines = peers_table(peers).lines();
+    // A user who may not ask for the status still gets the table.
+    if has_places && let Ok(status) = status::read(&client).await {
+        lines.extend(status::about_sites(&status).flat_map(status::paragraph).map(|line| printable(&line)));
+    }
+    Screen::stdout().print_lines(lines)
 }
 
 /// Prints a new token, lists all, or revokes one.
@@ -227,6 +233,13 @@ pub(crate) async fn why(client: Client, flags: WhyFlags) -> Result<(), Failure> 
         let troubles = status.troubles.iter().filter(|trouble| stops_visitors(trouble, kind, &namespace, name));
         lines.extend(troubles.flat_map(status::paragraph).map(|line| printable(&line)));
     }
+    if let Some(("node" | "nodes" | "no", name)) = object.split_once('/')
+        && let Ok(status) = status::read(&client).await
+    {
+        let places = status::places(&status).filter(|(machine, _)| *machine == name).map(|(_, line)| line);
+        let troubles = status::about_sites(&status).flat_map(status::paragraph);
+        lines.extend(places.chain(troubles).map(|line| printable(&line)));
+    }
     Screen::stdout().print_lines(lines)
 }
 
@@ -276,12 +289,23 @@ fn tokens_table(tokens: Vec<TokenInfo>) -> Table {
 
 fn peers_table(peers: Vec<PeerInfo>) -> Table {
     let mut table = Table::new(&["NAME", "STATE", "ROLE", "LEADER", "ADDRESS", "VERSION", "ID"]);
+    let has_places = Place::differ(peers.iter().map(|peer| &peer.place));
+    if has_places {
+        table.columns.extend(["SITE", "PATH", "TUNNEL", "ROUND TRIP"].map(str::to_owned));
+    }
     let known = |text: String| if text.is_empty() { "-".to_owned() } else { text };
     table.rows = peers
         .into_iter()
         .map(|peer| {
             let leader = if peer.leader { "leader" } else { "-" }.to_owned();
-            vec![peer.name, peer.state, peer.role, leader, known(peer.address), known(peer.version), peer.id]
+            let Place { site, roams, path, tunnel, round_trip_ms } = peer.place;
+            let role = if roams { format!("{}, roams", peer.role) } else { peer.role };
+            let mut row = vec![peer.name, peer.state, role, leader, known(peer.address), known(peer.version), peer.id];
+            if has_places {
+                let cells = [Some(site), path, tunnel, round_trip_ms.map(|ms| format!("{ms} ms"))];
+                row.extend(cells.map(|cell| known(cell.unwrap_or_default())));
+            }
+            row
         })
         .collect();
     table
@@ -332,6 +356,7 @@ mod tests {
             leader: false,
             version: String::new(),
             role: "observer".into(),
+            place: Place::default(),
         }
     }
 
@@ -345,6 +370,15 @@ mod tests {
     fn leaving_reports_what_keeps_running() {
         assert_eq!(left_lines(&json!({})).len(), 1);
         assert_eq!(left_lines(&json!({"warning": "a container runs on"}))[1], "warning: a container runs on");
+    }
+
+    #[test]
+    fn a_relayed_peer_has_its_site_and_paths_shown() {
+        let (path, tunnel) = (Some("relay vps".to_owned()), Some("direct".to_owned()));
+        let place = Place { site: "home".into(), roams: false, path, tunnel, round_trip_ms: Some(41) };
+        let peer = PeerInfo { place, ..peer("alive") };
+        assert_eq!(json!(peer)["roundTripMs"], 41);
+        assert_eq!(peers_table(vec![peer]).rows[0][7..], ["home", "relay vps", "direct", "41 ms"]);
     }
 
     #[test]

@@ -24,14 +24,29 @@ pub(crate) async fn run(named: Vec<String>, data_dir: Option<PathBuf>) -> Result
     let file = ClusterFile::load(&config.data_dir).map_err(|error| settings::failure(&error))?;
     let mut peers = named.into_iter().map(|name| resolve(name, config.listen.port())).collect::<Result<Vec<_>, _>>()?;
     let is_running = is_running(&config.data_dir);
+    let mut of_sites = Vec::new();
     if let Some(file) = file.as_ref().filter(|_| is_running) {
-        let mut answer = Client::of(&config.data_dir).get("/skein/v1/peers").await?;
+        let client = Client::of(&config.data_dir);
+        let mut answer = client.get("/skein/v1/peers").await?;
         let members: Vec<PeerInfo> =
             serde_json::from_value(answer["peers"].take()).map_err(ClientError::OtherVersion)?;
-        let others =
-            members.into_iter().filter(|peer| peer.name != file.name && matches!(&*peer.state, "alive" | "down"));
+        let own_site = members.iter().find(|peer| peer.name == file.name).map(|me| me.place.site.clone());
+        let is_far = |peer: &PeerInfo| {
+            let is_elsewhere = !peer.place.site.is_empty() && Some(&peer.place.site) != own_site.as_ref();
+            is_elsewhere || peer.place.is_indirect() || peer.state == "asleep"
+        };
+        let is_peer = |peer: &PeerInfo| peer.name != file.name && matches!(&*peer.state, "alive" | "down" | "asleep");
+        let (far, others): (Vec<PeerInfo>, Vec<PeerInfo>) = members.into_iter().filter(is_peer).partition(is_far);
+        of_sites.extend(far.iter().map(of_far_peer));
+        if !far.is_empty() {
+            let status = super::status::read(&client).await?;
+            of_sites.extend(super::status::about_sites(&status).map(|trouble| {
+                let text = format!("{} {}", trouble.title, trouble.advice);
+                Finding { topic: "sites", level: Level::Note, text, command: None }
+            }));
+        }
         let addresses = |peer: &PeerInfo| peer.addresses.iter().filter_map(|address| address.parse().ok()).collect();
-        peers.extend(others.map(|peer| (peer.name.clone(), addresses(&peer))));
+        peers.extend(others.into_iter().map(|peer| (peer.name.clone(), addresses(&peer))));
     }
     let has_chosen_processes = file.as_ref().is_some_and(|file| file.runtime.as_deref() == Some("process"));
     let settings = Settings {
@@ -45,9 +60,24 @@ pub(crate) async fn run(named: Vec<String>, data_dir: Option<PathBuf>) -> Result
         is_running,
         peers,
     };
-    let findings = progress::during("checking", Box::pin(skein_doctor::check(&settings))).await;
+    let mut findings = progress::during("checking", Box::pin(skein_doctor::check(&settings))).await;
+    if settings.peers.is_empty() && !of_sites.is_empty() {
+        findings.retain(|finding| finding.topic != "peers");
+    }
+    findings.append(&mut of_sites);
     Screen::stdout().print_lines(findings.iter().flat_map(lines).map(|line| printable(&line)))?;
     if findings.iter().any(|finding| finding.level == Level::Problem) { Err(Failure::exit(FAILED)) } else { Ok(()) }
+}
+
+/// Its ports are not tried: behind a NAT they are closed, and its addresses may be those of other machines here.
+fn of_far_peer(peer: &PeerInfo) -> Finding {
+    let (name, place) = (&peer.name, peer.place.describe());
+    let (level, text) = match &*peer.state {
+        "down" => (Level::Problem, format!("{name} is unreachable ({place}): it is off, or its line or relay is")),
+        "asleep" => (Level::Ok, format!("{name} is asleep")),
+        _ => (Level::Ok, format!("{name}: {place}")),
+    };
+    Finding { topic: "sites", level, text, command: None }
 }
 
 fn resolve(name: String, usual_port: u16) -> Result<(String, Vec<SocketAddr>), Failure> {

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use skein_web::status::{Level, Pod, State, Status, Trouble, Workload};
+use skein_web::status::{Level, Place, Pod, State, Status, Trouble, Workload};
 use tokio::time::Instant;
 
 use crate::args::look::{PsFlags, StatusFlags};
@@ -93,9 +93,22 @@ fn busy(status: &Status) -> impl Iterator<Item = String> {
 fn lines(status: &Status) -> Vec<String> {
     let mut lines = vec![format!("{} {}", status.headline, status.summary)];
     lines.extend(Some(status.backup.clone()).filter(|backup| !backup.is_empty()));
+    lines.extend(places(status).map(|(_, line)| line));
     lines.extend(busy(status));
     lines.extend(status.troubles.iter().flat_map(paragraph));
     lines
+}
+
+/// Each machine's name, and a line about where it is. None in a cluster of one site.
+pub(super) fn places(status: &Status) -> impl Iterator<Item = (&str, String)> {
+    let differ = Place::differ(status.machines.iter().map(|machine| &machine.place));
+    let shown = status.machines.iter().filter(move |_| differ);
+    shown.map(|machine| (machine.name.as_str(), format!("{}: {}", machine.name, machine.place.describe())))
+}
+
+/// The troubles that concern all sites.
+pub(super) fn about_sites(status: &Status) -> impl Iterator<Item = &Trouble> {
+    status.troubles.iter().filter(|trouble| matches!(&*trouble.id, "relay" | "upgrade"))
 }
 
 /// A trouble's lines, after an empty one.

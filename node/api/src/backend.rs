@@ -21,7 +21,7 @@ use skein_model::network::endpoints::NameIn;
 pub use skein_model::rendered::{ApiRef, ProjectedChange, Rendered};
 pub use skein_model::request::TokenRole;
 use skein_model::request::{WriteError, WriteReply, WriteRequest};
-use skein_web::status::{Backups, Checkup, FailingTarget, MergedValue};
+use skein_web::status::{Backups, Checkup, FailingTarget, MergedValue, Place, SiteFacts};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::broadcast;
 
@@ -76,7 +76,7 @@ pub struct PeerInfo {
     /// All its addresses, of which this node may reach only some.
     #[serde(default)]
     pub addresses: Vec<String>,
-    /// `alive`, `down`, `left`, `removed`, `unvouched`, or `refused`: temporarily ignored after repeated protocol
+    /// `alive`, `down`, `asleep`, `left`, `removed`, `unvouched`, or `refused`: temporarily ignored after repeated protocol
     /// violations.
     pub state: String,
     /// Whether it leads now.
@@ -85,6 +85,9 @@ pub struct PeerInfo {
     pub version: String,
     /// `member` or `observer`.
     pub role: String,
+    /// Its site, and the way there.
+    #[serde(flatten)]
+    pub place: Place,
 }
 
 /// Options for a new token or invitation.
@@ -151,6 +154,8 @@ pub struct Overview {
     pub backups: Option<Backups>,
     /// The targets of notifications that keep failing.
     pub failing_targets: Vec<FailingTarget>,
+    /// Where the nodes are.
+    pub sites: SiteFacts,
 }
 
 /// Which lines of which container to read. Also travels to the peer that runs the pod.

@@ -90,6 +90,7 @@ pub(super) async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Sta
         leader: backend.leader().await?.map(|leader| Leader { name: leader.name, quorate: leader.quorate }),
         addresses: std::mem::take(&mut overview.api_addresses),
         checkups: std::mem::take(&mut overview.checkups),
+        sites: std::mem::take(&mut overview.sites),
         nodes: backend.list(NODES.kind(), None).await?.iter().map(|node| node.value.clone()).collect(),
         ..Facts::default()
     };

@@ -213,12 +213,14 @@ impl Notifier {
 
     /// The status has one trouble for all unreachable machines, but the second machine to go is news too.
     fn troubles(&self, status: &Status) -> Vec<Trouble> {
-        let away = status.machines.iter().filter(|machine| !machine.reachable).map(|machine| Trouble {
-            id: format!("unreachable {}", machine.name),
-            level: Level::Warning,
-            title: format!("{} is unreachable.", machine.name),
-            advice: "Check its power and network.".to_owned(),
-            ..Trouble::default()
+        let away = status.machines.iter().filter(|machine| !machine.reachable && !machine.is_asleep()).map(|machine| {
+            Trouble {
+                id: format!("unreachable {}", machine.name),
+                level: Level::Warning,
+                title: format!("{} is unreachable.", machine.name),
+                advice: "Check its power and network.".to_owned(),
+                ..Trouble::default()
+            }
         });
         // A message about the target's own failure would be untrue on arrival.
         let own = FailingTarget::trouble_id(&self.target);

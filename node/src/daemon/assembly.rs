@@ -14,6 +14,7 @@ use skein_crdt_state::merge_cache::MergeCacheLimits;
 use skein_crdt_state::{ClusterId, MergeCache};
 use skein_gossip::{Keypair, NodeId};
 use skein_model::release::{SUPPORTED_RELEASE, THIRD_RELEASE};
+use skein_model::sites::{ROAMS_LABEL, SITE_LABEL};
 use skein_net::{NetEvent, NetHandle};
 use skein_pki::ServerIdentity;
 use skein_pki::epochs::KeyRotation;
@@ -332,6 +333,9 @@ fn node_config(
     let seed = u64::from_be_bytes(identity::random_bytes(&config.data_dir)?);
     let (peer_addresses, api) = (addresses.peers(), addresses.api());
     let name = entry.file.name.clone();
+    let mut labels = machine::labels(&name);
+    labels.extend(config.site.clone().map(|site| (SITE_LABEL.to_owned(), site)));
+    labels.extend(config.roams.map(|roams| (ROAMS_LABEL.to_owned(), roams.to_string())));
     Ok(NodeConfig {
         keys: keys.clone(),
         cluster: entry.cluster,
@@ -341,7 +345,7 @@ fn node_config(
         api_address: api.first().map(ToString::to_string).unwrap_or_default(),
         version: config.version.clone(),
         speaks: SUPPORTED_RELEASE,
-        labels: machine::labels(&name),
+        labels,
         seed,
         layout: skein_kube::schema::layout(),
         built_in: skein_kube::built_in::all(),

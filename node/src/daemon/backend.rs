@@ -43,6 +43,7 @@ mod membership;
 mod metrics;
 mod overview;
 mod peers;
+mod places;
 
 use fields::{authored, edits};
 #[cfg(test)]

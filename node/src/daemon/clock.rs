@@ -14,18 +14,26 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 pub(crate) struct Clock {
     /// How long the machine had been up at zero.
     origin: Duration,
+    /// The same moment on a clock that stops during suspend.
+    awake_origin: std::time::Instant,
 }
 
 impl Clock {
     /// Starts at zero, now.
     pub(crate) fn start() -> Self {
-        Clock { origin: since_boot() }
+        Clock { origin: since_boot(), awake_origin: std::time::Instant::now() }
     }
 
     /// The current time.
     pub(crate) fn now(&self) -> Now {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Now { mono: self.mono(), wall_ms: u64::try_from(wall.as_millis()).unwrap_or(u64::MAX) }
+    }
+
+    /// How long the machine has been suspended since zero. A stalled process does not add to it, wherever it stalls.
+    pub(crate) fn slept(&self) -> Duration {
+        let since_start = since_boot().saturating_sub(self.origin);
+        since_start.saturating_sub(self.awake_origin.elapsed())
     }
 
     /// When to wake up, either for `at` or to reread the clock.

@@ -28,6 +28,8 @@ use crate::disk::{Disk, Written};
 const MAX_HELD: usize = 10_000;
 /// A timer this late means that the machine was suspended or the process stalled.
 const STALL_THRESHOLD: Duration = Duration::from_secs(5);
+/// A suspend of this length makes a machine one that sleeps.
+const SLEEP_THRESHOLD: Duration = Duration::from_secs(5);
 /// How many inputs are handled before the effects are carried out.
 const INPUTS_AT_ONCE: usize = 64;
 
@@ -58,6 +60,7 @@ pub(crate) async fn run(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, mu
     let mut held = Held::default();
     let mut writes = GroupCommit::default();
     let mut inputs = Vec::with_capacity(INPUTS_AT_ONCE);
+    let mut slept = Duration::ZERO;
     loop {
         while let Some(effect) = node.poll_effect() {
             carry_out(&shell, &node, &mut held, effect);
@@ -84,6 +87,10 @@ pub(crate) async fn run(mut node: Node, mut receiver: mpsc::Receiver<ToCore>, mu
         if node.poll_timeout().is_some_and(|at| now.mono.since(at) >= STALL_THRESHOLD) {
             // Fire overdue timers first, so that no request is answered from expired state.
             node.handle(now, Input::Timeout);
+        }
+        if shell.clock.slept() >= slept + SLEEP_THRESHOLD {
+            slept = shell.clock.slept();
+            node.handle(now, Input::Slept);
         }
         for input in inputs.drain(..) {
             match input {

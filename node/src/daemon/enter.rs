@@ -158,6 +158,8 @@ mod tests {
                 docker_host: None,
                 pod_range: None,
                 name: Some(name.to_owned()),
+                site: None,
+                roams: None,
                 join: None,
                 discard: false,
                 restore: None,

@@ -4,7 +4,7 @@ import { h } from './dom.js';
 import { cordon, drain, drains, mayCordon, mayDrain, uncordon } from './drain.js';
 import { eventsAbout } from './events.js';
 import { widestNamespace } from './facts.js';
-import { machineState } from './machines.js';
+import { linkOf, machineState, siteOf } from './machines.js';
 import { button, crumbs, empty, facts, missing, section, stateWord, top } from './parts.js';
 import { podList } from './pods.js';
 import { EVENTS, NODES, POD_METRICS } from './resources.js';
@@ -58,12 +58,16 @@ function drainProgress({ total, evicted, waitsFor }) {
   );
 }
 
-function details({ role, api, version, disk }, node) {
+function details(machine, node) {
+  const { role, api, version, disk, roams, tunnel } = machine;
   const { nodeInfo = {}, allocatable } = node?.status ?? {};
   const labels = Object.entries(node?.metadata.labels ?? {}).filter(([key]) => !key.includes('kubernetes.io/'));
   const taints = (node?.spec?.taints ?? []).map(({ key, effect }) => `${key}:${effect}`);
   return facts([
     ['Role', role],
+    ['Site', [siteOf(machine), roams && 'roams'].filter(Boolean).join(', ')],
+    ['Link', linkOf(machine)],
+    ['Pod traffic', tunnel],
     ['API', api],
     ['Version', version],
     ['System', [nodeInfo.osImage, nodeInfo.architecture].filter(Boolean).join(', ')],

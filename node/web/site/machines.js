@@ -13,10 +13,22 @@ import { age, byName, byState, count } from './words.js';
 const CHIPS_LIMIT = 10;
 
 /** A machine's state and the word for it. */
-export function machineState({ reachable, ready, cordoned, since }) {
+export function machineState({ reachable, ready, cordoned, since, roams }) {
+  if (!reachable && roams) return { state: 'done', word: 'asleep' };
   if (!reachable) return { state: 'gone', word: since ? `unreachable for ${age(since)}` : 'unreachable' };
   if (!ready) return { state: 'bad', word: 'not ready' };
   return cordoned ? { state: 'busy', word: 'cordoned' } : { state: 'ok', word: 'ready' };
+}
+
+/** A machine's site, unless the cluster has only one. */
+export function siteOf({ site }) {
+  return cluster.status.machines.some(other => other.site && other.site !== site) && site;
+}
+
+/** How the machine that answers reaches one at another site. */
+export function linkOf(machine) {
+  const { path, roundTripMs } = machine;
+  return path && (siteOf(machine) || path !== 'direct') && `${path}, ${roundTripMs} ms`;
 }
 
 export function machinesPage() {
@@ -41,7 +53,8 @@ function row(machine, pods, gauges) {
   const { name, reachable, role } = machine;
   const { state, word } = machineState(machine);
   const leads = reachable && cluster.status.leader?.name === name;
-  const notes = [leads && 'leads', state !== 'ok' && word, role === 'observer' && role].filter(Boolean);
+  const marks = [leads && 'leads', state !== 'ok' && word, role === 'observer' && role];
+  const notes = [...marks, siteOf(machine), linkOf(machine)].filter(Boolean);
   return h(
     `li.machine.${state}`,
     { key: name },

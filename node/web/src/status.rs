@@ -7,6 +7,7 @@ mod machines;
 mod merge;
 mod notifications;
 mod pod;
+mod sites;
 #[cfg(test)]
 mod tests;
 mod troubles;
@@ -24,6 +25,7 @@ pub use self::backups::Backups;
 pub use self::checkup::{AddressState, Checkup, ClosedPort, DeadEnd, Fill};
 pub use self::merge::{Merge, MergedValue};
 pub use self::notifications::FailingTarget;
+pub use self::sites::{Place, SiteFacts};
 use self::words::count;
 
 /// The most troubles in an answer; the headline counts all. Those of machines come first, since they cause others, then the worst.
@@ -73,6 +75,8 @@ pub struct Facts {
     pub backups: Option<Backups>,
     /// The targets of notifications that keep failing, if the user may know of them.
     pub failing_targets: Vec<FailingTarget>,
+    /// Where the machines are.
+    pub sites: SiteFacts,
 }
 
 impl Facts {
@@ -143,6 +147,9 @@ pub struct Machine {
     /// The disk of its data directory, if it is reachable and has measured it.
     #[serde(default)]
     pub disk: Option<Fill>,
+    /// Where it is.
+    #[serde(flatten)]
+    pub place: Place,
 }
 
 /// A replicated volume that is mounted. Other volumes share a machine's disk.
@@ -249,6 +256,7 @@ impl Status {
     pub fn of(mut facts: Facts) -> Self {
         let machines = machines::of(&facts);
         let (mut troubles, mut others) = (machines::troubles(&facts, &machines), Vec::new());
+        troubles.extend(sites::troubles(&facts));
         let workloads = workloads::of(&facts, &mut others);
         let volumes = troubles::volumes(&facts);
         others.extend(troubles::of_others(&facts, &volumes));
@@ -286,13 +294,15 @@ impl Status {
 fn summary(facts: &Facts, machines: &[Machine]) -> String {
     let reached: Vec<&Machine> = machines.iter().filter(|machine| machine.reachable).collect();
     let pods = count(reached.iter().map(|machine| machine.pods).sum(), "pod");
-    let runs = match (reached.len(), machines.len()) {
+    let awake = machines.iter().filter(|machine| !machine.is_asleep()).count();
+    let runs = match (reached.len(), awake) {
         (1, 1) => format!("1 machine runs {pods}."),
         (some, all) if some == all => format!("{all} machines run {pods}."),
         (some, all) => format!("{} reaches {some} of {all} machines, with {pods}.", facts.machine),
     };
+    let sleepers = sites::sleepers(machines);
     match &facts.leader {
-        Some(leader) => format!("{runs} {} leads.", leader.name),
-        None => format!("{runs} A leader is being elected."),
+        Some(leader) => format!("{runs}{sleepers} {} leads.", leader.name),
+        None => format!("{runs}{sleepers} A leader is being elected."),
     }
 }

@@ -50,7 +50,8 @@ pub(super) fn command(daemon: &DaemonFlags, data_dir: &Path) -> Result<Vec<Strin
 /// # Errors
 /// When a path is not UTF-8.
 pub(super) fn flags(daemon: &DaemonFlags) -> Result<Vec<String>, Failure> {
-    let DaemonFlags { listen, api, advertise, runtime, docker_host, pod_range, name, log, opener, config } = daemon;
+    let DaemonFlags { listen, api, advertise, runtime, docker_host, pod_range, name, site, roams, log, opener, config } =
+        daemon;
     let path = |path: &Option<PathBuf>| path.as_deref().map(text_of).transpose();
     let single = [
         ("listen", listen.map(|address| address.to_string())),
@@ -59,6 +60,8 @@ pub(super) fn flags(daemon: &DaemonFlags) -> Result<Vec<String>, Failure> {
         ("docker-host", docker_host.clone()),
         ("pod-range", pod_range.map(|range| range.whole().to_string())),
         ("name", name.clone()),
+        ("site", site.clone()),
+        ("roams", roams.map(|roams| roams.to_string())),
         ("log", log.clone()),
         ("seal-key", path(&opener.seal_key)?),
         ("passphrase-file", path(&opener.passphrase_file)?),
@@ -165,6 +168,8 @@ mod tests {
             "--docker-host=unix:///d",
             "--pod-range=10.32.0.0/12",
             "--name=n",
+            "--site=home",
+            "--roams=true",
             "--log=debug",
             "--seal-key=/k",
             "--config=/c",

@@ -540,6 +540,7 @@ impl Backend for Fake {
                 leader: true,
                 version: "1".into(),
                 role: "member".into(),
+                place: Default::default(),
             }])
         })
     }

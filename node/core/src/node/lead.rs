@@ -42,7 +42,7 @@ impl Node {
         Component {
             me: self.me,
             alive: self.peers.alive.intersection(members.active()).copied().collect(),
-            unwitnessed: self.unwitnessed(&last_contact),
+            unwitnessed: self.unwitnessed(now, &last_contact),
             unsure_of_site: self.unsure_of_site(now),
             last_contact,
             seen_24h: members.active().iter().copied().filter(expected).collect(),

@@ -190,7 +190,7 @@ impl Node {
     }
 
     /// The members at other sites whose silence would have no witness (rule 3), each with the earliest time at which it may have begun.
-    pub(super) fn unwitnessed(&self, last_contact: &BTreeMap<NodeId, Instant>) -> BTreeMap<NodeId, Instant> {
+    pub(super) fn unwitnessed(&self, now: Now, last_contact: &BTreeMap<NodeId, Instant>) -> BTreeMap<NodeId, Instant> {
         if !self.sites.are_several() {
             return BTreeMap::new();
         }
@@ -199,11 +199,13 @@ impl Node {
             let (Some(last), route) = (last_contact.get(node), self.surroundings.contact(node).route) else {
                 return false;
             };
-            self.peers.heard.iter().any(|(peer, heard)| {
-                let contact = self.surroundings.contact(peer);
-                let was_heard = contact.steady_since <= *last && *last + GAP <= *heard;
-                was_heard && contact.route == route && self.sites.site(peer) == self.sites.site(node)
-            })
+            // Most have just been heard, and are spared the search.
+            *last + GAP <= now.mono
+                && self.peers.heard.iter().any(|(peer, heard)| {
+                    let contact = self.surroundings.contact(peer);
+                    let was_heard = contact.steady_since <= *last && *last + GAP <= *heard;
+                    was_heard && contact.route == route && self.sites.site(peer) == self.sites.site(node)
+                })
         };
         let far = members.iter().filter(|node| self.sites.are_apart(&self.me, node) && !has_witness(node));
         far.map(|node| (*node, self.surroundings.contact(node).declared_down_at - DETECTION)).collect()

@@ -52,6 +52,7 @@ pub(super) fn of(node: &Node, proxy: &Report) -> Overview {
         checkups: checkups.collect(),
         backups,
         failing_targets: notify::failing(node),
+        sites: super::places::facts(node),
     }
 }
 

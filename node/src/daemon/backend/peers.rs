@@ -72,6 +72,7 @@ pub(super) fn peers(node: &Node, refused: &[NodeId]) -> Vec<PeerInfo> {
             (Some(Ended::Unvouched), _) => "unvouched",
             (None, _) if refused.contains(&member.id) => "refused",
             (None, true) => "alive",
+            (None, false) if node.sites().roams(&member.id) => "asleep",
             (None, false) => "down",
         };
         PeerInfo {
@@ -83,6 +84,7 @@ pub(super) fn peers(node: &Node, refused: &[NodeId]) -> Vec<PeerInfo> {
             leader: leader == Some(member.id),
             version: status.version,
             role: member.role.as_str().to_owned(),
+            place: super::places::of(node, &member.id),
         }
     };
     let mut peers: Vec<PeerInfo> = node.store().members().iter().map(info).collect();

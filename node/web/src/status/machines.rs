@@ -30,6 +30,7 @@ pub(super) fn of(facts: &Facts) -> Vec<Machine> {
             version: text(&node["status"]["nodeInfo"]["kubeletVersion"]).to_owned(),
             pods: pods.get(name).copied().unwrap_or(0),
             disk: facts.checkups.get(name).and_then(|checkup| checkup.disk),
+            place: facts.sites.places.get(name).cloned().unwrap_or_default(),
         }
     };
     facts.nodes.iter().map(|node| machine(node)).collect()
@@ -114,7 +115,7 @@ fn ignored_limits(facts: &Facts, machine: &Machine) -> Option<Trouble> {
 }
 
 fn unreachable(facts: &Facts, machines: &[Machine]) -> Option<Trouble> {
-    let away: Vec<&Machine> = machines.iter().filter(|machine| !machine.reachable).collect();
+    let away: Vec<&Machine> = machines.iter().filter(|machine| !machine.reachable && !machine.is_asleep()).collect();
     let since = away.iter().filter_map(|machine| machine.since.as_deref()).min();
     let since =
         since.map(|since| format!("{} has had no answer for {}.", facts.machine, age(Some(since), facts.now_ms)));

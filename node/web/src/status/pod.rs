@@ -32,6 +32,8 @@ const WHY: &str = "skein why";
 /// The words for a pod under the policy `quorum` that may not run yet.
 pub(super) const WAITS_FOR_MAJORITY: &str = "waiting for a majority";
 pub(super) const WAITS_FOR_LEASE: &str = "waiting for its lease";
+/// The word for a pod whose machine roams and is absent.
+pub(super) const ASLEEP: &str = "asleep";
 
 impl Health {
     pub(super) fn plain(state: State, word: &'static str) -> Self {
@@ -47,6 +49,9 @@ impl Health {
         match text(&status["phase"]) {
             "Succeeded" => return Health::plain(State::Done, "finished"),
             "Failed" => return Health::bad("has failed", text(&status["message"]), "Read its output.", "skein logs"),
+            _ if status["reason"] == "NodeLost" && facts.roams(text(&pod["spec"]["nodeName"])) => {
+                return Health::plain(State::Done, ASLEEP);
+            }
             _ if status["reason"] == "NodeLost" => return Health::plain(State::Gone, "unreachable"),
             _ if pod["metadata"]["deletionTimestamp"].is_string() => return Health::plain(State::Busy, "stopping"),
             _ => {}

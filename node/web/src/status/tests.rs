@@ -57,6 +57,19 @@ fn a_healthy_cluster_is_two_sentences() {
 }
 
 #[test]
+fn a_laptop_that_sleeps_is_no_trouble_and_a_sole_relay_is() {
+    let mut facts = facts(&json!({"phase": "Running", "reason": "NodeLost"}));
+    facts.nodes[1] = node("b", "Unknown");
+    Arc::make_mut(&mut facts.objects[3].1)["spec"]["nodeName"] = "b".into();
+    facts.sites.places.insert("b".into(), Place { roams: true, ..Place::default() });
+    let status = Status::of(facts);
+    assert_eq!((&*status.headline, &*status.summary), ("All is well.", "1 machine runs 1 pod. b is asleep. a leads."));
+    let sites = SiteFacts { sole_relay: Some("vps".into()), ..SiteFacts::default() };
+    let status = Status::of(Facts { sites, ..Facts::default() });
+    assert_eq!(status.troubles[0].title, "vps is the only relay between two sites.");
+}
+
+#[test]
 fn a_pod_in_trouble_gives_its_workload_a_reason_and_a_command() {
     let waits = |reason: &str| {
         let state = json!({"waiting": {"reason": reason, "message": "not found"}});

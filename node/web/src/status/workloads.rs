@@ -108,11 +108,14 @@ impl Group<'_> {
         // Only a bare pod's failure is final: others are replaced, or count towards their Job's limit.
         let worst = self.pods.iter().find(|(_, pod)| kind == "Pod" || pod["status"]["phase"] != "Failed");
         let worst = worst.map(|(health, pod)| (health.clone(), pod["metadata"]["name"].as_str()));
+        let asleep = self.pods.iter().filter(|(health, _)| health.word == pod::ASLEEP).count() as u64;
         match worst {
             Some(worst) if kind == "Pod" || worst.0.state == State::Bad => worst,
             _ if matches!(kind, "Job" | "CronJob") => self.of_jobs(),
             _ if wanted == 0 => (Health::plain(State::Done, "stopped"), None),
             _ if ready >= wanted => (Health::plain(State::Ok, "ready"), None),
+            _ if asleep >= wanted => (Health::plain(State::Done, pod::ASLEEP), None),
+            _ if ready + asleep >= wanted => (Health::plain(State::Ok, "ready"), None),
             Some(worst) if worst.0.state == State::Gone => worst,
             Some(worst) if [pod::WAITS_FOR_MAJORITY, pod::WAITS_FOR_LEASE].contains(&worst.0.word) => worst,
             _ => {

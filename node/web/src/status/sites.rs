@@ -1,0 +1,111 @@
+//! Where the machines are, how they are reached, and what is fragile about that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::words::list;
+use super::{Facts, Level, Machine, Trouble};
+
+/// Where a machine is, and how the one that answers reaches it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Place {
+    /// Its site; empty if that is not known.
+    pub site: String,
+    /// Whether it moves or sleeps.
+    pub roams: bool,
+    /// What carries its link: `direct`, `tunnel` or `relay NAME`. `None`: it has no measured link.
+    pub path: Option<String>,
+    /// What carries its pods' packets: `direct`, `relay NAME` or `stream`. `None`: it is near, or nothing does.
+    pub tunnel: Option<String>,
+    /// The lowest round trip of its link, in milliseconds.
+    pub round_trip_ms: Option<u64>,
+}
+
+/// What a status needs to know of sites.
+#[derive(Debug, Clone, Default)]
+pub struct SiteFacts {
+    /// By machine.
+    pub places: BTreeMap<String, Place>,
+    /// A machine without which two others would have no link.
+    pub sole_relay: Option<String>,
+    /// The machines whose release keeps sites from working.
+    pub must_upgrade: Vec<String>,
+}
+
+impl Place {
+    /// Whether its link goes through another machine or the tunnel.
+    #[must_use]
+    pub fn is_indirect(&self) -> bool {
+        self.path.as_ref().is_some_and(|path| path != "direct")
+    }
+
+    /// Whether there is anything to tell about these places: most clusters have one site, and only direct links.
+    #[must_use]
+    pub fn differ<'a>(places: impl IntoIterator<Item = &'a Place>) -> bool {
+        let mut sites = BTreeSet::new();
+        places.into_iter().any(|place| {
+            sites.extend(Some(&place.site).filter(|site| !site.is_empty()));
+            sites.len() > 1 || place.roams || place.is_indirect()
+        })
+    }
+
+    /// Such as `site home; link: relay vps, 41 ms; pods: direct`.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let site = (!self.site.is_empty()).then(|| format!("site {}", self.site));
+        let link = self.path.as_ref().zip(self.round_trip_ms).map(|(path, ms)| format!("link: {path}, {ms} ms"));
+        let pods = self.tunnel.as_ref().map(|tunnel| format!("pods: {tunnel}"));
+        let parts = [site, self.roams.then(|| "roams".to_owned()), link, pods];
+        parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
+    }
+}
+
+impl Machine {
+    /// Whether it roams and is absent, which is no trouble.
+    #[must_use]
+    pub fn is_asleep(&self) -> bool {
+        self.place.roams && !self.reachable
+    }
+}
+
+impl Facts {
+    pub(super) fn roams(&self, machine: &str) -> bool {
+        self.sites.places.get(machine).is_some_and(|place| place.roams)
+    }
+}
+
+pub(super) fn troubles(facts: &Facts) -> impl Iterator<Item = Trouble> {
+    let relay = facts.sites.sole_relay.as_ref().map(|relay| Trouble {
+        id: "relay".to_owned(),
+        level: Level::Warning,
+        title: format!("{relay} is the only relay between two sites."),
+        detail: "If it fails, they carry on apart until it is back.".to_owned(),
+        advice: "Let one site dial the other by forwarding its port, 7311/tcp by default, or add a second machine that both can dial."
+            .to_owned(),
+        command: "skein peers".to_owned(),
+        ..Trouble::default()
+    });
+    let old: Vec<&str> = facts.sites.must_upgrade.iter().map(String::as_str).collect();
+    let upgrade = (!old.is_empty()).then(|| Trouble {
+        id: "upgrade".to_owned(),
+        level: Level::Warning,
+        title: format!("Sites and laptops wait for an upgrade of {}.", list(&old)),
+        detail: "Until then all machines count as one site, and all vote.".to_owned(),
+        advice: "Upgrade skein there.".to_owned(),
+        command: "skein peers".to_owned(),
+        ..Trouble::default()
+    });
+    relay.into_iter().chain(upgrade)
+}
+
+/// The summary's sentence about the machines that sleep, after a space; empty if none does.
+pub(super) fn sleepers(machines: &[Machine]) -> String {
+    let names: Vec<&str> = machines.iter().filter(|one| one.is_asleep()).map(|one| one.name.as_str()).collect();
+    match names.len() {
+        0 => String::new(),
+        1 => format!(" {} is asleep.", list(&names)),
+        _ => format!(" {} are asleep.", list(&names)),
+    }
+}
