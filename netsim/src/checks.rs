@@ -42,6 +42,7 @@ mod rising;
 mod sealed;
 mod sequences;
 mod served;
+mod sites;
 mod stateful_sets;
 mod synced;
 pub mod traffic;
@@ -68,6 +69,7 @@ pub struct Watch {
     leaderless: leaderless::Leaderless,
     removed: removed::Removed,
     order: stateful_sets::Order,
+    sites: sites::SiteWatch,
 }
 
 impl Watch {
@@ -191,8 +193,16 @@ pub fn look(world: &mut World) -> Option<Violation> {
     watch.components.look(world);
     let leaderless = watch.leaderless.look(world, &watch.components);
     let taken_back = watch.removed.look(world);
+    let (replaced, far_copy) = if world.knobs.sites {
+        watch.sites.look(world);
+        (watch.sites.replaced(world, &watch.components), watch.sites.far_copy(world))
+    } else {
+        (None, None)
+    };
     world.watch = watch;
     let found = [
+        ("line_drop", replaced),
+        ("far_copies", far_copy),
         ("rising", fallen),
         ("served", unserved),
         ("policy", moved),
@@ -212,7 +222,7 @@ pub fn unsettled(world: &World) -> Option<Violation> {
 }
 
 fn convergence(world: &World) -> Option<Violation> {
-    let checks: [(&'static str, Check); 12] = [
+    let checks: [(&'static str, Check); 15] = [
         ("agreement", agreement::check),
         ("sealed", sealed::check),
         ("leader", leader::check),
@@ -225,6 +235,9 @@ fn convergence(world: &World) -> Option<Violation> {
         ("jobs", jobs::check),
         ("daemon_sets", daemon_sets::check),
         ("volume_copies", volumes::check),
+        ("linked", sites::check_links),
+        ("sites", sites::check_sites),
+        ("laptops", sites::check_laptops),
     ];
     checks.iter().find_map(|(check, ask)| violation(world, check, ask(world)))
 }

@@ -41,6 +41,12 @@ pub enum Excuse {
     Preempted,
     /// The user accepted a stale copy of the volume.
     StaleCopyAccepted,
+    /// Some member did not know yet that the hosts are at different sites.
+    SiteUnknown,
+    /// The node may have been lost for another reason than the line.
+    OtherFault,
+    /// A pod that uses the volume was placed at that site.
+    PodElsewhere,
 }
 
 impl fmt::Display for Excuse {

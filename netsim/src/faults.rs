@@ -63,6 +63,10 @@ pub enum Fault {
     SkipDays(usize),
     /// The absent host returns.
     Return(usize),
+    /// A line drops, a relay dies or a host sleeps.
+    OfSite,
+    /// A host wakes at a site.
+    Wake(usize, usize),
 }
 
 const MS: u64 = 1000;
@@ -95,6 +99,9 @@ impl Fault {
         if !world.busy {
             return;
         }
+        if !matches!(self, Fault::OfSite | Fault::Heal(_)) {
+            world.sites.other_fault_us = world.now_us;
+        }
         match &self {
             Fault::Partition => network::partition(world),
             Fault::OneWay => network::one_way(world),
@@ -119,6 +126,8 @@ impl Fault {
             Fault::Absence => absence::begin(world),
             Fault::SkipDays(host) => absence::skip_days(world, *host),
             Fault::Return(host) => absence::end(world, *host),
+            Fault::OfSite => crate::sites::strike(world),
+            Fault::Wake(host, site) => world.wake(*host, *site),
         }
         let every_ms = Fault::recurring(&world.knobs.faults).into_iter().find(|(fault, _)| *fault == self);
         if let Some((fault, every_ms)) = every_ms {
@@ -130,6 +139,7 @@ impl Fault {
 /// Puts the first fault of each kind into the queue.
 pub fn begin(world: &mut World) {
     absence::schedule(world);
+    crate::sites::schedule(world);
     for (fault, every_ms) in Fault::recurring(&world.knobs.faults) {
         schedule(world, fault, every_ms);
     }

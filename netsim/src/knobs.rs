@@ -54,6 +54,10 @@ pub struct Knobs {
     pub upgrades: bool,
     /// Whether machines have a pod network, with hardly more subnets than there are nodes, and users make Services.
     pub networks: bool,
+    /// Whether the hosts are at several [sites](crate::sites). That needs `removal_every_ms=0`, and it turns `upgrades` off.
+    pub sites: bool,
+    /// With sites, the mean time between lines that drop, relays that die and hosts that sleep, in milliseconds; 0: none does.
+    pub site_fault_every_ms: u64,
     /// Which workloads users run beside Deployments.
     pub kinds: Kinds,
     /// Whether machines keep copies, and users run a StatefulSet on replicated volumes.
@@ -125,6 +129,9 @@ pub struct Faults {
 
 /// The fewest nodes of a seed with removal scenarios: five initial members, and one for a scenario to admit.
 const FEWEST_WITH_REMOVALS: usize = 6;
+
+/// The fewest nodes of a seed with sites: two of them then need a relay.
+const FEWEST_WITH_SITES: usize = 5;
 
 /// What [`Knobs::compact_after`] is drawn from: far less than in a daemon, since a run edits each object some tens of times.
 const COMPACT_AFTER: [usize; 5] = [1, 2, 3, 5, 5];
@@ -213,6 +220,8 @@ impl Knobs {
         let observers = rng.random_range(1..=(nodes / 2).min(4)).min(nodes - 3) * usize::from(rng.random_bool(0.75));
         let removal_every_ms = sometimes(rng, 12_000..30_000);
         let has_removals = removal_every_ms > 0;
+        // A stream of their own, which leaves the other knobs as they are.
+        let of_sites = &mut random::from_seed(seed ^ 0x7369_7465);
         Knobs {
             seed,
             nodes: if has_removals { nodes.max(FEWEST_WITH_REMOVALS) } else { nodes },
@@ -236,6 +245,8 @@ impl Knobs {
             config_deletes_permille: sometimes(rng, 50..400),
             upgrades: rng.random_bool(0.5),
             networks: rng.random_bool(0.5),
+            sites: !has_removals && nodes >= FEWEST_WITH_SITES && of_sites.random_bool(0.9),
+            site_fault_every_ms: of_sites.random_range(6_000..12_000),
             kinds: Kinds::All,
             volumes: true,
             compact_after: COMPACT_AFTER[rng.random_range(0..COMPACT_AFTER.len())],
@@ -264,6 +275,7 @@ impl Knobs {
             removal_every_ms: 0,
             upgrades: false,
             networks: false,
+            sites: false,
             faults: Faults::default(),
             ..Knobs::draw(seed)
         }

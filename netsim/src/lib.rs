@@ -25,6 +25,7 @@ pub mod removals;
 pub mod run;
 pub mod scale;
 pub mod script;
+pub mod sites;
 pub mod story;
 pub mod trace;
 pub mod workload;

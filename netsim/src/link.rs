@@ -23,6 +23,10 @@ pub struct Links {
     connections: BTreeMap<(usize, usize), Connection>,
     /// To whom each host has one.
     neighbours: BTreeMap<usize, BTreeSet<usize>>,
+    /// The relays of the connections that are circuits.
+    relays: BTreeMap<(usize, usize), usize>,
+    /// Hosts that stand still or are off, and so relay nothing.
+    halted: BTreeSet<usize>,
     next_incarnation: u64,
     dropped: u64,
 }
@@ -54,7 +58,35 @@ impl Links {
     /// Whether a frame from `from` reaches `to`.
     #[must_use]
     pub fn passes(&self, from: usize, to: usize) -> bool {
-        !self.cut.contains(&(from, to))
+        let is_open = |from: usize, to: usize| !self.cut.contains(&(from, to));
+        let relays = |relay: usize| is_open(from, relay) && is_open(relay, to) && !self.halted.contains(&relay);
+        is_open(from, to) && self.relay(from, to).is_none_or(relays)
+    }
+
+    /// The relay of a connection that is a circuit.
+    #[must_use]
+    pub fn relay(&self, a: usize, b: usize) -> Option<usize> {
+        self.relays.get(&pair(a, b)).copied()
+    }
+
+    /// Makes a connection a circuit.
+    pub fn set_relay(&mut self, a: usize, b: usize, relay: usize) {
+        self.relays.insert(pair(a, b), relay);
+    }
+
+    /// The two ends and the relay of each circuit.
+    #[must_use]
+    pub fn circuits(&self) -> Vec<(usize, usize, usize)> {
+        self.relays.iter().map(|((a, b), relay)| (*a, *b, *relay)).collect()
+    }
+
+    /// Records whether a host stands still or is off.
+    pub fn set_halted(&mut self, host: usize, is_halted: bool) {
+        if is_halted {
+            self.halted.insert(host);
+        } else {
+            self.halted.remove(&host);
+        }
     }
 
     /// Whether both hear each other.
@@ -104,6 +136,7 @@ impl Links {
         for (host, other) in [(a, b), (b, a)] {
             self.neighbours.entry(host).or_default().remove(&other);
         }
+        self.relays.remove(&pair(a, b));
         self.connections.remove(&pair(a, b)).is_some()
     }
 

@@ -29,7 +29,13 @@ impl Script {
     /// A cluster of so many nodes on a LAN, in which nothing breaks and nobody writes but by the script.
     #[must_use]
     pub fn new(nodes: usize) -> Self {
-        let knobs = Knobs {
+        Script::with(nodes, |_| ())
+    }
+
+    /// The same with other knobs.
+    #[must_use]
+    pub fn with(nodes: usize, change: impl FnOnce(&mut Knobs)) -> Self {
+        let mut knobs = Knobs {
             user_every_ms: 0,
             disk_us: 2_000,
             pull_ms: 50,
@@ -37,6 +43,7 @@ impl Script {
             volumes: false,
             ..Knobs::calm(1, nodes)
         };
+        change(&mut knobs);
         let mut script = Script { world: World::new(knobs, false) };
         script.pass(FORM_MS);
         script.world.after(0, Event::CheckInvariants);

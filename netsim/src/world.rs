@@ -22,13 +22,16 @@ use crate::faults::Fault;
 use crate::host::{Host, Standing};
 use crate::knobs::Knobs;
 use crate::link::Links;
+use crate::link::profile::Network;
 use crate::oracle::Oracle;
 use crate::removals::Act;
 use crate::run::Violation;
 use crate::scale::Spread;
+use crate::sites::Sites;
 use crate::trace::Trace;
 use crate::workload::{self, Workload};
 
+mod circuits;
 mod copies;
 mod daemon;
 mod introductions;
@@ -125,6 +128,8 @@ pub struct RandomStreams {
     pub absences: Rng,
     /// Replicated volumes and their users.
     pub volumes: Rng,
+    /// Faults of sites.
+    pub sites: Rng,
     /// Container runtime latency.
     pub engines: Rng,
     /// How long disks take.
@@ -146,6 +151,7 @@ impl RandomStreams {
             removals: stream(19),
             absences: stream(21),
             volumes: stream(22),
+            sites: stream(23),
             engines: stream(14),
             disks: stream(15),
             nodes: stream(16),
@@ -163,6 +169,8 @@ pub struct World {
     pub hosts: Vec<Host>,
     /// The network.
     pub links: Links,
+    /// Where hosts have moved, and what has happened to lines.
+    pub sites: Sites,
     /// The event trace.
     pub trace: Trace,
     /// What users did.
@@ -231,6 +239,7 @@ impl World {
             numbers: hosts.iter().map(|host| (host.keys.node_id(), host.number)).collect(),
             hosts,
             links: Links::default(),
+            sites: Sites::default(),
             trace: Trace::new(followed),
             workload: Workload::default(),
             oracle: Oracle::default(),
@@ -410,11 +419,14 @@ impl World {
     /// Freezes a machine.
     pub fn pause(&mut self, number: usize) {
         self.hosts[number].paused = true;
+        self.links.set_halted(number, true);
     }
 
     /// Resumes a paused machine and delivers its backlog of events.
     pub fn resume(&mut self, number: usize) {
         self.hosts[number].paused = false;
+        self.links.set_halted(number, self.hosts[number].node.is_none());
+        self.resend_circuits();
         self.check_quorum(number);
         for event in std::mem::take(&mut self.hosts[number].backlog) {
             self.dispatch(event);
@@ -449,7 +461,9 @@ fn host(number: usize, knobs: &Knobs, chance: &mut RandomStreams) -> Host {
         origin_us: 0,
         suspended_us: 0,
     };
-    let distance = knobs.network.access(&mut chance.nodes);
+    // Among sites it is their lines that are long.
+    let network = if knobs.sites && knobs.network != Network::Wifi { Network::Lan } else { knobs.network };
+    let distance = network.access(&mut chance.nodes);
     Host::new(number, knobs.seed, clock, distance)
 }
 

@@ -66,10 +66,10 @@ fn component_of<'a>(world: &World, first: &'a Host, rest: &mut Vec<&'a Host>) ->
     let (mut hosts, mut open) = (BTreeMap::new(), vec![first]);
     while let Some(host) = open.pop() {
         hosts.insert(host.number, (host.start, host.standing));
-        let is_near = |other: usize| links.passes(host.number, other) || links.passes(other, host.number);
+        let is_near = |other: usize| world.has_way(host.number, other) || world.has_way(other, host.number);
         open.extend(rest.extract_if(.., |other| is_near(other.number)));
     }
-    let is_direct = |from: usize, to: usize| links.passes(from, to) && !links.is_delayed(from, to, now_us);
+    let is_direct = |from: usize, to: usize| world.has_way(from, to) && !links.is_delayed(from, to, now_us);
     let is_complete = hosts.keys().all(|from| hosts.keys().all(|to| is_direct(*from, *to)));
     Component { hosts, is_complete, since_us: now_us, until_us: now_us }
 }

@@ -45,7 +45,7 @@ fn has_won(write: &UserWrite) -> bool {
 fn excuse(world: &World, first: &UserWrite, second: &UserWrite) -> Option<Excuse> {
     let (peers, from_us, to_us) =
         ([first.peer, second.peer], first.asked_us, first.answered_us.max(second.answered_us));
-    let is_stable = world.knobs.faults == Faults::default()
+    let is_stable = (world.knobs.faults == Faults::default() && !world.knobs.sites)
         || world.watch.components.were_together(&peers, from_us.saturating_sub(DETECTION_US), to_us)
         || world.watch.views.agreed(world, &peers, from_us, to_us);
     (!is_stable).then_some(Excuse::Unstable)

@@ -33,14 +33,15 @@ impl Leaderless {
     /// A component that has had no leader for too long.
     pub(super) fn look(&mut self, world: &World, components: &Components) -> Option<String> {
         let before = std::mem::take(&mut self.since_us);
-        if !world.links.cuts().is_empty() || world.hosts.iter().any(|host| host.paused) {
+        if is_cut(world) || world.hosts.iter().any(|host| host.paused) {
             self.disturbed_us = world.now_us;
         }
+        self.disturbed_us = self.disturbed_us.max(world.sites.relay_lost_us);
         if world.absences != self.woken.0 {
             self.woken = (world.absences, world.now_us);
         }
-        // Every timeout expires at once in a suspend, so that is no quiet period.
-        let is_awake = self.woken.1 + DETECTION_US <= world.now_us;
+        // Every timeout expires at once in a suspend, so that is no quiet period. Nor is one in which circuits were lost.
+        let is_awake = self.woken.1.max(world.sites.relay_lost_us) + DETECTION_US <= world.now_us;
         let limit_us = if world.hosts.len() > WATCHED_PEERS + 1 { LARGE_PARTITION_US } else { PARTITION_US };
         components.current.iter().find_map(|component| {
             let is_member = |host: &usize| world.hosts[*host].standing == Standing::Member;
@@ -56,6 +57,12 @@ impl Leaderless {
             is_late.then(|| format!("the hosts {members:?} have had no leader for {} ms", waited_us / 1000))
         })
     }
+}
+
+/// Whether a link is cut, or two running hosts lack the circuit that they need.
+fn is_cut(world: &World) -> bool {
+    let running = || (0..world.hosts.len()).filter(|host| world.hosts[*host].answers());
+    !world.links.cuts().is_empty() || world.knobs.sites && running().any(|a| running().any(|b| !world.has_way(a, b)))
 }
 
 /// A removed node leads like any other until its followers hear of the removal.
@@ -79,7 +86,7 @@ fn excuse(world: &World, component: &Component) -> Option<Excuse> {
         return Some(Excuse::NoCandidate);
     }
     // While nothing at all is cut, delays are no excuse.
-    (!component.is_complete && !world.links.cuts().is_empty()).then_some(Excuse::PartialLinks)
+    (!component.is_complete && is_cut(world)).then_some(Excuse::PartialLinks)
 }
 
 /// Whether a component of members with working disks has lost at most one host after a quiet period, on a network that loses no frames.

@@ -26,6 +26,7 @@ use crate::counts::Excuse;
 use crate::host::{Host, Standing};
 use crate::oracle::Oracle;
 use crate::run::Violation;
+use crate::sites::{LAPTOP, SLEEPER};
 use crate::world::World;
 
 /// What has happened to each volume, which no node knows.
@@ -226,7 +227,15 @@ pub(super) fn check(world: &World) -> Option<String> {
         let has_copy = |host: &&Host| host.copies.disk.contains_key(&volume.key);
         let mut primaries: Vec<NodeId> = members().filter(has_copy).map(|host| host.keys.node_id()).collect();
         primaries.sort_unstable();
-        let is_placed = volume.targets().len() == volume.count().min(able) && volume.targets().is_subset(&record.whole);
+        // Copies stay at one site and off laptops, unless the user has asked for more.
+        let room = |holder: usize| {
+            let stays = |host: &&Host| !world.observes(host.number) && ![LAPTOP, SLEEPER].contains(&host.number);
+            members().filter(stays).filter(|host| world.site_of(host.number) == world.site_of(holder)).count().max(1)
+        };
+        let holders = record.whole.iter().chain([&record.primary]).filter_map(|node| world.host_of(node));
+        let least = holders.map(room).min().filter(|_| world.knobs.sites).unwrap_or(able);
+        let is_enough = (volume.count().min(least)..=volume.count().min(able)).contains(&volume.targets().len());
+        let is_placed = is_enough && volume.targets().is_subset(&record.whole);
         let is_spare = |node: &NodeId| !(volume.targets().contains(node) || *node == record.primary && record.in_use);
         let holds = is_placed && primaries.iter().eq(&record.whole) && !record.whole.iter().any(is_spare);
         (!holds)

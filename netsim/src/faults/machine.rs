@@ -32,6 +32,7 @@ pub(crate) fn outlast_lease(world: &mut World) {
     let holds = |host: &&Host| host.answers() && host.fences.iter().any(|(until_us, _)| *until_us > world.now_us);
     let sandboxes: Vec<usize> = world.hosts.iter().filter(holds).map(|host| host.number).collect();
     let Some(&host) = sandboxes.choose(&mut world.chance.workers) else { return };
+    world.sites.other_fault_us = world.now_us;
     let (ms, faults) = (world.chance.workers.random_range(8_000..24_000), world.knobs.faults);
     match world.chance.workers.random_range(0..3) {
         0 if faults.crash_every_ms > 0 => kill_for(world, host, ms),
@@ -48,6 +49,7 @@ pub(crate) fn strike_copies(world: &mut World) {
         |host: &&Host| host.answers() && !(host.copies.workers.is_empty() && host.copies.received.is_empty());
     let involved: Vec<usize> = world.hosts.iter().filter(is_involved).map(|host| host.number).collect();
     let Some(&host) = involved.choose(&mut world.chance.volumes) else { return };
+    world.sites.other_fault_us = world.now_us;
     let (ms, faults) = (world.chance.volumes.random_range(1_000..18_000), world.knobs.faults);
     match world.chance.volumes.random_range(0..4) {
         0 if faults.crash_every_ms > 0 => kill_for(world, host, ms),
@@ -90,6 +92,7 @@ pub(super) fn leave(world: &mut World) {
     let host = any_host(world);
     let members = members(world);
     if (members > MIN_MEMBERS || world.observes(host))
+        && !world.is_lasting(host)
         && world.hosts[host].standing == Standing::Member
         && world.hosts[host].node.is_some()
         // What runs on an engine that does not answer nobody can stop.
@@ -110,7 +113,13 @@ pub(super) fn remove(world: &mut World) {
     let (host, by) = (any_host(world), any_host(world));
     let members = members(world);
     let is_member = |host: usize| world.hosts[host].standing == Standing::Member;
-    if members <= MIN_MEMBERS || host == by || !is_member(host) || !is_member(by) || !world.hosts[by].answers() {
+    if members <= MIN_MEMBERS
+        || world.is_lasting(host)
+        || host == by
+        || !is_member(host)
+        || !is_member(by)
+        || !world.hosts[by].answers()
+    {
         return;
     }
     let node = world.hosts[host].keys.node_id();
@@ -149,7 +158,9 @@ pub(super) fn lose_disk(world: &mut World) {
     };
     let mut members = world.hosts.iter().filter(|host| host.standing == Standing::Member);
     let are_well = members.all(|host| votes(host) || world.observes(host.number));
-    if world.hosts[host].standing != Standing::Member || !are_well {
+    // Simulated daemons have no address book, so one that knows nobody must be dialled.
+    let is_found = !world.knobs.sites || world.is_lasting(host);
+    if world.hosts[host].standing != Standing::Member || !are_well || !is_found {
         return;
     }
     world.trace.line(world.now_us, format_args!("h{host} loses its power and its disk"));

@@ -18,7 +18,8 @@ use crate::world::{Event, World};
 const EVERY_MS: u64 = 2_500;
 /// The same after faults stop. Longer than a volume takes to recover by itself from the user's last action.
 const RESCUE_EVERY_MS: u64 = 10_000;
-const SET: &str = "data";
+/// The name of their StatefulSet.
+pub(crate) const SET: &str = "data";
 /// The class of the seeds whose volumes have three copies.
 const THREE: &str = "three";
 

@@ -1,6 +1,5 @@
 //! The simulated daemon shell: feeds inputs to the core and executes its effects, like the real one.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::RngExt;
@@ -11,6 +10,7 @@ use skein_model::objects::JOB_KIND;
 use skein_model::release::SUPPORTED_RELEASE;
 use skein_model::request::{RequestId, WriteError, WriteReply};
 use skein_model::runtime::{ContainerInfo, ContainerRef, RuntimeAction, RuntimeEvent};
+use skein_model::sites::ROAMS_LABEL;
 
 use super::{Event, World, hears, layout};
 use crate::checks;
@@ -18,6 +18,7 @@ use crate::counts::Excuse;
 use crate::disk::{RowKey, change_of, stand_for};
 use crate::engine::Engine;
 use crate::host::{HeldFrame, Host, Standing};
+use crate::sites::LAPTOP;
 use crate::workload::LOCK_KIND;
 use crate::workload::kinds::Kinds;
 
@@ -34,6 +35,7 @@ impl World {
         for peer in self.links.of(number) {
             self.end_connection(number, peer);
         }
+        self.links.set_halted(number, false);
         let seed = self.chance.nodes.random();
         let now_us = self.now_us;
         let host = &mut self.hosts[number];
@@ -84,6 +86,7 @@ impl World {
 
     fn config(&self, number: usize, seed: u64) -> NodeConfig {
         let host = &self.hosts[number];
+        let roams = (self.knobs.sites && number == LAPTOP).then(|| (ROAMS_LABEL.to_owned(), "true".to_owned()));
         NodeConfig {
             ca_certificate: String::new(),
             keyring: host.keyring.clone(),
@@ -100,7 +103,7 @@ impl World {
             } else {
                 SUPPORTED_RELEASE
             },
-            labels: BTreeMap::new(),
+            labels: roams.into_iter().collect(),
             seed,
             layout: layout(),
             built_in: Vec::new(),
@@ -114,7 +117,7 @@ impl World {
     /// Whether a daemon is in its first start in a run with upgrades, and so of the first release.
     #[must_use]
     pub fn is_outdated(&self, number: usize) -> bool {
-        self.knobs.upgrades && self.hosts[number].start <= 1
+        self.knobs.upgrades && !self.knobs.sites && self.hosts[number].start <= 1
     }
 
     /// The engine of a host answers from now on, or does not; its daemon notices.
@@ -207,6 +210,7 @@ impl World {
 
     fn switch_off(&mut self, number: usize) -> bool {
         self.note_hand_off_target(number);
+        self.links.set_halted(number, true);
         let host = &mut self.hosts[number];
         if host.node.take().is_none() {
             return false;

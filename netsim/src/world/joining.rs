@@ -96,7 +96,9 @@ impl World {
         self.after(ASK_AGAIN_US, Event::Join { host: number });
         let runs = |host: &&Host| host.node.is_some() && matches!(host.standing, Standing::Member | Standing::Removed);
         let up = self.hosts.iter().filter(runs).map(|host| host.number);
-        let up: Vec<usize> = up.filter(|via| *via != number && self.links.is_whole(number, *via)).collect();
+        let up: Vec<usize> = up
+            .filter(|via| *via != number && self.links.is_whole(number, *via) && !self.need_relay(number, *via))
+            .collect();
         let Some(via) = up.into_iter().choose(&mut self.chance.faults) else { return };
         self.ask(number, via);
     }

@@ -6,6 +6,7 @@ use rand::RngExt;
 use skein_core::node::{Input, Inspected, Lane, inspect};
 use skein_gossip::NodeId;
 
+use super::circuits::RELAY_AFTER_US;
 use super::{Event, World};
 use crate::link::RESEND_US;
 
@@ -49,8 +50,12 @@ impl World {
 
     /// How long a frame from one host to another is on its way.
     pub(super) fn latency_us(&mut self, from: usize, to: usize) -> u64 {
+        let lines_us = match self.links.relay(from, to) {
+            Some(relay) => self.line_us(from, relay) + self.line_us(relay, to),
+            None => self.line_us(from, to),
+        };
         let rng = &mut self.chance.network;
-        self.hosts[from].distance.draw_us(rng) + self.hosts[to].distance.draw_us(rng)
+        lines_us + self.hosts[from].distance.draw_us(rng) + self.hosts[to].distance.draw_us(rng)
     }
 
     fn strikes(&mut self, permille: u64) -> bool {
@@ -118,6 +123,7 @@ impl World {
             return;
         }
         self.links.mend(from, to);
+        self.resend_circuits();
         if let Some(generation) = self.links.connection(from, to).filter(|_| self.links.is_stalled(from, to)) {
             let delay = self.chance.network.random_range(RESEND_US / 4..RESEND_US * 8);
             self.after(delay, Event::Resend { from, to, generation });
@@ -144,8 +150,10 @@ impl World {
     }
 
     pub(super) fn dial(&mut self, from: usize, to: usize) {
-        if self.links.connection(from, to).is_none() {
-            let delay = self.latency_us(from, to) + self.latency_us(to, from);
+        // A host that only the peer can dial waits for that.
+        let needs_relay = self.need_relay(from, to);
+        if self.links.connection(from, to).is_none() && (needs_relay || self.can_dial(from, to)) {
+            let delay = self.latency_us(from, to) + self.latency_us(to, from) + RELAY_AFTER_US * u64::from(needs_relay);
             self.after(delay, Event::Connect { from, to });
         }
     }
@@ -153,6 +161,10 @@ impl World {
     pub(super) fn connect(&mut self, from: usize, to: usize) {
         let (dialling, dialled) = (&self.hosts[from], &self.hosts[to]);
         if !dialling.answers() || !dialled.answers() || !self.links.is_whole(from, to) {
+            return;
+        }
+        let relay = self.need_relay(from, to).then(|| self.relay_for(from, to)).flatten();
+        if relay.is_none() && !self.can_dial(from, to) {
             return;
         }
         let (a, b) = (dialling.keys.node_id(), dialled.keys.node_id());
@@ -167,8 +179,12 @@ impl World {
         if !is_known || !is_welcome || self.links.connect(from, to).is_none() {
             return;
         }
+        if let Some(relay) = relay {
+            self.links.set_relay(from, to, relay);
+        }
         self.input(from, Input::LinkUp(b));
         self.input(to, Input::LinkUp(a));
+        self.measure(from, to);
     }
 
     /// Ends a connection for both.
@@ -178,6 +194,7 @@ impl World {
                 let peer = self.hosts[peer].keys.node_id();
                 self.tell(host, Input::LinkDown(peer));
             }
+            self.end_circuits_over(a, b);
         }
     }
 

@@ -22,13 +22,14 @@ struct Injected {
 const SEARCHED: u64 = 200;
 
 /// Short runs with Deployments alone. A row turns on the features that its bug needs.
-const PLAIN: [&str; 18] = [
+const PLAIN: [&str; 19] = [
     "busy_ms=15000",
     "settle_ms=30000",
     "nodes=4",
     "kinds=nothing",
     "volumes=false",
     "networks=false",
+    "sites=false",
     "upgrades=false",
     "observers=0",
     "aside_permille=0",
@@ -51,7 +52,7 @@ const REMOVALS: [&str; 5] =
 const SPACED_REMOVALS: [&str; 5] =
     ["removal_every_ms=14000", "busy_ms=50000", "nodes=8", "partition_every_ms=0", "one_way_every_ms=0"];
 
-const INJECTED: [Injected; 40] = [
+const INJECTED: [Injected; 43] = [
     Injected {
         bug: Bug::VoteBeforeDisk,
         knobs: &["crash_every_ms=900", "tenure_ms=1500", "disk_us=300000", "busy_ms=20000"],
@@ -219,6 +220,37 @@ const INJECTED: [Injected; 40] = [
         bug: Bug::LoserStopsAtOnce,
         knobs: &["partition_every_ms=3000", "busy_ms=25000"],
         checks: &["served"],
+        seed: 0,
+    },
+    Injected {
+        bug: Bug::SiteNotWaitedFor,
+        knobs: &[
+            "sites=true",
+            "nodes=5",
+            "busy_ms=30000",
+            "site_fault_every_ms=20000",
+            "partition_every_ms=0",
+            "one_way_every_ms=0",
+            "clog_every_ms=0",
+            "crash_every_ms=0",
+            "power_every_ms=0",
+            "pause_every_ms=0",
+            "corrupt_every_ms=0",
+            "orphan_every_ms=0",
+        ],
+        checks: &["line_drop"],
+        seed: 0,
+    },
+    Injected {
+        bug: Bug::CopiesAtAnySite,
+        knobs: &["sites=true", "nodes=5", "volumes=true", "user_every_ms=0", "busy_ms=30000", "settle_ms=90000"],
+        checks: &["far_copies"],
+        seed: 0,
+    },
+    Injected {
+        bug: Bug::LaptopKeepsVote,
+        knobs: &["sites=true", "nodes=6", "user_every_ms=0", "busy_ms=2000"],
+        checks: &["laptops"],
         seed: 0,
     },
 ];

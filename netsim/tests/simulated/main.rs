@@ -11,6 +11,7 @@ mod machines;
 mod merging;
 mod minimise_and_diff;
 mod pinned;
+mod sites;
 mod story;
 mod sweep;
 mod tool;

@@ -1,0 +1,78 @@
+//! Circuits between hosts that cannot dial each other, and what the transport measures of a link.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use skein_core::node::Input;
+use skein_model::paths::{Link, Route};
+
+use super::{Event, World};
+use crate::link::RESEND_US;
+
+/// How long a direct dial is given before a relay is asked, in microseconds.
+pub(super) const RELAY_AFTER_US: u64 = 250_000;
+/// The lowest round trip within a site. It is the same on every network, since seeds without sites have only one.
+const NEAR_US: u64 = 500;
+
+impl World {
+    /// The first of the relays that a daemon names which can join it with a peer.
+    pub(super) fn relay_for(&self, from: usize, to: usize) -> Option<usize> {
+        let relays = self.hosts[from].node.as_ref()?.relays_to(&self.hosts[to].keys.node_id());
+        let is_direct = |a: usize, b: usize| {
+            self.links.connection(a, b).is_some() && self.links.relay(a, b).is_none() && self.links.is_whole(a, b)
+        };
+        let mut relays = relays.iter().filter_map(|relay| self.host_of(relay));
+        relays.find(|relay| self.hosts[*relay].answers() && is_direct(from, *relay) && is_direct(*relay, to))
+    }
+
+    /// Tells both ends what they measure of a new connection.
+    pub(super) fn measure(&mut self, from: usize, to: usize) {
+        if self.links.connection(from, to).is_none() || self.is_outdated(from) || self.is_outdated(to) {
+            return;
+        }
+        let relay = self.links.relay(from, to);
+        let is_translated = !(self.can_dial(from, to) && self.can_dial(to, from));
+        for (host, peer) in [(from, to), (to, from)] {
+            let next = relay.unwrap_or(peer);
+            let link = Link {
+                route: relay.map_or(Route::Direct, |relay| Route::Relay(self.hosts[relay].keys.node_id())),
+                address: address(next),
+                is_inbound: host == to,
+                is_translated,
+                round_trip: Duration::from_micros(NEAR_US + 2 * self.line_us(host, next)),
+            };
+            let peer = self.hosts[peer].keys.node_id();
+            self.input(host, Input::Measured(peer, link));
+        }
+        if relay.is_none() && self.site_of(from) != self.site_of(to) {
+            self.input(to, Input::DialledAt(SocketAddr::new(address(to), 7311)));
+        }
+    }
+
+    /// Ends the circuits that a connection has carried.
+    pub(super) fn end_circuits_over(&mut self, a: usize, b: usize) {
+        for (one, other, relay) in self.links.circuits() {
+            if [(a, b), (b, a)].iter().any(|(middle, end)| relay == *middle && (one == *end || other == *end)) {
+                self.end_connection(one, other);
+                if !self.hosts[relay].answers() || (self.hosts[one].answers() && self.hosts[other].answers()) {
+                    self.sites.relay_lost_us = self.now_us;
+                }
+            }
+        }
+    }
+
+    /// Sends again what is stalled in circuits, since a relay or a link to it may be back.
+    pub(super) fn resend_circuits(&mut self) {
+        for (from, to) in self.links.circuits().into_iter().flat_map(|(a, b, _)| [(a, b), (b, a)]) {
+            let may_go = self.links.is_stalled(from, to) && self.links.passes(from, to);
+            if let Some(generation) = self.links.connection(from, to).filter(|_| may_go) {
+                self.after(RESEND_US, Event::Resend { from, to, generation });
+            }
+        }
+    }
+}
+
+fn address(host: usize) -> IpAddr {
+    let [.., high, low] = (host as u64).to_be_bytes();
+    IpAddr::from([10, 0, high, low])
+}
