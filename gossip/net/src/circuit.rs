@@ -124,7 +124,6 @@ pub(crate) fn relay_of(address: &Multiaddr) -> Option<NodeId> {
 #[derive(Debug)]
 pub(crate) struct Request {
     pub relay: NodeId,
-    pub target: NodeId,
     pub reply: oneshot::Sender<Circuit>,
 }
 
@@ -172,7 +171,7 @@ impl Transport for Circuits {
         let requests = self.requests.clone();
         let dial = async move {
             let (reply, opened) = oneshot::channel();
-            requests.try_send(Request { relay, target, reply }).map_err(|_| io::ErrorKind::WouldBlock)?;
+            requests.try_send(Request { relay, reply }).map_err(|_| io::ErrorKind::WouldBlock)?;
             let mut circuit = opened.await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
             circuit.write_header(Header::Request(target)).await?;
             Ok(circuit)
