@@ -16,6 +16,7 @@ use libp2p::swarm::{
     ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, NewListenAddr, THandler, ToSwarm, dummy,
 };
 use libp2p::{PeerId, mdns};
+use tokio::runtime::{Builder, Runtime};
 
 use crate::ANNOUNCED;
 use crate::addresses::is_announced;
@@ -28,7 +29,7 @@ const QUERY_EVERY: Duration = Duration::from_secs(60);
 
 pub(crate) struct Mdns {
     /// `None` while it is turned off.
-    inner: Option<mdns::tokio::Behaviour>,
+    inner: Option<Running>,
     asked: BTreeSet<IpAddr>,
     me: PeerId,
     shared: Arc<Shared>,
@@ -46,7 +47,7 @@ impl Mdns {
         // libp2p exposes them only as dial candidates, and ignores the dial's id.
         let dial = ConnectionId::new_unchecked(0);
         let Some(inner) = &mut self.inner else { return Vec::new() };
-        let known = inner.handle_pending_outbound_connection(dial, Some(peer), &[], Endpoint::Dialer);
+        let known = inner.behaviour.handle_pending_outbound_connection(dial, Some(peer), &[], Endpoint::Dialer);
         known.iter().flatten().filter_map(socket_addr).collect()
     }
 
@@ -68,14 +69,43 @@ impl Mdns {
         };
         for (addr, listener_id) in &self.listens {
             let event = FromSwarm::NewListenAddr(NewListenAddr { listener_id: *listener_id, addr });
-            inner.on_swarm_event(event);
+            inner.behaviour.on_swarm_event(event);
         }
     }
 }
 
-fn begin(me: PeerId) -> std::io::Result<mdns::tokio::Behaviour> {
+/// libp2p's behaviour on a runtime of its own. Its tasks, which have the sockets, would outlive it on any other.
+struct Running {
+    behaviour: mdns::tokio::Behaviour,
+    runtime: Option<Runtime>,
+}
+
+impl Running {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<mdns::Event, Infallible>> {
+        let _entered = self.runtime.as_ref().map(Runtime::enter);
+        self.behaviour.poll(cx)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+fn begin(me: PeerId) -> std::io::Result<Running> {
+    let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("mdns").enable_all().build()?;
     let config = mdns::Config { query_interval: QUERY_EVERY, ..mdns::Config::default() };
-    mdns::tokio::Behaviour::new(config, me)
+    let entered = runtime.enter();
+    let made = mdns::tokio::Behaviour::new(config, me);
+    drop(entered);
+    match made {
+        Ok(behaviour) => Ok(Running { behaviour, runtime: Some(runtime) }),
+        Err(error) => {
+            runtime.shutdown_background();
+            Err(error)
+        }
+    }
 }
 
 impl NetworkBehaviour for Mdns {
@@ -115,7 +145,7 @@ impl NetworkBehaviour for Mdns {
             self.listens.remove(old.addr);
         }
         if let Some(inner) = &mut self.inner {
-            inner.on_swarm_event(event);
+            inner.behaviour.on_swarm_event(event);
         }
     }
 
@@ -124,7 +154,7 @@ impl NetworkBehaviour for Mdns {
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ToSwarm<mdns::Event, Infallible>> {
-        if self.inner.as_ref().is_some_and(|inner| inner.discovered_nodes().len() > ANNOUNCED) {
+        if self.inner.as_ref().is_some_and(|inner| inner.behaviour.discovered_nodes().len() > ANNOUNCED) {
             self.shared.refuse("the local network", Refusal::Announced);
             self.begin_again();
         }

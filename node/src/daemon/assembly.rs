@@ -131,10 +131,7 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let addresses = LocalAddresses::of(config);
     let node_config = node_config(config, &keys, &entry, &addresses)?;
     let runtime_kind = machine::runtime(config.runtime, entry.file.runtime.as_deref(), &rows);
-    let (mut node, metrics) = load_node(node_config, clock, rows)?;
-    if entry.file.joined_with < THIRD_RELEASE {
-        node.set_joined_earlier();
-    }
+    let (mut node, metrics) = load_node(node_config, &entry.file, clock, rows)?;
     let (handle, receiver) = CoreHandle::new();
     let (disk, written) = start_disk(&config.data_dir, database)?;
     let key_manager = key_manager(config, &entry, seal, me, &handle, &net, &access)?;
@@ -159,9 +156,8 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
     let network_task = network.map(|network| tokio::spawn(network.run()));
     let volumes = copies::open(config, &keys, &entry.cluster);
     volumes.iter().for_each(|host| node.handle(clock.now(), copies::first_input(host, &entry.cluster)));
-    let copy_orders = watch::Sender::default();
+    let (copy_orders, book) = (watch::Sender::default(), Arc::new(Mutex::new(entry.book)));
     let (rotations_sender, rotations) = watch::channel(None);
-    let book = Arc::new(Mutex::new(entry.book));
     let shell = Shell {
         clock,
         handle: handle.clone(),
@@ -201,8 +197,16 @@ async fn start_core(config: &DaemonConfig, startup: Startup) -> Result<(Running,
 }
 
 /// Loads the node from its rows, and reports the damaged ones.
-fn load_node(config: NodeConfig, clock: Clock, rows: Rows) -> Result<(Node, Arc<Metrics>), DaemonError> {
-    let (node, damaged) = Node::start(config, clock.now(), rows)?;
+fn load_node(
+    config: NodeConfig,
+    file: &ClusterFile,
+    clock: Clock,
+    rows: Rows,
+) -> Result<(Node, Arc<Metrics>), DaemonError> {
+    let (mut node, damaged) = Node::start(config, clock.now(), rows)?;
+    if file.joined_with < THIRD_RELEASE {
+        node.set_joined_earlier();
+    }
     let metrics = Arc::new(Metrics::default());
     metrics.damaged_records.set(damaged.len() as u64);
     for record in damaged {

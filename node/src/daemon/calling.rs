@@ -27,7 +27,7 @@ pub(super) async fn call(core: CoreHandle, net: NetHandle, address: SocketAddr) 
         if let Some(peer) = answered
             && core
                 .query(move |node, _| {
-                    node.paths_of(&peer).is_some_and(|paths| paths.is_dialled || node.link(&peer).is_some())
+                    node.linked().contains(&peer) || node.paths_of(&peer).is_some_and(|paths| paths.is_dialled)
                 })
                 .await?
         {

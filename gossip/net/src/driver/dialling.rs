@@ -58,6 +58,10 @@ impl Dials {
         self.direct_due_ms = 0;
     }
 
+    pub(super) fn has_tunnel(&self) -> bool {
+        self.tunnel.is_some()
+    }
+
     fn has(&self, route: Route) -> bool {
         self.under_way.values().any(|tried| *tried == route)
     }
@@ -114,6 +118,9 @@ impl Driver {
     fn dial_directly(&mut self, peer: NodeId) {
         let (now_ms, own) = (self.shared.now_ms(), self.shared.announced());
         let entry = self.entry(peer);
+        if entry.dials.has(Route::Direct) {
+            return;
+        }
         entry.dials.direct_due_ms = now_ms + DIRECT_AGAIN_MS;
         // A machine at another site may have the very address of this one.
         let addrs = entry.addrs.iter().filter(|addr| !own.contains(addr)).flat_map(|addr| dial_addresses(*addr));

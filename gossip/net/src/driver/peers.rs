@@ -136,9 +136,12 @@ impl Peer {
         }
     }
 
-    /// The links that have been silent for too long.
+    /// The links that have been silent for too long. One through a tunnel that is no longer direct is not waited for: it would come
+    /// back over the stream of the circuit that replaces it, and then displace that circuit.
     pub(super) fn silent(&self, now_ms: u64) -> impl Iterator<Item = ConnectionId> {
-        let silent = move |connection: &&Connection| connection.linked && connection.is_silent(now_ms, SILENCE_LIMIT);
+        let has_tunnel = self.dials.has_tunnel();
+        let limit = move |route| if route == Route::Tunnel && !has_tunnel { DOUBT_AFTER } else { SILENCE_LIMIT };
+        let silent = move |one: &&Connection| one.linked && one.is_silent(now_ms, limit(one.route));
         self.connections.iter().filter(silent).map(|connection| connection.id)
     }
 

@@ -57,7 +57,13 @@ impl Node {
     /// The members to ask for a circuit to a peer that does not answer a dial, the best first.
     #[must_use]
     pub fn relays_to(&self, peer: &NodeId) -> Vec<NodeId> {
-        paths::relays_to(peer, &self.paths.links, &self.paths.reports, |relay| !self.sites.roams(relay))
+        let relays = |even_roaming: bool| {
+            paths::relays_to(peer, &self.paths.links, &self.paths.reports, |relay| {
+                even_roaming || !self.sites.roams(relay)
+            })
+        };
+        // The only member that all can dial may have been suspended once.
+        Some(relays(false)).filter(|staying| !staying.is_empty()).unwrap_or_else(|| relays(true))
     }
 
     /// A link was measured for the first time, or is different now.

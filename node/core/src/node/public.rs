@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use skein_crdt_state::Scalar;
 use skein_gossip::NodeId;
 use skein_model::network::public::{LABEL_LEAF, Offer, is_global};
-use skein_model::paths::Route;
+use skein_model::paths::{Link, Route};
 use skein_model::release::THIRD_RELEASE;
 use skein_model::status::NodeStatus;
 
@@ -36,9 +36,14 @@ impl Node {
             let status = self.store.report(member, "node").and_then(|report| postcard::from_bytes(&report.body).ok());
             *member != self.me && status.is_none_or(|status| !has_global_address(&status))
         };
+        // A slow link without NAT makes a site only after ten seconds.
+        let mut links = self.peers.linked.iter().filter_map(|peer| self.link(peer)).peekable();
+        let has_no_neighbour = links.peek().is_some() && !links.any(Link::is_near);
+        let is_early = self.release() < THIRD_RELEASE && !self.joined_earlier;
         self.sites.are_several()
+            || has_no_neighbour
             || self.peers.linked.iter().any(is_far)
-            || (self.release() < THIRD_RELEASE && self.store.members().active().iter().any(is_in_a_lan))
+            || (is_early && self.store.members().active().iter().any(is_in_a_lan))
     }
 }
 
