@@ -16,7 +16,7 @@ const ROUTERS: [usize; 2] = [4, 5];
 
 #[test]
 fn laptops_sleep_without_costing_the_majority_and_wake_elsewhere() -> Outcome<()> {
-    let mut lab = Lab::build(0, 5)?;
+    let mut lab = Lab::build(1, 4)?;
     lab.make_public(1, Duration::ZERO)?;
     lab.make_router(ROUTERS[0], Router::Home, 1, DELAY)?;
     lab.make_router(ROUTERS[1], Router::Symmetric, 7, DELAY)?;
@@ -26,7 +26,8 @@ fn laptops_sleep_without_costing_the_majority_and_wake_elsewhere() -> Outcome<()
         let start = Start::on_all_addresses(host);
         if host.number == 1 { start } else { start.with_switch("roams") }
     })?;
-    sleep_and_wake(&mut cluster).map_err(|failure| failure.while_doing(evidence(&mut cluster)))
+    // `evidence` would ask the laptops, which do not answer while they sleep.
+    sleep_and_wake(&mut cluster).map_err(|failure| failure.while_doing(cluster.evidence()))
 }
 
 fn sleep_and_wake(cluster: &mut Cluster) -> Outcome<()> {

@@ -29,7 +29,8 @@ pub(super) fn pinned(name: &str, host: usize) -> Value {
 /// The name and address of the ready pod of a Deployment, as a member shows it.
 pub(super) fn ready_pod(cluster: &Cluster, at: usize, app: &str) -> Outcome<(String, String)> {
     let look = || {
-        let pod = cluster.api(at).get(&core("default", &format!("pods?labelSelector=app%3D{app}")))?["items"][0].take();
+        let pod =
+            cluster.api(at).get(&core("default", &format!("pods?labelSelector=app%3D{app}")))?["items"][0].clone();
         ensure(copies::has_condition(&pod, "Ready"), || pod["status"].to_string())?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         Ok((text(&pod["metadata"]["name"]), text(&pod["status"]["podIP"])))
