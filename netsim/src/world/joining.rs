@@ -41,7 +41,9 @@ impl World {
     /// Whether a host comes in as an observer.
     #[must_use]
     pub fn observes(&self, host: usize) -> bool {
-        host > 0 && host + self.knobs.observers >= self.hosts.len()
+        // An observer admits nobody, so the only host that another site can dial must not be one.
+        let is_public = self.knobs.sites && crate::sites::PUBLIC.contains(&host);
+        host > 0 && !is_public && host + self.knobs.observers >= self.hosts.len()
     }
 
     /// The founder's token while it counts at a host; else one that this host's user makes there.

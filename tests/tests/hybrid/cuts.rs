@@ -49,6 +49,8 @@ fn short(World { cluster, .. }: &mut World) -> Outcome<String> {
     });
     let with_engine =
         json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "NotIn", "values": ["h5"]}]});
+    // By default the smaller side of a cut runs only one replica.
+    spread["metadata"]["annotations"] = json!({"skein.dev/partition": "full"});
     let pod = &mut spread["spec"]["template"]["spec"];
     pod["topologySpreadConstraints"] = json!([evenly]);
     pod["affinity"] = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [with_engine]}}});
