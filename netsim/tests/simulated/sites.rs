@@ -148,7 +148,8 @@ fn a_server_keeps_its_majority_while_both_laptops_sleep() {
     }
     for _ in 0..100 {
         script.pass(300);
-        assert!(script.node(0).leadership().mine && script.node(0).leadership().quorate);
+        let leadership = script.node(0).leadership();
+        assert!(leadership.mine && leadership.quorate, "at {} us: {leadership:?}", script.world.now_us);
     }
     script.settles();
 }

@@ -203,7 +203,9 @@ impl Node {
             *last + GAP <= now.mono
                 && self.peers.heard.iter().any(|(peer, heard)| {
                     let contact = self.surroundings.contact(peer);
-                    let was_heard = contact.steady_since <= *last && *last + GAP <= *heard;
+                    // A follower hears its leader more often than others, so being heard later is not enough: it must still be.
+                    let was_heard =
+                        contact.steady_since <= *last && *last + GAP <= *heard && now.mono.since(*heard) < GAP;
                     was_heard && contact.route == route && self.sites.site(peer) == self.sites.site(node)
                 })
         };
