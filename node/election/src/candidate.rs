@@ -111,8 +111,9 @@ impl Election {
         peer_terms.fold(self.record.term, u64::max) + 1
     }
 
+    /// Those that roam are asked too, even if the election does not need them: they may be voters still, or the leader that hands over.
     fn ask_all(&mut self, frame: &Frame) {
-        let mut peers = self.electorate();
+        let mut peers = self.present();
         peers.remove(&self.me);
         peers.into_iter().for_each(|peer| self.send(peer, frame));
     }
