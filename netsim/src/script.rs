@@ -58,9 +58,12 @@ impl Script {
         let until = self.world.now_us + ms * 1000;
         self.world.run_to(until);
         if let Some(violation) = &self.world.violation {
-            let last: Vec<String> = self.world.trace.last().map(ToString::to_string).collect();
-            panic!("{}\nbroken: {}: {}", last.join("\n"), violation.check, violation.what);
+            panic!("{}\nbroken: {}: {}", self.last_lines(), violation.check, violation.what);
         }
+    }
+
+    fn last_lines(&self) -> String {
+        self.world.trace.last().map(ToString::to_string).collect::<Vec<_>>().join("\n")
     }
 
     /// Lets time pass until something is so; how long it took, in milliseconds.
@@ -71,7 +74,8 @@ impl Script {
         let began_us = self.world.now_us;
         while !is_so(&self.world) {
             let ms = (self.world.now_us - began_us) / 1000;
-            assert!(ms < limit_ms, "{what}: not so after {ms} ms; {:?}", checks::unsettled(&self.world));
+            let unsettled = || checks::unsettled(&self.world);
+            assert!(ms < limit_ms, "{}\n{what}: not so after {ms} ms; {:?}", self.last_lines(), unsettled());
             self.pass(ASK_MS);
         }
         (self.world.now_us - began_us) / 1000
