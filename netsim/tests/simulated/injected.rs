@@ -72,7 +72,7 @@ const INJECTED: [Injected; 43] = [
     },
     Injected { bug: Bug::LeftStaysIn, knobs: &["leave_every_ms=4000"], checks: &["agreement", "policy"], seed: 0 },
     Injected { bug: Bug::RemovedComesBack, knobs: &["remove_every_ms=3000"], checks: &["removed"], seed: 0 },
-    Injected { bug: Bug::UnseenAdmissionCounts, knobs: &SPACED_REMOVALS, checks: &["removed"], seed: 4 },
+    Injected { bug: Bug::UnseenAdmissionCounts, knobs: &SPACED_REMOVALS, checks: &["removed"], seed: 12 },
     Injected { bug: Bug::RemovedKeepsVote, knobs: &REMOVALS, checks: &["removed"], seed: 0 },
     Injected { bug: Bug::PolicyIgnored, knobs: &["power_every_ms=4000"], checks: &["policy"], seed: 1 },
     Injected {
@@ -141,7 +141,7 @@ const INJECTED: [Injected; 43] = [
             "busy_ms=10000",
         ],
         checks: &["latest"],
-        seed: 19,
+        seed: 120,
     },
     Injected {
         bug: Bug::FoundsAgain,
@@ -153,7 +153,7 @@ const INJECTED: [Injected; 43] = [
             "busy_ms=30000",
         ],
         checks: &["locks", "leader"],
-        seed: 9,
+        seed: 10,
     },
     Injected {
         bug: Bug::OlderDecisionWins,
@@ -181,7 +181,7 @@ const INJECTED: [Injected; 43] = [
         // Each host's clock shows a full minute meanwhile.
         knobs: &["kinds=cron-jobs", "user_every_ms=0", "busy_ms=70000"],
         checks: &["cron_jobs"],
-        seed: 2,
+        seed: 6,
     },
     Injected {
         bug: Bug::SlotWithoutNode,
@@ -190,26 +190,26 @@ const INJECTED: [Injected; 43] = [
         seed: 1,
     },
     Injected { bug: Bug::NewLeaderGrantsAtOnce, knobs: &LEASES, checks: &["quorum"], seed: 0 },
-    Injected { bug: Bug::GrantWithoutVoters, knobs: &LEASES, checks: &["quorum"], seed: 47 },
-    Injected { bug: Bug::NoWatchdog, knobs: &LEASES, checks: &["quorum"], seed: 0 },
+    Injected { bug: Bug::GrantWithoutVoters, knobs: &LEASES, checks: &["quorum"], seed: 9 },
+    Injected { bug: Bug::NoWatchdog, knobs: &LEASES, checks: &["quorum"], seed: 16 },
     Injected {
         bug: Bug::UnseenIsRemoved,
         knobs: &["partition_every_ms=3000", "user_every_ms=40", "compact_after=5"],
         checks: &["compacted", "acknowledged"],
-        seed: 1,
+        seed: 2,
     },
     Injected {
         bug: Bug::PromotionWhileBehind,
         knobs: &VOLUMES,
         checks: &["volume_promotions", "volume_epochs"],
-        seed: 21,
+        seed: 4,
     },
     Injected { bug: Bug::PromotionKeepsEpoch, knobs: &VOLUMES, checks: &["volume_promotions"], seed: 0 },
-    Injected { bug: Bug::CopyTakesEarlierEpoch, knobs: &VOLUMES, checks: &["volume_epochs"], seed: 1 },
+    Injected { bug: Bug::CopyTakesEarlierEpoch, knobs: &VOLUMES, checks: &["volume_epochs"], seed: 30 },
     Injected { bug: Bug::FlushBeforeRemoval, knobs: &VOLUMES, checks: &["volume_flushes"], seed: 0 },
     Injected { bug: Bug::WholeBeforeComplete, knobs: &VOLUMES, checks: &["volume_entries"], seed: 0 },
     Injected { bug: Bug::UnknownRemovalIsMade, knobs: &VOLUMES, checks: &["volume_flushes"], seed: 2 },
-    Injected { bug: Bug::UnknownEntryIsNotMade, knobs: &VOLUMES, checks: &["volume_flushes"], seed: 35 },
+    Injected { bug: Bug::UnknownEntryIsNotMade, knobs: &VOLUMES, checks: &["volume_flushes"], seed: 6 },
     Injected {
         bug: Bug::StaleCopyGoesOn,
         knobs: &VOLUMES,
@@ -220,7 +220,7 @@ const INJECTED: [Injected; 43] = [
         bug: Bug::LoserStopsAtOnce,
         knobs: &["partition_every_ms=3000", "busy_ms=25000"],
         checks: &["served"],
-        seed: 0,
+        seed: 1,
     },
     Injected {
         bug: Bug::SiteNotWaitedFor,

@@ -155,6 +155,26 @@ fn a_server_keeps_its_majority_while_both_laptops_sleep() {
 }
 
 #[test]
+fn the_laptops_of_a_dead_server_have_a_majority_once_it_is_removed_and_both_are_awake() {
+    let mut script = Script::new(3);
+    for laptop in [1, 2] {
+        script.world.input(laptop, Input::Slept);
+    }
+    script.pass(10_000);
+    assert_eq!(script.node(1).voters().count(), 1);
+    script.world.power_off(0);
+    script.cut(&[1], &[2]);
+    script.pass(5_000);
+    script.write(1, WriteOp::Remove { node: script.world.hosts[0].keys.node_id() });
+    script.pass(10_000);
+    assert!(!script.node(1).leadership().quorate);
+    script.world.heal();
+    let is_quorate = |world: &World| world.hosts[1].node.as_ref().is_some_and(|node| node.leadership().quorate);
+    script.until("they have a majority", 20_000, is_quorate);
+    assert_eq!(script.node(1).voters().count(), 2);
+}
+
+#[test]
 fn if_all_roam_all_vote() {
     let mut script = Script::new(3);
     for laptop in 0..3 {

@@ -4,6 +4,7 @@ use serde_json::Value;
 use skein_kube::copies;
 use skein_kube::resource::{NODES, STORAGE_CLASSES};
 use skein_kube::status::Status;
+use skein_model::sites::{ROAMS_LABEL, SITE_LABEL};
 
 use super::backend::{ApiRef, Rendered};
 use super::routes::Target;
@@ -27,12 +28,16 @@ pub(super) async fn admit(
     let before = current.map(|current| copies::claims(resource, &current.value)).unwrap_or_default();
     let claims = copies::claims(resource, new);
     let mut problems = Vec::new();
-    let mut most_copies: Option<usize> = None;
+    let (mut most_copies, mut most_at_one_site): (Option<usize>, usize) = (None, 0);
     for (i, claim) in claims.iter().enumerate() {
         let Some(name) = claim.class() else { continue };
         let class = ApiRef { kind: STORAGE_CLASSES.kind(), namespace: "".into(), name: name.into() };
         let class = shell.backend.get(class).await?;
-        let Some(count) = copies::count(name, class.as_ref().map(|class| &*class.value)) else { continue };
+        let class = class.as_ref().map(|class| &*class.value);
+        let Some(count) = copies::count(name, class) else { continue };
+        if !claim.may_span_sites(class) {
+            most_at_one_site = most_at_one_site.max(count);
+        }
         most_copies = most_copies.max(Some(count));
         problems.extend(claim.problems(before.get(i)));
     }
@@ -41,6 +46,9 @@ pub(super) async fn admit(
     }
     let Some(count) = most_copies.filter(|_| current.is_none()) else { return Ok(None) };
     let nodes = shell.backend.list(NODES.kind(), None).await?;
-    let machines = nodes.iter().filter(|node| node.value["metadata"]["labels"][OBSERVER_LABEL].is_null()).count();
-    Ok(copies::warning_of_few(machines, count))
+    let labels = nodes.iter().map(|node| &node.value["metadata"]["labels"]);
+    let machines: Vec<&Value> = labels.filter(|labels| labels[OBSERVER_LABEL].is_null()).collect();
+    let staying = machines.iter().filter(|labels| labels[ROAMS_LABEL] != "true");
+    let sites = staying.filter_map(|labels| labels[SITE_LABEL].as_str());
+    Ok(copies::warning_of_sites(sites, most_at_one_site).or_else(|| copies::warning_of_few(machines.len(), count)))
 }

@@ -11,6 +11,8 @@
 //! 5. A voter whose disk was damaged or rolled back may have lost decisions. It counts for rule 4 only if all voters that are still members
 //!    were compared.
 //!
+//! Once every voter is removed, as a dead server among laptops may be, no step is possible. All members together then become the voters.
+//!
 //! `docs/model-checking.md` lists the counterexamples that the search finds without rules 1 to 4.
 
 use std::collections::BTreeSet;
@@ -18,7 +20,7 @@ use std::collections::BTreeSet;
 use skein_gossip::{Instant, NodeId};
 
 use super::leader::{Answers, LeaderState};
-use super::voters::{SetVersion, VoterSet, Wish};
+use super::voters::{MAX_VOTERS, SetVersion, VoterSet, Wish};
 use super::wire::Frame;
 use super::{Election, Output, Role};
 
@@ -29,6 +31,9 @@ impl Election {
     /// Without the last condition a decision could be lost after two changes: majorities of consecutive sets intersect, but those of more
     /// distant sets need not.
     pub(super) fn improve_voters(&mut self) {
+        if let Some(heirs) = self.heirs() {
+            return self.adopt_voters(heirs);
+        }
         let Some(acknowledgers) = self.acknowledgers().filter(|acknowledgers| self.is_quorum(acknowledgers)) else {
             return;
         };
@@ -43,10 +48,30 @@ impl Election {
             Some(self.record.voters.rewritten(leader_state.term))
         };
         if let Some(next) = next {
-            let old = std::mem::replace(&mut self.record.voters, next);
-            self.persist();
-            self.spread_voters(old.weights.keys().copied().collect());
+            self.adopt_voters(next);
         }
+    }
+
+    fn adopt_voters(&mut self, next: VoterSet) {
+        let old = std::mem::replace(&mut self.record.voters, next);
+        self.persist();
+        self.spread_voters(old.weights.keys().copied().collect());
+    }
+
+    /// All members as voters, if every voter was removed and every member backs this leader. No other member can then lead in its term.
+    fn heirs(&self) -> Option<VoterSet> {
+        let Role::Leader(leader_state) = &self.role else { return None };
+        let voters = &self.record.voters;
+        let are_gone = !voters.weights.is_empty() && voters.weights.keys().all(|voter| self.removed.contains(voter));
+        if !are_gone || !self.backs_itself(leader_state) || !self.members.contains(&self.me) {
+            return None;
+        }
+        let members = || self.members.difference(&self.observers);
+        let backs = |node: &NodeId| leader_state.answers.get(node).is_some_and(|answers| answers.backed.is_some());
+        members().all(|node| *node == self.me || backs(node)).then(|| VoterSet {
+            at: SetVersion { term: leader_state.term, version: voters.at.version + 1 },
+            weights: members().take(MAX_VOTERS).map(|node| (*node, 1)).collect(),
+        })
     }
 
     /// The voters that back this leader and hold its set, if it is one of its own term. `None`: it may not change the set.

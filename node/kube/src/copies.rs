@@ -1,11 +1,12 @@
 //! The rules for claims of replicated volumes. They hold only for some StorageClasses, which the caller looks up, so they are not
 //! part of [`crate::validate`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use skein_values::copies::{
-    CLASS, COUNT_PARAMETER, DEFAULT_COUNT, MAX_BYTES, MAX_COUNT, NODES_ANNOTATION, PROVISIONER, STALE_ANNOTATION,
+    ANY_SITE, CLASS, COUNT_PARAMETER, DEFAULT_COUNT, MAX_BYTES, MAX_COUNT, NODES_ANNOTATION, PROVISIONER,
+    SITES_PARAMETER, STALE_ANNOTATION,
 };
 use skein_values::kind;
 
@@ -61,7 +62,27 @@ pub fn warning_of_few(machines: usize, count: usize) -> Option<String> {
     }
 }
 
+/// The warning for a new volume whose `count` copies fit no site. `sites` has the site of each machine that may keep one.
+#[must_use]
+pub fn warning_of_sites<'a>(sites: impl Iterator<Item = &'a str>, count: usize) -> Option<String> {
+    let mut machines: BTreeMap<&str, usize> = BTreeMap::new();
+    sites.for_each(|site| *machines.entry(site).or_default() += 1);
+    (machines.len() > 1 && machines.values().all(|there| *there < count)).then(|| {
+        format!(
+            "the volume waits, since no site has {count} machines for its copies. To accept flushes that wait for another site, name \
+             the nodes in the annotation {NODES_ANNOTATION}"
+        )
+    })
+}
+
 impl<'a> Claim<'a> {
+    /// Whether it or its class allows copies at several sites.
+    #[must_use]
+    pub fn may_span_sites(&self, class: Option<&Value>) -> bool {
+        let is_placed = self.value["metadata"]["annotations"][NODES_ANNOTATION].is_string();
+        is_placed || class.is_some_and(|class| class["parameters"][SITES_PARAMETER] == ANY_SITE)
+    }
+
     /// The name of its StorageClass, if it names one.
     #[must_use]
     pub fn class(&self) -> Option<&'a str> {

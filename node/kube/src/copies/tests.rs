@@ -115,3 +115,10 @@ fn fewer_than_three_machines_are_told_what_they_cannot_do() {
     assert!(told(2, 1).contains("deciding vote") && !told(2, 1).contains("both hold"));
     assert_eq!((warning_of_few(1, 1), warning_of_few(3, 2)), (None, None));
 }
+
+#[test]
+fn a_volume_whose_copies_fit_no_site_is_warned_of() {
+    let warns = |sites: &[&str], count| super::warning_of_sites(sites.iter().copied(), count).is_some();
+    assert!(warns(&["home", "vps"], 2) && warns(&["home", "home", "vps"], 3));
+    assert!(!warns(&["home", "home", "vps"], 2) && !warns(&["home"], 2) && !warns(&["home", "vps"], 0));
+}

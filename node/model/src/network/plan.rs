@@ -74,6 +74,9 @@ pub struct Outside {
     /// On a [guarded](super::public) node, the only Services that visitors with global addresses reach.
     #[serde(default)]
     pub public_services: Option<Vec<Name>>,
+    /// On a guarded node, the TCP port for copies of replicated volumes. Visitors do not reach it.
+    #[serde(default)]
+    pub copies_port: Option<u16>,
 }
 
 impl Outside {

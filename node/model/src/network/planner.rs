@@ -215,6 +215,7 @@ impl NetworkPlanner {
                 is_stub_taken: from.older.host_ports.contains(&(Protocol::Udp, 53)),
                 proxy_clients: from.older.proxy_clients(&policies),
                 public_services: from.is_guarded.then(|| self.public_services(from.endpoints)),
+                copies_port: from.host.port.checked_add(1).filter(|_| from.is_guarded),
             },
             services,
             host_ports,

@@ -11,9 +11,6 @@ use super::services::key_of;
 use super::{Table, set};
 use crate::plan::{Plan, Service, ServicePort};
 
-/// Where a node receives the copies of replicated volumes.
-const COPIES_PORT: u16 = 7312;
-
 /// Call it last, since it leads to the chains of Services.
 pub(super) fn add(table: &mut Table, plan: &Plan) {
     let Some(public) = &plan.outside.public_services else { return };
@@ -29,11 +26,12 @@ pub(super) fn add(table: &mut Table, plan: &Plan) {
     let routed = format!("ct state new oifname \"sk*\" {from_internet} ct status & dnat == 0 drop");
     table.hook("internet-fwd", "filter hook forward priority -7", vec![routed]);
 
+    let Some(copies_port) = plan.outside.copies_port else { return };
     // Two rented servers beside each other send copies outside the tunnel.
     let members = plan.peers.iter().flat_map(|peer| &peer.endpoints).map(|endpoint| endpoint.address);
     let members: Vec<IpAddr> = members.filter(IpAddr::is_ipv4).collect();
     let but_members = if members.is_empty() { String::new() } else { format!(" ip saddr != {}", set(members)) };
-    let copies = format!("tcp dport {COPIES_PORT} {from_internet}{but_members} drop");
+    let copies = format!("tcp dport {copies_port} {from_internet}{but_members} drop");
     table.hook("internet-in", "filter hook input priority -2", vec![copies]);
 }
 

@@ -488,9 +488,11 @@ fn a_guarded_node_leads_the_internet_only_to_public_services() {
     let private = Service { name: Name::new("default/nas").unwrap(), ..service(vec![on_nodes(445)]) };
     let services = vec![service(vec![on_nodes(25)]), private];
     assert!(!table_of(services.clone()).whole().contains("internet"));
-    let outside = Outside { public_services: Some(vec![services[0].name.clone()]), ..Outside::default() };
+    let public_services = Some(vec![services[0].name.clone()]);
+    let outside = Outside { public_services, copies_port: Some(8001), ..Outside::default() };
     let table = Table::of(&Plan { services, outside, ..plan() });
     assert!(table.rules("nat-pre")[0].ends_with("192.168.0.0/16 } goto internet"), "{:?}", table.rules("nat-pre"));
     let way = |number| format!("fib daddr type local meta l4proto tcp th dport {number} goto ext-default/web/tcp-25");
     assert_eq!(table.rules("internet"), [way(30_025), way(25)]);
+    assert!(table.rules("internet-in")[0].starts_with("tcp dport 8001 "));
 }

@@ -171,6 +171,8 @@ const BROKEN: &[SetUp] = &[
     ("A firewall blocks the tunnel", |facts| {
         condition(facts, ["NetworkUnavailable", "False", "TunnelBlocked", "UDP 7311 from h2 to h1 seems blocked"]);
     }),
+    ("Two sites have one relay", |facts| facts.sites.sole_relay = Some("h1".into())),
+    ("A public machine was upgraded", |facts| checkup(facts, "h2").is_exposed = true),
     ("Docker is stopped", |facts| {
         condition(facts, ["Ready", "False", "ContainerRuntimeNotReady", "the engine does not answer"]);
     }),
