@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 pub mod garbage;
 pub mod logins;
 pub mod network;
+pub mod reference;
 pub mod storage;
 
 /// Identifies a container by pod uid, container name and attempt.

@@ -11,14 +11,13 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use nix::unistd::{User, geteuid};
 use skein_model::runtime::logins::fitting;
+use skein_model::runtime::reference::Reference;
 use skein_model::runtime::{Login, PullPolicy};
 use tokio::time::timeout;
 
 use super::super::engine::ImageError;
 use super::messages;
 
-/// The longest reference, as registries have it.
-const REFERENCE_BYTES: usize = 512;
 /// How long nothing may arrive of an image before its pull is given up. Engines are silent while they check a large layer.
 const SILENCE_LIMIT: Duration = Duration::from_secs(10 * 60);
 /// Where Docker keeps the logins of a user, below its home directory.
@@ -157,78 +156,6 @@ async fn finish<T>(progress: impl futures::Stream<Item = Result<T, Error>>, sile
             }
         }
     }
-}
-
-/// An image reference in its parts. Without a tag the engine would pull all tags there are.
-#[derive(Debug, PartialEq, Eq)]
-struct Reference {
-    name: String,
-    tag: Option<String>,
-    digest: Option<String>,
-}
-
-impl std::fmt::Display for Reference {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.name)?;
-        match (&self.tag, &self.digest) {
-            (None, None) => f.write_str(":latest"),
-            (Some(tag), None) => write!(f, ":{tag}"),
-            // The digest is sufficient, and some engines take no tag beside it.
-            (_, Some(digest)) => write!(f, "@{digest}"),
-        }
-    }
-}
-
-impl Reference {
-    fn parse(text: &str) -> Option<Reference> {
-        if text.len() > REFERENCE_BYTES {
-            return None;
-        }
-        let (rest, digest) = match text.split_once('@') {
-            Some((rest, digest)) => (rest, Some(digest)),
-            None => (text, None),
-        };
-        // A colon before the last slash belongs to the registry's port.
-        let (name, tag) = match rest.rsplit_once(':') {
-            Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
-            _ => (rest, None),
-        };
-        let sound = is_name(name) && tag.is_none_or(is_tag) && digest.is_none_or(is_digest);
-        let owned = |part: Option<&str>| part.map(str::to_owned);
-        sound.then(|| Reference { name: name.to_owned(), tag: owned(tag), digest: owned(digest) })
-    }
-}
-
-fn is_name(name: &str) -> bool {
-    let (registry, path) = match name.split_once('/') {
-        Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => (Some(first), path),
-        _ => (None, name),
-    };
-    let is_part = |part: &str| {
-        let ends = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
-        let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
-        ends(part.bytes().next()) && ends(part.bytes().last()) && part.bytes().all(inner)
-    };
-    let is_registry = |registry: &str| {
-        let (host, port) = registry.split_once(':').unwrap_or((registry, "0"));
-        let inner = |byte: u8| byte.is_ascii_alphanumeric() || b".-".contains(&byte);
-        !host.is_empty() && host.bytes().all(inner) && port.parse::<u16>().is_ok()
-    };
-    registry.is_none_or(is_registry) && path.split('/').all(is_part)
-}
-
-fn is_tag(tag: &str) -> bool {
-    let word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    tag.len() <= 128
-        && tag.bytes().next().is_some_and(word)
-        && tag.bytes().all(|byte| word(byte) || b".-".contains(&byte))
-}
-
-fn is_digest(digest: &str) -> bool {
-    let hexadecimal = |text: &str| text.len() >= 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    digest.split_once(':').is_some_and(|(algorithm, value)| {
-        !algorithm.is_empty() && algorithm.bytes().all(|byte| byte.is_ascii_alphanumeric()) && hexadecimal(value)
-    })
 }
 
 #[cfg(test)]
