@@ -1,0 +1,119 @@
+//! Stores what `docker save` writes. Old engines and those with the containerd store lay it out differently, but all write a
+//! `manifest.json` that names the files. No path of the archive reaches the disk.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::runtime::Handle;
+
+use crate::oci::{self, DOCUMENT_BYTES, Digest};
+use crate::store::{PART_BYTES, Store, Writer};
+use crate::{Body, Error, Result};
+
+/// The most files in an archive. An image has 127 layers at most.
+const MAX_FILES: usize = 512;
+/// How long nothing may arrive. An engine is silent while it prepares a large image.
+const SILENCE_LIMIT: std::time::Duration = std::time::Duration::from_secs(600);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listed {
+    config: String,
+    layers: Vec<String>,
+}
+
+#[derive(Default)]
+struct Files {
+    listing: Vec<u8>,
+    /// By path, each with its media type if it is a layer.
+    written: BTreeMap<String, (Writer, &'static str)>,
+    /// A layer that an image has twice is a link the second time.
+    links: BTreeMap<String, String>,
+}
+
+/// Stores the first image of an archive, and returns the digest of the manifest that it makes for it. An error leaves no file.
+pub(crate) async fn import(store: &Store, body: Body) -> Result<Digest> {
+    let (source, own) = (Blocking { body, rest: Bytes::new(), runtime: Handle::current() }, store.clone());
+    let unpacked = tokio::task::spawn_blocking(move || unpack(&own, source)).await;
+    let files = unpacked.map_err(|error| Error::Io(error.to_string()))??;
+    let invalid = |why: &str| Error::Invalid(format!("the archive is not from `docker save`: {why}"));
+    let listed: Vec<Listed> = serde_json::from_slice(&files.listing).map_err(|_| invalid("it has no manifest.json"))?;
+    let listed = listed.first().ok_or_else(|| invalid("it has no image"))?;
+    let mut descriptors: Vec<Value> = Vec::new();
+    let mut used = Vec::new();
+    for path in std::iter::once(&listed.config).chain(&listed.layers) {
+        let path = files.links.get(path).unwrap_or(path);
+        let (writer, media_type) = files.written.get(path).ok_or_else(|| invalid("a layer is missing"))?;
+        let media_type = if used.is_empty() { oci::CONFIG } else { *media_type };
+        descriptors.push(json!({"mediaType": media_type, "digest": writer.digest(), "size": writer.len}));
+        used.push(path.clone());
+    }
+    for (path, (writer, _)) in files.written {
+        if used.contains(&path) {
+            let digest = writer.digest();
+            writer.commit(&digest).await?;
+        }
+    }
+    let config = descriptors.remove(0);
+    let manifest = json!({"schemaVersion": 2, "mediaType": oci::MANIFEST, "config": config, "layers": descriptors});
+    store.put(manifest.to_string().as_bytes()).await
+}
+
+fn unpack(store: &Store, source: Blocking) -> Result<Files> {
+    let broken = |error: io::Error| Error::Invalid(format!("the archive cannot be read: {error}"));
+    let runtime = source.runtime.clone();
+    let (mut archive, mut files) = (tar::Archive::new(source), Files::default());
+    for entry in archive.entries().map_err(broken)? {
+        let mut entry = entry.map_err(broken)?;
+        let path = String::from_utf8_lossy(&entry.path_bytes()).trim_start_matches("./").to_owned();
+        if files.written.len() + files.links.len() >= MAX_FILES {
+            return Err(Error::Invalid(format!("the archive has more than {MAX_FILES} files; save one image")));
+        }
+        if let Some(target) = entry.link_name_bytes() {
+            files.links.insert(path, String::from_utf8_lossy(&target).trim_start_matches("../").to_owned());
+            continue;
+        }
+        if path == "manifest.json" {
+            entry.by_ref().take(DOCUMENT_BYTES).read_to_end(&mut files.listing).map_err(broken)?;
+        } else if entry.header().entry_type().is_file() && !path.ends_with("/json") && !path.ends_with("/VERSION") {
+            let (mut writer, mut media_type) = (runtime.block_on(store.writer())?, None);
+            let mut part = Vec::with_capacity(PART_BYTES);
+            while entry.by_ref().take(PART_BYTES as u64).read_to_end(&mut part).map_err(broken)? > 0 {
+                media_type.get_or_insert_with(|| oci::layer_type(&part));
+                runtime.block_on(writer.write(&part))?;
+                part.clear();
+            }
+            if writer.len != entry.size() {
+                return Err(broken(io::ErrorKind::UnexpectedEof.into()));
+            }
+            files.written.insert(path, (writer, media_type.unwrap_or_else(|| oci::layer_type(&[]))));
+        }
+    }
+    Ok(files)
+}
+
+/// A body for a thread that may block.
+struct Blocking {
+    body: Body,
+    rest: Bytes,
+    runtime: Handle,
+}
+
+impl Read for Blocking {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while self.rest.is_empty() {
+            let body = &mut self.body;
+            match self.runtime.block_on(async { tokio::time::timeout(SILENCE_LIMIT, body.next()).await })? {
+                Some(part) => self.rest = part?,
+                None => return Ok(0),
+            }
+        }
+        let part = self.rest.split_to(into.len().min(self.rest.len()));
+        into[..part.len()].copy_from_slice(&part);
+        Ok(part.len())
+    }
+}

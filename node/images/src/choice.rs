@@ -1,0 +1,166 @@
+//! Which image a name stands for, and who may run it.
+//!
+//! 1. The first pod of an owner fixes the image for all: a *pin*. Every node that runs or keeps the image reports the pin, so it lasts
+//!    as long as one of them does.
+//! 2. Of two pins the renewed one wins, and then the earlier. So the sides of a partition agree again when it heals.
+//! 3. An image that was built on or pushed to the cluster wins over one from a registry, which may be a stranger's. Among those the
+//!    newest wins, so that a new build reaches the next rollout.
+//! 4. An image from a registry needs a login that the registry accepts. While it cannot be asked, one that it has accepted will do.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use skein_model::runtime::Login;
+
+use crate::oci::Digest;
+use crate::report::{Image, Pin, Tag, View};
+
+/// The pin that counts among those of one owner and name.
+pub(crate) fn winner<'a>(pins: impl Iterator<Item = &'a Pin>) -> Option<&'a Pin> {
+    pins.min_by_key(|pin| (Reverse(pin.renewed_ms), pin.made_ms, pin.image.program.clone()))
+}
+
+impl Pin {
+    pub(crate) fn rivals(&self, other: &Pin) -> bool {
+        (&self.owner, &self.name, &self.architecture) == (&other.owner, &other.name, &other.architecture)
+    }
+
+    /// Whether it was made before a pod that asks for a new one was placed.
+    pub(crate) fn is_older_than(&self, replaced_ms: u64) -> bool {
+        self.made_ms.max(self.renewed_ms) < replaced_ms
+    }
+}
+
+/// Something that the cluster has under a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Candidate<'a> {
+    Pushed(&'a Tag),
+    InEngine(&'a Image),
+}
+
+impl Candidate<'_> {
+    pub(crate) fn is_own(self) -> bool {
+        !matches!(self, Candidate::InEngine(image) if !image.is_own)
+    }
+}
+
+/// Whether an image of an architecture runs on a node. One that names none is tried.
+pub(crate) fn runs_on(architecture: &str, of_node: &str) -> bool {
+    architecture.is_empty() || architecture == of_node
+}
+
+/// What the cluster has under a name for this node, the best first, each with where it is.
+pub(crate) fn candidates<'a>(view: &'a View, name: &str) -> Vec<(Candidate<'a>, &'a str)> {
+    let mut found = Vec::new();
+    let by_digest = || view.tags.values().find(|tag| name == format!("{}@{}", repository(&tag.name), tag.digest));
+    if let Some(tag) = view.tags.get(name).or_else(by_digest) {
+        found.push((tag.pushed_ms, Candidate::Pushed(tag), "the cluster's tag"));
+    }
+    for peer in view.peers.values() {
+        for named in peer.report.named.iter().filter(|named| named.name == name) {
+            if runs_on(&named.image.architecture, &view.architecture) {
+                found.push((named.created_ms, Candidate::InEngine(&named.image), peer.name.as_str()));
+            }
+        }
+    }
+    found.sort_by_key(|(time_ms, candidate, _)| Reverse((candidate.is_own(), *time_ms)));
+    found.into_iter().map(|(_, candidate, place)| (candidate, place)).collect()
+}
+
+/// The architectures that a name was built for, if this node's is not among them.
+pub(crate) fn built_for_others(view: &View, name: &str) -> BTreeSet<String> {
+    let named = view.peers.values().flat_map(|peer| &peer.report.named);
+    let others = named.filter(|named| named.name == name && named.image.is_own);
+    others.map(|named| named.image.architecture.clone()).filter(|it| !runs_on(it, &view.architecture)).collect()
+}
+
+/// Says so if a machine has another program under the name than the one that was taken from `place`.
+pub(crate) fn difference(view: &View, name: &str, taken: &Image, place: &str) -> Option<String> {
+    candidates(view, name).into_iter().find_map(|(candidate, other_place)| match candidate {
+        Candidate::InEngine(other) if other.program != taken.program => Some(format!(
+            "Machines differ on image \"{name}\": {place} has {}, which is used, and {other_place} has {}",
+            taken.program.short(),
+            other.program.short()
+        )),
+        _ => None,
+    })
+}
+
+/// A familiar name without its tag or digest.
+pub(crate) fn repository(name: &str) -> &str {
+    name.split_once('@').or_else(|| name.rsplit_once(':')).map_or(name, |(repository, _)| repository)
+}
+
+/// What is remembered of a login that a registry accepted. It is salted, since reports are not sealed.
+pub(crate) fn grant(salt: &str, repository: &str, login: Option<&Login>) -> String {
+    let Some(login) = login else { return String::new() };
+    let all = serde_json::json!([salt, repository, login.username, login.password, login.identity_token]);
+    Digest::of(all.to_string().as_bytes()).hex()[..32].to_owned()
+}
+
+/// Whether these logins count without a word of the registry. Of an image that somebody put into an engine by hand nothing is known.
+pub(crate) fn is_granted(view: &View, salt: &str, repository: &str, logins: &[Option<Login>]) -> bool {
+    let known: BTreeSet<&String> =
+        view.peers.values().filter_map(|peer| peer.report.grants.get(repository)).flatten().collect();
+    let mut offered = logins.iter().map(Option::as_ref).chain([None]).map(|login| grant(salt, repository, login));
+    known.is_empty() || offered.any(|grant| known.contains(&grant))
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    #![allow(clippy::unwrap_used)]
+    use proptest::prelude::*;
+    use skein_gossip::NodeId;
+
+    use super::*;
+    use crate::report::{Named, Peer, Report};
+
+    pub(crate) fn view(reports: Vec<Report>) -> View {
+        let peer =
+            |(n, report): (u8, Report)| (NodeId([n; 32]), Peer { name: format!("h{n}"), report, ..Peer::default() });
+        View {
+            me: NodeId([1; 32]),
+            architecture: "amd64".into(),
+            members: reports.len(),
+            peers: (1..).zip(reports).map(peer).collect(),
+            tags: Default::default(),
+            settings: Default::default(),
+        }
+    }
+
+    fn image(program: &str, architecture: &str, is_own: bool) -> Image {
+        Image { program: Digest::of(program.as_bytes()), architecture: architecture.into(), is_own, root: None }
+    }
+
+    pub(crate) fn pin(made_ms: u64, renewed_ms: u64) -> Pin {
+        let image = image(&format!("{made_ms} {renewed_ms}"), "amd64", true);
+        Pin { owner: "o".into(), name: "web:1".into(), architecture: "amd64".into(), image, made_ms, renewed_ms }
+    }
+
+    #[test]
+    fn the_newest_build_for_this_architecture_wins_over_a_strangers_image() {
+        let has = |created_ms, image| Report {
+            named: vec![Named { name: "web:1".into(), created_ms, image }],
+            ..Report::default()
+        };
+        let view = view(vec![
+            has(1, image("old", "amd64", true)),
+            has(2, image("new", "amd64", true)),
+            has(3, image("stranger", "amd64", false)),
+            has(4, image("pi", "arm64", true)),
+        ]);
+        let places: Vec<&str> = candidates(&view, "web:1").into_iter().map(|(_, place)| place).collect();
+        assert_eq!(places, ["h2", "h1", "h3"]);
+        let message = difference(&view, "web:1", &image("new", "amd64", true), "h2").unwrap();
+        assert!(message.contains("h2 has") && message.contains("h1 has"), "{message}");
+    }
+
+    proptest! {
+        #[test]
+        fn all_nodes_choose_the_same_pin_in_any_order(times in prop::collection::vec((0..4_u64, 0..3_u64), 1..6)) {
+            let pins: Vec<Pin> = times.into_iter().map(|(made_ms, renewed_ms)| pin(made_ms, renewed_ms)).collect();
+            prop_assert_eq!(winner(pins.iter()), winner(pins.iter().rev()));
+            prop_assert_eq!(winner(pins.iter()).map(|pin| pin.renewed_ms), pins.iter().map(|pin| pin.renewed_ms).max());
+        }
+    }
+}

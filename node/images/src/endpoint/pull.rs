@@ -1,0 +1,147 @@
+//! Reading: manifests, blobs, tags and referrers. What this node lacks it fetches from the nodes that hold the repository's tags.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use hyper::Method;
+use serde_json::{Value, json};
+use tokio::io::AsyncReadExt as _;
+use tokio_util::io::ReaderStream;
+
+use super::{Answer, Call, document, empty, respond, whole};
+use crate::choice::repository;
+use crate::fetch::{Origin, Wanted};
+use crate::oci::{self, Digest, Manifest};
+use crate::peers::open_at;
+use crate::service::Images;
+use crate::store::PART_BYTES;
+use crate::{Error, Result};
+
+impl Images {
+    /// Makes sure that something of a repository is here.
+    async fn provide(self: &Arc<Self>, call: &Call, wanted: Wanted) -> Result<()> {
+        if self.store.size(&wanted.digest).is_some() {
+            return Ok(());
+        }
+        let (view, digest) = (self.need_view().await?, wanted.digest.clone());
+        let tags = view.tags.values().filter(|tag| repository(&tag.name) == call.repository);
+        let holders: BTreeSet<_> = tags.flat_map(|tag| view.holders(&tag.digest)).collect();
+        let missing = Error::Missing(format!("no machine that is up has {digest} of {}", call.repository));
+        if holders.is_empty() {
+            return Err(missing);
+        }
+        let origin = Origin { holders: holders.into_iter().collect(), ..Origin::new(&view) };
+        // A peer that lacks a blob just ends the stream.
+        self.fetch(&origin, wanted)
+            .await
+            .map_err(|error| if matches!(error, Error::Unavailable(_)) { missing } else { error })
+    }
+
+    async fn read_manifest(self: &Arc<Self>, call: &Call, digest: &Digest) -> Result<(Manifest, Vec<u8>)> {
+        self.provide(call, Wanted::manifest(digest)).await?;
+        let bytes = self.store.read(digest).await?;
+        let manifest = Manifest::parse(&bytes).map_err(|_| Error::Missing(format!("{digest} is no manifest")))?;
+        Ok((manifest, bytes))
+    }
+
+    pub(super) async fn get_manifest(self: &Arc<Self>, call: &Call, version: &str) -> Result<Answer> {
+        let digest = match Digest::parse(version) {
+            Ok(digest) => digest,
+            Err(_) => {
+                let (view, name) = (self.need_view().await?, format!("{}:{version}", call.repository));
+                let digest = view.tags.get(&name).map(|tag| tag.digest.clone());
+                digest.ok_or_else(|| Error::Missing(format!("the cluster has no tag {name}")))?
+            }
+        };
+        let (manifest, bytes) = self.read_manifest(call, &digest).await?;
+        let headers = [
+            ("content-type", manifest.media_type().to_owned()),
+            ("content-length", bytes.len().to_string()),
+            ("docker-content-digest", digest.to_string()),
+        ];
+        Ok(if call.method == Method::HEAD { empty(200, &headers) } else { respond(200, &headers, whole(bytes)) })
+    }
+
+    pub(super) async fn get_blob(self: &Arc<Self>, call: &Call, digest: &str) -> Result<Answer> {
+        let digest = Digest::parse(digest)?;
+        self.provide(call, Wanted { digest: digest.clone(), limit: u64::MAX, is_manifest: false }).await?;
+        let size = self.store.size(&digest).ok_or_else(|| Error::Missing(format!("{digest} was just removed")))?;
+        let mut headers = vec![
+            ("content-type", "application/octet-stream".to_owned()),
+            ("docker-content-digest", digest.to_string()),
+        ];
+        let (status, start, end) = match call.header("range").and_then(range) {
+            None => (200, 0, size),
+            Some((start, end)) if start < end.min(size) => (206, start, end.min(size)),
+            Some(_) => return Ok(empty(416, &[("content-range", format!("bytes */{size}"))])),
+        };
+        headers.push(("content-length", (end - start).to_string()));
+        if status == 206 {
+            headers.push(("content-range", format!("bytes {start}-{}/{size}", end - 1)));
+        }
+        if call.method == Method::HEAD {
+            return Ok(empty(status, &headers));
+        }
+        let file = open_at(&self.store.path(&digest), start).await?.take(end - start);
+        Ok(respond(status, &headers, ReaderStream::with_capacity(file, PART_BYTES).boxed()))
+    }
+
+    pub(super) async fn catalog(&self, call: &Call) -> Result<Answer> {
+        let view = self.need_view().await?;
+        let (names, link) = page(call, "_catalog", view.tags.keys().map(|name| repository(name)).collect());
+        Ok(document(200, &json!({"repositories": names}), link.as_slice()))
+    }
+
+    pub(super) async fn list_tags(&self, call: &Call) -> Result<Answer> {
+        let (view, prefix) = (self.need_view().await?, format!("{}:", call.repository));
+        if !view.tags.keys().any(|name| repository(name) == call.repository) {
+            return Err(Error::Missing(format!("the cluster has no repository {}", call.repository)));
+        }
+        let all = view.tags.keys().filter_map(|name| name.strip_prefix(&prefix)).filter(|tag| !tag.contains('/'));
+        let (tags, link) = page(call, &format!("{}/tags/list", call.path), all.collect());
+        Ok(document(200, &json!({"name": call.path, "tags": tags}), link.as_slice()))
+    }
+
+    pub(super) async fn referrers(self: &Arc<Self>, call: &Call, subject: &str) -> Result<Answer> {
+        let (view, subject) = (self.need_view().await?, Some(Digest::parse(subject)?));
+        let tags = view.tags.values().filter(|tag| tag.subject == subject && repository(&tag.name) == call.repository);
+        let digests: BTreeSet<Digest> = tags.map(|tag| tag.digest.clone()).collect();
+        let (only, mut found) = (call.query.get("artifactType"), Vec::<Value>::new());
+        for digest in digests {
+            let (manifest, bytes) = self.read_manifest(call, &digest).await?;
+            let kind = manifest.artifact_type.as_ref().or(manifest.config.as_ref().map(|config| &config.media_type));
+            if only.is_none() || only == kind {
+                let mut one = json!({"mediaType": manifest.media_type(), "digest": digest, "size": bytes.len()});
+                if let Some(kind) = kind {
+                    one["artifactType"] = json!(kind);
+                }
+                if let Some(annotations) = &manifest.annotations {
+                    one["annotations"] = json!(annotations);
+                }
+                found.push(one);
+            }
+        }
+        let mut headers = vec![("content-type", oci::INDEX.to_owned())];
+        headers.extend(only.map(|_| ("oci-filters-applied", "artifactType".to_owned())));
+        Ok(document(200, &json!({"schemaVersion": 2, "mediaType": oci::INDEX, "manifests": found}), &headers))
+    }
+}
+
+/// The first byte of a `Range`, and the one after its last. Other forms are ignored, as HTTP allows.
+fn range(text: &str) -> Option<(u64, u64)> {
+    let (start, last) = text.strip_prefix("bytes=")?.split_once('-')?;
+    let end = if last.is_empty() { u64::MAX } else { last.parse::<u64>().ok()?.saturating_add(1) };
+    Some((start.parse().ok()?, end))
+}
+
+/// The names after `last`, at most `n`, and the header that leads to the rest.
+fn page<'a>(call: &Call, path: &str, all: BTreeSet<&'a str>) -> (Vec<&'a str>, Option<(&'static str, String)>) {
+    let most = call.query.get("n").and_then(|n| n.parse().ok()).unwrap_or(usize::MAX);
+    let last = call.query.get("last").map_or("", String::as_str);
+    let mut names: Vec<&str> = all.into_iter().filter(|name| *name > last).collect();
+    let has_more = names.len() > most;
+    names.truncate(most);
+    let next = names.last().filter(|_| has_more).map(|last| format!("</v2/{path}?n={most}&last={last}>; rel=\"next\""));
+    (names, next.map(|next| ("link", next)))
+}

@@ -1,0 +1,234 @@
+//! Brings blobs into the store, from peers or from a registry, in the order that `chain` gives.
+//!
+//! A node fetches a blob once, however many of its pulls need it. If a source fails the next goes on at the same byte, and so does
+//! the next attempt if all fail. What does not have its digest is thrown away, and its sender told to check its disk.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use futures::{StreamExt as _, stream};
+use reqwest::Method;
+use skein_gossip::NodeId;
+use tokio::sync::watch;
+
+use crate::oci::{DOCUMENT_BYTES, Descriptor, Digest, Manifest};
+use crate::peers::Request;
+use crate::progress::Progress;
+use crate::report::View;
+use crate::service::{Images, lock};
+use crate::store::{MAX_MANIFESTS, Writer};
+use crate::upstream::Upstream;
+use crate::{Error, Result, chain};
+
+/// How many blobs of one image are fetched at once.
+const BLOBS_AT_ONCE: usize = 3;
+/// The most sources that one attempt reads from.
+const MAX_SOURCES: usize = 64;
+
+/// Where blobs may be found.
+#[derive(Clone)]
+pub(crate) struct Origin {
+    pub(crate) view: Arc<View>,
+    pub(crate) holders: Vec<NodeId>,
+    pub(crate) upstream: Option<Arc<Upstream>>,
+    pub(crate) progress: Arc<Mutex<Progress>>,
+}
+
+impl Origin {
+    pub(crate) fn new(view: &Arc<View>) -> Self {
+        Origin { view: view.clone(), holders: Vec::new(), upstream: None, progress: Arc::default() }
+    }
+
+    /// The same with the nodes that store a manifest.
+    pub(crate) fn of(&self, root: &Digest) -> Self {
+        let mut origin = self.clone();
+        origin.holders.extend(self.view.holders(root));
+        origin
+    }
+}
+
+/// A blob or a manifest to fetch.
+#[derive(Debug, Clone)]
+pub(crate) struct Wanted {
+    pub(crate) digest: Digest,
+    /// Its size, or the most that it may have.
+    pub(crate) limit: u64,
+    pub(crate) is_manifest: bool,
+}
+
+impl Wanted {
+    pub(crate) fn manifest(digest: &Digest) -> Self {
+        Wanted { digest: digest.clone(), limit: DOCUMENT_BYTES, is_manifest: true }
+    }
+
+    pub(crate) fn blob(descriptor: &Descriptor) -> Self {
+        Wanted { digest: descriptor.digest.clone(), limit: descriptor.size, is_manifest: false }
+    }
+}
+
+/// A blob on its way, for those who wait for it or read along.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Arrival {
+    pub(crate) path: PathBuf,
+    pub(crate) have: u64,
+    from: String,
+    pub(crate) end: Option<Result<()>>,
+}
+
+/// Takes the parts of a blob from one source.
+pub(crate) struct Sink<'a> {
+    writer: &'a mut Writer,
+    arrival: &'a watch::Sender<Arrival>,
+    limit: u64,
+}
+
+impl Sink<'_> {
+    pub(crate) fn have(&self) -> u64 {
+        self.writer.len
+    }
+
+    pub(crate) async fn accept(&mut self, part: &[u8]) -> Result<()> {
+        if self.writer.len.saturating_add(part.len() as u64) > self.limit {
+            return Err(Error::Unavailable("more arrives of a blob than its manifest says".to_owned()));
+        }
+        self.writer.write(part).await?;
+        let have = self.writer.len;
+        self.arrival.send_modify(|arrival| arrival.have = have);
+        Ok(())
+    }
+}
+
+impl Images {
+    pub(crate) async fn fetch_manifest(self: &Arc<Self>, origin: &Origin, digest: &Digest) -> Result<Manifest> {
+        self.fetch(origin, Wanted::manifest(digest)).await?;
+        self.store.manifest(digest).await
+    }
+
+    /// Fetches a manifest with all that it names, of every architecture, and holds it.
+    pub(crate) async fn fetch_tree(self: &Arc<Self>, origin: &Origin, root: &Digest) -> Result<()> {
+        let _in_use = self.in_use.read().await;
+        let origin = origin.of(root);
+        let (mut open, mut blobs, mut count) = (vec![root.clone()], Vec::new(), 0);
+        while let Some(digest) = open.pop() {
+            count += 1;
+            if count > MAX_MANIFESTS {
+                return Err(Error::Invalid(format!("{root} has more than {MAX_MANIFESTS} manifests")));
+            }
+            let manifest = self.fetch_manifest(&origin, &digest).await?;
+            open.extend(manifest.children().map(|child| child.digest.clone()));
+            blobs.extend(manifest.blobs().map(Wanted::blob));
+        }
+        let (mut fetches, mut missing) = (Vec::new(), 0_u64);
+        for blob in blobs {
+            let have = self.store.size(&blob.digest).unwrap_or(0);
+            missing = missing.saturating_add(blob.limit.saturating_sub(have));
+            lock(&origin.progress).expect(&blob.digest, have, blob.limit);
+            fetches.push(self.fetch(&origin, blob));
+        }
+        if missing > 0 {
+            self.store.check_room(missing)?;
+        }
+        let mut fetches = stream::iter(fetches).buffer_unordered(BLOBS_AT_ONCE);
+        while let Some(fetched) = fetches.next().await {
+            fetched?;
+        }
+        self.hold(root).await
+    }
+
+    /// Makes sure that a blob is in the store. It goes on arriving if the caller gives up, since peers may read along.
+    pub(crate) async fn fetch(self: &Arc<Self>, origin: &Origin, wanted: Wanted) -> Result<()> {
+        let digest = wanted.digest.clone();
+        let Some(mut arrival) = self.arrival(origin, wanted) else { return Ok(()) };
+        loop {
+            let now = arrival.borrow_and_update().clone();
+            lock(&origin.progress).arrived(&digest, now.have, &now.from);
+            if let Some(end) = now.end {
+                return end;
+            }
+            arrival.changed().await.map_err(|_| Error::Unavailable("this node is stopping".to_owned()))?;
+        }
+    }
+
+    /// Joins or begins a download; `None`: the blob is here.
+    fn arrival(self: &Arc<Self>, origin: &Origin, wanted: Wanted) -> Option<watch::Receiver<Arrival>> {
+        let mut arrivals = lock(&self.arrivals);
+        if let Some(arrival) = arrivals.get(&wanted.digest) {
+            return Some(arrival.clone());
+        }
+        if self.store.size(&wanted.digest).is_some() {
+            return None;
+        }
+        let (sender, arrival) = watch::channel(Arrival::default());
+        arrivals.insert(wanted.digest.clone(), arrival.clone());
+        let (images, origin) = (self.clone(), origin.clone());
+        tokio::spawn(async move {
+            let end = Box::pin(images.download(&origin, &wanted, &sender)).await;
+            lock(&images.arrivals).remove(&wanted.digest);
+            sender.send_modify(|arrival| arrival.end = Some(end));
+        });
+        Some(arrival)
+    }
+
+    async fn download(&self, origin: &Origin, wanted: &Wanted, arrival: &watch::Sender<Arrival>) -> Result<()> {
+        let (view, digest) = (&*origin.view, &wanted.digest);
+        let mut writer = match self.resume(digest.hex()) {
+            Some(writer) => writer,
+            None => self.store.writer().await?,
+        };
+        let mut failed = BTreeSet::new();
+        let mut failure = Error::Missing(format!("no machine that is up has {digest}"));
+        for _ in 0..MAX_SOURCES {
+            let before = self.join(view, digest, &failed).await;
+            let (source, start) = (chain::source(view, &before, &origin.holders, &failed), writer.len);
+            let from = source.map(|source| view.name_of(&source.node));
+            let Some(from) = from.or_else(|| origin.upstream.as_ref().map(|it| it.registry.clone())) else { break };
+            arrival.send_replace(Arrival { path: writer.path.clone(), have: start, from, end: None });
+            let sink = Sink { writer: &mut writer, arrival, limit: wanted.limit };
+            let read = match (source, &origin.upstream) {
+                (Some(source), _) => self.read_peer(view, source, digest, sink).await,
+                (None, Some(upstream)) => Box::pin(read_upstream(upstream, wanted, sink)).await,
+                (None, None) => break,
+            };
+            let is_over = read.is_ok() || (writer.len == wanted.limit && writer.len > start);
+            match read {
+                Err(error @ (Error::Full | Error::Io(_))) => return Err(error),
+                _ if is_over && writer.digest() == *digest => return writer.commit(digest).await,
+                Err(error) if !is_over => failure = error,
+                _ => {
+                    (failure, writer) = (Error::Corrupt(digest.clone()), self.store.writer().await?);
+                    if let Some(source) = source {
+                        // Its answer changes nothing here.
+                        let _ = self.ask::<()>(source.node, &Request::Check(digest.clone())).await;
+                    }
+                    // Of bytes from several sources it is not known whose were wrong.
+                    if start > 0 {
+                        continue;
+                    }
+                }
+            }
+            match source {
+                Some(source) => drop(failed.insert(source.node)),
+                None if writer.len > start => {}
+                None => break,
+            }
+        }
+        if writer.len > 0 {
+            self.pause(digest.hex().to_owned(), writer)?;
+        }
+        Err(failure)
+    }
+}
+
+async fn read_upstream(upstream: &Upstream, wanted: &Wanted, mut sink: Sink<'_>) -> Result<()> {
+    let path = format!("{}/{}", if wanted.is_manifest { "manifests" } else { "blobs" }, wanted.digest);
+    let mut response = upstream.request(Method::GET, &path, sink.have()).await?;
+    // A registry need not honour a range.
+    let mut skip = if response.status().as_u16() == 206 { 0 } else { sink.have() };
+    while let Some(part) = upstream.part(&mut response).await? {
+        let skipped = skip.min(part.len() as u64);
+        skip -= skipped;
+        sink.accept(&part[skipped as usize..]).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,147 @@
+//! Every node is a registry: an image that one machine has runs on all, and the internet is asked once.
+//!
+//! `oci`, `report`, `settings`, `choice`, `chain` and `plan` decide, and do no IO. `ensure` gets a pod its image, `fetch` and
+//! `peers` move blobs, `endpoint` speaks the distribution protocol, and `upkeep` keeps two copies and collects garbage.
+//! The daemon provides a [`Cluster`], and the runtime an [`Engine`].
+
+mod archive;
+mod chain;
+mod choice;
+mod endpoint;
+mod ensure;
+mod fetch;
+mod oci;
+mod peers;
+mod plan;
+mod progress;
+mod report;
+mod service;
+mod settings;
+mod store;
+mod upkeep;
+mod upstream;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::pin::Pin;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use serde_json::Value;
+use skein_gossip::NodeId;
+use skein_model::runtime::Login;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+pub use self::endpoint::verbs::{Row, VERBS_PATH};
+pub use self::endpoint::{CHALLENGE, PORT, password_of};
+pub use self::ensure::{Ensured, Wish};
+pub use self::oci::Digest;
+pub use self::progress::size;
+pub use self::report::{Peer, Report, Tag, View, tag_key};
+pub use self::service::{Config, Images};
+pub use self::settings::Settings;
+
+/// The body of a request or a response, or an archive.
+pub type Body = BoxStream<'static, io::Result<Bytes>>;
+
+/// A byte stream to a peer.
+pub type Stream = Pin<Box<dyn Duplex>>;
+
+/// Both directions of a byte stream.
+pub trait Duplex: AsyncRead + AsyncWrite + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Send> Duplex for T {}
+
+/// Why an image cannot be had or stored. The messages are for the user.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A name, a manifest or an archive is malformed.
+    #[error("{0}")]
+    Invalid(String),
+    /// Nobody has it.
+    #[error("{0}")]
+    Missing(String),
+    /// A registry refuses the logins.
+    #[error("{0}")]
+    Denied(String),
+    /// Whoever may have it cannot be asked now.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The content does not have its digest, and was thrown away.
+    #[error("what arrived as {0} has another digest")]
+    Corrupt(Digest),
+    /// What is left of the disk is for the cluster's state.
+    #[error("the disk of this node's data directory has no room for the image; free some space")]
+    Full,
+    /// The container engine failed.
+    #[error("{0}")]
+    Engine(String),
+    /// Reading or writing failed.
+    #[error("{0}")]
+    Io(String),
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::StorageFull { Error::Full } else { Error::Io(error.to_string()) }
+    }
+}
+
+type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// An image in an engine.
+#[derive(Debug, Clone, PartialEq)]
+pub struct EngineImage {
+    /// The engine's id of it.
+    pub id: String,
+    /// Its familiar names, with tags or digests.
+    pub names: BTreeSet<String>,
+    /// The familiar names, without tags, under which a registry has it.
+    pub pulled_from: BTreeSet<String>,
+    /// When it was built, in milliseconds since the Unix epoch.
+    pub created_ms: u64,
+    /// `architecture`, `rootfs` and `config`, as in an image's configuration.
+    pub config: Value,
+}
+
+/// A container engine's images. Errors are user-facing messages.
+pub trait Engine: Send + Sync + 'static {
+    /// All its images.
+    fn images(&self) -> BoxFuture<'_, Result<Vec<EngineImage>, String>>;
+    /// An image as `docker save` writes it.
+    fn export<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Body, String>>;
+    /// Has the engine pull, by its own settings. Returns the image's id.
+    fn pull<'a>(&'a self, name: &'a str, login: Option<&'a Login>) -> BoxFuture<'a, Result<String, String>>;
+    /// Gives the image `from` the name `to` in place of that one.
+    fn rename<'a>(&'a self, from: &'a str, to: &'a str) -> BoxFuture<'a, Result<(), String>>;
+}
+
+/// The node, and through it the cluster.
+pub trait Cluster: Send + Sync + 'static {
+    /// The cluster now, without this node's report. `None`: it shares no images yet, or the daemon is stopping.
+    fn view(&self) -> BoxFuture<'_, Option<View>>;
+    /// Publishes this node's report, and the architectures of the images whose origin it knows.
+    fn publish(&self, report: Vec<u8>, architectures: BTreeMap<String, BTreeSet<String>>) -> BoxFuture<'_, ()>;
+    /// The owners that have pods which may still need their images. `None`: the daemon is stopping.
+    fn owners(&self) -> BoxFuture<'_, Option<BTreeSet<String>>>;
+    /// When the pod of this slot took the place of one that was deleted, in milliseconds since the Unix epoch; 0 if it did not.
+    fn replaced_ms(&self, slot: String) -> BoxFuture<'_, u64>;
+    /// Opens a stream that the peer hands to [`Images::serve_peer`].
+    fn open(&self, peer: NodeId) -> BoxFuture<'_, io::Result<Stream>>;
+    /// Sets the cluster's tags by familiar name, and removes those that are `None`. The error is for the user.
+    fn set_tags(&self, edits: BTreeMap<String, Option<Tag>>) -> BoxFuture<'_, Result<(), String>>;
+    /// Whether a token of the API may read images, or write them.
+    fn admits(&self, token: String, writes: bool) -> BoxFuture<'_, bool>;
+    /// Tells this node's pods that wait for an image something, as an event.
+    fn tell(&self, image: String, notice: Notice) -> BoxFuture<'_, ()>;
+}
+
+/// What a pod that waits for an image is told.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Notice {
+    /// How much has come, from whom and how fast.
+    Progress(String),
+    /// Machines have different images of that name.
+    Differs(String),
+}

@@ -1,0 +1,223 @@
+//! Digests, manifests and image configurations, in OCI's and Docker's forms.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use crate::{Error, Result};
+
+pub(crate) const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+pub(crate) const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+pub(crate) const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
+/// The kinds of manifests that are understood.
+pub(crate) const KINDS: [&str; 4] = [
+    MANIFEST,
+    INDEX,
+    "application/vnd.docker.distribution.manifest.v2+json",
+    "application/vnd.docker.distribution.manifest.list.v2+json",
+];
+/// The largest manifest or configuration, as registries have it.
+pub(crate) const DOCUMENT_BYTES: u64 = 4 << 20;
+/// The settings of an image that decide what its containers do.
+const BEHAVIOUR: [&str; 7] = ["Cmd", "Entrypoint", "Env", "StopSignal", "User", "Volumes", "WorkingDir"];
+
+/// A SHA-256 digest. Its text is safe in a path and in a URL.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Digest(String);
+
+impl Digest {
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        Digest::finish(Sha256::new_with_prefix(bytes))
+    }
+
+    pub(crate) fn finish(hasher: Sha256) -> Self {
+        Digest(hex::encode(hasher.finalize()))
+    }
+
+    pub(crate) fn parse(text: &str) -> Result<Self> {
+        let is_hex = |hex: &&str| hex.len() == 64 && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        let hex = text.strip_prefix("sha256:").filter(is_hex);
+        let invalid = || Error::Invalid("a digest is sha256: and 64 hexadecimal digits".to_owned());
+        hex.map(|hex| Digest(hex.to_owned())).ok_or_else(invalid)
+    }
+
+    pub(crate) fn hex(&self) -> &str {
+        &self.0
+    }
+
+    /// Its first twelve digits, as engines show them.
+    #[must_use]
+    pub fn short(&self) -> &str {
+        &self.0[..12]
+    }
+}
+
+impl fmt::Display for Digest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "sha256:{}", self.0)
+    }
+}
+
+impl TryFrom<String> for Digest {
+    type Error = Error;
+
+    fn try_from(text: String) -> Result<Self> {
+        Digest::parse(&text)
+    }
+}
+
+impl From<Digest> for String {
+    fn from(digest: Digest) -> Self {
+        digest.to_string()
+    }
+}
+
+/// What a manifest says of a blob or of another manifest.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Descriptor {
+    #[serde(default)]
+    pub(crate) media_type: String,
+    pub(crate) digest: Digest,
+    pub(crate) size: u64,
+    pub(crate) platform: Option<Platform>,
+    /// Set for a layer that registries do not carry.
+    pub(crate) urls: Option<Vec<String>>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub(crate) struct Platform {
+    os: String,
+    architecture: String,
+    variant: String,
+}
+
+/// An image's manifest, or an index of several.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Manifest {
+    schema_version: u32,
+    media_type: Option<String>,
+    pub(crate) artifact_type: Option<String>,
+    pub(crate) config: Option<Descriptor>,
+    layers: Option<Vec<Descriptor>>,
+    manifests: Option<Vec<Descriptor>>,
+    pub(crate) subject: Option<Descriptor>,
+    pub(crate) annotations: Option<BTreeMap<String, String>>,
+}
+
+impl Manifest {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self> {
+        let invalid = |why: &dyn fmt::Display| Error::Invalid(format!("the manifest is invalid: {why}"));
+        let manifest: Manifest = serde_json::from_slice(bytes).map_err(|error| invalid(&error))?;
+        if manifest.schema_version != 2 || !KINDS.contains(&manifest.media_type()) {
+            return Err(invalid(&"only OCI's manifests and Docker's schema 2 are understood"));
+        }
+        // One that is both would be two images under one digest.
+        if manifest.config.is_some() == manifest.manifests.is_some() {
+            return Err(invalid(&"it needs either a config or manifests"));
+        }
+        Ok(manifest)
+    }
+
+    pub(crate) fn media_type(&self) -> &str {
+        self.media_type.as_deref().unwrap_or(if self.config.is_some() { MANIFEST } else { INDEX })
+    }
+
+    /// The manifests of an index.
+    pub(crate) fn children(&self) -> impl Iterator<Item = &Descriptor> {
+        self.manifests.iter().flatten()
+    }
+
+    /// The configuration and the layers.
+    pub(crate) fn blobs(&self) -> impl Iterator<Item = &Descriptor> {
+        let layers = self.layers.iter().flatten().filter(|layer| layer.urls.as_ref().is_none_or(Vec::is_empty));
+        self.config.iter().chain(layers)
+    }
+
+    fn for_linux(&self) -> impl Iterator<Item = (&Descriptor, &Platform)> {
+        let all = self.children().filter_map(|child| Some((child, child.platform.as_ref()?)));
+        all.filter(|(_, platform)| platform.os == "linux")
+    }
+
+    /// The architectures of an index.
+    pub(crate) fn architectures(&self) -> BTreeSet<String> {
+        self.for_linux().map(|(_, platform)| platform.architecture.clone()).collect()
+    }
+
+    /// The manifest of an index for an architecture. The lowest variant runs on all its processors.
+    pub(crate) fn child_for(&self, architecture: &str) -> Option<&Descriptor> {
+        let fitting = self.for_linux().filter(|(_, platform)| platform.architecture == architecture);
+        fitting.min_by(|one, other| one.1.variant.cmp(&other.1.variant)).map(|(child, _)| child)
+    }
+}
+
+/// Identifies what an image does: its architecture, files and settings. Engines give one image different ids, and two builds of the
+/// same files differ in their times; neither makes another program.
+pub(crate) fn program_of(config: &Value) -> Digest {
+    let is_unset = |value: &Value| *value == json!("") || *value == json!([]) || *value == json!({});
+    let setting = |name: &&str| match &config["config"][*name] {
+        value if is_unset(value) => Value::Null,
+        Value::Object(paths) => json!(paths.keys().collect::<BTreeSet<_>>()),
+        value => value.clone(),
+    };
+    let settings: Vec<Value> = BEHAVIOUR.iter().map(setting).collect();
+    Digest::of(json!([config["architecture"], config["rootfs"]["diff_ids"], settings]).to_string().as_bytes())
+}
+
+/// The architecture in a configuration; empty if it names none.
+pub(crate) fn architecture_of(config: &Value) -> String {
+    config["architecture"].as_str().unwrap_or("").to_owned()
+}
+
+/// The media type of a layer that begins with these bytes.
+pub(crate) fn layer_type(start: &[u8]) -> &'static str {
+    match start {
+        [0x1f, 0x8b, ..] => "application/vnd.oci.image.layer.v1.tar+gzip",
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => "application/vnd.oci.image.layer.v1.tar+zstd",
+        _ => "application/vnd.oci.image.layer.v1.tar",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn an_index_gives_each_architecture_its_plainest_variant_and_no_attestation() {
+        let child = |os: &str, architecture: &str, variant: &str| {
+            let platform = json!({"os": os, "architecture": architecture, "variant": variant});
+            json!({"digest": Digest::of(variant.as_bytes()), "size": 1, "platform": platform})
+        };
+        let children = [child("linux", "amd64", "v3"), child("linux", "amd64", ""), child("unknown", "unknown", "x")];
+        let index = Manifest::parse(json!({"schemaVersion": 2, "manifests": children}).to_string().as_bytes()).unwrap();
+        assert_eq!((index.media_type(), index.architectures()), (INDEX, BTreeSet::from(["amd64".to_owned()])));
+        assert_eq!(index.child_for("amd64").unwrap().digest, Digest::of(b""));
+        assert_eq!(index.child_for("arm64"), None);
+    }
+
+    #[test]
+    fn a_program_is_its_files_and_settings_and_not_its_time() {
+        let program = |created: u8, config: Value| {
+            program_of(&json!({"created": created, "rootfs": {"diff_ids": ["a"]}, "config": config}))
+        };
+        let plain = program(1, json!({"Cmd": ["web"]}));
+        assert_eq!(plain, program(2, json!({"Cmd": ["web"], "Env": [], "User": "", "Volumes": null})));
+        assert_ne!(plain, program(1, json!({"Cmd": ["other"]})));
+    }
+
+    proptest! {
+        #[test]
+        fn no_digest_leaves_its_folder_and_any_manifest_is_read(text in "(sha256:)?[0-9a-f./]{60,66}", json in ".{0,80}") {
+            prop_assert!(Digest::parse(&text).is_err() || !text.contains(['.', '/']));
+            prop_assert!(Manifest::parse(json.as_bytes()).is_err());
+        }
+    }
+}

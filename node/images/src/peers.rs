@@ -1,0 +1,284 @@
+//! The protocol between nodes: one request on each stream.
+//!
+//! 1. A frame is its length in four bytes, most significant first, and that many bytes. It is shorter than 16 MiB, so no answer begins
+//!    with the byte by which a node refuses a stream.
+//! 2. A request is one frame of JSON, and so is its answer, but for a blob's.
+//! 3. A blob comes as frames of its bytes, and then the length [`END`]. An empty frame says that the sender is waiting itself, which
+//!    tells a slow registry from a dead peer. A stream that ends otherwise has failed.
+//! 4. Members trust each other with all images, as with all Secrets. The node that runs a pod checks its pull secrets.
+
+use std::collections::BTreeSet;
+use std::io::{self, SeekFrom};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use skein_gossip::NodeId;
+use tokio::fs::File;
+use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
+use tokio::time::{Instant, timeout};
+
+use crate::chain::Source;
+use crate::choice::winner;
+use crate::fetch::{Origin, Sink};
+use crate::oci::Digest;
+use crate::report::{Pin, View};
+use crate::service::{Images, lock};
+use crate::store::PART_BYTES;
+use crate::{Error, Result, Stream, archive};
+
+const END: u32 = 0x00ff_ffff;
+/// The longest frame. A longer one ends the stream.
+const FRAME_BYTES: u32 = 4 << 20;
+/// How long a peer may take over a question, and over work on a whole image.
+const QUESTION_LIMIT: Duration = Duration::from_secs(2);
+const WORK_LIMIT: Duration = Duration::from_secs(30 * 60);
+/// How often a waiting sender says so, and for how long nothing at all may pass.
+const BEAT: Duration = Duration::from_secs(3);
+const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+/// For how long a sender may only wait.
+const STALL_LIMIT: Duration = Duration::from_secs(180);
+/// How many nodes are tried for a decision before this one makes it.
+const MAX_DECIDERS: usize = 2;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Request {
+    /// Its report, after a fresh look at its engine.
+    Report,
+    /// This pin, or the one that was there before.
+    Pin(Box<Pin>),
+    /// The nodes before the requester in a blob's chain.
+    Join { digest: Digest, failed: BTreeSet<NodeId> },
+    /// A blob from an offset on.
+    Blob { digest: Digest, offset: u64, may_follow: bool },
+    /// It removes the blob if that is damaged.
+    Check(Digest),
+    /// It stores a program of its engine, and names the manifest.
+    Export(Digest),
+    /// It fetches a manifest from the requester, with all blobs.
+    Keep(Digest),
+}
+
+async fn write_frame(stream: &mut Stream, length: u32, bytes: &[u8]) -> io::Result<()> {
+    let write = async {
+        stream.write_all(&length.to_be_bytes()).await?;
+        stream.write_all(bytes).await?;
+        stream.flush().await
+    };
+    timeout(STALL_LIMIT, write).await?
+}
+
+async fn write_json(stream: &mut Stream, value: Value) -> io::Result<()> {
+    let text = value.to_string();
+    write_frame(stream, text.len() as u32, text.as_bytes()).await
+}
+
+/// `None`: the end of a blob.
+async fn read_frame(stream: &mut Stream) -> io::Result<Option<Vec<u8>>> {
+    match stream.read_u32().await? {
+        END => Ok(None),
+        length if length > FRAME_BYTES => Err(io::Error::other("a frame is too long")),
+        length => {
+            let mut bytes = vec![0; length as usize];
+            stream.read_exact(&mut bytes).await?;
+            Ok(Some(bytes))
+        }
+    }
+}
+
+async fn read_json<T: DeserializeOwned>(stream: &mut Stream) -> io::Result<T> {
+    let bytes = read_frame(stream).await?.ok_or(io::ErrorKind::InvalidData)?;
+    serde_json::from_slice(&bytes).map_err(io::Error::other)
+}
+
+impl Images {
+    async fn request(&self, peer: NodeId, request: &Request) -> io::Result<Stream> {
+        let mut stream = self.config.cluster.open(peer).await?;
+        write_json(&mut stream, json!(request)).await?;
+        Ok(stream)
+    }
+
+    pub(crate) async fn ask<T: DeserializeOwned + Send>(&self, peer: NodeId, request: &Request) -> Result<T> {
+        let limit = if matches!(request, Request::Export(_) | Request::Keep(_)) { WORK_LIMIT } else { QUESTION_LIMIT };
+        let exchange = async { read_json::<Result<T, String>>(&mut self.request(peer, request).await?).await };
+        match timeout(limit, exchange).await {
+            Ok(Ok(answer)) => answer.map_err(Error::Unavailable),
+            Ok(Err(error)) => Err(Error::Unavailable(error.to_string())),
+            Err(_) => Err(Error::Unavailable("it does not answer".to_owned())),
+        }
+    }
+
+    /// Asks the first node in the order of `key` that answers; `None`: this node decides.
+    async fn ask_first<T: DeserializeOwned + Send>(&self, view: &View, key: &str, request: &Request) -> Option<T> {
+        for node in view.ranked(key).into_iter().take(MAX_DECIDERS) {
+            if node == view.me {
+                break;
+            }
+            match self.ask(node, request).await {
+                Ok(answer) => return Some(answer),
+                Err(error) => tracing::debug!(node = %node.short(), %error, "another node decides on an image"),
+            }
+        }
+        None
+    }
+
+    /// The nodes before this one in a blob's chain.
+    pub(crate) async fn join(&self, view: &View, digest: &Digest, failed: &BTreeSet<NodeId>) -> Vec<NodeId> {
+        let request = Request::Join { digest: digest.clone(), failed: failed.clone() };
+        let before = self.ask_first(view, digest.hex(), &request).await;
+        before.unwrap_or_else(|| lock(&self.tracker).join(digest, view.me, failed))
+    }
+
+    /// Proposes a pin, and returns the one that counts. Pods that start at the same moment ask the same node.
+    pub(crate) async fn agree(&self, view: &View, pin: Pin) -> Pin {
+        let request = Request::Pin(Box::new(pin.clone()));
+        let agreed = self.ask_first(view, &format!("{} {}", pin.owner, pin.name), &request).await;
+        agreed.unwrap_or_else(|| self.decide(view, pin))
+    }
+
+    fn decide(&self, view: &View, proposed: Pin) -> Pin {
+        let mut kept = lock(&self.kept);
+        let known = winner(view.pins().chain(&kept.pins).filter(|pin| pin.rivals(&proposed)));
+        let pin = known.filter(|known| !known.is_older_than(proposed.renewed_ms)).cloned().unwrap_or(proposed);
+        kept.adopt(&pin);
+        self.news.notify_one();
+        pin
+    }
+
+    pub(crate) async fn read_peer(
+        &self,
+        view: &View,
+        source: Source,
+        digest: &Digest,
+        mut sink: Sink<'_>,
+    ) -> Result<()> {
+        let name = view.name_of(&source.node);
+        let failed = |error: io::Error| Error::Unavailable(format!("{name} does not send {digest}: {error}"));
+        let request = Request::Blob { digest: digest.clone(), offset: sink.have(), may_follow: source.may_follow };
+        let opened = timeout(SILENCE_LIMIT, self.request(source.node, &request)).await;
+        let (mut stream, mut moved) = (opened.unwrap_or_else(|late| Err(late.into())).map_err(failed)?, Instant::now());
+        loop {
+            let frame = timeout(SILENCE_LIMIT, read_frame(&mut stream)).await;
+            match frame.unwrap_or_else(|late| Err(late.into())).map_err(failed)? {
+                None => return Ok(()),
+                Some(part) if !part.is_empty() => {
+                    sink.accept(&part).await?;
+                    moved = Instant::now();
+                }
+                Some(_) if moved.elapsed() > STALL_LIMIT => return Err(failed(io::ErrorKind::TimedOut.into())),
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// Answers the request that a peer sends on a stream.
+    pub fn serve_peer(self: Arc<Self>, peer: NodeId, mut stream: Stream) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let request = timeout(SILENCE_LIMIT, read_json::<Request>(&mut stream)).await;
+            let served = match request.unwrap_or_else(|late| Err(late.into())) {
+                Ok(Request::Blob { digest, offset, may_follow }) => {
+                    self.send_blob(&mut stream, &digest, offset, may_follow).await
+                }
+                Ok(request) => {
+                    let answer = Box::pin(self.answer_peer(peer, request)).await.map_err(|error| error.to_string());
+                    write_json(&mut stream, json!(answer)).await
+                }
+                Err(error) => Err(error),
+            };
+            if let Err(error) = served.and(stream.shutdown().await) {
+                tracing::debug!(peer = %peer.short(), %error, "a request about images was not served");
+            }
+        })
+    }
+
+    async fn answer_peer(self: &Arc<Self>, peer: NodeId, request: Request) -> Result<Value> {
+        Ok(match request {
+            Request::Report => {
+                self.list_engine().await?;
+                json!(self.report())
+            }
+            Request::Pin(pin) => {
+                let view = self.need_view().await?;
+                json!(self.decide(&view, *pin))
+            }
+            Request::Join { digest, failed } => {
+                let before = lock(&self.tracker).join(&digest, peer, &failed);
+                json!(before)
+            }
+            Request::Check(digest) => self.store.check(&digest).await.map(|()| Value::Null)?,
+            Request::Export(program) => {
+                let root = self.export(&program).await?;
+                json!(root)
+            }
+            Request::Keep(root) => {
+                let origin = Origin { holders: vec![peer], ..Origin::new(&self.need_view().await?) };
+                self.fetch_tree(&origin, &root).await.map(|()| Value::Null)?
+            }
+            Request::Blob { .. } => return Err(Error::Invalid("a blob is no answer in JSON".to_owned())),
+        })
+    }
+
+    /// Stores a program of the engine, once for all who ask.
+    pub(crate) async fn export(&self, program: &Digest) -> Result<Digest> {
+        let (_turn, _in_use) = (self.exporting.lock().await, self.in_use.read().await);
+        let held = self.report().held.into_iter().find(|(_, held)| held.as_ref() == Some(program));
+        if let Some((root, _)) = held
+            && self.store.tree(&root).await.is_ok()
+        {
+            return Ok(root);
+        }
+        self.list_engine().await?;
+        let found = self.config.engine.as_ref().zip(self.in_engine(program, ""));
+        let (engine, id) = found.ok_or_else(|| Error::Missing("its engine no longer has the image".to_owned()))?;
+        let body = engine.export(&id).await.map_err(Error::Engine)?;
+        let root = archive::import(&self.store, body).await?;
+        self.hold(&root).await.map(|()| root)
+    }
+
+    async fn send_blob(&self, stream: &mut Stream, digest: &Digest, offset: u64, may_follow: bool) -> io::Result<()> {
+        let mut arriving = lock(&self.arrivals).get(digest).filter(|_| may_follow).cloned();
+        let mut sent = offset;
+        while let Some(arrival) = arriving.as_mut() {
+            let now = arrival.borrow_and_update().clone();
+            if now.end.is_some() {
+                break;
+            }
+            if now.have > sent {
+                // It may have got its final name meanwhile.
+                let Ok(file) = open_at(&now.path, sent).await else { break };
+                sent += send_parts(stream, file, now.have - sent).await?;
+            } else {
+                write_frame(stream, 0, &[]).await?;
+            }
+            if matches!(timeout(BEAT, arrival.changed()).await, Ok(Err(_))) {
+                break;
+            }
+        }
+        send_parts(stream, open_at(&self.store.path(digest), sent).await?, u64::MAX).await?;
+        write_frame(stream, END, &[]).await
+    }
+}
+
+pub(crate) async fn open_at(path: &Path, offset: u64) -> io::Result<File> {
+    let mut file = File::open(path).await?;
+    file.seek(SeekFrom::Start(offset)).await?;
+    Ok(file)
+}
+
+/// Sends a file to its end, or `most` bytes of it. Returns how many it sent.
+async fn send_parts(stream: &mut Stream, file: File, most: u64) -> io::Result<u64> {
+    let (mut file, mut part, mut sent) = (file.take(most), vec![0; PART_BYTES], 0);
+    loop {
+        let count = file.read(&mut part).await?;
+        if count == 0 {
+            return Ok(sent);
+        }
+        write_frame(stream, count as u32, &part[..count]).await?;
+        sent += count as u64;
+    }
+}

@@ -1,0 +1,178 @@
+//! What nodes tell each other about images. It travels as JSON, so that later releases can add fields.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use skein_gossip::NodeId;
+
+use crate::oci::Digest;
+use crate::settings::Settings;
+
+/// The largest report, as the cluster's state takes it.
+const REPORT_BYTES: usize = 64 * 1024;
+
+/// One node's images.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    /// The tags of its engine, the newest first.
+    pub(crate) named: Vec<Named>,
+    /// The pinned programs that its engine has, also without a tag.
+    pub(crate) programs: BTreeSet<Digest>,
+    /// The manifests that its store has with all their blobs, each with its program unless it is an index or an artifact.
+    pub(crate) held: BTreeMap<Digest, Option<Digest>>,
+    /// The newest first.
+    pub(crate) pins: Vec<Pin>,
+    /// By repository, the hashes of the logins that a registry has accepted.
+    pub(crate) grants: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// A tag of an engine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Named {
+    pub(crate) name: String,
+    pub(crate) created_ms: u64,
+    pub(crate) image: Image,
+}
+
+/// What a name stands for on one architecture.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Image {
+    /// See `oci::program_of`.
+    pub(crate) program: Digest,
+    pub(crate) architecture: String,
+    /// Whether it was built on or pushed to the cluster. Others came from a registry, which decides who may run them.
+    pub(crate) is_own: bool,
+    /// The manifest or index that a tag led to; `None`: it was found in an engine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) root: Option<Digest>,
+}
+
+/// The image that all pods of one owner run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Pin {
+    /// The key of a ReplicaSet, or of its like.
+    pub(crate) owner: String,
+    pub(crate) name: String,
+    /// The architecture of the nodes that it is for.
+    pub(crate) architecture: String,
+    pub(crate) image: Image,
+    pub(crate) made_ms: u64,
+    /// When the pod was placed for which an earlier pin was given up; 0: this is the first.
+    pub(crate) renewed_ms: u64,
+}
+
+/// A name of the cluster's own: a tag, or a manifest that was pushed by its digest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tag {
+    /// Its familiar name.
+    pub name: String,
+    /// Its manifest or index.
+    pub digest: Digest,
+    /// Those that it runs on; none for an artifact.
+    pub architectures: BTreeSet<String>,
+    /// Its size with all blobs.
+    pub bytes: u64,
+    /// When it was pushed, in milliseconds since the Unix epoch.
+    pub pushed_ms: u64,
+    /// The manifest that it refers to, as a signature does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<Digest>,
+}
+
+/// The key under which the tag of this name is stored. A name has characters that keys lack.
+#[must_use]
+pub fn tag_key(name: &str) -> String {
+    Digest::of(name.as_bytes()).hex()[..32].to_owned()
+}
+
+/// A live member that shares images.
+#[derive(Debug, Clone, Default)]
+pub struct Peer {
+    /// Its name.
+    pub name: String,
+    /// Its site; empty if it has none.
+    pub site: String,
+    /// Its last report.
+    pub report: Report,
+}
+
+/// The cluster as one node sees it.
+#[derive(Debug, Clone)]
+pub struct View {
+    /// This node.
+    pub me: NodeId,
+    /// Its architecture.
+    pub architecture: String,
+    /// The live members that share images, this one included.
+    pub peers: BTreeMap<NodeId, Peer>,
+    /// How many members could keep a copy, live or not.
+    pub members: usize,
+    /// The cluster's own tags, by familiar name.
+    pub tags: BTreeMap<String, Tag>,
+    /// How registries are reached.
+    pub settings: Settings,
+}
+
+impl View {
+    pub(crate) fn name_of(&self, id: &NodeId) -> String {
+        self.peers.get(id).map_or_else(|| id.short(), |peer| peer.name.clone())
+    }
+
+    pub(crate) fn is_near(&self, id: &NodeId) -> bool {
+        let site = |id: &NodeId| self.peers.get(id).map(|peer| peer.site.as_str());
+        site(id) == site(&self.me)
+    }
+
+    /// The nodes in an order that follows from `key` alone (rendezvous hashing), so that all agree without a message.
+    pub(crate) fn ranked(&self, key: &str) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = self.peers.keys().copied().collect();
+        nodes.sort_by_cached_key(|id| Digest::of(&[key.as_bytes(), &id.0[..]].concat()));
+        nodes
+    }
+
+    /// The nodes whose report passes a test, in the order of [`View::ranked`].
+    pub(crate) fn those(&self, key: &str, test: impl Fn(&Report) -> bool) -> Vec<NodeId> {
+        let mut nodes = self.ranked(key);
+        nodes.retain(|id| self.peers.get(id).is_some_and(|peer| test(&peer.report)));
+        nodes
+    }
+
+    /// The nodes that store a manifest with its blobs.
+    pub(crate) fn holders(&self, root: &Digest) -> Vec<NodeId> {
+        self.those(root.hex(), |report| report.held.contains_key(root))
+    }
+
+    pub(crate) fn pins(&self) -> impl Iterator<Item = &Pin> {
+        self.peers.values().flat_map(|peer| &peer.report.pins)
+    }
+}
+
+impl Report {
+    pub(crate) fn engine_has(&self, program: &Digest) -> bool {
+        self.programs.contains(program) || self.named.iter().any(|named| named.image.program == *program)
+    }
+
+    pub(crate) fn stores(&self, program: &Digest) -> bool {
+        self.held.values().flatten().any(|held| held == program)
+    }
+
+    /// Encodes it. If it is too large the oldest tags are left out, which peers can still ask for; then the oldest pins.
+    pub(crate) fn encode(mut self) -> Vec<u8> {
+        loop {
+            let bytes = serde_json::json!(self).to_string().into_bytes();
+            if bytes.len() <= REPORT_BYTES {
+                return bytes;
+            }
+            if !self.named.is_empty() {
+                self.named.truncate(self.named.len() * 3 / 4);
+            } else if !self.pins.is_empty() {
+                self.pins.truncate(self.pins.len() * 3 / 4);
+            } else {
+                self.programs.clear();
+                self.grants.pop_last();
+                self.held = self.held.clone().into_iter().take(self.held.len() * 3 / 4).collect();
+            }
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! The state of one node's images, and its report.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, RwLock, Semaphore, watch};
+use tokio::time::Instant;
+
+use crate::chain::Tracker;
+use crate::choice::{repository, winner};
+use crate::fetch::Arrival;
+use crate::oci::{Digest, architecture_of, program_of};
+use crate::progress::Progress;
+use crate::report::{Image, Named, Pin, Report, View};
+use crate::store::{Store, Writer};
+use crate::{Cluster, Engine, EngineImage, Error, Result};
+
+/// The file of what is [`Kept`].
+const FILE: &str = "index.json";
+/// How many images are fetched for pods at once. Others wait.
+const PULLS_LIMIT: usize = 3;
+/// The most pins, repositories with grants, and grants for each. The oldest pin goes, and any of the others.
+const MAX_PINS: usize = 512;
+const MAX_REPOSITORIES: usize = 128;
+const MAX_GRANTS: usize = 8;
+/// The most unfinished blobs. One more is refused.
+const MAX_PAUSED: usize = 256;
+
+/// What a node's images need.
+pub struct Config {
+    /// The folder of the store.
+    pub dir: PathBuf,
+    /// The same on all nodes of a cluster, and another in each cluster.
+    pub salt: String,
+    /// The endpoint's port on loopback. If it is taken, any other is used.
+    pub port: u16,
+    /// The node.
+    pub cluster: Arc<dyn Cluster>,
+    /// `None`: the node only keeps and passes on images.
+    pub engine: Option<Arc<dyn Engine>>,
+}
+
+/// What outlasts a run of the daemon.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Kept {
+    /// The newest first.
+    pub(crate) pins: Vec<Pin>,
+    pub(crate) held: BTreeMap<Digest, Held>,
+    /// The programs that this node has put into its engine, each with whether it is the cluster's own.
+    pub(crate) fetched: BTreeMap<Digest, bool>,
+    pub(crate) grants: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// A manifest that the store has with all its blobs.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Held {
+    pub(crate) program: Option<Digest>,
+    pub(crate) since_ms: u64,
+}
+
+/// A pull under way: the image as it was asked for, and when it began.
+pub(crate) type Pull = (String, Instant, Arc<Mutex<Progress>>);
+
+/// One node's part in sharing images.
+pub struct Images {
+    pub(crate) config: Config,
+    pub(crate) store: Store,
+    /// Where the endpoint listens, once it does.
+    pub(crate) address: OnceLock<SocketAddr>,
+    pub(crate) kept: Mutex<Kept>,
+    /// What is on disk of it.
+    saved: tokio::sync::Mutex<Kept>,
+    /// The engine's images, as last listed, with their programs.
+    pub(crate) listed: Mutex<Vec<(EngineImage, Digest)>>,
+    listing: tokio::sync::Mutex<Option<Instant>>,
+    /// The engine's id of the image that pods start from, by owner and image.
+    pub(crate) chosen: Mutex<BTreeMap<(String, String), String>>,
+    /// The architectures of names that were resolved here, and when.
+    pub(crate) resolved: Mutex<BTreeMap<String, (Instant, BTreeSet<String>)>>,
+    pub(crate) tracker: Mutex<Tracker>,
+    pub(crate) arrivals: Mutex<BTreeMap<Digest, watch::Receiver<Arrival>>>,
+    /// Uploads between two requests, and downloads between two attempts.
+    pub(crate) paused: Mutex<BTreeMap<String, (Instant, Writer)>>,
+    /// The passwords of the engine's pulls that are under way.
+    pub(crate) tokens: Mutex<BTreeSet<String>>,
+    pub(crate) pulls: Mutex<Vec<Pull>>,
+    pub(crate) faults: Mutex<Vec<String>>,
+    pub(crate) turns: Semaphore,
+    pub(crate) exporting: tokio::sync::Mutex<()>,
+    /// Shared by all who rely on blobs that no held manifest names yet. A sweep needs it alone, and never waits for it.
+    pub(crate) in_use: RwLock<()>,
+    /// Signals that the report has changed.
+    pub(crate) news: Notify,
+}
+
+impl std::fmt::Debug for Images {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Images").field("dir", &self.config.dir).finish_non_exhaustive()
+    }
+}
+
+/// No change under these locks can be left half done.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(crate) fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
+
+impl Kept {
+    /// Takes a pin, unless it loses to one that is here.
+    pub(crate) fn adopt(&mut self, pin: &Pin) {
+        let rivals = self.pins.iter().filter(|own| own.rivals(pin));
+        let best = winner(rivals.chain([pin])).unwrap_or(pin).clone();
+        if !self.pins.contains(&best) {
+            self.pins.retain(|own| !own.rivals(pin));
+            self.pins.insert(0, best);
+            self.pins.truncate(MAX_PINS);
+        }
+    }
+
+    pub(crate) fn grant(&mut self, repository: &str, grant: String) {
+        if !self.grants.contains_key(repository) && self.grants.len() >= MAX_REPOSITORIES {
+            self.grants.pop_first();
+        }
+        let grants = self.grants.entry(repository.to_owned()).or_default();
+        if !grants.contains(&grant) && grants.len() >= MAX_GRANTS {
+            grants.pop_last();
+        }
+        grants.insert(grant);
+    }
+
+    /// What an engine's image is under one of its names.
+    pub(crate) fn image(&self, (found, program): &(EngineImage, Digest), name: &str) -> Image {
+        let is_own = self.fetched.get(program).copied().unwrap_or(!found.pulled_from.contains(repository(name)));
+        Image { program: program.clone(), architecture: architecture_of(&found.config), is_own, root: None }
+    }
+}
+
+impl Images {
+    /// Opens the store. Nothing is shared until [`Images::run`].
+    #[must_use]
+    pub fn open(config: Config) -> Arc<Self> {
+        let read = std::fs::read(config.dir.join(FILE));
+        let kept: Kept = match read.and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::other)) {
+            Ok(kept) => kept,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Kept::default(),
+            Err(error) => {
+                tracing::warn!(%error, "the list of images is unreadable; the cluster's tags are found again in the store");
+                Kept::default()
+            }
+        };
+        Arc::new(Images {
+            store: Store::open(&config.dir),
+            config,
+            address: OnceLock::new(),
+            saved: tokio::sync::Mutex::new(kept.clone()),
+            kept: Mutex::new(kept),
+            listed: Mutex::default(),
+            listing: tokio::sync::Mutex::default(),
+            chosen: Mutex::default(),
+            resolved: Mutex::default(),
+            tracker: Mutex::default(),
+            arrivals: Mutex::default(),
+            paused: Mutex::default(),
+            tokens: Mutex::default(),
+            pulls: Mutex::default(),
+            faults: Mutex::default(),
+            turns: Semaphore::new(PULLS_LIMIT),
+            exporting: tokio::sync::Mutex::default(),
+            in_use: RwLock::default(),
+            news: Notify::new(),
+        })
+    }
+
+    /// How far each pull is, by the image's name as it was asked for.
+    #[must_use]
+    pub fn progress(&self) -> BTreeMap<String, String> {
+        let describe = |(name, begun, progress): &Pull| (name.clone(), lock(progress).describe(begun.elapsed()));
+        lock(&self.pulls).iter().map(describe).collect()
+    }
+
+    /// What needs a look, each as a sentence.
+    #[must_use]
+    pub fn faults(&self) -> Vec<String> {
+        lock(&self.faults).clone()
+    }
+
+    /// The cluster, with this node's report as it is now.
+    pub(crate) async fn view(&self) -> Option<View> {
+        let mut view = self.config.cluster.view().await?;
+        view.peers.entry(view.me).or_default().report = self.report();
+        Some(view)
+    }
+
+    pub(crate) async fn need_view(&self) -> Result<Arc<View>> {
+        let early = "images are shared once this node has the cluster's state and all nodes are upgraded";
+        self.view().await.map(Arc::new).ok_or_else(|| Error::Unavailable(early.to_owned()))
+    }
+
+    pub(crate) fn report(&self) -> Report {
+        let listed = lock(&self.listed).clone();
+        let kept = lock(&self.kept);
+        let mut named = Vec::new();
+        for one in &listed {
+            for name in one.0.names.iter().filter(|name| !name.contains('@')) {
+                named.push(Named { name: name.clone(), created_ms: one.0.created_ms, image: kept.image(one, name) });
+            }
+        }
+        named.sort_by(|one, other| (other.created_ms, &one.name).cmp(&(one.created_ms, &other.name)));
+        let is_pinned = |program: &Digest| kept.pins.iter().any(|pin| pin.image.program == *program);
+        Report {
+            named,
+            programs: listed.into_iter().map(|(_, program)| program).filter(is_pinned).collect(),
+            held: kept.held.iter().map(|(root, held)| (root.clone(), held.program.clone())).collect(),
+            pins: kept.pins.clone(),
+            grants: kept.grants.clone(),
+        }
+    }
+
+    /// Lists the engine's images. Those who ask at the same time share one listing.
+    pub(crate) async fn list_engine(&self) -> Result<()> {
+        let Some(engine) = &self.config.engine else { return Ok(()) };
+        let asked = Instant::now();
+        let mut begun = self.listing.lock().await;
+        if begun.is_some_and(|begun| begun > asked) {
+            return Ok(());
+        }
+        let now = Instant::now();
+        let with_program = |image: EngineImage| {
+            let program = program_of(&image.config);
+            (image, program)
+        };
+        let listed = engine.images().await.map_err(Error::Engine)?.into_iter().map(with_program).collect();
+        *lock(&self.listed) = listed;
+        *begun = Some(now);
+        Ok(())
+    }
+
+    /// The engine's id of a program; of several, the one with this name.
+    pub(crate) fn in_engine(&self, program: &Digest, name: &str) -> Option<String> {
+        let listed = lock(&self.listed);
+        let fitting = listed.iter().filter(|(_, own)| own == program);
+        fitting.max_by_key(|(image, _)| image.names.contains(name)).map(|(image, _)| image.id.clone())
+    }
+
+    /// Notes that the store has a manifest with all its blobs.
+    pub(crate) async fn hold(&self, root: &Digest) -> Result<()> {
+        let manifest = self.store.manifest(root).await?;
+        // An artifact's configuration need not be JSON, or small.
+        let config = match &manifest.config {
+            Some(config) => self.store.read(&config.digest).await.ok(),
+            None => None,
+        };
+        let config = config.and_then(|bytes| serde_json::from_slice::<serde_json::Value>(&bytes).ok());
+        let program = config.filter(|config| config["rootfs"].is_object()).map(|config| program_of(&config));
+        lock(&self.kept).held.insert(root.clone(), Held { program, since_ms: now_ms() });
+        self.news.notify_one();
+        self.save().await
+    }
+
+    /// Takes a pin, and what is known of the logins for its image, which must outlast the node that first pulled it.
+    pub(crate) fn adopt(&self, view: &View, pin: &Pin) {
+        let (mut kept, repository) = (lock(&self.kept), repository(&pin.name));
+        kept.adopt(pin);
+        for grant in view.peers.values().filter_map(|peer| peer.report.grants.get(repository)).flatten() {
+            kept.grant(repository, grant.clone());
+        }
+        self.news.notify_one();
+    }
+
+    /// Writes what is kept, if it has changed.
+    pub(crate) async fn save(&self) -> Result<()> {
+        let mut saved = self.saved.lock().await;
+        let kept = lock(&self.kept).clone();
+        if kept != *saved {
+            let (file, beside) = (self.config.dir.join(FILE), self.config.dir.join("index.new"));
+            tokio::fs::create_dir_all(&self.config.dir).await?;
+            tokio::fs::write(&beside, serde_json::json!(kept).to_string()).await?;
+            tokio::fs::File::open(&beside).await?.sync_all().await?;
+            tokio::fs::rename(&beside, &file).await?;
+            *saved = kept;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn pause(&self, key: String, writer: Writer) -> Result<()> {
+        let mut paused = lock(&self.paused);
+        if paused.len() >= MAX_PAUSED {
+            return Err(Error::Unavailable(format!("{MAX_PAUSED} blobs are unfinished on this node; try again later")));
+        }
+        paused.insert(key, (Instant::now(), writer));
+        Ok(())
+    }
+
+    pub(crate) fn resume(&self, key: &str) -> Option<Writer> {
+        lock(&self.paused).remove(key).map(|(_, writer)| writer)
+    }
+}

@@ -1,0 +1,230 @@
+//! Blobs and manifests on disk, by digest. A file gets its name only when it is whole, checked and flushed.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use sha2::{Digest as _, Sha256};
+use skein_model::runtime::garbage::Disk;
+use tokio::fs::File;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::oci::{DOCUMENT_BYTES, Digest, Manifest};
+use crate::{Error, Result};
+
+/// What images leave to the cluster's state: a twentieth of the disk, within these bounds.
+const RESERVE_BYTES: (u64, u64) = (64 << 20, 2 << 30);
+/// After how many bytes a writer looks at the free space again, and flushes. A flush of gigabytes would hold up the state's.
+const FLUSH_BYTES: u64 = 16 << 20;
+/// How much is read or sent at once.
+pub(crate) const PART_BYTES: usize = 256 << 10;
+/// The most manifests below one index.
+pub(crate) const MAX_MANIFESTS: usize = 256;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Store {
+    dir: PathBuf,
+}
+
+/// A blob that is being written. Dropping it leaves nothing.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    store: Store,
+    file: File,
+    pub(crate) path: PathBuf,
+    hasher: Sha256,
+    pub(crate) len: u64,
+    flushed: u64,
+}
+
+/// A name that nobody can guess.
+pub(crate) fn random_name() -> Result<String> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(|error| Error::Io(format!("the system gives no random numbers: {error}")))?;
+    Ok(hex::encode(bytes))
+}
+
+impl Store {
+    /// Removes what an earlier run left unfinished. Folders are made when they are needed, so a full disk stops no daemon.
+    pub(crate) fn open(dir: &Path) -> Self {
+        match std::fs::remove_dir_all(dir.join("partial")) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => tracing::warn!(%error, "parts of images stay"),
+            _ => {}
+        }
+        Store { dir: dir.to_owned() }
+    }
+
+    pub(crate) fn path(&self, digest: &Digest) -> PathBuf {
+        self.dir.join("blobs").join(digest.hex())
+    }
+
+    /// The size of a blob, if it is here.
+    pub(crate) fn size(&self, digest: &Digest) -> Option<u64> {
+        std::fs::metadata(self.path(digest)).ok().map(|found| found.len())
+    }
+
+    pub(crate) fn disk(&self) -> Option<Disk> {
+        let found = self.dir.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok())?;
+        let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
+        Some(Disk { size: bytes(found.blocks()), free: bytes(found.blocks_available()) })
+    }
+
+    pub(crate) fn check_room(&self, bytes: u64) -> Result<()> {
+        if self.disk().is_none_or(|disk| has_room(disk, bytes)) { Ok(()) } else { Err(Error::Full) }
+    }
+
+    pub(crate) async fn writer(&self) -> Result<Writer> {
+        self.check_room(FLUSH_BYTES)?;
+        for folder in ["partial", "blobs"] {
+            tokio::fs::create_dir_all(self.dir.join(folder)).await?;
+        }
+        let path = self.dir.join("partial").join(random_name()?);
+        let file = File::create(&path).await?;
+        Ok(Writer { store: self.clone(), file, path, hasher: Sha256::new(), len: 0, flushed: 0 })
+    }
+
+    pub(crate) async fn put(&self, bytes: &[u8]) -> Result<Digest> {
+        let (mut writer, digest) = (self.writer().await?, Digest::of(bytes));
+        writer.write(bytes).await?;
+        writer.commit(&digest).await.map(|()| digest)
+    }
+
+    /// Reads a manifest or a configuration. A damaged one is removed.
+    pub(crate) async fn read(&self, digest: &Digest) -> Result<Vec<u8>> {
+        match self.size(digest) {
+            None => return Err(Error::Missing(format!("{digest} is not on this node"))),
+            Some(size) if size > DOCUMENT_BYTES => return Err(Error::Invalid(format!("{digest} is no manifest"))),
+            Some(_) => {}
+        }
+        let bytes = tokio::fs::read(self.path(digest)).await?;
+        if Digest::of(&bytes) != *digest {
+            tokio::fs::remove_file(self.path(digest)).await?;
+            return Err(Error::Corrupt(digest.clone()));
+        }
+        Ok(bytes)
+    }
+
+    pub(crate) async fn manifest(&self, digest: &Digest) -> Result<Manifest> {
+        Manifest::parse(&self.read(digest).await?)
+    }
+
+    /// A manifest and all that it names. Fails if one of them is not here.
+    pub(crate) async fn tree(&self, root: &Digest) -> Result<BTreeSet<Digest>> {
+        let (mut all, mut open, mut count) = (BTreeSet::new(), vec![root.clone()], 0);
+        while let Some(digest) = open.pop() {
+            count += 1;
+            if count > MAX_MANIFESTS {
+                return Err(Error::Invalid(format!("{root} has more than {MAX_MANIFESTS} manifests")));
+            }
+            let manifest = self.manifest(&digest).await?;
+            open.extend(manifest.children().map(|child| child.digest.clone()));
+            for blob in manifest.blobs() {
+                if self.size(&blob.digest) != Some(blob.size) {
+                    return Err(Error::Missing(format!("no blob {} of {} bytes is here", blob.digest, blob.size)));
+                }
+                all.insert(blob.digest.clone());
+            }
+            all.insert(digest);
+        }
+        Ok(all)
+    }
+
+    /// Removes a blob if it has lost its content.
+    pub(crate) async fn check(&self, digest: &Digest) -> Result<()> {
+        let (mut file, mut hasher) = (File::open(self.path(digest)).await?, Sha256::new());
+        let mut part = vec![0; PART_BYTES];
+        loop {
+            match file.read(&mut part).await? {
+                0 => break,
+                count => hasher.update(&part[..count]),
+            }
+        }
+        if Digest::finish(hasher) != *digest {
+            tracing::warn!(%digest, "a blob of an image is damaged on disk, and is removed");
+            tokio::fs::remove_file(self.path(digest)).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the blobs that are not to be kept, unless they are younger than `grace`: their manifest may be about to come.
+    pub(crate) async fn sweep(&self, keep: &BTreeSet<Digest>, grace: Duration) -> Result<()> {
+        let mut entries = match tokio::fs::read_dir(self.dir.join("blobs")).await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            entries => entries?,
+        };
+        while let Some(entry) = entries.next_entry().await? {
+            let digest = Digest::parse(&format!("sha256:{}", entry.file_name().to_string_lossy()));
+            let is_old = entry.metadata().await?.modified()?.elapsed().is_ok_and(|age| age >= grace);
+            if is_old && digest.is_ok_and(|digest| !keep.contains(&digest)) {
+                tokio::fs::remove_file(entry.path()).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn has_room(disk: Disk, bytes: u64) -> bool {
+    disk.size == 0 || disk.free >= (disk.size / 20).clamp(RESERVE_BYTES.0, RESERVE_BYTES.1).saturating_add(bytes)
+}
+
+impl Writer {
+    /// Appends. Afterwards others can read the bytes from its path. After an error it must be dropped.
+    pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<()> {
+        if self.len - self.flushed >= FLUSH_BYTES {
+            self.file.sync_data().await?;
+            self.store.check_room(FLUSH_BYTES)?;
+            self.flushed = self.len;
+        }
+        self.file.write_all(bytes).await?;
+        self.file.flush().await?;
+        self.hasher.update(bytes);
+        self.len += bytes.len() as u64;
+        Ok(())
+    }
+
+    pub(crate) fn digest(&self) -> Digest {
+        Digest::finish(self.hasher.clone())
+    }
+
+    /// Stores it durably, if it has this digest.
+    pub(crate) async fn commit(self, digest: &Digest) -> Result<()> {
+        if self.digest() != *digest {
+            return Err(Error::Corrupt(digest.clone()));
+        }
+        self.file.sync_all().await?;
+        tokio::fs::rename(&self.path, self.store.path(digest)).await?;
+        Ok(File::open(self.store.dir.join("blobs")).await?.sync_all().await?)
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        // It is gone if it was committed. What else stays is removed at the next start.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn images_leave_room_for_the_state() {
+        let disk = |size: u64, free: u64| Disk { size: size << 20, free: free << 20 };
+        assert!(has_room(disk(10_000, 600), 100 << 20) && !has_room(disk(10_000, 599), 100 << 20));
+        assert!(has_room(disk(1_000_000, 2048), 0) && !has_room(disk(100, 63), 0));
+    }
+
+    #[tokio::test]
+    async fn a_sweep_spares_what_is_kept_and_what_is_new() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path());
+        let (kept, other) = (store.put(b"kept").await.unwrap(), store.put(b"other").await.unwrap());
+        store.sweep(&BTreeSet::new(), Duration::from_secs(60)).await.unwrap();
+        assert_eq!(store.size(&other), Some(5));
+        store.sweep(&[kept.clone()].into(), Duration::ZERO).await.unwrap();
+        assert_eq!((store.size(&kept), store.size(&other)), (Some(4), None));
+    }
+}
