@@ -1,7 +1,7 @@
 //! Stores what `docker save` writes. Old engines and those with the containerd store lay it out differently, but all write a
 //! `manifest.json` that names the files. No path of the archive reaches the disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 
 use bytes::Bytes;
@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
-use crate::oci::{self, DOCUMENT_BYTES, Digest};
-use crate::store::{PART_BYTES, Store, Writer};
+use crate::oci::{self, DOCUMENT_BYTES, Digest, Manifest};
+use crate::store::{MAX_MANIFESTS, PART_BYTES, Store, Writer};
 use crate::{Body, Error, Result};
 
 /// The most files in an archive. An image has 127 layers at most.
@@ -35,14 +35,72 @@ struct Files {
     links: BTreeMap<String, String>,
 }
 
-/// Stores the first image of an archive, and returns the digest of the manifest that it makes for it. An error leaves no file.
+impl Files {
+    fn blob(&self, digest: &Digest) -> Option<&Writer> {
+        self.written.get(&format!("blobs/sha256/{}", digest.hex())).map(|(writer, _)| writer)
+    }
+
+    /// An index of several architectures with all that it names, if the archive has all of that. An engine saves the whole index
+    /// also of an image of which it has one architecture.
+    async fn index(&self) -> Option<(Digest, BTreeSet<Digest>)> {
+        let layout = manifest_in(&self.written.get("index.json")?.0).await?;
+        let root = layout.children().next().filter(|_| layout.children().count() == 1)?.digest.clone();
+        if manifest_in(self.blob(&root)?).await?.architectures().len() < 2 {
+            return None;
+        }
+        let (mut all, mut open) = (BTreeSet::<Digest>::new(), vec![root.clone()]);
+        for _ in 0..MAX_MANIFESTS {
+            let Some(digest) = open.pop() else {
+                let is_whole = all.iter().all(|it| self.blob(it).is_some_and(|writer| writer.digest() == *it));
+                return is_whole.then_some((root, all));
+            };
+            let manifest = manifest_in(self.blob(&digest)?).await?;
+            open.extend(manifest.children().map(|child| child.digest.clone()));
+            all.extend(manifest.blobs().map(|blob| blob.digest.clone()).chain([digest]));
+        }
+        None
+    }
+}
+
+async fn manifest_in(writer: &Writer) -> Option<Manifest> {
+    if writer.len > DOCUMENT_BYTES {
+        return None;
+    }
+    Manifest::parse(&tokio::fs::read(&writer.path).await.ok()?).ok()
+}
+
+/// Stores the image of an archive with all its architectures, and returns its index or manifest. An error leaves no file.
+pub(crate) async fn import_all(store: &Store, body: Body) -> Result<Digest> {
+    let files = receive(store, body).await?;
+    let Some((root, all)) = files.index().await else { return store_one(store, files).await };
+    for (writer, _) in files.written.into_values() {
+        let digest = writer.digest();
+        if all.contains(&digest) {
+            writer.commit(&digest).await?;
+        }
+    }
+    Ok(root)
+}
+
+/// The same for the architecture of the engine that saved it.
 pub(crate) async fn import(store: &Store, body: Body) -> Result<Digest> {
+    let files = receive(store, body).await?;
+    store_one(store, files).await
+}
+
+async fn receive(store: &Store, body: Body) -> Result<Files> {
     let (source, own) = (Blocking { body, rest: Bytes::new(), runtime: Handle::current() }, store.clone());
     let unpacked = tokio::task::spawn_blocking(move || unpack(&own, source)).await;
-    let files = unpacked.map_err(|error| Error::Io(error.to_string()))??;
+    unpacked.map_err(|error| Error::Io(error.to_string()))?
+}
+
+/// Makes a manifest of what `manifest.json` names.
+async fn store_one(store: &Store, files: Files) -> Result<Digest> {
     let invalid = |why: &str| Error::Invalid(format!("the archive is not from `docker save`: {why}"));
     let listed: Vec<Listed> = serde_json::from_slice(&files.listing).map_err(|_| invalid("it has no manifest.json"))?;
-    let listed = listed.first().ok_or_else(|| invalid("it has no image"))?;
+    let [listed] = listed.as_slice() else {
+        return Err(Error::Invalid(format!("the archive has {} images; save one", listed.len())));
+    };
     let mut descriptors: Vec<Value> = Vec::new();
     let mut used = Vec::new();
     for path in std::iter::once(&listed.config).chain(&listed.layers) {

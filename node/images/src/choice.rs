@@ -121,6 +121,7 @@ pub(crate) mod tests {
         View {
             me: NodeId([1; 32]),
             architecture: "amd64".into(),
+            absent: Vec::new(),
             members: reports.len(),
             peers: (1..).zip(reports).map(peer).collect(),
             tags: Default::default(),

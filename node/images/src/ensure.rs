@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use serde_json::Value;
-use skein_model::runtime::reference::{Reference, image_owner};
+use skein_model::runtime::reference::{Reference, image_group, image_owner};
 use skein_model::runtime::{Login, PullPolicy};
 use tokio::time::Instant;
 
@@ -91,7 +91,7 @@ impl Images {
     pub fn ensure<'a>(self: &'a Arc<Self>, wish: &'a Wish) -> BoxFuture<'a, Option<Result<Ensured>>> {
         Box::pin(async move {
             let reference = Reference::parse(&wish.image)?;
-            let key = (image_owner(&wish.slot).unwrap_or_else(|| wish.slot.clone()), wish.image.clone());
+            let key = (image_group(&wish.slot), wish.image.clone());
             let listed = tokio::time::timeout(LIST_LIMIT, self.list_engine()).await;
             let origin = Origin::new(&Arc::new(self.view().await?));
             if let Err(error) = listed.unwrap_or_else(|_| Err(Error::Engine("the engine lists no images".into()))) {
@@ -110,7 +110,7 @@ impl Images {
     /// The engine's id of the image that the pod of a slot starts from, if [`Images::ensure`] has found one.
     #[must_use]
     pub fn chosen(&self, slot: &str, image: &str) -> Option<String> {
-        let key = (image_owner(slot).unwrap_or_else(|| slot.to_owned()), image.to_owned());
+        let key = (image_group(slot), image.to_owned());
         lock(&self.chosen).get(&key).cloned()
     }
 
@@ -243,7 +243,9 @@ impl Job<'_> {
         };
         let is_current =
             |pin: &&Pin| Some(&pin.owner) == owner.as_ref() && pin.name == self.name && !pin.is_older_than(renewed_ms);
-        let pins: Vec<Pin> = view.pins().filter(is_current).cloned().collect();
+        let mut pins: Vec<Pin> = view.pins().filter(is_current).cloned().collect();
+        // A pod that replaces a lost one runs the same program, if that is still to be had.
+        pins.extend(view.pins_of_absent().filter(is_current).filter(|pin| view.has(&pin.image.program)).cloned());
         if let Some(pin) = choice::winner(pins.iter().filter(|pin| pin.architecture == view.architecture)) {
             return Ok((pin.clone(), true));
         }

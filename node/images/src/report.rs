@@ -106,6 +106,8 @@ pub struct View {
     pub architecture: String,
     /// The live members that share images, this one included.
     pub peers: BTreeMap<NodeId, Peer>,
+    /// The last reports of the members that are down.
+    pub absent: Vec<Report>,
     /// How many members could keep a copy, live or not.
     pub members: usize,
     /// The cluster's own tags, by familiar name.
@@ -145,6 +147,16 @@ impl View {
 
     pub(crate) fn pins(&self) -> impl Iterator<Item = &Pin> {
         self.peers.values().flat_map(|peer| &peer.report.pins)
+    }
+
+    /// The pins of members that are down.
+    pub(crate) fn pins_of_absent(&self) -> impl Iterator<Item = &Pin> {
+        self.absent.iter().flat_map(|report| &report.pins)
+    }
+
+    /// Whether a live member has a program.
+    pub(crate) fn has(&self, program: &Digest) -> bool {
+        self.peers.values().any(|peer| peer.report.engine_has(program) || peer.report.stores(program))
     }
 }
 

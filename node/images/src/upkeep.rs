@@ -172,7 +172,7 @@ impl Images {
     }
 
     /// The store is a cache of what engines have, so what nobody needs goes also while there is room.
-    async fn collect_once(&self, view: &View) -> Result<()> {
+    pub(crate) async fn collect_once(&self, view: &View) -> Result<()> {
         let Ok(_alone) = self.in_use.try_write() else { return Ok(()) };
         let is_full = self.store.disk().is_some_and(|disk| disk.is_full());
         let held = lock(&self.kept).held.clone();

@@ -87,7 +87,7 @@ impl Images {
             "PUT" if name.contains('@') => Err(Error::Invalid("an image is pushed under a tag".to_owned())),
             "PUT" => {
                 let _in_use = self.in_use.read().await;
-                let root = archive::import(&self.store, body).await?;
+                let root = archive::import_all(&self.store, body).await?;
                 let (tag, warning) = Box::pin(self.set_tag(name, &root)).await?;
                 Ok(document(201, &json!({"digest": tag.digest, "warning": warning}), &[]))
             }
