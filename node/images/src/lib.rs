@@ -18,6 +18,8 @@ mod report;
 mod service;
 mod settings;
 mod store;
+#[cfg(test)]
+mod tests;
 mod upkeep;
 mod upstream;
 

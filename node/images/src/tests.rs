@@ -1,0 +1,254 @@
+//! Nodes in one process, with stand-ins for the cluster, for engines and for a registry.
+
+#![allow(clippy::unwrap_used)]
+
+mod endpoint;
+mod pulls;
+mod registry;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, ready};
+use futures::{FutureExt as _, StreamExt as _, stream};
+use hyper::Method;
+use serde_json::{Value, json};
+use skein_crdt_state::{Kind, ObjectKey};
+use skein_gossip::NodeId;
+use skein_model::runtime::reference::{Reference, familiar};
+use skein_model::runtime::{Login, PullPolicy};
+use skein_model::slot::SLOT_KIND;
+
+use crate::oci::{self, Manifest};
+use crate::service::lock;
+use crate::upstream::Upstream;
+use crate::{Body, Cluster, Config, Digest, Engine, EngineImage, Images, Notice, Peer, Result, Settings, Stream};
+use crate::{Tag, View, Wish};
+
+/// An image of one layer.
+#[derive(Clone)]
+struct Sample {
+    layer: Vec<u8>,
+    config: Vec<u8>,
+}
+
+impl Sample {
+    fn new(seed: u8, architecture: &str) -> Self {
+        let layer = vec![seed; 700_000];
+        let config = json!({"architecture": architecture, "rootfs": {"diff_ids": [Digest::of(&layer)]}});
+        Sample { layer, config: config.to_string().into_bytes() }
+    }
+
+    fn id(&self) -> String {
+        Digest::of(&self.config).to_string()
+    }
+
+    fn manifest(&self) -> Vec<u8> {
+        let manifest =
+            json!({"schemaVersion": 2, "config": described(&self.config), "layers": [described(&self.layer)]});
+        manifest.to_string().into_bytes()
+    }
+
+    /// As Docker 20.10 saves it.
+    fn saved(&self) -> Vec<u8> {
+        let listing = json!([{"Config": "c.json", "Layers": ["1/layer.tar"]}]).to_string().into_bytes();
+        let files = [("1/layer.tar", self.layer.clone()), ("c.json", self.config.clone()), ("manifest.json", listing)];
+        archive(files.into_iter().map(|(path, bytes)| (path.to_owned(), bytes)).collect())
+    }
+}
+
+fn described(bytes: &[u8]) -> Value {
+    json!({"mediaType": oci::CONFIG, "digest": Digest::of(bytes), "size": bytes.len()})
+}
+
+fn archive(files: Vec<(String, Vec<u8>)>) -> Vec<u8> {
+    let mut builder = tar::Builder::new(Vec::new());
+    for (path, bytes) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::Regular);
+        header.set_size(bytes.len() as u64);
+        builder.append_data(&mut header, path, bytes.as_slice()).unwrap();
+    }
+    builder.into_inner().unwrap()
+}
+
+fn body(bytes: Vec<u8>) -> Body {
+    stream::iter([Ok::<Bytes, io::Error>(bytes.into())]).boxed()
+}
+
+/// An engine that reaches only its node's endpoint. It has its images by name, each with the time of its build.
+#[derive(Default)]
+struct FakeEngine(Mutex<BTreeMap<String, (u64, Sample)>>);
+
+impl FakeEngine {
+    fn build(&self, name: &str, created_ms: u64, sample: &Sample) {
+        lock(&self.0).insert(name.to_owned(), (created_ms, sample.clone()));
+    }
+}
+
+async fn download(upstream: &Upstream, path: String) -> Vec<u8> {
+    upstream.request(Method::GET, &path, 0).await.unwrap().bytes().await.unwrap().to_vec()
+}
+
+impl Engine for FakeEngine {
+    fn images(&self) -> BoxFuture<'_, Result<Vec<EngineImage>, String>> {
+        let listed = |(name, (created_ms, sample)): (&String, &(u64, Sample))| EngineImage {
+            id: sample.id(),
+            names: familiar(name).into_iter().collect(),
+            pulled_from: BTreeSet::new(),
+            created_ms: *created_ms,
+            config: serde_json::from_slice(&sample.config).unwrap(),
+        };
+        let all: Vec<EngineImage> = lock(&self.0).iter().map(listed).collect();
+        ready(Ok(all)).boxed()
+    }
+
+    fn export<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Body, String>> {
+        let saved = lock(&self.0).values().find(|(_, sample)| sample.id() == id).map(|(_, sample)| sample.saved());
+        ready(saved.map(body).ok_or_else(|| "no such image".to_owned())).boxed()
+    }
+
+    fn pull<'a>(&'a self, name: &'a str, login: Option<&'a Login>) -> BoxFuture<'a, Result<String, String>> {
+        Box::pin(async move {
+            if !name.contains("/skein/shared@") {
+                return Err("the engine reaches no registry".to_owned());
+            }
+            let reference = Reference::parse(name).unwrap();
+            let endpoint = Upstream::new(&Settings::default(), &reference, login.cloned());
+            let manifest = download(&endpoint, format!("manifests/{}", reference.version())).await;
+            let manifest = Manifest::parse(&manifest).unwrap();
+            let paths: Vec<String> = manifest.blobs().map(|blob| format!("blobs/{}", blob.digest)).collect();
+            let config = download(&endpoint, paths[0].clone()).await;
+            let layer = download(&endpoint, paths[1].clone()).await;
+            let sample = Sample { layer, config };
+            self.build(name, 0, &sample);
+            Ok(sample.id())
+        })
+    }
+
+    fn rename<'a>(&'a self, from: &'a str, to: &'a str) -> BoxFuture<'a, Result<(), String>> {
+        let (created_ms, sample) = lock(&self.0).remove(from).unwrap();
+        self.build(to, created_ms, &sample);
+        ready(Ok(())).boxed()
+    }
+}
+
+/// What all nodes share.
+#[derive(Default)]
+struct World {
+    nodes: Mutex<BTreeMap<NodeId, Arc<Images>>>,
+    down: Mutex<BTreeSet<NodeId>>,
+    tags: Mutex<BTreeMap<String, Tag>>,
+    notices: Mutex<Vec<Notice>>,
+}
+
+struct Member(Arc<World>, NodeId);
+
+impl Cluster for Member {
+    fn view(&self) -> BoxFuture<'_, Option<View>> {
+        let (mut peers, mut absent) = (BTreeMap::new(), Vec::new());
+        for (id, images) in lock(&self.0.nodes).iter() {
+            if lock(&self.0.down).contains(id) {
+                absent.push(images.report());
+            } else {
+                peers.insert(*id, Peer { name: format!("h{}", id.0[0]), site: String::new(), report: images.report() });
+            }
+        }
+        let (members, tags) = (peers.len() + absent.len(), lock(&self.0.tags).clone());
+        let (architecture, settings) = ("amd64".to_owned(), Settings::default());
+        ready(Some(View { me: self.1, architecture, peers, absent, members, tags, settings })).boxed()
+    }
+
+    fn publish(&self, _: Vec<u8>, _: BTreeMap<String, BTreeSet<String>>) -> BoxFuture<'_, ()> {
+        ready(()).boxed()
+    }
+
+    fn owners(&self) -> BoxFuture<'_, Option<BTreeSet<String>>> {
+        ready(None).boxed()
+    }
+
+    fn replaced_ms(&self, _: String) -> BoxFuture<'_, u64> {
+        ready(0).boxed()
+    }
+
+    fn open(&self, peer: NodeId) -> BoxFuture<'_, io::Result<Stream>> {
+        let (ours, theirs) = tokio::io::duplex(64 << 10);
+        if !lock(&self.0.down).contains(&peer) {
+            let images = lock(&self.0.nodes)[&peer].clone();
+            tokio::spawn(images.serve_peer(self.1, Box::pin(theirs)));
+        }
+        ready(Ok(Box::pin(ours) as Stream)).boxed()
+    }
+
+    fn set_tags(&self, edits: BTreeMap<String, Option<Tag>>) -> BoxFuture<'_, Result<(), String>> {
+        let mut tags = lock(&self.0.tags);
+        tags.retain(|name, _| !edits.contains_key(name));
+        tags.extend(edits.into_iter().filter_map(|(name, tag)| Some((name, tag?))));
+        ready(Ok(())).boxed()
+    }
+
+    fn admits(&self, token: String, _: bool) -> BoxFuture<'_, bool> {
+        ready(token == "token").boxed()
+    }
+
+    fn tell(&self, _: String, notice: Notice) -> BoxFuture<'_, ()> {
+        lock(&self.0.notices).push(notice);
+        ready(()).boxed()
+    }
+}
+
+struct Node {
+    id: NodeId,
+    images: Arc<Images>,
+    engine: Arc<FakeEngine>,
+    dir: tempfile::TempDir,
+}
+
+/// Nodes whose endpoints listen. Upkeep runs only when a test calls it.
+async fn cluster(count: u8) -> (Arc<World>, Vec<Node>) {
+    let (world, mut nodes) = (Arc::new(World::default()), Vec::new());
+    for number in 1..=count {
+        let (id, dir, engine) = (NodeId([number; 32]), tempfile::tempdir().unwrap(), Arc::new(FakeEngine::default()));
+        let images = Images::open(Config {
+            dir: dir.path().to_owned(),
+            salt: "salt".to_owned(),
+            port: 0,
+            cluster: Arc::new(Member(world.clone(), id)),
+            engine: Some(engine.clone()),
+        });
+        lock(&world.nodes).insert(id, images.clone());
+        let listening = images.clone();
+        tokio::spawn(async move { listening.listen().await });
+        while images.address.get().is_none() {
+            tokio::task::yield_now().await;
+        }
+        nodes.push(Node { id, images, engine, dir });
+    }
+    (world, nodes)
+}
+
+fn wish(image: &str, set: &str, policy: PullPolicy, login: Option<Login>) -> Wish {
+    let set = ObjectKey::root(&Kind::new("Namespace"), "default", 1).child(&Kind::new("ReplicaSet.apps"), set, 1);
+    Wish {
+        image: image.to_owned(),
+        policy,
+        logins: vec![login],
+        slot: set.child(&Kind::new(SLOT_KIND), "0", 1).to_string(),
+    }
+}
+
+impl Node {
+    /// The id of the image that the pod would start from.
+    async fn get(&self, wish: &Wish) -> Result<String> {
+        self.images.ensure(wish).await.unwrap()?;
+        Ok(self.images.chosen(&wish.slot, &wish.image).unwrap())
+    }
+
+    /// The files of its store, whole or not.
+    fn files(&self) -> usize {
+        let count = |folder: &str| std::fs::read_dir(self.dir.path().join(folder)).map_or(0, Iterator::count);
+        count("blobs") + count("partial")
+    }
+}

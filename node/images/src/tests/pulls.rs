@@ -1,0 +1,113 @@
+//! How pods get their images, and what keeps them.
+
+use futures::future::join_all;
+use skein_model::runtime::PullPolicy::{Always, IfNotPresent, Never};
+
+use super::registry::Registry;
+use super::*;
+use crate::Error;
+use crate::plan;
+
+#[tokio::test]
+async fn a_build_runs_everywhere_and_a_later_one_only_in_the_next_replica_set() {
+    let (world, nodes) = cluster(3).await;
+    let (first, second) = (Sample::new(1, "amd64"), Sample::new(2, "amd64"));
+    let old = wish("web:1", "old", IfNotPresent, None);
+    nodes[0].engine.build("web:1", 1, &first);
+    assert_eq!(nodes[1].get(&old).await, Ok(first.id()));
+
+    nodes[2].engine.build("web:1", 2, &second);
+    assert_eq!(nodes[2].get(&old).await, Ok(first.id()));
+    assert_eq!(lock(&nodes[2].engine.0)["web:1"].1.id(), second.id(), "a build keeps its name");
+    assert_eq!(nodes[1].get(&wish("web:1", "new", IfNotPresent, None)).await, Ok(second.id()));
+    assert!(matches!(lock(&world.notices).as_slice(), [Notice::Differs(_)]));
+}
+
+#[tokio::test]
+async fn what_runs_gets_a_second_copy_that_outlasts_its_builder() {
+    let (world, nodes) = cluster(3).await;
+    let (sample, wanted) = (Sample::new(1, "amd64"), wish("web:1", "web", IfNotPresent, None));
+    nodes[0].engine.build("web:1", 1, &sample);
+    nodes[0].get(&wanted).await.unwrap();
+    for node in &nodes {
+        let view = node.images.need_view().await.unwrap();
+        let need = plan::needs(&view)[0];
+        if need.is_mine_to_copy(&view, 0) {
+            Box::pin(node.images.make_copy(&view, need)).await.unwrap();
+        }
+        node.images.collect_once(&view).await.unwrap();
+    }
+    assert_eq!(nodes[1..].iter().filter(|node| node.files() > 0).count(), 1);
+    lock(&world.down).insert(nodes[0].id);
+    for node in &nodes[1..] {
+        assert_eq!(node.get(&wanted).await, Ok(sample.id()));
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_layer_is_thrown_away_and_taken_from_another_peer() {
+    let (_world, nodes) = cluster(3).await;
+    let (sample, wanted) = (Sample::new(1, "amd64"), wish("web:1", "web", IfNotPresent, None));
+    nodes[0].engine.build("web:1", 1, &sample);
+    nodes[1].get(&wanted).await.unwrap();
+    let layer = Digest::of(&sample.layer);
+    std::fs::write(nodes[1].images.store.path(&layer), vec![9_u8; sample.layer.len()]).unwrap();
+    assert_eq!(nodes[2].get(&wanted).await, Ok(sample.id()));
+    assert!(lock(&nodes[2].engine.0)["web:1"].1.layer == sample.layer);
+    assert_eq!(nodes[1].images.store.size(&layer), None, "its sender has removed it");
+}
+
+#[tokio::test]
+async fn a_registry_sends_a_layer_once_and_its_moved_tag_changes_no_replica_set() {
+    let ((_world, nodes), registry) = (cluster(5).await, Registry::start().await);
+    let (first, second) = (Sample::new(1, "amd64"), Sample::new(2, "amd64"));
+    let old = wish(&registry.image(), "old", Always, registry.login());
+    registry.push(&first);
+    for got in join_all(nodes[..4].iter().map(|node| node.get(&old))).await {
+        assert_eq!(got, Ok(first.id()));
+    }
+    registry.push(&second);
+    assert_eq!(nodes[4].get(&old).await, Ok(first.id()));
+    assert_eq!(lock(&registry.state).sent, first.layer.len());
+    assert_eq!(nodes[4].get(&wish(&registry.image(), "new", Always, registry.login())).await, Ok(second.id()));
+}
+
+#[tokio::test]
+async fn a_download_goes_on_where_the_registry_vanished() {
+    let ((_world, nodes), registry) = (cluster(1).await, Registry::start().await);
+    let (sample, wanted) = (Sample::new(1, "amd64"), wish(&registry.image(), "web", IfNotPresent, registry.login()));
+    registry.push(&sample);
+    lock(&registry.state).lasts = Some(300_000);
+    assert!(matches!(nodes[0].get(&wanted).await, Err(Error::Unavailable(_))));
+    lock(&registry.state).lasts = None;
+    assert_eq!(nodes[0].get(&wanted).await, Ok(sample.id()));
+    assert_eq!(lock(&registry.state).sent, sample.layer.len());
+}
+
+#[tokio::test]
+async fn a_peers_layers_are_no_way_around_a_pull_secret() {
+    let ((_world, nodes), registry) = (cluster(2).await, Registry::start().await);
+    let sample = Sample::new(1, "amd64");
+    let with = wish(&registry.image(), "with", IfNotPresent, registry.login());
+    let without = wish(&registry.image(), "without", IfNotPresent, None);
+    registry.push(&sample);
+    nodes[0].get(&with).await.unwrap();
+    for lasts in [None, Some(0)] {
+        lock(&registry.state).lasts = lasts;
+        for node in &nodes {
+            assert!(node.get(&without).await.is_err(), "{lasts:?}");
+        }
+    }
+    assert_eq!(nodes[1].get(&with).await, Ok(sample.id()), "a login that worked counts while the registry is down");
+}
+
+#[tokio::test]
+async fn what_nobody_can_serve_fails_and_says_why() {
+    let ((_world, nodes), registry) = (cluster(2).await, Registry::start().await);
+    let error = nodes[0].get(&wish(&registry.image(), "a", Always, registry.login())).await.unwrap_err().to_string();
+    assert!(error.contains("the engine reaches no registry") && error.contains("no such image"), "{error}");
+    assert!(matches!(nodes[0].get(&wish("web:1", "b", Never, None)).await, Err(Error::Missing(_))));
+    nodes[1].engine.build("web:1", 1, &Sample::new(1, "arm64"));
+    let error = nodes[0].get(&wish("web:1", "c", IfNotPresent, None)).await.unwrap_err().to_string();
+    assert!(error.contains("not built for amd64"), "{error}");
+}
