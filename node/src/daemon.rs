@@ -40,6 +40,7 @@ mod events;
 mod folders;
 mod group_commit;
 pub mod identity;
+mod images;
 mod ingress;
 mod introduction;
 mod keys;

@@ -67,8 +67,14 @@ impl Context<'_> {
     }
 
     /// Why a container has to wait for its image, and whether the runtime was asked for it only now.
-    pub(super) fn want_image(&mut self, image: &str, policy: PullPolicy, logins: Vec<Login>) -> (Wait, bool) {
-        let (wait, action) = self.images.want(self.now.mono, image, policy, logins);
+    pub(super) fn want_image(
+        &mut self,
+        image: &str,
+        policy: PullPolicy,
+        logins: Vec<Login>,
+        slot: &str,
+    ) -> (Wait, bool) {
+        let (wait, action) = self.images.want(self.now.mono, image, policy, logins, slot);
         let is_news = action.is_some();
         action.into_iter().for_each(|action| self.act(action));
         (wait, is_news)

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use skein_crdt_state::{ObjectKey, WriteId};
 use skein_gossip::Now;
+use skein_model::runtime::reference::image_group;
 use skein_model::runtime::{Capacity, ContainerInfo, ContainerRef, RuntimeAction, RuntimeEvent};
 use skein_model::slot::SLOT_KIND;
 use skein_model::status::{Bid, PodStatus};
@@ -76,18 +77,21 @@ impl Agent {
                 self.timers.set(Deadline::List, now.mono + wait);
             }
             RuntimeEvent::Capacity(capacity) => self.capacity_changed(now, capacity),
-            RuntimeEvent::ImageReady { image } => {
-                let Some(policy) = self.images.ready(&image) else { return };
-                for pod in self.pods.values_mut() {
-                    if pod.image_ready(now.mono, &image, policy) {
-                        self.step_next.insert(pod.identity.uid.clone());
-                    }
-                }
-            }
+            RuntimeEvent::ImageReady { image } => self.image_ready(now, &image, None),
+            RuntimeEvent::ImageChosen { image, slot } => self.image_ready(now, &image, Some(&image_group(&slot))),
             RuntimeEvent::ImageFailed { image, message, permanent } => {
-                self.images.failed(now.mono, &image, message, permanent);
-                let waits = self.pods.values().filter(|pod| pod.images().any(|own| own == image));
-                self.step_next.extend(waits.map(|pod| pod.identity.uid.clone()));
+                self.images.failed(now.mono, &image, None, message, permanent);
+                self.step_users_of(&image);
+            }
+            RuntimeEvent::ImageRefused { image, slot, message, permanent } => {
+                self.images.failed(now.mono, &image, Some(image_group(&slot)), message, permanent);
+                self.step_users_of(&image);
+            }
+            RuntimeEvent::ImageNotice { image, warning, reason, message } => {
+                let waiting = self.pods.values().filter(|pod| pod.awaits_image(&image));
+                for uid in waiting.map(|pod| pod.identity.uid.clone()).collect::<Vec<_>>() {
+                    self.with_pod(now, &uid, |pod, ctx| pod.event(warning, &reason, message.clone(), ctx));
+                }
             }
             RuntimeEvent::VolumesWritten { uid } => drop(self.with_pod(now, &uid, |pod, _| pod.volumes.written())),
             RuntimeEvent::VolumesFailed { uid, message } => {
@@ -122,6 +126,23 @@ impl Agent {
             }
             RuntimeEvent::Notice { id, reason, message } => self.notice(now, &id, &reason, message),
         }
+    }
+
+    /// An image is there for a group of pods, or for all.
+    fn image_ready(&mut self, now: Now, image: &str, group: Option<&str>) {
+        let Some(policy) = self.images.ready(image, group) else { return };
+        for pod in self.pods.values_mut() {
+            let is_meant = group.is_none_or(|group| image_group(&pod.identity.slot_text) == group);
+            // A pod of another group has waited for its turn to ask.
+            if (is_meant && pod.image_ready(now.mono, image, policy)) || (group.is_some() && pod.awaits_image(image)) {
+                self.step_next.insert(pod.identity.uid.clone());
+            }
+        }
+    }
+
+    fn step_users_of(&mut self, image: &str) {
+        let users = self.pods.values().filter(|pod| pod.images().any(|own| own == image));
+        self.step_next.extend(users.map(|pod| pod.identity.uid.clone()));
     }
 
     fn notice(&mut self, now: Now, id: &ContainerRef, reason: &str, message: String) {

@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use skein_gossip::Instant;
 use skein_model::cause;
+use skein_model::runtime::reference::image_group;
 use skein_model::runtime::{Login, PullPolicy, RuntimeAction};
 
 use super::backoff::{Backoff, Pace};
 
 /// How often the engine is asked during a back-off whether it has the image by now.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
+/// From so many failures on, those whose back-off is over are forgotten. Each run of a CronJob may add one.
+const MAX_FAILING: usize = 1024;
 
 /// Why a container has to wait for its image.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,12 +39,15 @@ struct Failing {
     message: String,
 }
 
-/// All images that containers of this node wait for. Holds as many failures as there are images in use.
+/// An image, how it was asked for, and for which group of pods; `None`: for all.
+type Attempt = (String, PullPolicy, Vec<Login>, Option<String>);
+
+/// All images that containers of this node wait for.
 #[derive(Debug, Default)]
 pub(super) struct Images {
     asked: BTreeMap<String, (PullPolicy, Vec<Login>)>,
-    /// A pull that fails with some logins may work with others.
-    failing: BTreeMap<(String, PullPolicy, Vec<Login>), Failing>,
+    /// A pull that fails with some logins may work with others, and one that fails for a group of pods may work for another.
+    failing: BTreeMap<Attempt, Failing>,
     /// Those of `asked` that are only checked for: that one is missing is no failed pull.
     checking: BTreeSet<String>,
     /// When to check next for each image that failed.
@@ -56,9 +62,12 @@ impl Images {
         image: &str,
         policy: PullPolicy,
         logins: Vec<Login>,
+        slot: &str,
     ) -> (Wait, Option<RuntimeAction>) {
-        let failing = self.failing.get(&(image.to_owned(), policy, logins.clone()));
-        let waits = failing.and_then(|failing| Some((failing, failing.backoff.pending(now)?)));
+        let waits = [None, Some(image_group(slot))].into_iter().find_map(|group| {
+            let failing = self.failing.get(&(image.to_owned(), policy, logins.clone(), group))?;
+            Some((failing, failing.backoff.pending(now)?))
+        });
         if let Some((failing, until)) = waits {
             let (reason, message) = (reason(policy, failing), failing.message.clone());
             return (Wait::Failed { until, reason, message }, None);
@@ -68,7 +77,10 @@ impl Images {
             return (Wait::Asked, None);
         }
         self.asked.insert(image.to_owned(), (policy, logins.clone()));
-        (Wait::Asked, Some(RuntimeAction::EnsureImage { image: image.to_owned(), policy, logins }))
+        (
+            Wait::Asked,
+            Some(RuntimeAction::EnsureImage { image: image.to_owned(), policy, logins, slot: slot.to_owned() }),
+        )
     }
 
     /// When to check whether the engine has an image that failed; `None`: an answer about it is still to come.
@@ -77,31 +89,48 @@ impl Images {
     }
 
     /// Asks whether the engine has an image, without a pull.
-    pub(super) fn check(&mut self, image: &str) -> RuntimeAction {
+    pub(super) fn check(&mut self, image: &str, slot: &str) -> RuntimeAction {
         self.asked.insert(image.to_owned(), (PullPolicy::Never, Vec::new()));
         self.checking.insert(image.to_owned());
-        RuntimeAction::EnsureImage { image: image.to_owned(), policy: PullPolicy::Never, logins: Vec::new() }
+        RuntimeAction::EnsureImage {
+            image: image.to_owned(),
+            policy: PullPolicy::Never,
+            logins: Vec::new(),
+            slot: slot.to_owned(),
+        }
     }
 
-    /// The image is present. Returns the request's pull policy.
-    pub(super) fn ready(&mut self, image: &str) -> Option<PullPolicy> {
+    /// The image is present for a group of pods, or for all. Returns the request's pull policy.
+    pub(super) fn ready(&mut self, image: &str, group: Option<&str>) -> Option<PullPolicy> {
         let (policy, logins) = self.asked.remove(image)?;
-        self.failing.remove(&(image.to_owned(), policy, logins));
+        let is_over = |of: &Option<String>| of.is_none() || group.is_none() || of.as_deref() == group;
+        self.failing.retain(|it, _| !(it.0 == image && it.1 == policy && it.2 == logins && is_over(&it.3)));
         if self.checking.remove(image) {
-            self.failing.retain(|(failed, wanted, _), _| failed != image || *wanted == PullPolicy::Always);
+            self.failing
+                .retain(|(failed, wanted, _, of), _| failed != image || *wanted == PullPolicy::Always || !is_over(of));
         }
         Some(policy)
     }
 
-    /// The runtime cannot get it.
-    pub(super) fn failed(&mut self, now: Instant, image: &str, message: String, permanent: bool) {
+    /// The runtime cannot get it for a group of pods, or for any.
+    pub(super) fn failed(
+        &mut self,
+        now: Instant,
+        image: &str,
+        group: Option<String>,
+        message: String,
+        permanent: bool,
+    ) {
         let Some((policy, logins)) = self.asked.remove(image) else { return };
         self.next_check.insert(image.to_owned(), now + CHECK_PERIOD);
         if self.checking.remove(image) {
             return;
         }
+        if self.failing.len() >= MAX_FAILING {
+            self.failing.retain(|_, failing| failing.backoff.pending(now).is_some());
+        }
         let new = || Failing { backoff: Backoff::default(), permanent, message: String::new() };
-        let failing = self.failing.entry((image.to_owned(), policy, logins)).or_insert_with(new);
+        let failing = self.failing.entry((image.to_owned(), policy, logins, group)).or_insert_with(new);
         (failing.permanent, failing.message) = (permanent, message);
         match permanent {
             true => failing.backoff.fail_for_long(now, Pace::START),
@@ -168,22 +197,33 @@ mod tests {
     fn an_image_is_asked_for_once_and_again_after_a_failure_when_its_time_has_come() {
         let mut images = Images::default();
         let at = Instant::from_millis;
-        assert!(images.want(at(0), "web:1", PullPolicy::IfNotPresent, vec![]).1.is_some());
-        assert_eq!(images.want(at(0), "web:1", PullPolicy::Always, vec![]), (Wait::Asked, None));
-        images.failed(at(0), "web:1", "no route".into(), false);
-        let (wait, action) = images.want(at(1999), "web:1", PullPolicy::IfNotPresent, vec![]);
+        assert!(images.want(at(0), "web:1", PullPolicy::IfNotPresent, vec![], "a").1.is_some());
+        assert_eq!(images.want(at(0), "web:1", PullPolicy::Always, vec![], "a"), (Wait::Asked, None));
+        images.failed(at(0), "web:1", None, "no route".into(), false);
+        let (wait, action) = images.want(at(1999), "web:1", PullPolicy::IfNotPresent, vec![], "a");
         assert!(matches!(wait, Wait::Failed { reason: "ErrImagePull", until, .. } if until == at(2000)));
         assert_eq!(action, None);
-        assert!(images.want(at(2000), "web:1", PullPolicy::IfNotPresent, vec![]).1.is_some());
-        images.failed(at(2000), "web:1", "no route".into(), false);
-        let (wait, _) = images.want(at(2000), "web:1", PullPolicy::IfNotPresent, vec![]);
+        assert!(images.want(at(2000), "web:1", PullPolicy::IfNotPresent, vec![], "a").1.is_some());
+        images.failed(at(2000), "web:1", None, "no route".into(), false);
+        let (wait, _) = images.want(at(2000), "web:1", PullPolicy::IfNotPresent, vec![], "a");
         assert!(matches!(wait, Wait::Failed { reason: "ImagePullBackOff", until, .. } if until == at(12_000)));
-        assert_eq!(images.ready("web:1"), None, "nobody asked");
+        assert_eq!(images.ready("web:1", None), None, "nobody asked");
         // Another pod may have a login that works.
         let login =
             Login { server: "r".into(), username: "u".into(), password: "p".into(), identity_token: String::new() };
-        let (_, action) = images.want(at(2000), "web:1", PullPolicy::IfNotPresent, vec![login.clone()]);
+        let (_, action) = images.want(at(2000), "web:1", PullPolicy::IfNotPresent, vec![login.clone()], "a");
         assert!(matches!(action, Some(RuntimeAction::EnsureImage { logins, .. }) if logins == [login]));
+    }
+
+    #[test]
+    fn an_image_that_one_group_cannot_have_is_still_asked_for_by_another() {
+        let (mut images, now) = (Images::default(), Instant::from_millis(0));
+        let asks = |images: &mut Images, slot| images.want(now, "web:1", PullPolicy::Always, vec![], slot).1.is_some();
+        assert!(asks(&mut images, "old"));
+        images.failed(now, "web:1", Some("old".into()), "its tag has moved".into(), false);
+        assert!(!asks(&mut images, "old") && asks(&mut images, "new"));
+        images.ready("web:1", Some("new"));
+        assert!(!asks(&mut images, "old"));
     }
 
     #[test]

@@ -304,6 +304,11 @@ pub trait Backend: LogSource + UsageSource {
         Box::pin(std::future::ready(Err(AdminError("this node sends no notifications".to_owned()))))
     }
 
+    /// The node's registry, if it has one.
+    fn images(&self) -> Option<Arc<skein_images::Images>> {
+        None
+    }
+
     /// Whether this node can have a pod network, so that a cluster that has none yet is about to get one.
     fn expects_network(&self) -> BoxFuture<'_, Result<bool, Stopped>> {
         Box::pin(std::future::ready(Ok(false)))

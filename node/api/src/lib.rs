@@ -31,6 +31,7 @@ pub mod query;
 mod quotas;
 mod reachability;
 pub mod read;
+pub mod registry;
 pub mod remote_logs;
 pub mod remove;
 pub mod routes;

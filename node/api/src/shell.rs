@@ -40,7 +40,7 @@ use super::quotas::QuotaLocks;
 use super::streams::CLIENTS_LIMIT;
 use super::user_quotas::{QuotaPermit, UserQuotas};
 use super::watch::{WATCHES_LIMIT, WATCHES_OF_USER_LIMIT};
-use super::{admin, health, page, routes};
+use super::{admin, health, page, registry, routes};
 use crate::metrics::Metrics;
 
 /// The largest request body, in bytes: as much as Kubernetes takes.
@@ -224,13 +224,20 @@ impl Shell {
         self: &Arc<Self>,
         origin: Origin,
         certificate: Option<&ClientCertificate>,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Answer {
+        let is_for_registry = registry::is_its(request.uri().path());
+        if is_for_registry {
+            registry::read_password(request.headers_mut());
+        }
         let mut line = AuditGuard::begin(self.clone(), origin, &request);
         // Only the path: queries may be sensitive, and headers hold the token.
         let span = tracing::debug_span!("api", method = %request.method(), path = request.uri().path());
         let handled = self.limited(origin, certificate, request, &mut line).instrument(span.clone()).await;
-        let answer = handled.unwrap_or_else(|status| answer::failure(&status));
+        let mut answer = handled.unwrap_or_else(|status| answer::failure(&status));
+        if is_for_registry && answer.status() == StatusCode::UNAUTHORIZED {
+            registry::challenge(&mut answer);
+        }
         if answer.status().is_server_error() {
             self.metrics.api_errors.increment();
         }
@@ -246,8 +253,9 @@ impl Shell {
         request: Request<Body>,
         line: &mut AuditGuard,
     ) -> Result<Answer, Status> {
+        let limit = if registry::is_its(request.uri().path()) { registry::REQUEST_LIMIT } else { REQUEST_LIMIT };
         let work = AssertUnwindSafe(self.admitted(origin, certificate, request, line)).catch_unwind();
-        match tokio::time::timeout(REQUEST_LIMIT, work).await {
+        match tokio::time::timeout(limit, work).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => {
                 // The panic's own message went to the log by the panic hook.
@@ -255,7 +263,7 @@ impl Shell {
                 Err(Status::internal("the request hit a defect in skein; the daemon's log says where"))
             }
             Err(_) => {
-                let message = format!("the request was not answered within {} s", REQUEST_LIMIT.as_secs());
+                let message = format!("the request was not answered within {} s", limit.as_secs());
                 Err(Status::timeout(message, 1))
             }
         }
@@ -285,6 +293,9 @@ impl Shell {
         }
         let caller = impersonate::caller(self, user, request.headers()).await?;
         line.entry().set_caller(&caller);
+        if registry::is_its(request.uri().path()) {
+            return Box::pin(registry::serve(self, &caller.user, request)).await;
+        }
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
         let body = match Limited::new(body, BODY_LIMIT).collect().await {

@@ -50,6 +50,8 @@ kinds! {
     Restore: "restore-volume ", 3;
     /// Carries the pod network's sealed packets to a far peer that no UDP reaches.
     Tunnel: "tunnel-packets", 3;
+    /// Asks a peer about images, or for a layer.
+    Images: "share-images", 3;
 }
 
 impl StreamKind {

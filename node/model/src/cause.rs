@@ -6,6 +6,8 @@ use crate::status::{ContainerPhase, ContainerStatus, Phase, PodStatus, Terminate
 
 /// Kubernetes' reason for a pod for which there is no node.
 pub const FAILED_SCHEDULING: &str = "FailedScheduling";
+/// The reason of the event that says how much of an image has come.
+pub const PULL_PROGRESS: &str = "PullProgress";
 /// Kubernetes' reason for a container that waits before it starts again.
 const BACK_OFF: &str = "BackOff";
 /// Kubernetes' reason and message prefix for a pod without a network yet.

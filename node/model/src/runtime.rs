@@ -331,7 +331,8 @@ pub enum ProbeAction {
 pub enum RuntimeAction {
     /// List this node's own containers (labels cluster and node). Answered by `Listed` or `ListFailed`.
     List,
-    /// Make sure that an image is there. Answered by `ImageReady` or `ImageFailed`.
+    /// Make sure that an image is there. Answered by `ImageReady` or `ImageFailed`, or where nodes share images by
+    /// `ImageChosen` or `ImageRefused`.
     EnsureImage {
         /// The reference.
         image: String,
@@ -340,6 +341,9 @@ pub enum RuntimeAction {
         /// With which logins to try, one after the other; none: without any.
         #[serde(default)]
         logins: Vec<Login>,
+        /// The key of the slot, or of the bare pod, that needs it.
+        #[serde(default)]
+        slot: String,
     },
     /// Lay out a pod's volumes, or write those again whose files are others now. Answered by `VolumesWritten` or
     /// `VolumesFailed`. A node has one such action and no removal under way for a pod at a time.
@@ -555,6 +559,35 @@ pub enum RuntimeEvent {
         /// Which container.
         id: ContainerRef,
         /// Kubernetes event reason, CamelCase.
+        reason: String,
+        /// For a person.
+        message: String,
+    },
+    /// An image is there for the pods of one [group](reference::image_group). Others may be bound to another image of that name.
+    ImageChosen {
+        /// The reference.
+        image: String,
+        /// The slot that asked.
+        slot: String,
+    },
+    /// An image cannot be had for the pods of one group.
+    ImageRefused {
+        /// The reference.
+        image: String,
+        /// The slot that asked.
+        slot: String,
+        /// A human-readable reason.
+        message: String,
+        /// Whether it was `Never`, which a retry will not mend.
+        permanent: bool,
+    },
+    /// A notice for the pods that wait for an image.
+    ImageNotice {
+        /// The reference.
+        image: String,
+        /// Whether it is a warning.
+        warning: bool,
+        /// The event's reason, CamelCase.
         reason: String,
         /// For a person.
         message: String,

@@ -54,6 +54,12 @@ pub const STORAGE: &str = "storage";
 /// and earlier releases pass it on unread.
 pub const CHECKUP: &str = "checkup";
 
+/// The section with a node's images, in the JSON of `skein-images`. The core does not read it.
+pub const IMAGES: &str = "images";
+
+/// The section with the architectures of the images whose origin a node knows, as a JSON object of lists by familiar name.
+pub const ARCHITECTURES: &str = "architectures";
+
 /// A node's ephemeral storage in bytes; `None`: not reported.
 #[must_use]
 pub fn storage_of(store: &Store, node: &NodeId) -> Option<u64> {
@@ -249,7 +255,7 @@ impl Event {
     /// ones.
     #[must_use]
     pub fn is_renewed(&self) -> bool {
-        self.reason == FAILED_SCHEDULING
+        self.reason == FAILED_SCHEDULING || self.reason == crate::cause::PULL_PROGRESS
     }
 
     /// Whether it repeats an earlier event.

@@ -8,7 +8,8 @@ use std::time::Duration;
 use skein_model::objects::account::is_injected;
 use skein_model::runtime::network::PodNetwork;
 use skein_model::runtime::{
-    ContainerInfo, ContainerRef, ContainerSpec, ContainerState, ProbeAction, PullPolicy, RuntimeAction, RuntimeEvent,
+    ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Login, ProbeAction, PullPolicy, RuntimeAction,
+    RuntimeEvent,
 };
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -278,23 +279,15 @@ impl<E: Engine> Work<E> {
     async fn carry_out(&self, action: RuntimeAction) {
         match action {
             RuntimeAction::List => self.list().await,
-            RuntimeAction::EnsureImage { image, policy, logins } => {
-                // A present image does not queue behind pulls, which may take hours.
-                let is_there = policy != PullPolicy::Always && self.engine.has_image(&image).await;
-                let answer = match is_there {
-                    true => Ok(()),
-                    // Nor does one that is not to be pulled.
-                    false if policy == PullPolicy::Never => self.engine.ensure_image(&image, policy, &logins).await,
-                    false => {
-                        let _permit = self.pulls.acquire().await;
-                        self.engine.ensure_image(&image, policy, &logins).await
+            RuntimeAction::EnsureImage { image, policy, logins, slot } => {
+                let event = match self.engine.share_image(&image, policy, &logins, &slot).await {
+                    Some(Ok(())) => RuntimeEvent::ImageChosen { image, slot },
+                    Some(Err(ImageError { message, permanent })) => {
+                        RuntimeEvent::ImageRefused { image, slot, message, permanent }
                     }
+                    None => self.pull(image, policy, &logins).await,
                 };
-                self.send(match answer {
-                    Ok(()) => RuntimeEvent::ImageReady { image },
-                    Err(ImageError { message, permanent }) => RuntimeEvent::ImageFailed { image, message, permanent },
-                })
-                .await;
+                self.send(event).await;
             }
             RuntimeAction::WriteVolumes { uid, volumes } => {
                 let pod = uid.clone();
@@ -400,6 +393,25 @@ impl<E: Engine> Work<E> {
         });
         if let Err(why) = swept.await {
             tracing::warn!("volumes of pods that are gone may be left: {why}");
+        }
+    }
+
+    /// Has the engine get an image by itself.
+    async fn pull(&self, image: String, policy: PullPolicy, logins: &[Login]) -> RuntimeEvent {
+        // A present image does not queue behind pulls, which may take hours.
+        let is_there = policy != PullPolicy::Always && self.engine.has_image(&image).await;
+        let answer = match is_there {
+            true => Ok(()),
+            // Nor does one that is not to be pulled.
+            false if policy == PullPolicy::Never => self.engine.ensure_image(&image, policy, logins).await,
+            false => {
+                let _permit = self.pulls.acquire().await;
+                self.engine.ensure_image(&image, policy, logins).await
+            }
+        };
+        match answer {
+            Ok(()) => RuntimeEvent::ImageReady { image },
+            Err(ImageError { message, permanent }) => RuntimeEvent::ImageFailed { image, message, permanent },
         }
     }
 

@@ -21,13 +21,14 @@ mod published;
 mod resolver;
 mod sandbox;
 mod session;
+mod sharing;
 mod usage;
 mod watch;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bollard::Docker;
@@ -80,6 +81,8 @@ pub(super) struct DockerEngine {
     /// The cgroups of running containers, filled on demand. `None`: not visible from here.
     groups: Mutex<BTreeMap<ContainerRef, Option<Group>>>,
     images: Images,
+    /// Set once the daemon shares images with its peers.
+    pub(super) shared: OnceLock<Arc<skein_images::Images>>,
     /// The pids of the pod sandboxes.
     sandboxes: Mutex<BTreeMap<ContainerRef, i64>>,
     /// Held while importing the pause image.
@@ -103,6 +106,7 @@ impl DockerEngine {
             ids: Mutex::default(),
             groups: Mutex::default(),
             images: Images::open(&config.data_dir),
+            shared: OnceLock::new(),
             sandboxes: Mutex::default(),
             importing: tokio::sync::Mutex::default(),
             is_rootless: AtomicBool::new(false),
@@ -203,9 +207,13 @@ impl DockerEngine {
         if let (Some(other), Some(host)) = (self.shared(spec.pid_of.as_ref()).await?, body.host_config.as_mut()) {
             host.pid_mode = Some(format!("container:{other}"));
         }
+        let source = self.image_of(docker, spec).await;
+        if source != spec.image {
+            container::start_from(&mut body, &source, spec);
+        }
         let security = &spec.security;
         if security.user.is_none() && (security.non_root || security.group.is_some()) {
-            let of_image = image::user(docker, &spec.image).await.map_err(StartError::create)?;
+            let of_image = image::user(docker, &source).await.map_err(StartError::create)?;
             if security.non_root {
                 container::check_non_root(spec, &of_image).map_err(StartError::configure)?;
             }
@@ -357,6 +365,16 @@ impl Engine for DockerEngine {
             None => {}
         }
         Ok(())
+    }
+
+    async fn share_image(
+        &self,
+        image: &str,
+        policy: PullPolicy,
+        logins: &[Login],
+        slot: &str,
+    ) -> Option<Result<(), ImageError>> {
+        self.ensure_shared(image, policy, logins, slot).await
     }
 
     async fn start(&self, spec: &ContainerSpec) -> Result<ContainerInfo, StartError> {

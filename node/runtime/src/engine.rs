@@ -60,6 +60,16 @@ pub(super) trait Engine: Send + Sync + 'static {
         policy: PullPolicy,
         logins: &[Login],
     ) -> impl Future<Output = Result<(), ImageError>> + Send;
+    /// The same for the pod of a slot, with the help of peers. `None`: images are not shared, or the reference is invalid.
+    fn share_image(
+        &self,
+        _image: &str,
+        _policy: PullPolicy,
+        _logins: &[Login],
+        _slot: &str,
+    ) -> impl Future<Output = Option<Result<(), ImageError>>> + Send {
+        std::future::ready(None)
+    }
     /// Creates and starts, or adopts what is there under this id. On failure nothing is left of it.
     fn start(&self, spec: &ContainerSpec) -> impl Future<Output = Result<ContainerInfo, StartError>> + Send;
     /// Creates a pod's sandbox, or updates an existing one's address. Does not create the link. A failure may leave it

@@ -374,6 +374,21 @@ impl RuntimeHandle {
         }
     }
 
+    /// The engine, for sharing its images. `None`: plain processes have none.
+    pub fn image_engine(&self) -> Option<Arc<dyn skein_images::Engine>> {
+        match &self.backend {
+            Backend::Docker(engine) => Some(engine.image_engine()),
+            Backend::Process(_) => None,
+        }
+    }
+
+    /// From now on pods get their images through `images`. Only the first call counts.
+    pub fn share_images(&self, images: Arc<skein_images::Images>) {
+        if let Backend::Docker(engine) = &self.backend {
+            engine.shared.get_or_init(|| images);
+        }
+    }
+
     /// Which runtime this is and where, as part of a sentence for a person.
     pub fn description(&self) -> &str {
         &self.description

@@ -199,7 +199,12 @@ async fn ports_and_probes_reach_the_pod_and_failures_are_explained() {
 }
 
 async fn image(runtime: &mut Runtime, image: &str, policy: PullPolicy) -> Result<(), (String, bool)> {
-    runtime.handle.act(RuntimeAction::EnsureImage { image: image.to_owned(), policy, logins: Vec::new() });
+    runtime.handle.act(RuntimeAction::EnsureImage {
+        image: image.to_owned(),
+        policy,
+        logins: Vec::new(),
+        slot: String::new(),
+    });
     let answer = runtime
         .event(|event| matches!(event, RuntimeEvent::ImageReady { .. } | RuntimeEvent::ImageFailed { .. }))
         .await;
@@ -247,7 +252,7 @@ async fn every_password_reaches_the_registry() {
             identity_token: String::new(),
         };
         let (image, policy) = (image.clone(), PullPolicy::Always);
-        runtime.handle.act(RuntimeAction::EnsureImage { image, policy, logins: vec![login] });
+        runtime.handle.act(RuntimeAction::EnsureImage { image, policy, logins: vec![login], slot: String::new() });
         runtime.event(|event| matches!(event, RuntimeEvent::ImageFailed { .. })).await;
         let login = base64::engine::general_purpose::STANDARD.decode(shown.try_recv().unwrap()).unwrap();
         assert_eq!(String::from_utf8(login).unwrap(), format!("m\u{e9}:{password}"));

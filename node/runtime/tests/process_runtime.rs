@@ -50,6 +50,7 @@ async fn a_process_runs_with_its_environment_and_its_end_is_told_once() {
         image: "no/such:image".to_owned(),
         policy: PullPolicy::Always,
         logins: Vec::new(),
+        slot: String::new(),
     });
     runtime.event(|event| matches!(event, RuntimeEvent::ImageReady { .. })).await;
 

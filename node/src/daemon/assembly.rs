@@ -42,8 +42,8 @@ use super::network::Network;
 use super::outbound::Outbound;
 use super::stopping::{self, Signals, Stop};
 use super::{
-    DaemonConfig, DaemonError, autoscaling, checkup, claims, copies, core_task, identity, ingress, lan_names, machine,
-    network, notify, public,
+    DaemonConfig, DaemonError, autoscaling, checkup, claims, copies, core_task, identity, images, ingress, lan_names,
+    machine, network, notify, public,
 };
 use crate::core_handle::CoreHandle;
 use crate::disk::{Disk, Rows, Written};
@@ -231,7 +231,10 @@ fn start_services(
     let (host, guessed) = Host::new(me, cluster, metrics.clone());
     tasks.spawn(revoke_guessed(guessed, handle.clone()));
     let (backup_jobs, jobs) = mpsc::channel(backups::MAX_JOBS);
+    let images = images::open(&config.data_dir, cluster, handle, runtime, opened);
+    tasks.spawn(images.clone().run());
     let daemon = Arc::new(Daemon {
+        images: images.clone(),
         core: handle.clone(),
         net: net.clone(),
         runtime: runtime.clone(),
@@ -267,13 +270,9 @@ fn start_services(
     tasks.spawn(backups.clone().run(jobs, config.restore.take()));
     let logs = Arc::new(LogServer::new(daemon.clone()));
     let bridge = network::Bridge::start(&mut tasks, handle, net, &running.network_plan);
-    tasks.spawn(forward(
-        events,
-        handle.clone(),
-        admission,
-        Streams { logs, sessions, usage: daemon.clone(), key_manager: key_manager.clone(), backups, bridge },
-        book.clone(),
-    ));
+    let (usage, key_manager) = (daemon.clone(), key_manager.clone());
+    let streams = Streams { logs, sessions, usage, key_manager, backups, bridge, images };
+    tasks.spawn(forward(events, handle.clone(), admission, streams, book.clone()));
     let proxy = ingress::Proxy { daemon: daemon.clone(), api: opened.clone(), report: running.proxy_report.clone() };
     tasks.spawn(proxy.run(running.network_plan.clone()));
     tasks.spawn(lan_names::run(handle.clone(), book.clone(), daemon.proxy.clone()));

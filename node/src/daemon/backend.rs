@@ -61,6 +61,7 @@ pub(crate) struct Daemon {
     pub(crate) runtime: RuntimeHandle,
     /// `None`: this machine keeps no copies of replicated volumes.
     pub(crate) volumes: Option<skein_volumes::Host>,
+    pub(crate) images: Arc<skein_images::Images>,
     pub(crate) sessions: Arc<SessionServer>,
     pub(crate) meter: Meter<RuntimeHandle>,
     pub(crate) key_manager: Arc<KeyManager>,
@@ -237,6 +238,10 @@ impl Backend for Daemon {
 
     fn port_warnings(&self, name: ApiRef, object: Value) -> BoxFuture<'_, Result<Vec<String>, Stopped>> {
         self.ask(move |node, _| super::checkup::port_warnings(node, &name, &object)).boxed()
+    }
+
+    fn images(&self) -> Option<Arc<skein_images::Images>> {
+        Some(self.images.clone())
     }
 
     fn expects_network(&self) -> BoxFuture<'_, Result<bool, Stopped>> {

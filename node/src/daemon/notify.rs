@@ -113,15 +113,7 @@ pub(super) fn failing(node: &Node) -> Vec<FailingTarget> {
 /// Sets keys of the Secret or the ConfigMap, and removes those that are `null`.
 async fn store(api: &Api, plural: &str, data: Value) -> Result<(), Error> {
     let all = format!("/api/v1/namespaces/{NAMESPACE}/{plural}");
-    let (path, patch) = (format!("{all}/{NAME}"), json!({"data": data}));
-    let mut stored = own_requests::send(api, NAME, "PATCH", &path, &patch).await;
-    if matches!(stored, Err((404, _))) {
-        stored = own_requests::send(api, NAME, "POST", &all, &json!({"metadata": {"name": NAME}})).await;
-        if matches!(stored, Ok(_) | Err((409, _))) {
-            stored = own_requests::send(api, NAME, "PATCH", &path, &patch).await;
-        }
-    }
-    stored.map(drop).map_err(|(_, message)| Error::Api(message))
+    own_requests::set_data(api, &all, NAME, data).await.map_err(Error::Api)
 }
 
 async fn store_records(api: &Api, edits: &Edits) -> Result<(), Error> {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use axum::body::Body;
 use axum::http::{Request, header};
 use http_body_util::BodyExt as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 use skein_api::shell::{Origin, Shell};
 
 /// Sends a request as the field manager `manager`. A PATCH is a merge patch. The error is an HTTP status and its message.
@@ -29,4 +29,17 @@ pub(super) async fn send(
         return Ok(answer);
     }
     Err((head.status.as_u16(), answer["message"].as_str().unwrap_or("the API gave no reason").to_owned()))
+}
+
+/// Sets keys of the ConfigMap or Secret `name` in the collection `all`, and removes those that are `null`. It is created if need be.
+pub(super) async fn set_data(api: &OnceLock<Arc<Shell>>, all: &str, name: &str, data: Value) -> Result<(), String> {
+    let (path, patch) = (format!("{all}/{name}"), json!({"data": data}));
+    let mut stored = send(api, name, "PATCH", &path, &patch).await;
+    if matches!(stored, Err((404, _))) {
+        stored = send(api, name, "POST", all, &json!({"metadata": {"name": name}})).await;
+        if matches!(stored, Ok(_) | Err((409, _))) {
+            stored = send(api, name, "PATCH", &path, &patch).await;
+        }
+    }
+    stored.map(drop).map_err(|(_, message)| message)
 }

@@ -27,7 +27,7 @@ impl Pod {
         let policy = images::policy_of(&spec.image_pull_policy, &spec.image);
         let secrets = self.template.as_ref().map(|template| template.spec.pull_secrets()).unwrap_or_default();
         let (logins, missing) = logins(&spec.image, &secrets, &ctx.sources);
-        let (wait, is_news) = ctx.want_image(&spec.image, policy, logins);
+        let (wait, is_news) = ctx.want_image(&spec.image, policy, logins, &self.identity.slot_text);
         for name in missing.into_iter().filter(|_| is_news) {
             let message =
                 format!("Unable to retrieve the image pull secret {name}; attempting to pull may not succeed.");
@@ -71,7 +71,7 @@ impl Pod {
             ctx.wake_at(due);
             return false;
         }
-        let check = ctx.images.check(image);
+        let check = ctx.images.check(image, &self.identity.slot_text);
         ctx.act(check);
         is_first
     }
@@ -95,6 +95,12 @@ impl Pod {
             let seconds = ctx.now.mono.since(since).as_secs();
             self.event(false, "Pulled", format!("Successfully pulled image \"{image}\" in {seconds}s"), ctx);
         }
+    }
+
+    /// Whether it names an image, and one of its containers waits for a pull.
+    pub(crate) fn awaits_image(&self, image: &str) -> bool {
+        let mut all = self.init.iter().chain(&self.containers).chain(&self.ephemeral);
+        all.any(|one| !one.has_image && one.pulls_since.is_some()) && self.images().any(|own| own == image)
     }
 
     /// An image has arrived. Returns whether a container was waiting for it.

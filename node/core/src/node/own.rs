@@ -2,8 +2,8 @@
 
 use skein_crdt_state::{Edit, Kind, NameKey, ObjectKey, Scalar};
 use skein_gossip::{NodeId, Now};
-use skein_model::release::SECOND_RELEASE;
-use skein_model::status::{CHECKUP, Event, MAX_EVENTS, NodeStatus, STORAGE};
+use skein_model::release::{SECOND_RELEASE, THIRD_RELEASE};
+use skein_model::status::{ARCHITECTURES, CHECKUP, Event, IMAGES, MAX_EVENTS, NodeStatus, STORAGE};
 
 use super::Node;
 use super::start::has_api;
@@ -22,6 +22,13 @@ impl Node {
     /// Reports what the daemon has found out, see [`CHECKUP`]. An unchanged one is not sent again. `false`: it is too early.
     pub fn report_checkup(&mut self, now: Now, json: &[u8]) -> bool {
         self.report_for_daemon(now, CHECKUP, json)
+    }
+
+    /// Reports this node's images, see [`IMAGES`] and [`ARCHITECTURES`]. `false`: it is too early.
+    pub fn report_images(&mut self, now: Now, images: &[u8], architectures: &[u8]) -> bool {
+        self.release() >= THIRD_RELEASE
+            && self.report_for_daemon(now, IMAGES, images)
+            && self.report_for_daemon(now, ARCHITECTURES, architectures)
     }
 
     fn report_for_daemon(&mut self, now: Now, section: &str, body: &[u8]) -> bool {

@@ -3,8 +3,8 @@ use super::*;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use skein_model::runtime::Exit;
 use skein_model::runtime::network::{Dns, SANDBOX};
-use skein_model::runtime::{Exit, Login};
 
 use crate::logs::{LogError, LogOptions, LogStream};
 
@@ -128,8 +128,12 @@ async fn images_are_pulled_a_few_at_a_time() {
     let (engine, queue, dispatcher, mut events) = set_up();
     tokio::spawn(dispatcher.run());
     for number in 0..10 {
-        let action =
-            RuntimeAction::EnsureImage { image: format!("i{number}"), policy: PullPolicy::Always, logins: Vec::new() };
+        let action = RuntimeAction::EnsureImage {
+            image: format!("i{number}"),
+            policy: PullPolicy::Always,
+            logins: Vec::new(),
+            slot: String::new(),
+        };
         queue.push(action);
     }
     for _ in 0..10 {
@@ -143,7 +147,12 @@ async fn an_image_that_is_there_does_not_wait_for_those_that_are_pulled() {
     let (_engine, queue, dispatcher, mut events) = set_up();
     tokio::spawn(dispatcher.run());
     let pull = |image: &str, policy| {
-        queue.push(RuntimeAction::EnsureImage { image: image.to_owned(), policy, logins: Vec::new() });
+        queue.push(RuntimeAction::EnsureImage {
+            image: image.to_owned(),
+            policy,
+            logins: Vec::new(),
+            slot: String::new(),
+        });
     };
     (0..PULLS_LIMIT).for_each(|n| pull(&format!("large{n}"), PullPolicy::IfNotPresent));
     pull("here", PullPolicy::IfNotPresent);

@@ -16,6 +16,8 @@ const LABEL_UID: &str = "skein.dev/uid";
 const LABEL_CONTAINER: &str = "skein.dev/container";
 const LABEL_ATTEMPT: &str = "skein.dev/attempt";
 const LABEL_SLOT: &str = "skein.dev/slot";
+/// The image as the pod names it, on a container that was made from an id.
+const LABEL_IMAGE: &str = "skein.dev/image";
 const LABEL_WRITE: &str = "skein.dev/write";
 /// The boot id at the container's creation.
 const LABEL_BOOT: &str = "skein.dev/boot";
@@ -110,6 +112,12 @@ pub(super) fn create_body(owner: &NodeLabels, spec: &ContainerSpec, network_of: 
         host_config: Some(resolver::configure(spec.dns.as_ref(), host_config(spec, network_of, bindings))),
         ..ContainerCreateBody::default()
     }
+}
+
+/// Has a container made from an image's id, since the name stands for another image here.
+pub(super) fn start_from(body: &mut ContainerCreateBody, id: &str, spec: &ContainerSpec) {
+    body.image = Some(id.to_owned());
+    body.labels.get_or_insert_default().insert(LABEL_IMAGE.to_owned(), spec.image.clone());
 }
 
 fn host_config(spec: &ContainerSpec, network_of: Option<&str>, bindings: PortMap) -> HostConfig {
@@ -235,7 +243,10 @@ pub(super) fn info(owner: &NodeLabels, found: &ContainerInspectResponse, ip: Opt
         ip: ip.filter(|_| state == ContainerState::Running),
         state,
         runtime_id: format!("docker://{}", found.id.as_deref().unwrap_or_default()),
-        image: config.image.clone().unwrap_or_default(),
+        image: match config.image.clone().unwrap_or_default() {
+            id if id.starts_with("sha256:") && !label(LABEL_IMAGE).is_empty() => label(LABEL_IMAGE),
+            name => name,
+        },
         image_id: found.image.clone().unwrap_or_default(),
         started_at_ms: started.and_then(parse_rfc3339).unwrap_or(0),
     })

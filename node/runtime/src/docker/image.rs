@@ -19,7 +19,7 @@ use super::super::engine::ImageError;
 use super::messages;
 
 /// How long nothing may arrive of an image before its pull is given up. Engines are silent while they check a large layer.
-const SILENCE_LIMIT: Duration = Duration::from_secs(10 * 60);
+pub(super) const SILENCE_LIMIT: Duration = Duration::from_secs(10 * 60);
 /// Where Docker keeps the logins of a user, below its home directory.
 const CONFIG: &str = ".docker/config.json";
 
@@ -47,21 +47,11 @@ pub(super) async fn ensure(
         let message = format!("Container image \"{image}\" is not present with pull policy of Never");
         return Err(ImageError { message, permanent: true });
     }
-    let options = CreateImageOptions { from_image: Some(full.clone()), ..CreateImageOptions::default() };
-    // An engine answers once it has heard from the registry.
-    let patient = docker.clone().with_timeout(SILENCE_LIMIT);
-    let pull = |login: Option<&Login>| {
-        finish(patient.create_image(Some(options.clone()), None, login.map(credentials)), SILENCE_LIMIT)
-    };
-    let of_node = match home() {
-        Some(home) => logins_below(&home, image).await,
-        None => Vec::new(),
-    };
     let mut failure = None;
-    for login in attempts(logins, &of_node) {
-        match pull(login).await {
+    for login in to_try(image, logins).await {
+        match pull(docker, &full, login.as_ref()).await {
             Ok(()) => return Ok(true),
-            Err(error) => failure = Some(messages::of_pull(&error)),
+            Err(why) => failure = Some(why),
         }
     }
     let mut message = failure.unwrap_or_default();
@@ -70,6 +60,24 @@ pub(super) async fn ensure(
         message.push_str("; this node has an image of that name: imagePullPolicy: IfNotPresent uses it");
     }
     Err(ImageError { message, permanent: false })
+}
+
+/// Has the engine pull once.
+pub(super) async fn pull(docker: &Docker, name: &str, login: Option<&Login>) -> Result<(), String> {
+    let options = CreateImageOptions { from_image: Some(name.to_owned()), ..CreateImageOptions::default() };
+    // An engine answers once it has heard from the registry.
+    let patient = docker.clone().with_timeout(SILENCE_LIMIT);
+    let pulled = finish(patient.create_image(Some(options), None, login.map(credentials)), SILENCE_LIMIT).await;
+    pulled.map_err(|error| messages::of_pull(&error))
+}
+
+/// A pod's logins, and then those of this daemon's user.
+pub(super) async fn to_try(image: &str, of_pod: &[Login]) -> Vec<Option<Login>> {
+    let of_node = match home() {
+        Some(home) => logins_below(&home, image).await,
+        None => Vec::new(),
+    };
+    attempts(of_pod, &of_node).into_iter().map(|login| login.cloned()).collect()
 }
 
 /// The credentials to try, in order. The node's may be stale, and public images need none.

@@ -1,0 +1,224 @@
+//! This cluster as `skein-images` sees it. The cluster's tags are the keys of a ConfigMap, so they merge and are backed up like any
+//! other object.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use serde_json::{Map, Value, json};
+use skein_api::shell::Shell;
+use skein_api::stream_kind::StreamKind;
+use skein_core::node::{Input, Node};
+use skein_crdt_state::store::MAX_REPORT_BYTES;
+use skein_crdt_state::{ClusterId, Kind, ObjectKey};
+use skein_gossip::NodeId;
+use skein_images::{Cluster, Config, Images, Notice, Peer, Report, Settings, Stream, Tag, View, tag_key};
+use skein_kube::resource::CONFIG_MAPS;
+use skein_model::cause::PULL_PROGRESS;
+use skein_model::release::THIRD_RELEASE;
+use skein_model::rendered::ApiRef;
+use skein_model::runtime::RuntimeEvent;
+use skein_model::slot::{self, SLOT_KIND};
+use skein_model::status::IMAGES;
+use skein_runtime::RuntimeHandle;
+use tracing::debug;
+
+use super::own_requests;
+use crate::core_handle::CoreHandle;
+
+/// The folder of the store, in the data directory.
+const FOLDER: &str = "images";
+pub(super) const NAMESPACE: &str = "kube-system";
+/// The ConfigMap of the tags. The name is also the field manager.
+pub(super) const TAGS: &str = "skein-images";
+/// The ConfigMap of the settings.
+const SETTINGS: &str = "skein-registries";
+
+type Api = OnceLock<Arc<Shell>>;
+
+struct Member {
+    core: CoreHandle,
+    /// Weak, since the API holds the images.
+    api: Weak<Api>,
+}
+
+/// Opens this node's images, and has its pods get theirs through them.
+pub(super) fn open(
+    data_dir: &Path,
+    cluster: ClusterId,
+    core: &CoreHandle,
+    runtime: &RuntimeHandle,
+    api: &Arc<Api>,
+) -> Arc<Images> {
+    let images = Images::open(Config {
+        dir: data_dir.join(FOLDER),
+        salt: cluster.to_string(),
+        port: skein_images::PORT,
+        cluster: Arc::new(Member { core: core.clone(), api: Arc::downgrade(api) }),
+        engine: runtime.image_engine(),
+    });
+    runtime.share_images(images.clone());
+    images
+}
+
+fn data(node: &Node, name: &str) -> BTreeMap<String, String> {
+    let name = ApiRef { kind: CONFIG_MAPS.kind(), namespace: NAMESPACE.into(), name: name.into() };
+    let data = node.projection().get(&name).and_then(|object| object.value["data"].as_object());
+    data.into_iter().flatten().filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+}
+
+/// A member, whether it is alive, and its report.
+type Reported = (NodeId, Peer, bool, Option<Arc<[u8]>>);
+
+/// What a view is made of. It is parsed outside the core's task.
+struct Unparsed {
+    me: NodeId,
+    architecture: String,
+    members: Vec<Reported>,
+    tags: BTreeMap<String, String>,
+    settings: BTreeMap<String, String>,
+}
+
+impl Unparsed {
+    fn of(node: &Node) -> Option<Self> {
+        if node.release() < THIRD_RELEASE || !node.has_state() {
+            return None;
+        }
+        let member = |id: &NodeId| {
+            let (name, site) = (node.projection().node_name(id).to_string(), node.sites().site(id).unwrap_or(""));
+            let peer = Peer { name, site: site.to_owned(), report: Report::default() };
+            let is_alive = *id == node.me() || node.alive().contains(id);
+            (*id, peer, is_alive, node.store().report(id, IMAGES).map(|report| report.body.clone()))
+        };
+        let status = node.status();
+        // The engine may be on another machine, but has said nothing before its first answer.
+        let of_engine = Some(&status.capacity.architecture).filter(|architecture| !architecture.is_empty());
+        Some(Unparsed {
+            me: node.me(),
+            architecture: of_engine.or_else(|| status.labels.get("kubernetes.io/arch"))?.clone(),
+            members: node.store().members().active().iter().map(member).collect(),
+            tags: data(node, TAGS),
+            settings: data(node, SETTINGS),
+        })
+    }
+
+    fn parse(self) -> View {
+        let (mut peers, mut absent, members) = (BTreeMap::new(), Vec::new(), self.members.len());
+        for (id, mut peer, is_alive, report) in self.members {
+            match report.map(|bytes| serde_json::from_slice::<Report>(&bytes)) {
+                Some(Ok(report)) => peer.report = report,
+                Some(Err(error)) => debug!(node = %peer.name, %error, "a report of images is unreadable"),
+                None => {}
+            }
+            if is_alive {
+                peers.insert(id, peer);
+            } else {
+                absent.push(peer.report);
+            }
+        }
+        // What somebody else has put into the ConfigMap is no tag.
+        let tags = self.tags.values().filter_map(|text| serde_json::from_str::<Tag>(text).ok());
+        let (tags, settings) = (tags.map(|tag| (tag.name.clone(), tag)).collect(), Settings::of(&self.settings));
+        View { me: self.me, architecture: self.architecture, peers, absent, members, tags, settings }
+    }
+}
+
+/// The keys of the bare pods, and of the owners of slots that still want a pod.
+fn owners(node: &Node) -> BTreeSet<String> {
+    let (slots, pods) = (Kind::new(SLOT_KIND), Kind::new("Pod"));
+    let filled = node.store().live(&slots).filter(|object| !slot::rests(&slot::values(object)));
+    let keys: BTreeSet<ObjectKey> = filled.filter_map(|object| object.key().owner()).collect();
+    keys.iter().chain(node.store().live(&pods).map(|pod| pod.key())).map(ToString::to_string).collect()
+}
+
+/// See [`Cluster::replaced_ms`]. Such a slot was filled, emptied and filled again; one that only waited for room has two changes, and
+/// the pod that stands in for a lost one names it.
+fn replaced_ms(node: &Node, key: &str) -> Option<u64> {
+    let object = node.store().object(&key.parse::<ObjectKey>().ok()?).filter(|object| object.changes().len() > 2)?;
+    let placed = slot::values(object).into_iter().find(|value| value.placement.node == Some(node.me()))?;
+    placed.placement.displaces.is_none().then(|| placed.stamp.millis())
+}
+
+/// As many names as a section of a report takes. The scheduler places the others as if they ran anywhere.
+fn encode(mut architectures: BTreeMap<String, BTreeSet<String>>) -> Vec<u8> {
+    loop {
+        let bytes = json!(architectures).to_string().into_bytes();
+        if bytes.len() <= MAX_REPORT_BYTES {
+            return bytes;
+        }
+        let fewer = architectures.len() * 3 / 4;
+        architectures = architectures.into_iter().take(fewer).collect();
+    }
+}
+
+impl Member {
+    fn shell(&self) -> Option<Arc<Shell>> {
+        self.api.upgrade()?.get().cloned()
+    }
+}
+
+impl Cluster for Member {
+    fn view(&self) -> BoxFuture<'_, Option<View>> {
+        Box::pin(async move { self.core.query(|node, _| Unparsed::of(node)).await.ok()?.map(Unparsed::parse) })
+    }
+
+    fn publish(&self, report: Vec<u8>, architectures: BTreeMap<String, BTreeSet<String>>) -> BoxFuture<'_, ()> {
+        let architectures = encode(architectures);
+        Box::pin(async move {
+            // If it is too early, the next round reports.
+            let _ = self.core.query(move |node, now| node.report_images(now, &report, &architectures)).await;
+        })
+    }
+
+    fn owners(&self) -> BoxFuture<'_, Option<BTreeSet<String>>> {
+        Box::pin(async move { self.core.query(|node, _| owners(node)).await.ok() })
+    }
+
+    fn replaced_ms(&self, slot: String) -> BoxFuture<'_, u64> {
+        Box::pin(
+            async move { self.core.query(move |node, _| replaced_ms(node, &slot)).await.ok().flatten().unwrap_or(0) },
+        )
+    }
+
+    fn open(&self, peer: NodeId) -> BoxFuture<'_, io::Result<Stream>> {
+        Box::pin(async move {
+            let shell = self.shell().ok_or_else(|| io::Error::other("this node is starting"))?;
+            let opened =
+                shell.backend.open_peer(peer, Bytes::from_static(StreamKind::Images.header().as_bytes())).await;
+            let stream = opened.map_err(|error| io::Error::other(error.to_string()))?;
+            Ok(Box::pin(stream) as Stream)
+        })
+    }
+
+    fn set_tags(&self, edits: BTreeMap<String, Option<Tag>>) -> BoxFuture<'_, Result<(), String>> {
+        let text = |tag: &Option<Tag>| tag.as_ref().map_or(Value::Null, |tag| json!(tag).to_string().into());
+        let data: Map<String, Value> = edits.iter().map(|(name, tag)| (tag_key(name), text(tag))).collect();
+        Box::pin(async move {
+            let api = self.api.upgrade().ok_or_else(|| "this node is stopping".to_owned())?;
+            let all = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
+            Box::pin(own_requests::set_data(&api, &all, TAGS, Value::Object(data))).await
+        })
+    }
+
+    fn admits(&self, token: String, writes: bool) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Some(shell) = self.shell() else { return false };
+            skein_api::registry::admits(&shell, &token, writes).await
+        })
+    }
+
+    fn tell(&self, image: String, notice: Notice) -> BoxFuture<'_, ()> {
+        let (warning, reason, message) = match notice {
+            Notice::Progress(message) => (false, PULL_PROGRESS, message),
+            Notice::Differs(message) => (true, "ImageDiffers", message),
+        };
+        let event = RuntimeEvent::ImageNotice { image, warning, reason: reason.to_owned(), message };
+        Box::pin(async move {
+            // A daemon that stops has no pods that wait.
+            let _ = self.core.input(Input::Runtime(event)).await;
+        })
+    }
+}
