@@ -12,7 +12,7 @@ use skein_crdt_state::ObjectKey;
 use skein_gossip::NodeId;
 use skein_model::objects::needs::PodNeeds;
 
-use crate::view::images::{Images, Wanted};
+use crate::view::images::{Architectures, Images, Wanted};
 use crate::view::used::Used;
 use crate::view::{NodeView, PodSetView, SlotView, View, uses_resources};
 
@@ -121,6 +121,8 @@ pub(crate) struct NodeRoom<'a> {
     memory_bytes: u64,
     max_pods: u32,
     images: Images,
+    /// `None`: no image is known that the node cannot run.
+    architectures: Option<&'a Architectures>,
     pub(crate) used: Used,
 }
 
@@ -133,6 +135,7 @@ impl<'a> NodeRoom<'a> {
             memory_bytes: node.capacity.memory_bytes,
             max_pods: node.capacity.max_pods,
             images: node.images.clone(),
+            architectures: None,
             used,
         }
     }
@@ -142,7 +145,13 @@ impl<'a> Room<'a> {
     /// The free resources, not counting pods in `leaving`.
     #[must_use]
     pub fn new(view: &'a View, mut leaving: Vec<Leaving<'a>>) -> Self {
-        let free = |node: &'a NodeView| NodeRoom::new(node, node.used.clone());
+        let known: &'a Architectures = &view.policies.architectures;
+        let free = |node: &'a NodeView| {
+            // Plain processes have no images.
+            let capacity = &node.capacity;
+            let matters = known.restrict(&capacity.architecture) && !capacity.runtime_version.starts_with("process:");
+            NodeRoom { architectures: matters.then_some(known), ..NodeRoom::new(node, node.used.clone()) }
+        };
         leaving.sort_by_key(|leaving| leaving.workload);
         let mut room = Room {
             view,

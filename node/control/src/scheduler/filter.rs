@@ -25,6 +25,8 @@ pub enum Refusal<'a> {
     NodeSelector,
     /// Its labels or its name are not as the pod asks.
     NodeAffinity,
+    /// This image of the pod is not built for its architecture.
+    Architecture(&'a str),
     /// It has a taint that the pod does not tolerate.
     Taint(&'a Taint),
     /// The pod's data is on other nodes.
@@ -85,6 +87,11 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
     }
     if let Some(refusal) = unselected(node, needs) {
         return Some(refusal);
+    }
+    if let Some(known) = room.architectures
+        && let Some(image) = needs.images.iter().find(|image| known.lacks(image, &node.capacity.architecture))
+    {
+        return Some(Refusal::Architecture(image));
     }
     if let Some(taint) = untolerated(room, needs) {
         return Some(Refusal::Taint(taint));

@@ -62,6 +62,9 @@ pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeed
             format!("it lacks the label {}", missing.join(", "))
         }
         Refusal::NodeAffinity => "it does not match the pod's node affinity".to_owned(),
+        Refusal::Architecture(image) => {
+            format!("image {image} is not built for its architecture, {}", capacity.architecture)
+        }
         Refusal::Taint(taint) => format!("the pod does not tolerate its taint {taint}"),
         Refusal::NoData => "the pod's data is on another node".to_owned(),
         Refusal::PodAffinity(key) if room.node.labels.contains_key(*key) => {
@@ -102,6 +105,7 @@ fn reason(refusal: &Refusal<'_>) -> String {
         Refusal::NodeName => "node(s) didn't match the requested node name".to_owned(),
         Refusal::Unschedulable => "node(s) were unschedulable".to_owned(),
         Refusal::NodeSelector | Refusal::NodeAffinity => "node(s) didn't match Pod's node affinity/selector".to_owned(),
+        Refusal::Architecture(_) => "node(s) had an architecture that the image lacks".to_owned(),
         Refusal::Taint(taint) => format!("node(s) had untolerated taint {taint}"),
         Refusal::NoData => "node(s) had volume node affinity conflict".to_owned(),
         Refusal::SpreadLabel(_) => {

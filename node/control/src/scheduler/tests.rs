@@ -13,7 +13,7 @@ use skein_model::objects::taint::Taint;
 use skein_model::runtime::Capacity;
 
 use super::{Ask, Room};
-use crate::view::images::Images;
+use crate::view::images::{Architectures, Images};
 use crate::view::used::Used;
 use crate::view::{NodeView, Policies, Release, View};
 
@@ -331,6 +331,22 @@ fn a_thousand_pods_find_their_places_on_five_hundred_nodes() {
     let mut counts: BTreeMap<&String, usize> = BTreeMap::new();
     placed.iter().for_each(|node| *counts.entry(node).or_default() += 1);
     assert!(counts.len() == 500 && counts.values().all(|count| *count == 2));
+}
+
+#[test]
+fn a_node_gets_no_pod_whose_image_it_cannot_run() {
+    let on = |n, architecture: &str| {
+        let capacity = Capacity { architecture: architecture.to_owned(), ..Capacity::clone(&node(n).capacity) };
+        NodeView { capacity: capacity.into(), ..node(n) }
+    };
+    let mut view = view([on(1, "arm64"), on(2, "amd64")]);
+    let built = BTreeMap::from([("web:latest".to_owned(), BTreeSet::from(["amd64".to_owned()]))]);
+    view.policies.architectures = Arc::new(Architectures::of([built]));
+    let room = Room::new(&view, Vec::new());
+    let explain = |image: &str| room.explain(&pod(json!({"containers": [{"name": "c", "image": image}]})), 0);
+    let refused = explain("docker.io/library/web");
+    assert!(refused.starts_with("1/2") && refused.contains("is not built for its architecture, arm64"), "{refused}");
+    assert!(explain("other").starts_with("2/2"));
 }
 
 #[test]

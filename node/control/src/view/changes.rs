@@ -7,7 +7,7 @@ use skein_crdt_state::{ObjectKey, StoreChange};
 use skein_gossip::NodeId;
 use skein_model::copies;
 use skein_model::objects::NODE_KIND;
-use skein_model::status::STORAGE;
+use skein_model::status::{ARCHITECTURES, STORAGE};
 
 /// Maximum number of tracked changes; more force a full rebuild.
 const MAX_NOTED: usize = 100_000;
@@ -25,6 +25,8 @@ pub(super) struct Changes {
     pub(super) members: bool,
     /// Nodes whose status report changed.
     pub(super) nodes: BTreeSet<NodeId>,
+    /// Whether a node reports other architectures of images.
+    pub(super) architectures: bool,
     /// Changed pod report sections.
     pub(super) pods: BTreeSet<(NodeId, Arc<str>)>,
 }
@@ -51,6 +53,7 @@ impl Changes {
                 StoreChange::Report(node, section) if section.starts_with("pod/") => {
                     self.pods.insert((*node, section.clone()));
                 }
+                StoreChange::Report(_, section) if &**section == ARCHITECTURES => self.architectures = true,
                 StoreChange::Report(..) | StoreChange::Epochs => {}
                 StoreChange::Members => self.members = true,
             }

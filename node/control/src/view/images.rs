@@ -1,7 +1,11 @@
-//! An index of a node's images for fast lookup. Used only for scoring.
+//! What the scheduler knows of images: which ones a node has, for scoring, and on which architectures they run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use skein_crdt_state::Store;
+use skein_model::runtime::reference::familiar;
+use skein_model::status::ARCHITECTURES;
 
 use crate::hash::seed;
 
@@ -43,6 +47,43 @@ impl Wanted {
     pub(crate) fn bytes_on(&self, images: &Images) -> u64 {
         let bytes = |(name, other): &(u64, Option<u64>)| images.bytes(*name).or_else(|| images.bytes((*other)?));
         self.0.iter().filter_map(bytes).fold(0, u64::saturating_add)
+    }
+}
+
+/// The architectures of the images that some node has built, keeps or has looked up. Any other image may run anywhere.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Architectures {
+    by_name: BTreeMap<String, BTreeSet<String>>,
+    /// Those that all of them have, which spares most clusters every lookup.
+    common: BTreeSet<String>,
+}
+
+impl Architectures {
+    /// Joins what nodes report by familiar name: an image that is built on two architectures runs on both.
+    #[must_use]
+    pub fn of(reports: impl IntoIterator<Item = BTreeMap<String, BTreeSet<String>>>) -> Self {
+        let mut by_name: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for (name, architectures) in reports.into_iter().flatten() {
+            by_name.entry(name).or_default().extend(architectures);
+        }
+        let is_common = |one: &&String| by_name.values().all(|all| all.contains(*one));
+        let common = by_name.values().take(1).flatten().filter(is_common).cloned().collect();
+        Architectures { by_name, common }
+    }
+
+    pub(super) fn read(store: &Store) -> Self {
+        let reports = store.members().active().iter().filter_map(|node| store.report(node, ARCHITECTURES));
+        Architectures::of(reports.filter_map(|report| serde_json::from_slice(&report.body).ok()))
+    }
+
+    /// Whether some image lacks this architecture.
+    pub(crate) fn restrict(&self, architecture: &str) -> bool {
+        !self.by_name.is_empty() && !architecture.is_empty() && !self.common.contains(architecture)
+    }
+
+    /// Whether an image, as a pod names it, is known to lack an architecture.
+    pub(crate) fn lacks(&self, image: &str, architecture: &str) -> bool {
+        familiar(image).and_then(|name| self.by_name.get(&name)).is_some_and(|known| !known.contains(architecture))
     }
 }
 

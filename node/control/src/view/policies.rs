@@ -17,6 +17,7 @@ use skein_model::objects::storage_class::StorageClasses;
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 
 use super::changes::Changes;
+use super::images::Architectures;
 
 /// Scheduler inputs other than nodes and pods.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -37,6 +38,8 @@ pub struct Policies {
     pub copied: Arc<copies::Volumes>,
     /// The members that can keep copies.
     pub copy_hosts: Arc<BTreeSet<NodeId>>,
+    /// What images run on.
+    pub architectures: Arc<Architectures>,
 }
 
 impl Policies {
@@ -57,6 +60,9 @@ impl Policies {
             self.classes = Arc::new(StorageClasses::read(store));
         }
         self.refresh_copies(store, changes);
+        if changes.members || changes.architectures {
+            self.architectures = Arc::new(Architectures::read(store));
+        }
         // Whether a volume is released follows from its claim.
         if namespaces_changed || changed(VOLUME_KIND) || (!self.volumes.is_empty() && changed(VOLUME_CLAIM_KIND)) {
             let read =
