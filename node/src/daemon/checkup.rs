@@ -58,6 +58,8 @@ const MAX_FINDINGS: usize = 32;
 /// The most addresses in a report, those with a fault first, and the most ports of the host, the lowest first.
 const MAX_ADDRESSES: usize = 65;
 const MAX_HOST_PORTS: usize = 64;
+/// The most pulls in a report.
+const MAX_PULLS: usize = 8;
 /// From this port on, listeners come and go.
 const FIRST_TEMPORARY_PORT: u16 = 32768;
 
@@ -139,6 +141,8 @@ async fn watch_ports(
             dead_ends,
             addresses,
             host_ports,
+            pulls: daemon.images.progress().into_iter().take(MAX_PULLS).collect(),
+            image_faults: daemon.images.faults(),
             ..Checkup::clone(&found.borrow())
         };
         match serde_json::to_vec(&checkup) {

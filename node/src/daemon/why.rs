@@ -46,6 +46,7 @@ pub(super) fn why(
         sentences.extend(skein_control::controllers::explain_workload(&view, &key));
     }
     sentences.extend(node.explain_quorum(&key));
+    sentences.extend(of_images(node, &object));
     sentences.extend(of_network(node, &object));
     if *resource == resource::INGRESSES {
         sentences.extend(ingress::explain(node, proxy, &(object.namespace.clone(), object.name.clone())));
@@ -63,6 +64,23 @@ pub(super) fn why(
         sentences.extend(disputes_of(node, &owner).map(|sentence| format!("Of its {of}: {sentence}")));
     }
     Ok(sentences)
+}
+
+/// How far the images of a pod or a workload are, on the nodes that are getting them.
+fn of_images(node: &Node, object: &ApiRef) -> Vec<String> {
+    let Some(shown) = node.projection().get(object) else { return Vec::new() };
+    let specs = ["/spec/template/spec", "/spec/jobTemplate/spec/template/spec", "/spec"];
+    let Some(spec) = specs.into_iter().find_map(|path| shown.value.pointer(path)) else { return Vec::new() };
+    let containers = ["initContainers", "containers"].into_iter().filter_map(|list| spec[list].as_array()).flatten();
+    let images: Vec<&str> = containers.filter_map(|container| container["image"].as_str()).collect();
+    let (only, mut sentences) = (node.projection().where_is(object).map(|at| at.node), Vec::new());
+    for id in node.alive().iter().filter(|id| !images.is_empty() && only.is_none_or(|only| only == **id)) {
+        let pulls = super::checkup::of_member(node, id).into_iter().flat_map(|checkup| checkup.pulls);
+        for (image, progress) in pulls.filter(|(image, _)| images.contains(&image.as_str())) {
+            sentences.push(format!("{} is getting image {image}: {progress}.", node.projection().node_name(id)));
+        }
+    }
+    sentences
 }
 
 /// Who answers for the own address of a Service, or else of the Ingress.

@@ -41,6 +41,10 @@ pub struct Checkup {
     pub closed_ports: Vec<ClosedPort>,
     /// Its ready pods that visitors do not get through to.
     pub dead_ends: Vec<DeadEnd>,
+    /// The images that it is getting, each with how much has come, from whom and how fast.
+    pub pulls: BTreeMap<String, String>,
+    /// What is wrong with the images that it keeps, or with the settings for registries, each as a sentence.
+    pub image_faults: Vec<String>,
 }
 
 /// How full a file system is.

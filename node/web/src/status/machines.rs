@@ -1,6 +1,6 @@
 //! The machines, and what is wrong with them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use skein_values::time::age;
@@ -52,7 +52,26 @@ pub(super) fn troubles(facts: &Facts, machines: &[Machine]) -> Vec<Trouble> {
         .iter()
         .flat_map(|machine| [full_disk(machine), firewall(facts, machine), ignored_limits(facts, machine)])
         .flatten();
-    no_majority.into_iter().chain(unreachable(facts, machines)).chain(unwell).chain(found).collect()
+    no_majority
+        .into_iter()
+        .chain(unreachable(facts, machines))
+        .chain(unwell)
+        .chain(found)
+        .chain(images(facts))
+        .collect()
+}
+
+/// All machines that find the same fault word it the same.
+fn images(facts: &Facts) -> Vec<Trouble> {
+    let faults: BTreeSet<&String> = facts.checkups.values().flat_map(|it| &it.image_faults).collect();
+    let trouble = |fault: &String| Trouble {
+        id: format!("images {fault}"),
+        level: Level::Warning,
+        title: fault.clone(),
+        command: "skein image ls".to_owned(),
+        ..Trouble::default()
+    };
+    faults.into_iter().map(trouble).collect()
 }
 
 fn about(machine: &Machine) -> About {

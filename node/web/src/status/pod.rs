@@ -32,6 +32,8 @@ const WHY: &str = "skein why";
 /// The words for a pod under the policy `quorum` that may not run yet.
 pub(super) const WAITS_FOR_MAJORITY: &str = "waiting for a majority";
 pub(super) const WAITS_FOR_LEASE: &str = "waiting for its lease";
+/// The word for a pod whose image is arriving.
+pub(super) const PULLS: &str = "getting its image";
 /// The word for a pod whose machine roams and is absent.
 pub(super) const ASLEEP: &str = "asleep";
 
@@ -81,6 +83,9 @@ impl Health {
                 WHY,
             );
         }
+        if let Some(detail) = pull_of(pod, facts) {
+            return Health { detail, ..Health::plain(State::Busy, PULLS) };
+        }
         let taken_on_ms = parse_rfc3339(text(&ready["lastTransitionTime"]));
         let is_stuck = taken_on_ms.is_some_and(|since_ms| now_ms > since_ms + SILENT_PATIENCE_MS);
         let mut waiting = containers(pod).map(|container| text(&container["state"]["waiting"]["message"]));
@@ -103,6 +108,13 @@ impl Health {
             _ => Health::plain(State::Busy, "starting"),
         }
     }
+}
+
+/// How far the image is that a pod waits for.
+fn pull_of(pod: &Value, facts: &Facts) -> Option<String> {
+    let pulls = &facts.checkups.get(text(&pod["spec"]["nodeName"]))?.pulls;
+    let mut waiting = containers(pod).filter(|container| container["state"]["waiting"].is_object());
+    waiting.find_map(|container| pulls.get(text(&container["image"]))).cloned()
 }
 
 /// The scheduler's `... [a: WHY; b: WHY]` as `a and b: WHY`.

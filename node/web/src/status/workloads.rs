@@ -60,6 +60,10 @@ impl Group<'_> {
         let (ready, wanted) = self.counts();
         let (health, pod) = self.health(ready, wanted);
         let about = self.about.clone();
+        let word = match health.word {
+            pod::PULLS => format!("{} ({})", pod::PULLS, health.detail),
+            word => word.to_owned(),
+        };
         if matches!(health.state, State::Bad | State::Gone) {
             let is_gone = health.state == State::Gone;
             troubles.push(Trouble {
@@ -87,7 +91,7 @@ impl Group<'_> {
             word: health.word.to_owned(),
             restarts: pod::containers(pod).filter_map(|container| container["restartCount"].as_u64()).sum(),
         };
-        let (word, image) = (health.word.to_owned(), text(&spec["containers"][0]["image"]).to_owned());
+        let image = text(&spec["containers"][0]["image"]).to_owned();
         Workload { about, ready, wanted, state: health.state, word, image, pods: self.pods.iter().map(pod).collect() }
     }
 
@@ -117,7 +121,7 @@ impl Group<'_> {
             _ if asleep >= wanted => (Health::plain(State::Done, pod::ASLEEP), None),
             _ if ready + asleep >= wanted => (Health::plain(State::Ok, "ready"), None),
             Some(worst) if worst.0.state == State::Gone => worst,
-            Some(worst) if [pod::WAITS_FOR_MAJORITY, pod::WAITS_FOR_LEASE].contains(&worst.0.word) => worst,
+            Some(worst) if [pod::WAITS_FOR_MAJORITY, pod::WAITS_FOR_LEASE, pod::PULLS].contains(&worst.0.word) => worst,
             _ => {
                 let refused = condition(self.object, "ReplicaFailure");
                 let bad = (refused["status"] == "True")
