@@ -12,6 +12,7 @@ use crate::demo::page;
 use crate::units;
 
 pub(crate) mod backup;
+pub(crate) mod image;
 pub(crate) mod look;
 pub(crate) mod notify;
 pub(crate) mod service;
@@ -102,6 +103,9 @@ pub(crate) enum Verb {
     /// Give up the data of a lost volume
     #[command(subcommand)]
     Volume(VolumeVerb),
+    /// Push, pull, list and remove the cluster's images
+    #[command(subcommand)]
+    Image(image::ImageVerb),
     /// Create, list and revoke join tokens
     #[command(subcommand)]
     Token(TokenVerb),

@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::{Bytes, Incoming};
+use futures::stream::BoxStream;
+use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
+use hyper::body::{Body, Bytes, Frame, Incoming};
 use hyper::client::conn::http1;
 use hyper::{Method, Request, Response, header};
 use hyper_util::rt::TokioIo;
@@ -128,6 +129,9 @@ fn remedy(dir: &Path, is_elsewhere: bool) -> String {
     format!("{root}{start}, or name the right one with --data-dir DIR")
 }
 
+/// The body of [`Client::upload`].
+pub(crate) type Upload = BoxStream<'static, io::Result<Frame<Bytes>>>;
+
 /// A connection to a daemon.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -191,7 +195,7 @@ impl Client {
         Ok(self.lines(path, "*/*").await?.body)
     }
 
-    /// A copy with a shorter timeout.
+    /// A copy with another timeout.
     pub(crate) fn within(&self, limit: Duration) -> Self {
         Client { limit, ..self.clone() }
     }
@@ -269,6 +273,23 @@ impl Client {
         self.bytes(Method::PATCH, path, JSON, Some(body)).await.map(drop)
     }
 
+    /// Sends a body of any length, and reads JSON.
+    ///
+    /// # Errors
+    /// As [`Client::post`].
+    pub(crate) async fn upload(&self, path: &str, body: Upload) -> Result<Value, ClientError> {
+        let request = self.request().method(Method::PUT).uri(path).body(StreamBody::new(body));
+        let answer = self.send(request.map_err(|error| ClientError::Broken(format!("{path}: {error}")))?).await?;
+        let status = answer.status();
+        let bytes = self.read(answer.into_body()).await?;
+        if status.is_success() { parse(&bytes) } else { Err(refused(status.as_u16(), &bytes)) }
+    }
+
+    /// The token of its kubeconfig, if it has one.
+    pub(crate) fn token(&self) -> Option<String> {
+        skein_images::password_of(self.request().headers_ref()?)
+    }
+
     /// Deletes an object.
     ///
     /// # Errors
@@ -311,6 +332,14 @@ impl Client {
         }
         let request = request.body(Full::new(Bytes::from(body)));
         let request = request.map_err(|error| ClientError::Broken(format!("{path}: {error}")))?;
+        self.send(request).await
+    }
+
+    async fn send<B>(&self, request: Request<B>) -> Result<Response<Incoming>, ClientError>
+    where
+        B: Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
         let stream = self.connect().await?;
         let broken = |error: hyper::Error| ClientError::Broken(error.to_string());
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;

@@ -21,6 +21,11 @@ pub(crate) async fn during<T>(what: &'static str, work: impl Future<Output = T>)
     work.await
 }
 
+/// A spinner with a message.
+pub(crate) fn spinner() -> ProgressBar {
+    styled(ProgressBar::new_spinner(), "{spinner} {wide_msg}")
+}
+
 /// A bar with a message, whose length is set later.
 pub(crate) fn bar() -> ProgressBar {
     styled(ProgressBar::new(0), "[{bar:24}] {pos}/{len} pods ({elapsed}) {wide_msg}")

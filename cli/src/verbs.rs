@@ -21,6 +21,7 @@ mod daemon;
 mod doctor;
 mod exec;
 mod get;
+mod image;
 mod invite;
 mod join;
 mod logs;
@@ -104,6 +105,7 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
         Verb::Volume(VolumeVerb::Abandon { claim, source }) => {
             run_single_threaded(volume::abandon(of(&source)?, claim))
         }
+        Verb::Image(verb) => run_single_threaded(Box::pin(image::run(of(verb.source())?, verb))),
         Verb::Notify(verb) => run_single_threaded(notify::run(client()?, verb)),
         Verb::Token(verb) => run_single_threaded(cluster::token(client()?, verb)),
         Verb::Kubeconfig(flags) => run_single_threaded(cluster::kubeconfig(client()?, flags)),

@@ -1,0 +1,51 @@
+//! The verbs of `image`.
+
+use std::path::PathBuf;
+
+use super::look::Source;
+
+/// The verbs of `image`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ImageVerb {
+    /// Store an image of this machine's Docker in the cluster, on two disks
+    Push {
+        /// The image, such as web:1
+        name: String,
+        /// Take it from an archive that `docker save` wrote
+        #[arg(long, value_name = "FILE")]
+        archive: Option<PathBuf>,
+        #[command(flatten)]
+        source: Source,
+    },
+    /// Have a node get an image now, from its peers or a registry
+    Pull {
+        /// The image
+        name: String,
+        #[command(flatten)]
+        source: Source,
+    },
+    /// List the images of all machines
+    Ls(Source),
+    /// Remove a tag that was pushed
+    Rm {
+        /// The image
+        name: String,
+        #[command(flatten)]
+        source: Source,
+    },
+    /// Sign your Docker in to this node's registry
+    Login(Source),
+}
+
+impl ImageVerb {
+    /// Which node is asked.
+    pub(crate) fn source(&self) -> &Source {
+        match self {
+            ImageVerb::Push { source, .. }
+            | ImageVerb::Pull { source, .. }
+            | ImageVerb::Ls(source)
+            | ImageVerb::Rm { source, .. }
+            | ImageVerb::Login(source) => source,
+        }
+    }
+}

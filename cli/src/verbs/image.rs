@@ -1,0 +1,190 @@
+//! `image push`, `pull`, `ls`, `rm` and `login`. The daemon does the work; Docker's own program saves images and keeps logins.
+
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use futures::{StreamExt as _, stream};
+use hyper::body::{Bytes, Frame};
+use serde_json::{Value, json};
+use skein_images::{Row, VERBS_PATH, size};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::Command;
+
+use crate::args::image::ImageVerb;
+use crate::client::{Client, ClientError, Upload};
+use crate::failure::Failure;
+use crate::progress;
+use crate::screen::{Screen, printable};
+use crate::table::Table;
+
+/// How long a push may take. The daemon ends one that falls silent.
+const PUSH_LIMIT: Duration = Duration::from_secs(24 * 3600);
+const PART_BYTES: usize = 256 << 10;
+
+/// Runs a verb of `image`.
+///
+/// # Errors
+/// When the name is invalid, or Docker or the daemon refuses.
+pub(crate) async fn run(client: Client, verb: ImageVerb) -> Result<(), Failure> {
+    let lines = match verb {
+        ImageVerb::Push { name, archive, .. } => vec![Box::pin(push(&client, &name, archive)).await?],
+        ImageVerb::Pull { name, .. } => vec![pull(&client, &name).await?],
+        ImageVerb::Ls(_) => {
+            let rows = serde_json::from_value::<Vec<Row>>(overview(&client).await?["images"].take());
+            table(&rows.map_err(ClientError::OtherVersion)?)
+        }
+        ImageVerb::Rm { name, .. } => {
+            client.delete(&path_of(&name)?).await?;
+            vec![format!("The cluster no longer has the tag {name}. Pods that run it go on.")]
+        }
+        ImageVerb::Login(_) => vec![Box::pin(login(&client)).await?],
+    };
+    Screen::stdout().print_lines(lines.iter().map(|line| printable(line)))
+}
+
+/// Only what can be a name reaches a path or Docker's command line.
+fn path_of(name: &str) -> Result<String, Failure> {
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte));
+    if !is_plain || !name.starts_with(|first: char| first.is_ascii_alphanumeric()) {
+        return Err(Failure::usage(format!("\"{}\" is no image's name", printable(name))).next("write it as web:1"));
+    }
+    Ok(format!("{VERBS_PATH}/{name}"))
+}
+
+async fn overview(client: &Client) -> Result<Value, Failure> {
+    match client.get(VERBS_PATH).await {
+        Err(ClientError::Refused { code: 404, .. }) => {
+            Err(Failure::new("that node's skein shares no images").next("upgrade it, and restart its daemon"))
+        }
+        answer => Ok(answer?),
+    }
+}
+
+fn no_docker(error: &io::Error) -> Failure {
+    Failure::new(format!("the program docker cannot be run: {error}")).next("install Docker's command line")
+}
+
+/// Shows how much it has read.
+fn upload_of(reader: impl AsyncRead + Send + Unpin + 'static) -> Upload {
+    let parts = stream::try_unfold((reader, 0_u64, progress::spinner()), |(mut reader, sent, spinner)| async move {
+        let mut part = vec![0; PART_BYTES];
+        let count = reader.read(&mut part).await?;
+        part.truncate(count);
+        let sent = sent + count as u64;
+        spinner.set_message(format!("{} sent", size(sent)));
+        Ok::<_, io::Error>((count > 0).then(|| (Frame::data(Bytes::from(part)), (reader, sent, spinner))))
+    });
+    parts.boxed()
+}
+
+async fn push(client: &Client, name: &str, archive: Option<PathBuf>) -> Result<String, Failure> {
+    let (path, patient) = (path_of(name)?, client.within(PUSH_LIMIT));
+    // A refusal in the middle of an upload would look like a broken connection.
+    overview(client).await?;
+    let answer = match archive {
+        Some(file) => {
+            let opened = tokio::fs::File::open(&file).await;
+            let opened = opened.map_err(|error| Failure::new(format!("{}: {error}", file.display())))?;
+            patient.upload(&path, upload_of(opened)).await?
+        }
+        None => {
+            // Without a tag Docker saves all tags of the name.
+            let has_tag = name.rsplit('/').next().is_some_and(|last| last.contains(':'));
+            let tagged = if has_tag { name.to_owned() } else { format!("{name}:latest") };
+            let mut command = Command::new("docker");
+            command.args(["save", &tagged]).stdout(Stdio::piped()).kill_on_drop(true);
+            let mut saving = command.spawn().map_err(|error| no_docker(&error))?;
+            let saved = saving.stdout.take().ok_or_else(|| Failure::new("docker save has no output"))?;
+            let answer = patient.upload(&path, upload_of(saved)).await;
+            let is_refused = matches!(answer, Err(ClientError::Refused { code: 400, .. }));
+            let ended = tokio::time::timeout(Duration::from_secs(1), saving.wait()).await;
+            if is_refused && matches!(ended, Ok(Ok(status)) if status.code().is_some_and(|code| code != 0)) {
+                return Err(
+                    Failure::new(format!("Docker cannot save {tagged}")).next("docker images lists what it has")
+                );
+            }
+            answer?
+        }
+    };
+    if let Some(warning) = answer["warning"].as_str() {
+        // Without stderr there is nobody to tell.
+        let _ = writeln!(io::stderr(), "warning: {}", printable(warning));
+    }
+    Ok(format!("The cluster has {name} as {}.", answer["digest"].as_str().unwrap_or("?")))
+}
+
+async fn pull(client: &Client, name: &str) -> Result<String, Failure> {
+    let (mut lines, spinner) = (client.post_for_lines(&path_of(name)?, &json!({})).await?, progress::spinner());
+    while let Some(line) = lines.next().await? {
+        if let Some(error) = line["error"].as_str() {
+            return Err(Failure::new(format!("{name} cannot be pulled: {}", printable(error))));
+        }
+        if line["done"] == true {
+            return Ok(format!("This node has {name}."));
+        }
+        spinner.set_message(printable(line["progress"].as_str().unwrap_or("looking for it")));
+    }
+    Err(ClientError::Broken("it ended before the pull".to_owned()).into())
+}
+
+fn table(rows: &[Row]) -> Vec<String> {
+    let mut table = Table::new(&["NAME", "ORIGIN", "ID", "ARCHITECTURES", "SIZE", "MACHINES"]);
+    for row in rows {
+        let [architectures, machines] = [&row.architectures, &row.machines].map(|all| match all.is_empty() {
+            true => "-".to_owned(),
+            false => all.iter().map(String::as_str).collect::<Vec<_>>().join(","),
+        });
+        let (id, bytes) = (row.id.short().to_owned(), row.bytes.map_or_else(|| "-".to_owned(), size));
+        table.rows.push(vec![row.name.clone(), row.origin.clone(), id, architectures, bytes, machines]);
+    }
+    table.lines()
+}
+
+async fn login(client: &Client) -> Result<String, Failure> {
+    let port = overview(client).await?["endpoint"].as_u64();
+    let port = port.ok_or_else(|| Failure::new("this node's registry has no port").next("its log says why"))?;
+    let token = match client.remote() {
+        Some(_) => client.token(),
+        None => {
+            let text = client.text("/skein/v1/kubeconfig").await?;
+            let kubeconfig = serde_yaml_ng::from_str::<Value>(&text).map_err(Failure::new)?;
+            kubeconfig["users"][0]["user"]["token"].as_str().map(str::to_owned)
+        }
+    };
+    let token = token.ok_or_else(|| {
+        Failure::new("the kubeconfig has a certificate, and Docker needs a token").next("run this with sudo on a node")
+    })?;
+    // Under sudo, the login is for the user who typed it.
+    let user = std::env::var("SUDO_USER").ok().filter(|user| user != "root" && nix::unistd::geteuid().is_root());
+    let mut command = Command::new(if user.is_some() { "sudo" } else { "docker" });
+    if let Some(user) = &user {
+        command.args(["-H", "-u", user, "docker"]);
+    }
+    let server = format!("localhost:{port}");
+    command.args(["login", "--username", "skein", "--password-stdin", &server]).stdin(Stdio::piped());
+    let mut signing_in = command.spawn().map_err(|error| no_docker(&error))?;
+    if let Some(mut input) = signing_in.stdin.take() {
+        input.write_all(token.as_bytes()).await.map_err(|error| no_docker(&error))?;
+    }
+    if !signing_in.wait().await.map_err(|error| no_docker(&error))?.success() {
+        return Err(
+            Failure::new(format!("Docker cannot sign in to {server}")).next("run this on a node, with its Docker")
+        );
+    }
+    Ok(format!("To push an image: docker tag web:1 {server}/web:1 && docker push {server}/web:1"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_name_reaches_a_path() {
+        assert!(path_of("registry.lan:5000/team/web:1").is_ok());
+        for name in ["", "--output=x", "web?x=1", "a b", "../web"] {
+            assert!(path_of(name).is_err(), "{name}");
+        }
+    }
+}
