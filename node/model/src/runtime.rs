@@ -12,6 +12,8 @@ pub mod network;
 pub mod reference;
 pub mod storage;
 
+pub use self::logins::Login;
+
 /// Identifies a container by pod uid, container name and attempt.
 ///
 /// Shells turn it into labels and a container name; the agent finds its containers again by it.
@@ -259,25 +261,6 @@ pub struct Security {
     pub host_pid: bool,
     /// Whether it shares the host's memory segments and queues.
     pub host_ipc: bool,
-}
-
-/// Registry credentials. Debug output omits the secret.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Login {
-    /// Where: the registry's name, with its port if it has one.
-    pub server: String,
-    /// The user name.
-    pub username: String,
-    /// The password.
-    pub password: String,
-    /// A token that some registries accept instead, or empty.
-    pub identity_token: String,
-}
-
-impl std::fmt::Debug for Login {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Login({} at {})", self.username, self.server)
-    }
 }
 
 /// The image pull policy.

@@ -2,15 +2,33 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use super::Login;
 
 /// The default registry, and its aliases in logins.
 const DEFAULT_REGISTRY: &str = "docker.io";
 const DEFAULT_ALIASES: [&str; 2] = ["index.docker.io", "registry-1.docker.io"];
 /// The most logins that are tried for one image.
 const LOGINS_LIMIT: usize = 16;
+
+/// Registry credentials. Debug output omits the secret.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Login {
+    /// Where: the registry's name, with its port if it has one.
+    pub server: String,
+    /// The user name.
+    pub username: String,
+    /// The password.
+    pub password: String,
+    /// A token that some registries accept instead, or empty.
+    pub identity_token: String,
+}
+
+impl std::fmt::Debug for Login {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Login({} at {})", self.username, self.server)
+    }
+}
 
 /// The logins that fit an image, the closest first, of configurations in the newer form (`config.json`) or in the older one
 /// (`.dockercfg`). What is neither has none. Each names the image's own registry, whatever pattern it was kept under.
