@@ -34,6 +34,9 @@ pub(crate) struct BackupFlags {
     /// Include no volumes
     #[arg(long, requires = "to", conflicts_with = "volumes")]
     pub(crate) no_volumes: bool,
+    /// Include the images that no registry has: those pushed to the cluster, and the builds that workloads name
+    #[arg(long, requires = "to")]
+    pub(crate) images: bool,
     /// Accept that these volumes are empty now, though they had data; may be repeated
     #[arg(long, value_name = "NAMESPACE[/CLAIM]")]
     pub(crate) accept_empty: Vec<String>,

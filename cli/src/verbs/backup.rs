@@ -65,7 +65,12 @@ async fn back_up(client: &Client, flags: BackupFlags) -> Result<(), Failure> {
             }
             let key = Repository::unlock(&location, &passphrase).await?.1.writer();
             let volumes = (flags.no_volumes || !flags.volumes.is_empty()).then_some(flags.volumes);
-            let options = Options { volumes, keep: flags.keep.map(usize::from), accept_empty: flags.accept_empty };
+            let options = Options {
+                volumes,
+                keep: flags.keep.map(usize::from),
+                accept_empty: flags.accept_empty,
+                images: flags.images,
+            };
             Request::Backup { location, key, options, every_s: flags.every.map(|every| every.as_secs()) }
         }
     };

@@ -60,7 +60,8 @@ async fn check_one(
     }
     let volumes = manifest.volumes.iter().map(|volume| (volume.title(), volume.stored()));
     let mut problems: BTreeSet<String> = manifest.notes.gaps.iter().map(|gap| format!("it lacks {gap}")).collect();
-    for (title, ids) in volumes.chain([("objects".to_owned(), manifest.state.clone())]) {
+    let images = manifest.notes.images.iter().map(|image| (format!("image {}", image.name), image.chunks.clone()));
+    for (title, ids) in volumes.chain(images).chain([("objects".to_owned(), manifest.state.clone())]) {
         let found = ids.iter().filter_map(|id| verdicts.get(id)?.as_ref());
         problems.extend(found.map(|problem| format!("{title}: {problem}")));
     }

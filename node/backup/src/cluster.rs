@@ -1,5 +1,6 @@
 //! What backups need from a cluster. The daemon implements it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::Pin;
 
@@ -35,6 +36,9 @@ pub struct State {
     /// What a backup will lack. Not stored.
     #[serde(skip)]
     pub warnings: Vec<String>,
+    /// Whether container images were pushed to the cluster. Not stored.
+    #[serde(skip)]
+    pub has_pushed_images: bool,
 }
 
 /// How a volume is read and stored.
@@ -125,4 +129,13 @@ pub trait Cluster: Send + Sync {
     /// Makes an archive the data of a claim that has none, on the node of this name. A missing claim is created in the
     /// same write that binds it, so that no pod starts on an empty folder.
     fn adopt<'a>(&'a self, claim: &'a Object, node: &'a str, archive: Archive) -> BoxFuture<'a, Result<()>>;
+
+    /// The container images that no registry has: all that were pushed, and the builds among `used`. Each with whether it can be read.
+    fn own_images(&self, used: BTreeSet<String>) -> BoxFuture<'_, Result<BTreeMap<String, bool>>>;
+
+    /// Reads one of them, in pieces that fit a chunk.
+    fn export_image(&self, name: String) -> BoxFuture<'_, Result<Archive>>;
+
+    /// Gives the cluster an image that was read so. Returns a warning, if there is one.
+    fn import_image(&self, name: String, archive: Archive) -> BoxFuture<'_, Result<Option<String>>>;
 }

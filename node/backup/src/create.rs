@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::chunker;
@@ -15,7 +17,7 @@ use crate::cluster::{Cluster, Form, Report, State, Volume};
 use crate::error::{Error, Result, blocking};
 use crate::keys::{ChunkId, random};
 use crate::lock::{Lock, Purpose};
-use crate::manifest::{Manifest, Notes, SavedVolume, Summary, name_at, size};
+use crate::manifest::{Manifest, Notes, SavedImage, SavedVolume, Summary, name_at, size};
 use crate::objects::CLAIM;
 use crate::repository::{CHUNKS_AT_ONCE, Repository};
 use crate::retention::{Doomed, prune};
@@ -35,6 +37,9 @@ pub struct Options {
     /// The volumes that are meant to be empty though they had data, named as above.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accept_empty: Vec<String>,
+    /// Whether to include the container images that no registry has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub images: bool,
 }
 
 /// Backs up a cluster, and then deletes old backups. `now_ms` is the time since the Unix epoch.
@@ -85,7 +90,8 @@ pub async fn create(
     let (summary, gaps) = made?;
     let Some(first) = gaps.first() else { return Ok(summary) };
     gaps.iter().skip(1).for_each(|gap| report(format!("warning: the backup lacks {gap}")));
-    let count = if gaps.len() > 1 { format!("{} volumes, among them ", gaps.len()) } else { String::new() };
+    let parts = if options.images { "volumes or images" } else { "volumes" };
+    let count = if gaps.len() > 1 { format!("{} {parts}, among them ", gaps.len()) } else { String::new() };
     Err(Error::Incomplete(format!("backup {} was made without {count}{first}", summary.name)))
 }
 
@@ -129,6 +135,12 @@ async fn send(
             volumes.retain(|volume| volume.claim() != claim);
         }
     }
+    let mut images = Vec::new();
+    if options.images {
+        images = Box::pin(send_container_images(uploads, cluster, used_images(&state), &mut gaps, report)).await?;
+    } else if state.has_pushed_images {
+        report("warning: the images that were pushed to the cluster are left out; --images includes them".to_owned());
+    }
     note_claims(&mut state, &volumes);
     volumes.retain(|volume| !volume.is_absent());
     let (objects, mut ids) = (state.objects.len(), Vec::new());
@@ -145,7 +157,7 @@ async fn send(
         volume_bytes: volumes.iter().map(|volume| volume.bytes).sum(),
         sent_bytes: uploads.sent_bytes,
     };
-    Ok(Manifest { summary, state: ids, volumes, notes: Notes { only: options.volumes.clone(), gaps } })
+    Ok(Manifest { summary, state: ids, volumes, notes: Notes { only: options.volumes.clone(), gaps, images } })
 }
 
 /// Sends the volumes that can be read. Only what changed since the backup `latest` is read of an image.
@@ -325,6 +337,49 @@ async fn send_folder(
         saved.chunks.push(Some(uploads.add(chunk).await?));
     }
     Ok(if saved.is_absent() { None } else { reader.flaw().await })
+}
+
+/// The container images that pods and their templates name.
+fn used_images(state: &State) -> BTreeSet<String> {
+    let (paths, mut used) =
+        (["/spec/template/spec", "/spec/jobTemplate/spec/template/spec", "/spec"], BTreeSet::<String>::new());
+    for spec in state.objects.iter().flat_map(|object| paths.map(|path| object.value.pointer(path))).flatten() {
+        let containers = [&spec["initContainers"], &spec["containers"]].into_iter().filter_map(Value::as_array);
+        used.extend(containers.flatten().filter_map(|container| container["image"].as_str()).map(str::to_owned));
+    }
+    used
+}
+
+/// An image that cannot be read is a gap, like a volume.
+async fn send_container_images(
+    uploads: &mut Uploads<'_>,
+    cluster: &dyn Cluster,
+    used: BTreeSet<String>,
+    gaps: &mut Vec<String>,
+    report: Report<'_>,
+) -> Result<Vec<SavedImage>> {
+    let mut images = Vec::new();
+    for (name, _) in cluster.own_images(used).await? {
+        let mut saved = SavedImage { name, bytes: 0, chunks: Vec::new() };
+        match send_container_image(uploads, cluster, &mut saved).await {
+            Ok(()) => {
+                report(format!("image {}: read {}", saved.name, size(saved.bytes)));
+                images.push(saved);
+            }
+            Err(error) if uploads.has_failed => return Err(error),
+            Err(error) => gaps.push(format!("image {}: {error}", saved.name)),
+        }
+    }
+    Ok(images)
+}
+
+async fn send_container_image(uploads: &mut Uploads<'_>, cluster: &dyn Cluster, saved: &mut SavedImage) -> Result<()> {
+    let mut pieces = cluster.export_image(saved.name.clone()).await?;
+    while let Some(piece) = pieces.try_next().await? {
+        saved.bytes += piece.len() as u64;
+        saved.chunks.push(uploads.add(piece).await?);
+    }
+    Ok(())
 }
 
 /// Sends new chunks in the background.

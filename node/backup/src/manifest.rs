@@ -19,7 +19,7 @@ pub(crate) struct Manifest {
     pub(crate) notes: Notes,
 }
 
-/// What a backup lacks.
+/// What a backup lacks, and what later releases have added.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Notes {
@@ -27,6 +27,16 @@ pub(crate) struct Notes {
     pub(crate) only: Option<Vec<String>>,
     /// The volumes that it should have and does not, each as "volume: problem; next step".
     pub(crate) gaps: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) images: Vec<SavedImage>,
+}
+
+/// A container image, as a tar archive.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct SavedImage {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    pub(crate) chunks: Vec<ChunkId>,
 }
 
 /// A backup as `skein backup list` shows it.
@@ -78,7 +88,8 @@ impl Manifest {
 
     /// All its chunks, some more than once.
     pub(crate) fn chunks(&self) -> impl Iterator<Item = ChunkId> + '_ {
-        self.state.iter().copied().chain(self.volumes.iter().flat_map(SavedVolume::stored))
+        let images = self.notes.images.iter().flat_map(|image| &image.chunks);
+        self.state.iter().chain(images).copied().chain(self.volumes.iter().flat_map(SavedVolume::stored))
     }
 }
 
@@ -141,7 +152,7 @@ mod tests {
     #[test]
     fn manifests_with_and_without_notes_open_in_both_releases() -> std::result::Result<(), Box<dyn std::error::Error>> {
         let summary = Summary { name: "1".into(), time_ms: 0, objects: 0, volumes: 0, volume_bytes: 0, sent_bytes: 0 };
-        let notes = Notes { only: None, gaps: vec!["gap".into()] };
+        let notes = Notes { only: None, gaps: vec!["gap".into()], images: Vec::new() };
         let manifest = Manifest { summary, state: Vec::new(), volumes: Vec::new(), notes };
         let gaps = |bytes: &[u8]| Manifest::decode(bytes).map(|read| read.notes.gaps.len());
         assert_eq!([gaps(&postcard::to_stdvec(&manifest)?), gaps(&manifest.encode()?)], [Some(0), Some(1)]);

@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, Report, State};
 use crate::error::{Error, Result, blocking};
 use crate::keys::{ChunkId, SecretKey};
 use crate::lock::{Lock, Purpose};
-use crate::manifest::{Manifest, SavedVolume, Summary};
+use crate::manifest::{Manifest, SavedImage, SavedVolume, Summary};
 use crate::objects::{CLAIM, Object};
 use crate::repository::{Found, Repository};
 
@@ -99,7 +99,16 @@ impl Restore {
         for (_, volume) in self.data.values() {
             self.verify_volume(volume).await?;
         }
+        for image in &self.manifest.notes.images {
+            self.verify_image(image).await?;
+        }
         self.is_verified = true;
+        Ok(())
+    }
+
+    async fn verify_image(&self, image: &SavedImage) -> Result<()> {
+        let mut chunks = self.repository.read(&self.secret, image.chunks.clone());
+        while chunks.try_next().await.map_err(|error| error.about(format!("image {}", image.name)))?.is_some() {}
         Ok(())
     }
 
@@ -115,7 +124,14 @@ impl Restore {
     /// # Errors
     /// When the backup lacks the selection, or the cluster cannot take it.
     pub async fn plan(&self, cluster: &dyn Cluster, selection: &Selection) -> Result<Plan<'_>> {
-        plan::plan(self, cluster, selection).await
+        let (mut plan, images) = (plan::plan(self, cluster, selection).await?, &self.manifest.notes.images);
+        if *selection == Selection::All && !images.is_empty() {
+            let names: BTreeSet<String> = images.iter().map(|image| image.name.clone()).collect();
+            // An image that the cluster has may be newer, and stays.
+            let there = cluster.own_images(names).await?;
+            images.iter().filter(|image| there.get(&image.name) != Some(&true)).for_each(|image| plan.add_image(image));
+        }
+        Ok(plan)
     }
 
     /// Verifies all data that the plan needs, and then carries it out.
@@ -130,6 +146,19 @@ impl Restore {
             for step in &plan.steps {
                 if let (Some(volume), false) = (step.data, self.is_verified) {
                     self.verify_volume(volume).await?;
+                }
+            }
+            for image in &plan.images {
+                if !self.is_verified {
+                    self.verify_image(image).await?;
+                }
+            }
+            // Before the workloads, whose pods would ask a registry for these names.
+            for image in &plan.images {
+                let archive = self.repository.read(&self.secret, image.chunks.clone());
+                let imported = cluster.import_image(image.name.clone(), archive).await;
+                if let Some(warning) = imported.map_err(|error| error.about(format!("image {}", image.name)))? {
+                    report(format!("warning: {}: {warning}", image.name));
                 }
             }
             apply::apply(self, cluster, plan, report).await

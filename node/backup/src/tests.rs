@@ -1,7 +1,7 @@
 //! Backups of a fake cluster into a folder, and back.
 #![allow(clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -159,6 +159,26 @@ impl Cluster for Fake {
         ready(Ok(Box::pin(ours) as Pin<Box<dyn Stream>>)).boxed()
     }
 
+    fn own_images(&self, used: BTreeSet<String>) -> BoxFuture<'_, Result<BTreeMap<String, bool>>> {
+        // A cluster without objects has no builds either.
+        let has_builds = !self.state.objects.is_empty();
+        ready(Ok(used.into_iter().map(|name| (name, has_builds)).collect())).boxed()
+    }
+
+    fn export_image(&self, name: String) -> BoxFuture<'_, Result<Archive>> {
+        let pieces: Vec<Result<Vec<u8>>> = vec![Ok(b"layers of ".to_vec()), Ok(name.into_bytes())];
+        ready(Ok(Box::pin(futures::stream::iter(pieces)) as Archive)).boxed()
+    }
+
+    fn import_image(&self, _: String, archive: Archive) -> BoxFuture<'_, Result<Option<String>>> {
+        async move {
+            let bytes: Vec<u8> = futures::TryStreamExt::try_concat(archive).await?;
+            self.log.add(String::from_utf8(bytes).unwrap());
+            Ok(None)
+        }
+        .boxed()
+    }
+
     fn can_keep(&self, _: Form) -> BoxFuture<'_, Result<()>> {
         ready(Ok(())).boxed()
     }
@@ -233,6 +253,21 @@ async fn volumes_return_before_the_workloads_that_use_them() {
                     POST StatefulSet";
     assert_eq!(empty.log.take().join(", "), expected);
     assert!(shelf.restore(&empty, &Selection::Namespace("other".into())).await.is_err());
+}
+
+#[tokio::test]
+async fn images_outlast_retention_and_return_before_their_workloads() {
+    let (shelf, mut shop, empty) = (Shelf::new().await, Fake::empty(), Fake::empty());
+    let template = json!({"spec": {"template": {"spec": {"containers": [{"image": "web:1"}]}}}});
+    shop.state.objects.push(object("StatefulSet", "web", template));
+    let options = Options { images: true, keep: Some(1), ..Options::default() };
+    for after_ms in [0, 1] {
+        create(&shelf.repository, &shop, &options, NOW_MS + after_ms, &drop).await.unwrap();
+    }
+    assert!(shelf.problems().await.is_empty());
+    shelf.restore(&empty, &Selection::All).await.unwrap();
+    assert_eq!(empty.log.take(), ["layers of web:1", "POST StatefulSet"]);
+    assert!(shelf.restore(&shop, &Selection::All).await.unwrap().is_empty(), "an image that is there stays");
 }
 
 #[tokio::test]

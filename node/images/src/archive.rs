@@ -40,12 +40,13 @@ impl Files {
         self.written.get(&format!("blobs/sha256/{}", digest.hex())).map(|(writer, _)| writer)
     }
 
-    /// An index of several architectures with all that it names, if the archive has all of that. An engine saves the whole index
-    /// also of an image of which it has one architecture.
+    /// The image of an OCI layout with all that it names, if the archive has all of that. An engine saves the whole index also of an
+    /// image of which it has one architecture.
     async fn index(&self) -> Option<(Digest, BTreeSet<Digest>)> {
         let layout = manifest_in(&self.written.get("index.json")?.0).await?;
         let root = layout.children().next().filter(|_| layout.children().count() == 1)?.digest.clone();
-        if manifest_in(self.blob(&root)?).await?.architectures().len() < 2 {
+        // Docker has written layouts whose manifests lack layers, so for one architecture its `manifest.json` counts.
+        if !self.listing.is_empty() && manifest_in(self.blob(&root)?).await?.architectures().len() < 2 {
             return None;
         }
         let (mut all, mut open) = (BTreeSet::<Digest>::new(), vec![root.clone()]);

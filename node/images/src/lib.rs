@@ -5,6 +5,7 @@
 //! The daemon provides a [`Cluster`], and the runtime an [`Engine`].
 
 mod archive;
+mod backup;
 mod chain;
 mod choice;
 mod endpoint;

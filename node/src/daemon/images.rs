@@ -1,5 +1,4 @@
-//! This cluster as `skein-images` sees it. The cluster's tags are the keys of a ConfigMap, so they merge and are backed up like any
-//! other object.
+//! This cluster as `skein-images` sees it. The cluster's tags are the keys of a ConfigMap, so they merge like other state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -8,7 +8,7 @@ use super::Restore;
 use super::claims::{Homes, class_of, pin, pods_using, volume_of};
 use crate::cluster::{Cluster, Form};
 use crate::error::{Error, Result};
-use crate::manifest::{SavedVolume, size};
+use crate::manifest::{SavedImage, SavedVolume, size};
 use crate::objects::{CLAIM, NAMESPACE, Object, SERVICE, remove};
 
 /// The most fields that the line of a replaced object names.
@@ -38,6 +38,7 @@ pub enum Selection {
 #[derive(Default)]
 pub struct Plan<'a> {
     pub(super) steps: Vec<Step<'a>>,
+    pub(super) images: Vec<&'a SavedImage>,
     lines: Vec<String>,
     homes: Homes,
 }
@@ -59,10 +60,15 @@ impl<'a> Plan<'a> {
         &self.lines
     }
 
-    /// How many objects would change.
+    /// How many objects and images would change.
     #[must_use]
     pub fn changes(&self) -> usize {
-        self.steps.len()
+        self.steps.len() + self.images.len()
+    }
+
+    pub(super) fn add_image(&mut self, image: &'a SavedImage) {
+        self.lines.push(format!("create  image {} ({})", image.name, size(image.bytes)));
+        self.images.push(image);
     }
 
     fn add(&mut self, object: Object, exists: bool, detail: &str) {

@@ -111,3 +111,16 @@ async fn what_nobody_can_serve_fails_and_says_why() {
     let error = nodes[0].get(&wish("web:1", "c", IfNotPresent, None)).await.unwrap_err().to_string();
     assert!(error.contains("not built for amd64"), "{error}");
 }
+
+#[tokio::test]
+async fn a_saved_build_runs_in_another_cluster() {
+    let ((_old, before), (_new, after)) = (cluster(2).await, cluster(1).await);
+    let sample = Sample::new(1, "amd64");
+    before[0].engine.build("web:1", 1, &sample);
+    before[0].images.list_engine().await.unwrap();
+    let used = BTreeSet::from(["docker.io/library/web:1".to_owned(), "other:1".to_owned()]);
+    assert_eq!(before[1].images.own(used).await, Ok(BTreeMap::from([("web:1".to_owned(), true)])));
+    let saved = before[1].images.clone().export_own("web:1".to_owned()).await.unwrap();
+    assert_eq!(after[0].images.clone().import_own("web:1".to_owned(), saved).await, Ok(None));
+    assert_eq!(after[0].get(&wish("web:1", "web", Never, None)).await, Ok(sample.id()));
+}

@@ -1,11 +1,13 @@
 //! This cluster as `skein-backup` sees it: its stored objects, its API, and the volumes on this node.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use serde_json::Value;
 use skein_api::backend::{ApiRef, Backend as _, PeerStream};
 use skein_api::stream_kind::StreamKind;
@@ -27,7 +29,7 @@ use skein_model::objects::volume_claim::Flag;
 use skein_runtime::volumes::markers::{self, Presence};
 
 use super::{Backups, adoption, schedule};
-use crate::daemon::own_requests;
+use crate::daemon::{images, own_requests};
 
 /// The start of the header of a stream that reads a volume. The claim's key follows.
 const HEADER: &str = StreamKind::Volume.header();
@@ -35,6 +37,9 @@ const HEADER: &str = StreamKind::Volume.header();
 pub(super) const PIPE_BYTES: usize = 256 << 10;
 /// The field manager of what is restored.
 pub(super) const MANAGER: &str = "skein-restore";
+/// How long a cluster may take to share images, and how often that is looked at. One that was just founded needs a moment.
+const IMAGES_LIMIT: Duration = Duration::from_secs(20);
+const IMAGES_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The warning for a claim whose data skein does not keep.
 const FOREIGN: &str = "the files of its PersistentVolume are left out";
 
@@ -75,6 +80,11 @@ fn capture(node: &Node) -> (State, Vec<Stored>) {
             let (namespace, name) = (api_ref.namespace.to_string(), api_ref.name.to_string());
             let is_note = *resource == SECRETS || *resource == CONFIG_MAPS;
             if is_note && namespace == schedule::NAMESPACE && name == schedule::NAME {
+                continue;
+            }
+            // A tag is saved with its image. Alone it would lead nowhere, and replace those that were pushed since.
+            if *resource == CONFIG_MAPS && namespace == images::NAMESPACE && name == images::TAGS {
+                state.has_pushed_images = shown.value["data"].as_object().is_some_and(|tags| !tags.is_empty());
                 continue;
             }
             if !store.is_complete(object) {
@@ -207,6 +217,30 @@ pub(super) fn moved() -> Error {
 }
 
 impl Cluster for Backups {
+    fn own_images(&self, used: BTreeSet<String>) -> BoxFuture<'_, Result<BTreeMap<String, bool>>> {
+        async move {
+            let begun = tokio::time::Instant::now();
+            loop {
+                match self.daemon.images.own(used.clone()).await {
+                    Err(_) if begun.elapsed() < IMAGES_LIMIT => tokio::time::sleep(IMAGES_POLL_INTERVAL).await,
+                    own => return own.map_err(Error::other),
+                }
+            }
+        }
+        .boxed()
+    }
+
+    fn export_image(&self, name: String) -> BoxFuture<'_, Result<Archive>> {
+        let piece = |piece: io::Result<bytes::Bytes>| piece.map(Vec::from).map_err(Error::other);
+        let exporting = self.daemon.images.clone().export_own(name);
+        exporting.map(move |body| body.map(|body| body.map(piece).boxed()).map_err(Error::other)).boxed()
+    }
+
+    fn import_image(&self, name: String, archive: Archive) -> BoxFuture<'_, Result<Option<String>>> {
+        let body = archive.map_ok(bytes::Bytes::from).map_err(|error| io::Error::other(error.to_string())).boxed();
+        self.daemon.images.clone().import_own(name, body).map(|imported| imported.map_err(Error::other)).boxed()
+    }
+
     fn state(&self) -> BoxFuture<'_, Result<State>> {
         async move {
             let (mut state, stored) = self.daemon.ask(|node, _| capture(node)).await.map_err(Error::other)?;
