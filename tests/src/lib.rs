@@ -27,6 +27,7 @@ pub mod measure;
 pub mod netns;
 pub mod pod_network;
 pub mod process;
+pub mod registry;
 pub mod requests;
 pub mod requirements;
 pub mod sites;

@@ -22,6 +22,7 @@ mod engine_down;
 mod first_hour;
 mod five_hosts;
 mod hybrid;
+mod images;
 mod ingress;
 mod introduction;
 mod invite;
