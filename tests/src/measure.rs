@@ -10,6 +10,7 @@ pub mod figures;
 pub mod first_hour;
 pub mod hybrid;
 pub mod idle;
+pub mod images;
 pub mod ingress;
 pub mod network;
 pub mod requests;
