@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use skein_crdt_state::{ObjectKey, WriteId};
 use skein_gossip::Now;
+use skein_model::cause::PULL_PROGRESS;
 use skein_model::runtime::reference::image_group;
 use skein_model::runtime::{Capacity, ContainerInfo, ContainerRef, RuntimeAction, RuntimeEvent};
 use skein_model::slot::SLOT_KIND;
@@ -87,7 +88,8 @@ impl Agent {
                 self.images.failed(now.mono, &image, Some(image_group(&slot)), message, permanent);
                 self.step_users_of(&image);
             }
-            RuntimeEvent::ImageNotice { image, warning, reason, message } => {
+            RuntimeEvent::ImageNotice { image, reason, message } => {
+                let warning = reason != PULL_PROGRESS;
                 let waiting = self.pods.values().filter(|pod| pod.awaits_image(&image));
                 for uid in waiting.map(|pod| pod.identity.uid.clone()).collect::<Vec<_>>() {
                     self.with_pod(now, &uid, |pod, ctx| pod.event(warning, &reason, message.clone(), ctx));

@@ -51,7 +51,7 @@ pub(crate) fn runs_on(architecture: &str, of_node: &str) -> bool {
 
 /// What the cluster has under a name for this node, the best first, each with where it is.
 pub(crate) fn candidates<'a>(view: &'a View, name: &str) -> Vec<(Candidate<'a>, &'a str)> {
-    let mut found = Vec::new();
+    let mut found: Vec<(u64, Candidate<'a>, &'a str)> = Vec::new();
     let by_digest = || view.tags.values().find(|tag| name == format!("{}@{}", repository(&tag.name), tag.digest));
     if let Some(tag) = view.tags.get(name).or_else(by_digest) {
         found.push((tag.pushed_ms, Candidate::Pushed(tag), "the cluster's tag"));
@@ -62,6 +62,12 @@ pub(crate) fn candidates<'a>(view: &'a View, name: &str) -> Vec<(Candidate<'a>, 
                 found.push((named.created_ms, Candidate::InEngine(&named.image), peer.name.as_str()));
             }
         }
+    }
+    // The engine that built it may be lost. Its second copy is in a store, where only a pin gives it a name.
+    if !found.iter().any(|(_, candidate, _)| candidate.is_own()) {
+        let pins = view.pins().filter(|pin| pin.name == name && pin.architecture == view.architecture);
+        let kept = pins.filter(|pin| pin.image.is_own && view.has(&pin.image.program)).max_by_key(|pin| pin.made_ms);
+        found.extend(kept.map(|pin| (pin.made_ms, Candidate::InEngine(&pin.image), "an earlier rollout")));
     }
     found.sort_by_key(|(time_ms, candidate, _)| Reverse((candidate.is_own(), *time_ms)));
     found.into_iter().map(|(_, candidate, place)| (candidate, place)).collect()

@@ -314,8 +314,7 @@ pub enum ProbeAction {
 pub enum RuntimeAction {
     /// List this node's own containers (labels cluster and node). Answered by `Listed` or `ListFailed`.
     List,
-    /// Make sure that an image is there. Answered by `ImageReady` or `ImageFailed`, or where nodes share images by
-    /// `ImageChosen` or `ImageRefused`.
+    /// Make sure that an image is there. Answered by `ImageReady`, `ImageFailed`, `ImageChosen` or `ImageRefused`.
     EnsureImage {
         /// The reference.
         image: String,
@@ -325,7 +324,6 @@ pub enum RuntimeAction {
         #[serde(default)]
         logins: Vec<Login>,
         /// The key of the slot, or of the bare pod, that needs it.
-        #[serde(default)]
         slot: String,
     },
     /// Lay out a pod's volumes, or write those again whose files are others now. Answered by `VolumesWritten` or
@@ -568,9 +566,7 @@ pub enum RuntimeEvent {
     ImageNotice {
         /// The reference.
         image: String,
-        /// Whether it is a warning.
-        warning: bool,
-        /// The event's reason, CamelCase.
+        /// The event's reason, CamelCase. All but the one for progress are warnings.
         reason: String,
         /// For a person.
         message: String,

@@ -210,11 +210,11 @@ impl Cluster for Member {
     }
 
     fn tell(&self, image: String, notice: Notice) -> BoxFuture<'_, ()> {
-        let (warning, reason, message) = match notice {
-            Notice::Progress(message) => (false, PULL_PROGRESS, message),
-            Notice::Differs(message) => (true, "ImageDiffers", message),
+        let (reason, message) = match notice {
+            Notice::Progress(message) => (PULL_PROGRESS, message),
+            Notice::Differs(message) => ("ImageDiffers", message),
         };
-        let event = RuntimeEvent::ImageNotice { image, warning, reason: reason.to_owned(), message };
+        let event = RuntimeEvent::ImageNotice { image, reason: reason.to_owned(), message };
         Box::pin(async move {
             // A daemon that stops has no pods that wait.
             let _ = self.core.input(Input::Runtime(event)).await;

@@ -39,6 +39,7 @@ async fn what_runs_gets_a_second_copy_that_outlasts_its_builder() {
     }
     assert_eq!(nodes[1..].iter().filter(|node| node.files() > 0).count(), 1);
     lock(&world.down).insert(nodes[0].id);
+    assert_eq!(nodes[1].get(&wish("web:1", "next", Never, None)).await, Ok(sample.id()), "also for a new rollout");
     for node in &nodes[1..] {
         assert_eq!(node.get(&wanted).await, Ok(sample.id()));
     }
