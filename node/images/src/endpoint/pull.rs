@@ -1,6 +1,6 @@
 //! Reading: manifests, blobs, tags and referrers. What this node lacks it fetches from the nodes that hold the repository's tags.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use futures::StreamExt as _;
@@ -11,11 +11,12 @@ use tokio_util::io::ReaderStream;
 
 use super::{Answer, Call, document, empty, respond, whole};
 use crate::choice::repository;
+use crate::ensure::SHARED;
 use crate::fetch::{Origin, Wanted};
 use crate::oci::{self, Digest, Manifest};
 use crate::peers::open_at;
 use crate::service::Images;
-use crate::store::PART_BYTES;
+use crate::store::{MAX_MANIFESTS, PART_BYTES};
 use crate::{Error, Result};
 
 impl Images {
@@ -45,9 +46,31 @@ impl Images {
         Ok((manifest, bytes))
     }
 
+    /// Fails unless a tag of the repository leads to a manifest. The store keeps a deleted one until it is collected.
+    async fn check_named(self: &Arc<Self>, call: &Call, digest: &Digest) -> Result<()> {
+        let view = self.need_view().await?;
+        let tags = view.tags.values().filter(|tag| repository(&tag.name) == call.repository);
+        let mut open: VecDeque<Digest> = tags.map(|tag| tag.digest.clone()).collect();
+        for _ in 0..open.len() + MAX_MANIFESTS {
+            if open.contains(digest) {
+                return Ok(());
+            }
+            let Some(next) = open.pop_front() else { break };
+            // A tag that cannot be read now must not hide the others.
+            if let Ok((manifest, _)) = self.read_manifest(call, &next).await {
+                open.extend(manifest.children().map(|child| child.digest.clone()));
+            }
+        }
+        Err(Error::Missing(format!("{} has no manifest {digest}", call.repository)))
+    }
+
     pub(super) async fn get_manifest(self: &Arc<Self>, call: &Call, version: &str) -> Result<Answer> {
         let digest = match Digest::parse(version) {
-            Ok(digest) => digest,
+            Ok(digest) if call.repository == SHARED => digest,
+            Ok(digest) => {
+                Box::pin(self.check_named(call, &digest)).await?;
+                digest
+            }
             Err(_) => {
                 let (view, name) = (self.need_view().await?, format!("{}:{version}", call.repository));
                 let digest = view.tags.get(&name).map(|tag| tag.digest.clone());

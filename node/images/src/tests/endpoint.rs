@@ -43,8 +43,10 @@ async fn what_is_pushed_at_one_node_is_on_two_disks_and_is_read_listed_and_delet
     assert_eq!(headers["link"], "</v2/web/tags/list?n=1&last=1>; rel=\"next\"");
     assert_eq!(nodes[2].get(&wish("web:2", "web", PullPolicy::Always, None)).await, Ok(sample.id()));
     let by_digest = format!("/v2/web/manifests/{}", Digest::of(&sample.manifest()));
+    assert_eq!(call(&nodes[0], "HEAD", &by_digest, b"").await.0, 200);
     assert_eq!(call(&nodes[2], "DELETE", &by_digest, b"").await.0, 202);
     assert_eq!(call(&nodes[0], "GET", "/v2/web/manifests/2", b"").await.0, 404);
+    assert_eq!(call(&nodes[0], "GET", &by_digest, b"").await.0, 404);
 }
 
 #[tokio::test]
