@@ -138,3 +138,21 @@ fn a_new_pod_checks_for_its_image_before_it_shares_the_back_off_of_others() {
         assert_eq!((world.running().len(), failed_pulls(&world)), (started, failed));
     }
 }
+
+#[test]
+fn an_image_that_was_chosen_for_one_owner_is_asked_for_again_by_another() {
+    let (mut world, mut askers) = (World::ready(), Vec::<String>::new());
+    world.learn(of("web:1"));
+    world.learn(solo("web:1"));
+    while let Some(action) = world.runtime.asked.front().cloned() {
+        let RuntimeAction::EnsureImage { image, slot, .. } = action else {
+            world.carry_out(0, true);
+            continue;
+        };
+        world.runtime.asked.pop_front();
+        askers.extend((image == "web:1").then(|| slot.clone()));
+        world.give(Input::Runtime(RuntimeEvent::ImageChosen { image, slot }));
+    }
+    assert!(askers.len() == 2 && askers[0] != askers[1], "{askers:?}");
+    assert_eq!(world.running().len(), 4);
+}

@@ -20,6 +20,8 @@ async fn a_stranger_learns_that_the_node_is_healthy_and_nothing_else() {
         "/apis",
         "/api/v1",
         "/openapi/v2",
+        "/v2/",
+        "/v2/web/manifests/1",
         "/skein/v1/peers",
         "/skein/v1/kubeconfig",
         "/skein/v1/tokens",

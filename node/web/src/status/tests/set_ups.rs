@@ -291,3 +291,13 @@ fn a_pod_on_the_side_without_a_majority_is_not_said_to_start() {
     });
     assert_eq!((status.workloads[0].word.as_str(), status.troubles.len()), ("waiting for a majority", 1));
 }
+
+#[test]
+fn a_workload_says_how_far_its_image_is() {
+    let status = status_after(|facts| {
+        let waiting = json!({"name": "app", "image": "web:1", "state": {"waiting": {"reason": "ContainerCreating"}}});
+        object(facts, "Pod")["status"] = json!({"phase": "Pending", "containerStatuses": [waiting]});
+        checkup(facts, "h1").pulls.insert("web:1".into(), "1.0 MB of 2.0 MB".into());
+    });
+    assert_eq!(status.workloads[0].word, "getting its image (1.0 MB of 2.0 MB)");
+}
