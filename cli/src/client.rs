@@ -285,11 +285,6 @@ impl Client {
         if status.is_success() { parse(&bytes) } else { Err(refused(status.as_u16(), &bytes)) }
     }
 
-    /// The token of its kubeconfig, if it has one.
-    pub(crate) fn token(&self) -> Option<String> {
-        skein_images::password_of(self.request().headers_ref()?)
-    }
-
     /// Deletes an object.
     ///
     /// # Errors

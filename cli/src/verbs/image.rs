@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use hyper::body::{Bytes, Frame};
 use serde_json::{Value, json};
+use skein_api::registry::LOGIN_PATH;
 use skein_images::{Row, VERBS_PATH, size};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
@@ -145,17 +146,8 @@ fn table(rows: &[Row]) -> Vec<String> {
 async fn login(client: &Client) -> Result<String, Failure> {
     let port = overview(client).await?["endpoint"].as_u64();
     let port = port.ok_or_else(|| Failure::new("this node's registry has no port").next("its log says why"))?;
-    let token = match client.remote() {
-        Some(_) => client.token(),
-        None => {
-            let text = client.text("/skein/v1/kubeconfig").await?;
-            let kubeconfig = serde_yaml_ng::from_str::<Value>(&text).map_err(Failure::new)?;
-            kubeconfig["users"][0]["user"]["token"].as_str().map(str::to_owned)
-        }
-    };
-    let token = token.ok_or_else(|| {
-        Failure::new("the kubeconfig has a certificate, and Docker needs a token").next("run this with sudo on a node")
-    })?;
+    let signed_in = client.post(LOGIN_PATH, &json!({})).await?;
+    let token = signed_in["token"].as_str().ok_or_else(|| Failure::new("the daemon gives no token"))?;
     // Under sudo, the login is for the user who typed it.
     let user = std::env::var("SUDO_USER").ok().filter(|user| user != "root" && nix::unistd::geteuid().is_root());
     let mut command = Command::new(if user.is_some() { "sudo" } else { "docker" });

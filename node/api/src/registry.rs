@@ -2,26 +2,42 @@
 //!
 //! A layer is large and may be slow, so these requests have neither the limit on bodies nor that on time. The registry ends one that
 //! falls silent. Its clients send the token as a password.
+//!
+//! Docker keeps that password in a file and sends it over loopback without TLS. So a user trades their credential for a token that only
+//! the registry accepts, which has their rights there and ends no later than that credential.
 
 use std::io;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, Method, Request, header};
+use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use futures::{StreamExt as _, TryStreamExt as _};
-use skein_kube::authorize::User;
+use serde_json::json;
+use skein_kube::authorize::{User, account_of};
 use skein_kube::status::Status;
-use skein_pki::token::API_AUDIENCE;
+use skein_pki::token::{API_AUDIENCE, Claims};
 
-use crate::access::{self, authenticate};
-use crate::answer::Answer;
-use crate::shell::Shell;
+use crate::access::credential::Credential;
+use crate::access::{self, Caller, authenticate};
+use crate::answer::{Answer, json_answer};
+use crate::shell::{Shell, now_ms};
+
+/// A POST to it answers with a `token` for the registry alone.
+pub const LOGIN_PATH: &str = "/v2/_skein/login";
+/// The audience of such a token, and its longest life in seconds.
+const AUDIENCE: &str = "skein-registry";
+const LOGIN_SECONDS: u64 = 90 * 24 * 3600;
 
 /// How long a request may take until the response headers, if it never falls silent.
 pub(crate) const REQUEST_LIMIT: Duration = Duration::from_secs(24 * 3600);
 
 pub(crate) fn is_its(path: &str) -> bool {
     path == "/v2" || path.starts_with("/v2/")
+}
+
+/// The audiences of the tokens that count for a path. One for the registry cannot renew itself.
+pub(crate) fn audiences(path: &str) -> &'static [&'static str] {
+    if is_its(path) && path != LOGIN_PATH { &[API_AUDIENCE, AUDIENCE] } else { &[API_AUDIENCE] }
 }
 
 /// Makes a password the bearer token.
@@ -45,13 +61,37 @@ async fn permit(shell: &Shell, user: &User, writes: bool) -> Result<(), Status> 
 
 /// Whether a token may read images, or write them.
 pub async fn admits(shell: &Shell, token: &str, writes: bool) -> bool {
-    match authenticate::verify(shell, token, &[API_AUDIENCE]).await {
+    match authenticate::verify(shell, token, &[API_AUDIENCE, AUDIENCE]).await {
         Ok(Ok(verified)) => permit(shell, &verified.user, writes).await.is_ok(),
         Ok(Err(_)) | Err(_) => false,
     }
 }
 
-pub(crate) async fn serve(shell: &Shell, user: &User, request: Request<Body>) -> Result<Answer, Status> {
+fn login(shell: &Shell, caller: &Caller, credential: &Credential) -> Result<Answer, Status> {
+    let (user, now_s) = (&caller.user, now_ms() / 1000);
+    if caller.by.is_some() || account_of(&user.name).is_some() {
+        return Err(Status::bad_request(
+            "only users sign in, as themselves; a service account's password is its token",
+        ));
+    }
+    let left_s = credential.end_ms().map_or(u64::MAX, |end_ms| (end_ms / 1000).saturating_sub(now_s));
+    let mut claims = Claims::of_user(&user.name, user.groups.clone(), now_s, left_s.min(LOGIN_SECONDS));
+    claims.aud = vec![AUDIENCE.to_owned()];
+    let token = shell.identity.tokens().sign(claims).map_err(|error| Status::internal(&error.to_string()))?;
+    Ok(json_answer(StatusCode::CREATED, &json!({"token": token})))
+}
+
+pub(crate) async fn serve(
+    shell: &Shell,
+    caller: &Caller,
+    credential: &Credential,
+    request: Request<Body>,
+) -> Result<Answer, Status> {
+    let user = &caller.user;
+    if request.uri().path() == LOGIN_PATH && request.method() == Method::POST {
+        permit(shell, user, false).await?;
+        return login(shell, caller, credential);
+    }
     let writes = !matches!(*request.method(), Method::GET | Method::HEAD);
     permit(shell, user, writes).await?;
     let images = shell.backend.images().ok_or_else(Status::no_such_resource)?;

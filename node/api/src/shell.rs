@@ -284,7 +284,8 @@ impl Shell {
             line.entry().mark_health_check();
             return Ok(answer);
         }
-        let (user, credential) = self.user(origin, certificate, request.headers()).await?;
+        let audiences = registry::audiences(request.uri().path());
+        let (user, credential) = self.user(origin, certificate, request.headers(), audiences).await?;
         // Recorded first, so that a refused impersonation is still attributed.
         line.entry().set_caller(&Caller::of(user.clone()));
         if let Some(connection_permit) = request.extensions().get::<Arc<ConnectionPermit>>() {
@@ -294,7 +295,7 @@ impl Shell {
         let caller = impersonate::caller(self, user, request.headers()).await?;
         line.entry().set_caller(&caller);
         if registry::is_its(request.uri().path()) {
-            return Box::pin(registry::serve(self, &caller.user, request)).await;
+            return Box::pin(registry::serve(self, &caller, &credential, request)).await;
         }
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
@@ -334,11 +335,12 @@ impl Shell {
         origin: Origin,
         certificate: Option<&ClientCertificate>,
         headers: &HeaderMap,
+        audiences: &[&str],
     ) -> Result<(User, Credential), Status> {
         let Origin::Network(from) = origin else {
             return Ok((authenticate::master(authenticate::ROOT), Credential::Socket));
         };
-        let known = authenticate::caller(self, certificate, headers).await;
+        let known = authenticate::caller(self, certificate, headers, audiences).await;
         if known.as_ref().is_err_and(|status| status.code == 401) {
             self.metrics.api_unauthorized.increment();
             self.refuse(&from.ip(), "unauthorized");

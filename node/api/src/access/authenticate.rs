@@ -39,6 +39,7 @@ pub async fn caller(
     shell: &Shell,
     certificate: Option<&ClientCertificate>,
     headers: &HeaderMap,
+    audiences: &[&str],
 ) -> Result<(User, Credential), Status> {
     if let Some(shown) = certificate {
         let Subject { user, groups, .. } = &shown.subject;
@@ -50,7 +51,7 @@ pub async fn caller(
         }
     }
     let Some(token) = bearer(headers) else { return Err(Status::unauthorized()) };
-    let verified = verify(shell, token, &[API_AUDIENCE]).await?;
+    let verified = verify(shell, token, audiences).await?;
     verified.map(|verified| (verified.user, verified.credential)).map_err(|why| {
         // The client gets only kube-apiserver's generic message; the reason is logged.
         tracing::debug!(%why, "a token was refused");

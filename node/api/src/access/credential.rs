@@ -92,7 +92,7 @@ impl Credential {
     }
 
     /// The expiry: the first millisecond at which the credential is invalid.
-    fn end_ms(&self) -> Option<u64> {
+    pub(crate) fn end_ms(&self) -> Option<u64> {
         match self {
             Credential::Socket | Credential::Admin(_) => None,
             Credential::Certificate(ClientCertificate { subject, .. }) => Some(subject.until_s.saturating_add(1)),

@@ -67,6 +67,20 @@ async fn a_binding_counts_as_soon_as_it_is_written_and_until_it_is_deleted() {
 }
 
 #[tokio::test]
+async fn a_login_to_the_registry_is_good_for_nothing_else() {
+    const LOGIN: &str = skein_api::registry::LOGIN_PATH;
+    let world = World::new().await;
+    assert_eq!(world.user("alice", &[], "POST", LOGIN).send().await.status.as_u16(), 403);
+    let signed_in = world.request("POST", LOGIN).send().await.json();
+    let bearer = format!("Bearer {}", signed_in["token"].as_str().unwrap());
+    // This node has no registry behind the door.
+    for (method, path, status) in [("GET", "/v2/", 404), ("GET", PODS, 401), ("POST", LOGIN, 401)] {
+        let got = world.stranger(method, path).header("authorization", &bearer).send().await;
+        assert_eq!(got.status.as_u16(), status, "{method} {path}");
+    }
+}
+
+#[tokio::test]
 async fn what_shows_nobody_is_unauthorized() {
     let world = World::new().await;
     world.bind("alice", "cluster-admin", "");
