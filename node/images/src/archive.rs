@@ -1,6 +1,8 @@
 //! Stores what `docker save` writes. Old engines and those with the containerd store lay it out differently, but all write a
 //! `manifest.json` that names the files. No path of the archive reaches the disk.
 
+mod pack;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 
@@ -10,6 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
+pub(crate) use self::pack::{pack, path_of};
 use crate::oci::{self, DOCUMENT_BYTES, Digest, Manifest};
 use crate::store::{MAX_MANIFESTS, PART_BYTES, Store, Writer};
 use crate::{Body, Error, Result};
@@ -37,7 +40,7 @@ struct Files {
 
 impl Files {
     fn blob(&self, digest: &Digest) -> Option<&Writer> {
-        self.written.get(&format!("blobs/sha256/{}", digest.hex())).map(|(writer, _)| writer)
+        self.written.get(&path_of(digest)).map(|(writer, _)| writer)
     }
 
     /// The image of an OCI layout with all that it names, if the archive has all of that. An engine saves the whole index also of an

@@ -4,8 +4,9 @@
 //!    as long as one of them does.
 //! 2. Of two pins the renewed one wins, and then the earlier. So the sides of a partition agree again when it heals.
 //! 3. An image that was built on or pushed to the cluster wins over one from a registry, which may be a stranger's. Among those the
-//!    newest wins, so that a new build reaches the next rollout.
+//!    one that got the name last wins, so that a new build, or an old one that is tagged again, reaches the next rollout.
 //! 4. An image from a registry needs a login that the registry accepts. While it cannot be asked, one that it has accepted will do.
+//! 5. A node whose engine has the image decides from the reports that it has. So pods start as fast as without sharing, in any partition.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -49,17 +50,22 @@ pub(crate) fn runs_on(architecture: &str, of_node: &str) -> bool {
     architecture.is_empty() || architecture == of_node
 }
 
+/// The cluster's tag of a name, which may have a digest.
+pub(crate) fn tag_of<'a>(view: &'a View, name: &str) -> Option<&'a Tag> {
+    let by_digest = || view.tags.values().find(|tag| name == format!("{}@{}", repository(&tag.name), tag.digest));
+    view.tags.get(name).or_else(by_digest)
+}
+
 /// What the cluster has under a name for this node, the best first, each with where it is.
 pub(crate) fn candidates<'a>(view: &'a View, name: &str) -> Vec<(Candidate<'a>, &'a str)> {
     let mut found: Vec<(u64, Candidate<'a>, &'a str)> = Vec::new();
-    let by_digest = || view.tags.values().find(|tag| name == format!("{}@{}", repository(&tag.name), tag.digest));
-    if let Some(tag) = view.tags.get(name).or_else(by_digest) {
+    if let Some(tag) = tag_of(view, name) {
         found.push((tag.pushed_ms, Candidate::Pushed(tag), "the cluster's tag"));
     }
     for peer in view.peers.values() {
         for named in peer.report.named.iter().filter(|named| named.name == name) {
             if runs_on(&named.image.architecture, &view.architecture) {
-                found.push((named.created_ms, Candidate::InEngine(&named.image), peer.name.as_str()));
+                found.push((named.image.since_ms, Candidate::InEngine(&named.image), peer.name.as_str()));
             }
         }
     }
@@ -67,7 +73,7 @@ pub(crate) fn candidates<'a>(view: &'a View, name: &str) -> Vec<(Candidate<'a>, 
     if !found.iter().any(|(_, candidate, _)| candidate.is_own()) {
         let pins = view.pins().filter(|pin| pin.name == name && pin.architecture == view.architecture);
         let kept = pins.filter(|pin| pin.image.is_own && view.has(&pin.image.program)).max_by_key(|pin| pin.made_ms);
-        found.extend(kept.map(|pin| (pin.made_ms, Candidate::InEngine(&pin.image), "an earlier rollout")));
+        found.extend(kept.map(|pin| (pin.image.since_ms, Candidate::InEngine(&pin.image), "an earlier rollout")));
     }
     found.sort_by_key(|(time_ms, candidate, _)| Reverse((candidate.is_own(), *time_ms)));
     found.into_iter().map(|(_, candidate, place)| (candidate, place)).collect()
@@ -104,12 +110,16 @@ pub(crate) fn grant(salt: &str, repository: &str, login: Option<&Login>) -> Stri
     Digest::of(all.to_string().as_bytes()).hex()[..32].to_owned()
 }
 
-/// Whether these logins count without a word of the registry. Of an image that somebody put into an engine by hand nothing is known.
+/// The grants for a repository that any member knows, also one that is down.
+pub(crate) fn grants<'a>(view: &'a View, repository: &str) -> BTreeSet<&'a String> {
+    let reports = view.peers.values().map(|peer| &peer.report).chain(&view.absent);
+    reports.filter_map(|report| report.grants.get(repository)).flatten().collect()
+}
+
+/// Whether one of these logins, or none at all, counts without a word of the registry.
 pub(crate) fn is_granted(view: &View, salt: &str, repository: &str, logins: &[Option<Login>]) -> bool {
-    let known: BTreeSet<&String> =
-        view.peers.values().filter_map(|peer| peer.report.grants.get(repository)).flatten().collect();
-    let mut offered = logins.iter().map(Option::as_ref).chain([None]).map(|login| grant(salt, repository, login));
-    known.is_empty() || offered.any(|grant| known.contains(&grant))
+    let known = grants(view, repository);
+    logins.iter().map(Option::as_ref).chain([None]).any(|login| known.contains(&grant(salt, repository, login)))
 }
 
 #[cfg(test)]
@@ -136,7 +146,13 @@ pub(crate) mod tests {
     }
 
     fn image(program: &str, architecture: &str, is_own: bool) -> Image {
-        Image { program: Digest::of(program.as_bytes()), architecture: architecture.into(), is_own, root: None }
+        Image {
+            program: Digest::of(program.as_bytes()),
+            architecture: architecture.into(),
+            is_own,
+            since_ms: 0,
+            root: None,
+        }
     }
 
     pub(crate) fn pin(made_ms: u64, renewed_ms: u64) -> Pin {
@@ -146,8 +162,8 @@ pub(crate) mod tests {
 
     #[test]
     fn the_newest_build_for_this_architecture_wins_over_a_strangers_image() {
-        let has = |created_ms, image| Report {
-            named: vec![Named { name: "web:1".into(), created_ms, image }],
+        let has = |since_ms: u64, image: Image| Report {
+            named: vec![Named { name: "web:1".into(), image: Image { since_ms, ..image } }],
             ..Report::default()
         };
         let view = view(vec![

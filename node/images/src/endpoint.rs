@@ -1,6 +1,6 @@
 //! The distribution protocol below `/v2/`: its routes, its errors, and its server on loopback. The API serves the same over TLS.
 //!
-//! Loopback is open to every user of the machine, so each request needs a password: a token of the API, or the one that the engine got
+//! Loopback is open to every user of the machine, so each request needs a password: a user's token, or the one that the engine got
 //! for a pull. That one reads by digest alone, and ends with the pull.
 
 mod pull;
@@ -29,7 +29,7 @@ use skein_model::runtime::reference::Reference;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::ensure::SHARED;
+use crate::install::SHARED;
 use crate::service::{Images, lock};
 use crate::{Body, Error, Result};
 
@@ -221,7 +221,7 @@ impl Images {
             let reads = matches!(request.method().as_str(), "GET" | "HEAD");
             let is_for_engine = path == "/v2/" || path.starts_with(&format!("/v2/{SHARED}/"));
             let is_engine =
-                reads && is_for_engine && password.as_ref().is_some_and(|it| lock(&self.tokens).contains(it));
+                reads && is_for_engine && password.as_ref().is_some_and(|it| lock(&self.tokens).contains_key(it));
             let is_admitted = match password {
                 Some(password) if !is_engine => self.config.cluster.admits(password, !reads).await,
                 _ => is_engine,

@@ -1,7 +1,7 @@
 //! Brings blobs into the store, from peers or from a registry, in the order that `chain` gives.
 //!
 //! A node fetches a blob once, however many of its pulls need it. If a source fails the next goes on at the same byte, and so does
-//! the next attempt if all fail. What does not have its digest is thrown away, and its sender told to check its disk.
+//! the next attempt if all fail. A part that does not have its mark is thrown away, and its sender told to check its disk.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -12,17 +12,19 @@ use reqwest::Method;
 use skein_gossip::NodeId;
 use tokio::sync::watch;
 
+use crate::chain::{self, Source};
 use crate::oci::{DOCUMENT_BYTES, Descriptor, Digest, Manifest};
 use crate::peers::Request;
 use crate::progress::Progress;
 use crate::report::View;
 use crate::service::{Images, lock};
-use crate::store::{MAX_MANIFESTS, Writer};
+use crate::store::{MAX_MANIFESTS, Mark, Writer};
 use crate::upstream::Upstream;
-use crate::{Error, Result, chain};
+use crate::{Error, Result};
 
-/// How many blobs of one image are fetched at once.
-const BLOBS_AT_ONCE: usize = 3;
+/// How many blobs of one image are fetched at once. The second keeps the line busy while the first is flushed; more would only make
+/// an engine wait longer for its first layer.
+const BLOBS_AT_ONCE: usize = 2;
 /// The most sources that one attempt reads from.
 const MAX_SOURCES: usize = 64;
 
@@ -71,7 +73,8 @@ impl Wanted {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Arrival {
     pub(crate) path: PathBuf,
-    pub(crate) have: u64,
+    pub(crate) marks: Arc<Mutex<Vec<Mark>>>,
+    have: u64,
     from: String,
     pub(crate) end: Option<Result<()>>,
 }
@@ -80,7 +83,7 @@ pub(crate) struct Arrival {
 pub(crate) struct Sink<'a> {
     writer: &'a mut Writer,
     arrival: &'a watch::Sender<Arrival>,
-    limit: u64,
+    pub(crate) wanted: &'a Wanted,
 }
 
 impl Sink<'_> {
@@ -88,14 +91,26 @@ impl Sink<'_> {
         self.writer.len
     }
 
-    pub(crate) async fn accept(&mut self, part: &[u8]) -> Result<()> {
-        if self.writer.len.saturating_add(part.len() as u64) > self.limit {
+    /// A registry has no marks.
+    pub(crate) async fn accept(&mut self, part: &[u8], mark: Option<&Mark>) -> Result<()> {
+        if self.writer.len.saturating_add(part.len() as u64) > self.wanted.limit {
             return Err(Error::Unavailable("more arrives of a blob than its manifest says".to_owned()));
         }
-        self.writer.write(part).await?;
+        if let Some(mark) = mark {
+            if !self.writer.write_marked(part, mark).await? {
+                return Err(Error::Corrupt(self.wanted.digest.clone()));
+            }
+        } else {
+            self.writer.write(part).await?;
+        }
         let have = self.writer.len;
         self.arrival.send_modify(|arrival| arrival.have = have);
         Ok(())
+    }
+
+    fn announce(&self, from: String) {
+        let (path, marks) = (self.writer.path.clone(), self.writer.marks.clone());
+        self.arrival.send_replace(Arrival { path, marks, have: self.writer.len, from, end: None });
     }
 }
 
@@ -176,20 +191,13 @@ impl Images {
             Some(writer) => writer,
             None => self.store.writer().await?,
         };
-        let mut failed = BTreeSet::new();
         let mut failure = Error::Missing(format!("no machine that is up has {digest}"));
+        let (mut failed, mut is_in_doubt) = (BTreeSet::new(), false);
         for _ in 0..MAX_SOURCES {
             let before = self.join(view, digest, &failed).await;
-            let (source, start) = (chain::source(view, &before, &origin.holders, &failed), writer.len);
-            let from = source.map(|source| view.name_of(&source.node));
-            let Some(from) = from.or_else(|| origin.upstream.as_ref().map(|it| it.registry.clone())) else { break };
-            arrival.send_replace(Arrival { path: writer.path.clone(), have: start, from, end: None });
-            let sink = Sink { writer: &mut writer, arrival, limit: wanted.limit };
-            let read = match (source, &origin.upstream) {
-                (Some(source), _) => self.read_peer(view, source, digest, sink).await,
-                (None, Some(upstream)) => Box::pin(read_upstream(upstream, wanted, sink)).await,
-                (None, None) => break,
-            };
+            let (peer, start) = (chain::source(view, &before, &origin.holders, &failed), writer.len);
+            let sink = Sink { writer: &mut writer, arrival, wanted };
+            let Some(read) = Box::pin(self.read_source(origin, peer, sink)).await else { break };
             let is_over = read.is_ok() || (writer.len == wanted.limit && writer.len > start);
             match read {
                 Err(error @ (Error::Full | Error::Io(_))) => return Err(error),
@@ -197,38 +205,54 @@ impl Images {
                 Err(error) if !is_over => failure = error,
                 _ => {
                     (failure, writer) = (Error::Corrupt(digest.clone()), self.store.writer().await?);
-                    if let Some(source) = source {
-                        // Its answer changes nothing here.
-                        let _ = self.ask::<()>(source.node, &Request::Check(digest.clone())).await;
-                    }
                     // Of bytes from several sources it is not known whose were wrong.
                     if start > 0 {
                         continue;
                     }
                 }
             }
-            match source {
-                Some(source) => drop(failed.insert(source.node)),
+            // What came from a registry is unchecked, and may be why a peer's mark does not fit.
+            is_in_doubt |= matches!(failure, Error::Corrupt(_));
+            match peer {
+                Some(peer) => failed.extend([peer.node]),
                 None if writer.len > start => {}
                 None => break,
             }
         }
-        if writer.len > 0 {
+        if writer.len > 0 && !is_in_doubt {
             self.pause(digest.hex().to_owned(), writer)?;
         }
         Err(failure)
     }
+
+    /// Reads from a peer, or else from the registry. `None`: there is neither.
+    async fn read_source(&self, origin: &Origin, peer: Option<Source>, sink: Sink<'_>) -> Option<Result<()>> {
+        let Some(peer) = peer else {
+            let upstream = origin.upstream.as_ref()?;
+            sink.announce(upstream.registry.clone());
+            return Some(Box::pin(read_upstream(upstream, sink)).await);
+        };
+        let name = origin.view.name_of(&peer.node);
+        sink.announce(name.clone());
+        let read = self.read_peer(peer, &name, sink).await;
+        if let Err(Error::Corrupt(digest)) = &read {
+            tracing::warn!(peer = %name, %digest, "a part of an image is damaged; another source is asked");
+            // Its answer changes nothing here.
+            let _ = self.ask::<()>(peer.node, &Request::Check(digest.clone())).await;
+        }
+        Some(read)
+    }
 }
 
-async fn read_upstream(upstream: &Upstream, wanted: &Wanted, mut sink: Sink<'_>) -> Result<()> {
-    let path = format!("{}/{}", if wanted.is_manifest { "manifests" } else { "blobs" }, wanted.digest);
+async fn read_upstream(upstream: &Upstream, mut sink: Sink<'_>) -> Result<()> {
+    let path = format!("{}/{}", if sink.wanted.is_manifest { "manifests" } else { "blobs" }, sink.wanted.digest);
     let mut response = upstream.request(Method::GET, &path, sink.have()).await?;
     // A registry need not honour a range.
     let mut skip = if response.status().as_u16() == 206 { 0 } else { sink.have() };
     while let Some(part) = upstream.part(&mut response).await? {
         let skipped = skip.min(part.len() as u64);
         skip -= skipped;
-        sink.accept(&part[skipped as usize..]).await?;
+        sink.accept(&part[skipped as usize..], None).await?;
     }
     Ok(())
 }

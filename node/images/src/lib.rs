@@ -1,7 +1,7 @@
 //! Every node is a registry: an image that one machine has runs on all, and the internet is asked once.
 //!
-//! `oci`, `report`, `settings`, `choice`, `chain` and `plan` decide, and do no IO. `ensure` gets a pod its image, `fetch` and
-//! `peers` move blobs, `endpoint` speaks the distribution protocol, and `upkeep` keeps two copies and collects garbage.
+//! `oci`, `report`, `settings`, `choice`, `chain` and `plan` decide, and do no IO. `ensure` finds a pod's image, `install` brings it
+//! into the engine, `fetch` and `peers` move blobs, `endpoint` speaks the distribution protocol, and `upkeep` keeps two copies and collects garbage.
 //! The daemon provides a [`Cluster`], and the runtime an [`Engine`].
 
 mod archive;
@@ -11,6 +11,7 @@ mod choice;
 mod endpoint;
 mod ensure;
 mod fetch;
+mod install;
 mod oci;
 mod peers;
 mod plan;
@@ -26,6 +27,7 @@ mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::PathBuf;
 use std::pin::Pin;
 
 use bytes::Bytes;
@@ -104,6 +106,10 @@ pub struct EngineImage {
     pub pulled_from: BTreeSet<String>,
     /// When it was built, in milliseconds since the Unix epoch.
     pub created_ms: u64,
+    /// When it last got a name, likewise; 0 if that is not known.
+    pub tagged_ms: u64,
+    /// Its size.
+    pub bytes: u64,
     /// `architecture`, `rootfs` and `config`, as in an image's configuration.
     pub config: Value,
 }
@@ -112,6 +118,14 @@ pub struct EngineImage {
 pub trait Engine: Send + Sync + 'static {
     /// All its images.
     fn images(&self) -> BoxFuture<'_, Result<Vec<EngineImage>, String>>;
+    /// Yields when an image has got or lost a name. Ends if the engine does.
+    fn changes(&self) -> BoxStream<'static, ()>;
+    /// The id of the image that a reference stands for, if it has one.
+    fn id<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Option<String>>;
+    /// Where it keeps its images, if that is on this machine.
+    fn folder(&self) -> BoxFuture<'_, Option<PathBuf>>;
+    /// Takes an archive, as `docker load` does.
+    fn load(&self, archive: Body) -> BoxFuture<'_, Result<(), String>>;
     /// An image as `docker save` writes it.
     fn export<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Body, String>>;
     /// Has the engine pull, by its own settings. Returns the image's id.
@@ -128,13 +142,15 @@ pub trait Cluster: Send + Sync + 'static {
     fn publish(&self, report: Vec<u8>, architectures: BTreeMap<String, BTreeSet<String>>) -> BoxFuture<'_, ()>;
     /// The owners that have pods which may still need their images. `None`: the daemon is stopping.
     fn owners(&self) -> BoxFuture<'_, Option<BTreeSet<String>>>;
+    /// Whether the owner of a slot, or a bare pod, was made before the cluster shared images.
+    fn predates_sharing(&self, slot: String) -> BoxFuture<'_, bool>;
     /// When the pod of this slot took the place of one that was deleted, in milliseconds since the Unix epoch; 0 if it did not.
     fn replaced_ms(&self, slot: String) -> BoxFuture<'_, u64>;
     /// Opens a stream that the peer hands to [`Images::serve_peer`].
     fn open(&self, peer: NodeId) -> BoxFuture<'_, io::Result<Stream>>;
     /// Sets the cluster's tags by familiar name, and removes those that are `None`. The error is for the user.
     fn set_tags(&self, edits: BTreeMap<String, Option<Tag>>) -> BoxFuture<'_, Result<(), String>>;
-    /// Whether a token of the API may read images, or write them.
+    /// Whether a token may read images, or write them.
     fn admits(&self, token: String, writes: bool) -> BoxFuture<'_, bool>;
     /// Tells this node's pods that wait for an image something, as an event.
     fn tell(&self, image: String, notice: Notice) -> BoxFuture<'_, ()>;

@@ -3,9 +3,11 @@
 //! 1. A frame is its length in four bytes, most significant first, and that many bytes. It is shorter than 16 MiB, so no answer begins
 //!    with the byte by which a node refuses a stream.
 //! 2. A request is one frame of JSON, and so is its answer, but for a blob's.
-//! 3. A blob comes as frames of its bytes, and then the length [`END`]. An empty frame says that the sender is waiting itself, which
-//!    tells a slow registry from a dead peer. A stream that ends otherwise has failed.
-//! 4. Members trust each other with all images, as with all Secrets. The node that runs a pod checks its pull secrets.
+//! 3. A blob comes as a frame for each part, its mark and then its bytes, and ends with the length [`END`]. An empty frame says that the
+//!    sender is waiting itself, which tells a slow registry from a dead peer. A stream that ends otherwise has failed.
+//! 4. A node sends two parts at a time, however many read from it, and the transport keeps little of each in flight. So images build up
+//!    no queue on a line, behind which probes, writes and the copies of volumes would wait.
+//! 5. Members trust each other with all images, as with all Secrets. The node that runs a pod checks its pull secrets.
 
 use std::collections::BTreeSet;
 use std::io::{self, SeekFrom};
@@ -28,20 +30,23 @@ use crate::fetch::{Origin, Sink};
 use crate::oci::Digest;
 use crate::report::{Pin, View};
 use crate::service::{Images, lock};
-use crate::store::PART_BYTES;
-use crate::{Error, Result, Stream, archive};
+use crate::store::{MARK_BYTES, Mark, PART_BYTES, rest_of_part};
+use crate::{Error, Result, Stream};
 
 const END: u32 = 0x00ff_ffff;
 /// The longest frame. A longer one ends the stream.
 const FRAME_BYTES: u32 = 4 << 20;
 /// How long a peer may take over a question, and over work on a whole image.
-const QUESTION_LIMIT: Duration = Duration::from_secs(2);
+pub(crate) const QUESTION_LIMIT: Duration = Duration::from_secs(2);
 const WORK_LIMIT: Duration = Duration::from_secs(30 * 60);
 /// How often a waiting sender says so, and for how long nothing at all may pass.
 const BEAT: Duration = Duration::from_secs(3);
 const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 /// For how long a sender may only wait.
 const STALL_LIMIT: Duration = Duration::from_secs(180);
+/// How many parts a node sends at a time, and after how long a slow reader stops holding up the others.
+pub(crate) const PARTS_AT_ONCE: usize = 2;
+const TURN_LIMIT: Duration = Duration::from_secs(1);
 /// How many nodes are tried for a decision before this one makes it.
 const MAX_DECIDERS: usize = 2;
 
@@ -150,28 +155,20 @@ impl Images {
         pin
     }
 
-    pub(crate) async fn read_peer(
-        &self,
-        view: &View,
-        source: Source,
-        digest: &Digest,
-        mut sink: Sink<'_>,
-    ) -> Result<()> {
-        let name = view.name_of(&source.node);
+    pub(crate) async fn read_peer(&self, source: Source, name: &str, mut sink: Sink<'_>) -> Result<()> {
+        let digest = sink.wanted.digest.clone();
         let failed = |error: io::Error| Error::Unavailable(format!("{name} does not send {digest}: {error}"));
         let request = Request::Blob { digest: digest.clone(), offset: sink.have(), may_follow: source.may_follow };
         let opened = timeout(SILENCE_LIMIT, self.request(source.node, &request)).await;
         let (mut stream, mut moved) = (opened.unwrap_or_else(|late| Err(late.into())).map_err(failed)?, Instant::now());
         loop {
             let frame = timeout(SILENCE_LIMIT, read_frame(&mut stream)).await;
-            match frame.unwrap_or_else(|late| Err(late.into())).map_err(failed)? {
-                None => return Ok(()),
-                Some(part) if !part.is_empty() => {
-                    sink.accept(&part).await?;
-                    moved = Instant::now();
-                }
-                Some(_) if moved.elapsed() > STALL_LIMIT => return Err(failed(io::ErrorKind::TimedOut.into())),
-                Some(_) => {}
+            let Some(frame) = frame.unwrap_or_else(|late| Err(late.into())).map_err(failed)? else { return Ok(()) };
+            if let Some((mark, part)) = frame.split_first_chunk::<MARK_BYTES>() {
+                sink.accept(part, Some(mark)).await?;
+                moved = Instant::now();
+            } else if moved.elapsed() > STALL_LIMIT {
+                return Err(failed(io::ErrorKind::TimedOut.into()));
             }
         }
     }
@@ -210,7 +207,7 @@ impl Images {
                 let before = lock(&self.tracker).join(&digest, peer, &failed);
                 json!(before)
             }
-            Request::Check(digest) => self.store.check(&digest).await.map(|()| Value::Null)?,
+            Request::Check(digest) => self.store.check(&digest).await.map(|_| Value::Null)?,
             Request::Export(program) => {
                 let root = self.export(&program).await?;
                 json!(root)
@@ -223,23 +220,6 @@ impl Images {
         })
     }
 
-    /// Stores a program of the engine, once for all who ask.
-    pub(crate) async fn export(&self, program: &Digest) -> Result<Digest> {
-        let (_turn, _in_use) = (self.exporting.lock().await, self.in_use.read().await);
-        let held = self.report().held.into_iter().find(|(_, held)| held.as_ref() == Some(program));
-        if let Some((root, _)) = held
-            && self.store.tree(&root).await.is_ok()
-        {
-            return Ok(root);
-        }
-        self.list_engine().await?;
-        let found = self.config.engine.as_ref().zip(self.in_engine(program, ""));
-        let (engine, id) = found.ok_or_else(|| Error::Missing("its engine no longer has the image".to_owned()))?;
-        let body = engine.export(&id).await.map_err(Error::Engine)?;
-        let root = archive::import(&self.store, body).await?;
-        self.hold(&root).await.map(|()| root)
-    }
-
     async fn send_blob(&self, stream: &mut Stream, digest: &Digest, offset: u64, may_follow: bool) -> io::Result<()> {
         let mut arriving = lock(&self.arrivals).get(digest).filter(|_| may_follow).cloned();
         let mut sent = offset;
@@ -248,37 +228,61 @@ impl Images {
             if now.end.is_some() {
                 break;
             }
-            if now.have > sent {
-                // It may have got its final name meanwhile.
-                let Ok(file) = open_at(&now.path, sent).await else { break };
-                sent += send_parts(stream, file, now.have - sent).await?;
-            } else {
+            let marks = marks_from(&lock(&now.marks), sent);
+            if marks.is_empty() {
                 write_frame(stream, 0, &[]).await?;
+            } else if let Ok(file) = open_at(&now.path, sent).await {
+                // If it cannot be opened it has just got its final name, or was given up.
+                sent = self.send_parts(stream, file, sent, marks).await?;
             }
             if matches!(timeout(BEAT, arrival.changed()).await, Ok(Err(_))) {
                 break;
             }
         }
-        send_parts(stream, open_at(&self.store.path(digest), sent).await?, u64::MAX).await?;
+        let marks = marks_from(&self.store.marks(digest).await.map_err(io::Error::other)?, sent);
+        let file = open_at(&self.store.path(digest), sent).await?;
+        self.send_parts(stream, file, sent, marks).await?;
         write_frame(stream, END, &[]).await
     }
+
+    /// Sends a part for each mark, from the offset at which the file is. Returns the offset after them.
+    async fn send_parts(
+        &self,
+        stream: &mut Stream,
+        mut file: File,
+        mut offset: u64,
+        marks: Vec<Mark>,
+    ) -> io::Result<u64> {
+        let size = file.metadata().await?.len();
+        for mark in marks {
+            let length = size.saturating_sub(offset).min(rest_of_part(offset) as u64);
+            let mut frame = vec![0; MARK_BYTES + length as usize];
+            frame[..MARK_BYTES].copy_from_slice(&mark);
+            file.read_exact(&mut frame[MARK_BYTES..]).await?;
+            self.send_in_turn(stream, &frame).await?;
+            offset += length;
+        }
+        Ok(offset)
+    }
+
+    async fn send_in_turn(&self, stream: &mut Stream, frame: &[u8]) -> io::Result<()> {
+        let turn = self.sending.acquire().await;
+        let mut writing = std::pin::pin!(write_frame(stream, frame.len() as u32, frame));
+        if let Ok(written) = timeout(TURN_LIMIT, &mut writing).await {
+            return written;
+        }
+        drop(turn);
+        writing.await
+    }
+}
+
+/// The marks of the part that has an offset, and of those after it.
+fn marks_from(marks: &[Mark], offset: u64) -> Vec<Mark> {
+    marks.iter().skip((offset / PART_BYTES as u64) as usize).copied().collect()
 }
 
 pub(crate) async fn open_at(path: &Path, offset: u64) -> io::Result<File> {
     let mut file = File::open(path).await?;
     file.seek(SeekFrom::Start(offset)).await?;
     Ok(file)
-}
-
-/// Sends a file to its end, or `most` bytes of it. Returns how many it sent.
-async fn send_parts(stream: &mut Stream, file: File, most: u64) -> io::Result<u64> {
-    let (mut file, mut part, mut sent) = (file.take(most), vec![0; PART_BYTES], 0);
-    loop {
-        let count = file.read(&mut part).await?;
-        if count == 0 {
-            return Ok(sent);
-        }
-        write_frame(stream, count as u32, &part[..count]).await?;
-        sent += count as u64;
-    }
 }

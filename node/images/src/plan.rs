@@ -68,15 +68,17 @@ pub(crate) fn needs(view: &View) -> Vec<Need<'_>> {
 }
 
 /// Whether this node may remove a manifest from its store.
-pub(crate) fn may_drop(view: &View, root: &Digest, program: Option<&Digest>, is_full: bool, is_idle: bool) -> bool {
+pub(crate) fn may_drop(view: &View, root: &Digest, program: Option<&Digest>, is_full: bool) -> bool {
     let is_spare = |need: &Need<'_>| {
         let in_engine = matches!(need, Need::Pin(_))
             && view.peers.get(&view.me).is_some_and(|peer| peer.report.engine_has(need.key()));
         in_engine || need.holders(view).into_iter().take_while(|id| *id != view.me).count() >= COPIES
     };
+    // The pods of a machine that is down will need their images again, there or elsewhere.
     let mut needs = needs(view);
+    needs.extend(view.pins_of_absent().map(Need::Pin));
     needs.retain(|need| need.key() == root || Some(need.key()) == program);
-    if needs.is_empty() { is_full || is_idle } else { is_full && needs.iter().all(is_spare) }
+    needs.is_empty() || (is_full && needs.iter().all(is_spare))
 }
 
 #[cfg(test)]
@@ -101,7 +103,7 @@ mod tests {
             let mut copies = 0;
             for (id, has) in view.peers.keys().copied().zip(&has).collect::<Vec<_>>() {
                 view.me = id;
-                let keeps = *has && !may_drop(&view, &digest, None, true, true);
+                let keeps = *has && !may_drop(&view, &digest, None, true);
                 copies += usize::from(keeps || Need::Tag(&tag).is_mine_to_copy(&view, 0));
             }
             prop_assert_eq!(copies, if has.contains(&true) { COPIES } else { 0 });

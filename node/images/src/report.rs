@@ -31,7 +31,6 @@ pub struct Report {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Named {
     pub(crate) name: String,
-    pub(crate) created_ms: u64,
     pub(crate) image: Image,
 }
 
@@ -43,6 +42,8 @@ pub(crate) struct Image {
     pub(crate) architecture: String,
     /// Whether it was built on or pushed to the cluster. Others came from a registry, which decides who may run them.
     pub(crate) is_own: bool,
+    /// When an image of the cluster's own got the name, on the machine where it did so first; when another was built.
+    pub(crate) since_ms: u64,
     /// The manifest or index that a tag led to; `None`: it was found in an engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) root: Option<Digest>,
@@ -157,6 +158,17 @@ impl View {
     /// Whether a live member has a program.
     pub(crate) fn has(&self, program: &Digest) -> bool {
         self.peers.values().any(|peer| peer.report.engine_has(program) || peer.report.stores(program))
+    }
+
+    /// Whether an image can be had from a live member, or perhaps from a registry.
+    pub(crate) fn can_get(&self, image: &Image) -> bool {
+        self.has(&image.program)
+            || image.root.as_ref().is_some_and(|root| !image.is_own || !self.holders(root).is_empty())
+    }
+
+    /// The program of a manifest that a live member stores.
+    pub(crate) fn program_at(&self, root: &Digest) -> Option<Digest> {
+        self.peers.values().find_map(|peer| peer.report.held.get(root)?.clone())
     }
 }
 

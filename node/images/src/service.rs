@@ -4,17 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, RwLock, Semaphore, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::chain::Tracker;
-use crate::choice::{repository, winner};
+use crate::choice::{grants, repository, winner};
 use crate::fetch::Arrival;
-use crate::oci::{Digest, architecture_of, program_of};
+use crate::install::SHARED;
+use crate::oci::{Descriptor, Digest, architecture_of, program_of};
+use crate::peers::PARTS_AT_ONCE;
 use crate::progress::Progress;
 use crate::report::{Image, Named, Pin, Report, View};
 use crate::store::{Store, Writer};
@@ -24,6 +27,8 @@ use crate::{Cluster, Engine, EngineImage, Error, Result};
 const FILE: &str = "index.json";
 /// How many images are fetched for pods at once. Others wait.
 const PULLS_LIMIT: usize = 3;
+/// How long an engine may take to list its images.
+const LIST_LIMIT: Duration = Duration::from_secs(60);
 /// The most pins, repositories with grants, and grants for each. The oldest pin goes, and any of the others.
 const MAX_PINS: usize = 512;
 const MAX_REPOSITORIES: usize = 128;
@@ -51,17 +56,22 @@ pub struct Config {
 pub(crate) struct Kept {
     /// The newest first.
     pub(crate) pins: Vec<Pin>,
-    pub(crate) held: BTreeMap<Digest, Held>,
-    /// The programs that this node has put into its engine, each with whether it is the cluster's own.
-    pub(crate) fetched: BTreeMap<Digest, bool>,
+    /// As in the report.
+    pub(crate) held: BTreeMap<Digest, Option<Digest>>,
+    /// The programs that this node has put into its engine, each with what it came as, by repository.
+    pub(crate) fetched: BTreeMap<Digest, BTreeMap<String, Image>>,
     pub(crate) grants: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// A manifest that the store has with all its blobs.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Held {
-    pub(crate) program: Option<Digest>,
-    pub(crate) since_ms: u64,
+/// An image of the engine, and its program.
+pub(crate) type Listed = (EngineImage, Digest);
+
+/// The image that the pods of an owner start from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Chosen {
+    pub(crate) id: String,
+    /// The familiar name, if the engine took the pods' reference for this image.
+    pub(crate) name: Option<String>,
 }
 
 /// A pull under way: the image as it was asked for, and when it began.
@@ -73,25 +83,30 @@ pub struct Images {
     pub(crate) store: Store,
     /// Where the endpoint listens, once it does.
     pub(crate) address: OnceLock<SocketAddr>,
+    has_begun: AtomicBool,
     pub(crate) kept: Mutex<Kept>,
     /// What is on disk of it.
     saved: tokio::sync::Mutex<Kept>,
-    /// The engine's images, as last listed, with their programs.
-    pub(crate) listed: Mutex<Vec<(EngineImage, Digest)>>,
+    /// The engine's images, as last listed.
+    pub(crate) listed: Mutex<Vec<Listed>>,
     listing: tokio::sync::Mutex<Option<Instant>>,
-    /// The engine's id of the image that pods start from, by owner and image.
-    pub(crate) chosen: Mutex<BTreeMap<(String, String), String>>,
+    /// By owner and reference.
+    pub(crate) chosen: Mutex<BTreeMap<(String, String), Chosen>>,
+    /// Since when nothing needs a manifest that is held.
+    pub(crate) unneeded: Mutex<BTreeMap<Digest, Instant>>,
     /// The architectures of names that were resolved here, and when.
     pub(crate) resolved: Mutex<BTreeMap<String, (Instant, BTreeSet<String>)>>,
     pub(crate) tracker: Mutex<Tracker>,
     pub(crate) arrivals: Mutex<BTreeMap<Digest, watch::Receiver<Arrival>>>,
     /// Uploads between two requests, and downloads between two attempts.
     pub(crate) paused: Mutex<BTreeMap<String, (Instant, Writer)>>,
-    /// The passwords of the engine's pulls that are under way.
-    pub(crate) tokens: Mutex<BTreeSet<String>>,
+    /// The passwords of the engine's pulls that are under way, each with the blobs that it will ask for.
+    pub(crate) tokens: Mutex<BTreeMap<String, Vec<Descriptor>>>,
     pub(crate) pulls: Mutex<Vec<Pull>>,
     pub(crate) faults: Mutex<Vec<String>>,
-    pub(crate) turns: Semaphore,
+    /// A permit for each pull, and for each part that is being sent.
+    pub(crate) pulling: Semaphore,
+    pub(crate) sending: Semaphore,
     pub(crate) exporting: tokio::sync::Mutex<()>,
     /// Shared by all who rely on blobs that no held manifest names yet. A sweep needs it alone, and never waits for it.
     pub(crate) in_use: RwLock<()>,
@@ -112,6 +127,11 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 pub(crate) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
+
+/// Whether the engine got this name only to take an image from this node.
+fn is_interim(name: &str) -> bool {
+    repository(name).ends_with(SHARED)
 }
 
 impl Kept {
@@ -137,10 +157,27 @@ impl Kept {
         grants.insert(grant);
     }
 
+    pub(crate) fn note_fetched(&mut self, name: &str, image: &Image) {
+        self.fetched.entry(image.program.clone()).or_default().insert(repository(name).to_owned(), image.clone());
+    }
+
+    /// What this node got a program as, if it got it under this name's repository.
+    pub(crate) fn fetched_as(&self, program: &Digest, name: &str) -> Option<&Image> {
+        self.fetched.get(program)?.get(repository(name))
+    }
+
     /// What an engine's image is under one of its names.
-    pub(crate) fn image(&self, (found, program): &(EngineImage, Digest), name: &str) -> Image {
-        let is_own = self.fetched.get(program).copied().unwrap_or(!found.pulled_from.contains(repository(name)));
-        Image { program: program.clone(), architecture: architecture_of(&found.config), is_own, root: None }
+    pub(crate) fn image(&self, (found, program): &Listed, name: &str) -> Image {
+        // Its id, or the name under which it came in, must not make a private image a build.
+        let is_alias = self.fetched.contains_key(program) && (is_interim(name) || !found.names.contains(name));
+        let (is_own, since_ms) = match self.fetched_as(program, name) {
+            Some(fetched) if fetched.is_own => (true, fetched.since_ms),
+            None if !is_alias && !found.pulled_from.contains(repository(name)) => {
+                (true, found.created_ms.max(found.tagged_ms))
+            }
+            _ => (false, found.created_ms),
+        };
+        Image { program: program.clone(), architecture: architecture_of(&found.config), is_own, since_ms, root: None }
     }
 }
 
@@ -161,11 +198,13 @@ impl Images {
             store: Store::open(&config.dir),
             config,
             address: OnceLock::new(),
+            has_begun: AtomicBool::new(false),
             saved: tokio::sync::Mutex::new(kept.clone()),
             kept: Mutex::new(kept),
             listed: Mutex::default(),
             listing: tokio::sync::Mutex::default(),
             chosen: Mutex::default(),
+            unneeded: Mutex::default(),
             resolved: Mutex::default(),
             tracker: Mutex::default(),
             arrivals: Mutex::default(),
@@ -173,11 +212,18 @@ impl Images {
             tokens: Mutex::default(),
             pulls: Mutex::default(),
             faults: Mutex::default(),
-            turns: Semaphore::new(PULLS_LIMIT),
+            pulling: Semaphore::new(PULLS_LIMIT),
+            sending: Semaphore::new(PARTS_AT_ONCE),
             exporting: tokio::sync::Mutex::default(),
             in_use: RwLock::default(),
             news: Notify::new(),
         })
+    }
+
+    /// Whether this node has seen the cluster share images.
+    #[must_use]
+    pub fn has_begun(&self) -> bool {
+        self.has_begun.load(Ordering::Relaxed)
     }
 
     /// How far each pull is, by the image's name as it was asked for.
@@ -195,9 +241,13 @@ impl Images {
 
     /// The cluster, with this node's report as it is now.
     pub(crate) async fn view(&self) -> Option<View> {
-        let mut view = self.config.cluster.view().await?;
+        self.config.cluster.view().await.map(|view| self.with_own_report(view))
+    }
+
+    pub(crate) fn with_own_report(&self, mut view: View) -> View {
+        self.has_begun.store(true, Ordering::Relaxed);
         view.peers.entry(view.me).or_default().report = self.report();
-        Some(view)
+        view
     }
 
     pub(crate) async fn need_view(&self) -> Result<Arc<View>> {
@@ -210,16 +260,16 @@ impl Images {
         let kept = lock(&self.kept);
         let mut named = Vec::new();
         for one in &listed {
-            for name in one.0.names.iter().filter(|name| !name.contains('@')) {
-                named.push(Named { name: name.clone(), created_ms: one.0.created_ms, image: kept.image(one, name) });
+            for name in one.0.names.iter().filter(|name| !name.contains('@') && !is_interim(name)) {
+                named.push(Named { name: name.clone(), image: kept.image(one, name) });
             }
         }
-        named.sort_by(|one, other| (other.created_ms, &one.name).cmp(&(one.created_ms, &other.name)));
+        named.sort_by(|one, other| (other.image.since_ms, &one.name).cmp(&(one.image.since_ms, &other.name)));
         let is_pinned = |program: &Digest| kept.pins.iter().any(|pin| pin.image.program == *program);
         Report {
             named,
             programs: listed.into_iter().map(|(_, program)| program).filter(is_pinned).collect(),
-            held: kept.held.iter().map(|(root, held)| (root.clone(), held.program.clone())).collect(),
+            held: kept.held.clone(),
             pins: kept.pins.clone(),
             grants: kept.grants.clone(),
         }
@@ -238,17 +288,23 @@ impl Images {
             let program = program_of(&image.config);
             (image, program)
         };
-        let listed = engine.images().await.map_err(Error::Engine)?.into_iter().map(with_program).collect();
-        *lock(&self.listed) = listed;
+        let listed = timeout(LIST_LIMIT, engine.images()).await;
+        let listed = listed.unwrap_or_else(|_| Err("the engine lists no images".to_owned())).map_err(Error::Engine)?;
+        *lock(&self.listed) = listed.into_iter().map(with_program).collect();
+        self.news.notify_one();
         *begun = Some(now);
         Ok(())
     }
 
-    /// The engine's id of a program; of several, the one with this name.
-    pub(crate) fn in_engine(&self, program: &Digest, name: &str) -> Option<String> {
+    pub(crate) fn listed_as(&self, id: &str) -> Option<Listed> {
+        lock(&self.listed).iter().find(|(image, _)| image.id == id).cloned()
+    }
+
+    /// The engine's image of a program; of several, the one with this name.
+    pub(crate) fn in_engine(&self, program: &Digest, name: &str) -> Option<EngineImage> {
         let listed = lock(&self.listed);
         let fitting = listed.iter().filter(|(_, own)| own == program);
-        fitting.max_by_key(|(image, _)| image.names.contains(name)).map(|(image, _)| image.id.clone())
+        fitting.max_by_key(|(image, _)| image.names.contains(name)).map(|(image, _)| image.clone())
     }
 
     /// Notes that the store has a manifest with all its blobs.
@@ -261,7 +317,8 @@ impl Images {
         };
         let config = config.and_then(|bytes| serde_json::from_slice::<serde_json::Value>(&bytes).ok());
         let program = config.filter(|config| config["rootfs"].is_object()).map(|config| program_of(&config));
-        lock(&self.kept).held.insert(root.clone(), Held { program, since_ms: now_ms() });
+        lock(&self.kept).held.insert(root.clone(), program);
+        lock(&self.unneeded).remove(root);
         self.news.notify_one();
         self.save().await
     }
@@ -270,7 +327,7 @@ impl Images {
     pub(crate) fn adopt(&self, view: &View, pin: &Pin) {
         let (mut kept, repository) = (lock(&self.kept), repository(&pin.name));
         kept.adopt(pin);
-        for grant in view.peers.values().filter_map(|peer| peer.report.grants.get(repository)).flatten() {
+        for grant in grants(view, repository) {
             kept.grant(repository, grant.clone());
         }
         self.news.notify_one();

@@ -1,8 +1,13 @@
 //! Blobs and manifests on disk, by digest. A file gets its name only when it is whole, checked and flushed.
+//!
+//! Beside each blob are its *marks*: for each part, the hash of the blob up to that part's end, noted when it was written. With them a
+//! receiver checks every part before it keeps it or passes it on. They cost no second pass, since the digest needs that hash anyway.
 
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
@@ -11,16 +16,20 @@ use tokio::fs::File;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::oci::{DOCUMENT_BYTES, Digest, Manifest};
+use crate::service::lock;
 use crate::{Error, Result};
 
 /// What images leave to the cluster's state: a twentieth of the disk, within these bounds.
 const RESERVE_BYTES: (u64, u64) = (64 << 20, 2 << 30);
-/// After how many bytes a writer looks at the free space again, and flushes. A flush of gigabytes would hold up the state's.
-const FLUSH_BYTES: u64 = 16 << 20;
-/// How much is read or sent at once.
+/// After how many bytes a writer flushes. One flush of gigabytes would hold up those of the state and of volumes.
+const FLUSH_BYTES: u64 = 8 << 20;
+/// The size of a part. Nodes must agree on it.
 pub(crate) const PART_BYTES: usize = 256 << 10;
 /// The most manifests below one index.
 pub(crate) const MAX_MANIFESTS: usize = 256;
+pub(crate) const MARK_BYTES: usize = 32;
+
+pub(crate) type Mark = [u8; MARK_BYTES];
 
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
@@ -36,6 +45,29 @@ pub(crate) struct Writer {
     hasher: Sha256,
     pub(crate) len: u64,
     flushed: u64,
+    /// Those of the whole parts that can be read from the file.
+    pub(crate) marks: Arc<Mutex<Vec<Mark>>>,
+}
+
+fn mark_of(hasher: &Sha256) -> Mark {
+    hasher.clone().finalize().into()
+}
+
+/// Hashes bytes that begin at an offset of a blob, and returns the marks of the parts that they complete.
+fn hash(hasher: &mut Sha256, offset: u64, mut bytes: &[u8]) -> Vec<Mark> {
+    let (mut marks, mut room) = (Vec::new(), rest_of_part(offset));
+    while let Some((part, rest)) = bytes.split_at_checked(room) {
+        hasher.update(part);
+        marks.push(mark_of(hasher));
+        (bytes, room) = (rest, PART_BYTES);
+    }
+    hasher.update(bytes);
+    marks
+}
+
+/// The bytes from an offset to the end of its part.
+pub(crate) fn rest_of_part(offset: u64) -> usize {
+    PART_BYTES - (offset % PART_BYTES as u64) as usize
 }
 
 /// A name that nobody can guess.
@@ -59,6 +91,10 @@ impl Store {
         self.dir.join("blobs").join(digest.hex())
     }
 
+    fn marks_path(&self, digest: &Digest) -> PathBuf {
+        self.dir.join("marks").join(digest.hex())
+    }
+
     /// The size of a blob, if it is here.
     pub(crate) fn size(&self, digest: &Digest) -> Option<u64> {
         std::fs::metadata(self.path(digest)).ok().map(|found| found.len())
@@ -70,18 +106,24 @@ impl Store {
         Some(Disk { size: bytes(found.blocks()), free: bytes(found.blocks_available()) })
     }
 
+    /// Whether a folder is on the store's file system.
+    pub(crate) fn shares_disk_with(&self, folder: &Path) -> bool {
+        let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
+        device(folder).is_some_and(|other| self.dir.ancestors().find_map(device) == Some(other))
+    }
+
     pub(crate) fn check_room(&self, bytes: u64) -> Result<()> {
         if self.disk().is_none_or(|disk| has_room(disk, bytes)) { Ok(()) } else { Err(Error::Full) }
     }
 
     pub(crate) async fn writer(&self) -> Result<Writer> {
-        self.check_room(FLUSH_BYTES)?;
-        for folder in ["partial", "blobs"] {
+        self.check_room(0)?;
+        for folder in ["partial", "blobs", "marks"] {
             tokio::fs::create_dir_all(self.dir.join(folder)).await?;
         }
         let path = self.dir.join("partial").join(random_name()?);
         let file = File::create(&path).await?;
-        Ok(Writer { store: self.clone(), file, path, hasher: Sha256::new(), len: 0, flushed: 0 })
+        Ok(Writer { store: self.clone(), file, path, hasher: Sha256::new(), len: 0, flushed: 0, marks: Arc::default() })
     }
 
     pub(crate) async fn put(&self, bytes: &[u8]) -> Result<Digest> {
@@ -99,7 +141,7 @@ impl Store {
         }
         let bytes = tokio::fs::read(self.path(digest)).await?;
         if Digest::of(&bytes) != *digest {
-            tokio::fs::remove_file(self.path(digest)).await?;
+            self.remove(digest).await?;
             return Err(Error::Corrupt(digest.clone()));
         }
         Ok(bytes)
@@ -130,19 +172,58 @@ impl Store {
         Ok(all)
     }
 
-    /// Removes a blob if it has lost its content.
-    pub(crate) async fn check(&self, digest: &Digest) -> Result<()> {
-        let (mut file, mut hasher) = (File::open(self.path(digest)).await?, Sha256::new());
-        let mut part = vec![0; PART_BYTES];
-        loop {
-            match file.read(&mut part).await? {
-                0 => break,
-                count => hasher.update(&part[..count]),
+    /// A blob's marks. They are not flushed, and are made again if a crash has cost them.
+    pub(crate) async fn marks(&self, digest: &Digest) -> Result<Vec<Mark>> {
+        let size = self.size(digest).ok_or_else(|| Error::Missing(format!("{digest} is not on this node")))?;
+        match tokio::fs::read(self.marks_path(digest)).await {
+            Ok(bytes) if bytes.len() as u64 == size.div_ceil(PART_BYTES as u64) * MARK_BYTES as u64 => {
+                Ok(bytes.as_chunks::<MARK_BYTES>().0.to_vec())
             }
+            _ => self.check(digest).await,
         }
-        if Digest::finish(hasher) != *digest {
+    }
+
+    /// `marks` are those of the whole parts. A shorter last part ends where `hasher` is.
+    async fn write_marks(
+        &self,
+        digest: &Digest,
+        mut marks: Vec<Mark>,
+        hasher: &Sha256,
+        size: u64,
+    ) -> Result<Vec<Mark>> {
+        if rest_of_part(size) < PART_BYTES {
+            marks.push(mark_of(hasher));
+        }
+        tokio::fs::write(self.marks_path(digest), marks.concat()).await?;
+        Ok(marks)
+    }
+
+    /// Reads a blob through. Removes it if it has lost its content, and else renews its marks.
+    pub(crate) async fn check(&self, digest: &Digest) -> Result<Vec<Mark>> {
+        let (mut file, mut hasher) = (File::open(self.path(digest)).await?, Sha256::new());
+        let (mut part, mut marks, mut size) = (vec![0; PART_BYTES], Vec::new(), 0);
+        loop {
+            let count = file.read(&mut part).await?;
+            if count == 0 {
+                break;
+            }
+            marks.extend(hash(&mut hasher, size, &part[..count]));
+            size += count as u64;
+        }
+        if Digest::finish(hasher.clone()) != *digest {
             tracing::warn!(%digest, "a blob of an image is damaged on disk, and is removed");
-            tokio::fs::remove_file(self.path(digest)).await?;
+            self.remove(digest).await?;
+            return Err(Error::Corrupt(digest.clone()));
+        }
+        self.write_marks(digest, marks, &hasher, size).await
+    }
+
+    async fn remove(&self, digest: &Digest) -> Result<()> {
+        for path in [self.marks_path(digest), self.path(digest)] {
+            match tokio::fs::remove_file(path).await {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
+                _ => {}
+            }
         }
         Ok(())
     }
@@ -156,8 +237,11 @@ impl Store {
         while let Some(entry) = entries.next_entry().await? {
             let digest = Digest::parse(&format!("sha256:{}", entry.file_name().to_string_lossy()));
             let is_old = entry.metadata().await?.modified()?.elapsed().is_ok_and(|age| age >= grace);
-            if is_old && digest.is_ok_and(|digest| !keep.contains(&digest)) {
-                tokio::fs::remove_file(entry.path()).await?;
+            if let Ok(digest) = digest
+                && is_old
+                && !keep.contains(&digest)
+            {
+                self.remove(&digest).await?;
             }
         }
         Ok(())
@@ -171,15 +255,31 @@ fn has_room(disk: Disk, bytes: u64) -> bool {
 impl Writer {
     /// Appends. Afterwards others can read the bytes from its path. After an error it must be dropped.
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<()> {
-        if self.len - self.flushed >= FLUSH_BYTES {
-            self.file.sync_data().await?;
-            self.store.check_room(FLUSH_BYTES)?;
-            self.flushed = self.len;
+        let marks = hash(&mut self.hasher, self.len, bytes);
+        self.append(bytes, marks).await
+    }
+
+    /// The same for a part with its mark. `false`: it does not have that mark, and nothing was written.
+    pub(crate) async fn write_marked(&mut self, part: &[u8], mark: &Mark) -> Result<bool> {
+        let mut hasher = self.hasher.clone();
+        let marks = hash(&mut hasher, self.len, part);
+        if mark_of(&hasher) != *mark {
+            return Ok(false);
         }
+        self.hasher = hasher;
+        self.append(part, marks).await.map(|()| true)
+    }
+
+    async fn append(&mut self, bytes: &[u8], marks: Vec<Mark>) -> Result<()> {
+        self.store.check_room(bytes.len() as u64)?;
         self.file.write_all(bytes).await?;
         self.file.flush().await?;
-        self.hasher.update(bytes);
         self.len += bytes.len() as u64;
+        lock(&self.marks).extend(marks);
+        if self.len - self.flushed >= FLUSH_BYTES {
+            self.file.sync_data().await?;
+            self.flushed = self.len;
+        }
         Ok(())
     }
 
@@ -192,6 +292,8 @@ impl Writer {
         if self.digest() != *digest {
             return Err(Error::Corrupt(digest.clone()));
         }
+        let marks = lock(&self.marks).clone();
+        self.store.write_marks(digest, marks, &self.hasher, self.len).await?;
         self.file.sync_all().await?;
         tokio::fs::rename(&self.path, self.store.path(digest)).await?;
         Ok(File::open(self.store.dir.join("blobs")).await?.sync_all().await?)
@@ -215,6 +317,24 @@ mod tests {
         let disk = |size: u64, free: u64| Disk { size: size << 20, free: free << 20 };
         assert!(has_room(disk(10_000, 600), 100 << 20) && !has_room(disk(10_000, 599), 100 << 20));
         assert!(has_room(disk(1_000_000, 2048), 0) && !has_room(disk(100, 63), 0));
+    }
+
+    #[tokio::test]
+    async fn marks_do_not_depend_on_how_a_blob_came_and_are_made_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path());
+        for size in [0, 1, PART_BYTES, 2 * PART_BYTES + 1] {
+            let (blob, mut writer) = (vec![7_u8; size], store.writer().await.unwrap());
+            for piece in blob.chunks(100_000) {
+                writer.write(piece).await.unwrap();
+            }
+            let digest = Digest::of(&blob);
+            writer.commit(&digest).await.unwrap();
+            let marks = store.marks(&digest).await.unwrap();
+            assert_eq!(marks.len(), size.div_ceil(PART_BYTES));
+            std::fs::remove_file(store.marks_path(&digest)).unwrap();
+            assert_eq!(store.marks(&digest).await.unwrap(), marks);
+        }
     }
 
     #[tokio::test]

@@ -7,12 +7,15 @@ mod pulls;
 mod registry;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, Read as _};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
-use futures::{FutureExt as _, StreamExt as _, stream};
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use hyper::Method;
 use serde_json::{Value, json};
 use skein_crdt_state::{Kind, ObjectKey};
@@ -26,6 +29,9 @@ use crate::service::lock;
 use crate::upstream::Upstream;
 use crate::{Body, Cluster, Config, Digest, Engine, EngineImage, Images, Notice, Peer, Result, Settings, Stream};
 use crate::{Tag, View, Wish};
+
+/// The name of a ReplicaSet that is older than the sharing of images.
+const BEFORE_UPGRADE: &str = "ancient";
 
 /// An image of one layer.
 #[derive(Clone)]
@@ -74,17 +80,32 @@ fn archive(files: Vec<(String, Vec<u8>)>) -> Vec<u8> {
     builder.into_inner().unwrap()
 }
 
+fn files_of(archive: &[u8]) -> BTreeMap<String, Vec<u8>> {
+    let (mut archive, mut files) = (tar::Archive::new(archive), BTreeMap::new());
+    for entry in archive.entries().unwrap() {
+        let (mut entry, mut bytes) = (entry.unwrap(), Vec::new());
+        entry.read_to_end(&mut bytes).unwrap();
+        files.insert(String::from_utf8_lossy(&entry.path_bytes()).into_owned(), bytes);
+    }
+    files
+}
+
 fn body(bytes: Vec<u8>) -> Body {
     stream::iter([Ok::<Bytes, io::Error>(bytes.into())]).boxed()
 }
 
-/// An engine that reaches only its node's endpoint. It has its images by name, each with the time of its build.
+/// An engine that reaches only its node's endpoint.
 #[derive(Default)]
-struct FakeEngine(Mutex<BTreeMap<String, (u64, Sample)>>);
+struct FakeEngine {
+    /// By name, each with when it got that.
+    images: Mutex<BTreeMap<String, (u64, Sample)>>,
+    /// Then it does not reach the endpoint either.
+    is_rootless: AtomicBool,
+}
 
 impl FakeEngine {
-    fn build(&self, name: &str, created_ms: u64, sample: &Sample) {
-        lock(&self.0).insert(name.to_owned(), (created_ms, sample.clone()));
+    fn build(&self, name: &str, tagged_ms: u64, sample: &Sample) {
+        lock(&self.images).insert(name.to_owned(), (tagged_ms, sample.clone()));
     }
 }
 
@@ -94,25 +115,53 @@ async fn download(upstream: &Upstream, path: String) -> Vec<u8> {
 
 impl Engine for FakeEngine {
     fn images(&self) -> BoxFuture<'_, Result<Vec<EngineImage>, String>> {
-        let listed = |(name, (created_ms, sample)): (&String, &(u64, Sample))| EngineImage {
+        let listed = |(name, (tagged_ms, sample)): (&String, &(u64, Sample))| EngineImage {
             id: sample.id(),
             names: familiar(name).into_iter().collect(),
             pulled_from: BTreeSet::new(),
-            created_ms: *created_ms,
+            created_ms: 0,
+            tagged_ms: *tagged_ms,
+            bytes: sample.layer.len() as u64,
             config: serde_json::from_slice(&sample.config).unwrap(),
         };
-        let all: Vec<EngineImage> = lock(&self.0).iter().map(listed).collect();
+        let all: Vec<EngineImage> = lock(&self.images).iter().map(listed).collect();
         ready(Ok(all)).boxed()
     }
 
+    fn changes(&self) -> BoxStream<'static, ()> {
+        stream::pending().boxed()
+    }
+
+    fn id<'a>(&'a self, image: &'a str) -> BoxFuture<'a, Option<String>> {
+        let id = lock(&self.images).get(image).map(|(_, sample)| sample.id());
+        ready(id).boxed()
+    }
+
+    fn folder(&self) -> BoxFuture<'_, Option<PathBuf>> {
+        ready(None).boxed()
+    }
+
+    fn load(&self, archive: Body) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let parts: Vec<Bytes> = archive.try_collect().await.unwrap();
+            let bytes: Vec<u8> = parts.concat();
+            let files = files_of(&bytes);
+            let listing: Value = serde_json::from_slice(&files["manifest.json"]).unwrap();
+            let file = |path: &Value| files[path.as_str().unwrap()].clone();
+            let sample = Sample { layer: file(&listing[0]["Layers"][0]), config: file(&listing[0]["Config"]) };
+            self.build(listing[0]["RepoTags"][0].as_str().unwrap(), 0, &sample);
+            Ok(())
+        })
+    }
+
     fn export<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Body, String>> {
-        let saved = lock(&self.0).values().find(|(_, sample)| sample.id() == id).map(|(_, sample)| sample.saved());
+        let saved = lock(&self.images).values().find(|(_, sample)| sample.id() == id).map(|(_, sample)| sample.saved());
         ready(saved.map(body).ok_or_else(|| "no such image".to_owned())).boxed()
     }
 
     fn pull<'a>(&'a self, name: &'a str, login: Option<&'a Login>) -> BoxFuture<'a, Result<String, String>> {
         Box::pin(async move {
-            if !name.contains("/skein/shared@") {
+            if !name.contains("/skein/shared@") || self.is_rootless.load(Ordering::Relaxed) {
                 return Err("the engine reaches no registry".to_owned());
             }
             let reference = Reference::parse(name).unwrap();
@@ -129,8 +178,8 @@ impl Engine for FakeEngine {
     }
 
     fn rename<'a>(&'a self, from: &'a str, to: &'a str) -> BoxFuture<'a, Result<(), String>> {
-        let (created_ms, sample) = lock(&self.0).remove(from).unwrap();
-        self.build(to, created_ms, &sample);
+        let (tagged_ms, sample) = lock(&self.images).remove(from).unwrap();
+        self.build(to, tagged_ms, &sample);
         ready(Ok(())).boxed()
     }
 }
@@ -142,6 +191,8 @@ struct World {
     down: Mutex<BTreeSet<NodeId>>,
     tags: Mutex<BTreeMap<String, Tag>>,
     notices: Mutex<Vec<Notice>>,
+    /// How many streams nodes have opened.
+    streams: AtomicUsize,
 }
 
 struct Member(Arc<World>, NodeId);
@@ -169,11 +220,16 @@ impl Cluster for Member {
         ready(None).boxed()
     }
 
+    fn predates_sharing(&self, slot: String) -> BoxFuture<'_, bool> {
+        ready(slot.contains(BEFORE_UPGRADE)).boxed()
+    }
+
     fn replaced_ms(&self, _: String) -> BoxFuture<'_, u64> {
         ready(0).boxed()
     }
 
     fn open(&self, peer: NodeId) -> BoxFuture<'_, io::Result<Stream>> {
+        self.0.streams.fetch_add(1, Ordering::Relaxed);
         let (ours, theirs) = tokio::io::duplex(64 << 10);
         if !lock(&self.0.down).contains(&peer) {
             let images = lock(&self.0.nodes)[&peer].clone();
@@ -242,8 +298,7 @@ fn wish(image: &str, set: &str, policy: PullPolicy, login: Option<Login>) -> Wis
 impl Node {
     /// The id of the image that the pod would start from.
     async fn get(&self, wish: &Wish) -> Result<String> {
-        self.images.ensure(wish).await.unwrap()?;
-        Ok(self.images.chosen(&wish.slot, &wish.image).unwrap())
+        Ok(self.images.ensure(wish).await.unwrap()?.id.unwrap())
     }
 
     /// The files of its store, whole or not.

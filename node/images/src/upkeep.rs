@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -11,13 +12,17 @@ use crate::fetch::Origin;
 use crate::oci::Digest;
 use crate::plan::{self, Need};
 use crate::report::View;
-use crate::service::{Images, lock, now_ms};
-use crate::{Notice, Result};
+use crate::service::{Images, lock};
+use crate::{Error, Notice, Result};
 
-/// How often the engine is looked at and copies are counted. Changes made here are reported at once.
+/// How often pins and copies are counted. Changes made here are reported at once.
 const ROUND: Duration = Duration::from_secs(5);
+/// How often the images of an engine are listed that tells of no change.
+const LIST_EVERY: Duration = Duration::from_secs(60);
+/// How often a node looks whether the cluster has begun to share images.
+const BEGIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The least time between two reports.
-const REPORT_PAUSE: Duration = Duration::from_millis(200);
+const REPORT_PAUSE: Duration = Duration::from_millis(100);
 /// For how long a copy may be missing before it is made, since pods that start make copies too; and before the next node steps in.
 const COPY_AFTER: Duration = Duration::from_secs(5);
 const TURN: Duration = Duration::from_secs(60);
@@ -36,52 +41,100 @@ impl Images {
     /// Serves the endpoint on loopback and does the upkeep, for good.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            tokio::join!(self.listen(), self.watch(), self.publish(), self.copy(), self.collect());
+            // Until all nodes are upgraded, this one does nothing that it did not do before.
+            while self.view().await.is_none() {
+                sleep(BEGIN_POLL_INTERVAL).await;
+            }
+            tokio::join!(
+                self.listen(),
+                self.follow_engine(),
+                self.follow_pods(),
+                self.publish(),
+                self.copy(),
+                self.collect()
+            );
         })
     }
 
-    /// Follows the engine and the pods.
-    async fn watch(&self) {
-        let mut last_seen: BTreeMap<String, Instant> = BTreeMap::new();
+    /// A build is reported at once, since a rollout may follow it within moments.
+    async fn follow_engine(&self) {
+        let Some(engine) = &self.config.engine else { return };
         loop {
+            let mut changes = engine.changes();
             // An engine that is down is the runtime's to report. Its images are still on its disk.
-            if let Ok(Err(error)) = timeout(ROUND, self.list_engine()).await {
-                tracing::debug!(%error, "the engine's images cannot be listed");
-            }
-            self.news.notify_one();
-            let mut owners: BTreeSet<String> = lock(&self.kept).pins.iter().map(|pin| pin.owner.clone()).collect();
-            owners.extend(lock(&self.chosen).keys().map(|(owner, _)| owner.clone()));
-            if !owners.is_empty()
-                && let Some(live) = self.config.cluster.owners().await
-            {
-                last_seen.retain(|owner, _| owners.contains(owner) && !live.contains(owner));
-                owners.retain(|it| {
-                    !live.contains(it) && last_seen.entry(it.clone()).or_insert_with(Instant::now).elapsed() > PIN_GRACE
-                });
-                lock(&self.kept).pins.retain(|pin| !owners.contains(&pin.owner));
-                lock(&self.chosen).retain(|(owner, _), _| !owners.contains(owner));
+            while self.list_engine().await.is_ok() {
+                if timeout(LIST_EVERY, changes.next()).await == Ok(None) {
+                    break;
+                }
             }
             sleep(ROUND).await;
-            let is_slow = |image: &String| lock(&self.pulls).iter().any(|it| it.0 == *image && it.1.elapsed() >= ROUND);
-            let slow: Vec<(String, String)> = self.progress().into_iter().filter(|(image, _)| is_slow(image)).collect();
-            for (image, progress) in slow {
-                let message = format!("Pulling image \"{image}\": {progress}");
-                self.config.cluster.tell(image, Notice::Progress(message)).await;
+        }
+    }
+
+    async fn follow_pods(&self) {
+        let mut gone_since = BTreeMap::new();
+        loop {
+            sleep(ROUND).await;
+            self.tell_progress().await;
+            if let Some(live) = self.live_owners().await {
+                self.forget_owners(&live, &mut gone_since);
+                if let Some(view) = self.view().await {
+                    self.adopt_stored(&view, &live);
+                }
             }
+            self.news.notify_one();
+            if let Err(error) = self.save().await {
+                // The status tells of a full disk.
+                tracing::debug!(%error, "the list of images cannot be written");
+            }
+        }
+    }
+
+    /// `None` also if this node has nothing that depends on them.
+    async fn live_owners(&self) -> Option<BTreeSet<String>> {
+        let is_idle = self.owners().is_empty() && lock(&self.kept).held.is_empty();
+        if is_idle { None } else { self.config.cluster.owners().await }
+    }
+
+    fn owners(&self) -> BTreeSet<String> {
+        let mut owners: BTreeSet<String> = lock(&self.kept).pins.iter().map(|pin| pin.owner.clone()).collect();
+        owners.extend(lock(&self.chosen).keys().map(|(owner, _)| owner.clone()));
+        owners
+    }
+
+    fn forget_owners(&self, live: &BTreeSet<String>, gone_since: &mut BTreeMap<String, Instant>) {
+        let mut gone: BTreeSet<String> = self.owners().difference(live).cloned().collect();
+        gone_since.retain(|owner, _| gone.contains(owner));
+        gone.retain(|owner| gone_since.entry(owner.clone()).or_insert_with(Instant::now).elapsed() > PIN_GRACE);
+        lock(&self.kept).pins.retain(|pin| !gone.contains(&pin.owner));
+        lock(&self.chosen).retain(|(owner, _), _| !gone.contains(owner));
+    }
+
+    /// Takes the pins of the programs in the store. A second copy must still be needed when the first is lost with its pins.
+    pub(crate) fn adopt_stored(&self, view: &View, live: &BTreeSet<String>) {
+        let Some(own) = view.peers.get(&view.me) else { return };
+        for pin in view.pins().filter(|pin| live.contains(&pin.owner) && own.report.stores(&pin.image.program)) {
+            self.adopt(view, pin);
+        }
+    }
+
+    async fn tell_progress(&self) {
+        let mut slow = self.progress();
+        slow.retain(|image, _| lock(&self.pulls).iter().any(|pull| pull.0 == *image && pull.1.elapsed() >= ROUND));
+        for (image, progress) in slow {
+            let message = format!("Pulling image \"{image}\": {progress}");
+            self.config.cluster.tell(image, Notice::Progress(message)).await;
         }
     }
 
     async fn publish(&self) {
         loop {
             let Some(view) = self.view().await else {
-                sleep(Duration::from_secs(1)).await;
+                sleep(BEGIN_POLL_INTERVAL).await;
                 continue;
             };
             let architectures = self.settle(&view);
             self.config.cluster.publish(self.report().encode(), architectures).await;
-            if let Err(error) = self.save().await {
-                tracing::debug!(%error, "the list of images cannot be written");
-            }
             sleep(REPORT_PAUSE).await;
             self.news.notified().await;
         }
@@ -117,35 +170,37 @@ impl Images {
     }
 
     async fn copy(self: &Arc<Self>) {
-        let mut short: BTreeMap<Digest, Instant> = BTreeMap::new();
+        let mut short_since: BTreeMap<Digest, Instant> = BTreeMap::new();
         loop {
             sleep(ROUND).await;
             let Ok(view) = self.need_view().await else { continue };
             let mut needs = plan::needs(&view);
             needs.retain(|need| need.shortage(&view) > 0);
-            short.retain(|key, _| needs.iter().any(|need| need.key() == key));
+            short_since.retain(|key, _| needs.iter().any(|need| need.key() == key));
             let setting = |fault: &String| format!("In the ConfigMap kube-system/skein-registries {fault}.");
             let mut faults: Vec<String> = view.settings.faults.iter().map(setting).collect();
             for need in needs {
-                let waited = short.entry(need.key().clone()).or_insert_with(Instant::now).elapsed();
-                let (name, turns) = (need.name(), (waited.as_secs() / TURN.as_secs()) as usize);
-                // After a lost list, the store may have what no report says.
-                let is_here = matches!(need, Need::Tag(_)) && self.store.tree(need.key()).await.is_ok();
-                if (is_here && !need.holders(&view).contains(&view.me))
-                    || (waited >= COPY_AFTER && need.is_mine_to_copy(&view, turns))
-                {
-                    if let Err(error) = Box::pin(self.make_copy(&view, need)).await
-                        && turns > 0
-                    {
-                        faults.push(format!("Image {name} has no second copy: {error}."));
-                    }
-                } else if turns > 0 && matches!(need, Need::Tag(_)) && need.holders(&view).is_empty() {
-                    faults.push(format!("No machine that is up has image {name}: push it again, or remove its tag."));
-                }
+                let waited = short_since.entry(need.key().clone()).or_insert_with(Instant::now).elapsed();
+                let fault = Box::pin(self.mend(&view, need, waited)).await;
+                faults.extend(fault.filter(|_| waited >= TURN));
             }
             faults.truncate(MAX_FAULTS);
             *lock(&self.faults) = faults;
         }
+    }
+
+    /// Makes a missing copy if it is this node's turn. Returns what is wrong, as a sentence.
+    async fn mend(self: &Arc<Self>, view: &Arc<View>, need: Need<'_>, waited: Duration) -> Option<String> {
+        let (name, holders, is_tag) = (need.name(), need.holders(view), matches!(need, Need::Tag(_)));
+        // After a lost list, the store may have what no report says.
+        let is_unlisted = is_tag && !holders.contains(&view.me) && self.store.tree(need.key()).await.is_ok();
+        let turns = (waited.as_secs() / TURN.as_secs()) as usize;
+        if is_unlisted || (waited >= COPY_AFTER && need.is_mine_to_copy(view, turns)) {
+            let error = Box::pin(self.make_copy(view, need)).await.err()?;
+            return Some(format!("Image {name} has no second copy: {error}."));
+        }
+        (is_tag && holders.is_empty())
+            .then(|| format!("No machine that is up has image {name}: push it again, or remove its tag."))
     }
 
     pub(crate) async fn make_copy(self: &Arc<Self>, view: &Arc<View>, need: Need<'_>) -> Result<()> {
@@ -177,27 +232,53 @@ impl Images {
         let is_full = self.store.disk().is_some_and(|disk| disk.is_full());
         let held = lock(&self.kept).held.clone();
         let mut keep: BTreeSet<Digest> = view.tags.values().map(|tag| tag.digest.clone()).collect();
-        for (root, held) in held {
-            let age = Duration::from_millis(now_ms().saturating_sub(held.since_ms));
-            let goes = plan::may_drop(view, &root, held.program.as_ref(), is_full && age >= IDLE_IF_FULL, age >= IDLE);
+        for (root, program) in held {
+            let goes = self.is_due(&root, plan::may_drop(view, &root, program.as_ref(), is_full), is_full);
             match self.store.tree(&root).await {
                 Ok(tree) if !goes => keep.extend(tree),
                 // A disk that cannot be read now is no reason to empty it.
-                Err(error @ crate::Error::Io(_)) => return Err(error),
+                Err(error @ Error::Io(_)) => return Err(error),
                 // One that lacks a blob is no copy, and is fetched again if it is needed.
-                _ => drop(lock(&self.kept).held.remove(&root)),
+                _ => self.release(&root),
             }
         }
+        self.forget_removed();
         self.news.notify_one();
-        self.save().await.or_else(|error| if error == crate::Error::Full { Ok(()) } else { Err(error) })?;
-        // What is left of a tag that has too few copies may be all there is.
-        if view
-            .tags
-            .values()
-            .any(|tag| Need::Tag(tag).holders(view).is_empty() && self.store.size(&tag.digest).is_some())
-        {
+        self.save().await.or_else(|error| if error == Error::Full { Ok(()) } else { Err(error) })?;
+        if view.tags.values().any(|tag| self.has_last_remains(view, &tag.digest)) {
             return Ok(());
         }
-        self.store.sweep(&keep, if is_full { IDLE_IF_FULL } else { IDLE }).await
+        self.store.sweep(&keep, grace(is_full)).await
     }
+
+    /// Whether a manifest has been spare for long enough. A tag may be on its way, or be put back.
+    fn is_due(&self, root: &Digest, is_spare: bool, is_full: bool) -> bool {
+        let mut unneeded = lock(&self.unneeded);
+        if !is_spare {
+            unneeded.remove(root);
+            return false;
+        }
+        unneeded.entry(root.clone()).or_insert_with(Instant::now).elapsed() >= grace(is_full)
+    }
+
+    fn release(&self, root: &Digest) {
+        lock(&self.kept).held.remove(root);
+        lock(&self.unneeded).remove(root);
+    }
+
+    /// Forgets where the images came from that the engine no longer has. An empty list may be that of an engine that is down.
+    fn forget_removed(&self) {
+        let programs: BTreeSet<Digest> = lock(&self.listed).iter().map(|(_, program)| program.clone()).collect();
+        lock(&self.kept).fetched.retain(|program, _| programs.is_empty() || programs.contains(program));
+    }
+
+    /// Whether this node has parts of a manifest of which nobody has a whole copy.
+    fn has_last_remains(&self, view: &View, root: &Digest) -> bool {
+        let is_held = lock(&self.kept).held.contains_key(root) || view.holders(root).iter().any(|id| *id != view.me);
+        !is_held && self.store.size(root).is_some()
+    }
+}
+
+fn grace(is_full: bool) -> Duration {
+    if is_full { IDLE_IF_FULL } else { IDLE }
 }

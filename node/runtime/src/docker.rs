@@ -207,7 +207,7 @@ impl DockerEngine {
         if let (Some(other), Some(host)) = (self.shared(spec.pid_of.as_ref()).await?, body.host_config.as_mut()) {
             host.pid_mode = Some(format!("container:{other}"));
         }
-        let source = self.image_of(docker, spec).await;
+        let source = self.image_of(spec);
         if source != spec.image {
             container::start_from(&mut body, &source, spec);
         }

@@ -20,6 +20,7 @@ use skein_model::cause::PULL_PROGRESS;
 use skein_model::release::THIRD_RELEASE;
 use skein_model::rendered::ApiRef;
 use skein_model::runtime::RuntimeEvent;
+use skein_model::runtime::reference::image_group;
 use skein_model::slot::{self, SLOT_KIND};
 use skein_model::status::IMAGES;
 use skein_runtime::RuntimeHandle;
@@ -133,6 +134,12 @@ fn owners(node: &Node) -> BTreeSet<String> {
     keys.iter().chain(node.store().live(&pods).map(|pod| pod.key())).map(ToString::to_string).collect()
 }
 
+/// See [`Cluster::predates_sharing`].
+fn predates_sharing(node: &Node, slot: &str) -> bool {
+    let object = image_group(slot).parse::<ObjectKey>().ok().and_then(|key| node.store().object(&key));
+    object.is_some_and(|object| object.born().millis() < node.third_release_ms())
+}
+
 /// See [`Cluster::replaced_ms`]. Such a slot was filled, emptied and filled again; one that only waited for room has two changes, and
 /// the pod that stands in for a lost one names it.
 fn replaced_ms(node: &Node, key: &str) -> Option<u64> {
@@ -174,6 +181,10 @@ impl Cluster for Member {
 
     fn owners(&self) -> BoxFuture<'_, Option<BTreeSet<String>>> {
         Box::pin(async move { self.core.query(|node, _| owners(node)).await.ok() })
+    }
+
+    fn predates_sharing(&self, slot: String) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.core.query(move |node, _| predates_sharing(node, &slot)).await.unwrap_or(true) })
     }
 
     fn replaced_ms(&self, slot: String) -> BoxFuture<'_, u64> {

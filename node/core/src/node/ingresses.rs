@@ -33,7 +33,8 @@ impl Node {
     }
 
     /// Since when all nodes have the third release, in Unix milliseconds.
-    pub(super) fn third_release_ms(&self) -> u64 {
+    #[must_use]
+    pub fn third_release_ms(&self) -> u64 {
         if self.release() < THIRD_RELEASE { u64::MAX } else { self.release_since_ms(THIRD_RELEASE) }
     }
 

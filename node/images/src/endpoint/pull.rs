@@ -1,9 +1,11 @@
 //! Reading: manifests, blobs, tags and referrers. What this node lacks it fetches from the nodes that hold the repository's tags.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
@@ -11,13 +13,16 @@ use tokio_util::io::ReaderStream;
 
 use super::{Answer, Call, document, empty, respond, whole};
 use crate::choice::repository;
-use crate::ensure::SHARED;
 use crate::fetch::{Origin, Wanted};
+use crate::install::SHARED;
 use crate::oci::{self, Digest, Manifest};
 use crate::peers::open_at;
-use crate::service::Images;
+use crate::service::{Images, lock};
 use crate::store::{MAX_MANIFESTS, PART_BYTES};
-use crate::{Error, Result};
+use crate::{Body, Error, Result};
+
+/// How often a blob that the engine waits for is looked for.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 impl Images {
     /// Makes sure that something of a repository is here.
@@ -88,8 +93,12 @@ impl Images {
 
     pub(super) async fn get_blob(self: &Arc<Self>, call: &Call, digest: &str) -> Result<Answer> {
         let digest = Digest::parse(digest)?;
-        self.provide(call, Wanted { digest: digest.clone(), limit: u64::MAX, is_manifest: false }).await?;
-        let size = self.store.size(&digest).ok_or_else(|| Error::Missing(format!("{digest} was just removed")))?;
+        let promised = self.promised_size(&digest).filter(|_| call.repository == SHARED);
+        if promised.is_none() {
+            self.provide(call, Wanted { digest: digest.clone(), limit: u64::MAX, is_manifest: false }).await?;
+        }
+        let size = promised.or_else(|| self.store.size(&digest));
+        let size = size.ok_or_else(|| Error::Missing(format!("{digest} was just removed")))?;
         let mut headers = vec![
             ("content-type", "application/octet-stream".to_owned()),
             ("docker-content-digest", digest.to_string()),
@@ -106,8 +115,24 @@ impl Images {
         if call.method == Method::HEAD {
             return Ok(empty(status, &headers));
         }
-        let file = open_at(&self.store.path(&digest), start).await?.take(end - start);
-        Ok(respond(status, &headers, ReaderStream::with_capacity(file, PART_BYTES).boxed()))
+        Ok(respond(status, &headers, self.clone().read_once_here(digest, start, end - start)))
+    }
+
+    /// The size of a blob that is on its way for a pull of the engine.
+    fn promised_size(&self, digest: &Digest) -> Option<u64> {
+        lock(&self.tokens).values().flatten().find(|blob| blob.digest == *digest).map(|blob| blob.size)
+    }
+
+    /// An engine waits long for a body, but not for the headers.
+    fn read_once_here(self: Arc<Self>, digest: Digest, start: u64, length: u64) -> Body {
+        let opening = async move {
+            while self.store.size(&digest).is_none() && self.promised_size(&digest).is_some() {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+            let file = open_at(&self.store.path(&digest), start).await?.take(length);
+            Ok::<_, io::Error>(ReaderStream::with_capacity(file, PART_BYTES))
+        };
+        stream::once(opening).try_flatten().boxed()
     }
 
     pub(super) async fn catalog(&self, call: &Call) -> Result<Answer> {

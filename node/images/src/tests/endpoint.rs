@@ -1,6 +1,5 @@
 //! The distribution protocol, and archives.
 
-use futures::TryStreamExt as _;
 use hyper::{HeaderMap, Request};
 
 use super::*;

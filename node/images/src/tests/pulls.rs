@@ -18,7 +18,9 @@ async fn a_build_runs_everywhere_and_a_later_one_only_in_the_next_replica_set() 
 
     nodes[2].engine.build("web:1", 2, &second);
     assert_eq!(nodes[2].get(&old).await, Ok(first.id()));
-    assert_eq!(lock(&nodes[2].engine.0)["web:1"].1.id(), second.id(), "a build keeps its name");
+    assert_eq!(lock(&nodes[2].engine.images)["web:1"].1.id(), second.id(), "a build keeps its name");
+    assert_eq!(nodes[2].images.substitute(&old.slot, "web:1"), Some(first.id()));
+    assert_eq!(nodes[1].images.substitute(&old.slot, "web:1"), None);
     assert_eq!(nodes[1].get(&wish("web:1", "new", IfNotPresent, None)).await, Ok(second.id()));
     assert!(matches!(lock(&world.notices).as_slice(), [Notice::Differs(_)]));
 }
@@ -46,16 +48,69 @@ async fn what_runs_gets_a_second_copy_that_outlasts_its_builder() {
 }
 
 #[tokio::test]
-async fn a_damaged_layer_is_thrown_away_and_taken_from_another_peer() {
+async fn a_damaged_part_is_thrown_away_and_taken_from_another_peer() {
     let (_world, nodes) = cluster(3).await;
     let (sample, wanted) = (Sample::new(1, "amd64"), wish("web:1", "web", IfNotPresent, None));
     nodes[0].engine.build("web:1", 1, &sample);
     nodes[1].get(&wanted).await.unwrap();
+    // No copy is sound, but each part is somewhere.
+    lock(&nodes[0].engine.images).clear();
     let layer = Digest::of(&sample.layer);
-    std::fs::write(nodes[1].images.store.path(&layer), vec![9_u8; sample.layer.len()]).unwrap();
+    for (node, at) in [(0, 0), (1, sample.layer.len() - 1)] {
+        let mut damaged = sample.layer.clone();
+        damaged[at] = 9;
+        std::fs::write(nodes[node].images.store.path(&layer), damaged).unwrap();
+    }
     assert_eq!(nodes[2].get(&wanted).await, Ok(sample.id()));
-    assert!(lock(&nodes[2].engine.0)["web:1"].1.layer == sample.layer);
+    assert!(lock(&nodes[2].engine.images)["web:1"].1.layer == sample.layer);
     assert_eq!(nodes[1].images.store.size(&layer), None, "its sender has removed it");
+}
+
+#[tokio::test]
+async fn an_image_that_the_engine_has_needs_no_peer() {
+    let ((world, nodes), sample) = (cluster(3).await, Sample::new(1, "amd64"));
+    for node in &nodes {
+        node.engine.build("web:1", 1, &sample);
+        assert_eq!(node.get(&wish("web:1", "web", IfNotPresent, None)).await, Ok(sample.id()));
+    }
+    assert_eq!(world.streams.load(Ordering::Relaxed), 0);
+}
+
+#[tokio::test]
+async fn a_node_that_is_cut_off_from_the_pinned_build_runs_its_own_and_warns() {
+    let (world, nodes) = cluster(2).await;
+    let (first, second) = (Sample::new(1, "amd64"), Sample::new(2, "amd64"));
+    let wanted = wish("web:1", "web", IfNotPresent, None);
+    nodes[0].engine.build("web:1", 2, &second);
+    nodes[0].get(&wanted).await.unwrap();
+    let view = nodes[1].images.need_view().await.unwrap();
+    nodes[1].images.adopt(&view, view.pins().next().unwrap());
+    nodes[1].engine.build("web:1", 1, &first);
+    lock(&world.down).insert(nodes[0].id);
+    assert_eq!(nodes[1].get(&wanted).await, Ok(first.id()));
+    assert_eq!(lock(&world.notices).len(), 1);
+    lock(&world.down).clear();
+    assert_eq!(nodes[1].get(&wanted).await, Ok(second.id()));
+}
+
+#[tokio::test]
+async fn a_workload_from_before_the_upgrade_keeps_the_build_of_its_node() {
+    let (_world, nodes) = cluster(3).await;
+    let (first, second) = (Sample::new(1, "amd64"), Sample::new(2, "amd64"));
+    nodes[0].engine.build("web:1", 1, &first);
+    nodes[1].engine.build("web:1", 2, &second);
+    let wanted = wish("web:1", BEFORE_UPGRADE, IfNotPresent, None);
+    assert_eq!(nodes[2].get(&wanted).await, Ok(second.id()), "a node without any gets one");
+    assert_eq!(nodes[0].images.ensure(&wanted).await, None);
+}
+
+#[tokio::test]
+async fn an_engine_that_cannot_reach_the_endpoint_gets_an_archive() {
+    let ((_world, nodes), sample) = (cluster(2).await, Sample::new(1, "amd64"));
+    nodes[0].engine.build("web:1", 1, &sample);
+    nodes[1].engine.is_rootless.store(true, Ordering::Relaxed);
+    assert_eq!(nodes[1].get(&wish("web:1", "web", IfNotPresent, None)).await, Ok(sample.id()));
+    assert!(lock(&nodes[1].engine.images)["web:1"].1.layer == sample.layer);
 }
 
 #[tokio::test]

@@ -152,7 +152,10 @@ pub(super) async fn remove(docker: &Docker, image: &str) -> Result<(), String> {
 }
 
 /// Waits for a pull or import to finish, as long as it makes progress.
-async fn finish<T>(progress: impl futures::Stream<Item = Result<T, Error>>, silence: Duration) -> Result<(), Error> {
+pub(super) async fn finish<T>(
+    progress: impl futures::Stream<Item = Result<T, Error>>,
+    silence: Duration,
+) -> Result<(), Error> {
     let mut progress = std::pin::pin!(progress);
     loop {
         match timeout(silence, progress.next()).await {

@@ -1,22 +1,26 @@
 //! The engine's part in sharing images: it lists, exports and pulls them for `skein-images`, and starts pods from what that chose.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bollard::Docker;
-use bollard::query_parameters::{ListImagesOptions, TagImageOptions};
+use bollard::models::ImageSummary;
+use bollard::query_parameters::{EventsOptions, ImportImageOptions, ListImagesOptions, TagImageOptions};
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use skein_images::{Body, EngineImage, Ensured, Wish};
 use skein_model::runtime::reference::{Reference, familiar};
 use skein_model::runtime::{ContainerSpec, Login, PullPolicy};
+use skein_values::time::parse_rfc3339;
 use tokio::sync::{Mutex, mpsc};
 
-use super::connection::Connection;
-use super::{DockerEngine, image, messages};
-use crate::engine::ImageError;
+use super::connection::{Address, Connection};
+use super::{DockerEngine, image, installed, messages};
+use crate::engine::{Engine as _, ImageError};
 
 /// How many parts of an export are read ahead.
 const PARTS_AHEAD: usize = 8;
@@ -34,9 +38,15 @@ impl DockerEngine {
         slot: &str,
     ) -> Option<Result<(), ImageError>> {
         let shared = self.shared.get()?;
-        let logins = image::to_try(image, logins).await;
-        let wish = Wish { image: image.to_owned(), policy, logins, slot: slot.to_owned() };
-        match shared.ensure(&wish).await? {
+        let wish =
+            Wish { image: image.to_owned(), policy, logins: image::to_try(image, logins).await, slot: slot.to_owned() };
+        let ensured = match shared.ensure(&wish).await {
+            Some(ensured) => ensured,
+            // The answer must not count for the pods of other owners, which may be bound to another image of that name.
+            None if shared.has_begun() => return Some(Box::pin(self.ensure_image(image, policy, logins)).await),
+            None => return None,
+        };
+        match ensured {
             Ok(Ensured { id: Some(id), is_new: true }) => self.images.pulled(&id, &image::full(image)),
             Ok(Ensured { id: Some(id), is_new: false }) => self.images.used(&id),
             Ok(Ensured { id: None, .. }) => {}
@@ -49,68 +59,122 @@ impl DockerEngine {
     }
 
     /// What a container is made from: the name if that stands for the chosen image, so that `docker ps` shows it; or else the id.
-    pub(super) async fn image_of(&self, docker: &Docker, spec: &ContainerSpec) -> String {
-        let Some(chosen) = self.shared.get().and_then(|shared| shared.chosen(&spec.slot, &spec.image)) else {
-            return spec.image.clone();
-        };
-        if image::id(docker, &spec.image).await.as_ref() == Some(&chosen) { spec.image.clone() } else { chosen }
+    pub(super) fn image_of(&self, spec: &ContainerSpec) -> String {
+        let substitute = self.shared.get().and_then(|shared| shared.substitute(&spec.slot, &spec.image));
+        substitute.unwrap_or_else(|| spec.image.clone())
     }
 }
 
 struct ImageEngine {
     connection: Connection,
-    /// What the engine says of each image, by id. An image never changes.
-    inspected: Mutex<BTreeMap<String, Value>>,
+    /// What the engine says of each image, by its id and its tags. An image changes only with them.
+    inspected: Mutex<BTreeMap<(String, BTreeSet<String>), Value>>,
 }
 
 /// The repositories from which an image came, by its names with digests.
 ///
 /// The containerd store gives every image such a name, with its id as the digest. Recent engines say which ones they have built.
-/// Of the others, one with a bare name is taken for a build: if it is Docker Hub's it is public, and no secret guards it.
-fn pulled_from(id: &str, digests: &[String], inspected: &Value) -> BTreeSet<String> {
+/// Of the others, one with a bare name is taken for a build, unless it lacks some of its architectures: if it is Docker Hub's it is
+/// public, and no secret guards it.
+fn pulled_from(summary: &ImageSummary, inspected: &Value) -> BTreeSet<String> {
+    let (id, is_whole) = (summary.id.as_str(), summary.manifests.iter().flatten().all(|manifest| manifest.available));
     let is_built = inspected["Identity"]["Build"].as_array().is_some_and(|builds| !builds.is_empty());
     let repository = |named: &String| {
         let reference = Reference::parse(named)?;
         let name = reference.familiar().name;
         let is_own_registry = ["localhost:7500/", "127.0.0.1:7500/"].iter().any(|own| named.starts_with(own));
         let is_unknown = reference.digest.as_deref() == Some(id) && inspected["Identity"]["Pull"].is_null();
-        let is_own = is_built || is_own_registry || (is_unknown && !name.contains('/'));
+        let is_own = is_built || is_own_registry || (is_unknown && is_whole && !name.contains('/'));
         (!is_own).then_some(name)
     };
-    digests.iter().filter_map(repository).collect()
+    summary.repo_digests.iter().filter_map(repository).collect()
+}
+
+fn key_of(summary: &ImageSummary) -> (String, BTreeSet<String>) {
+    (summary.id.clone(), summary.repo_tags.iter().cloned().collect())
+}
+
+fn described(summary: &ImageSummary, inspected: &Value) -> EngineImage {
+    let rootfs = json!({"diff_ids": inspected["RootFS"]["Layers"]});
+    EngineImage {
+        id: summary.id.clone(),
+        names: summary.repo_tags.iter().chain(&summary.repo_digests).filter_map(|name| familiar(name)).collect(),
+        pulled_from: pulled_from(summary, inspected),
+        created_ms: u64::try_from(summary.created).unwrap_or(0).saturating_mul(1000),
+        tagged_ms: inspected["Metadata"]["LastTagTime"].as_str().and_then(parse_rfc3339).unwrap_or(0),
+        bytes: u64::try_from(summary.size).unwrap_or(0),
+        config: json!({"architecture": inspected["Architecture"], "rootfs": rootfs, "config": inspected["Config"]}),
+    }
+}
+
+/// Tells of the engine's events about images, until it or the listener is gone. Those that come while one waits are one.
+async fn tell_changes(docker: &Docker, changed: &mpsc::Sender<()>) {
+    let filters = HashMap::from([("type".to_owned(), vec!["image".to_owned()])]);
+    let mut events = docker.events(Some(EventsOptions { filters: Some(filters), ..EventsOptions::default() })).boxed();
+    loop {
+        tokio::select! {
+            event = events.next() => if !matches!(event, Some(Ok(_))) { return },
+            () = changed.closed() => return,
+        }
+        // A full channel has the news already.
+        let _ = changed.try_send(());
+    }
 }
 
 impl skein_images::Engine for ImageEngine {
     fn images(&self) -> BoxFuture<'_, Result<Vec<EngineImage>, String>> {
         Box::pin(async move {
             let docker = self.connection.docker().await?;
-            let listed = docker.list_images(None::<ListImagesOptions>).await.map_err(|error| messages::of(&error))?;
+            let options = ListImagesOptions { manifests: true, ..ListImagesOptions::default() };
+            let listed = docker.list_images(Some(options)).await.map_err(|error| messages::of(&error))?;
             let (mut inspected, mut images) = (self.inspected.lock().await, Vec::new());
-            inspected.retain(|id, _| listed.iter().any(|summary| summary.id == *id));
-            for summary in listed {
-                if !inspected.contains_key(&summary.id) {
+            let keys: BTreeSet<(String, BTreeSet<String>)> = listed.iter().map(key_of).collect();
+            inspected.retain(|key, _| keys.contains(key));
+            for summary in &listed {
+                let key = key_of(summary);
+                if !inspected.contains_key(&key) {
                     match docker.inspect_image(&summary.id).await {
-                        Ok(found) => drop(inspected.insert(summary.id.clone(), json!(found))),
+                        Ok(found) => drop(inspected.insert(key.clone(), json!(found))),
                         // One that is damaged, or was just removed, must not keep the others from running.
                         Err(error) => tracing::debug!("image {} is not shared: {}", summary.id, messages::of(&error)),
                     }
                 }
-                let Some(found) = inspected.get(&summary.id) else { continue };
-                let rootfs = json!({"diff_ids": found["RootFS"]["Layers"]});
-                images.push(EngineImage {
-                    names: summary
-                        .repo_tags
-                        .iter()
-                        .chain(&summary.repo_digests)
-                        .filter_map(|it| familiar(it))
-                        .collect(),
-                    pulled_from: pulled_from(&summary.id, &summary.repo_digests, found),
-                    created_ms: u64::try_from(summary.created).unwrap_or(0).saturating_mul(1000),
-                    config: json!({"architecture": found["Architecture"], "rootfs": rootfs, "config": found["Config"]}),
-                    id: summary.id,
-                });
+                images.extend(inspected.get(&key).map(|found| described(summary, found)));
             }
             Ok(images)
+        })
+    }
+
+    fn changes(&self) -> BoxStream<'static, ()> {
+        let ((changed, mut changes), connection) = (mpsc::channel::<()>(1), self.connection.clone());
+        tokio::spawn(async move {
+            if let Ok(docker) = connection.docker().await {
+                tell_changes(&docker, &changed).await;
+            }
+        });
+        stream::poll_fn(move |context| changes.poll_recv(context)).boxed()
+    }
+
+    fn id<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async move {
+            let docker = self.connection.docker().await.ok()?;
+            image::id(&docker, name).await
+        })
+    }
+
+    fn folder(&self) -> BoxFuture<'_, Option<PathBuf>> {
+        Box::pin(async move {
+            let docker = self.connection.docker().await.ok()?;
+            let info = docker.info().await.ok()?;
+            matches!(self.connection.address(), Address::Unix(_)).then(|| PathBuf::from(installed::image_dir(&info)))
+        })
+    }
+
+    fn load(&self, archive: Body) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let docker = self.connection.docker().await?.with_timeout(image::SILENCE_LIMIT);
+            let loading = docker.import_image_stream(ImportImageOptions::default(), archive, None).boxed();
+            image::finish(loading, image::SILENCE_LIMIT).await.map_err(|error| messages::of(&error))
         })
     }
 
@@ -169,7 +233,9 @@ mod tests {
             ("team/web", &id, json!({"Build": [{}]}), false),
             ("web", &id, json!({"Pull": [{}]}), true),
         ] {
-            let found = pulled_from(&id, &[format!("{name}@{digest}")], &json!({"Identity": identity}));
+            let repo_digests = vec![format!("{name}@{digest}")];
+            let summary = ImageSummary { id: id.clone(), repo_digests, ..ImageSummary::default() };
+            let found = pulled_from(&summary, &json!({"Identity": identity}));
             assert_eq!(found.contains(name), is_pulled, "{name} {identity}");
             assert_eq!(found.is_empty(), !is_pulled, "{name} {identity}");
         }

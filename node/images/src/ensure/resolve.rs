@@ -1,0 +1,220 @@
+//! Finds the image that a pod's reference stands for, by the rules of `choice`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use skein_model::runtime::PullPolicy;
+use skein_model::runtime::reference::image_owner;
+use tokio::time::timeout;
+
+use super::Job;
+use crate::choice::{self, Candidate};
+use crate::install::foreign;
+use crate::oci::{Digest, architecture_of, program_of};
+use crate::peers::{QUESTION_LIMIT, Request};
+use crate::report::{Image, Pin, Report, Tag, View};
+use crate::service::{lock, now_ms};
+use crate::{Error, Notice, Result};
+
+/// The most peers that are asked what their engines have right now. Of the others the reports count.
+const MAX_ASKED: usize = 32;
+/// How long a node that has a copy of a peer's build waits to hear whether that was just built again.
+const GLANCE_LIMIT: Duration = Duration::from_millis(500);
+
+impl Job<'_> {
+    /// The image to run. If the pod has an owner, its other pods are bound to it.
+    pub(super) async fn choose(&mut self) -> Result<Pin> {
+        let (images, owner) = (self.images, image_owner(&self.wish.slot));
+        let is_always = self.wish.policy == PullPolicy::Always;
+        let Some(owner) = owner else {
+            // A bare pod has no others to agree with, and its pin is never kept.
+            let image = match self.local().filter(|_| !is_always) {
+                Some(local) => local,
+                None => Box::pin(self.resolve()).await?,
+            };
+            return Ok(self.pin(String::new(), image, 0));
+        };
+        let renewed_ms = if is_always { images.config.cluster.replaced_ms(self.wish.slot.clone()).await } else { 0 };
+        let pins = self.pins_of(&owner, renewed_ms);
+        let fitting =
+            choice::winner(pins.iter().filter(|pin| pin.architecture == self.origin.view.architecture)).cloned();
+        let pin = match fitting {
+            Some(pin) => pin,
+            None => Box::pin(self.first_pin(owner, renewed_ms, choice::winner(pins.iter()))).await?,
+        };
+        images.adopt(&self.origin.view, &pin);
+        Ok(Box::pin(self.within_reach(pin)).await)
+    }
+
+    fn pin(&self, owner: String, image: Image, renewed_ms: u64) -> Pin {
+        let architecture = self.origin.view.architecture.clone();
+        Pin { owner, name: self.name.clone(), architecture, image, made_ms: now_ms(), renewed_ms }
+    }
+
+    /// An owner's pins of this name, for all architectures.
+    fn pins_of(&self, owner: &str, renewed_ms: u64) -> Vec<Pin> {
+        let view = &self.origin.view;
+        // A pod that replaces a lost one runs the same program, if that is still to be had.
+        let all = view.pins().chain(view.pins_of_absent().filter(|pin| view.can_get(&pin.image)));
+        all.filter(|pin| pin.owner == owner && pin.name == self.name && !pin.is_older_than(renewed_ms))
+            .cloned()
+            .collect()
+    }
+
+    /// `other` is the owner's pin for another architecture, whose index counts here too.
+    async fn first_pin(&mut self, owner: String, renewed_ms: u64, other: Option<&Pin>) -> Result<Pin> {
+        let index = other.and_then(|pin| Some((pin.image.root.clone()?, pin.image.clone())));
+        // No report has an image by its digest, and none can differ.
+        let image = match (self.local().filter(|_| self.reference.digest.is_some()), index) {
+            (Some(local), _) => local,
+            (None, Some((root, other))) => {
+                if !other.is_own {
+                    // Without the registry, peers may still have the manifests.
+                    let _ = Box::pin(self.connect()).await;
+                }
+                Image { is_own: other.is_own, since_ms: other.since_ms, ..Box::pin(self.image_at(&root)).await? }
+            }
+            (None, None) => Box::pin(self.resolve()).await?,
+        };
+        let pin = self.pin(owner, image, renewed_ms);
+        if self.in_engine(&pin.image.program).is_some() {
+            return Ok(pin);
+        }
+        Ok(self.images.agree(&self.origin.view, pin).await)
+    }
+
+    /// If nobody on this side of a partition has the pinned image, this node's own of that name stands in, with a warning.
+    async fn within_reach(&mut self, pin: Pin) -> Pin {
+        if self.in_engine(&pin.image.program).is_some() || self.origin.view.can_get(&pin.image) {
+            return pin;
+        }
+        self.ask_peers(QUESTION_LIMIT).await;
+        let Some(local) = self.local().filter(|_| !self.origin.view.can_get(&pin.image)) else { return pin };
+        let (name, pinned, own) = (&self.name, pin.image.program.short(), local.program.short());
+        self.warn(format!(
+            "No machine that is up has {pinned}, to which image \"{name}\" is bound; this node's {own} is used"
+        ))
+        .await;
+        Pin { image: local, ..pin }
+    }
+
+    async fn warn(&self, message: String) {
+        self.images.config.cluster.tell(self.wish.image.clone(), Notice::Differs(message)).await;
+    }
+
+    /// What the name stands for now.
+    async fn resolve(&mut self) -> Result<Image> {
+        let is_pushed = choice::tag_of(&self.origin.view, &self.name).is_some();
+        if self.wish.policy == PullPolicy::Always && !is_pushed {
+            return Box::pin(self.resolve_anew()).await;
+        }
+        match self.local() {
+            None => self.ask_peers(QUESTION_LIMIT).await,
+            Some(local) if local.is_own && self.has_fetched(&local) => self.ask_peers(GLANCE_LIMIT).await,
+            Some(_) => {}
+        }
+        if let Some(image) = Box::pin(self.best_in_cluster()).await? {
+            return Ok(image);
+        }
+        let others = choice::built_for_others(&self.origin.view, &self.name);
+        if !others.is_empty() {
+            return Err(foreign(&others, &self.origin.view.architecture));
+        }
+        if self.wish.policy == PullPolicy::Never {
+            let image = &self.wish.image;
+            return Err(Error::Missing(format!(
+                "Container image \"{image}\" is not present with pull policy of Never"
+            )));
+        }
+        match Box::pin(self.ask_registry()).await {
+            Err(error) if !self.is_foreign(&error) => Box::pin(self.pull_by_engine(None, &error)).await.map(|it| it.1),
+            asked => asked,
+        }
+    }
+
+    /// Under `Always` the registry comes first. What it has withdrawn or refuses is not taken from a peer, but a build is.
+    async fn resolve_anew(&mut self) -> Result<Image> {
+        let error = match Box::pin(self.ask_registry()).await {
+            Err(error) if !self.is_foreign(&error) => error,
+            asked => return asked,
+        };
+        self.ask_peers(QUESTION_LIMIT).await;
+        let is_build = choice::candidates(&self.origin.view, &self.name).first().is_some_and(|(best, _)| best.is_own());
+        let has_answered = matches!(error, Error::Missing(_) | Error::Denied(_));
+        let error = match is_build && has_answered {
+            true => error,
+            false => match Box::pin(self.pull_by_engine(None, &error)).await {
+                Ok((_, image)) => return Ok(image),
+                Err(error) if has_answered => return Err(error),
+                Err(error) => error,
+            },
+        };
+        Box::pin(self.best_in_cluster()).await?.ok_or(error)
+    }
+
+    /// The best that machines have under the name. Warns if they differ.
+    async fn best_in_cluster(&self) -> Result<Option<Image>> {
+        let (view, local) = (&*self.origin.view, self.local());
+        let Some((candidate, place)) = choice::candidates(view, &self.name).first().copied() else { return Ok(local) };
+        let image = match candidate {
+            Candidate::Pushed(tag) if local.is_some() && view.holders(&tag.digest).is_empty() => return Ok(local),
+            Candidate::Pushed(tag) => Box::pin(self.pushed_image(tag)).await?,
+            Candidate::InEngine(image) => image.clone(),
+        };
+        if let Some(message) = choice::difference(view, &self.name, &image, place) {
+            self.warn(message).await;
+        }
+        Ok(Some(image))
+    }
+
+    async fn pushed_image(&self, tag: &Tag) -> Result<Image> {
+        let program = self.origin.view.program_at(&tag.digest);
+        let image = match self.local().filter(|local| Some(&local.program) == program.as_ref()) {
+            Some(local) => local,
+            None => self.image_at(&tag.digest).await?,
+        };
+        Ok(Image { is_own: true, since_ms: tag.pushed_ms, root: Some(tag.digest.clone()), ..image })
+    }
+
+    async fn ask_registry(&mut self) -> Result<Image> {
+        let root = self.connect().await?;
+        self.image_at(&root).await
+    }
+
+    /// The image for this node below a root, taken for a registry's.
+    async fn image_at(&self, root: &Digest) -> Result<Image> {
+        let (_, config) = self.images.describe(&self.origin, &self.name, root, &self.origin.view.architecture).await?;
+        let (program, architecture) = (program_of(&config), architecture_of(&config));
+        Ok(Image { program, architecture, is_own: false, since_ms: 0, root: Some(root.clone()) })
+    }
+
+    /// Whether the registry has the image, but not for this node. An engine would pull it all the same.
+    fn is_foreign(&self, error: &Error) -> bool {
+        let known = lock(&self.images.resolved).get(&self.name).map(|(_, known)| known.clone());
+        let lacks_own = known.is_some_and(|known| !known.is_empty() && !known.contains(&self.origin.view.architecture));
+        lacks_own && matches!(error, Error::Invalid(_))
+    }
+
+    /// A report takes a moment, and a script deploys right after it builds.
+    async fn ask_peers(&mut self, limit: Duration) {
+        let (images, mut view) = (self.images, View::clone(&self.origin.view));
+        let mut nodes = view.ranked(&self.name);
+        nodes.retain(|node| *node != view.me);
+        nodes.sort_by_key(|node| {
+            view.peers.get(node).is_none_or(|it| it.report.named.iter().all(|it| it.name != self.name))
+        });
+        nodes.truncate(MAX_ASKED);
+        let (request, mut asked) = (Request::Report, Vec::new());
+        for node in &nodes {
+            asked.push(timeout(limit, images.ask::<Report>(*node, &request)));
+        }
+        let answers = join_all(asked).await;
+        for (node, answer) in nodes.iter().zip(answers) {
+            if let (Some(peer), Ok(Ok(report))) = (view.peers.get_mut(node), answer) {
+                peer.report = report;
+            }
+        }
+        self.origin.view = Arc::new(view);
+    }
+}

@@ -1,0 +1,259 @@
+//! Brings an image that has been chosen into the store and the engine, and out of an engine for peers.
+//!
+//! The engine pulls from this node's endpoint while the layers arrive, so it unpacks the first before the last has come. One that
+//! cannot reach this node's loopback, being rootless or in a virtual machine, gets an archive.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures::future::try_join;
+use serde_json::{Value, json};
+use skein_gossip::NodeId;
+use skein_model::runtime::Login;
+use tokio::time::Instant;
+
+use crate::fetch::{Origin, Wanted};
+use crate::oci::{Descriptor, Digest, architecture_of};
+use crate::peers::Request;
+use crate::report::{Pin, View};
+use crate::service::{Images, Listed, lock};
+use crate::store::random_name;
+use crate::{Engine, Error, Result, archive, choice};
+
+/// The repository under which the engine gets images from this node.
+pub(crate) const SHARED: &str = "skein/shared";
+/// The most engines that are asked to export one image.
+const MAX_EXPORTERS: usize = 3;
+/// How many times the size of its layers an engine is taken to need for an image: it keeps them, and unpacks them.
+const UNPACKED_FACTOR: u64 = 3;
+
+/// A way to get an image.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Way {
+    /// Stores have this manifest of it.
+    Stored(Digest),
+    /// This node's engine has it.
+    Export(NodeId),
+    /// It is below this root, which a registry or the holders of an index have.
+    Root(Digest),
+}
+
+/// An image that the engine has taken.
+pub(crate) struct Installed {
+    pub(crate) id: String,
+    /// The name under which it came.
+    pub(crate) name: String,
+}
+
+/// Lets the engine read from the endpoint until it is dropped.
+struct Token<'a>(&'a Images, String);
+
+impl Drop for Token<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.tokens).remove(&self.1);
+    }
+}
+
+pub(crate) fn foreign(architectures: &BTreeSet<String>, wanted: &str) -> Error {
+    let known = architectures.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+    Error::Invalid(format!("it is not built for {wanted} but for [{known}]; delete the pod to have it placed anew"))
+}
+
+fn layers(config: &Value) -> impl Iterator<Item = &Value> {
+    config["rootfs"]["diff_ids"].as_array().into_iter().flatten()
+}
+
+fn nobody_has(pin: &Pin) -> Error {
+    let next = "`kubectl rollout restart` moves all pods to what the name stands for now";
+    Error::Missing(format!("no machine that is up has the image {}; {next}", pin.image.program.short()))
+}
+
+impl Images {
+    /// The ways to an image, the cheapest first. A registry is the last resort.
+    fn ways(&self, view: &View, pin: &Pin) -> Vec<Way> {
+        let program = &pin.image.program;
+        let held = view.peers.values().flat_map(|peer| &peer.report.held);
+        let roots = held.filter(|(_, held)| held.as_ref() == Some(program)).map(|(root, _)| root);
+        let stored: BTreeSet<(bool, &Digest)> = roots.map(|root| (self.store.size(root).is_none(), root)).collect();
+        let mut exporters = view.those(program.hex(), |report| report.engine_has(program));
+        exporters.sort_by_key(|node| (*node != view.me, !view.is_near(node)));
+        let stored = stored.into_iter().map(|(_, root)| Way::Stored(root.clone()));
+        let exports = exporters.into_iter().take(MAX_EXPORTERS).map(Way::Export);
+        stored.chain(exports).chain(pin.image.root.clone().map(Way::Root)).collect()
+    }
+
+    /// The manifest that a way leads to, and where its blobs are.
+    async fn follow(self: &Arc<Self>, origin: &Origin, pin: &Pin, way: Way) -> Result<(Origin, Digest)> {
+        let of_peers = Origin { upstream: None, ..origin.clone() };
+        match way {
+            Way::Stored(manifest) => Ok((of_peers.of(&manifest), manifest)),
+            Way::Export(node) if node == origin.view.me => Ok((of_peers, self.export(&pin.image.program).await?)),
+            Way::Export(node) => {
+                let name = origin.view.name_of(&node);
+                let asked = self.ask::<Digest>(node, &Request::Export(pin.image.program.clone())).await;
+                let manifest =
+                    asked.map_err(|why| Error::Unavailable(format!("{name} cannot send the image: {why}")))?;
+                Ok((Origin { holders: vec![node], ..of_peers }, manifest))
+            }
+            Way::Root(root) => {
+                let (manifest, _) = Box::pin(self.describe(origin, &pin.name, &root, &pin.architecture)).await?;
+                Ok((origin.of(&root), manifest))
+            }
+        }
+    }
+
+    /// Brings an image into the store, and returns its manifest.
+    pub(crate) async fn gather(self: &Arc<Self>, origin: &Origin, pin: &Pin) -> Result<Digest> {
+        let mut failure = nobody_has(pin);
+        for way in self.ways(&origin.view, pin) {
+            let gathering = async {
+                let (origin, manifest) = self.follow(origin, pin, way).await?;
+                self.fetch_tree(&origin, &manifest).await?;
+                Ok::<Digest, Error>(manifest)
+            };
+            match Box::pin(gathering).await {
+                Ok(manifest) => return Ok(manifest),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Brings an image into the store and the engine.
+    pub(crate) async fn install(
+        self: &Arc<Self>,
+        engine: &dyn Engine,
+        origin: &Origin,
+        pin: &Pin,
+    ) -> Result<Installed> {
+        let mut failure = nobody_has(pin);
+        for way in self.ways(&origin.view, pin) {
+            let installing = async {
+                let (origin, manifest) = self.follow(origin, pin, way).await?;
+                self.install_manifest(engine, &origin, &manifest).await
+            };
+            match Box::pin(installing).await {
+                Err(error @ (Error::Full | Error::Engine(_))) => return Err(error),
+                Err(error) => failure = error,
+                installed => return installed,
+            }
+        }
+        Err(failure)
+    }
+
+    async fn install_manifest(
+        self: &Arc<Self>,
+        engine: &dyn Engine,
+        origin: &Origin,
+        manifest: &Digest,
+    ) -> Result<Installed> {
+        let blobs: Vec<Descriptor> = self.fetch_manifest(origin, manifest).await?.blobs().cloned().collect();
+        let config = Box::pin(self.fetch_config(origin, &manifest.to_string(), manifest)).await?;
+        let new_layers = blobs.iter().skip(1 + self.layers_in_engine(&config));
+        let bytes = new_layers.map(|blob| blob.size).fold(0, u64::saturating_add);
+        self.check_engine_room(engine, bytes.saturating_mul(UNPACKED_FACTOR + 1)).await?;
+        let pulling = async { Ok::<_, Error>(self.pull_from_endpoint(engine, manifest, blobs.clone()).await) };
+        let ((), pulled) = try_join(Box::pin(self.fetch_tree(origin, manifest)), Box::pin(pulling)).await?;
+        let Err(error) = pulled else { return pulled };
+        tracing::debug!(%error, "the engine does not pull from this node, and gets an archive");
+        self.load(engine, manifest, &blobs).await
+    }
+
+    async fn pull_from_endpoint(
+        &self,
+        engine: &dyn Engine,
+        manifest: &Digest,
+        blobs: Vec<Descriptor>,
+    ) -> Result<Installed> {
+        let server = self.address.get().ok_or_else(|| Error::Engine("this node's registry has no port".to_owned()))?;
+        let token = Token(self, random_name()?);
+        lock(&self.tokens).insert(token.1.clone(), blobs);
+        let (username, password) = ("skein".to_owned(), token.1.clone());
+        let login = Login { server: server.to_string(), username, password, identity_token: String::new() };
+        let name = format!("{server}/{SHARED}@{manifest}");
+        let id = engine.pull(&name, Some(&login)).await.map_err(Error::Engine)?;
+        Ok(Installed { id, name })
+    }
+
+    /// `blobs` are the configuration, and then the layers.
+    async fn load(&self, engine: &dyn Engine, manifest: &Digest, blobs: &[Descriptor]) -> Result<Installed> {
+        let name = format!("localhost/{SHARED}:{}", manifest.short());
+        let paths: Vec<String> = blobs.iter().map(|blob| archive::path_of(&blob.digest)).collect();
+        let listing = json!([{"Config": paths.first(), "Layers": paths.get(1..), "RepoTags": [name]}]);
+        let digests: BTreeSet<Digest> = blobs.iter().map(|blob| blob.digest.clone()).collect();
+        let archive = archive::pack(&self.store, &[("manifest.json", listing)], &digests)?;
+        engine.load(archive).await.map_err(|why| Error::Engine(format!("the engine does not take it: {why}")))?;
+        let id = engine.id(&name).await.ok_or_else(|| Error::Engine("the engine has not taken it".to_owned()))?;
+        Ok(Installed { id, name })
+    }
+
+    /// How many of an image's first layers the engine has in another image.
+    fn layers_in_engine(&self, config: &Value) -> usize {
+        let common =
+            |(image, _): &Listed| layers(config).zip(layers(&image.config)).take_while(|(a, b)| a == b).count();
+        lock(&self.listed).iter().map(common).max().unwrap_or(0)
+    }
+
+    /// An engine knows nothing of what is kept free for the cluster's state, and is often on the same disk.
+    pub(crate) async fn check_engine_room(&self, engine: &dyn Engine, bytes: u64) -> Result<()> {
+        match engine.folder().await {
+            Some(folder) if self.store.shares_disk_with(&folder) => self.store.check_room(bytes),
+            _ => Ok(()),
+        }
+    }
+
+    /// Stores a program of the engine, once for all who ask.
+    pub(crate) async fn export(&self, program: &Digest) -> Result<Digest> {
+        let (_turn, _in_use) = (self.exporting.lock().await, self.in_use.read().await);
+        let mut held = lock(&self.kept).held.clone();
+        held.retain(|_, held| held.as_ref() == Some(program));
+        if let Some((root, _)) = held.pop_first()
+            && self.store.tree(&root).await.is_ok()
+        {
+            return Ok(root);
+        }
+        self.list_engine().await?;
+        let found = self.config.engine.as_deref().zip(self.in_engine(program, ""));
+        let (engine, image) = found.ok_or_else(|| Error::Missing("its engine no longer has it".to_owned()))?;
+        // An engine writes the archive to its own disk first.
+        self.check_engine_room(engine, image.bytes.saturating_mul(2)).await?;
+        let body = engine.export(&image.id).await.map_err(Error::Engine)?;
+        let root = archive::import(&self.store, body).await?;
+        self.hold(&root).await.map(|()| root)
+    }
+
+    /// The manifest below a root for an architecture, with its configuration. Notes the architectures for the scheduler.
+    pub(crate) async fn describe(
+        self: &Arc<Self>,
+        origin: &Origin,
+        name: &str,
+        root: &Digest,
+        wanted: &str,
+    ) -> Result<(Digest, Value)> {
+        let origin = origin.of(root);
+        let top = self.fetch_manifest(&origin, root).await?;
+        let (architectures, found) = if top.config.is_some() {
+            let config = Box::pin(self.fetch_config(&origin, name, root)).await?;
+            let architecture = architecture_of(&config);
+            let found = choice::runs_on(&architecture, wanted).then(|| (root.clone(), config));
+            (Some(architecture).filter(|it| !it.is_empty()).into_iter().collect::<BTreeSet<String>>(), found)
+        } else if let Some(child) = top.child_for(wanted) {
+            // An index knows better than a configuration that was built on another machine.
+            let config = Box::pin(self.fetch_config(&origin, name, &child.digest)).await?;
+            (top.architectures(), Some((child.digest.clone(), config)))
+        } else {
+            (top.architectures(), None)
+        };
+        lock(&self.resolved).insert(name.to_owned(), (Instant::now(), architectures.clone()));
+        self.news.notify_one();
+        found.ok_or_else(|| foreign(&architectures, wanted))
+    }
+
+    async fn fetch_config(self: &Arc<Self>, origin: &Origin, name: &str, manifest: &Digest) -> Result<Value> {
+        let config = self.fetch_manifest(origin, manifest).await?.config;
+        let config = config.ok_or_else(|| Error::Invalid(format!("{name} is an index of indexes")))?;
+        self.fetch(origin, Wanted::blob(&config)).await?;
+        let bytes = self.store.read(&config.digest).await?;
+        serde_json::from_slice(&bytes).map_err(|_| Error::Invalid(format!("{name} is an artifact, and no image")))
+    }
+}
