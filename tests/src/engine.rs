@@ -75,7 +75,11 @@ impl Engine {
     pub fn start(netns: &Netns, directory: &Path) -> Outcome<Self> {
         std::fs::create_dir_all(directory)?;
         let config = directory.join("daemon.json");
-        std::fs::write(&config, "{}")?;
+        let has_snapshotter = std::env::var_os("SKEIN_CONTAINERD_STORE").is_some();
+        std::fs::write(
+            &config,
+            if has_snapshotter { r#"{"features":{"containerd-snapshotter":true}}"# } else { "{}" },
+        )?;
         let log = File::create(directory.join("engine.log"))?;
         let process = netns
             .command("dockerd")
