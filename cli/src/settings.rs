@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum as _;
-use skein_node::daemon::{DaemonConfig, PodRange};
+use skein_node::daemon::{DaemonConfig, DeviceSettings, PodRange};
 use skein_pki::seal::Opener;
 use toml::{Table, Value};
 
@@ -22,8 +22,7 @@ pub(crate) const ROOT_DATA_DIR: &str = "/var/lib/skein";
 /// The file in the data directory that is read if it is there.
 const FILE_NAME: &str = "skein.toml";
 /// The keys allowed in the file.
-const KEYS: &str =
-    "listen, api, advertise, runtime, docker-host, pod-range, name, site, roams, log, seal-key, passphrase-file";
+const KEYS: &str = "listen, api, advertise, runtime, docker-host, pod-range, name, site, roams, log, seal-key, passphrase-file, devices";
 /// The environment variable for the passphrase.
 const PASSPHRASE: &str = "SKEIN_PASSPHRASE";
 /// The variables for the flags of the same names.
@@ -79,6 +78,7 @@ pub(crate) fn resolve(flags: DaemonFlags, data_dir: PathBuf) -> Result<Settings,
         name: flags.name.or(file.name),
         site: flags.site.or(file.site),
         roams: flags.roams.or(file.roams),
+        devices: file.devices,
         join: None,
         discard: false,
         restore: None,
@@ -196,6 +196,7 @@ struct FileSettings {
     name: Option<String>,
     site: Option<String>,
     roams: Option<bool>,
+    devices: DeviceSettings,
     log: Option<String>,
     seal_key: Option<PathBuf>,
     passphrase_file: Option<PathBuf>,
@@ -237,6 +238,11 @@ impl FileSettings {
             "name" => self.name = Some(units::node_name(text(value, "a name such as \"node-1\"")?)?),
             "site" => self.site = Some(units::site_name(text(value, "a name such as \"home\"")?)?),
             "roams" => self.roams = Some(value.as_bool().ok_or_else(|| expected("true or false", value))?),
+            "devices" => {
+                let read = value.clone().try_into::<DeviceSettings>();
+                self.devices = read.map_err(|error| error.to_string().trim().replace('\n', " "))?;
+                self.devices.check().map_err(|error| error.to_string())?;
+            }
             "log" => self.log = Some(text(value, "a level such as \"info\"")?.to_owned()),
             "seal-key" => self.seal_key = Some(text(value, "a path such as \"/media/stick/skein.seal\"")?.into()),
             "passphrase-file" => {
@@ -295,7 +301,8 @@ mod tests {
     fn every_setting_can_be_in_the_file() {
         let text = "listen = \"[::]:1\"\napi = \"0.0.0.0:2\"\nadvertise = [\"192.0.2.1:3\"]\nruntime = \"docker\"\n\
                     docker-host = \"unix:///d.sock\"\npod-range = \"10.32.0.0/12\"\nname = \"n\"\nlog = \"warn\"\n\
-                    site = \"home\"\nroams = true\nseal-key = \"/s\"\npassphrase-file = \"/p\"\n";
+                    site = \"home\"\nroams = true\nseal-key = \"/s\"\npassphrase-file = \"/p\"\n\
+                    devices = { nvidia-shares = 4, named = { coral = { paths = [\"/dev/apex_0\"] } } }\n";
         let settings = read(text).unwrap();
         assert_eq!(settings.advertise, ["192.0.2.1:3".parse().unwrap()]);
         assert_eq!(settings.runtime, Some(Runtime::Docker));
@@ -356,6 +363,11 @@ mod tests {
             (
                 "runtime = \"podman\"",
                 "/d/skein.toml: runtime: expected \"docker\", \"process\" or \"auto\", found string",
+            ),
+            ("[devices]\nshares = 2", "/d/skein.toml: devices: unknown field `shares`"),
+            (
+                "[devices.named.disk]\npaths = [\"sda\"]",
+                "/d/skein.toml: devices: named.disk.paths: must be below /dev/",
             ),
             ("name = \"No\"", "/d/skein.toml: name: a node's name"),
             ("name = \"a\"\nlog = ", "/d/skein.toml, line 2: "),

@@ -144,6 +144,7 @@ impl Engine {
             ip: None,
             started_at_ms: wall_ms,
             before_boot: false,
+            devices: Vec::new(),
         };
         let sandbox = self.containers.entry(network.id.clone()).or_insert(Container { info, cpu_millis: 0 });
         if let ContainerState::Exited(exit) = &sandbox.info.state {
@@ -267,6 +268,7 @@ impl Engine {
             ip: Some("10.0.0.1".into()),
             started_at_ms: wall_ms,
             before_boot: false,
+            devices: Vec::new(),
         };
         let cpu_millis = spec.cpu_request_millis.unwrap_or(0);
         self.containers.insert(spec.id.clone(), Container { info: info.clone(), cpu_millis });

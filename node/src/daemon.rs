@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use skein_api as api;
 use skein_core::node::{StartError, check_name};
 use skein_crdt_state::ClusterId;
+pub use skein_devices::Settings as DeviceSettings;
 use skein_gossip::{Keypair, injected};
 pub use skein_model::network::subnet::ClusterRange as PodRange;
 use skein_net::{NetConfig, NetError, NetEvent, NetHandle};
@@ -35,6 +36,7 @@ mod clock;
 mod copies;
 mod core_task;
 mod departure;
+mod devices;
 mod enter;
 mod events;
 mod folders;
@@ -95,6 +97,8 @@ pub struct DaemonConfig {
     pub site: Option<String>,
     /// Whether the node roams; by default it does once it has slept.
     pub roams: Option<bool>,
+    /// Which devices it offers to pods.
+    pub devices: DeviceSettings,
     /// The join token. Without one, a cluster is created or resumed.
     pub join: Option<String>,
     /// When joining, archive the data directory's current cluster state once this node is admitted.

@@ -13,6 +13,8 @@ use crate::kinds::Resource;
 use crate::screen::{Screen, print};
 use crate::table::{self, Table};
 
+mod devices;
+
 /// How often a table on a terminal is read again, so that ages do not stand still.
 const REFRESH_EVERY: Duration = Duration::from_secs(10);
 /// How long to wait before a watch that ended is begun again.
@@ -43,6 +45,12 @@ pub(crate) async fn get(client: Client, flags: GetFlags) -> Result<(), Failure> 
         }
         let view = View { with_namespace: namespace.is_none(), is_wide: flags.output.is_some(), names };
         return all(&client, namespace.as_deref(), &view).await;
+    }
+    if matches!(kind, "device" | "devices") {
+        if flags.watch || !names.is_empty() {
+            return Err(Failure::usage("devices are only listed, all at once").next("run: skein get devices"));
+        }
+        return devices::get(&client, flags.output).await;
     }
     let path = Resource::find(&client, kind).await?.path(namespace.as_deref());
     if let Some(format @ (Format::Json | Format::Yaml)) = flags.output {

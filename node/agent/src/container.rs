@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_gossip::Instant;
+use skein_model::cause::{IMPORTING, WAITS_FOR_DEVICE};
+use skein_model::devices::Grant;
 use skein_model::objects::pod::{Container as ContainerTemplate, RestartPolicy};
 use skein_model::runtime::{ContainerInfo, Exit};
 use skein_model::status::{ContainerPhase, ContainerStatus, Terminated};
@@ -42,7 +44,7 @@ pub(super) enum MustEnd {
     Rejoin,
     /// Its image changed: likewise.
     Changed,
-    /// Its pod's lease or mount has ended, or its machine shuts down: it starts again with the next, without a back-off.
+    /// Its pod's lease or mount has ended, its device is gone, or its machine shuts down: it starts again with the next, without a back-off.
     Fenced,
 }
 
@@ -195,15 +197,19 @@ impl Container {
         }
     }
 
-    /// Nothing came of its start.
+    /// Nothing came of its start. Returns whether that is a failure to report.
     pub(super) fn start_failed(&mut self, reason: String, message: String, ctx: &Context<'_>) -> bool {
         if self.current.as_ref().is_none_or(|instance| instance.state != State::Starting) {
             return false;
         }
         self.current = None;
+        let is_failure = reason != IMPORTING;
+        if !is_failure {
+            self.start.clear();
+        }
         self.start.fail(ctx.now.mono, Pace::START);
         self.waiting = (reason, message);
-        true
+        is_failure
     }
 
     /// Handles the exit of the current attempt. Returns the restart delay, if it restarts.
@@ -343,6 +349,18 @@ impl Container {
     /// It waits for something that is not its own doing; empty: nothing is wrong.
     pub(super) fn wait_for(&mut self, why: &str) {
         self.waiting = (self.idle.into(), why.to_owned());
+    }
+
+    /// It waits for a device. Earlier failures may have been for the lack of it, so they do not delay the next start.
+    pub(super) fn wait_for_device(&mut self, why: String) {
+        self.crash.clear();
+        self.start.clear();
+        self.waiting = (WAITS_FOR_DEVICE.to_owned(), why);
+    }
+
+    /// The devices of its latest attempt.
+    pub(super) fn last_grants(&self) -> &[Grant] {
+        self.instances().next().map_or(&[], |instance| instance.grants.as_slice())
     }
 
     fn idle(&self) -> (String, String) {

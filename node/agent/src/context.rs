@@ -8,6 +8,7 @@ use skein_model::objects::source::Sources;
 use skein_model::runtime::{Capacity, Login, PullPolicy, RuntimeAction};
 use skein_model::status::Event;
 
+use super::devices::Devices;
 use super::images::{Images, Wait};
 use super::network::Addresses;
 use super::{AgentConfig, Output};
@@ -32,6 +33,10 @@ pub(super) struct Context<'a> {
     pub(super) outputs: &'a mut VecDeque<Output>,
     /// The ConfigMaps and Secrets that the pod names.
     pub(super) sources: Sources,
+    /// See [`super::SlotFacts::awaited`].
+    pub(super) awaited: Option<String>,
+    /// Empty for a pod that has none and asks for none.
+    pub(super) devices: Devices,
     /// Until when the pod may run; `None`: it needs no lease.
     pub(super) lease_until: Option<Instant>,
     /// When to step the pod again without an event.

@@ -65,6 +65,7 @@ pub(super) fn facts_of(n: u32, values: Vec<Value>, containers: &serde_json::Valu
         ends: false,
         needs_lease: false,
         has_finished: false,
+        awaited: None,
     }
 }
 
@@ -95,6 +96,8 @@ pub(super) fn with_context(at_ms: u64, actions: &mut Vec<RuntimeAction>, f: impl
         signing_round: 0,
         outputs: &mut outputs,
         sources: Sources::default(),
+        awaited: None,
+        devices: Default::default(),
         lease_until: None,
         wake: None,
     });
@@ -232,6 +235,7 @@ impl FakeRuntime {
             ip: Some(network.address.to_string()),
             started_at_ms,
             before_boot: false,
+            devices: Vec::new(),
         };
         self.containers.insert(network.id, info.clone());
         Some(RuntimeEvent::Started(info))
@@ -281,6 +285,7 @@ impl FakeRuntime {
             ip: Some("10.1.0.1".into()),
             started_at_ms: wall_ms,
             before_boot: false,
+            devices: spec.extras.devices.clone(),
         };
         self.containers.insert(spec.id.clone(), info.clone());
         info
@@ -347,7 +352,7 @@ impl World {
                 Output::PodReport { uid, status: None } => drop(self.reports.remove(&*uid)),
                 Output::Bids(bids) => self.bids = bids,
                 Output::Event(event) => self.events.push(event),
-                Output::Capacity(_) | Output::LeaseRequest(_) | Output::Fences(_) => {}
+                Output::Capacity(_) | Output::Devices | Output::LeaseRequest(_) | Output::Fences(_) => {}
             }
         }
     }

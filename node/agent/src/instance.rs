@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use skein_gossip::Instant;
+use skein_model::devices::Grant;
 use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerState, Exit, RuntimeAction};
 use skein_model::status::Terminated;
 
@@ -49,6 +50,8 @@ pub(super) struct Instance {
     pub(super) joined: Option<u32>,
     /// The pod address in its environment, if it uses one and this daemon started it.
     pub(super) env_address: Option<Ipv4Addr>,
+    /// Its devices.
+    pub(super) grants: Vec<Grant>,
     /// Whether it is known to have been made since the machine was last started.
     pub(super) since_boot: bool,
     /// The input that last changed it: a listing requested earlier is stale.
@@ -74,6 +77,7 @@ impl Instance {
             since: ctx.now.mono,
             joined,
             env_address: None,
+            grants: Vec::new(),
             since_boot: true,
             touched: ctx.seq,
             hooks: Hooks::default(),
@@ -108,6 +112,7 @@ impl Instance {
         self.image_id.clone_from(&info.image_id);
         self.runtime_id.clone_from(&info.runtime_id);
         self.ip.clone_from(&info.ip);
+        self.grants.clone_from(&info.devices);
         self.started_at_ms = info.started_at_ms;
     }
 

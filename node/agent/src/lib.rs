@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use skein_crdt_state::{ClusterId, ObjectKey, WriteId};
 use skein_gossip::{Instant, NodeId, Now, Rng, Timers};
+use skein_model::devices::{Device, Listed};
 use skein_model::ephemeral::Added;
 use skein_model::lease::{self, Fence, Grant, Holder};
 use skein_model::network::endpoints::NameIn;
@@ -23,6 +24,7 @@ use skein_model::slot::{SLOT_KIND, Value, pod_name, pod_uid};
 use skein_model::status::{Bid, Event, PodStatus};
 
 use self::context::Context;
+use self::devices::Devices;
 use self::images::Images;
 use self::network::{Addresses, NetworkMode};
 use self::pod::{Identity, Pod};
@@ -34,6 +36,7 @@ mod backoff;
 mod claims;
 mod container;
 mod context;
+mod devices;
 mod engine;
 mod environment;
 mod hooks;
@@ -105,6 +108,8 @@ pub struct SlotFacts {
     pub needs_lease: bool,
     /// Whether a pod that was placed in it, or has bid for it, has run to its end, as a Job's does. That pod will never be ready.
     pub has_finished: bool,
+    /// Which workload that its pods start after is not up yet, for people.
+    pub awaited: Option<String>,
 }
 
 /// An input to the agent.
@@ -134,6 +139,8 @@ pub enum Input {
     Runtime(RuntimeEvent),
     /// Pods have a network of their own here from now on, or have it no more, or another part of it.
     Network(NetworkMode),
+    /// All devices of this machine, at the start and on every change.
+    Devices(Vec<Device>),
     /// The fences that an earlier run of the daemon left with the watchdog.
     Fences(Vec<Fence>),
     /// The leader grants leases.
@@ -179,6 +186,8 @@ pub enum Output {
     Event(Event),
     /// The engine's capacity changed.
     Capacity(Capacity),
+    /// [`Agent::listed_devices`] changed.
+    Devices,
 }
 
 /// The total resource requests of the admitted pods.
@@ -236,6 +245,9 @@ pub struct Agent {
     /// The pod whose containers are restarting because of a stale pod address, and until when the next such pod waits.
     renewed: Option<(Arc<str>, Instant)>,
     capacity: Option<Capacity>,
+    /// `None` until the daemon has looked.
+    devices: Option<Arc<[Device]>>,
+    listed_devices: Vec<Listed>,
     engine: engine::Listing,
     /// Since when the engine does not answer.
     silent_since: Option<Instant>,
@@ -274,6 +286,8 @@ impl Agent {
             addresses: Addresses::default(),
             renewed: None,
             capacity: None,
+            devices: None,
+            listed_devices: Vec::new(),
             engine: engine::Listing::default(),
             silent_since: None,
             caught_up: false,
@@ -302,6 +316,7 @@ impl Agent {
                 self.addresses.mode = mode;
                 self.step_next.extend(self.pods.keys().cloned());
             }
+            Input::Devices(found) => self.found_devices(found),
             Input::Fences(fences) => self.leases.restore(now.mono, fences, &mut self.rng),
             Input::Granted(grant) => self.step_next.extend(self.leases.granted(now.mono, &grant)),
             Input::SignAgain => {
@@ -366,6 +381,15 @@ impl Agent {
     /// All slots that it has facts about, in the order of their keys.
     pub fn slots(&self) -> impl Iterator<Item = &ObjectKey> {
         self.facts.keys()
+    }
+
+    /// The slots whose pods start after other workloads and have not begun: it must hear what becomes of those.
+    pub fn slots_in_order(&self) -> impl Iterator<Item = &ObjectKey> {
+        let waits = move |facts: &&SlotFacts| {
+            facts.template.as_ref().is_ok_and(|template| !template.start_after.is_empty())
+                && self.pods_of(&facts.slot).filter_map(|uid| self.pods.get(uid)).any(Pod::is_to_begin)
+        };
+        self.facts.values().filter(waits).map(|facts| &facts.slot)
     }
 
     /// The slots of a namespace whose pods use a ConfigMap or a Secret, as far as it has facts about them.
@@ -442,6 +466,7 @@ impl Agent {
                     || before.added != facts.added
                     || before.needs_lease != facts.needs_lease
                     || before.gates_passed != facts.gates_passed
+                    || before.awaited != facts.awaited
             };
             if self.facts.get(&facts.slot).is_some_and(is_news) {
                 self.step_next.extend(self.pods_of.get(&facts.slot).into_iter().flatten().cloned());
@@ -540,6 +565,8 @@ impl Agent {
             signing_round: self.signing_round,
             outputs: &mut self.outputs,
             sources: Sources::default(),
+            awaited: None,
+            devices: Devices::default(),
             lease_until: None,
             wake: None,
         }

@@ -31,11 +31,12 @@ mod network;
 mod report;
 mod sidecars;
 mod storage;
+mod waits;
 
 use init::Turn;
 
 /// How the version of a runtime begins whose containers are processes of the node.
-const PROCESS_RUNTIME: &str = "process://";
+pub(super) const PROCESS_RUNTIME: &str = "process://";
 
 /// Whether a pod may run here.
 #[derive(Debug, Clone, PartialEq)]
@@ -382,7 +383,11 @@ impl Pod {
     }
 
     fn advance(&mut self, at: At, may_start: bool, ctx: &mut Context<'_>) {
-        match self.at(at).standing(ctx.now.mono) {
+        let standing = self.at(at).standing(ctx.now.mono);
+        if matches!(standing, Standing::Wants { .. }) && self.must_wait(at, may_start, ctx) {
+            return;
+        }
+        match standing {
             Standing::Busy | Standing::Done => {}
             Standing::Running => self.look_after(at, ctx),
             Standing::Wants { pending: Some(until) } => {
@@ -396,6 +401,7 @@ impl Pod {
     }
 
     fn look_after(&mut self, at: At, ctx: &mut Context<'_>) {
+        self.check_devices(at, ctx);
         let grace = self.grace();
         let network = self.network_attempt(at).filter(|_| !self.network_outlives_sidecar(ctx));
         let container = self.at_mut(at);
@@ -436,6 +442,7 @@ impl Pod {
             Ok(target) => target,
             Err(why) => return self.misconfigured(at, why, ctx),
         };
+        let Ok(grants) = self.choose_devices(at, ctx) else { return };
         let id = ContainerRef { uid: self.identity.uid.clone(), container: name, attempt };
         let joined = network_of.as_ref().map(|first| first.attempt);
         let wish = SpecInput {
@@ -447,11 +454,13 @@ impl Pod {
             holds_network: network_of.is_none() && self.publishes_ports(at, template.spec.host_network),
             has_names: ctx.addresses.is_on(),
             network_of,
+            grants,
         };
         match container_spec(wish, &self.fields(&template, ctx)) {
             Ok(spec) => {
                 let mut starting = Instance::starting(id, joined, ctx);
                 starting.env_address = self.env_address(at);
+                starting.grants.clone_from(&spec.extras.devices);
                 let replaced = self.at_mut(at).begin(starting);
                 self.leftovers.extend(replaced);
                 ctx.act(RuntimeAction::Start(Box::new(spec)));

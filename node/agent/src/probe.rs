@@ -192,6 +192,9 @@ pub(super) fn action_of(probe: &Probe, container: &Container) -> ProbeAction {
         }
     };
     let host = |host: &String| (!host.is_empty()).then(|| host.clone());
+    if probe.is_of_image {
+        return ProbeAction::ImageHealth;
+    }
     if let Some(get) = &probe.http_get {
         return ProbeAction::HttpGet {
             host: host(&get.host),

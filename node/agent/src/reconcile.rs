@@ -34,6 +34,7 @@ impl Agent {
         }
         self.retract_old_reports();
         self.report_bids();
+        self.report_devices();
     }
 
     /// After the node's subnet changes, restarts containers whose environment holds their pod's old address. Pods take
@@ -156,9 +157,11 @@ impl Agent {
         if let Some(added) = facts.and_then(|facts| facts.added.get(uid)) {
             pod.learn_added(added);
         }
+        let (awaited, devices) = (facts.and_then(|facts| facts.awaited.clone()), self.devices_for(&pod));
         let lease_until = self.lease_of(now, &pod);
         let mut ctx = self.context(now);
         (ctx.sources, ctx.lease_until) = (sources, lease_until);
+        (ctx.awaited, ctx.devices) = (awaited, devices);
         pod.enforce_lease(&mut ctx);
         pod.enforce_mounts(&mut ctx);
         pod.step(&mut ctx);

@@ -10,6 +10,7 @@ mod shutdown;
 mod sidecars;
 mod storage;
 mod tokens;
+mod waits;
 
 use serde_json::json;
 use skein_crdt_state::{Kind, ObjectKey};

@@ -1,7 +1,10 @@
 //! Converts a pod's typed spec into the runtime's container spec.
 
+use std::collections::BTreeMap;
+
+use skein_model::devices::Grant;
 use skein_model::objects::pod::{Container, ContainerPort, PodSpec};
-use skein_model::runtime::{ContainerRef, ContainerSpec, Port};
+use skein_model::runtime::{ContainerRef, ContainerSpec, Extras, Port};
 
 use super::environment::{PodFields, environment, expand};
 use super::security::security;
@@ -21,6 +24,8 @@ pub(super) struct SpecInput<'a> {
     pub(super) holds_network: bool,
     /// Whether its node has a pod network, and so the cluster's DNS.
     pub(super) has_names: bool,
+    /// The devices that were chosen for it.
+    pub(super) grants: Vec<Grant>,
 }
 
 /// The spec of one attempt.
@@ -34,6 +39,13 @@ pub(super) fn container_spec(wish: SpecInput<'_>, pod: &PodFields<'_>) -> Result
     let limit = |name: &str| container.resources.limits.get(name).copied();
     // Other pods have theirs from the sandbox.
     let has_own_dns = pod.template.spec.host_network && wish.has_names && wish.network_of.is_none();
+    let extras = Extras {
+        engine: container.engine.as_deref().cloned().unwrap_or_default(),
+        stop_signal: container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone()),
+        // Whoever makes the namespaces sets them.
+        sysctls: if wish.network_of.is_none() { pod.template.spec.sysctls() } else { BTreeMap::new() },
+        devices: wish.grants,
+    };
     Ok(ContainerSpec {
         namespace: pod.namespace.to_owned(),
         pod: pod.name.to_owned(),
@@ -59,6 +71,7 @@ pub(super) fn container_spec(wish: SpecInput<'_>, pod: &PodFields<'_>) -> Result
         security: security(container, &pod.template.spec, pod.name)?,
         mounts: mounts(container, &pod.template.spec, pod.sources, &env)?,
         id: wish.id,
+        extras,
         env,
     })
 }

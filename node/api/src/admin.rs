@@ -103,7 +103,7 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
     let both = matches!(verb, "tokens" | "invitations") && call.method == Method::GET;
     let made = matches!(verb, "tokens" | "invitations") && !both;
     let expected = if posted || made { Method::POST } else { Method::GET };
-    let known = private || matches!(verb, "peers" | "leader" | "why" | "state-hash" | "status");
+    let known = private || matches!(verb, "peers" | "leader" | "why" | "state-hash" | "status" | "devices");
     if !known {
         return Err(Status::no_such_resource());
     }
@@ -151,11 +151,22 @@ pub async fn serve(shell: &Arc<Shell>, call: &Call) -> Result<Answer, Status> {
             Some(leader) => Ok(json_answer(StatusCode::OK, &leader)),
             None => Err(Status::unavailable("no leader is known now: an election is in progress", 1)),
         },
+        "devices" => devices(shell).await,
         "why" => why(shell, call).await,
         "status" => overview::serve(shell, call).await,
         "state-hash" => Ok(json_answer(StatusCode::OK, &json!({"hash": shell.backend.state_hash().await?}))),
         _ => Err(Status::no_such_resource()),
     }
+}
+
+async fn devices(shell: &Shell) -> Result<Answer, Status> {
+    let mut rows = Vec::new();
+    for (machine, device) in shell.backend.devices().await? {
+        let mut row = json!(device);
+        row["machine"] = machine.into();
+        rows.push(row);
+    }
+    Ok(json_answer(StatusCode::OK, &json!({"devices": rows})))
 }
 
 /// Parses the options of a token or invitation and checks them against these limits.

@@ -293,6 +293,11 @@ pub trait Backend: LogSource + UsageSource {
     /// The leader that this node follows, if there is one now.
     fn leader(&self) -> BoxFuture<'_, Result<Option<LeaderInfo>, AdminError>>;
 
+    /// The devices of the machines that are up, each with its machine's name.
+    fn devices(&self) -> BoxFuture<'_, Result<Vec<(String, skein_model::devices::Listed)>, Stopped>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
+
     /// See [`Overview`].
     fn overview(&self) -> BoxFuture<'_, Result<Overview, Stopped>> {
         Box::pin(std::future::ready(Ok(Overview::default())))

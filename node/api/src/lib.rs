@@ -43,6 +43,7 @@ pub mod shell;
 pub mod status;
 pub mod stream_kind;
 pub mod streams;
+mod too_early;
 mod unread;
 pub mod usage;
 pub mod user_quotas;

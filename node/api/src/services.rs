@@ -28,6 +28,7 @@ pub(super) async fn admit(
     new: &mut Value,
 ) -> Result<Vec<String>, Status> {
     exposure::check_settings(target, new)?;
+    super::too_early::check(shell, target, current.map(|current| &*current.value), new).await?;
     let mut warnings = exposure::warnings(shell, target, new).await?;
     if *target.resource != SERVICES {
         return Ok(warnings);

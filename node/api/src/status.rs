@@ -1,17 +1,22 @@
 //! Writes of `/status`, by which controllers report on an object: MetalLB of a Service, ingress-nginx of an Ingress. The status is kept in
-//! the object's document. For kinds whose status skein derives, nothing is stored except the conditions of a pod's readiness gates.
+//! the object's document. For kinds whose status skein derives, nothing is stored except the conditions of a pod's readiness gates
+//! and a Node's extended resources.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::{Method, StatusCode};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use skein_crdt_state::WriteId;
 use skein_kube::admission::{WrittenStatus, gate_changes, patched_status, replaced_status};
 use skein_kube::apply::{ApplyOptions, is_apply, only_for_apply};
+use skein_kube::check::label_key;
 use skein_kube::effect::derives_status;
-use skein_kube::status::Status;
+use skein_kube::status::{Problem, Status};
+use skein_model::devices::is_written;
 use skein_model::objects::pod::readiness;
+use skein_model::objects::quantity::Quantity;
+use skein_model::release::THIRD_RELEASE;
 use skein_model::request::WriteOp;
 
 use super::answer::{Answer, Versioned, add_warnings};
@@ -72,6 +77,13 @@ async fn keep(
 ) -> Result<Answer, Status> {
     let WrittenStatus { status, mut warnings, .. } = written;
     let mut after = current.clone();
+    let is_node = target.resource.kind_name == "Node";
+    let stored = |status: &Value| if is_node { written_resources(status) } else { form(status) };
+    let (old, new) = (stored(&current.value["status"]), stored(&status));
+    let has_resources = is_node && old != new;
+    if has_resources {
+        check_resources(shell, target, &new).await?;
+    }
     if target.resource.kind_name == "Pod" && current.value["spec"]["readinessGates"][0].is_object() {
         let options = asked.write_options()?;
         let changes = gate_changes(&current.value, &status, options.field_validation)?;
@@ -87,7 +99,7 @@ async fn keep(
         } else if current.key.is_none() {
             warnings.push("status: the pod is being stopped; writing its status has no effect".to_owned());
         }
-    } else if derives_status(target.resource) {
+    } else if derives_status(target.resource) && !has_resources {
         let kind = target.resource.kind_name;
         warnings.push(format!("status: skein itself says how a {kind} is; what clients write of it has no effect"));
     } else if asked.write_options()?.dry_run {
@@ -96,7 +108,6 @@ async fn keep(
         after.value = Arc::new(value);
     } else {
         let key = current.key.clone().ok_or_else(|| Status::not_found(target.resource, target.name()))?;
-        let (old, new) = (form(&current.value["status"]), form(&status));
         let mut edits = edits(shell, target, Some(key.clone()), target.resource.kind(), old, new).await?;
         // Fields derived for every object of the kind are not stored, so they cannot be unset.
         edits.retain(|edit| edit.value.is_some() || authored.leaves.contains_key(&edit.path));
@@ -109,6 +120,27 @@ async fn keep(
     let mut answer = object_answer(shell, target.resource, StatusCode::OK, &after);
     add_warnings(answer.headers_mut(), &warnings);
     Ok(answer)
+}
+
+/// What is stored of a Node's status. Its devices are not: the node finds those.
+fn written_resources(status: &Value) -> Value {
+    let all = status["capacity"].as_object().into_iter().flatten().filter(|(name, _)| is_written(name));
+    let all: Map<String, Value> = all.map(|(name, amount)| (name.clone(), amount.clone())).collect();
+    if all.is_empty() { json!({}) } else { json!({"status": {"capacity": all}}) }
+}
+
+async fn check_resources(shell: &Shell, target: &Target, stored: &Value) -> Result<(), Status> {
+    let mut problems = Vec::new();
+    if shell.backend.release().await? < THIRD_RELEASE {
+        problems.push(Problem::forbidden("status.capacity", "extended resources need all nodes upgraded"));
+    }
+    for (name, amount) in stored["status"]["capacity"].as_object().into_iter().flatten() {
+        let is_amount = amount.is_u64()
+            || amount.as_str().is_some_and(|text| text.parse::<Quantity>().is_ok() && !text.starts_with('-'));
+        let why = label_key(name).or_else(|| (!is_amount).then(|| "must be a quantity, such as \"4\"".to_owned()));
+        problems.extend(why.map(|why| Problem::invalid(format!("status.capacity[{name}]"), amount, &why)));
+    }
+    if problems.is_empty() { Ok(()) } else { Err(Status::invalid("", "Node", target.name(), &problems)) }
 }
 
 /// A pod as it would be with conditions set or removed.

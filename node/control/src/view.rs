@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use skein_crdt_state::{ClusterId, NameKey, ObjectKey, WriteId};
 use skein_gossip::{Instant, NodeId, Now};
+use skein_model::devices::Offer;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::taint::Taint;
@@ -145,12 +146,16 @@ pub struct NodeView {
     pub observes: bool,
     /// Whether it runs the first release, which lacks some features of pods.
     pub is_first_release: bool,
+    /// Whether it runs one of the first two.
+    pub is_before_third: bool,
     /// Whether its machine is shutting down, or has.
     pub is_shutting_down: bool,
     /// Its engine's capacity.
     pub capacity: Arc<Capacity>,
     /// Its ephemeral storage; `None` if unreported, in which case any request fits.
     pub storage_bytes: Option<u64>,
+    /// Its devices and other extended resources.
+    pub offer: Arc<Offer>,
     /// Its images, indexed for fast lookup.
     pub images: Images,
     /// The total requests of its non-terminated pods.

@@ -27,6 +27,7 @@ mod credentials;
 mod daemons;
 mod decision;
 mod departure;
+mod devices;
 mod disk;
 mod durability;
 #[cfg(test)]

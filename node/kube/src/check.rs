@@ -69,9 +69,15 @@ fn resource_fault(name: &str, path: &str) -> Option<Problem> {
         _ if !name.contains('/') && !name.starts_with("hugepages-") => {
             Some(Problem::invalid(path, &named(), "must be a standard resource type or fully qualified"))
         }
+        _ if skein_values::devices::is_device(name) => {
+            label_key(name).map(|why| Problem::invalid(path, &named(), &why))
+        }
         _ => Some(match label_key(name) {
             Some(why) => Problem::invalid(path, &named(), &why),
-            None => Problem::ignored(path, "no node offers it to skein yet, so that a pod which asks for it waits"),
+            None => Problem::ignored(
+                path,
+                "it is no device that skein finds, so the pod waits unless a Node's status has it",
+            ),
         }),
     }
 }

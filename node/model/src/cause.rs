@@ -17,6 +17,14 @@ const NO_NETWORK: &str = "Failed to create pod sandbox";
 const FAILED_TO_PULL: &str = "Failed to pull image";
 /// Kubernetes' reason for a container of which something is missing that it refers to, or makes no sense.
 pub const CONFIG_ERROR: &str = "CreateContainerConfigError";
+/// The reason of a container that starts after other workloads.
+pub const WAITS_FOR_DEPENDENCY: &str = "WaitingForDependency";
+/// The reason of a container whose device is not on its node, or not free.
+pub const WAITS_FOR_DEVICE: &str = "WaitingForDevice";
+/// The reason of a container for which one of the engine's volumes is being copied.
+pub const IMPORTING: &str = "Importing";
+/// The reason of a container for which that cannot be done.
+pub const IMPORT_REFUSED: &str = "ImportRefused";
 /// Kubernetes' message for a host port conflict.
 pub const NO_FREE_PORTS: &str = "node(s) didn't have free ports for the requested pod ports";
 /// The message for a rolling update that can neither add nor remove a pod.
@@ -76,6 +84,9 @@ pub fn of_container(pod: &str, container: &ContainerStatus) -> Option<Cause> {
         "ErrImageNeverPull" => ("ErrImageNeverPull", message.clone()),
         "InvalidImageName" => ("InspectFailed", no_name(&container.image, message)),
         "CrashLoopBackOff" => (BACK_OFF, backs_off(pod, &container.name, container.last.as_ref())),
+        WAITS_FOR_DEPENDENCY => (WAITS_FOR_DEPENDENCY, message.clone()),
+        WAITS_FOR_DEVICE => (WAITS_FOR_DEVICE, message.clone()),
+        IMPORTING => return None,
         other => ("Failed", not_started(other, message)),
     };
     Some(Cause::new(reason, message))

@@ -6,13 +6,17 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub mod extras;
 pub mod garbage;
 pub mod logins;
 pub mod network;
 pub mod reference;
+mod security;
 pub mod storage;
 
+pub use self::extras::Extras;
 pub use self::logins::Login;
+pub use self::security::Security;
 
 /// Identifies a container by pod uid, container name and attempt.
 ///
@@ -232,35 +236,9 @@ pub struct ContainerSpec {
     /// Its privileges on the node.
     #[serde(default)]
     pub security: Security,
-}
-
-/// A container's security context. The default is the engine's.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Security {
-    /// Run as this user; `None`: the image's.
-    pub user: Option<u32>,
-    /// Run as this group; `None`: the user's.
-    pub group: Option<u32>,
-    /// Refuse to start it as the superuser.
-    pub non_root: bool,
-    /// More groups.
-    pub groups: Vec<u32>,
-    /// All powers.
-    pub privileged: bool,
-    /// Powers beyond the usual, without `CAP_`.
-    pub add_capabilities: Vec<String>,
-    /// Powers to take away.
-    pub drop_capabilities: Vec<String>,
-    /// Whether the image's files cannot be written.
-    pub read_only_root: bool,
-    /// Whether no program may gain powers by being run.
-    pub no_new_privileges: bool,
-    /// Whether it may make all calls of the kernel.
-    pub seccomp_unconfined: bool,
-    /// Whether it sees the host's processes.
-    pub host_pid: bool,
-    /// Whether it shares the host's memory segments and queues.
-    pub host_ipc: bool,
+    /// Engine options, devices and the like.
+    #[serde(default, skip_serializing_if = "Extras::is_empty")]
+    pub extras: Extras,
 }
 
 /// The image pull policy.
@@ -306,6 +284,8 @@ pub enum ProbeAction {
         /// The service to ask about; empty: the server as a whole.
         service: String,
     },
+    /// The HEALTHCHECK of its image; an image without one succeeds.
+    ImageHealth,
 }
 
 /// A request to the runtime. Each is answered by exactly one matching [`RuntimeEvent`], on success or failure; the runtime applies its own
@@ -430,6 +410,9 @@ pub struct ContainerInfo {
     /// Whether it predates the last boot, so it is not running and its in-memory data is gone.
     #[serde(default)]
     pub before_boot: bool,
+    /// The devices that it was created with.
+    #[serde(default)]
+    pub devices: Vec<crate::devices::Grant>,
 }
 
 /// An event from the runtime.

@@ -42,6 +42,9 @@ pub struct Names {
     pub search: BTreeMap<Ipv4Addr, Vec<String>>,
     /// The upstream servers, in order.
     pub upstream: Vec<SocketAddr>,
+    /// Those of the local pods that have their own, by pod address.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub upstream_of: BTreeMap<Ipv4Addr, Vec<SocketAddr>>,
 }
 
 /// The port of [`GATEWAY`] that is free for DNS on this host. To be given to

@@ -8,7 +8,10 @@ mod cgroups;
 mod client;
 mod connection;
 mod container;
+mod extras;
+mod fill;
 mod garbage;
+mod health;
 mod hijack;
 mod image;
 mod installed;
@@ -81,6 +84,7 @@ pub(super) struct DockerEngine {
     /// The cgroups of running containers, filled on demand. `None`: not visible from here.
     groups: Mutex<BTreeMap<ContainerRef, Option<Group>>>,
     images: Images,
+    filler: fill::Filler,
     /// Set once the daemon shares images with its peers.
     pub(super) shared: OnceLock<Arc<skein_images::Images>>,
     /// The pids of the pod sandboxes.
@@ -106,6 +110,7 @@ impl DockerEngine {
             ids: Mutex::default(),
             groups: Mutex::default(),
             images: Images::open(&config.data_dir),
+            filler: fill::Filler::default(),
             shared: OnceLock::new(),
             sandboxes: Mutex::default(),
             importing: tokio::sync::Mutex::default(),
@@ -221,7 +226,9 @@ impl DockerEngine {
             body.user = security.group.map(|group| container::with_group(&of_image, group));
         }
         if let Some(host) = body.host_config.as_mut().filter(|_| !spec.mounts.is_empty()) {
-            host.mounts = Some(self.mounts(spec).await?);
+            let mut mounts = self.mounts(spec).await?;
+            Box::pin(self.filler.prepare(docker, spec, &source, &mut mounts)).await?;
+            host.mounts = Some(mounts);
         }
         let options = CreateContainerOptions { name: Some(name.clone()), ..CreateContainerOptions::default() };
         match docker.create_container(Some(options), body).await {
@@ -358,6 +365,14 @@ impl Engine for DockerEngine {
 
     async fn ensure_image(&self, image: &str, policy: PullPolicy, logins: &[Login]) -> Result<(), ImageError> {
         let docker = self.connection.docker().await.map_err(|message| ImageError { message, permanent: false })?;
+        // No registry has it.
+        if image == pause::IMAGE {
+            let _alone = self.importing.lock().await;
+            return match image::id(&docker, image).await {
+                Some(_) => Ok(()),
+                None => pause::import(&docker).await.map_err(|message| ImageError { message, permanent: false }),
+            };
+        }
         let was_pulled = image::ensure(&docker, image, policy, logins).await?;
         match image::id(&docker, image).await {
             Some(id) if was_pulled => self.images.pulled(&id, &image::full(image)),
@@ -374,6 +389,9 @@ impl Engine for DockerEngine {
         logins: &[Login],
         slot: &str,
     ) -> Option<Result<(), ImageError>> {
+        if image == pause::IMAGE {
+            return None;
+        }
         self.ensure_shared(image, policy, logins, slot).await
     }
 
@@ -429,6 +447,7 @@ impl Engine for DockerEngine {
         }
         self.ids().remove(id);
         self.sandboxes().remove(id);
+        self.filler.forget(&id.uid);
         Ok(())
     }
 
@@ -443,6 +462,11 @@ impl Engine for DockerEngine {
                 let engine_id = found.id.as_deref().unwrap_or_default();
                 return timeout(left, self.exec(engine_id, command)).await.map_err(|_| late())?.map(|()| None);
             }
+            ProbeAction::ImageHealth => {
+                let Some(command) = health::command(&found)? else { return Ok(None) };
+                let engine_id = found.id.as_deref().unwrap_or_default();
+                return timeout(left, self.exec(engine_id, &command)).await.map_err(|_| late())?.map(|()| None);
+            }
             ProbeAction::HttpGet { host: Some(host), .. } | ProbeAction::TcpSocket { host: Some(host), .. } => {
                 host.clone()
             }
@@ -455,7 +479,7 @@ impl Engine for DockerEngine {
             }
             ProbeAction::TcpSocket { port, .. } => probe::tcp_connect(&target, *port, left).await.map(|()| None),
             ProbeAction::Grpc { port, service } => probe::grpc(&target, *port, service, left).await.map(|()| None),
-            ProbeAction::Exec(_) => Ok(None),
+            ProbeAction::Exec(_) | ProbeAction::ImageHealth => Ok(None),
         }
     }
 

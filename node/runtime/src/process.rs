@@ -304,6 +304,8 @@ impl Engine for ProcessEngine {
                 probe::tcp_connect(host.as_deref().unwrap_or(&own), *port, limit).await.map(|()| None)
             }
             ProbeAction::Grpc { port, service } => probe::grpc(&own, *port, service, limit).await.map(|()| None),
+            // Processes have no image.
+            ProbeAction::ImageHealth => Ok(None),
         }
     }
 
@@ -396,6 +398,7 @@ fn beyond(spec: &ContainerSpec) -> Option<&'static str> {
             Some("mount volumes")
         }
         spec if !spec.host_aliases.is_empty() => Some("honour hostAliases"),
+        spec if !spec.extras.is_empty() => Some("honour engine options, devices, sysctls or a stopSignal"),
         // They share the host's PID namespace in any case.
         spec if spec.security != see_and_nothing_else => Some("honour a securityContext"),
         _ => None,

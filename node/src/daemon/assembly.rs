@@ -42,8 +42,8 @@ use super::network::Network;
 use super::outbound::Outbound;
 use super::stopping::{self, Signals, Stop};
 use super::{
-    DaemonConfig, DaemonError, autoscaling, checkup, claims, copies, core_task, identity, images, ingress, lan_names,
-    machine, network, notify, public,
+    DaemonConfig, DaemonError, autoscaling, checkup, claims, copies, core_task, devices, identity, images, ingress,
+    lan_names, machine, network, notify, public,
 };
 use crate::core_handle::CoreHandle;
 use crate::disk::{Disk, Rows, Written};
@@ -279,6 +279,7 @@ fn start_services(
     tasks.spawn(remember(config.data_dir.clone(), handle.clone(), book.clone()));
     tasks.spawn(follow_addresses(addresses.clone(), handle.clone()));
     tasks.spawn(claims::run(config.data_dir.clone(), handle.clone()));
+    tasks.spawn(devices::run(config.devices.clone(), handle.clone()));
     if let Some(host) = running.volumes.clone() {
         tasks.spawn(copies::Copies::new(host, cluster, handle.clone()).run(running.copy_orders.clone()));
     }

@@ -20,6 +20,7 @@ use skein_api::streams::node_side::SessionServer;
 use skein_core::node::Node;
 use skein_crdt_state::{ClusterId, Edit, Kind, ObjectKey};
 use skein_gossip::{NodeId, Now};
+use skein_model::devices::Listed;
 use skein_model::network::address;
 use skein_model::release::SECOND_RELEASE;
 use skein_model::{conflicts, request as core};
@@ -225,6 +226,10 @@ impl Backend for Daemon {
 
     fn leader(&self) -> BoxFuture<'_, Result<Option<LeaderInfo>, AdminError>> {
         async move { self.ask(|node, now| leader(node, now)).await.map_err(stopped) }.boxed()
+    }
+
+    fn devices(&self) -> BoxFuture<'_, Result<Vec<(String, Listed)>, Stopped>> {
+        self.ask(|node, _| node.devices()).boxed()
     }
 
     fn overview(&self) -> BoxFuture<'_, Result<Overview, Stopped>> {

@@ -160,6 +160,7 @@ mod tests {
                 name: Some(name.to_owned()),
                 site: None,
                 roams: None,
+                devices: Default::default(),
                 join: None,
                 discard: false,
                 restore: None,

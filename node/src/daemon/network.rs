@@ -518,6 +518,7 @@ mod tests {
             netns: PathBuf::from(uid),
             address: Ipv4Addr::new(10, 160, 1, *last),
             search: Vec::new(),
+            upstreams: Vec::new(),
         };
         let endpoint = |at: &&str| Endpoint { address: at.parse().unwrap(), port: 7311, interface: None };
         Plan {

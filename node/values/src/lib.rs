@@ -2,10 +2,14 @@
 //! knowledge of whole objects.
 
 pub mod copies;
+pub mod devices;
+pub mod dns;
+pub mod engine;
 pub mod json;
 pub mod kind;
 pub mod quantity;
 pub mod schedule;
 pub mod selector;
+pub mod start_after;
 pub mod storage;
 pub mod time;

@@ -462,6 +462,7 @@ impl Slots {
             ends: false,
             needs_lease: false,
             has_finished: false,
+            awaited: None,
             slot: self.slot.clone(),
             live: true,
             values: values.collect(),

@@ -149,6 +149,7 @@ impl Pod {
             hostname,
             hosts,
             dns: spec.dns(&self.identity.namespace),
+            sysctls: spec.sysctls(),
         })));
     }
 
@@ -323,6 +324,7 @@ impl Pod {
             address,
             host_ports: ports.map(host_port).collect(),
             search: dns.unwrap_or_default().searches,
+            upstreams: self.template.iter().flat_map(|template| &template.upstreams).copied().collect(),
         })
     }
 }

@@ -93,7 +93,7 @@ impl<'v> Crowded<'v> {
         let may_run_twice =
             spec.may_surge() && matches!(spec.partition(), PartitionPolicy::Alive | PartitionPolicy::Full);
         let is_rolled_out = workload.sets.iter().all(|other| other.key == set.key || other.slots.is_empty());
-        if has_data || !may_run_twice || !is_rolled_out {
+        if has_data || needs.has_devices() || !may_run_twice || !is_rolled_out {
             return None;
         }
         let mut counts = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! Decides when to refill a slot: it is vacant, its pod failed, or its node is lost, shuts down or has an evicting taint.
+//! Decides when to refill a slot: it is vacant, its pod failed, its node is lost, shuts down or has an evicting taint, or its
+//! device is on another node now.
 //!
 //! Apart from `rebalance` a pod is never moved without one of these reasons, and a node that was lost and is back in time keeps its pods.
 
@@ -8,15 +9,17 @@ use std::time::Duration;
 use skein_crdt_state::{Edit, ObjectKey};
 use skein_gossip::injected::{self, Bug};
 use skein_gossip::{Instant, NodeId};
+use skein_model::cause::WAITS_FOR_DEVICE;
 use skein_model::objects::data::note;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::partition::PartitionPolicy;
 use skein_model::objects::taint::{Effect, NOT_READY, Taint, Tolerance, UNREACHABLE, tolerance};
 use skein_model::slot::Displaced;
-use skein_model::status::Phase;
+use skein_model::status::{ContainerPhase, ContainerStatus, Phase};
 
 use super::Step;
 use super::builder::{PendingPod, PlanBuilder, Target};
+use crate::scheduler::filter;
 use crate::view::{LOST_AFTER, NodeView, PodSetView, PodView, SITE_LOST_AFTER, SlotView, View};
 
 /// How long a reachable node's engine may be unresponsive before its pods are replaced.
@@ -41,6 +44,8 @@ pub(super) enum Condition {
     Ended,
     /// Its node has a taint that evicts it.
     EvictedByTaint(Taint),
+    /// It waits for a device that its node lacks and another has free.
+    DeviceMoved,
 }
 
 /// Evaluates a slot.
@@ -63,9 +68,26 @@ pub(super) fn condition(view: &View, slot: &SlotView, needs: &PodNeeds) -> Condi
     if leaves_with_shutdown(node, needs) && !pod.has_running_container() {
         return Condition::Lost;
     }
+    if follows_device(view, node, pod, needs) {
+        return Condition::DeviceMoved;
+    }
     let engine = node.engine_down_since.map(|since| due(since, grace(needs, NOT_READY, ENGINE_GRACE)));
     let engine = engine.map_or(Condition::Held, |at| when(view, at, Condition::EngineDown));
     if engine == Condition::EngineDown { engine } else { sooner(engine, evicted_by_taint(view, node, needs)) }
+}
+
+/// Only its node knows whose stick was pulled, and that the container has ended. Without a free one elsewhere the pod stays, since the
+/// stick may come back.
+fn follows_device(view: &View, node: &NodeView, pod: &PodView, needs: &PodNeeds) -> bool {
+    let waits = |container: &ContainerStatus| matches!(&container.state, ContainerPhase::Waiting { reason, .. } if reason == WAITS_FOR_DEVICE);
+    let is_waiting = || pod.status.as_ref().is_some_and(|status| status.containers.iter().any(waits));
+    if needs.other.is_empty() || node.offer.devices.is_none() || !is_waiting() {
+        return false;
+    }
+    let mut others = node.used.clone();
+    others.remove(needs);
+    node.offer.lacks(&others.other(), &needs.other).is_some()
+        && view.nodes.values().any(|other| other.id != node.id && filter::has_free_devices(other, needs))
 }
 
 /// Whether a pod is replaced when its node shuts down. One that tolerates an unreachable node stays for the reboot.
@@ -208,7 +230,7 @@ pub(super) fn slots<'v>(
             }
             condition => {
                 here = true;
-                let evicted = matches!(condition, Condition::EvictedByTaint(_));
+                let evicted = matches!(condition, Condition::EvictedByTaint(_) | Condition::DeviceMoved);
                 // During a move, the old pod keeps running only while the slot records a displaced pod.
                 fill(builder, set, slot, !evicted && slot.sole.is_some_and(|sole| sole.placement.moves));
                 if let Some(pending_pod) = builder.pending_pods.last_mut() {

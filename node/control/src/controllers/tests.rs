@@ -7,6 +7,7 @@ mod copies;
 mod cron_jobs;
 mod daemon_sets;
 mod data;
+mod devices;
 mod explained;
 mod jobs;
 mod lost;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use skein_crdt_state::ObjectKey;
 use skein_gossip::{Instant, NodeId};
+use skein_model::devices::Offer;
 use skein_model::objects::quota::Quota;
 use skein_model::objects::taint::Taint;
 
@@ -44,6 +45,8 @@ struct NodeFacts {
     silent_since: Option<Instant>,
     site_silent_since: Option<Instant>,
     taints: Arc<[(Taint, Instant)]>,
+    /// With the users of its devices, so that a pod which waits for one is looked at again when that is free.
+    offer: Arc<Offer>,
 }
 
 impl NodeFacts {
@@ -62,6 +65,7 @@ impl NodeFacts {
             silent_since: node.lost.then_some(node.last_contact),
             site_silent_since: node.place.silent_since,
             taints: node.taints.clone(),
+            offer: node.offer.clone(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Filters: whether a node is feasible for a pod, or the first reason why not. Inter-pod constraints are in `topology`.
 
+use skein_model::devices::Amounts;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::taint::{Effect, Taint};
 
@@ -41,8 +42,10 @@ pub enum Refusal<'a> {
     Memory,
     /// Not enough ephemeral storage is left.
     Storage,
-    /// It has none, or not enough, of another resource.
+    /// It has none, or not enough, of an extended resource.
     Resource(&'a str),
+    /// It has enough of it, but other pods use it.
+    InUse(&'a str),
     /// It lacks this label, over which the pod must be spread.
     SpreadLabel(&'a str),
     /// Its domain of this topology key would have too many pods more than another.
@@ -59,7 +62,7 @@ impl Refusal<'_> {
     /// Whether the node might do if other pods went.
     pub(super) fn is_for_other_pods(&self) -> bool {
         matches!(self, Self::HostPort(_) | Self::TooManyPods | Self::Cpu | Self::Memory | Self::Storage)
-            || matches!(self, Self::Skew(_) | Self::PodAntiAffinity(_) | Self::ExistingAntiAffinity(_))
+            || matches!(self, Self::InUse(_) | Self::Skew(_) | Self::PodAntiAffinity(_) | Self::ExistingAntiAffinity(_))
     }
 }
 
@@ -76,6 +79,9 @@ pub(crate) fn refusal<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Re
         return Some(Refusal::NotReady);
     }
     if let Some(feature) = needs.newer_feature.filter(|_| node.is_first_release) {
+        return Some(Refusal::Outdated(feature));
+    }
+    if let Some(feature) = needs.third_feature.filter(|_| node.is_before_third) {
         return Some(Refusal::Outdated(feature));
     }
     if !needs.node_name.is_empty() {
@@ -116,7 +122,19 @@ pub(super) fn unselected(node: &NodeView, needs: &PodNeeds) -> Option<Refusal<'s
 /// Whether a pod could run on a node if that were reachable, uncordoned and empty.
 pub(crate) fn admits(node: &NodeView, needs: &PodNeeds) -> bool {
     // A pod that names its node has no other, but its volumes should still have copies.
-    !needs.node_name.is_empty() || (unselected(node, needs).is_none() && repelling(node, needs).is_none())
+    !needs.node_name.is_empty()
+        || (unselected(node, needs).is_none() && repelling(node, needs).is_none() && missing(node, needs).is_none())
+}
+
+/// Whether a node takes pods now and has free devices for this one, whatever its other resources.
+pub(crate) fn has_free_devices(node: &NodeView, needs: &PodNeeds) -> bool {
+    let is_open = node.is_ready() && !node.unschedulable && !node.observes && needs.node_name.is_empty();
+    is_open && admits(node, needs) && node.offer.lacks(&node.used.other(), &needs.other).is_none()
+}
+
+/// An extended resource of which a node would not have enough even if it were empty.
+fn missing<'a>(node: &NodeView, needs: &'a PodNeeds) -> Option<&'a str> {
+    node.offer.lacks(&Amounts::new(), &needs.other)
 }
 
 pub(super) fn untolerated<'a>(room: &NodeRoom<'a>, needs: &PodNeeds) -> Option<&'a Taint> {
@@ -143,5 +161,9 @@ fn resources<'a>(room: &NodeRoom<'a>, needs: &'a PodNeeds) -> Option<Refusal<'a>
     {
         return Some(Refusal::Storage);
     }
-    needs.other.keys().next().map(|name| Refusal::Resource(name))
+    if needs.other.is_empty() {
+        return None;
+    }
+    let in_use = || room.node.offer.lacks(&room.used.other(), &needs.other).map(Refusal::InUse);
+    missing(room.node, needs).map(Refusal::Resource).or_else(in_use)
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use skein_model::cause::NO_FREE_PORTS;
+use skein_model::devices::Amounts;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::taint::{NOT_READY, UNREACHABLE};
 
@@ -19,8 +20,15 @@ pub(super) fn explain<'a>(
     let (mut all, mut fitting) = (0, 0);
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     let mut details = Vec::new();
+    let (mut rooms, mut lacking) = (Vec::new(), None);
     for (room, refusal) in verdicts {
         all += 1;
+        if !needs.other.is_empty() {
+            rooms.push(room);
+        }
+        if let Some(Refusal::Resource(name) | Refusal::InUse(name)) = refusal {
+            lacking = Some(name);
+        }
         let Some(refusal) = refusal else {
             fitting += 1;
             continue;
@@ -39,7 +47,33 @@ pub(super) fn explain<'a>(
     let rest = if more == 0 { String::new() } else { format!("; and {more} more") };
     let summary = if reasons.is_empty() { String::new() } else { format!(": {}", reasons.join(", ")) };
     let details = if details.is_empty() { String::new() } else { format!(" [{}{rest}]", details.join("; ")) };
-    format!("{fitting}/{all} nodes are available{summary}.{details}")
+    let holders = lacking.and_then(|name| none_free(&rooms, name, needs));
+    format!("{fitting}/{all} nodes are available{summary}.{}{details}", holders.as_deref().unwrap_or(""))
+}
+
+/// Says who has a resource, unless a node has enough of it free.
+fn none_free(rooms: &[&NodeRoom<'_>], name: &str, needs: &PodNeeds) -> Option<String> {
+    let wanted: Amounts = [(name.to_owned(), *needs.other.get(name)?)].into();
+    let mut sentence = format!(" Now no machine has a free {name}");
+    for (n, room) in rooms.iter().filter(|room| room.node.offer.total(name) > 0).enumerate() {
+        if !room.node.lost {
+            room.node.offer.lacks(&room.used.other(), &wanted)?;
+        }
+        let count = match room.node.offer.total(name) {
+            1 => "one".to_owned(),
+            total => total.to_string(),
+        };
+        let state = if room.node.lost { ", but is unreachable".to_owned() } else { used_by(room, name) };
+        if n < MAX_DETAILS {
+            sentence += &format!("; {} has {count}{state}", room.node.name);
+        }
+    }
+    Some(sentence + ".")
+}
+
+fn used_by(room: &NodeRoom<'_>, name: &str) -> String {
+    let users: Vec<&str> = room.node.offer.users(name).into_iter().take(MAX_DETAILS).collect();
+    if users.is_empty() { String::new() } else { format!(", used by {}", users.join(", ")) }
 }
 
 /// Why a node will not do, with the numbers.
@@ -91,7 +125,11 @@ pub(super) fn detail(room: &NodeRoom<'_>, refusal: &Refusal<'_>, needs: &PodNeed
             let (asked, free) = (needs.storage_bytes.div_ceil(1 << 20), room.used.storage_left(all) >> 20);
             format!("{asked}Mi ephemeral-storage asked for, {free}Mi of {}Mi free", all >> 20)
         }
-        Refusal::Resource(name) => format!("it has no {name}"),
+        Refusal::Resource(name) => match room.node.offer.total(name) {
+            0 => format!("it has no {name}"),
+            total => format!("it has only {total} of {name}"),
+        },
+        Refusal::InUse(name) => format!("its {name} is taken{}", used_by(room, name)),
     }
 }
 
@@ -120,6 +158,6 @@ fn reason(refusal: &Refusal<'_>) -> String {
         Refusal::Cpu => "Insufficient cpu".to_owned(),
         Refusal::Memory => "Insufficient memory".to_owned(),
         Refusal::Storage => "Insufficient ephemeral-storage".to_owned(),
-        Refusal::Resource(name) => format!("Insufficient {name}"),
+        Refusal::Resource(name) | Refusal::InUse(name) => format!("Insufficient {name}"),
     }
 }

@@ -35,6 +35,8 @@ fn node(n: u16) -> NodeView {
         unschedulable: false,
         observes: false,
         is_first_release: false,
+        is_before_third: false,
+        offer: Arc::default(),
         is_shutting_down: false,
         capacity: Capacity {
             ready: true,
@@ -367,6 +369,14 @@ fn a_node_of_the_first_release_gets_no_pod_that_it_would_run_wrongly() {
         );
     }
     assert_eq!(room.explain(&pod(json!({})), 0), "2/2 nodes are available.");
+}
+
+#[test]
+fn a_node_before_the_third_release_gets_no_pod_whose_annotations_it_would_ignore() {
+    let view = view([NodeView { is_before_third: true, ..node(1) }, node(2)]);
+    let pod = json!({"metadata": {"annotations": {"skein.dev/engine": "{}"}}, "spec": {"containers": [{"name": "a"}]}});
+    let explanation = Room::new(&view, Vec::new()).explain(&PodNeeds::of_pod(&pod, "a"), 0);
+    assert!(explanation.contains("[n1: its release of skein has no skein.dev/engine; upgrade it]"), "{explanation}");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use skein_crdt_state::{ObjectKey, StoreChange};
 use skein_gossip::NodeId;
 use skein_model::copies;
+use skein_model::devices::DEVICES;
 use skein_model::objects::NODE_KIND;
 use skein_model::status::{ARCHITECTURES, STORAGE};
 
@@ -46,7 +47,7 @@ impl Changes {
                     self.objects.insert(key.clone());
                 }
                 StoreChange::Report(node, section)
-                    if matches!(&**section, "node" | STORAGE | copies::REPORT_SECTION) =>
+                    if matches!(&**section, "node" | STORAGE | DEVICES | copies::REPORT_SECTION) =>
                 {
                     self.nodes.insert(*node);
                 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::{NodeId, Now};
+use skein_model::devices::{self, Amounts, Offer};
 use skein_model::objects::needs::text_map;
 use skein_model::objects::taint::Taint;
 use skein_model::objects::{NODE_KIND, PROVIDER_ID_LEAF, PROVIDER_ID_PREFIX};
@@ -25,6 +26,7 @@ pub(super) struct NodeSpec {
     labels: BTreeMap<String, String>,
     taints: Vec<Taint>,
     unschedulable: bool,
+    written: Amounts,
 }
 
 impl NodeSpec {
@@ -36,6 +38,7 @@ impl NodeSpec {
             labels: text_map(json.pointer("/metadata/labels")),
             taints: json.pointer("/spec/taints").map(Taint::list).unwrap_or_default(),
             unschedulable: matches!(state.get("spec.unschedulable"), Some(Scalar::Bool(true))),
+            written: devices::written(&json),
         }
     }
 }
@@ -153,10 +156,12 @@ fn look(store: &Store, component: &Component, now: Now, cache: &mut ViewCache, i
         unschedulable: spec.unschedulable,
         observes: store.members().is_observer(&id),
         is_first_release: status.as_ref().is_some_and(|status| status.speaks < SECOND_RELEASE),
+        is_before_third: status.as_ref().is_some_and(|status| status.speaks < THIRD_RELEASE),
         is_shutting_down: status.as_ref().is_some_and(|status| status.is_shutting_down),
         images: Images::of(&capacity.images),
         capacity: capacity.into(),
         storage_bytes: storage_of(store, &id),
+        offer: Offer { devices: devices::reported(store, &id), written: spec.written.clone() }.into(),
         used: Used::default(),
         engine_down_since: cache.engine_down_since(id, down, now.mono),
         alive: id == component.me,

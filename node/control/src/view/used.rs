@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use skein_model::devices::Amounts;
 use skein_model::objects::needs::{HostPort, PodNeeds};
 
 /// The assumed CPU request of a pod without one, in millicores, as in Kubernetes.
@@ -19,6 +20,8 @@ pub struct Used {
     assumed: Sums,
     /// Host ports, each with how many pods want it: more than one only after a merge.
     ports: BTreeMap<HostPort, u32>,
+    /// Extended resources.
+    other: BTreeMap<String, u128>,
 }
 
 /// Sums wide enough never to overflow.
@@ -38,6 +41,9 @@ impl Used {
         for port in &needs.host_ports {
             *self.ports.entry(port.clone()).or_default() += 1;
         }
+        for (name, amount) in &needs.other {
+            *self.other.entry(name.clone()).or_default() += u128::from(*amount);
+        }
     }
 
     /// Subtracts a pod.
@@ -53,6 +59,18 @@ impl Used {
                 self.ports.remove(port);
             }
         }
+        for (name, amount) in &needs.other {
+            let Some(sum) = self.other.get_mut(name) else { continue };
+            *sum = sum.saturating_sub(u128::from(*amount));
+            if *sum == 0 {
+                self.other.remove(name);
+            }
+        }
+    }
+
+    /// The requested extended resources.
+    pub(crate) fn other(&self) -> Amounts {
+        self.other.iter().map(|(name, sum)| (name.clone(), u64::try_from(*sum).unwrap_or(u64::MAX))).collect()
     }
 
     /// How many pods there are.

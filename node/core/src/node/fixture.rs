@@ -147,6 +147,7 @@ impl Host {
             ip: None,
             started_at_ms: WALL_MS,
             before_boot: false,
+            devices: Vec::new(),
         };
         self.engine_answers(true);
         self.input(Input::Runtime(RuntimeEvent::Listed(vec![running])));

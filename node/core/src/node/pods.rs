@@ -23,6 +23,7 @@ use super::Node;
 use super::start::has_api;
 use crate::project::given_uid;
 
+mod order;
 mod volumes;
 
 pub use volumes::OwnFolder;
@@ -92,6 +93,9 @@ impl Node {
                 _ => {}
             }
         }
+        if changes.iter().any(bears_on_order) {
+            slots.extend(self.agent.slots_in_order().cloned());
+        }
         self.refresh_slots(now, &slots);
     }
 
@@ -111,7 +115,8 @@ impl Node {
             values.iter().any(|value| value.placement.node.is_some_and(|node| nodes.contains(&node)))
                 || self.bids.on(slot).iter().any(|(node, _)| nodes.contains(node))
         };
-        let slots = self.agent.slots().filter(|slot| concerned(slot)).cloned().collect();
+        let slots =
+            self.agent.slots().filter(|slot| concerned(slot)).chain(self.agent.slots_in_order()).cloned().collect();
         self.refresh_slots(now, &slots);
     }
 
@@ -211,6 +216,7 @@ impl Node {
         let of_pods = self.agent.pods_of(slot);
         let grace = of_pods.filter_map(|uid| Some((uid.clone(), grace::given(&object, uid)?))).collect();
         let ends = slot.kind().as_str() == POD_KIND && object.get("metadata.deletionTimestamp").is_some();
+        let awaited = template.as_ref().ok().and_then(|template| self.awaited(slot, &template.start_after));
         let slot = slot.clone();
         Some(SlotFacts {
             slot,
@@ -226,6 +232,7 @@ impl Node {
             ends,
             needs_lease,
             has_finished,
+            awaited,
         })
     }
 
@@ -393,6 +400,15 @@ impl Node {
 
 fn is_slot(key: &ObjectKey) -> bool {
     matches!(key.kind().as_str(), SLOT_KIND | "Pod")
+}
+
+/// Whether a change may be that of a workload which other pods start after.
+fn bears_on_order(change: &StoreChange) -> bool {
+    match change {
+        StoreChange::Object(key) => is_slot(key) || WorkloadKind::of(key).is_some(),
+        StoreChange::Report(_, section) => section.starts_with("pod/"),
+        _ => false,
+    }
 }
 
 #[cfg(test)]

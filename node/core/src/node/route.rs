@@ -329,6 +329,7 @@ impl Node {
                 self.publish_status(now);
             }
             agent::Output::Event(event) => self.event(event),
+            agent::Output::Devices => _ = self.publish_devices(now),
             agent::Output::Capacity(capacity) => {
                 self.status.capacity = capacity;
                 self.publish_status(now);

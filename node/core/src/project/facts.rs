@@ -12,6 +12,7 @@ pub(super) use skein_values::kind::POD_KIND;
 
 use skein_control::controllers::WorkloadKind;
 use skein_model::copies;
+use skein_model::devices::{self, DEVICES};
 use skein_model::network::ingress;
 use skein_model::network::objects::{RANGE_KIND, range_of};
 use skein_model::network::service::SERVICE_KIND;
@@ -127,7 +128,7 @@ impl Facts {
                 }
                 StoreChange::Object(key) => self.object(sources, key, &mut open),
                 StoreChange::Report(node, section) => match &**section {
-                    "node" | STORAGE => {
+                    "node" | STORAGE | DEVICES => {
                         nodes.insert(*node);
                         self.learn_bids(sources, *node, &mut open);
                     }
@@ -197,6 +198,7 @@ impl Facts {
             status: status.as_ref(),
             reported_ms,
             storage_bytes: storage_of(store, id),
+            devices: devices::reported(store, id),
             alive: facts.alive,
             observes: store.members().is_observer(id),
         };

@@ -5,6 +5,7 @@ use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState};
 use skein_gossip::NodeId;
 pub(super) use skein_values::kind::NODE_KIND;
 
+use skein_model::devices::{self, Listed, Offer};
 use skein_model::objects::needs::EPHEMERAL_STORAGE;
 use skein_model::rendered::time;
 use skein_model::runtime::Capacity;
@@ -21,6 +22,7 @@ pub(super) struct About<'a> {
     /// When its report was made, in milliseconds since the Unix epoch; 0: there is none.
     pub(super) reported_ms: u64,
     pub(super) storage_bytes: Option<u64>,
+    pub(super) devices: Option<Vec<Listed>>,
     pub(super) alive: bool,
     /// Whether it is an observer: it takes no pods, which is shown as if it were cordoned for good.
     pub(super) observes: bool,
@@ -32,6 +34,7 @@ const OBSERVER_LABEL: &str = "node-role.kubernetes.io/observer";
 /// The node as Kubernetes shows it.
 pub(super) fn render(node: &About<'_>, cluster: &ClusterId) -> Value {
     let mut stored = node.object.map_or(Value::Null, ObjectState::to_json);
+    let offer = Offer { devices: node.devices.clone(), written: devices::written(&stored) };
     let own = stored.as_object_mut().and_then(|fields| fields.remove("metadata"));
     let mut metadata = match node.object {
         Some(object) => metadata::of_object(object, own, cluster),
@@ -63,7 +66,7 @@ pub(super) fn render(node: &About<'_>, cluster: &ClusterId) -> Value {
         "kind": NODE_KIND,
         "metadata": metadata,
         "spec": spec,
-        "status": status(node),
+        "status": status(node, &offer),
     })
 }
 
@@ -76,7 +79,7 @@ fn without_object(node: &About<'_>, cluster: &ClusterId) -> Map<String, Value> {
     metadata
 }
 
-fn status(node: &About<'_>) -> Value {
+fn status(node: &About<'_>, offer: &Offer) -> Value {
     let Some(status) = node.status else {
         return json!({"conditions": conditions(node), "addresses": [{"type": "Hostname", "address": node.name}]});
     };
@@ -90,8 +93,8 @@ fn status(node: &About<'_>) -> Value {
     let images: Vec<Value> =
         capacity.images.iter().map(|(name, bytes)| json!({"names": [name], "sizeBytes": bytes})).collect();
     json!({
-        "capacity": resources(capacity, node.storage_bytes),
-        "allocatable": resources(capacity, node.storage_bytes),
+        "capacity": resources(capacity, node.storage_bytes, offer),
+        "allocatable": resources(capacity, node.storage_bytes, offer),
         "conditions": conditions(node),
         "addresses": addresses,
         "nodeInfo": {
@@ -110,7 +113,7 @@ fn status(node: &About<'_>) -> Value {
     })
 }
 
-fn resources(capacity: &Capacity, storage_bytes: Option<u64>) -> Value {
+fn resources(capacity: &Capacity, storage_bytes: Option<u64>, offer: &Offer) -> Value {
     let cpu = match capacity.cpu_millis {
         millis if millis.is_multiple_of(1000) => (millis / 1000).to_string(),
         millis => format!("{millis}m"),
@@ -122,6 +125,9 @@ fn resources(capacity: &Capacity, storage_bytes: Option<u64>) -> Value {
     let mut all = json!({"cpu": cpu, "memory": memory, "pods": capacity.max_pods.to_string()});
     if let Some(bytes) = storage_bytes {
         all[EPHEMERAL_STORAGE] = format!("{}Ki", bytes / 1024).into();
+    }
+    for (name, amount) in offer.totals() {
+        all[name] = amount.to_string().into();
     }
     all
 }

@@ -218,13 +218,36 @@ pub static GRPC_ACTION: TypeSchema = TypeSchema {
     ],
 };
 
+/// The signals by which programs are asked to end. systemd takes `SIGRTMIN+3`.
+const STOP_SIGNALS: &[&str] = &[
+    "SIGABRT",
+    "SIGALRM",
+    "SIGCONT",
+    "SIGHUP",
+    "SIGINT",
+    "SIGKILL",
+    "SIGPIPE",
+    "SIGPWR",
+    "SIGQUIT",
+    "SIGTERM",
+    "SIGTSTP",
+    "SIGUSR1",
+    "SIGUSR2",
+    "SIGWINCH",
+    "SIGRTMIN",
+    "SIGRTMIN+1",
+    "SIGRTMIN+2",
+    "SIGRTMIN+3",
+    "SIGRTMIN+4",
+];
+
 /// Kubernetes' `Lifecycle`.
 pub static LIFECYCLE: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.Lifecycle",
     fields: &[
         Field::new("postStart", 1, Ty::Object(&LIFECYCLE_HANDLER)),
         Field::new("preStop", 2, Ty::Object(&LIFECYCLE_HANDLER)),
-        Field::new("stopSignal", 3, Ty::Str).explicit().not_yet(),
+        Field::new("stopSignal", 3, Ty::Str).explicit().check(Check::OneOf(STOP_SIGNALS)),
     ],
 };
 

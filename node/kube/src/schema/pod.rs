@@ -68,7 +68,7 @@ pub static POD_SPEC: TypeSchema = TypeSchema {
         Field::new("priority", 25, Ty::Int32).explicit(),
         Field::new("dnsConfig", 26, Ty::Object(&POD_DNS_CONFIG)),
         Field::new("readinessGates", 28, Ty::List(&Ty::Object(&POD_READINESS_GATE))),
-        Field::new("runtimeClassName", 29, Ty::Str).not_yet(),
+        Field::new("runtimeClassName", 29, Ty::Str).unsupported_except("\"nvidia\""),
         Field::new("enableServiceLinks", 30, Ty::Bool).explicit(),
         Field::new("preemptionPolicy", 31, Ty::Str).check(Check::OneOf(&["Never", "PreemptLowerPriority"])),
         Field::new("overhead", 32, Ty::Any).not_yet(),

@@ -19,7 +19,7 @@ pub static POD_SECURITY_CONTEXT: TypeSchema = TypeSchema {
         Field::new("supplementalGroups", 4, Ty::List(&Ty::Int64)).check(ID),
         Field::new("supplementalGroupsPolicy", 12, Ty::Str).explicit().unsupported_except("\"Merge\""),
         Field::new("fsGroup", 5, Ty::Int64).explicit().check(ID),
-        Field::new("sysctls", 7, Ty::List(&Ty::Any)).not_yet(),
+        Field::new("sysctls", 7, Ty::List(&Ty::Object(&SYSCTL))),
         Field::new("fsGroupChangePolicy", 9, Ty::Str).explicit().check(Check::OneOf(&["Always", "OnRootMismatch"])),
         Field::new("seccompProfile", 10, Ty::Object(&SECCOMP_PROFILE)),
         Field::new("appArmorProfile", 11, Ty::Object(&APP_ARMOR_PROFILE)).unsupported_except(RUNTIME_DEFAULT),
@@ -44,6 +44,12 @@ pub static SECURITY_CONTEXT: TypeSchema = TypeSchema {
         Field::new("seccompProfile", 11, Ty::Object(&SECCOMP_PROFILE)),
         Field::new("appArmorProfile", 12, Ty::Object(&APP_ARMOR_PROFILE)).unsupported_except(RUNTIME_DEFAULT),
     ],
+};
+
+/// Kubernetes' `Sysctl`.
+pub static SYSCTL: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.Sysctl",
+    fields: &[Field::new("name", 1, Ty::Str).required(), Field::new("value", 2, Ty::Str)],
 };
 
 /// Kubernetes' `Capabilities`.

@@ -92,6 +92,7 @@ fn job_spec(spec: &Value, path: &str, problems: &mut Vec<Problem>) {
         metadata::annotations(&template["metadata"], &format!("{here}.metadata"), problems);
         metadata::partition_policy(&template["metadata"], &format!("{here}.metadata"), problems);
         pod::spec(&template["spec"], &Value::Null, &format!("{here}.spec"), problems);
+        pod::annotations::check(template, &format!("{here}."), problems);
         if template["spec"]["restartPolicy"] == "Always" {
             let why = "valid values: \"OnFailure\", \"Never\"";
             problems.push(Problem::required(format!("{here}.spec.restartPolicy"), why));

@@ -12,6 +12,7 @@ use crate::sidecar::is_sidecar;
 use crate::status::Problem;
 
 mod affinity;
+pub(super) mod annotations;
 mod change;
 mod volumes;
 
@@ -34,6 +35,7 @@ pub(crate) fn pod(object: &Value, problems: &mut Vec<Problem>) {
         metadata::no_quorum(&object["metadata"], "metadata", problems);
     }
     spec(&object["spec"], &Value::Null, "spec", problems);
+    annotations::check(object, "", problems);
 }
 
 /// Checks the spec of a pod, or a template's. `claims` are templates of claims, which containers mount by

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
+use skein_values::dns::{MAX_NETWORKS, NETWORKS_ANNOTATION, listed};
 use skein_values::json::elements;
 
 use super::is_empty;
@@ -71,6 +72,14 @@ fn annotations(annotations: &Value, kind: &str, problems: &mut Vec<Problem>) {
              separated by commas"
         );
         problems.push(Problem::invalid(field(NAMES_ANNOTATION), &json!(name), &why));
+    }
+    let networks: Vec<&str> = listed(annotations[NETWORKS_ANNOTATION].as_str().unwrap_or("")).collect();
+    if networks.len() > MAX_NETWORKS {
+        problems.push(Problem::too_many(field(NETWORKS_ANNOTATION), networks.len(), MAX_NETWORKS));
+    }
+    for network in networks {
+        let why = check::dns_label(network);
+        problems.extend(why.map(|why| Problem::invalid(field(NETWORKS_ANNOTATION), &json!(network), &why)));
     }
     for flag in FLAG_ANNOTATIONS {
         if !matches!(annotations[flag].as_str(), None | Some("true" | "false")) {

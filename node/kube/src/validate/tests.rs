@@ -285,7 +285,7 @@ fn each_rule_of_resources_and_probes_is_checked() {
             json!({"postStart": {"exec": {"command": ["a"]}, "sleep": {"seconds": 1}}}),
             "lifecycle.postStart.sleep: Forbidden: may not specify more than 1 handler type",
         ),
-        ("lifecycle", json!({"stopSignal": "SIGINT"}), "lifecycle.stopSignal: Forbidden: skein does not support"),
+        ("lifecycle", json!({"stopSignal": "INT"}), "lifecycle.stopSignal: Unsupported value"),
         (
             "readinessProbe",
             json!({"exec": {"command": ["a"]}, "terminationGracePeriodSeconds": 5}),

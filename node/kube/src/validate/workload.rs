@@ -126,6 +126,8 @@ fn pods(object: &Value, problems: &mut Vec<Problem>) {
     metadata::annotations(&template["metadata"], "spec.template.metadata", problems);
     if template["spec"].is_object() {
         pod::spec(&template["spec"], &spec["volumeClaimTemplates"], "spec.template.spec", problems);
+        pod::annotations::check(template, "spec.template.", problems);
+        pod::annotations::misplaced(object, problems);
         if template["spec"]["activeDeadlineSeconds"].is_i64() {
             let why = "activeDeadlineSeconds in ReplicaSet is not Supported";
             problems.push(Problem::forbidden("spec.template.spec.activeDeadlineSeconds", why));

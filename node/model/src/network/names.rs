@@ -6,6 +6,7 @@
 //! | `_PORT._PROTOCOL.SERVICE...` | the port, and the name above; of a headless one a name for each endpoint |
 //! | `HOSTNAME.SERVICE...`, `10-1-2-3.SERVICE...` | one endpoint of a headless Service |
 //! | `10-1-2-3.NAMESPACE.pod.cluster.local` | that address, assigned or not |
+//! | `SERVICE.NETWORK.shared-net.cluster.local` | the Services of that name in a network that namespaces share |
 //! | `3.2.1.10.in-addr.arpa` | the name behind the address |
 //!
 //! A further name of a Service has all that its own name has, but for the way back from the address. Who asks, and what becomes of
@@ -22,6 +23,8 @@ use super::service::{Port, ServiceSpec, ServiceType};
 
 /// The cluster's DNS suffix.
 pub const ZONE: &str = "cluster.local";
+/// The label above shared networks. It is no top-level domain, or a network's name would hide a site from all who search the zone.
+const SHARED: &str = "shared-net";
 /// Which specification the names follow: the answer for `dns-version`.
 const VERSION: &str = "1.1.0";
 /// The longest name, and the longest part of one between two dots, in bytes (RFC 1035).
@@ -102,7 +105,11 @@ impl Zone {
         // An alias cannot shadow a Service's own name.
         let is_free = |name: &&String| endpoints.spec(&(namespace.clone(), name.as_str().into())).is_none();
         let further = service.names.iter().filter(is_free).map(|name| within(name));
-        let called: Vec<String> = std::iter::once(whole.clone()).chain(further).collect();
+        let mut called: Vec<String> = std::iter::once(whole.clone()).chain(further).collect();
+        for network in &service.networks {
+            let labels = service.names.iter().map(String::as_str).chain([&**own]);
+            called.extend(labels.map(|label| format!("{label}.{network}.{SHARED}.{ZONE}")));
+        }
         if service.kind == ServiceType::ExternalName {
             return called.into_iter().for_each(|name| self.add(name, Record::Cname(service.external_name.clone())));
         }
@@ -278,6 +285,18 @@ mod tests {
         }
         let long = format!("{}.shop.svc.cluster.local", "a".repeat(64));
         assert_eq!(zone.find(&long), None, "it is no name in DNS");
+    }
+
+    #[test]
+    fn a_service_has_its_names_in_the_networks_that_it_shares() {
+        let (mut endpoints, annotations) =
+            (Endpoints::default(), json!({"skein.dev/names": "my_web", "skein.dev/networks": "proxy"}));
+        let web = json!({"metadata": {"annotations": annotations}, "spec": {"clusterIP": "10.191.0.9"}});
+        add(&mut endpoints, "web", &web);
+        add(&mut endpoints, "db", &json!({"spec": {"clusterIP": "10.191.0.8"}}));
+        let find = |name: &str| Zone::of(&endpoints).find(&format!("{name}.shared-net.cluster.local"));
+        let web = Some(vec![Record::A(Ipv4Addr::new(10, 191, 0, 9))]);
+        assert_eq!(["web.proxy", "my_web.proxy", "db.proxy", "web.other"].map(find), [web.clone(), web, None, None]);
     }
 
     #[test]

@@ -176,6 +176,9 @@ pub struct Pod {
     pub address: Ipv4Addr,
     /// Its DNS search domains, in order.
     pub search: Vec<String>,
+    /// The servers that resolve other names for it; none: the host's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub upstreams: Vec<std::net::IpAddr>,
 }
 
 /// The protocols that have ports.

@@ -94,6 +94,8 @@ pub struct Attached {
     pub host_ports: Vec<HostPort>,
     /// Its DNS search domains.
     pub search: Vec<String>,
+    /// Its own upstream DNS servers.
+    pub upstreams: Vec<std::net::IpAddr>,
 }
 
 /// A node port that a Service is denied on this node.
@@ -194,7 +196,13 @@ impl NetworkPlanner {
         }
         let pods = from.pods.iter().filter_map(|pod| {
             let name = Name::new(format!("{}/{}", pod.name.0, pod.name.1)).ok()?;
-            Some(plan::Pod { name, netns: PathBuf::from(&pod.uid), address: pod.address, search: pod.search.clone() })
+            Some(plan::Pod {
+                name,
+                netns: PathBuf::from(&pod.uid),
+                address: pod.address,
+                search: pod.search.clone(),
+                upstreams: pod.upstreams.clone(),
+            })
         });
         let policies = from.policies.of_node(from.node_name, from.endpoints);
         let plan = Plan {
@@ -364,7 +372,14 @@ mod tests {
     fn older_pod() -> Attached {
         let address = Ipv4Addr::new(10, 160, 1, 9);
         let port = HostPort { protocol: Protocol::Tcp, port: 631, host_address: None, pod: address, pod_port: 631 };
-        Attached { name: name("print"), uid: "print".to_owned(), address, host_ports: vec![port], search: Vec::new() }
+        Attached {
+            name: name("print"),
+            uid: "print".to_owned(),
+            address,
+            host_ports: vec![port],
+            search: Vec::new(),
+            upstreams: Vec::new(),
+        }
     }
 
     /// Plans for two `web` pods, one per node, and these Services selecting them, in order of precedence.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use serde_json::Value;
+use skein_values::dns::{MAX_NETWORKS, NETWORKS_ANNOTATION, listed};
 use skein_values::json::elements;
 pub use skein_values::kind::SERVICE_KIND;
 
@@ -71,6 +72,8 @@ pub struct ServiceSpec {
     pub scheme: Option<String>,
     /// Further names.
     pub names: Vec<String>,
+    /// The shared networks in which it has its names too.
+    pub networks: Vec<String>,
     /// `externalIPs`.
     pub external_addresses: Vec<Ipv4Addr>,
     /// `loadBalancerSourceRanges`.
@@ -148,6 +151,7 @@ impl ServiceSpec {
             external_name: text("externalName").trim_end_matches('.').to_owned(),
             scheme: Some(annotation(SCHEME).to_owned()).filter(|scheme| !scheme.is_empty()),
             names: names.take(MAX_NAMES).map(str::to_lowercase).collect(),
+            networks: listed(annotation(NETWORKS_ANNOTATION)).take(MAX_NETWORKS).map(str::to_lowercase).collect(),
             external_addresses: parsed(&spec["externalIPs"]),
             source_ranges: source_ranges(&spec["loadBalancerSourceRanges"]),
             internal: reach("internalTrafficPolicy"),

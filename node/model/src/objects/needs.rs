@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::Value;
 use skein_values::json::elements;
+use skein_values::{dns, engine, start_after};
 
 use super::affinity::NodeAffinity;
 use super::data::keeps_data;
@@ -52,7 +53,7 @@ pub struct PodNeeds {
     pub limits: BTreeMap<String, u64>,
     /// Other properties that quotas use.
     pub traits: PodTraits,
-    /// Extended resources by name. No node offers any, so a pod that requests one stays pending with that reason.
+    /// Extended resources by name: [devices](crate::devices), and what is written into the status of Nodes.
     pub other: BTreeMap<String, u64>,
     /// Ports of the host.
     pub host_ports: BTreeSet<HostPort>,
@@ -80,6 +81,8 @@ pub struct PodNeeds {
     pub never_preempts: bool,
     /// The name of a feature it uses that first-release nodes lack.
     pub newer_feature: Option<&'static str>,
+    /// The same for the second release. Only [`PodNeeds::of_pod`] fills this in.
+    pub third_feature: Option<&'static str>,
 }
 
 impl PodNeeds {
@@ -89,7 +92,14 @@ impl PodNeeds {
         let mut needs = PodNeeds { inter_pod: InterPod::of(pod, namespace).into(), ..PodNeeds::of(&pod["spec"]) };
         // A deleted pod that only waits for finalizers will never run.
         needs.never_preempts |= pod["metadata"]["deletionTimestamp"].is_string();
+        needs.third_feature = third_feature(pod);
         needs
+    }
+
+    /// Whether it asks for a device.
+    #[must_use]
+    pub fn has_devices(&self) -> bool {
+        self.other.keys().any(|name| crate::devices::is_device(name))
     }
 
     /// Adds a label that pods get from their controller.
@@ -148,6 +158,20 @@ fn newer_feature(spec: &Value) -> Option<&'static str> {
         ("NFS volumes", has_volume("nfs")),
     ];
     features.into_iter().find_map(|(feature, is_used)| is_used.then_some(feature))
+}
+
+/// What a pod, a template or a Service uses that nodes before the third release would ignore.
+#[must_use]
+pub fn third_feature(object: &Value) -> Option<&'static str> {
+    let (annotations, spec) = (&object["metadata"]["annotations"], &object["spec"]);
+    let own = [engine::ANNOTATION, start_after::ANNOTATION, dns::UPSTREAMS_ANNOTATION, dns::NETWORKS_ANNOTATION];
+    let mut containers = elements(&spec["containers"]).chain(elements(&spec["initContainers"]));
+    let fields = [
+        ("sysctls", spec["securityContext"]["sysctls"][0].is_object()),
+        ("stopSignal", containers.any(|container| container["lifecycle"]["stopSignal"].is_string())),
+    ];
+    let annotated = own.into_iter().map(|name| (name, annotations[name].is_string()));
+    annotated.chain(fields).find_map(|(feature, is_used)| is_used.then_some(feature))
 }
 
 /// Whether an init container is a sidecar.

@@ -3,15 +3,20 @@
 //! Types are strict, but `null` counts as absent and unknown fields are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
+use skein_values::engine::EngineOptions;
+pub use skein_values::start_after::{Dependency, Until};
 
 use super::account::DEFAULT_ACCOUNT;
 use super::needs::PodNeeds;
 use super::quantity::Quantity;
 use super::source::SourceName;
 
+mod annotated;
 pub mod dns;
 pub mod lifecycle;
 mod named;
@@ -49,6 +54,12 @@ pub struct PodTemplateSpec {
     /// The ConfigMaps and Secrets that it names.
     #[serde(skip)]
     pub sources: BTreeSet<SourceName>,
+    /// The workloads that it starts after.
+    #[serde(skip)]
+    pub start_after: Vec<Dependency>,
+    /// The servers that the cluster's DNS asks for it; none: its node's.
+    #[serde(skip)]
+    pub upstreams: Vec<IpAddr>,
 }
 
 impl PodTemplateSpec {
@@ -60,6 +71,7 @@ impl PodTemplateSpec {
         let mut read = PodTemplateSpec::deserialize(template).map_err(|error| PodSpecError(error.to_string()))?;
         read.needs = template.get("spec").map(PodNeeds::of).unwrap_or_default();
         read.sources = named::sources(&read.spec);
+        annotated::read(&mut read)?;
         match read.spec.containers.as_slice() {
             [] => Err(PodSpecError("it has no containers".into())),
             _ => Ok(read),
@@ -174,6 +186,13 @@ impl PodSpec {
     #[must_use]
     pub fn pull_secrets(&self) -> Vec<String> {
         self.image_pull_secrets.iter().map(|of| of.name.clone()).filter(|name| !name.is_empty()).collect()
+    }
+
+    /// Its kernel settings, by name.
+    #[must_use]
+    pub fn sysctls(&self) -> BTreeMap<String, String> {
+        let all = self.security_context.iter().flat_map(|context| &context.sysctls);
+        all.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone())).collect()
     }
 
     /// The name of its account.
@@ -291,6 +310,9 @@ pub struct Container {
     /// Whether its standard input ends with that of the first client that was attached to it.
     #[serde(deserialize_with = "or_default")]
     pub stdin_once: bool,
+    /// Its options from the pod's annotation.
+    #[serde(skip)]
+    pub engine: Option<Arc<EngineOptions>>,
 }
 
 impl Container {
@@ -298,6 +320,14 @@ impl Container {
     #[must_use]
     pub fn is_sidecar(&self) -> bool {
         self.restart_policy == "Always"
+    }
+
+    /// The devices that it asks for: how many, by resource name.
+    #[must_use]
+    pub fn devices(&self) -> BTreeMap<&str, u64> {
+        let all = self.resources.limits.iter().chain(&self.resources.requests);
+        let asked = all.filter(|(name, amount)| crate::devices::is_device(name) && amount.units() > 0);
+        asked.map(|(name, amount)| (name.as_str(), amount.units())).collect()
     }
 
     /// A request by resource name, defaulting to the limit.

@@ -2,6 +2,7 @@
 //!
 //! That container is listed, stopped and removed like any other.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,8 @@ pub struct PodNetwork {
     pub hosts: Vec<(String, String)>,
     /// For the file `/etc/resolv.conf`.
     pub dns: Dns,
+    /// Kernel settings of its network and IPC namespaces.
+    pub sysctls: BTreeMap<String, String>,
 }
 
 /// A pod's DNS configuration.

@@ -142,7 +142,7 @@ impl Shared {
                 Some(later) => {
                     let (shared, socket, question) = (Arc::clone(&self), Arc::clone(&socket), room[..length].to_vec());
                     tokio::spawn(async move {
-                        if let Some(reply) = shared.ask(&zone, &question, later, false).await {
+                        if let Some(reply) = shared.ask(&zone, from, &question, later, false).await {
                             let _ = socket.send_to(&reply, from).await;
                         }
                     });
@@ -189,7 +189,7 @@ impl Shared {
             let zone = self.zone();
             let reply = match answer(&zone, &question, from.ip(), true)? {
                 Outcome::Reply(reply) => reply,
-                later => self.ask(&zone, &question, later, true).await?,
+                later => self.ask(&zone, from, &question, later, true).await?,
             };
             let length = u16::try_from(reply.len()).ok()?;
             let reply = [&length.to_be_bytes()[..], &reply].concat();
@@ -198,22 +198,36 @@ impl Shared {
     }
 
     /// Asks upstream for what the zone does not know.
-    async fn ask(&self, zone: &Zone, packet: &[u8], outcome: Outcome, by_tcp: bool) -> Option<Vec<u8>> {
+    async fn ask(
+        &self,
+        zone: &Zone,
+        from: SocketAddr,
+        packet: &[u8],
+        outcome: Outcome,
+        by_tcp: bool,
+    ) -> Option<Vec<u8>> {
         let Ok(_slot) = self.upstream.try_acquire() else { return failure(packet) };
+        let upstream = zone.upstream(from.ip());
         match outcome {
             Outcome::Reply(reply) => Some(reply),
-            Outcome::Forward => match self.servers.forward(&zone.upstream, packet, by_tcp).await {
+            Outcome::Forward => match self.servers.forward(upstream, packet, by_tcp).await {
                 Some(reply) => Some(reply),
                 None => failure(packet),
             },
-            Outcome::Chase(question, chase) => chase_names(&self.servers, zone, &question, &chase).await,
+            Outcome::Chase(question, chase) => chase_names(&self.servers, upstream, zone, &question, &chase).await,
         }
     }
 }
 
-async fn chase_names(servers: &Upstream, zone: &Zone, question: &Question, chase: &Chase) -> Option<Vec<u8>> {
+async fn chase_names(
+    servers: &Upstream,
+    upstream: &[SocketAddr],
+    zone: &Zone,
+    question: &Question,
+    chase: &Chase,
+) -> Option<Vec<u8>> {
     for name in &chase.names {
-        let heard = servers.resolve(&zone.upstream, name, question.kind()).await;
+        let heard = servers.resolve(upstream, name, question.kind()).await;
         if let Some(reply) = question.heard(zone, chase, name, heard) {
             return Some(reply);
         }

@@ -28,6 +28,7 @@ fn names(services: &[(&str, Value, &[Value])]) -> Names {
         port: 53,
         search: BTreeMap::from([("10.64.1.9".parse().unwrap(), search.to_vec())]),
         upstream: Vec::new(),
+        upstream_of: BTreeMap::new(),
     }
 }
 
@@ -289,4 +290,13 @@ fn only_the_cluster_and_this_host_are_served() {
     ] {
         assert_eq!(zone.serves(client.parse().unwrap()), served, "{client}");
     }
+}
+
+#[test]
+fn a_pod_with_upstream_servers_of_its_own_is_the_only_one_to_use_them() {
+    let [own, usual] = ["192.0.2.1:53", "192.0.2.2:53"].map(|server| server.parse::<std::net::SocketAddr>().unwrap());
+    let upstream_of = BTreeMap::from([("10.64.1.9".parse().unwrap(), vec![own])]);
+    let zone = Zone::new(&Names { upstream: vec![usual], upstream_of, ..names(&[]) });
+    assert_eq!(zone.upstream("10.64.1.9".parse().unwrap()), [own]);
+    assert_eq!(zone.upstream("10.64.1.8".parse().unwrap()), [usual]);
 }

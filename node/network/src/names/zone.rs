@@ -26,7 +26,8 @@ pub(super) struct Zone {
     /// Empty where a name exists, and only has names below it.
     records: HashMap<Name, Vec<RData>>,
     search: HashMap<IpAddr, Vec<Name>>,
-    pub(super) upstream: Vec<SocketAddr>,
+    upstream: Vec<SocketAddr>,
+    upstream_of: HashMap<IpAddr, Vec<SocketAddr>>,
 }
 
 /// The result of a zone lookup.
@@ -83,6 +84,7 @@ impl Zone {
             records: records.collect(),
             search: search.collect(),
             upstream: names.upstream.clone(),
+            upstream_of: names.upstream_of.iter().map(|(pod, own)| (IpAddr::from(*pod), own.clone())).collect(),
         }
     }
 
@@ -107,6 +109,11 @@ impl Zone {
     /// A client's search list.
     pub(super) fn search(&self, client: IpAddr) -> &[Name] {
         self.search.get(&client).map_or(&[], Vec::as_slice)
+    }
+
+    /// The servers that resolve other names for a client.
+    pub(super) fn upstream(&self, client: IpAddr) -> &[SocketAddr] {
+        self.upstream_of.get(&client).unwrap_or(&self.upstream)
     }
 
     /// Looks up a name and type, ignoring case.

@@ -15,6 +15,7 @@ fn plan() -> Plan {
         netns: "/run/netns/none".into(),
         address: Ipv4Addr::new(10, 64, 1, last),
         search: Vec::new(),
+        upstreams: Vec::new(),
     };
     Plan {
         node: Node {

@@ -228,6 +228,7 @@ impl Host {
                     netns: netns.path(),
                     address: Ipv4Addr::new(10, 64, number, last),
                     search: Vec::new(),
+                    upstreams: Vec::new(),
                 })
                 .collect(),
             services: Vec::new(),

@@ -32,6 +32,7 @@ fn names(address: &str, port: u16) -> Names {
         cluster: "10.64.0.0/11".parse().unwrap(),
         port,
         search: BTreeMap::from([("10.64.1.2".parse().unwrap(), search)]),
+        upstream_of: BTreeMap::new(),
         // The first server does not exist.
         upstream: vec!["10.99.0.8:53".parse().unwrap(), "10.99.0.9:53".parse().unwrap()],
     }

@@ -54,6 +54,7 @@ impl Engine for Slow {
             ip: None,
             started_at_ms: 1,
             before_boot: false,
+            devices: Vec::new(),
         })
     }
 
@@ -217,6 +218,7 @@ async fn what_holds_a_network_without_a_link_goes_unless_a_pod_runs_in_it() {
         hostname: String::new(),
         hosts: Vec::new(),
         dns: Dns::default(),
+        sysctls: Default::default(),
     };
     for answer in [Err("no way".to_owned()), Ok(()), Err("no way".to_owned())] {
         queue.push(Box::new(network.clone()));

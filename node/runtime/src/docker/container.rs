@@ -10,7 +10,7 @@ use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerSpec, Container
 use skein_values::time::parse_rfc3339;
 
 use super::super::{LABEL_CLUSTER, LABEL_NODE, boot};
-use super::{resolver, sandbox};
+use super::{extras, resolver, sandbox};
 
 const LABEL_UID: &str = "skein.dev/uid";
 const LABEL_CONTAINER: &str = "skein.dev/container";
@@ -94,7 +94,7 @@ pub(super) fn create_body(owner: &NodeLabels, spec: &ContainerSpec, network_of: 
     let filled = |list: &[String]| (!list.is_empty()).then(|| list.to_vec());
     let own_network = network_of.is_none() && !spec.host_network;
     let (exposed, bindings) = if own_network { ports(spec) } else { (Vec::new(), PortMap::new()) };
-    ContainerCreateBody {
+    let body = ContainerCreateBody {
         // A shared network brings its host name along; engines refuse another.
         hostname: own_network.then(|| hostname(if spec.hostname.is_empty() { &spec.pod } else { &spec.hostname })),
         user: user(spec),
@@ -111,7 +111,8 @@ pub(super) fn create_body(owner: &NodeLabels, spec: &ContainerSpec, network_of: 
         stdin_once: Some(spec.stdin_once),
         host_config: Some(resolver::configure(spec.dns.as_ref(), host_config(spec, network_of, bindings))),
         ..ContainerCreateBody::default()
-    }
+    };
+    extras::apply(&spec.extras, body)
 }
 
 /// Has a container made from an image's id, since the name stands for another image here.
@@ -240,6 +241,7 @@ pub(super) fn info(owner: &NodeLabels, found: &ContainerInspectResponse, ip: Opt
         slot: label(LABEL_SLOT),
         write: label(LABEL_WRITE),
         before_boot: state != ContainerState::Running && boot::is_before(&label(LABEL_BOOT), &owner.boot),
+        devices: extras::grants(config.labels.as_ref()),
         ip: ip.filter(|_| state == ContainerState::Running),
         state,
         runtime_id: format!("docker://{}", found.id.as_deref().unwrap_or_default()),
@@ -337,6 +339,7 @@ mod tests {
             dns: None,
             mounts: Vec::new(),
             security: Security::default(),
+            extras: Default::default(),
         }
     }
 

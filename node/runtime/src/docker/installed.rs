@@ -81,7 +81,7 @@ pub(super) fn probe_socket_table(
     let (port, asks_more) = match action {
         ProbeAction::HttpGet { port, .. } | ProbeAction::Grpc { port, .. } => (*port, true),
         ProbeAction::TcpSocket { port, .. } => (*port, false),
-        ProbeAction::Exec(_) => return Ok(None),
+        ProbeAction::Exec(_) | ProbeAction::ImageHealth => return Ok(None),
     };
     let pid = found.state.as_ref().and_then(|state| state.pid).filter(|pid| *pid > 0);
     let pid = pid.ok_or("the container does not run")?;

@@ -15,7 +15,7 @@ use bollard::Docker;
 use bollard::models::{ContainerCreateBody, ContainerInspectResponse, HostConfig};
 use bollard::query_parameters::CreateContainerOptions;
 use skein_model::runtime::network::{PodNetwork, SANDBOX};
-use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Security};
+use skein_model::runtime::{ContainerInfo, ContainerRef, ContainerSpec, ContainerState, Extras, Security};
 use tokio::time::sleep;
 
 use super::super::engine::StartError;
@@ -113,6 +113,7 @@ fn spec(network: &PodNetwork) -> ContainerSpec {
         dns: Some(network.dns.clone()),
         mounts: Vec::new(),
         security: Security { drop_capabilities: vec!["ALL".to_owned()], ..Security::default() },
+        extras: Extras { sysctls: network.sysctls.clone(), ..Extras::default() },
     }
 }
 
@@ -244,6 +245,7 @@ mod tests {
             slot: "s".to_owned(),
             write: "w".to_owned(),
             address,
+            sysctls: [("net.core.somaxconn".to_owned(), "1024".to_owned())].into(),
             hostname: "web-0".to_owned(),
             hosts: vec![host("web-0.web.shop.svc.cluster.local web-0", "10.160.7.2"), host("db", "10.0.0.9")],
             dns: Dns {
@@ -269,6 +271,7 @@ mod tests {
         );
         assert_eq!(host.extra_hosts.unwrap(), ["web-0.web.shop.svc.cluster.local web-0:10.160.7.2", "db:10.0.0.9"]);
         assert!(host.port_bindings.is_none());
+        assert_eq!(host.sysctls.unwrap()["net.core.somaxconn"], "1024");
     }
 
     #[test]

@@ -286,6 +286,7 @@ pub(crate) fn info(record: &Record, started: Option<&Started>, ended: Option<&En
         ip: record.ip.clone(),
         started_at_ms: started.map_or(0, |started| started.started_at_ms),
         before_boot: ended.is_some() && started.is_some_and(|started| boot::is_before(&started.boot, &boot::id())),
+        devices: Vec::new(),
     }
 }
 
@@ -388,6 +389,7 @@ mod tests {
             hostname: String::new(),
             host_aliases: Vec::new(),
             dns: None,
+            extras: Default::default(),
             mounts: Vec::new(),
             security: Security::default(),
         }

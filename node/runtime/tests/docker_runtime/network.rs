@@ -59,6 +59,7 @@ async fn hold(runtime: &mut Runtime, address: &str) -> ContainerInfo {
         write: "abcd".to_owned(),
         address: address.parse().unwrap(),
         hostname: "me".to_owned(),
+        sysctls: Default::default(),
         hosts: vec![("me".to_owned(), address.to_owned())],
         dns: Dns {
             host_searches_at: None,

@@ -166,6 +166,7 @@ pub fn shell(uid: &str, script: &str) -> ContainerSpec {
         dns: None,
         mounts: Vec::new(),
         security: Security::default(),
+        extras: Default::default(),
     }
 }
 

@@ -43,7 +43,10 @@ impl ProcessConfig {
 /// The DNS zone and local pods' search domains. `upstream` resolves all other names.
 pub(super) fn names(plan: &Plan, zone: Arc<Zone>, upstream: Vec<SocketAddr>) -> Names {
     let who_appends = plan.pods.iter().filter(|pod| !pod.search.is_empty());
+    let with_own = plan.pods.iter().filter(|pod| !pod.upstreams.is_empty());
+    let with_port = |server: &std::net::IpAddr| SocketAddr::new(*server, 53);
     Names {
+        upstream_of: with_own.map(|pod| (pod.address, pod.upstreams.iter().map(with_port).collect())).collect(),
         zone,
         cluster: plan.node.cluster,
         port: plan.node.names_port,

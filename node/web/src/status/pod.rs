@@ -75,6 +75,15 @@ impl Health {
         if let Some(health) = containers(pod).find_map(|container| of_container(container, now_ms)) {
             return health;
         }
+        let mut states = containers(pod).map(|container| &container["state"]["waiting"]);
+        if let Some(held) = states.find(|waiting| waiting["reason"] == "WaitingForDependency") {
+            let health = Health::bad("does not start", text(&held["message"]), "", WHY);
+            return if is_late {
+                health
+            } else {
+                Health { state: State::Busy, word: "waiting for its turn", ..health }
+            };
+        }
         if scheduled["reason"] == "Unschedulable" {
             return Health::bad(
                 "fits no machine",
@@ -149,9 +158,11 @@ fn of_container(container: &Value, now_ms: u64) -> Option<Health> {
             "Check the image's name and tag, and imagePullSecrets.",
             WHY,
         )),
-        "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" => {
+        "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" | "ImportRefused" => {
             Some(Health::bad("cannot start", message, "", WHY))
         }
+        "WaitingForDevice" => Some(Health::bad("lacks its device", message, "", WHY)),
+        "Importing" => Some(Health::plain(State::Busy, "importing a volume")),
         reason if reason == "CrashLoopBackOff" || has_crashed => {
             let name = text(&container["name"]);
             let (detail, advice) = match ended["reason"].as_str() {

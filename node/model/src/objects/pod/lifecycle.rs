@@ -12,6 +12,8 @@ pub struct Lifecycle {
     pub post_start: Option<LifecycleHandler>,
     /// Runs before the stop signal and counts towards the grace period.
     pub pre_stop: Option<LifecycleHandler>,
+    /// The signal that asks it to end; `None`: the image's.
+    pub stop_signal: Option<String>,
 }
 
 /// A hook. The first action that is set applies.

@@ -16,6 +16,9 @@ pub struct Probe {
     pub tcp_socket: Option<TcpSocketAction>,
     /// Run a gRPC health check.
     pub grpc: Option<GrpcAction>,
+    /// Ask for the result of the image's HEALTHCHECK.
+    #[serde(skip)]
+    pub is_of_image: bool,
     initial_delay_seconds: Option<u32>,
     period_seconds: Option<u32>,
     timeout_seconds: Option<u32>,
@@ -29,6 +32,12 @@ impl Probe {
     #[must_use]
     pub fn once(exec: Option<ExecAction>, http_get: Option<HttpGetAction>) -> Self {
         Probe { exec, http_get, ..Probe::default() }
+    }
+
+    /// The image's HEALTHCHECK. The engine counts its retries, and its default timeout is 30 seconds.
+    #[must_use]
+    pub fn of_image() -> Self {
+        Probe { is_of_image: true, timeout_seconds: Some(30), failure_threshold: Some(2), ..Probe::default() }
     }
 
     /// The delay before the first probe, in seconds.

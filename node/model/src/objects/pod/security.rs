@@ -23,6 +23,21 @@ pub struct PodSecurityContext {
     pub fs_group_change_policy: Option<String>,
     /// The seccomp profile.
     pub seccomp_profile: Option<SeccompProfile>,
+    /// Kernel settings of its namespaces.
+    #[serde(deserialize_with = "or_default")]
+    pub sysctls: Vec<Sysctl>,
+}
+
+/// A kernel setting.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(default)]
+pub struct Sysctl {
+    /// Its name, with dots.
+    #[serde(deserialize_with = "or_default")]
+    pub name: String,
+    /// Its value.
+    #[serde(deserialize_with = "or_default")]
+    pub value: String,
 }
 
 /// A container's security context, which overrides the pod's.

@@ -1,0 +1,54 @@
+//! `get devices`: the devices of all machines that are up. They are no objects, so the daemon renders no table of them.
+
+use serde_json::{Value, json};
+use skein_values::json::elements;
+
+use crate::args::look::Format;
+use crate::client::{Client, ClientError};
+use crate::failure::Failure;
+use crate::screen::{Screen, print, printable};
+use crate::table::Table;
+
+pub(super) async fn get(client: &Client, format: Option<Format>) -> Result<(), Failure> {
+    let answer = match client.get("/skein/v1/devices").await {
+        Err(ClientError::Refused { code: 404, .. }) => {
+            return Err(Failure::new("that node's skein finds no devices").next("upgrade it, and restart its daemon"));
+        }
+        answer => answer?,
+    };
+    match format {
+        Some(Format::Json) => print(&format!("{answer:#}\n")),
+        Some(Format::Yaml) => print(&serde_yaml_ng::to_string(&answer).map_err(Failure::new)?),
+        _ if answer["devices"] == json!([]) => print("no machine that is up has reported a device\n"),
+        _ => Screen::stdout().print_lines(table(&answer, format.is_some()).lines()),
+    }
+}
+
+/// Only the wide table has the resources that stand for a `by-id` link.
+fn table(answer: &Value, is_wide: bool) -> Table {
+    let mut table = Table::new(&["MACHINE", "DEVICE", "RESOURCE", "USED BY"]);
+    for device in elements(&answer["devices"]) {
+        let text = |field: &str| device[field].as_str().unwrap_or("?").to_owned();
+        let list = |field: &str| {
+            let all = elements(&device[field]).filter_map(Value::as_str);
+            let shown: Vec<&str> = all.filter(|one| is_wide || !one.starts_with("skein.dev/by-id-")).collect();
+            if shown.is_empty() { "-".to_owned() } else { shown.join(",") }
+        };
+        let cells = [text("machine"), text("name"), list("resources"), list("users")];
+        table.rows.push(cells.iter().map(|cell| printable(cell)).collect());
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_device_is_a_row_with_its_resources_and_users() {
+        let resources = ["skein.dev/usb-10c4-ea60", "skein.dev/by-id-0"];
+        let answer = json!({"devices": [{"machine": "h2", "name": "Stick", "resources": resources, "users": []}]});
+        assert_eq!(table(&answer, false).rows, [["h2", "Stick", "skein.dev/usb-10c4-ea60", "-"]]);
+        assert_eq!(table(&answer, true).rows[0][2], resources.join(","));
+    }
+}

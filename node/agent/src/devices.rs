@@ -1,0 +1,130 @@
+//! Chooses this node's devices for containers. The rules are in [`skein_model::devices`].
+//!
+//! Nothing is kept about who has a device but the containers themselves, so no record can disagree with the engine.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skein_model::devices::{Device, Grant, Listed};
+
+use super::pod::{PROCESS_RUNTIME, Pod};
+use super::{Agent, Output};
+
+/// The most pods that are named as the users of one device.
+const MAX_USERS: usize = 16;
+
+/// This node's devices, as one pod sees them.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Devices {
+    /// `None`: the daemon has not looked yet.
+    pub(super) found: Option<Arc<[Device]>>,
+    /// What the other pods have, each with `NAMESPACE/NAME`.
+    pub(super) held: Vec<(String, Device)>,
+}
+
+impl Devices {
+    /// Whether a container still has what it was given. While nothing is known, it has.
+    pub(super) fn are_still(&self, grants: &[Grant]) -> bool {
+        let Some(found) = &self.found else { return true };
+        grants.iter().all(|grant| found.iter().any(|device| serves(device, grant) && device.is_still(&grant.device)))
+    }
+
+    /// Chooses devices for a container: those that it had `before` if they are free, and else those that are used least.
+    /// `beside`: what the other containers of its pod have.
+    ///
+    /// # Errors
+    /// What it waits for, for people.
+    pub(super) fn choose(
+        &self,
+        asked: &BTreeMap<&str, u64>,
+        before: &[Grant],
+        beside: &[&Grant],
+    ) -> Result<Vec<Grant>, String> {
+        let found: &[Device] = self.found.as_deref().ok_or("its node has not looked for devices yet")?;
+        let counting_as = |resource: &str| -> Vec<&Device> {
+            found.iter().filter(|device| device.resources.iter().any(|own| own == resource)).collect()
+        };
+        // The rarer name first, or a request for any stick might take the very one that another asks for.
+        let mut asked: Vec<(&str, u64)> = asked.iter().map(|(resource, amount)| (*resource, *amount)).collect();
+        asked.sort_by_key(|(resource, _)| counting_as(resource).len());
+        let mut grants: Vec<Grant> = Vec::new();
+        for (resource, amount) in asked {
+            let candidates = counting_as(resource);
+            // It ends early: each turn takes one of the devices' shares.
+            for _ in 0..amount {
+                let load = |device: &Device| {
+                    let own = grants.iter().chain(beside.iter().copied()).map(|grant| &grant.device);
+                    own.chain(self.held.iter().map(|(_, held)| held)).filter(|held| device.overlaps(held)).count()
+                };
+                let is_new = |device: &Device| before.iter().all(|grant| grant.device.resources != device.resources);
+                let has_moved = |device: &Device| before.iter().all(|grant| grant.device.id != device.id);
+                let free = candidates.iter().copied().filter(|device| load(device) < device.shares as usize);
+                let best = free.min_by_key(|device| (is_new(device), has_moved(device), load(device)));
+                let device = best.ok_or_else(|| self.why_not(resource, &candidates))?.clone();
+                grants.push(Grant { resource: resource.to_owned(), device });
+            }
+        }
+        Ok(grants)
+    }
+
+    fn why_not(&self, resource: &str, candidates: &[&Device]) -> String {
+        let held = self.held.iter().filter(|(_, held)| candidates.iter().any(|device| device.overlaps(held)));
+        let users: Vec<&str> = held.map(|(pod, _)| pod.as_str()).take(MAX_USERS).collect();
+        match (candidates.is_empty(), users.is_empty()) {
+            (true, _) => format!("its node has no {resource}; it starts once one is plugged in"),
+            (false, true) => format!("its node has not enough of {resource}; skein get devices lists what there is"),
+            (false, false) => format!("its node has no free {resource}: it is used by {}", users.join(", ")),
+        }
+    }
+}
+
+/// Another kind of device may be attached in the same place now.
+fn serves(device: &Device, grant: &Grant) -> bool {
+    device.resources.contains(&grant.resource)
+}
+
+impl Agent {
+    /// Its devices, each with its users. Host processes cannot be given any.
+    #[must_use]
+    pub fn listed_devices(&self) -> &[Listed] {
+        &self.listed_devices
+    }
+
+    pub(super) fn found_devices(&mut self, found: Vec<Device>) {
+        self.devices = Some(found.into());
+        self.step_next.extend(self.pods.keys().cloned());
+    }
+
+    /// The devices for one step of a pod, which is not among the agent's pods meanwhile.
+    pub(super) fn devices_for(&self, pod: &Pod) -> Devices {
+        let is_concerned = pod.needs.has_devices() || pod.grants().next().is_some();
+        if is_concerned { Devices { found: self.devices.clone(), held: self.held() } } else { Devices::default() }
+    }
+
+    fn held(&self) -> Vec<(String, Device)> {
+        let mut held = Vec::new();
+        for pod in self.pods.values() {
+            let name = || format!("{}/{}", pod.identity.namespace, pod.identity.name);
+            held.extend(pod.grants().map(|grant| (name(), grant.device.clone())));
+        }
+        held
+    }
+
+    /// Reports a change of the devices or of their users.
+    pub(super) fn report_devices(&mut self) {
+        let Some(found) = &self.devices else { return };
+        let has_engine = self.capacity.as_ref().is_some_and(|it| !it.runtime_version.starts_with(PROCESS_RUNTIME));
+        let held = self.held();
+        let listed = |device: &Device| {
+            let of_it = held.iter().filter(|(_, held)| device.overlaps(held));
+            let mut users: Vec<String> = of_it.map(|(pod, _)| pod.clone()).take(MAX_USERS).collect();
+            users.dedup();
+            Listed { name: device.name.clone(), resources: device.resources.clone(), shares: device.shares, users }
+        };
+        let listed: Vec<Listed> = found.iter().filter(|_| has_engine).map(listed).collect();
+        if listed != self.listed_devices {
+            self.listed_devices = listed;
+            self.outputs.push_back(Output::Devices);
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! What a container waits for outside its pod: the workloads that it starts after, and its devices.
+
+use std::time::Duration;
+
+use skein_model::cause::{WAITS_FOR_DEPENDENCY, WAITS_FOR_DEVICE};
+use skein_model::devices::Grant;
+use skein_model::objects::pod::RestartPolicy;
+
+use super::{At, Pod};
+use crate::Context;
+use crate::container::{Container, MustEnd};
+
+/// How often a container looks whether another has given its device back.
+const LOOKS_EVERY: Duration = Duration::from_secs(1);
+/// The longest grace of a container whose device was pulled. It can do no more work, and the device may be waiting elsewhere.
+const GRACE_WITHOUT_DEVICE: Duration = Duration::from_secs(2);
+
+impl Pod {
+    /// Whether the start order still applies: it does until a container has started, and again after a reboot.
+    pub(crate) fn is_to_begin(&self) -> bool {
+        !self.has_ended() && !self.all().any(|container| container.is_active() || container.ran_since_boot())
+    }
+
+    /// The devices that it has: those of containers that may run, and those that a container keeps until it starts again.
+    pub(crate) fn grants(&self) -> impl Iterator<Item = &Grant> {
+        let of_leftovers = self.leftovers.iter().filter(|one| !one.has_ended()).flat_map(|one| &one.grants);
+        self.all().flat_map(move |container| self.grants_of(container)).chain(of_leftovers)
+    }
+
+    fn grants_of<'a>(&self, container: &'a Container) -> &'a [Grant] {
+        let grants = container.last_grants();
+        if grants.is_empty() || container.is_active() {
+            return grants;
+        }
+        // Two containers that each keep a device while they wait for the other's would wait for ever.
+        let is_waiting = container.waiting.0 == WAITS_FOR_DEVICE;
+        if is_waiting || container.finished().is_some() || self.is_stopping() || self.has_ended() {
+            &[]
+        } else {
+            grants
+        }
+    }
+
+    /// Whether a container that wants to start must wait. If so, its status says what for.
+    pub(super) fn must_wait(&mut self, at: At, may_start: bool, ctx: &mut Context<'_>) -> bool {
+        if let Some(why) = ctx.awaited.clone().filter(|_| self.is_to_begin()) {
+            self.at_mut(at).waiting = (WAITS_FOR_DEPENDENCY.to_owned(), why);
+            // Its image comes meanwhile.
+            if may_start && ctx.may_start() {
+                self.has_image(at, ctx);
+            }
+            return true;
+        }
+        if let Err(why) = self.choose_devices(at, ctx) {
+            self.at_mut(at).wait_for_device(why);
+            ctx.wake_at(ctx.now.mono + LOOKS_EVERY);
+            return true;
+        }
+        if [WAITS_FOR_DEPENDENCY, WAITS_FOR_DEVICE].contains(&self.at(at).waiting.0.as_str()) {
+            self.at_mut(at).wait_for("");
+        }
+        false
+    }
+
+    /// The devices for the next attempt of a container.
+    pub(super) fn choose_devices(&self, at: At, ctx: &Context<'_>) -> Result<Vec<Grant>, String> {
+        let Some(spec) = self.needs.has_devices().then(|| self.spec_of(at)).flatten() else { return Ok(Vec::new()) };
+        let (asked, own) = (spec.devices(), self.at(at));
+        if asked.is_empty() {
+            return Ok(Vec::new());
+        }
+        // After a reboot, an init container has the device before the containers that kept it.
+        let is_init = matches!(at, At::Init(_));
+        let others = self.all().filter(|other| other.name != own.name && (!is_init || other.is_active()));
+        let beside: Vec<&Grant> = others.flat_map(|other| self.grants_of(other)).collect();
+        ctx.devices.choose(&asked, own.last_grants(), &beside)
+    }
+
+    /// Ends a running container whose device was pulled, or is back with other files.
+    pub(super) fn check_devices(&mut self, at: At, ctx: &mut Context<'_>) {
+        let (grace, container) = (self.grace(), self.at(at));
+        if container.must_end.is_some() || ctx.devices.are_still(container.last_grants()) {
+            return;
+        }
+        let restarts = self.policy_of(&container.name) != RestartPolicy::Never;
+        let message = format!("A device of container {} was pulled or has changed", container.name);
+        let container = self.at_mut(at);
+        container.must_end = Some(if restarts { MustEnd::Fenced } else { MustEnd::Unhealthy });
+        container.probes.grace = Some(grace.min(GRACE_WITHOUT_DEVICE));
+        self.event(true, "DeviceLost", message, ctx);
+    }
+}

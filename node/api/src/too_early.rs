@@ -1,0 +1,42 @@
+//! Refuses pods and Services that a node of an earlier release would run wrongly. Such a node may lead, and then places any pod anywhere.
+
+use serde_json::Value;
+use skein_kube::status::{Problem, Status};
+use skein_model::objects::needs::third_feature;
+use skein_model::release::THIRD_RELEASE;
+
+use super::routes::Target;
+use super::shell::Shell;
+
+/// # Errors
+/// 422 if the object begins to use a feature that not all nodes have.
+pub(super) async fn check(shell: &Shell, target: &Target, current: Option<&Value>, new: &Value) -> Result<(), Status> {
+    let Some(feature) = feature_of(new).filter(|_| current.and_then(feature_of).is_none()) else { return Ok(()) };
+    if shell.backend.release().await? >= THIRD_RELEASE {
+        return Ok(());
+    }
+    let problem = Problem::forbidden(feature, "it needs all nodes upgraded; skein peers shows their versions");
+    Err(Status::invalid(target.resource.group, target.resource.kind_name, target.name(), &[problem]))
+}
+
+fn feature_of(object: &Value) -> Option<&'static str> {
+    let places = ["", "/spec/template", "/spec/jobTemplate/spec/template"];
+    places.into_iter().filter_map(|place| object.pointer(place)).find_map(third_feature)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_feature_is_found_in_a_pod_and_in_each_kind_of_template() {
+        let pod = json!({"metadata": {"annotations": {"skein.dev/start-after": "db=started"}}});
+        let workload = json!({"spec": {"template": pod}});
+        for object in [&pod, &workload, &json!({"spec": {"jobTemplate": workload}})] {
+            assert_eq!(feature_of(object), Some("skein.dev/start-after"));
+        }
+        assert_eq!(feature_of(&json!({"spec": {"template": {"spec": {"containers": [{"name": "a"}]}}}})), None);
+    }
+}

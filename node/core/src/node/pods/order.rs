@@ -1,0 +1,120 @@
+//! The start order: finds out whether the workloads that a pod starts after are up, from this node's own copy of the state.
+
+use skein_crdt_state::{Kind, ObjectKey};
+use skein_gossip::NodeId;
+use skein_model::objects::job::JobSpec;
+use skein_model::objects::pod::{Dependency, Until};
+use skein_model::objects::{DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND, STATEFUL_SET_KIND};
+use skein_model::slot::{self, SLOT_KIND, pod_uid};
+use skein_model::status::{Phase, PodStatus};
+
+use super::super::Node;
+
+impl Node {
+    /// What the pod of a slot still waits for, for people; `None`: nothing.
+    pub(super) fn awaited(&self, slot: &ObjectKey, dependencies: &[Dependency]) -> Option<String> {
+        dependencies.iter().find_map(|dependency| {
+            let obstacle = self.obstacle(&slot.outermost(1)?, dependency)?;
+            Some(format!("it starts after {dependency}{obstacle}"))
+        })
+    }
+
+    /// `None` if a dependency is met. Otherwise what there is to add to that, which is nothing while it is only a matter of time.
+    fn obstacle(&self, namespace: &ObjectKey, dependency: &Dependency) -> Option<&'static str> {
+        let named =
+            |kind: &str| self.store.current_incarnation(&namespace.name_of_child(&Kind::new(kind), &dependency.name));
+        let workloads: Vec<ObjectKey> =
+            [JOB_KIND, DEPLOYMENT_KIND, STATEFUL_SET_KIND, DAEMON_SET_KIND].into_iter().filter_map(named).collect();
+        let job = named(JOB_KIND).and_then(|key| self.store.object(&key)).map(|job| JobSpec::of(job));
+        let is_complete = job.as_ref().and_then(|job| job.end.as_ref()).map(|end| end.is_complete);
+        let any_pod = |is: fn(&PodStatus) -> bool| workloads.iter().any(|key| self.pod_reports_of(key).iter().any(is));
+        let is_met = match dependency.until {
+            Until::Started => {
+                is_complete.is_some() || any_pod(|pod| pod.phase != Phase::Pending && pod.reason.is_empty())
+            }
+            Until::Healthy => any_pod(|pod| pod.ready),
+            Until::Completed => is_complete == Some(true),
+        };
+        match is_complete {
+            _ if is_met => None,
+            _ if workloads.is_empty() => Some(", but its namespace has no workload of that name"),
+            Some(false) => Some(", but that Job has failed"),
+            Some(true) => Some(", but that Job has ended"),
+            None if dependency.until == Until::Completed && job.is_none() => Some(", but that is no Job"),
+            None => Some(""),
+        }
+    }
+
+    /// What live nodes report of a workload's pods.
+    fn pod_reports_of(&self, workload: &ObjectKey) -> Vec<PodStatus> {
+        let mut reports = Vec::new();
+        for object in self.store.children(workload).filter(|object| object.key().kind().as_str() == SLOT_KIND) {
+            let (key, values) = (object.key(), slot::values(object));
+            let placed = values.iter().filter_map(|value| Some((value.placement.node?, value.write)));
+            let kept = self.bids.on(key).iter().map(|(node, bid)| (*node, bid.kept));
+            let is_alive = |node: &NodeId| *node == self.me || self.peers.alive.contains(node);
+            for (node, write) in placed.chain(kept).filter(|(node, _)| is_alive(node)) {
+                reports.extend(self.pod_report(&node, &pod_uid(&self.config.cluster, key, &write)));
+            }
+        }
+        reports
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use skein_crdt_state::{Edit, Scalar};
+    use skein_model::objects::job::JobEnd;
+
+    use super::super::super::fixture::{Host, now};
+    use super::*;
+
+    fn namespace() -> ObjectKey {
+        ObjectKey::root(&Kind::new("Namespace"), "default", 1)
+    }
+
+    fn awaited(host: &Host, name: &str, until: Until) -> Option<String> {
+        let pod = namespace().child(&Kind::new("Pod"), "web", 1);
+        host.node.awaited(&pod, &[Dependency { name: name.to_owned(), until }])
+    }
+
+    #[test]
+    fn a_pod_waits_for_a_job_to_complete_and_says_if_it_never_will() {
+        let mut host = Host::founder(1, "member");
+        let job = namespace().child(&Kind::new(JOB_KIND), "migrate", 1);
+        assert!(awaited(&host, "migrate", Until::Completed).unwrap().ends_with("no workload of that name"));
+        host.node.store.edit(now(0), &job, &[Edit::set("spec.parallelism", Scalar::Int(1))], "m").unwrap();
+        assert_eq!(awaited(&host, "migrate", Until::Completed).unwrap(), "it starts after migrate has completed");
+        let end = |is_complete| JobEnd { is_complete, reason: String::new(), message: String::new(), at_ms: 1 }.edit();
+        host.node.store.edit(now(0), &job, &[end(false)], "m").unwrap();
+        assert!(awaited(&host, "migrate", Until::Completed).unwrap().ends_with("that Job has failed"));
+        host.node.store.edit(now(0), &job, &[end(true)], "m").unwrap();
+        assert_eq!(awaited(&host, "migrate", Until::Completed), None);
+    }
+
+    #[test]
+    fn a_workload_has_started_when_a_pod_runs_and_is_healthy_when_that_is_ready() {
+        let mut host = Host::founder(1, "member");
+        let db = namespace().child(&Kind::new(DEPLOYMENT_KIND), "db", 1);
+        let set = db.child(&Kind::new("ReplicaSet.apps"), "db-1", 1);
+        let key = set.child(&Kind::new(SLOT_KIND), "0", 1);
+        for owner in [&db, &set] {
+            host.node.store.edit(now(0), owner, &[Edit::set("spec.replicas", Scalar::Int(1))], "m").unwrap();
+        }
+        let placement = slot::Placement { node: Some(host.node.me()), ..Default::default() };
+        host.node.store.edit(now(0), &key, &[slot::place(&placement)], "m").unwrap();
+        let write = slot::values(host.node.store.object(&key).unwrap())[0].write;
+        let section = format!("pod/{}", pod_uid(&host.node.config.cluster, &key, &write));
+        for (phase, ready, met) in [
+            (Phase::Pending, false, [false, false]),
+            (Phase::Running, false, [true, false]),
+            (Phase::Running, true, [true, true]),
+        ] {
+            let status = postcard::to_stdvec(&PodStatus { phase, ready, ..PodStatus::default() }).unwrap();
+            host.node.store.set_report(now(0), &section, &status).unwrap();
+            assert_eq!([Until::Started, Until::Healthy].map(|until| awaited(&host, "db", until).is_none()), met);
+        }
+    }
+}

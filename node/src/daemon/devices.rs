@@ -1,0 +1,32 @@
+//! Tells the core which devices this machine has.
+
+use std::time::Duration;
+
+use skein_devices::{Finder, Settings};
+use tracing::{info, warn};
+
+use crate::core_handle::CoreHandle;
+
+/// The retry delay while the node cannot report them yet.
+const REPORT_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// Runs until the node stops.
+pub(super) async fn run(settings: Settings, core: CoreHandle) {
+    let mut finder = Finder::new(settings);
+    loop {
+        let found = match finder.changed().await {
+            Ok(found) => found,
+            Err(error) => return warn!(%error, "this machine's devices are no longer looked for"),
+        };
+        info!(devices = ?found.iter().map(|device| &device.name).collect::<Vec<_>>(), "found this machine's devices");
+        let again = found.clone();
+        let mut is_reported = core.query(move |node, now| node.found_devices(now, again)).await;
+        while matches!(is_reported, Ok(false)) {
+            tokio::time::sleep(REPORT_AGAIN_AFTER).await;
+            is_reported = core.query(|node, now| node.report_devices(now)).await;
+        }
+        if is_reported.is_err() {
+            return;
+        }
+    }
+}
