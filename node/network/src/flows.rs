@@ -41,7 +41,8 @@ pub(crate) fn ways(plan: &Plan) -> Ways {
     let (mut ways, host) = (Ways::default(), Ipv4Addr::UNSPECIFIED);
     for service in &plan.services {
         let own = service.address.into_iter().chain(plan.outside.address_of(&service.name));
-        let addresses: Vec<Ipv4Addr> = own.chain(service.external_addresses.iter().copied()).collect();
+        let addresses: Vec<Ipv4Addr> =
+            own.chain(service.fixed_address).chain(service.external_addresses.iter().copied()).collect();
         for port in service.ports.iter().filter(|port| port.protocol == Protocol::Udp && !port.endpoints.is_empty()) {
             let on_host = port.node_port.into_iter().chain(port.on_nodes.then_some(port.port));
             ways.entries.extend(on_host.map(|number| (host, number)));

@@ -1,4 +1,4 @@
-//! The annotations that change what the cluster's DNS answers.
+//! The annotations by which Services are found: names in the cluster's DNS, and fixed addresses.
 
 use std::net::IpAddr;
 
@@ -6,6 +6,8 @@ use std::net::IpAddr;
 pub const NETWORKS_ANNOTATION: &str = "skein.dev/networks";
 /// The most shared networks of a Service.
 pub const MAX_NETWORKS: usize = 16;
+/// The annotation of a Service that passes all ports with a further IPv4 address, at which pods and nodes reach it alike.
+pub const FIXED_ADDRESS_ANNOTATION: &str = "skein.dev/fixed-address";
 /// The annotation of a pod with the servers that resolve names outside the cluster for it, separated by commas.
 pub const UPSTREAMS_ANNOTATION: &str = "skein.dev/dns-upstreams";
 /// The most upstream servers of a pod, as in the C library.

@@ -121,9 +121,11 @@ pub(super) fn unselected(node: &NodeView, needs: &PodNeeds) -> Option<Refusal<'s
 
 /// Whether a pod could run on a node if that were reachable, uncordoned and empty.
 pub(crate) fn admits(node: &NodeView, needs: &PodNeeds) -> bool {
+    // Devices that are not reported yet are no reason to move a volume's data.
+    let has_resources = node.offer.devices.is_none() || missing(node, needs).is_none();
     // A pod that names its node has no other, but its volumes should still have copies.
     !needs.node_name.is_empty()
-        || (unselected(node, needs).is_none() && repelling(node, needs).is_none() && missing(node, needs).is_none())
+        || (unselected(node, needs).is_none() && repelling(node, needs).is_none() && has_resources)
 }
 
 /// Whether a node takes pods now and has free devices for this one, whatever its other resources.

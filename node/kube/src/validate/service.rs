@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
-use skein_values::dns::{MAX_NETWORKS, NETWORKS_ANNOTATION, listed};
+use skein_values::dns::{FIXED_ADDRESS_ANNOTATION, MAX_NETWORKS, NETWORKS_ANNOTATION, listed};
 use skein_values::json::elements;
 
 use super::is_empty;
@@ -80,6 +80,15 @@ fn annotations(annotations: &Value, kind: &str, problems: &mut Vec<Problem>) {
     for network in networks {
         let why = check::dns_label(network);
         problems.extend(why.map(|why| Problem::invalid(field(NETWORKS_ANNOTATION), &json!(network), &why)));
+    }
+    let is_usable =
+        |at: std::net::Ipv4Addr| !(at.is_loopback() || at.is_link_local() || at.is_unspecified() || at.is_multicast());
+    let fixed = &annotations[FIXED_ADDRESS_ANNOTATION];
+    if fixed.as_str().is_some_and(|text| {
+        !text.parse::<std::net::Ipv4Addr>().is_ok_and(is_usable) || annotations[ALL_PORTS_ANNOTATION] != "true"
+    }) {
+        let why = "must be an ordinary IPv4 address, on a Service with the annotation skein.dev/all-ports";
+        problems.push(Problem::invalid(field(FIXED_ADDRESS_ANNOTATION), fixed, why));
     }
     for flag in FLAG_ANNOTATIONS {
         if !matches!(annotations[flag].as_str(), None | Some("true" | "false")) {

@@ -221,6 +221,9 @@ pub struct Service {
     pub name: Name,
     /// `clusterIP`. Without one only outer addresses and ports lead here.
     pub address: Option<Ipv4Addr>,
+    /// A further address that leads here on all ports, unless it is the host's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fixed_address: Option<Ipv4Addr>,
     /// `externalIPs`: addresses routed to this node externally.
     pub external_addresses: Vec<Ipv4Addr>,
     /// `ports`.

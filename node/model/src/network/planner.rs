@@ -333,6 +333,7 @@ fn service(name: &NameIn, spec: &ServiceSpec, endpoints: &Endpoints, node_name: 
     Some(plan::Service {
         name: Name::new(format!("{}/{}", name.0, name.1)).ok()?,
         address: spec.address,
+        fixed_address: spec.fixed_address,
         external_addresses: spec.external_addresses.clone(),
         ports,
         internal: if is_api { Reach::Local } else { spec.internal },

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use serde_json::Value;
-use skein_values::dns::{MAX_NETWORKS, NETWORKS_ANNOTATION, listed};
+use skein_values::dns::{FIXED_ADDRESS_ANNOTATION, MAX_NETWORKS, NETWORKS_ANNOTATION, listed};
 use skein_values::json::elements;
 pub use skein_values::kind::SERVICE_KIND;
 
@@ -74,6 +74,8 @@ pub struct ServiceSpec {
     pub names: Vec<String>,
     /// The shared networks in which it has its names too.
     pub networks: Vec<String>,
+    /// A further address at which it passes all ports.
+    pub fixed_address: Option<Ipv4Addr>,
     /// `externalIPs`.
     pub external_addresses: Vec<Ipv4Addr>,
     /// `loadBalancerSourceRanges`.
@@ -152,6 +154,7 @@ impl ServiceSpec {
             scheme: Some(annotation(SCHEME).to_owned()).filter(|scheme| !scheme.is_empty()),
             names: names.take(MAX_NAMES).map(str::to_lowercase).collect(),
             networks: listed(annotation(NETWORKS_ANNOTATION)).take(MAX_NETWORKS).map(str::to_lowercase).collect(),
+            fixed_address: annotation(FIXED_ADDRESS_ANNOTATION).parse().ok(),
             external_addresses: parsed(&spec["externalIPs"]),
             source_ranges: source_ranges(&spec["loadBalancerSourceRanges"]),
             internal: reach("internalTrafficPolicy"),

@@ -164,7 +164,13 @@ fn newer_feature(spec: &Value) -> Option<&'static str> {
 #[must_use]
 pub fn third_feature(object: &Value) -> Option<&'static str> {
     let (annotations, spec) = (&object["metadata"]["annotations"], &object["spec"]);
-    let own = [engine::ANNOTATION, start_after::ANNOTATION, dns::UPSTREAMS_ANNOTATION, dns::NETWORKS_ANNOTATION];
+    let own = [
+        engine::ANNOTATION,
+        start_after::ANNOTATION,
+        dns::UPSTREAMS_ANNOTATION,
+        dns::NETWORKS_ANNOTATION,
+        dns::FIXED_ADDRESS_ANNOTATION,
+    ];
     let mut containers = elements(&spec["containers"]).chain(elements(&spec["initContainers"]));
     let fields = [
         ("sysctls", spec["securityContext"]["sysctls"][0].is_object()),

@@ -7,6 +7,7 @@
 //! | `ext-NAME/PORT` | external traffic: one of the above |
 //! | `lb-NAME/PORT` | the same, if the source range fits |
 //! | `ep-NAME/PORT/ENDPOINT` | one endpoint, and remembers the client |
+//! | `fixed-NAME/PORT` | one of the first two, unless the fixed address is the host's |
 //! | `host-PORT` | a pod's host port |
 //! | `proxy` | this node's Ingress proxy |
 
@@ -171,6 +172,12 @@ impl<'a> Port<'a> {
         if !targets.is_empty() {
             self.add_spread(table, way, targets);
             table.element(map, format!("{address} . {at}"), format!("goto {way}-{}", self.key));
+            if let Some(fixed) = self.service.fixed_address.filter(|_| map == WHOLE) {
+                // The host keeps its own ports, such as that of SSH.
+                let name = format!("fixed-{}", self.key);
+                table.element(WHOLE, format!("{fixed} . {at}"), format!("jump {name}"));
+                table.chain(name, vec![format!("fib daddr type != local goto {way}-{}", self.key)]);
+            }
         }
     }
 

@@ -52,6 +52,7 @@ fn service(ports: Vec<ServicePort>) -> Service {
     Service {
         name: Name::new("default/web").unwrap(),
         address: Some(Ipv4Addr::new(10, 95, 0, 10)),
+        fixed_address: None,
         external_addresses: Vec::new(),
         ports,
         internal: Reach::Cluster,
@@ -224,6 +225,14 @@ fn a_service_may_pass_every_port() {
         table.rules("svc-default/web/tcp-any"),
         ["meta l4proto tcp dnat ip to numgen random mod 2 map { 0 : 10.64.1.2, 1 : 10.64.2.2 }"]
     );
+}
+
+#[test]
+fn a_fixed_address_passes_every_port_too_unless_it_is_the_hosts() {
+    let fixed_address = Some("172.22.1.254".parse().unwrap());
+    let table = table_of(vec![Service { fixed_address, ..service(vec![port(Protocol::Udp, 0, both())]) }]);
+    assert_eq!(table.leads("whole", "172.22.1.254 . udp"), Some("jump fixed-default/web/udp-any"));
+    assert_eq!(table.rules("fixed-default/web/udp-any"), ["fib daddr type != local goto svc-default/web/udp-any"]);
 }
 
 #[test]

@@ -321,6 +321,7 @@ pub(crate) fn service(name: &str, at: &str, endpoints: &[(&str, bool)]) -> Servi
     Service {
         name: Name::new(name).unwrap(),
         address: Some(address(at)),
+        fixed_address: None,
         external_addresses: Vec::new(),
         ports: vec![ServicePort { protocol: Protocol::Tcp, port: 80, node_port: None, on_nodes: false, endpoints }],
         internal: Reach::Cluster,

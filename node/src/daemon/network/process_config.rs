@@ -102,6 +102,7 @@ mod tests {
         plan.services = vec![Service {
             name: Name::new("default/kubernetes").unwrap(),
             address: Some(Ipv4Addr::new(10, 191, 0, 1)),
+            fixed_address: None,
             external_addresses: Vec::new(),
             ports: vec![ServicePort {
                 protocol: Protocol::Tcp,
