@@ -16,6 +16,7 @@ mod cloned_disk;
 mod copies;
 mod cuts;
 mod demo;
+mod devices;
 mod disk_full;
 mod durability;
 mod engine_down;

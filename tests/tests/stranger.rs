@@ -58,6 +58,7 @@ const URLS: [&str; 39] = [
     "/openapi/v3",
     "/openapi/v3/api/v1",
     "/skein/v1/peers",
+    "/skein/v1/devices",
     "/skein/v1/leader",
     "/skein/v1/state-hash",
     "/skein/v1/kubeconfig",
