@@ -26,7 +26,7 @@ const LISTEN: Duration = Duration::from_millis(700);
 /// The paths that are open to unauthenticated clients.
 const OPEN: [&str; 4] = ["/healthz", "/livez", "/readyz", "/version"];
 
-const URLS: [&str; 39] = [
+const URLS: [&str; 40] = [
     "/",
     "/api",
     "/apis",

@@ -96,7 +96,8 @@ fn listen() -> io::Result<AsyncFd<OwnedFd>> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let events = socket(AddressFamily::Netlink, SockType::Datagram, flags, SockProtocol::NetlinkKObjectUEvent)?;
     bind(events.as_raw_fd(), &NetlinkAddr::new(0, KERNEL_EVENTS))?;
-    AsyncFd::with_interest(events, Interest::READABLE)
+    #[expect(deprecated, reason = "it is sound for a socket that it owns, and its successor is unsafe")]
+    AsyncFd::new(events)
 }
 
 /// Waits for an event that may be about a device. Its content is not trusted: it is only a reason to look.

@@ -33,6 +33,10 @@ pub enum Lane {
 
 /// An input to the node.
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "only a short queue holds inputs, and a box would cost each event an allocation"
+)]
 pub enum Input {
     /// A member connected.
     LinkUp(NodeId),
