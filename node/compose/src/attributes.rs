@@ -1,0 +1,166 @@
+//! The table of attributes: how each is written, and what skein does with it. It drives the checks, the merge, the
+//! refusals and the page `docs/compose-attributes.md`.
+
+mod table;
+
+use serde_json::Value;
+
+pub(crate) use self::table::{FILE, SERVICE};
+use crate::problem::below;
+use crate::short::Long;
+
+/// What skein does with an attribute. Some values of an honoured one may be refused, as its note says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Support {
+    Honoured,
+    NoEffect,
+    Refused,
+}
+
+pub(crate) struct Attribute {
+    pub(crate) name: &'static str,
+    pub(crate) shape: Shape,
+    pub(crate) support: Support,
+    /// What it becomes, or why it has no effect or is refused.
+    pub(crate) note: &'static str,
+}
+
+/// What makes two entries of a list the same, of which the later stays.
+pub(crate) enum Key {
+    Nothing,
+    /// The text up to `=`.
+    Name,
+    Field(&'static str),
+    /// The target, which by default is the source in this folder.
+    File(&'static str),
+    Port,
+}
+
+pub(crate) enum Shape {
+    /// Not looked into.
+    Any,
+    Text,
+    OneOf(&'static [&'static str]),
+    Flag,
+    Integer,
+    /// An integer or `all`.
+    Count,
+    Number,
+    Bytes,
+    Duration,
+    /// Permission bits.
+    Mode,
+    /// A path on the host.
+    Path,
+    /// A path in the container.
+    Target,
+    /// A path on the host, or a URL.
+    Context,
+    Command,
+    Hosts,
+    /// A mapping, or a list of `NAME=value`.
+    Pairs(&'static Shape),
+    Object(&'static [Attribute]),
+    Map(&'static Shape),
+    List(&'static Shape, Key),
+    /// The shape of a scalar, and of anything else.
+    Either(&'static Shape, &'static Shape),
+    /// May be written as a scalar, which this expands.
+    Short(fn(&str) -> Long, &'static Shape),
+    /// May be written as a list of names, each of which has this value.
+    Named(fn() -> Value, &'static Shape),
+    /// Zero and `false` differ from saying nothing.
+    Kept(&'static Shape),
+    /// Printed even if nothing is said.
+    Always(&'static Shape),
+    /// A later file replaces it.
+    Whole(&'static Shape),
+    /// A later file replaces it if it names another `driver`.
+    ByDriver(&'static Shape),
+}
+
+impl Shape {
+    /// The shape that this one adds a rule to.
+    pub(crate) fn inner(&self) -> Option<&'static Shape> {
+        use Shape::{Always, ByDriver, Either, Kept, Named, Short, Whole};
+        match self {
+            Either(_, inner) | Short(_, inner) | Named(_, inner) => Some(inner),
+            Kept(inner) | Always(inner) | Whole(inner) | ByDriver(inner) => Some(inner),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn core(&self) -> &Shape {
+        self.inner().map_or(self, Shape::core)
+    }
+
+    pub(crate) fn attributes(&self) -> &'static [Attribute] {
+        if let Shape::Object(attributes) = self.core() { attributes } else { &[] }
+    }
+
+    /// The shape of an entry.
+    pub(crate) fn child(&self, key: &str) -> &'static Shape {
+        match self.core() {
+            Shape::Map(inner) | Shape::List(inner, _) | Shape::Pairs(inner) => inner,
+            _ => self.attributes().iter().find(|one| one.name == key).map_or(&Shape::Any, |one| &one.shape),
+        }
+    }
+
+    /// Completes "must be".
+    pub(crate) fn describe(&self) -> String {
+        let words = match self.core() {
+            Shape::OneOf(words) => return format!("one of {}", words.join(", ")),
+            Shape::Flag => "true or false",
+            Shape::Integer | Shape::Count => "a whole number",
+            Shape::Number => "a number",
+            Shape::Bytes => "a size such as 512m",
+            Shape::Duration => "a time such as 1m30s",
+            Shape::Mode => "a mode such as 0440",
+            Shape::Command => "text or a list of words",
+            Shape::Hosts | Shape::Pairs(_) => "a mapping or a list of NAME=value",
+            Shape::Object(_) | Shape::Map(_) => "a mapping, with NAME: before each value",
+            Shape::List(..) => "a list, with - before each entry",
+            _ => "text",
+        };
+        words.to_owned()
+    }
+}
+
+/// Calls `found` for each attribute of a value that is not honoured, with its path.
+pub(crate) fn unsupported(value: &Value, shape: &Shape, path: &str, found: &mut dyn FnMut(&str, &Attribute)) {
+    for (index, item) in value.as_array().into_iter().flatten().enumerate() {
+        unsupported(item, shape.child(""), &below(path, index), found);
+    }
+    for (key, inner) in value.as_object().into_iter().flatten() {
+        match shape.attributes().iter().find(|one| one.name == key && one.support != Support::Honoured) {
+            Some(attribute) if inner.as_object().is_none_or(|map| !map.is_empty()) => found(&below(path, key), attribute),
+            Some(_) => {}
+            None => unsupported(inner, shape.child(key), &below(path, key), found),
+        }
+    }
+}
+
+/// The table in Markdown. Parts of an attribute have a row only if they have a note.
+#[must_use]
+pub fn markdown() -> String {
+    fn rows(shape: &Shape, path: &str, out: &mut String) {
+        if let Shape::Map(inner) | Shape::List(inner, _) = shape.core() {
+            rows(inner, path, out);
+        }
+        for Attribute { name, shape, support, note } in shape.attributes() {
+            let word = ["honoured", "no effect", "refused"][*support as usize];
+            if path.is_empty() || !note.is_empty() {
+                out.push_str(&format!("| `{}` | {word} | {note} |\n", below(path, name)));
+            }
+            if *support == Support::Honoured && *name != "services" {
+                rows(shape, &below(path, name), out);
+            }
+        }
+    }
+    let mut out = String::new();
+    for (title, shape) in [("A service", &SERVICE), ("The top level", &FILE)] {
+        out.push_str(&format!("\n## {title}\n\n| Attribute | Support | Notes |\n|---|---|---|\n"));
+        rows(shape, "", &mut out);
+    }
+    out
+}

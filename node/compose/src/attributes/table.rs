@@ -1,0 +1,326 @@
+//! The rows of the table, one a line.
+
+use serde_json::{Value, json};
+
+use super::Shape::{
+    self, Always, Any, ByDriver, Bytes, Command, Context, Count, Duration, Either, Flag, Hosts, Integer, Kept, List, Map,
+    Mode, Named, Number, Object, OneOf, Pairs, Path, Short, Target, Text, Whole,
+};
+use super::{Attribute, Key, Support};
+use crate::short;
+
+const fn row(name: &'static str, shape: Shape, note: &'static str) -> Attribute {
+    Attribute { name, shape, support: Support::Honoured, note }
+}
+
+const fn part(name: &'static str, shape: Shape) -> Attribute {
+    row(name, shape, "")
+}
+
+const fn idle(name: &'static str, shape: Shape, note: &'static str) -> Attribute {
+    Attribute { name, shape, support: Support::NoEffect, note }
+}
+
+const fn refused(name: &'static str, shape: Shape, note: &'static str) -> Attribute {
+    Attribute { name, shape, support: Support::Refused, note }
+}
+
+fn one(text: &str) -> short::Long {
+    Ok(json!([text]))
+}
+
+const TEXTS: Shape = List(&Text, Key::Nothing);
+const SET: Shape = List(&Text, Key::Name);
+const ONE_OR_SET: Shape = Short(one, &SET);
+const PATHS: Shape = Short(one, &List(&Path, Key::Nothing));
+const PAIRS: Shape = Pairs(&Text);
+const OPTIONS: Shape = Map(&Text);
+const EXTERNAL: Shape = Either(&Flag, &Object(&[part("name", Text)]));
+const ULIMITS: Shape = Map(&Whole(&Either(&Integer, &Object(&[part("soft", Kept(&Integer)), part("hard", Kept(&Integer))]))));
+
+const NOT_YET: &str = "skein does not pass this to the engine";
+const WINDOWS: &str = "it is for Windows";
+const PLUGINS: &str = "it needs Docker's own plugins";
+const ONE_NETWORK: &str = "there is one pod network";
+const ONE_INTERFACE: &str = "a pod has one interface";
+
+#[rustfmt::skip]
+pub(crate) static FILE: Shape = Object(&[
+    row("name", Text, "the project, and its namespace"),
+    idle("version", Text, "it is obsolete"),
+    row("include", List(&Short(|path| Ok(json!({"path": path})), &INCLUDE), Key::Nothing), "of local files"),
+    part("services", Map(&SERVICE)),
+    row("networks", Map(&NETWORK), "a NetworkPolicy each"),
+    row("volumes", Map(&VOLUME), "a claim each"),
+    row("secrets", Map(&CONTENT), "files from a Secret"),
+    row("configs", Map(&CONTENT), "files from a Secret"),
+    refused("models", Any, PLUGINS),
+]);
+
+const INCLUDE: Shape = Object(&[part("path", PATHS), part("env_file", PATHS), part("project_directory", Path)]);
+
+#[rustfmt::skip]
+pub(crate) static SERVICE: Shape = Object(&[
+    row("annotations", PAIRS, "annotations of the pod"),
+    row("attach", Kept(&Flag), "whether `up` shows its output"),
+    refused("blkio_config", Any, NOT_YET),
+    row("build", Short(|context| Ok(json!({"context": context})), &BUILD), "`docker build` on this machine; the others get the image from it"),
+    part("cap_add", SET),
+    part("cap_drop", SET),
+    refused("cgroup", Text, NOT_YET),
+    refused("cgroup_parent", Text, NOT_YET),
+    part("command", Command),
+    row("configs", List(&GRANT, Key::File("")), "read-only files"),
+    row("container_name", Text, "one more name; only with one replica"),
+    refused("cpu_count", Integer, WINDOWS),
+    refused("cpu_percent", Number, WINDOWS),
+    row("cpu_period", Integer, "with `cpu_quota`, a limit"),
+    row("cpu_quota", Integer, "a limit"),
+    refused("cpu_rt_period", Any, NOT_YET),
+    refused("cpu_rt_runtime", Any, NOT_YET),
+    row("cpu_shares", Integer, "a request: 1024 are one processor"),
+    row("cpus", Number, "a limit"),
+    part("cpuset", Text),
+    refused("credential_spec", Any, WINDOWS),
+    row("depends_on", Named(|| json!({"condition": "service_started", "required": true}), &Map(&DEPENDENCY)), "the node holds a new pod, also after a reboot"),
+    part("deploy", DEPLOY),
+    idle("develop", DEVELOP, "there is no `watch`"),
+    row("device_cgroup_rules", TEXTS, "ties the service to its home"),
+    row("devices", List(&Short(short::device, &DEVICE), Key::Field("target")), "the service runs where a `by-id` device or a GPU is; other paths tie it to its home"),
+    row("dns", ONE_OR_SET, "up to three servers, for names outside the cluster"),
+    part("dns_opt", SET),
+    part("dns_search", ONE_OR_SET),
+    refused("domainname", Text, NOT_YET),
+    part("entrypoint", Command),
+    row("env_file", Short(one, &List(&Short(|path| Ok(json!({"path": path})), &ENV_FILE), Key::Field("path"))), "its values go into a Secret"),
+    row("environment", PAIRS, "values with variables go into a Secret"),
+    row("expose", SET, "all ports are open to the service's networks anyway"),
+    part("extends", Short(|service| Ok(json!({"service": service})), &Object(&[part("service", Text), part("file", Text)]))),
+    refused("external_links", TEXTS, "share a network between the projects instead"),
+    row("extra_hosts", Hosts, "`host-gateway` is the project's home"),
+    row("gpus", Short(|count| Ok(json!([{"count": count}])), &REQUESTS), "NVIDIA cards; `all` is one"),
+    part("group_add", TEXTS),
+    row("healthcheck", HEALTHCHECK, "readiness; without it, the image's HEALTHCHECK"),
+    row("hostname", Text, "also a name; the pod's own is the part before the first dot"),
+    part("image", Text),
+    part("init", Kept(&Flag)),
+    row("ipc", Text, "`host`, or `service:` with the same `network_mode`"),
+    refused("isolation", Text, WINDOWS),
+    part("label_file", PATHS),
+    row("labels", PAIRS, "labels of the container; Traefik's `Host` and `PathPrefix` rules become an Ingress"),
+    row("links", SET, "names and start order"),
+    row("logging", ByDriver(&LOGGING), "`json-file`, `local` and `none` have no effect; other drivers are refused"),
+    refused("mac_address", Text, NOT_YET),
+    row("mem_limit", Bytes, "a limit"),
+    row("mem_reservation", Bytes, "a request"),
+    refused("mem_swappiness", Bytes, NOT_YET),
+    part("memswap_limit", Bytes),
+    refused("models", Any, PLUGINS),
+    row("network_mode", Text, "`host` ties the service to its home; `service:` makes one pod of both; `none`; `bridge`"),
+    row("networks", Named(|| Value::Null, &Map(&MEMBERSHIP)), "only services that share a network reach each other"),
+    refused("oom_kill_disable", Flag, NOT_YET),
+    part("oom_score_adj", Integer),
+    row("pid", Text, "`host`, or `service:` with the same `network_mode`"),
+    part("pids_limit", Integer),
+    row("platform", Text, "only machines of that architecture"),
+    row("ports", List(&Short(short::ports, &PORT), Key::Port), "on every machine; with an address or `mode: host` on one; at most 100"),
+    row("post_start", List(&HOOK, Key::Nothing), "several need `sh` in the image"),
+    row("pre_start", List(&PRE_START, Key::Nothing), "init containers"),
+    row("pre_stop", List(&HOOK, Key::Nothing), "several need `sh` in the image"),
+    part("privileged", Flag),
+    part("profiles", SET),
+    refused("provider", Any, PLUGINS),
+    row("pull_policy", Text, "with `always`, `daily`, `weekly` and `every_`, each `up` looks for a newer image"),
+    idle("pull_refresh_after", Text, "`pull_policy` alone says when `up` looks"),
+    part("read_only", Flag),
+    row("restart", Text, "`always` and `unless-stopped` make a Deployment, all else a Job"),
+    refused("runtime", Text, "skein starts containers with the engine's own runtime"),
+    part("scale", Kept(&Integer)),
+    row("secrets", List(&GRANT, Key::File("/run/secrets")), "read-only files"),
+    row("security_opt", TEXTS, "`no-new-privileges`, `seccomp:unconfined`, `apparmor:unconfined` and `label:disable`; others are refused"),
+    part("shm_size", Bytes),
+    part("stdin_open", Flag),
+    part("stop_grace_period", Kept(&Duration)),
+    part("stop_signal", Text),
+    refused("storage_opt", OPTIONS, NOT_YET),
+    part("sysctls", PAIRS),
+    part("tmpfs", ONE_OR_SET),
+    part("tty", Flag),
+    part("ulimits", ULIMITS),
+    refused("use_api_socket", Flag, PLUGINS),
+    part("user", Text),
+    refused("userns_mode", Text, NOT_YET),
+    refused("uts", Text, NOT_YET),
+    row("volumes", List(&Short(short::mount, &MOUNT), Key::Field("target")), "of the types `volume`, `bind` and `tmpfs`"),
+    row("volumes_from", TEXTS, "of services"),
+    part("working_dir", Text),
+]);
+
+#[rustfmt::skip]
+const BUILD: Shape = Object(&[
+    part("context", Context), part("dockerfile", Text), part("dockerfile_inline", Text), part("target", Text),
+    part("args", PAIRS), part("labels", PAIRS), part("ssh", PAIRS), part("additional_contexts", Pairs(&Context)),
+    part("tags", SET), part("platforms", TEXTS), part("cache_from", TEXTS), part("cache_to", TEXTS),
+    part("no_cache", Flag), part("no_cache_filter", Short(one, &TEXTS)), part("pull", Flag), part("network", Text),
+    part("secrets", List(&GRANT, Key::Nothing)), part("shm_size", Bytes), part("ulimits", ULIMITS), part("extra_hosts", Hosts),
+    part("entitlements", TEXTS), part("privileged", Flag), part("provenance", Text), part("sbom", Text),
+    refused("isolation", Text, WINDOWS),
+]);
+
+#[rustfmt::skip]
+const GRANT: Shape = Short(|source| Ok(json!({"source": source})), &Object(&[
+    part("source", Text), part("target", Text), part("gid", Text), part("mode", Mode),
+    row("uid", Text, "files belong to root, so it is refused if `mode` shuts others out"),
+]));
+
+#[rustfmt::skip]
+const DEPENDENCY: Shape = Object(&[
+    part("condition", OneOf(&["service_started", "service_healthy", "service_completed_successfully"])),
+    part("restart", Flag), part("required", Kept(&Flag)),
+]);
+
+const DEVICE: Shape = Object(&[part("source", Text), part("target", Text), part("permissions", Text)]);
+const ENV_FILE: Shape = Object(&[part("path", Path), part("required", Kept(&Flag)), part("format", OneOf(&["raw"]))]);
+const LOGGING: Shape = Object(&[part("driver", Text), idle("options", OPTIONS, "skein keeps 3 files of 10 MB")]);
+
+#[rustfmt::skip]
+const REQUESTS: Shape = List(&Object(&[
+    part("capabilities", TEXTS), part("driver", Text), part("count", Count),
+    row("device_ids", TEXTS, "counted; skein chooses the cards"),
+    refused("options", PAIRS, NOT_YET),
+]), Key::Nothing);
+
+#[rustfmt::skip]
+const HEALTHCHECK: Shape = Object(&[
+    part("test", Whole(&Short(|line| Ok(json!(["CMD-SHELL", line])), &TEXTS))),
+    part("interval", Kept(&Duration)), part("timeout", Kept(&Duration)), part("retries", Kept(&Integer)), part("disable", Flag),
+    row("start_period", Kept(&Duration), "adds to how long `up` waits before it says unhealthy"),
+    idle("start_interval", Kept(&Duration), "a container is checked every second until it is healthy"),
+]);
+
+#[rustfmt::skip]
+const MEMBERSHIP: Shape = Object(&[
+    part("aliases", SET),
+    row("ipv4_address", Text, "leads to the service's `ports` and `expose`"),
+    idle("ipv6_address", Text, "pods have IPv4 addresses"),
+    idle("interface_name", Text, ONE_INTERFACE),
+    idle("priority", Integer, ONE_INTERFACE),
+    idle("gw_priority", Integer, ONE_INTERFACE),
+    idle("driver_opts", OPTIONS, ONE_INTERFACE),
+    refused("mac_address", Text, NOT_YET),
+    refused("link_local_ips", SET, NOT_YET),
+]);
+
+#[rustfmt::skip]
+const PORT: Shape = Object(&[
+    part("name", Text), part("mode", Text), part("host_ip", Text), part("target", Integer), part("published", Text),
+    part("protocol", Text), part("app_protocol", Text),
+]);
+
+#[rustfmt::skip]
+const HOOK: Shape = Object(&[
+    part("command", Command), part("working_dir", Text), part("environment", PAIRS),
+    refused("user", Text, "a hook runs as its container's user"),
+    refused("privileged", Flag, "a hook has its container's privileges"),
+]);
+
+#[rustfmt::skip]
+const PRE_START: Shape = Object(&[
+    part("command", Command), part("image", Text), part("user", Text), part("privileged", Flag), part("working_dir", Text),
+    part("environment", PAIRS), row("per_replica", Flag, "needed with several replicas"),
+]);
+
+#[rustfmt::skip]
+const MOUNT: Shape = Object(&[
+    part("type", OneOf(&["bind", "volume", "tmpfs", "cluster", "npipe", "image"])),
+    part("source", Text), part("target", Target), part("read_only", Flag),
+    idle("consistency", Text, "it is for Docker Desktop"),
+    part("bind", Object(&[
+        part("create_host_path", Kept(&Flag)),
+        idle("selinux", OneOf(&["z", "Z"]), "skein labels no files"),
+        row("propagation", Text, "`private`, `slave` and `shared`, always recursive"),
+        refused("recursive", Text, NOT_YET),
+    ])),
+    part("volume", Object(&[part("nocopy", Flag), part("subpath", Text), idle("labels", PAIRS, "label the volume itself")])),
+    part("tmpfs", Object(&[part("size", Bytes), part("mode", Integer)])),
+    part("image", Object(&[part("subpath", Text)])),
+]);
+
+#[rustfmt::skip]
+const DEPLOY: Shape = Object(&[
+    row("mode", Text, "`global` makes a DaemonSet, `replicated-job` a Job; `global-job` is refused"),
+    part("replicas", Kept(&Integer)),
+    row("labels", PAIRS, "annotations of the workload"),
+    row("endpoint_mode", OneOf(&["vip", "dnsrr"]), "`dnsrr` makes a headless Service"),
+    part("update_config", UPDATE),
+    idle("rollback_config", UPDATE, "an update is undone with the settings that it was made with"),
+    row("resources", Always(&Object(&[
+        part("limits", Object(&[part("cpus", Number), part("memory", Bytes), part("pids", Integer)])),
+        part("reservations", Object(&[
+            part("cpus", Number), part("memory", Bytes), row("devices", REQUESTS, "as `gpus`"),
+            refused("generic_resources", Any, "ask for cards with `gpus`"),
+        ])),
+    ])), "limits and requests"),
+    row("restart_policy", Object(&[
+        part("condition", OneOf(&["any", "on-failure", "none"])), part("max_attempts", Kept(&Integer)),
+        idle("delay", Kept(&Duration), "skein backs off by itself"),
+        idle("window", Kept(&Duration), "skein backs off by itself"),
+    ]), "as `restart`, and before it"),
+    part("placement", Always(&Object(&[
+        row("constraints", TEXTS, "`node.hostname`, `node.labels.*` and `node.platform.*`; `node.role` has no effect"),
+        idle("preferences", List(&Object(&[part("spread", Text)]), Key::Nothing), "pods are spread anyway"),
+        refused("max_replicas_per_node", Integer, "pods are spread evenly, without such a limit"),
+    ]))),
+]);
+
+#[rustfmt::skip]
+const UPDATE: Shape = Object(&[
+    part("parallelism", Kept(&Integer)), part("delay", Duration), part("order", OneOf(&["start-first", "stop-first"])),
+    row("failure_action", Text, "a failed update stops; `rollback` and `continue` are refused"),
+    idle("monitor", Duration, "a failed update stops"),
+    idle("max_failure_ratio", Number, "a failed update stops"),
+]);
+
+#[rustfmt::skip]
+const DEVELOP: Shape = Object(&[part("watch", List(&Object(&[
+    part("path", Path), part("action", Text), part("target", Text), part("exec", Always(&HOOK)), part("initial_sync", Flag),
+    part("ignore", Short(one, &TEXTS)), part("include", Short(one, &TEXTS)),
+]), Key::Nothing))]);
+
+#[rustfmt::skip]
+const NETWORK: Shape = Object(&[
+    row("name", Text, "projects that give the same name share the network"),
+    row("external", EXTERNAL, "shared by name; it need not exist"),
+    row("internal", Flag, "no way out of the cluster"),
+    row("driver", Text, "`bridge` and `overlay` are the same; others are refused"),
+    idle("driver_opts", OPTIONS, ONE_NETWORK),
+    idle("ipam", Always(&Object(&[
+        part("driver", Text), part("options", OPTIONS),
+        part("config", List(&Object(&[
+            part("subnet", Text), part("ip_range", Text), part("gateway", Text), part("aux_addresses", OPTIONS),
+        ]), Key::Field("subnet"))),
+    ])), ONE_NETWORK),
+    idle("enable_ipv4", Kept(&Flag), ONE_NETWORK),
+    idle("enable_ipv6", Kept(&Flag), "pods have IPv4 addresses"),
+    idle("attachable", Flag, ONE_NETWORK),
+    idle("labels", PAIRS, ONE_NETWORK),
+]);
+
+#[rustfmt::skip]
+const VOLUME: Shape = Object(&[
+    row("name", Text, "the Docker volume that `--import-volumes` copies"),
+    row("external", EXTERNAL, "the claim must exist or be imported, and `down -v` leaves it"),
+    row("driver", Text, "`local`; others are refused"),
+    row("driver_opts", OPTIONS, "a bind mount, or NFS; others are refused"),
+    row("labels", PAIRS, "annotations of the claim"),
+]);
+
+#[rustfmt::skip]
+const CONTENT: Shape = Object(&[
+    part("name", Text), part("file", Path), part("environment", Text), part("content", Text),
+    row("external", EXTERNAL, "a Secret or ConfigMap of the namespace, with its own name as the key"),
+    idle("labels", PAIRS, "nothing reads them"),
+    refused("driver", Text, PLUGINS),
+    refused("driver_opts", OPTIONS, PLUGINS),
+    refused("template_driver", Text, PLUGINS),
+]);

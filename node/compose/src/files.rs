@@ -1,0 +1,69 @@
+//! The crate's only way to a disk, and arithmetic on paths.
+
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+/// The largest file that is read, in bytes.
+pub const MAX_FILE_BYTES: u64 = 4 << 20;
+
+/// What is at a path, after following links.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Entry {
+    /// A regular file.
+    File {
+        /// Its permission bits.
+        mode: u32,
+        /// Its length.
+        bytes: u64,
+    },
+    /// A folder.
+    Folder,
+    /// A socket, a device or a pipe, or what this user may not look at.
+    Other,
+}
+
+/// Where a project's files are. Paths are absolute.
+pub trait Files {
+    /// A file's content. Reading may stop one byte after [`MAX_FILE_BYTES`].
+    ///
+    /// # Errors
+    /// As the operating system's.
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
+
+    /// What is at a path, if anything is.
+    fn entry(&self, path: &Path) -> Option<Entry>;
+
+    /// The paths in a folder, in any order.
+    ///
+    /// # Errors
+    /// As the operating system's.
+    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
+}
+
+/// A file's text, without its byte order mark.
+pub(crate) fn read_text(files: &dyn Files, path: &Path) -> Result<String, String> {
+    let bytes = files.read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(format!("{} has more than {} MiB; split it", path.display(), MAX_FILE_BYTES >> 20));
+    }
+    let text = String::from_utf8(bytes).map_err(|_| format!("{} is not UTF-8; save it as that", path.display()))?;
+    Ok(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned())
+}
+
+/// A path as seen from a folder, without `.` and `..`.
+pub(crate) fn join(folder: &Path, path: impl AsRef<Path>) -> PathBuf {
+    let mut clean = PathBuf::new();
+    for part in folder.join(path).components() {
+        match part {
+            Component::CurDir => {}
+            Component::ParentDir => drop(clean.pop()),
+            part => clean.push(part),
+        }
+    }
+    clean
+}
+
+/// The folder that a file is in.
+pub(crate) fn folder_of(file: &Path) -> &Path {
+    file.parent().unwrap_or(file)
+}

@@ -1,0 +1,93 @@
+//! What is wrong with a project, and where.
+
+use std::fmt::{self, Display};
+use std::sync::Arc;
+
+/// The most problems that are kept. Further ones are dropped, since these are enough to fail.
+const MAX_PROBLEMS: usize = 200;
+
+/// A position in a file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Place {
+    /// Empty for what no file has said.
+    pub(crate) file: Arc<str>,
+    /// From 1; 0 for a file as a whole.
+    pub(crate) line: u64,
+    pub(crate) column: u64,
+}
+
+impl Place {
+    pub(crate) fn of_file(file: &str) -> Self {
+        Place { file: file.into(), line: 0, column: 0 }
+    }
+}
+
+/// An error or a warning, such as `compose.yaml:14:5: services.web.runtime: refused: ...`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub struct Problem {
+    place: Place,
+    path: String,
+    what: String,
+}
+
+impl Problem {
+    pub(crate) fn new(place: &Place, path: &str, what: impl Display) -> Self {
+        Problem { place: place.clone(), path: path.to_owned(), what: what.to_string() }
+    }
+
+    /// A problem that is in no file.
+    pub(crate) fn plain(what: impl Display) -> Self {
+        Problem::new(&Place::default(), "", what)
+    }
+}
+
+impl Display for Problem {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.place {
+            Place { file, .. } if file.is_empty() => {}
+            Place { file, line: 0, .. } => write!(out, "{file}: ")?,
+            Place { file, line, column } => write!(out, "{file}:{line}:{column}: ")?,
+        }
+        if !self.path.is_empty() {
+            write!(out, "{}: ", self.path)?;
+        }
+        out.write_str(&self.what)
+    }
+}
+
+/// Collects problems, so that all are told at once.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    pub(crate) errors: Vec<Problem>,
+    pub(crate) warnings: Vec<Problem>,
+}
+
+impl Report {
+    pub(crate) fn error(&mut self, problem: Problem) {
+        keep(&mut self.errors, problem);
+    }
+
+    pub(crate) fn warn(&mut self, problem: Problem) {
+        keep(&mut self.warnings, problem);
+    }
+
+    /// The warnings, or the errors if there are any, in the order of their lines.
+    pub(crate) fn finish(mut self) -> Result<Vec<Problem>, Vec<Problem>> {
+        self.errors.sort();
+        self.warnings.sort();
+        if self.errors.is_empty() { Ok(self.warnings) } else { Err(self.errors) }
+    }
+}
+
+/// A line that an anchor or `extends` repeats is told once.
+fn keep(all: &mut Vec<Problem>, new: Problem) {
+    let is_same = |old: &Problem| old.place == new.place && old.what == new.what;
+    if all.len() < MAX_PROBLEMS && !all.iter().any(is_same) {
+        all.push(new);
+    }
+}
+
+/// The path of an attribute inside another.
+pub(crate) fn below(path: &str, key: impl Display) -> String {
+    if path.is_empty() { key.to_string() } else { format!("{path}.{key}") }
+}

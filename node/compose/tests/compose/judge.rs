@@ -1,0 +1,86 @@
+//! `config --format json` against Docker Compose's, which is `SKEIN_DOCKER_COMPOSE`, or else `docker-compose` 5 on the path.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use serde_json::Value;
+use skein_compose::Options;
+
+use crate::{Disk, Folder, generator, options_in, public_files, texts};
+
+fn judge() -> Option<PathBuf> {
+    let on_path = || {
+        let version = Command::new("docker-compose").args(["version", "--short"]).output().ok()?.stdout;
+        let path = std::env::var_os("PATH").filter(|_| version.starts_with(b"5.") || version.starts_with(b"dev"))?;
+        std::env::split_paths(&path).map(|folder| folder.join("docker-compose")).find(|path| path.exists())
+    };
+    let found = std::env::var_os("SKEIN_DOCKER_COMPOSE").map(PathBuf::from).or_else(on_path);
+    if found.is_none() {
+        println!("skipped: there is no Docker Compose 5; tests/install says how to get it");
+    }
+    found
+}
+
+fn differences(ours: &Value, theirs: &Value, path: &str) -> Vec<String> {
+    match (ours, theirs) {
+        _ if ours == theirs => Vec::new(),
+        (Value::Object(one), Value::Object(other)) => {
+            let absent = Value::from("(absent)");
+            let keys = one.keys().chain(other.keys().filter(|key| !one.contains_key(*key)));
+            let pair = |key| [one, other].map(|map| map.get(key).unwrap_or(&absent));
+            keys.flat_map(|key| differences(pair(key)[0], pair(key)[1], &format!("{path}.{key}"))).collect()
+        }
+        _ => vec![format!("{path}: ours {ours}, theirs {theirs}")],
+    }
+}
+
+/// Whether both accept the project, or how they differ.
+fn compare(judge: &PathBuf, options: &Options) -> Result<bool, String> {
+    let mut command = Command::new(judge);
+    command.current_dir(&options.current).env_clear().envs(&options.shell);
+    command.args(options.files.iter().flat_map(|file| ["-f".as_ref(), file.as_os_str()]));
+    command.args(options.profiles.iter().flat_map(|profile| ["--profile", profile]));
+    let output = command.args(["config", "--format", "json"]).args(&options.services).output().unwrap();
+    match (skein_compose::load(options, &Disk), output.status.success()) {
+        (Err(_), false) => Ok(false),
+        (Err(problems), true) => Err(format!("only we refuse: {:?}", texts(&problems))),
+        (Ok(_), false) => Err(format!("only they refuse: {}", String::from_utf8_lossy(&output.stderr))),
+        (Ok(project), true) => {
+            let theirs = serde_json::from_slice(&output.stdout).unwrap();
+            let found = differences(&project.config(&options.services), &theirs, "");
+            if found.is_empty() { Ok(true) } else { Err(found.join("\n")) }
+        }
+    }
+}
+
+#[test]
+fn public_files_read_as_docker_compose_reads_them() {
+    let Some(judge) = judge() else { return };
+    let mut wrong = Vec::new();
+    for file in public_files() {
+        let options = Options { files: vec![file.clone()], ..options_in(file.parent().unwrap()) };
+        let all = Options { profiles: vec!["*".to_owned()], ..options.clone() };
+        match (compare(&judge, &options), compare(&judge, &all)) {
+            (Ok(true), Ok(_)) => println!("equal: {}", file.display()),
+            other => wrong.push(format!("{}: {other:?}", file.display())),
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn generated_projects_read_as_docker_compose_reads_them() {
+    let Some(judge) = judge() else { return };
+    let seeds: u64 = std::env::var("SKEIN_COMPOSE_SEEDS").map_or(60, |count| count.parse().unwrap());
+    let (mut accepted, mut wrong) = (0, Vec::new());
+    for seed in 0..seeds {
+        let folder: Folder = generator::project(seed);
+        match compare(&judge, &folder.options) {
+            Ok(is_accepted) => accepted += u64::from(is_accepted),
+            Err(how) => wrong.push(format!("seed {seed}, kept in {}: {how}", folder._root.keep().display())),
+        }
+    }
+    assert!(wrong.is_empty(), "{} differ:\n{}", wrong.len(), wrong.join("\n"));
+    println!("{accepted} of {seeds} were accepted by both, and the others refused by both");
+    assert!(accepted > seeds / 2);
+}
