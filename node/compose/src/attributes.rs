@@ -133,7 +133,9 @@ pub(crate) fn unsupported(value: &Value, shape: &Shape, path: &str, found: &mut 
     }
     for (key, inner) in value.as_object().into_iter().flatten() {
         match shape.attributes().iter().find(|one| one.name == key && one.support != Support::Honoured) {
-            Some(attribute) if inner.as_object().is_none_or(|map| !map.is_empty()) => found(&below(path, key), attribute),
+            Some(attribute) if inner.as_object().is_none_or(|map| !map.is_empty()) => {
+                found(&below(path, key), attribute);
+            }
             Some(_) => {}
             None => unsupported(inner, shape.child(key), &below(path, key), found),
         }

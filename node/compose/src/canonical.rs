@@ -56,11 +56,13 @@ impl Canonical<'_> {
             (Shape::List(item, _), Data::List(items)) => Ok(self.list(items, item, path)),
             (Shape::Object(attributes), Data::Map(map)) => self.object(map, attributes, path),
             (Shape::Map(inner), Data::Map(map)) => {
-                let entry = |(key, node): (String, Node)| Some((key.clone(), self.node(node, inner, &below(path, key))?));
+                let entry =
+                    |(key, node): (String, Node)| Some((key.clone(), self.node(node, inner, &below(path, key))?));
                 Ok(Data::Map(map.into_iter().filter_map(entry).collect()))
             }
             (Shape::Pairs(value), Data::List(items)) => {
-                let map = items.into_iter().filter(|item| item.tag != Tag::Reset).map(pair).collect::<Result<_, _>>()?;
+                let map =
+                    items.into_iter().filter(|item| item.tag != Tag::Reset).map(pair).collect::<Result<_, _>>()?;
                 self.data(Data::Map(map), &Shape::Map(value), place, path)
             }
             (Shape::Pairs(value), data @ Data::Map(_)) => self.data(data, &Shape::Map(value), place, path),
@@ -120,9 +122,11 @@ impl Canonical<'_> {
             },
             Shape::Count if text == "all" => Some((-1).into()),
             Shape::Integer | Shape::Count => text.parse::<i64>().ok().map(Value::from),
-            Shape::Number => text.parse::<f64>().ok().filter(|number| number.is_finite()).map(|number| {
-                if number.fract() == 0.0 { Value::from(number as i64) } else { number.into() }
-            }),
+            Shape::Number => text
+                .parse::<f64>()
+                .ok()
+                .filter(|number| number.is_finite())
+                .map(|number| if number.fract() == 0.0 { Value::from(number as i64) } else { number.into() }),
             Shape::Bytes => short::bytes(&text).map(|bytes| bytes.to_string().into()),
             Shape::Duration => short::duration(&text).map(|ns| short::duration_text(ns).into()),
             Shape::Mode => {

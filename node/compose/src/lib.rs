@@ -5,19 +5,29 @@
 
 mod attributes;
 mod canonical;
+mod cluster;
 mod files;
+mod images;
 mod json;
 mod load;
 mod merge;
+mod names;
+pub mod plan;
 mod problem;
+pub mod progress;
 mod project;
 mod short;
+mod translate;
 mod variables;
 mod yaml;
 
 pub use attributes::markdown;
+pub use cluster::{Cluster, Record, path_of};
 pub use files::{Entry, Files, MAX_FILE_BYTES};
+pub use images::{Build, Image, pulled};
 pub use load::{Options, load, name};
+pub use names::{familiar, hash};
 pub use problem::Problem;
 pub use project::Project;
+pub use translate::{Setting, Translation, translate};
 pub use variables::Variables;

@@ -65,7 +65,8 @@ pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Vec<Problem
 /// When it is invalid, or nothing tells it.
 pub fn name(options: &Options, files: &dyn Files) -> Result<String, Vec<Problem>> {
     let mut loader = Loader::new(options, files);
-    let name = match options.name.as_ref().or(options.shell.get("COMPOSE_PROJECT_NAME")).filter(|name| !name.is_empty()) {
+    let name = match options.name.as_ref().or(options.shell.get("COMPOSE_PROJECT_NAME")).filter(|name| !name.is_empty())
+    {
         Some(name) => loader.checked_name(name),
         None => loader.start().map(|start| start.name),
     };
@@ -151,7 +152,9 @@ impl<'a> Loader<'a> {
             names.into_iter().map(|name| folder.join(name)).find(|path| self.files.entry(path).is_some())
         };
         match start.ancestors().find_map(|folder| first(folder, NAMES)) {
-            Some(main) => Some([Some(main.clone()), first(folder_of(&main), OVERRIDES)].into_iter().flatten().collect()),
+            Some(main) => {
+                Some([Some(main.clone()), first(folder_of(&main), OVERRIDES)].into_iter().flatten().collect())
+            }
             None => {
                 let what = format!("there is no compose.yaml in {} or above it; name a file with -f", start.display());
                 self.fail(&Place::default(), "", what)
@@ -230,6 +233,7 @@ impl<'a> Loader<'a> {
 
     fn interpolate(&mut self, node: &mut Node, path: &str, variables: &Variables) {
         match &mut node.data {
+            _ if node.tag == yaml::Tag::Reset => {}
             Data::Scalar(Value::String(text)) if text.contains('$') => {
                 let lookup = |name: &str| variables.get(name).cloned();
                 match self.expander.expand(text, &lookup, (&node.place, path), &mut self.report) {
@@ -243,7 +247,9 @@ impl<'a> Loader<'a> {
             Data::List(items) => {
                 (0..).zip(items).for_each(|(index, item)| self.interpolate(item, &below(path, index), variables));
             }
-            Data::Map(map) => map.iter_mut().for_each(|(key, node)| self.interpolate(node, &below(path, key), variables)),
+            Data::Map(map) => {
+                map.iter_mut().for_each(|(key, node)| self.interpolate(node, &below(path, key), variables));
+            }
         }
     }
 
@@ -319,13 +325,17 @@ impl<'a> Loader<'a> {
         }
         chain.push(link);
         let other = match extends.get("file").and_then(Node::text) {
-            Some(file) => Some(self.services_of(join(&services.folder, file), place, variables)?),
+            Some(file) => Some(self.services_of(&join(&services.folder, file), place, variables)?),
             None => None,
         };
         let other = other.as_deref().unwrap_or(services);
         let wanted = extends.get("service").and_then(Node::text).unwrap_or("");
         if !other.all.contains_key(wanted) {
-            return self.fail(place, &path, format!("{} has no service \"{wanted}\"; name one", self.shown(&other.file)));
+            return self.fail(
+                place,
+                &path,
+                format!("{} has no service \"{wanted}\"; name one", self.shown(&other.file)),
+            );
         }
         let mut base = self.extend(other, wanted, variables, chain).filter(|base| self.fits(base))?;
         settle(&mut base, &SERVICE);
@@ -334,15 +344,15 @@ impl<'a> Loader<'a> {
         Some(base)
     }
 
-    fn services_of(&mut self, file: PathBuf, place: &Place, variables: &Variables) -> Option<std::rc::Rc<Services>> {
-        if !self.extended.contains_key(&file) {
-            let (_, document) = self.documents(std::slice::from_ref(&file), place).pop()?;
-            let folder = folder_of(&file).to_owned();
+    fn services_of(&mut self, file: &Path, place: &Place, variables: &Variables) -> Option<std::rc::Rc<Services>> {
+        if !self.extended.contains_key(file) {
+            let (_, document) = self.documents(&[file.to_owned()], place).pop()?;
+            let folder = folder_of(file).to_owned();
             let mut document = self.long_form(document, &folder, variables)?;
             let all = document.entries_mut("services").map(|(name, service)| (name.clone(), service.clone())).collect();
-            self.extended.insert(file.clone(), Services { file: file.clone(), folder, all }.into());
+            self.extended.insert(file.to_owned(), Services { file: file.to_owned(), folder, all }.into());
         }
-        self.extended.get(&file).cloned()
+        self.extended.get(file).cloned()
     }
 }
 

@@ -4,7 +4,7 @@
 //! `!override` replaces the earlier one and keeps its tag, since it must also replace what `extends`, `include` and earlier
 //! files bring. [`settle`] ends that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::attributes::{Key, Shape};
 use crate::canonical::text_of;
@@ -37,7 +37,10 @@ pub(crate) fn merge(earlier: &mut Node, later: Node, shape: &Shape) {
             let bare = map.values_mut().filter(|node| matches!(shape, Shape::Pairs(_)) && node.is_null());
             bare.for_each(|node| node.has_variable = true);
         }
-        (Data::List(items), Data::List(others)) => items.extend(others),
+        (Data::List(items), Data::List(others)) => {
+            let mut known: BTreeSet<String> = items.iter().map(|item| item.to_json().to_string()).collect();
+            items.extend(others.into_iter().filter(|item| known.insert(item.to_json().to_string())));
+        }
         (_, Data::Scalar(serde_json::Value::Null)) => {}
         (_, data) => *earlier = Node { data, ..later },
     }

@@ -51,7 +51,8 @@ impl Project {
         add_defaults(&mut model, &name);
         drop_zeros(&mut model, &FILE);
         let (warnings, inactive, profiles, places, confidential) = Default::default();
-        let mut project = Project { name, folder, warnings, variables, inactive, profiles, model, places, confidential };
+        let mut project =
+            Project { name, folder, warnings, variables, inactive, profiles, model, places, confidential };
         project.note_places(tree, "");
         project.activate(&mut loader);
         for name in project.services() {
@@ -91,7 +92,9 @@ impl Project {
     /// The image that a service runs.
     #[must_use]
     pub fn image(&self, service: &str) -> String {
-        self.service(service)["image"].as_str().map_or_else(|| format!("{}-{service}", self.name).to_lowercase(), str::to_owned)
+        self.service(service)["image"]
+            .as_str()
+            .map_or_else(|| format!("{}-{service}", self.name).to_lowercase(), str::to_owned)
     }
 
     fn activate(&mut self, loader: &mut Loader) {
@@ -123,9 +126,12 @@ impl Project {
     fn read_files_of(&mut self, name: &str, loader: &mut Loader) {
         let env_files = self.model["services"][name].remove("env_file");
         let label_files = self.service(name)["label_file"].texts().map(|path| json!({"path": path})).collect();
-        for (attribute, entries, into) in [("env_file", env_files, "environment"), ("label_file", label_files, "labels")] {
+        for (attribute, entries, into) in
+            [("env_file", env_files, "environment"), ("label_file", label_files, "labels")]
+        {
             let (written, mut read) = (&self.service(name)[into], Variables::new());
-            let lookup = |key: &str| self.variables.get(key).cloned().or_else(|| written[key].as_str().map(str::to_owned));
+            let lookup =
+                |key: &str| self.variables.get(key).cloned().or_else(|| written[key].as_str().map(str::to_owned));
             for (index, entry) in entries.items().iter().enumerate() {
                 let path = Path::new(entry["path"].text());
                 match read_text(loader.files, path) {
@@ -135,7 +141,9 @@ impl Project {
                         loader.expander.read((&file, &text), &lookup, &mut read, &mut loader.report);
                     }
                     Err(_) if entry["required"] == false && loader.files.entry(path).is_none() => {}
-                    Err(what) => loader.report.error(self.problem(&format!("services.{name}.{attribute}.{index}"), what)),
+                    Err(what) => {
+                        loader.report.error(self.problem(&format!("services.{name}.{attribute}.{index}"), what));
+                    }
                 }
             }
             for (key, value) in read {
@@ -198,7 +206,8 @@ impl Project {
 fn references(service: &Value) -> Vec<(&'static str, &str, String)> {
     let networks = service["networks"].entries().map(|(name, _)| ("networks", name.as_str(), below("networks", name)));
     let mut all: Vec<_> = networks.collect();
-    let lists = [("volumes", "/volumes"), ("secrets", "/secrets"), ("secrets", "/build/secrets"), ("configs", "/configs")];
+    let lists =
+        [("volumes", "/volumes"), ("secrets", "/secrets"), ("secrets", "/build/secrets"), ("configs", "/configs")];
     for (kind, pointer) in lists {
         for (index, entry) in service.pointer(pointer).into_iter().flat_map(Value::items).enumerate() {
             let source = entry["source"].as_str().filter(|_| kind != "volumes" || entry["type"] == "volume");

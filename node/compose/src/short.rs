@@ -91,11 +91,13 @@ pub(crate) fn words(text: &str) -> Result<(Vec<String>, &str), String> {
     while let Some((at, c)) = chars.next() {
         match (open, c) {
             (Some('\'' | '"'), _) if open == Some(c) => open = None,
-            (_, '\\') if open != Some('\'') => word.get_or_insert_default().push(match chars.next().ok_or_else(wrong)?.1 {
-                'n' => '\n',
-                't' => '\t',
-                other => other,
-            }),
+            (_, '\\') if open != Some('\'') => {
+                word.get_or_insert_default().push(match chars.next().ok_or_else(wrong)?.1 {
+                    'n' => '\n',
+                    't' => '\t',
+                    other => other,
+                });
+            }
             (None, ' ' | '\t' | '\r' | '\n') => words.extend(word.take()),
             (None, '\'' | '"') => {
                 word.get_or_insert_default();

@@ -169,9 +169,8 @@ impl Reader<'_> {
                 return Ok(Some(node));
             }
             EventData::Scalar { anchor, tag, value, style, .. } => {
-                let is_typed = tag.as_ref().map_or(style == ScalarStyle::Plain, |tag| {
-                    !tag.ends_with(":str") && (style == ScalarStyle::Plain || !tag.starts_with('!'))
-                });
+                let is_of_yaml = |tag: &String| !tag.ends_with(":str") && !tag.starts_with('!');
+                let is_typed = tag.as_ref().map_or(style == ScalarStyle::Plain, is_of_yaml);
                 (anchor, tag, Data::Scalar(if is_typed { typed(value) } else { value.into() }))
             }
             EventData::SequenceStart { anchor, tag, .. } => {

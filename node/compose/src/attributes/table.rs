@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::Shape::{
-    self, Always, Any, ByDriver, Bytes, Command, Context, Count, Duration, Either, Flag, Hosts, Integer, Kept, List, Map,
-    Mode, Named, Number, Object, OneOf, Pairs, Path, Short, Target, Text, Whole,
+    self, Always, Any, ByDriver, Bytes, Command, Context, Count, Duration, Either, Flag, Hosts, Integer, Kept, List,
+    Map, Mode, Named, Number, Object, OneOf, Pairs, Path, Short, Target, Text, Whole,
 };
 use super::{Attribute, Key, Support};
 use crate::short;
@@ -36,7 +36,8 @@ const PATHS: Shape = Short(one, &List(&Path, Key::Nothing));
 const PAIRS: Shape = Pairs(&Text);
 const OPTIONS: Shape = Map(&Text);
 const EXTERNAL: Shape = Either(&Flag, &Object(&[part("name", Text)]));
-const ULIMITS: Shape = Map(&Whole(&Either(&Integer, &Object(&[part("soft", Kept(&Integer)), part("hard", Kept(&Integer))]))));
+const ULIMITS: Shape =
+    Map(&Whole(&Either(&Integer, &Object(&[part("soft", Kept(&Integer)), part("hard", Kept(&Integer))]))));
 
 const NOT_YET: &str = "skein does not pass this to the engine";
 const WINDOWS: &str = "it is for Windows";

@@ -28,6 +28,7 @@ const ATTRIBUTES: &[(&str, &[&str])] = &[
     ("devices", &["[/dev/a]", "[\"/dev/b:/dev/a:r\"]"]),
     ("sysctls", &["[net.a=1]", "{net.a: 2, net.b: 0}"]),
     ("expose", &["[80]", "[\"80\", 90-91/udp]"]),
+    ("group_add", &["[a, b]", "[b, c]"]),
     ("restart", &["no", "always", "on-failure:3"]),
     ("init", &["false", "\"${FLAG:-yes}\""]),
     ("read_only", &["true", "false"]),
@@ -52,7 +53,8 @@ const LINES: &[&str] = &[
 const RESOURCES: &str = "networks: {front: , back: {internal: true}}\nvolumes: {data: , logs: {name: all-logs}}\n\
                          secrets: {key: {file: ./key}, token: {environment: ONE}}\n";
 
-struct Chance(u64);
+/// The state of chance, and the ways to write an attribute that a chain of `extends` has used.
+struct Chance(u64, Vec<&'static str>);
 
 impl Chance {
     /// SplitMix64.
@@ -72,8 +74,11 @@ impl Chance {
     fn attributes(&mut self, indent: &str, tags: &[&str]) -> String {
         let mut text = format!("{indent}image: \"app:${{TAG:-{}}}\"\n", self.below(9));
         for (name, ways) in ATTRIBUTES {
-            if self.below(4) == 0 {
-                text += &format!("{indent}{name}: {}{}\n", self.pick(tags), self.pick(ways));
+            let way = ways[self.below(ways.len())];
+            // In a chain that says A, B and A again, Docker Compose drops the second A and keeps B. We keep the last.
+            if self.below(3) == 0 && (tags.len() > 1 || !self.1.contains(&way)) {
+                self.1.push(way);
+                text += &format!("{indent}{name}: {}{}\n", self.pick(tags), self.pick(&[way]));
             }
         }
         text
@@ -91,7 +96,7 @@ impl Chance {
 }
 
 pub(crate) fn project(seed: u64) -> Folder {
-    let (mut chance, mut folder) = (Chance(seed), Folder::with(&[]));
+    let (mut chance, mut folder) = (Chance(seed, Vec::new()), Folder::with(&[]));
     let (plain, tagged) = (&[""][..], &["", "", "", "!override ", "!reset "][..]);
     for place in ["", "lib/", "part/"] {
         for name in [".env", "a.env", "b.env"] {
@@ -104,10 +109,16 @@ pub(crate) fn project(seed: u64) -> Folder {
     let part = format!("services:\n  part:\n{}", chance.attributes("    ", plain));
     folder.write("part/compose.yaml", &chance.saved(&part));
     let mut main = chance.pick(&["", "name: Other-${COUNT:-0}\n", "version: '3'\n"]);
-    main += &chance.pick(&["", "include: [part/compose.yaml]\n", "include: [{path: part/compose.yaml, env_file: a.env}]\n"]);
+    main += &chance.pick(&[
+        "",
+        "include: [part/compose.yaml]\n",
+        "include: [{path: part/compose.yaml, env_file: a.env}]\n",
+    ]);
     main += &format!("x-common: &common\n{}services:\n", chance.attributes("  ", plain));
     main += "  db: {image: db}\n  tool: {image: tool, profiles: [tools]}\n";
-    for (name, starts) in [("web", "extends: {file: lib/base.yaml, service: base}"), ("worker", "extends: web"), ("part", "x-a: 1")] {
+    for (name, starts) in
+        [("web", "extends: {file: lib/base.yaml, service: base}"), ("worker", "extends: web"), ("part", "x-a: 1")]
+    {
         let start = chance.pick(&["x-a: 1", "<<: *common", starts, starts]);
         main += &format!("  {name}:\n    {start}\n{}", chance.attributes("    ", plain));
     }

@@ -3,12 +3,18 @@
 
 mod generator;
 mod judge;
+mod objects;
+mod plans;
+mod reading;
+mod world;
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use skein_compose::{Entry, Files, Options, Project};
+
+use self::world::World;
 
 struct Disk;
 
@@ -20,7 +26,13 @@ impl Files for Disk {
     fn entry(&self, path: &Path) -> Option<Entry> {
         let found = fs::metadata(path).ok()?;
         let file = Entry::File { mode: found.permissions().mode() & 0o777, bytes: found.len() };
-        Some(if found.is_dir() { Entry::Folder } else if found.is_file() { file } else { Entry::Other })
+        Some(if found.is_dir() {
+            Entry::Folder
+        } else if found.is_file() {
+            file
+        } else {
+            Entry::Other
+        })
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {

@@ -1,0 +1,266 @@
+//! What a cluster has of a project: its record, its objects, and where the API serves them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::json::Json as _;
+use crate::names::{self, PROJECT, SUMMARY, WORKLOAD};
+use crate::problem::Problem;
+
+/// The kinds of a project, with their versions and plurals, in the order in which they are created.
+pub(crate) const KINDS: [(&str, &str, &str); 11] = [
+    ("Namespace", "v1", "namespaces"),
+    ("Secret", "v1", "secrets"),
+    ("ConfigMap", "v1", "configmaps"),
+    ("PersistentVolumeClaim", "v1", "persistentvolumeclaims"),
+    ("NetworkPolicy", "networking.k8s.io/v1", "networkpolicies"),
+    ("Ingress", "networking.k8s.io/v1", "ingresses"),
+    ("Service", "v1", "services"),
+    ("Deployment", "apps/v1", "deployments"),
+    ("DaemonSet", "apps/v1", "daemonsets"),
+    ("Job", "batch/v1", "jobs"),
+    ("Pod", "v1", "pods"),
+];
+pub(crate) const CLAIM: &str = "PersistentVolumeClaim";
+/// The name of the Secret that holds the [`Record`].
+pub(crate) const RECORD: &str = "compose";
+
+/// What a project remembers between commands.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Record {
+    /// Its name, which may have `_` where its namespace has `-`.
+    pub project: String,
+    /// The machine on which services with host paths run.
+    pub home: Option<String>,
+    /// Its folder there.
+    pub folder: PathBuf,
+    /// From where `up` may be typed, as `MACHINE:FOLDER`.
+    pub places: Vec<String>,
+    /// Who typed the first `up`.
+    pub owner: String,
+    /// When, in seconds since 1970.
+    pub since_s: u64,
+    /// Random. It goes into hashes of passwords, which those who may not read Secrets can see.
+    pub salt: String,
+    /// Whether new claims are replicated.
+    pub replicated: bool,
+    /// The refused attributes that it runs without.
+    pub ignore: BTreeSet<String>,
+    /// For an image's name, what `pull` or `build` last brought. A change replaces the pods.
+    pub images: BTreeMap<String, String>,
+    /// For a service, when `--force-recreate` last named it.
+    pub recreated: BTreeMap<String, String>,
+}
+
+impl Record {
+    /// The Secret that holds it.
+    #[must_use]
+    pub fn secret(&self) -> Value {
+        let mut secret = object("Secret", &names::namespace(&self.project), RECORD);
+        secret["data"] = json!({"record": STANDARD.encode(json!(self).to_string())});
+        secret
+    }
+}
+
+/// What a workload says of itself, so that most verbs need no file.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Summary {
+    /// Its services, each of which is a container.
+    pub(crate) services: Vec<String>,
+    pub(crate) replicas: u64,
+    /// What keeps it on one machine.
+    pub(crate) ties: Vec<String>,
+    /// How long it may run without being healthy.
+    pub(crate) patience_s: u64,
+    /// A hash of its containers as `up` wrote them.
+    pub(crate) fingerprint: String,
+}
+
+/// What was read from a cluster.
+#[derive(Debug, Clone, Default)]
+pub struct Cluster {
+    /// The project's namespace.
+    pub namespace: String,
+    /// The objects of that namespace, and those of [`Cluster::AROUND`].
+    objects: Vec<Value>,
+}
+
+impl Cluster {
+    /// The kinds and paths of what is read beside the namespace. A user who may not read them gets fewer checks.
+    pub const AROUND: [(&str, &str); 4] = [
+        ("Node", "/api/v1/nodes"),
+        ("Service", "/api/v1/services"),
+        ("PersistentVolume", "/api/v1/persistentvolumes"),
+        ("StorageClass", "/apis/storage.k8s.io/v1/storageclasses"),
+    ];
+
+    /// A cluster that has nothing yet.
+    #[must_use]
+    pub fn new(project: &str) -> Self {
+        Cluster { namespace: names::namespace(project), objects: Vec::new() }
+    }
+
+    /// The kinds and paths of the namespace's lists.
+    #[must_use]
+    pub fn lists(&self) -> Vec<(&'static str, String)> {
+        KINDS[1..].iter().map(|(kind, ..)| (*kind, list_path(kind, &self.namespace))).collect()
+    }
+
+    /// Takes in a list as the API returns it, in place of the one before.
+    pub fn set(&mut self, kind: &str, list: &Value) {
+        self.objects.retain(|object| object["kind"] != kind);
+        for mut object in list["items"].items().iter().cloned() {
+            object["kind"] = kind.into();
+            self.objects.push(object);
+        }
+    }
+
+    /// The project's record, if it has ever been up.
+    ///
+    /// # Errors
+    /// When the Secret is no record, or that of another project.
+    pub fn record(&self, project: &str) -> Result<Option<Record>, Problem> {
+        let Some(secret) = self.find("Secret", RECORD) else { return Ok(None) };
+        let (bytes, namespace) = (STANDARD.decode(secret["data"]["record"].text()).ok(), &self.namespace);
+        match bytes.and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok()) {
+            Some(record) if record.project == project => Ok(Some(record)),
+            Some(Record { project: other, .. }) => Err(Problem::plain(format!(
+                "the namespace {namespace} is that of the project {other}; choose another name with -p"
+            ))),
+            None => Err(Problem::plain(format!(
+                "the Secret {RECORD} in the namespace {namespace} is no project's record; choose another name with -p"
+            ))),
+        }
+    }
+
+    /// All of a kind, of any namespace.
+    pub(crate) fn all<'a>(&'a self, kind: &str) -> impl Iterator<Item = &'a Value> {
+        self.objects.iter().filter(move |object| object["kind"] == kind)
+    }
+
+    pub(crate) fn find(&self, kind: &str, name: &str) -> Option<&Value> {
+        let is_here = |object: &Value| object["metadata"]["namespace"].as_str().is_none_or(|own| own == self.namespace);
+        self.all(kind).find(|object| name_of(object) == name && is_here(object))
+    }
+
+    /// What `up` and `run` have made, and their pods, without the record.
+    pub(crate) fn own(&self) -> impl Iterator<Item = &Value> {
+        let is_record = |object: &Value| object["kind"] == "Secret" && name_of(object) == RECORD;
+        let is_own = |object: &Value| object["metadata"]["labels"][PROJECT] == self.namespace.as_str();
+        self.objects.iter().filter(move |object| is_own(object) && !is_record(object))
+    }
+
+    pub(crate) fn workloads(&self) -> impl Iterator<Item = &Value> {
+        self.own().filter(|object| is_workload(object))
+    }
+
+    /// A workload's pods, in the order of their names.
+    pub(crate) fn pods(&self, workload: &str) -> Vec<&Value> {
+        let mut pods: Vec<_> =
+            self.own().filter(|one| one["kind"] == "Pod" && owner_of(one) == Some(workload)).collect();
+        pods.sort_by_key(|pod| name_of(pod));
+        pods
+    }
+
+    /// A machine's first IP address.
+    #[must_use]
+    pub fn address(&self, machine: &str) -> Option<&str> {
+        let addresses = self.find("Node", machine)?["status"]["addresses"].items();
+        addresses.iter().find(|address| address["type"] == "InternalIP")?["address"].as_str()
+    }
+
+    /// The workloads of the named services, or all.
+    pub(crate) fn named(&self, services: &[String]) -> Result<Vec<&Value>, Problem> {
+        let all: Vec<String> = self.workloads().flat_map(|workload| summary_of(workload).services).collect();
+        if let Some(unknown) = services.iter().find(|name| !all.contains(name)) {
+            let next = if all.is_empty() {
+                "start it with skein compose up".to_owned()
+            } else {
+                format!("it has: {}", all.join(", "))
+            };
+            return Err(Problem::plain(format!("{} has no service {unknown} in the cluster; {next}", self.namespace)));
+        }
+        let is_named = |workload: &&Value| summary_of(workload).services.iter().any(|name| services.contains(name));
+        Ok(self.workloads().filter(|workload| services.is_empty() || is_named(workload)).collect())
+    }
+}
+
+/// An object of a project, without its content.
+pub(crate) fn object(kind: &str, namespace: &str, name: &str) -> Value {
+    let version = KINDS.iter().find(|known| known.0 == kind).map(|known| known.1);
+    let metadata = json!({"name": name, "namespace": namespace, "labels": {PROJECT: namespace}});
+    json!({"apiVersion": version, "kind": kind, "metadata": metadata})
+}
+
+fn list_path(kind: &str, namespace: &str) -> String {
+    match KINDS.iter().find(|known| known.0 == kind) {
+        Some((_, "v1", plural)) if kind != "Namespace" => format!("/api/v1/namespaces/{namespace}/{plural}"),
+        Some((_, version, plural)) if kind != "Namespace" => format!("/apis/{version}/namespaces/{namespace}/{plural}"),
+        _ => "/api/v1/namespaces".to_owned(),
+    }
+}
+
+/// Where the API serves an object of a project.
+#[must_use]
+pub fn path_of(object: &Value) -> String {
+    format!("{}/{}", list_path(object["kind"].text(), object["metadata"]["namespace"].text()), name_of(object))
+}
+
+pub(crate) fn name_of(object: &Value) -> &str {
+    object["metadata"]["name"].text()
+}
+
+pub(crate) fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
+    object["metadata"]["annotations"][key].as_str()
+}
+
+/// The workload that an object is, or serves.
+pub(crate) fn owner_of(object: &Value) -> Option<&str> {
+    object["metadata"]["labels"][WORKLOAD].as_str()
+}
+
+pub(crate) fn is_workload(object: &Value) -> bool {
+    matches!(object["kind"].text(), "Deployment" | "DaemonSet" | "Job")
+}
+
+/// If somebody has removed the annotation, the workload is taken for one service of its name.
+pub(crate) fn summary_of(workload: &Value) -> Summary {
+    let read = annotation(workload, SUMMARY).and_then(|text| serde_json::from_str(text).ok());
+    read.unwrap_or_else(|| Summary { services: vec![name_of(workload).to_owned()], replicas: 1, ..Summary::default() })
+}
+
+/// Whether a condition is true.
+pub(crate) fn is(object: &Value, condition: &str) -> bool {
+    object["status"]["conditions"].items().iter().any(|one| one["type"] == condition && one["status"] == "True")
+}
+
+/// The workloads that one starts after, each with what it waits for.
+pub(crate) fn needs(workload: &Value) -> impl Iterator<Item = (&str, &str)> {
+    annotation(&workload["spec"]["template"], names::START_AFTER)
+        .unwrap_or("")
+        .split(',')
+        .filter_map(|one| one.split_once('='))
+}
+
+/// A hash of the fields of a workload's containers that the API stores as they were written. Concurrent writes merge
+/// field by field, and may leave what neither wrote.
+pub(crate) fn fingerprint(workload: &Value) -> String {
+    let template = &workload["spec"]["template"];
+    let mut facts = BTreeSet::from([annotation(template, names::HASH).unwrap_or("").to_owned()]);
+    for one in template["spec"]["containers"].items() {
+        let words = ["command", "args"].map(|key| one[key].texts().collect::<Vec<_>>());
+        facts.insert(format!("{} {} {}", one["name"], one["image"], json!(words)));
+        facts.extend(one["env"].items().iter().map(|env| format!("{}={}", env["name"], env["value"].text())));
+        facts.extend(
+            one["volumeMounts"].items().iter().map(|mount| format!("{}:{}", mount["name"], mount["mountPath"])),
+        );
+    }
+    names::hash(&json!(facts).to_string())
+}

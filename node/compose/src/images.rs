@@ -1,0 +1,135 @@
+//! A project's images: what is built, with which command, and what is pulled.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::Value;
+
+use crate::canonical::{is_remote, text_of};
+use crate::files::join;
+use crate::json::Json as _;
+use crate::names::hash;
+use crate::project::Project;
+
+/// One run of `docker`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Build {
+    /// Its arguments. No shell reads them.
+    pub args: Vec<String>,
+    /// Its standard input.
+    pub input: Option<String>,
+}
+
+/// A service's image.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Image {
+    /// The service.
+    pub service: String,
+    /// Its name.
+    pub name: String,
+    /// How it is built, if it is.
+    pub build: Option<Build>,
+    /// Whether a registry may have it.
+    pub can_pull: bool,
+    /// Whether each `up` builds it.
+    pub builds_always: bool,
+    /// Whether each `up` looks for a newer one.
+    pub pulls_always: bool,
+}
+
+impl Project {
+    /// The images of these services. Those that a build starts from come first.
+    #[must_use]
+    pub fn images(&self, services: &BTreeSet<String>) -> Vec<Image> {
+        let mut names: Vec<String> = services.iter().cloned().collect();
+        for _ in 0..self.services().len() {
+            let contexts = |name: &String| self.service(name)["build"]["additional_contexts"].entries();
+            let bases =
+                names.iter().flat_map(contexts).filter_map(|(_, context)| context.text().strip_prefix("service:"));
+            let (mut seen, before) = (BTreeSet::new(), names.clone());
+            names = bases.map(str::to_owned).chain(before.clone()).filter(|name| seen.insert(name.clone())).collect();
+            if names == before {
+                break;
+            }
+        }
+        let image = |name: &String| {
+            let (service, policy) = (self.service(name), self.service(name)["pull_policy"].text());
+            Image {
+                service: name.clone(),
+                name: self.image(name),
+                build: service.get("build").map(|build| self.build(name, build)),
+                can_pull: !service["image"].is_null() && !matches!(policy, "never" | "build"),
+                builds_always: policy == "build",
+                pulls_always: matches!(policy, "always" | "daily" | "weekly") || policy.starts_with("every_"),
+            }
+        };
+        names.iter().map(image).collect()
+    }
+
+    fn build(&self, name: &str, build: &Value) -> Build {
+        let mut args = vec!["build".to_owned(), format!("--tag={}", self.image(name))];
+        let mut flag = |flag: &str, value: String| args.push(format!("--{flag}={value}"));
+        for (key, option) in [("args", "build-arg"), ("labels", "label"), ("additional_contexts", "build-context")] {
+            for (name, value) in build[key].entries() {
+                let base = value.text().strip_prefix("service:").filter(|_| key == "additional_contexts");
+                let value =
+                    base.map_or_else(|| value.text().to_owned(), |base| format!("docker-image://{}", self.image(base)));
+                flag(option, format!("{name}={value}"));
+            }
+        }
+        let lists = [
+            ("tags", "tag"),
+            ("cache_from", "cache-from"),
+            ("cache_to", "cache-to"),
+            ("ssh", "ssh"),
+            ("entitlements", "allow"),
+        ];
+        for (key, option) in lists.into_iter().chain([("no_cache_filter", "no-cache-filter")]) {
+            build[key].texts().for_each(|value| flag(option, value.to_owned()));
+        }
+        for key in ["target", "network", "shm_size", "no_cache", "pull", "provenance", "sbom"] {
+            build.get(key).into_iter().for_each(|value| flag(&key.replace('_', "-"), text_of(value)));
+        }
+        build["extra_hosts"].texts().for_each(|host| flag("add-host", host.replacen('=', ":", 1)));
+        for (name, limit) in build["ulimits"].entries() {
+            flag(
+                "ulimit",
+                format!("{name}={}:{}", limit.get("soft").unwrap_or(limit), limit.get("hard").unwrap_or(limit)),
+            );
+        }
+        for grant in build["secrets"].items() {
+            let (source, secret) = (grant["source"].text(), &self.model["secrets"][grant["source"].text()]);
+            let from = secret["file"]
+                .as_str()
+                .map_or_else(|| format!("env={}", secret["environment"].text()), |file| format!("src={file}"));
+            flag("secret", format!("id={},{from}", grant["target"].as_str().unwrap_or(source)));
+        }
+        let platforms: Vec<&str> = build["platforms"].texts().collect();
+        let platform = self.service(name)["platform"].as_str().map_or_else(|| platforms.join(","), str::to_owned);
+        if !platform.is_empty() {
+            flag("platform", platform);
+        }
+        if build["privileged"] == true {
+            flag("allow", "security.insecure".to_owned());
+        }
+        let (context, file) = (build["context"].text(), build["dockerfile"].as_str().unwrap_or("-"));
+        flag(
+            "file",
+            if file == "-" || is_remote(context) {
+                file.to_owned()
+            } else {
+                join(Path::new(context), file).display().to_string()
+            },
+        );
+        args.push(context.to_owned());
+        Build { args, input: build["dockerfile_inline"].as_str().map(str::to_owned) }
+    }
+}
+
+/// What the record keeps of a pull, given the ids that the cluster had under the name before and after it. Nothing, if
+/// the pods cannot be running an older image.
+#[must_use]
+pub fn pulled(before: &BTreeSet<String>, after: &BTreeSet<String>) -> Option<String> {
+    (after.len() > 1 || !after.is_subset(before))
+        .then(|| hash(&Vec::from_iter(after.iter().map(String::as_str)).join(" ")))
+}

@@ -1,0 +1,86 @@
+//! The names of objects, and the labels and annotations by which a project finds its own. All of them are stored.
+
+use sha2::{Digest as _, Sha256};
+
+/// On every object of a project: the project's namespace.
+pub(crate) const PROJECT: &str = "compose.skein.dev/project";
+/// On a service's objects and pods: the name of its workload.
+pub(crate) const WORKLOAD: &str = "compose.skein.dev/workload";
+/// On a pod of `run`, in place of [`WORKLOAD`], so that no Service leads to it.
+pub(crate) const ONE_OFF: &str = "compose.skein.dev/one-off";
+/// On an object: a hash of what `up` wrote. On a pod: that of its template.
+pub(crate) const HASH: &str = "compose.skein.dev/hash";
+/// On a workload: [`Summary`](crate::cluster::Summary) as JSON.
+pub(crate) const SUMMARY: &str = "compose.skein.dev/summary";
+/// On a claim: its volume's name in Docker.
+pub(crate) const VOLUME: &str = "compose.skein.dev/volume";
+/// On a claim that `down -v` leaves.
+pub(crate) const EXTERNAL: &str = "compose.skein.dev/external";
+/// On a claim, from its creation until its Docker volume is copied.
+pub(crate) const IMPORTING: &str = "compose.skein.dev/importing";
+/// A node label that no node has. A stopped DaemonSet selects it.
+pub(crate) const STOPPED: &str = "compose.skein.dev/stopped";
+pub(crate) const START_AFTER: &str = "skein.dev/start-after";
+pub(crate) const ENGINE: &str = "skein.dev/engine";
+pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
+
+/// Leaves room for a suffix within the 63 characters of a label.
+const MAX_NAME: usize = 44;
+
+/// A name as Kubernetes allows it for a Service. It has no `--`, which separates suffixes.
+pub(crate) fn label(name: &str) -> String {
+    let lower = name.to_lowercase();
+    let words = lower.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let label = words.collect::<Vec<_>>().join("-");
+    match label.starts_with(|first: char| first.is_ascii_lowercase()) {
+        _ if label.is_empty() => format!("x-{}", hash(name)),
+        true if label.len() <= MAX_NAME => label,
+        true => format!("{}-{}", label[..MAX_NAME - 11].trim_end_matches('-'), hash(name)),
+        false => self::label(&format!("x-{label}")),
+    }
+}
+
+/// A project's namespace.
+pub(crate) fn namespace(project: &str) -> String {
+    let plain = project.replace('_', "-");
+    if plain.len() <= 63 && !plain.ends_with('-') { plain } else { label(project) }
+}
+
+/// Ten hexadecimal digits that tell texts apart.
+#[must_use]
+pub fn hash(text: &str) -> String {
+    Sha256::digest(text)[..5].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// An image's name as the cluster lists it, such as `postgres:latest`.
+#[must_use]
+pub fn familiar(image: &str) -> String {
+    let registries = ["docker.io/", "index.docker.io/", "localhost:7500/"];
+    let name = registries.iter().find_map(|registry| image.strip_prefix(registry)).unwrap_or(image);
+    let name = name.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(name);
+    if name.rsplit('/').next().is_some_and(|last| last.contains(':')) {
+        name.to_owned()
+    } else {
+        format!("{name}:latest")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_name_becomes_one_that_a_service_may_have() {
+        assert_eq!(["My_DB", "a.b--c_", "3x"].map(label), ["my-db", "a-b-c", "x-3x"]);
+        let [one, other] = ["1", "2"].map(|end| label(&("long_".repeat(20) + end)));
+        assert!(one != other && one.len() <= MAX_NAME && label("_").starts_with("x-"));
+    }
+
+    #[test]
+    fn an_image_has_one_familiar_name() {
+        assert_eq!(
+            ["docker.io/library/redis", "lan:5000/a/b", "a/b:1"].map(familiar),
+            ["redis:latest", "lan:5000/a/b:latest", "a/b:1"]
+        );
+    }
+}

@@ -1,0 +1,195 @@
+//! What a verb must do to a cluster, as steps. Nothing is done here, so a verb that is refused has changed nothing.
+
+mod one_off;
+mod up;
+
+use serde_json::{Value, json};
+
+pub use self::one_off::{OneOff, one_off};
+pub use self::up::{DockerVolume, Listens, OldVolumes, Request, Up, record, up};
+use crate::cluster::{CLAIM, Cluster, RECORD, annotation, is, is_workload, name_of, needs, owner_of, summary_of};
+use crate::json::Json as _;
+use crate::names::{EXTERNAL, ONE_OFF, PROJECT, STOPPED, WORKLOAD};
+use crate::problem::Problem;
+
+/// One thing to do. Steps are done in order, each to its end.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Step {
+    /// Create or update an object by server-side apply.
+    Apply(Value),
+    /// Change an object by a merge patch.
+    Patch(Value, Value),
+    /// Delete an object, and what it owns after it.
+    Delete(Value),
+    /// Wait until these workloads have no pods that run on machines that are up.
+    AwaitEnd(Vec<String>),
+    /// Run this pod until it has started, by when it has copied that Docker volume; then delete it.
+    Import(Value, String),
+}
+
+impl Step {
+    /// A line for the user once it is done, unless it is a detail.
+    #[must_use]
+    pub fn told(&self) -> Option<String> {
+        match self {
+            Step::Delete(object) if is_workload(object) => {
+                Some(format!("{} is removed.", summary_of(object).services.join(", ")))
+            }
+            Step::Delete(object) if object["kind"] == CLAIM => {
+                Some(format!("The volume {} is deleted.", name_of(object)))
+            }
+            Step::Import(_, volume) => Some(format!("Docker's volume {volume} is copied, and stays as it was.")),
+            _ => None,
+        }
+    }
+}
+
+/// Does something to workloads, dependents first, and waits for each round's pods to end.
+fn in_stop_order(mut workloads: Vec<&Value>, step: impl Fn(&Value) -> Option<Step>) -> Vec<Step> {
+    let mut steps = Vec::new();
+    while !workloads.is_empty() {
+        let is_needed = |one: &&Value| workloads.iter().any(|other| needs(other).any(|need| need.0 == name_of(one)));
+        let (later, now): (Vec<&Value>, Vec<&Value>) = workloads.iter().copied().partition(is_needed);
+        // Two `up`s that were apart may have left a circle.
+        let (later, now) = if now.is_empty() { (now, later) } else { (later, now) };
+        steps.extend(now.iter().filter_map(|one| step(one)));
+        steps.push(Step::AwaitEnd(now.iter().map(|one| name_of(one).to_owned()).collect()));
+        workloads = later;
+    }
+    steps
+}
+
+/// Deletes workloads, and then what served them: a pod keeps its policies until it has ended.
+fn remove(cluster: &Cluster, workloads: Vec<&Value>) -> Vec<Step> {
+    let names: Vec<&str> = workloads.iter().map(|one| name_of(one)).collect();
+    let serves = |one: &&Value| {
+        !is_workload(one) && one["kind"] != "Pod" && owner_of(one).is_some_and(|owner| names.contains(&owner))
+    };
+    let mut steps = in_stop_order(workloads, |one| Some(Step::Delete(one.clone())));
+    steps.extend(cluster.own().filter(serves).cloned().map(Step::Delete));
+    steps
+}
+
+/// `down`, of the named services or of all. Claims and the record stay unless `volumes` is set.
+///
+/// # Errors
+/// When a service is unknown, or a volume would be deleted while a machine that has it is away.
+pub fn down(cluster: &Cluster, services: &[String], volumes: bool) -> Result<Vec<Step>, Problem> {
+    let chosen = cluster.named(services)?;
+    let uses = |workload: &Value, claim: &Value| claims_of(workload).any(|name| name == name_of(claim));
+    let is_deleted = |claim: &&Value| {
+        let is_kept = cluster.workloads().any(|other| !chosen.contains(&other) && uses(other, claim));
+        let is_meant = services.is_empty() || chosen.iter().any(|one| uses(one, claim));
+        volumes && claim["kind"] == CLAIM && annotation(claim, EXTERNAL).is_none() && is_meant && !is_kept
+    };
+    let claims: Vec<&Value> = cluster.own().filter(is_deleted).collect();
+    if let Some((claim, machine)) =
+        claims.iter().find_map(|claim| Some((name_of(claim), absent_holder(cluster, claim)?)))
+    {
+        return Err(Problem::plain(format!(
+            "{machine} has the volume {claim} and is away, so it may still be in use; bring it back, or: skein remove {machine}"
+        )));
+    }
+    let mut steps = Vec::new();
+    if services.is_empty() {
+        let one_offs = cluster.own().filter(|one| one["metadata"]["labels"][ONE_OFF].is_string());
+        steps.extend(one_offs.cloned().map(Step::Delete));
+    }
+    steps.extend(remove(cluster, chosen.clone()));
+    if services.is_empty() {
+        let is_left = |one: &&Value| !is_workload(one) && !matches!(one["kind"].text(), CLAIM | "Pod");
+        let left: Vec<Step> =
+            cluster.own().filter(is_left).cloned().map(Step::Delete).filter(|step| !steps.contains(step)).collect();
+        steps.extend(left);
+    }
+    steps.extend(claims.into_iter().cloned().map(Step::Delete));
+    steps.extend(cluster.find("Secret", RECORD).filter(|_| volumes && services.is_empty()).cloned().map(Step::Delete));
+    Ok(steps)
+}
+
+pub(crate) fn claims_of(workload: &Value) -> impl Iterator<Item = &str> {
+    workload["spec"]["template"]["spec"]["volumes"]
+        .items()
+        .iter()
+        .filter_map(|one| one["persistentVolumeClaim"]["claimName"].as_str())
+}
+
+/// A machine that is away, and that a claim's volume names.
+fn absent_holder<'a>(cluster: &'a Cluster, claim: &Value) -> Option<&'a str> {
+    let spec = &cluster.find("PersistentVolume", claim["spec"]["volumeName"].as_str()?)?["spec"];
+    let text = format!(
+        "{} {}",
+        spec["nodeAffinity"],
+        Vec::from_iter(spec["csi"]["volumeAttributes"].entries().map(|one| one.1.text())).join(" ")
+    );
+    let mut away = cluster.all("Node").filter(|node| !is(node, "Ready")).map(name_of);
+    away.find(|name| text.split(['"', ',', ' ']).any(|word| word == *name))
+}
+
+pub(crate) fn is_finished(workload: &Value) -> bool {
+    is(workload, "Complete") || is(workload, "Failed")
+}
+
+pub(crate) fn is_stopped(workload: &Value) -> bool {
+    let spec = &workload["spec"];
+    let is_scaled_away = spec["replicas"] == 0 && summary_of(workload).replicas > 0;
+    is_scaled_away || spec["suspend"] == true || spec["template"]["spec"]["nodeSelector"][STOPPED].is_string()
+}
+
+fn switch(workload: &Value, is_on: bool) -> Step {
+    let spec = match workload["kind"].text() {
+        "Deployment" => json!({"replicas": if is_on { summary_of(workload).replicas } else { 0 }}),
+        "Job" => json!({"suspend": !is_on}),
+        _ => json!({"template": {"spec": {"nodeSelector": {STOPPED: (!is_on).then_some("true")}}}}),
+    };
+    Step::Patch(workload.clone(), json!({"spec": spec}))
+}
+
+/// `stop`.
+///
+/// # Errors
+/// When a service is unknown.
+pub fn stop(cluster: &Cluster, services: &[String]) -> Result<Vec<Step>, Problem> {
+    Ok(in_stop_order(cluster.named(services)?, |one| {
+        (!is_finished(one) && !is_stopped(one)).then(|| switch(one, false))
+    }))
+}
+
+/// `start`: what is stopped goes on, and a Job that has ended runs again.
+///
+/// # Errors
+/// When a service is unknown.
+pub fn start(cluster: &Cluster, services: &[String]) -> Result<Vec<Step>, Problem> {
+    let mut steps = Vec::new();
+    for workload in cluster.named(services)? {
+        if is_finished(workload) {
+            steps.extend([Step::Delete(workload.clone()), Step::AwaitEnd(vec![name_of(workload).to_owned()])]);
+            steps.push(Step::Apply(again(workload)));
+        } else if is_stopped(workload) {
+            steps.push(switch(workload, true));
+        }
+    }
+    Ok(steps)
+}
+
+/// A stored Job without what the cluster has added to it.
+fn again(job: &Value) -> Value {
+    let mut new = crate::cluster::object("Job", job["metadata"]["namespace"].text(), name_of(job));
+    (new["spec"], new["metadata"]["annotations"]) = (job["spec"].clone(), job["metadata"]["annotations"].clone());
+    new["metadata"]["labels"][WORKLOAD] = name_of(job).into();
+    new["spec"].remove("selector");
+    new["spec"].remove("suspend");
+    if let Some(labels) = new["spec"]["template"]["metadata"]["labels"].as_object_mut() {
+        labels.retain(|key, _| key == PROJECT || key.contains("compose.skein.dev/"));
+    }
+    new
+}
+
+/// Whether any of these workloads has a pod that may still run on a machine that is up.
+#[must_use]
+pub fn has_pods(cluster: &Cluster, workloads: &[String]) -> bool {
+    let is_away =
+        |pod: &Value| cluster.find("Node", pod["spec"]["nodeName"].text()).is_some_and(|node| !is(node, "Ready"));
+    let mut pods = workloads.iter().flat_map(|name| cluster.pods(name));
+    pods.any(|pod| !is_away(pod) && !matches!(pod["status"]["phase"].text(), "Succeeded" | "Failed"))
+}

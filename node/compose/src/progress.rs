@@ -1,0 +1,342 @@
+//! How a project's services are: for `ps`, while `up` waits, and afterwards where they answer and what they would survive.
+
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::cluster::{CLAIM, Cluster, annotation, fingerprint, is, name_of, needs, owner_of, summary_of};
+use crate::json::Json as _;
+use crate::names::{HASH, label};
+use crate::plan::{claims_of, is_stopped};
+use crate::problem::Problem;
+
+/// Reasons for which a container waits, and which waiting longer does not mend.
+const HOPELESS: [&str; 4] = ["ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "ImportRefused"];
+/// The fewest machines of which a majority remains when one is lost.
+const MACHINES_FOR_A_MAJORITY: usize = 3;
+
+/// How far a service is, the worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Stage {
+    /// It cannot start.
+    Stuck,
+    /// It has ended with an error, and is not started again.
+    Failed,
+    /// It has not started yet.
+    Waiting,
+    /// It has started, and is not healthy or restarts.
+    Started,
+    /// It runs, and is healthy if it has a check.
+    Running,
+    /// It has ended without an error.
+    Completed,
+    /// It is stopped, or has no replicas.
+    Stopped,
+}
+
+/// One container of a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Container {
+    /// Its pod's name.
+    pub name: String,
+    /// Its service.
+    pub service: String,
+    /// Its name in the pod.
+    pub container: String,
+    /// Its machine; empty until it has one.
+    pub machine: String,
+    /// How far it is.
+    pub state: Stage,
+    /// The same in words.
+    pub status: String,
+    /// Its last exit code.
+    pub exit_code: Option<u8>,
+    /// How often it has restarted.
+    pub restarts: u64,
+}
+
+/// A service as a whole.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Service {
+    /// Its name.
+    pub service: String,
+    /// Its image.
+    pub image: String,
+    /// How far its worst container is.
+    pub state: Stage,
+    /// The same in words.
+    pub status: String,
+    /// Its containers, also those that are being replaced.
+    pub containers: Vec<Container>,
+    /// Its published ports, such as `8080->80/tcp`.
+    pub ports: Vec<String>,
+    /// Whether its workload differs from what any one `up` wrote.
+    pub is_mixed: bool,
+    #[serde(skip)]
+    awaited: Awaited,
+    #[serde(skip)]
+    patience_s: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Awaited {
+    Start,
+    Health,
+    Completion,
+}
+
+impl Service {
+    /// Whether `up` is done with it, if it has been in this stage for so long. With `wait` it must be healthy.
+    ///
+    /// # Errors
+    /// Why `up` gives up.
+    pub fn is_up(&self, wait: bool, since_s: u64) -> Result<bool, String> {
+        let awaited = self.awaited.max(if wait { Awaited::Health } else { Awaited::Start });
+        let Service { service, status, .. } = self;
+        match self.state {
+            Stage::Stuck => Err(format!("{service} cannot start: {status}")),
+            Stage::Failed if awaited > Awaited::Start => Err(format!("{service} has failed: {status}")),
+            Stage::Started if awaited == Awaited::Health && since_s > self.patience_s => {
+                Err(format!("{service} is unhealthy after {} s: {status}", self.patience_s))
+            }
+            Stage::Waiting => Ok(false),
+            Stage::Started => Ok(awaited == Awaited::Start),
+            Stage::Running => Ok(awaited != Awaited::Completion),
+            Stage::Failed | Stage::Completed | Stage::Stopped => Ok(true),
+        }
+    }
+}
+
+/// One container of a pod.
+#[must_use]
+pub fn container(pod: &Value, service: &str) -> Container {
+    let name = label(service);
+    let status =
+        pod["status"]["containerStatuses"].items().iter().find(|one| one["name"] == *name).unwrap_or(&Value::Null);
+    let (waiting, ended) = (&status["state"]["waiting"], &status["state"]["terminated"]);
+    let code = ended["exitCode"].as_u64().or(status["lastState"]["terminated"]["exitCode"].as_u64());
+    let unplaced = pod["status"]["conditions"]
+        .items()
+        .iter()
+        .find(|one| one["type"] == "PodScheduled" && one["status"] == "False");
+    let why = [waiting, unplaced.unwrap_or(&Value::Null), &pod["status"]]
+        .into_iter()
+        .flat_map(|one| [&one["message"], &one["reason"]]);
+    let why = why
+        .filter_map(Value::as_str)
+        .find(|text| !text.is_empty())
+        .map_or("starting", |why| if why == "ContainerCreating" { "starting" } else { why });
+    let (state, words) = match (pod["status"]["phase"].text(), code) {
+        ("Succeeded", _) => (Stage::Completed, "completed".to_owned()),
+        ("Failed", Some(code)) => (Stage::Failed, format!("exited with {code}")),
+        ("Failed", None) => (Stage::Failed, why.to_owned()),
+        _ if HOPELESS.contains(&waiting["reason"].text()) => (Stage::Stuck, why.to_owned()),
+        _ if status["state"]["running"].is_object() && status["ready"] == true => {
+            (Stage::Running, "running".to_owned())
+        }
+        _ if status["state"]["running"].is_object() => (Stage::Started, "running, not healthy".to_owned()),
+        (_, Some(code)) => (Stage::Started, format!("exited with {code}, restarting")),
+        _ => (Stage::Waiting, why.to_owned()),
+    };
+    Container {
+        name: name_of(pod).to_owned(),
+        service: service.to_owned(),
+        container: name,
+        machine: pod["spec"]["nodeName"].text().to_owned(),
+        state,
+        status: words,
+        exit_code: code.map(|code| u8::try_from(code).unwrap_or(u8::MAX)),
+        restarts: status["restartCount"].as_u64().unwrap_or(0),
+    }
+}
+
+/// The named services, or all, by name.
+///
+/// # Errors
+/// When the cluster does not have one.
+pub fn services(cluster: &Cluster, named: &[String]) -> Result<Vec<Service>, Problem> {
+    let mut all = Vec::new();
+    for workload in cluster.named(named)? {
+        let chosen = summary_of(workload).services.into_iter().filter(|name| named.is_empty() || named.contains(name));
+        all.extend(chosen.map(|name| service(cluster, workload, name)));
+    }
+    all.sort_by(|one, other| one.service.cmp(&other.service));
+    Ok(all)
+}
+
+fn service(cluster: &Cluster, workload: &Value, name: String) -> Service {
+    let (summary, template, pods) =
+        (summary_of(workload), &workload["spec"]["template"], cluster.pods(name_of(workload)));
+    let is_current = |pod: &&&Value| {
+        annotation(pod, HASH) == annotation(template, HASH) && pod["metadata"]["deletionTimestamp"].is_null()
+    };
+    let current: Vec<Container> = pods.iter().filter(is_current).map(|pod| container(pod, &name)).collect();
+    let live: Vec<&Container> = current.iter().filter(|one| one.state != Stage::Failed).collect();
+    let wanted = match workload["kind"].text() {
+        "DaemonSet" => workload["status"]["desiredNumberScheduled"].as_u64().unwrap_or(1).max(1),
+        _ => workload["spec"]["replicas"].as_u64().unwrap_or(summary.replicas),
+    };
+    let (state, status) = match live.iter().min_by_key(|one| one.state) {
+        _ if is(workload, "Complete") => (Stage::Completed, "completed".to_owned()),
+        _ if is(workload, "Failed") => {
+            let code = current.iter().find_map(|one| one.exit_code);
+            (
+                Stage::Failed,
+                code.map_or_else(
+                    || "it exited with an error each time".to_owned(),
+                    |code| format!("exited with {code}"),
+                ),
+            )
+        }
+        _ if is_stopped(workload) || wanted == 0 => (Stage::Stopped, "stopped".to_owned()),
+        Some(worst) if live.len() as u64 >= wanted || worst.state < Stage::Waiting => {
+            (worst.state, worst.status.clone())
+        }
+        _ if pods.len() > current.len() => (Stage::Waiting, "being replaced".to_owned()),
+        _ => (Stage::Waiting, "waiting for a pod".to_owned()),
+    };
+    let waits = cluster.workloads().flat_map(needs).filter(|need| need.0 == name_of(workload));
+    let awaited = waits.map(|need| match need.1 {
+        "healthy" => Awaited::Health,
+        "completed" => Awaited::Completion,
+        _ => Awaited::Start,
+    });
+    let own = template["spec"]["containers"].items().iter().find(|one| one["name"] == *label(&name));
+    Service {
+        image: own.map_or("", |one| one["image"].text()).to_owned(),
+        containers: pods.iter().map(|pod| container(pod, &name)).collect(),
+        ports: ports(cluster, workload).iter().map(Port::mapping).collect(),
+        is_mixed: summary.fingerprint != fingerprint(workload),
+        awaited: awaited.max().unwrap_or(Awaited::Start),
+        patience_s: summary.patience_s,
+        service: name,
+        state,
+        status,
+    }
+}
+
+struct Port {
+    /// If it is not open on every machine.
+    address: Option<String>,
+    published: u64,
+    target: u64,
+    protocol: String,
+}
+
+impl Port {
+    fn mapping(&self) -> String {
+        let address = self.address.as_ref().map_or_else(String::new, |address| format!("{address}:"));
+        format!("{address}{}->{}/{}", self.published, self.target, self.protocol)
+    }
+}
+
+fn ports(cluster: &Cluster, workload: &Value) -> Vec<Port> {
+    let port = |entry: &Value, published: &str, target: &str, address: Option<&str>| {
+        let (address, protocol) = (address.map(str::to_owned), entry["protocol"].text().to_lowercase());
+        Some(Port { address, published: entry[published].as_u64()?, target: entry[target].as_u64()?, protocol })
+    };
+    let mut all = Vec::new();
+    for service in cluster.own().filter(|one| one["kind"] == "Service" && owner_of(one) == Some(name_of(workload))) {
+        let field = if service["spec"]["type"] == "LoadBalancer" { "port" } else { "nodePort" };
+        all.extend(service["spec"]["ports"].items().iter().filter_map(|entry| port(entry, field, "targetPort", None)));
+    }
+    let host = cluster.pods(name_of(workload)).first().and_then(|pod| pod["status"]["hostIP"].as_str());
+    let own = workload["spec"]["template"]["spec"]["containers"][0]["ports"].items().iter();
+    all.extend(own.filter_map(|entry| port(entry, "hostPort", "containerPort", entry["hostIP"].as_str().or(host))));
+    all
+}
+
+/// Where the services answer, as rows of a service and an address. `machine` is the one to name where any would do.
+#[must_use]
+pub fn addresses(cluster: &Cluster, machine: &str) -> Vec<[String; 2]> {
+    let mut rows = Vec::new();
+    for workload in cluster.workloads() {
+        let name = summary_of(workload).services.join(", ");
+        for Port { address, published, target, protocol } in ports(cluster, workload) {
+            let host = address.as_deref().or(cluster.address(machine)).unwrap_or(machine);
+            let (before, after) = match target {
+                _ if protocol != "tcp" => ("", format!("/{protocol}")),
+                443 | 8443 | 9443 => ("https://", String::new()),
+                80 | 3000 | 5000 | 8000..=9000 => ("http://", String::new()),
+                _ => ("", String::new()),
+            };
+            let others =
+                if address.is_none() && cluster.all("Node").count() > 1 { " (or any other machine)" } else { "" };
+            rows.push([name.clone(), format!("{before}{host}:{published}{after}{others}")]);
+        }
+        for ingress in cluster.own().filter(|one| one["kind"] == "Ingress" && owner_of(one) == Some(name_of(workload)))
+        {
+            let scheme = if annotation(ingress, "skein.dev/router.tls").is_some() { "https" } else { "http" };
+            for rule in ingress["spec"]["rules"].items() {
+                let host = rule["host"].as_str().or(cluster.address(machine)).unwrap_or(machine);
+                rows.push([name.clone(), format!("{scheme}://{host}{}", rule["http"]["paths"][0]["path"].text())]);
+            }
+        }
+    }
+    rows
+}
+
+/// Which services would survive the loss of their machine, and what ties the others, in sentences.
+#[must_use]
+pub fn survival(cluster: &Cluster) -> Vec<String> {
+    let machines = cluster.all("Node").count();
+    if machines == 1 {
+        return vec![
+            "The cluster has one machine, so nothing survives its loss. Add one with: skein invite".to_owned(),
+        ];
+    }
+    let (mut free, mut lines) = (Vec::new(), Vec::new());
+    for workload in cluster.workloads().filter(|one| !is(one, "Complete") && one["kind"] != "DaemonSet") {
+        let (summary, spec) = (summary_of(workload), &workload["spec"]["template"]["spec"]);
+        let mut ties = summary.ties;
+        for claim in claims_of(workload).filter_map(|name| cluster.find(CLAIM, name)) {
+            let class = claim["spec"]["storageClassName"].text();
+            let own = cluster.find("StorageClass", class).unwrap_or(&Value::Null);
+            if class != "copies" && (own["provisioner"] != "skein.dev/copies" || own["parameters"]["copies"] == "1") {
+                ties.push(format!("the volume {}, which has no copy", name_of(claim)));
+            } else if (1..MACHINES_FOR_A_MAJORITY).contains(&machines) {
+                ties.push(format!("the volume {}, which needs three machines to move", name_of(claim)));
+            }
+        }
+        let limits = spec["containers"].items().iter().flat_map(|one| one["resources"]["limits"].entries());
+        ties.extend(
+            limits.filter(|limit| limit.0.contains("/by-id-")).map(|_| "a device, which it follows".to_owned()),
+        );
+        let constraints =
+            spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"][0]
+                ["matchExpressions"]
+                .items();
+        ties.extend(
+            constraints
+                .iter()
+                .filter(|one| one["key"] == crate::names::HOSTNAME && one["operator"] == "In")
+                .map(|_| "its constraint".to_owned()),
+        );
+        let machine = cluster.pods(name_of(workload)).first().and_then(|pod| pod["spec"]["nodeName"].as_str());
+        match ties.is_empty() {
+            true => free.extend(summary.services),
+            false => lines.push(format!(
+                "{} is tied to {} by {}.",
+                summary.services.join(", "),
+                machine.unwrap_or("one machine"),
+                ties.join(" and ")
+            )),
+        }
+    }
+    free.sort();
+    lines.sort();
+    Vec::from_iter(
+        (!free.is_empty())
+            .then(|| format!("Would survive the loss of a machine: {}.", free.join(", ")))
+            .into_iter()
+            .chain(lines),
+    )
+}
+
+/// What keeps each workload of `config --objects` on one machine, if anything does.
+#[must_use]
+pub fn ties(object: &Value) -> Vec<String> {
+    summary_of(object).ties
+}

@@ -1,0 +1,299 @@
+//! Turns a project into Kubernetes objects.
+//!
+//! Services that share a network namespace are one pod, and each pod one workload. Pods that share a claim run on one
+//! machine, so what ties one of them ties all. The same project and [`Setting`] always give the same objects, and an object
+//! holds nothing that its service does not need: that is why a second `up` replaces only what has changed.
+
+mod container;
+mod ingress;
+mod mounts;
+mod network;
+mod placement;
+mod workload;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+pub(crate) use self::container::{literal, set_user};
+use crate::attributes::{self, FILE, Support};
+use crate::cluster::{self, Cluster, KINDS, Record};
+use crate::files::Files;
+use crate::json::{Json as _, without_nulls};
+use crate::names::{self, HASH, WORKLOAD, label};
+use crate::problem::{Problem, Report, below};
+use crate::project::Project;
+
+/// What the objects depend on beside the files.
+#[derive(Debug, Clone, Copy)]
+pub struct Setting<'a> {
+    /// The project's record.
+    pub record: &'a Record,
+    /// The cluster, for its machines' addresses.
+    pub cluster: &'a Cluster,
+    /// Whether the files are read on the project's home, so that what is missing here is missing there.
+    pub is_at_home: bool,
+    /// `--scale`.
+    pub scale: &'a BTreeMap<String, u64>,
+    /// The services that will be in the cluster. Only these are waited for.
+    pub present: &'a BTreeSet<String>,
+}
+
+/// A project as objects.
+#[derive(Debug, Clone)]
+pub struct Translation {
+    /// In the order in which they are created.
+    pub objects: Vec<Value>,
+    /// What has no effect, or another than in Docker.
+    pub warnings: Vec<Problem>,
+    pub(crate) published: Vec<Published>,
+    /// The paths on the project's home that services use.
+    pub(crate) home_paths: BTreeSet<String>,
+}
+
+/// A port of the machines.
+#[derive(Debug, Clone)]
+pub(crate) struct Published {
+    pub(crate) workload: String,
+    pub(crate) path: String,
+    pub(crate) address: Option<String>,
+    pub(crate) port: u16,
+    pub(crate) protocol: String,
+}
+
+/// A pod while it is put together.
+#[derive(Default)]
+struct Pod {
+    name: String,
+    /// The first has the network namespace.
+    services: Vec<String>,
+    spec: Value,
+    labels: Value,
+    annotations: Value,
+    /// Options of the engine for each container.
+    engine: Value,
+    /// For each reason to run on one machine, that machine if it is not the project's home.
+    ties: BTreeMap<String, Option<String>>,
+    claims: BTreeSet<String>,
+    /// Whether two of it cannot run at once.
+    is_exclusive: bool,
+    /// What its Secret and its ConfigMap hold.
+    secret: BTreeMap<String, Vec<u8>>,
+    config: BTreeMap<String, Vec<u8>>,
+}
+
+/// Stands for the name of a pod's Secret or ConfigMap until its content, and so its name, is known.
+const UNNAMED: &str = "\0";
+
+struct Translator<'a> {
+    project: &'a Project,
+    files: &'a dyn Files,
+    setting: Setting<'a>,
+    report: Report,
+    objects: Vec<Value>,
+    published: Vec<Published>,
+    home_paths: BTreeSet<String>,
+    /// The workload of each service.
+    workloads: BTreeMap<String, String>,
+}
+
+/// Translates the active services of a project.
+///
+/// # Errors
+/// All that skein refuses in them.
+pub fn translate(project: &Project, files: &dyn Files, setting: Setting) -> Result<Translation, Vec<Problem>> {
+    let (report, objects, published, home_paths, workloads) = Default::default();
+    let mut translator = Translator { project, files, setting, report, objects, published, home_paths, workloads };
+    translator.check_attributes();
+    let mut pods = translator.pods();
+    for pod in &mut pods {
+        for service in pod.services.clone() {
+            translator.container(pod, &service);
+            translator.constrain(pod, &service);
+        }
+        translator.connect(pod);
+    }
+    translator.policies();
+    translator.place(&mut pods);
+    for mut pod in translator.in_start_order(pods) {
+        translator.store_files(&mut pod);
+        translator.workload(pod);
+    }
+    let Translator { report, objects, published, home_paths, .. } = translator;
+    let mut objects: Vec<Value> = objects.into_iter().map(without_nulls).collect();
+    for object in &mut objects {
+        object["metadata"]["annotations"][HASH] = names::hash(&format!("{}{object}", setting.record.salt)).into();
+    }
+    let rank = |object: &Value| KINDS.iter().position(|kind| object["kind"] == kind.0);
+    objects.sort_by_key(|object| if cluster::is_workload(object) { Some(KINDS.len()) } else { rank(object) });
+    Ok(Translation { objects, warnings: report.finish()?, published, home_paths })
+}
+
+/// The path of a service's attribute.
+fn at(service: &str, attribute: impl Display) -> String {
+    below(&format!("services.{service}"), attribute)
+}
+
+impl<'a> Translator<'a> {
+    fn service(&self, name: &str) -> &'a Value {
+        self.project.service(name)
+    }
+
+    fn error(&mut self, path: &str, what: impl Display) {
+        self.report.error(self.project.problem(path, what));
+    }
+
+    fn warn(&mut self, path: &str, what: impl Display) {
+        self.report.warn(self.project.problem(path, what));
+    }
+
+    /// An error, unless the user has said to run without the attribute.
+    fn refuse(&mut self, path: &str, why: impl Display) {
+        let is_index = |part: &&str| part.parse::<usize>().is_ok();
+        let attribute = path.rsplit('.').find(|part| !is_index(part)).unwrap_or(path);
+        if self.setting.record.ignore.contains(attribute) {
+            self.warn(path, format!("ignored: {why}"));
+        } else {
+            self.error(path, format!("refused: {why}; to run without it, add --ignore {attribute}"));
+        }
+    }
+
+    fn check_attributes(&mut self) {
+        let used = self.project.used(&[]);
+        let mut idle = BTreeMap::<_, Vec<String>>::new();
+        attributes::unsupported(&used, &FILE, "", &mut |path, attribute| match attribute.support {
+            Support::Refused => self.refuse(path, attribute.note),
+            _ => idle.entry((attribute.name, attribute.note)).or_default().push(path.to_owned()),
+        });
+        for ((_, note), paths) in idle {
+            let others =
+                if paths.len() > 1 { format!(", here and in {} more", paths.len() - 1) } else { String::new() };
+            self.warn(&paths[0], format!("no effect{others}: {note}"));
+        }
+        for kind in ["services", "volumes", "networks"] {
+            let mut taken = BTreeMap::new();
+            for (name, _) in used[kind].entries() {
+                if let Some(other) = taken.insert(label(name), name) {
+                    self.error(&below(kind, name), format!("it and {other} both become {}; rename one", label(name)));
+                }
+            }
+        }
+    }
+
+    /// The service whose network namespace one joins.
+    fn joined(&self, name: &str) -> Option<&'a str> {
+        let mut services = self.project.model["services"].entries();
+        let found = match self.service(name)["network_mode"].text().split_once(':')? {
+            ("service", other) => services.find(|(name, _)| *name == other),
+            ("container", other) => services.find(|(_, service)| service["container_name"] == other),
+            _ => None,
+        };
+        found.map(|(name, _)| name.as_str())
+    }
+
+    fn pods(&mut self) -> Vec<Pod> {
+        let (all, mut pods) = (self.project.services(), BTreeMap::<String, Pod>::new());
+        for service in &all {
+            let chain = std::iter::successors(Some(service.as_str()), |name| self.joined(name));
+            let first = chain.take(all.len()).last().unwrap_or(service).to_owned();
+            let pod = pods.entry(first.clone()).or_default();
+            pod.name = label(&first);
+            pod.services.insert(if *service == first { 0 } else { pod.services.len() }, service.clone());
+            self.workloads.insert(service.clone(), pod.name.clone());
+        }
+        pods.into_values().collect()
+    }
+
+    /// Each pod after those that it needs.
+    fn in_start_order(&mut self, mut pods: Vec<Pod>) -> Vec<Pod> {
+        let mut ordered = Vec::new();
+        while !pods.is_empty() {
+            let waits = |pod: &Pod| self.dependencies(pod).any(|(other, ..)| pods.iter().any(|one| one.name == other));
+            let next = pods.iter().position(|pod| !waits(pod));
+            if next.is_none() {
+                let what = "services of one pod start together, so these wait for each other; remove one dependency";
+                self.error(&at(&pods[0].services[0], "depends_on"), what);
+            }
+            ordered.push(pods.remove(next.unwrap_or(0)));
+        }
+        ordered
+    }
+
+    /// The other workloads that a pod needs, each with the service and the entry of `depends_on`.
+    fn dependencies(&self, pod: &Pod) -> impl Iterator<Item = (&str, &'a str, &'a Value)> {
+        let all = pod.services.iter().flat_map(|name| self.service(name)["depends_on"].entries());
+        let known = all.filter_map(|(name, how)| Some((self.workloads.get(name)?.as_str(), name.as_str(), how)));
+        known.filter(|(workload, ..)| *workload != pod.name)
+    }
+
+    fn object(&self, kind: &str, name: &str, pod: Option<&Pod>) -> Value {
+        let mut object = cluster::object(kind, &self.setting.cluster.namespace, name);
+        object["metadata"]["labels"][WORKLOAD] = json!(pod.map(|pod| &pod.name));
+        object
+    }
+
+    /// Makes a pod's Secret and ConfigMap. Their names have a hash of their content, so a change replaces the pod.
+    fn store_files(&mut self, pod: &mut Pod) {
+        let stores = [("Secret", "data", &["secretKeyRef", "secret"][..]), ("ConfigMap", "binaryData", &["configMap"])];
+        for (content, (kind, field, references)) in [&pod.secret, &pod.config].into_iter().zip(stores) {
+            if content.values().map(Vec::len).sum::<usize>() > mounts::MAX_COPIED_BYTES {
+                let what = "its variables, secrets and configs have more than 1 MiB; mount the large files instead";
+                self.error(&below("services", &pod.services[0]), what);
+            }
+            if !content.is_empty() {
+                let data: Value = content.iter().map(|(key, bytes)| (key.clone(), STANDARD.encode(bytes))).collect();
+                let name = format!("{}--{}", pod.name, names::hash(&format!("{}{data}", self.setting.record.salt)));
+                name_references(&mut pod.spec, references, &name);
+                let mut object = self.object(kind, &name, Some(pod));
+                object[field] = data;
+                self.objects.push(object);
+            }
+        }
+    }
+}
+
+fn name_references(value: &mut Value, references: &[&str], name: &str) {
+    value.as_array_mut().into_iter().flatten().for_each(|item| name_references(item, references, name));
+    for (key, inner) in value.as_object_mut().into_iter().flatten() {
+        if references.contains(&key.as_str()) {
+            let fields = inner.as_object_mut().into_iter().flat_map(|map| map.values_mut());
+            fields.filter(|field| *field == UNNAMED).for_each(|field| *field = name.into());
+        } else {
+            name_references(inner, references, name);
+        }
+    }
+}
+
+/// A key of a Secret or a ConfigMap, for anything of a service.
+fn key_for(service: &str, what: &str) -> String {
+    format!("{}.{}", label(service), names::hash(what))
+}
+
+/// Whether Kubernetes takes this as the key of an annotation.
+fn is_key(key: &str) -> bool {
+    let is_word = |word: &str, most: usize| {
+        let is_end = |c: char| c.is_ascii_alphanumeric();
+        word.len() <= most
+            && word.starts_with(is_end)
+            && word.ends_with(is_end)
+            && word.chars().all(|c| is_end(c) || "-_.".contains(c))
+    };
+    let (prefix, name) = key.split_once('/').unwrap_or(("a", key));
+    is_word(name, 63) && is_word(prefix, 253) && !prefix.contains(|c: char| c == '_' || c.is_ascii_uppercase())
+}
+
+impl Translator<'_> {
+    /// Copies labels into annotations, but for those whose keys Kubernetes forbids.
+    fn annotate(&mut self, annotations: &mut Value, labels: &Value, path: &str) {
+        for (key, value) in labels.entries() {
+            if is_key(key) {
+                annotations[key] = value.clone();
+            } else {
+                self.warn(&below(path, key), "no effect: an annotation cannot have this name");
+            }
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! Volumes, bind mounts, secrets and configs.
+//!
+//! A bind mount is copied into a ConfigMap only if nobody could tell: it is read-only for all services, inside the
+//! project's folder, small, and readable by all. Any other stays a path on the project's home, unless all machines have it.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::{Pod, Translator, UNNAMED, at, key_for};
+use crate::cluster::{CLAIM, name_of};
+use crate::files::Entry;
+use crate::json::Json as _;
+use crate::names::{self, EXTERNAL, VOLUME, label};
+
+/// What a ConfigMap or a Secret holds, in bytes.
+pub(super) const MAX_COPIED_BYTES: usize = 1 << 20;
+/// The most files and folders of a bind mount that is copied.
+const MAX_COPIED_FILES: usize = 256;
+/// Claims are thin, so this is a limit and takes no room.
+const CLAIM_SIZE: &str = "64Gi";
+/// What means the same on every machine, with all below it.
+const EVERYWHERE: [&str; 10] = [
+    "/etc/localtime",
+    "/etc/timezone",
+    "/proc",
+    "/sys",
+    "/lib/modules",
+    "/usr/share/zoneinfo",
+    "/dev/shm",
+    "/dev/null",
+    "/dev/urandom",
+    "/dev/log",
+];
+
+/// A file of a copied mount: its path, mode and content.
+type Copied = (PathBuf, u32, Vec<u8>);
+
+impl<'a> Translator<'a> {
+    /// A service's mounts and those of its `volumes_from`, each with the service that wrote it and its path.
+    fn all_mounts(&mut self, name: &'a str) -> Vec<(&'a str, String, Value)> {
+        let (mut all, mut open, mut seen) = (Vec::<(&str, String, Value)>::new(), vec![(name, false)], vec![name]);
+        while let Some((owner, is_read_only)) = open.pop() {
+            for (index, mut mount) in self.service(owner)["volumes"].items().iter().cloned().enumerate() {
+                mount["read_only"] = (is_read_only || mount["read_only"] == true).into();
+                if !all.iter().any(|known| known.2["target"] == mount["target"]) {
+                    all.push((owner, at(owner, format!("volumes.{index}")), mount));
+                }
+            }
+            for entry in self.service(owner)["volumes_from"].texts() {
+                let (other, mode) = entry.split_once(':').unwrap_or((entry, ""));
+                if other == "container" {
+                    self.refuse(&at(owner, "volumes_from"), "name a service of this project");
+                } else if !seen.contains(&other) {
+                    seen.push(other);
+                    open.push((other, is_read_only || mode == "ro"));
+                }
+            }
+        }
+        all
+    }
+
+    pub(super) fn mounts(&mut self, pod: &mut Pod, name: &str, container: &mut Value, engine: &mut Value) {
+        let Some((name, _)) = self.project.model["services"].entries().find(|(known, _)| *known == name) else {
+            return;
+        };
+        let all = self.all_mounts(name);
+        let grants = self.grants(pod, name);
+        let targets = all.iter().map(|one| &one.2["target"]).chain(grants.iter().map(|one| &one["mountPath"]));
+        let tmpfs = self.service(name)["tmpfs"].texts().filter_map(|entry| entry.split(':').next());
+        let targets: Vec<&Path> = targets.map(Value::text).chain(tmpfs).map(Path::new).collect();
+        for (owner, path, mount) in &all {
+            let target = mount["target"].text();
+            let mut mounted = json!({"mountPath": target, "readOnly": (mount["read_only"] == true).then_some(true)});
+            let volume = match mount["type"].text() {
+                _ if !target.starts_with('/') => {
+                    self.error(path, format!("the target {target} must begin with /"));
+                    None
+                }
+                "volume" => {
+                    mounted["subPath"] = mount["volume"]["subpath"].clone();
+                    let volume = self.volume(pod, owner, mount);
+                    let is_own = volume.get("persistentVolumeClaim").or(volume.get("emptyDir")).is_some();
+                    if is_own && mount["volume"]["nocopy"] != true && mounted["subPath"].is_null() {
+                        engine["fill"].push(target);
+                    }
+                    Some(volume)
+                }
+                "bind" => {
+                    // A mount point cannot be made inside a ConfigMap.
+                    let has_inner =
+                        targets.iter().any(|other| other.starts_with(target) && *other != Path::new(target));
+                    let copy = if has_inner { None } else { self.copy(pod, name, mount, &mut mounted) };
+                    mounted["mountPropagation"] = self.propagation(name, mount, path).into();
+                    copy.or_else(|| Some(self.host_path(pod, owner, mount, path)))
+                }
+                "tmpfs" => {
+                    let size = mount["tmpfs"]["size"].as_str().map(|size| format!("size={size}"));
+                    let mode = mount["tmpfs"]["mode"].as_u64().map(|mode| format!("mode={mode:o}"));
+                    let options = [size, mode, (mount["read_only"] == true).then(|| "ro".to_owned())];
+                    engine["tmpfs"][target] = options.into_iter().flatten().collect::<Vec<_>>().join(",").into();
+                    None
+                }
+                other => {
+                    self.refuse(path, format!("there are no mounts of the type {other}"));
+                    None
+                }
+            };
+            if let Some(volume) = volume {
+                mounted["name"] = add_volume(pod, volume).into();
+                container["volumeMounts"].push(mounted);
+            }
+        }
+        grants.iter().for_each(|grant| container["volumeMounts"].push(grant.clone()));
+    }
+
+    fn propagation(&mut self, name: &str, mount: &Value, path: &str) -> Option<&'static str> {
+        match mount["bind"]["propagation"].text().trim_start_matches('r') {
+            "" | "private" => None,
+            "slave" => Some("HostToContainer"),
+            "shared" if self.service(name)["privileged"] == true => Some("Bidirectional"),
+            _ => {
+                self.refuse(
+                    &format!("{path}.bind.propagation"),
+                    "only a privileged service shares mounts with its host",
+                );
+                None
+            }
+        }
+    }
+
+    fn volume(&mut self, pod: &mut Pod, owner: &str, mount: &Value) -> Value {
+        let Some(key) = mount["source"].as_str() else {
+            // Docker keeps a volume without a name when it replaces the container, but gives each replica its own.
+            let name = format!("{}--{}", label(owner), names::hash(mount["target"].text()));
+            let is_single = self.declared_replicas(owner) <= 1 && self.service(owner)["deploy"]["mode"] != "global";
+            return if is_single {
+                self.claim(pod, &name, &Value::Null, "")
+            } else {
+                json!({"name": name, "emptyDir": {}})
+            };
+        };
+        let (volume, path) = (&self.project.model["volumes"][key], format!("volumes.{key}"));
+        let (options, device) = (volume["driver_opts"]["o"].text().split(','), volume["driver_opts"]["device"].text());
+        if volume["driver"].as_str().is_some_and(|driver| driver != "local") {
+            self.refuse(&format!("{path}.driver"), "skein has no volume plugins; choose a class with x-skein");
+        } else if options.clone().any(|option| option == "bind" || option == "rbind") {
+            let source = crate::files::join(&self.project.folder, device);
+            return self.host_path(pod, owner, &json!({"source": source, "bind": {"create_host_path": false}}), &path);
+        } else if volume["driver_opts"]["type"].text().starts_with("nfs") {
+            let (host, export) = device.rsplit_once(':').unwrap_or(("", device));
+            let server = options.clone().find_map(|option| option.strip_prefix("addr=")).unwrap_or(host);
+            if options.clone().any(|option| !option.starts_with("addr=") && !matches!(option, "" | "rw" | "ro")) {
+                self.warn(
+                    &format!("{path}.driver_opts.o"),
+                    "no effect but addr and ro: the machine's defaults for NFS hold",
+                );
+            }
+            return json!({"nfs": {"server": server, "path": export, "readOnly": options.clone().any(|option| option == "ro")}});
+        } else if !volume["driver_opts"].is_null() {
+            self.refuse(&format!("{path}.driver_opts"), "only bind mounts and NFS are known; mount it on the machine");
+        }
+        self.claim(pod, &label(key), volume, &path)
+    }
+
+    fn claim(&mut self, pod: &mut Pod, name: &str, volume: &Value, path: &str) -> Value {
+        if !self.objects.iter().any(|object| object["kind"] == CLAIM && name_of(object) == name) {
+            let mut claim = self.object(CLAIM, name, None);
+            let class = volume["x-skein"]["class"].as_str().or(self.setting.record.replicated.then_some("copies"));
+            let size = volume["x-skein"]["size"].as_str().unwrap_or(CLAIM_SIZE);
+            claim["spec"] = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": class, "resources": {"requests": {"storage": size}}});
+            let annotations = &mut claim["metadata"]["annotations"];
+            *annotations = json!({VOLUME: volume["name"], EXTERNAL: (volume["external"] == true).then_some("true")});
+            self.annotate(annotations, &volume["labels"], &format!("{path}.labels"));
+            for (key, _) in volume["x-skein"]
+                .entries()
+                .filter(|(key, value)| !value.is_string() || !["class", "size"].contains(&key.as_str()))
+            {
+                self.error(
+                    &format!("{path}.x-skein.{key}"),
+                    "a volume takes a class, such as copies, and a size, such as 200Gi",
+                );
+            }
+            self.objects.push(claim);
+        }
+        pod.claims.insert(name.to_owned());
+        claim_volume(name)
+    }
+
+    fn host_path(&mut self, pod: &mut Pod, owner: &str, mount: &Value, path: &str) -> Value {
+        let source = Path::new(mount["source"].text());
+        let said = [&self.project.model, self.service(owner)].map(|holder| &holder["x-skein"]["everywhere"]);
+        let mut everywhere = EVERYWHERE.into_iter().chain(said.into_iter().flat_map(Value::texts));
+        if source == Path::new("/dev") || everywhere.any(|folder| source.starts_with(folder)) {
+            return json!({"hostPath": {"path": source}});
+        }
+        let entry = self.files.entry(source);
+        let is_like_file = source.extension().is_some_and(|end| end != "d" && end.len() <= 10);
+        let may_create = !is_like_file && mount["bind"]["create_host_path"] != false;
+        if entry.is_none() && !may_create && self.setting.is_at_home {
+            self.error(
+                path,
+                format!("{} does not exist; create the file, or the folder if it is one", source.display()),
+            );
+        }
+        let inner = source.strip_prefix(&self.project.folder).ok();
+        let at_home =
+            inner.map_or_else(|| source.to_owned(), |inner| crate::files::join(&self.setting.record.folder, inner));
+        pod.ties.insert(format!("the path {}", at_home.display()), None);
+        self.home_paths.insert(at_home.display().to_string());
+        let is_folder = may_create && matches!(entry, None | Some(Entry::Folder));
+        json!({"hostPath": {"path": at_home, "type": is_folder.then_some("DirectoryOrCreate")}})
+    }
+
+    /// A bind mount as a ConfigMap, if it can be one.
+    fn copy(&self, pod: &mut Pod, name: &str, mount: &Value, mounted: &mut Value) -> Option<Value> {
+        let source = Path::new(mount["source"].text());
+        let all = self.project.model["services"].entries().flat_map(|(_, service)| service["volumes"].items());
+        let mut written = all
+            .filter(|one| one["type"] == "bind" && one["read_only"] != true)
+            .map(|one| Path::new(one["source"].text()));
+        if !source.starts_with(&self.project.folder)
+            || written.any(|other| other.starts_with(source) || source.starts_with(other))
+        {
+            return None;
+        }
+        let room = MAX_COPIED_BYTES.checked_sub(pod.config.values().map(Vec::len).sum())?;
+        let mut items = Value::Null;
+        for (file, mode, bytes) in self.read_all(source, room)? {
+            let inner = file.strip_prefix(source).ok()?.to_str()?;
+            let key = key_for(name, &format!("{}/{inner}", mount["target"].text()));
+            if inner.is_empty() {
+                mounted["subPath"] = "file".into();
+            }
+            items.push(json!({"key": key, "path": if inner.is_empty() { "file" } else { inner }, "mode": mode}));
+            pod.config.insert(key, bytes);
+        }
+        Some(json!({"configMap": {"name": UNNAMED, "items": items}}))
+    }
+
+    fn read_all(&self, source: &Path, mut room: usize) -> Option<Vec<Copied>> {
+        let (mut files, mut open) = (Vec::new(), vec![source.to_owned()]);
+        for _ in 0..=MAX_COPIED_FILES {
+            let Some(path) = open.pop() else {
+                files.sort();
+                return Some(files);
+            };
+            // A ConfigMap keeps such names for itself.
+            path.file_name()?.to_str().filter(|name| !name.starts_with(".."))?;
+            match self.files.entry(&path)? {
+                // A copy belongs to root.
+                Entry::File { mode, bytes } if mode & 0o004 != 0 => {
+                    room = room.checked_sub(usize::try_from(bytes).ok()?)?;
+                    files.push((path.clone(), mode & 0o777, self.files.read(&path).ok()?));
+                }
+                Entry::Folder => open.extend(self.files.list(&path).ok().filter(|inner| !inner.is_empty())?),
+                _ => return None,
+            }
+        }
+        None
+    }
+
+    /// The mounts of a service's secrets and configs.
+    fn grants(&mut self, pod: &mut Pod, name: &str) -> Vec<Value> {
+        let mut mounts = Vec::new();
+        for (kind, folder) in [("secrets", "/run/secrets"), ("configs", "/")] {
+            for (index, grant) in self.service(name)[kind].items().iter().enumerate() {
+                let (path, source) = (at(name, format!("{kind}.{index}")), grant["source"].text());
+                let target = Path::new(folder).join(grant["target"].as_str().unwrap_or(source));
+                let mode = u32::from_str_radix(grant["mode"].as_str().unwrap_or("444"), 8).unwrap_or(0o444) & 0o777;
+                let gid = grant["gid"].text().parse::<u32>().ok().filter(|gid| *gid != 0);
+                if !matches!(grant["uid"].text(), "" | "0") && mode & 0o004 == 0 && (gid.is_none() || mode & 0o040 == 0)
+                {
+                    self.refuse(&format!("{path}.uid"), "the file belongs to root; let its gid or others read it");
+                }
+                if let Some(gid) = gid.filter(|_| mode & 0o004 == 0) {
+                    pod.spec["securityContext"]["fsGroup"] = gid.into();
+                }
+                let definition = &self.project.model[kind][source];
+                let (object, key) = match definition["external"] == true {
+                    true => (label(definition["name"].text()), definition["name"].text().to_owned()),
+                    false => (UNNAMED.to_owned(), key_for(name, &format!("{kind}.{source}"))),
+                };
+                let items = json!([{"key": key, "path": "file", "mode": mode}]);
+                if object == UNNAMED {
+                    match self.content(definition) {
+                        Ok(bytes) => drop(pod.secret.insert(key, bytes)),
+                        Err(what) => self.error(&format!("{kind}.{source}"), what),
+                    }
+                }
+                let volume = match kind == "configs" && object != UNNAMED {
+                    true => json!({"configMap": {"name": object, "items": items}}),
+                    false => json!({"secret": {"secretName": object, "items": items}}),
+                };
+                mounts.push(
+                    json!({"name": add_volume(pod, volume), "mountPath": target, "subPath": "file", "readOnly": true}),
+                );
+            }
+        }
+        mounts
+    }
+
+    fn content(&self, definition: &Value) -> Result<Vec<u8>, String> {
+        if let Some(file) = definition["file"].as_str() {
+            return self.files.read(Path::new(file)).map_err(|error| format!("cannot read {file}: {error}"));
+        }
+        let Some(variable) = definition["environment"].as_str() else { return Ok(definition["content"].text().into()) };
+        let value = self.project.variables.get(variable).map(|value| value.as_bytes().to_vec());
+        value.ok_or_else(|| format!("the variable {variable} is not set; set it in .env or in the shell"))
+    }
+}
+
+pub(super) fn claim_volume(name: &str) -> Value {
+    json!({"name": name, "persistentVolumeClaim": {"claimName": name}})
+}
+
+/// Adds a volume to a pod, unless it has the same. Returns its name.
+pub(super) fn add_volume(pod: &mut Pod, mut volume: Value) -> String {
+    volume.default_to("name", format!("mount--{}", names::hash(&volume.to_string())));
+    let name = volume["name"].text().to_owned();
+    if !pod.spec["volumes"].items().contains(&volume) {
+        pod.spec["volumes"].push(volume);
+    }
+    name
+}

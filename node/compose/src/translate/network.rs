@@ -1,0 +1,283 @@
+//! Names, ports and networks.
+//!
+//! Each network is a label and a policy that lets its members in. Policies add up, so two pods reach each other if they
+//! share any network, which is Compose's rule. A published port is open to all.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use serde_json::{Value, json};
+
+use super::{Pod, Published, Translator, at};
+use crate::cluster::name_of;
+use crate::json::Json as _;
+use crate::names::{WORKLOAD, label};
+use crate::short::range;
+
+/// The most ports that a service publishes.
+const MAX_PORTS: usize = 100;
+const MAX_DNS_SERVERS: usize = 3;
+/// SSH, mDNS and skein's own.
+const RESERVED: [u16; 6] = [22, 5353, 7311, 7312, 7443, 7500];
+/// A pod's own machine.
+const OWN_MACHINE: &str = "169.254.1.1";
+
+impl<'a> Translator<'a> {
+    /// The networks of a service.
+    fn networks(&self, name: &str) -> Vec<&'a str> {
+        let service = self.service(name);
+        match service["network_mode"].text() {
+            "" => service["networks"].entries().map(|(key, _)| key.as_str()).collect(),
+            "host" | "none" => Vec::new(),
+            _ => vec!["default"],
+        }
+    }
+
+    /// The name under which projects share a network, if they may.
+    fn shared(&self, key: &str) -> Option<String> {
+        let name = self.project.model["networks"][key]["name"].as_str()?;
+        (name != format!("{}_{key}", self.project.name)).then(|| label(name))
+    }
+
+    fn member_label(&self, key: &str) -> String {
+        match self.shared(key) {
+            Some(name) => format!("shared.compose.skein.dev/{name}"),
+            None => format!("network.compose.skein.dev/{}", label(key)),
+        }
+    }
+
+    fn is_internal(&self, key: &str) -> bool {
+        self.project.model["networks"][key]["internal"] == true
+    }
+
+    pub(super) fn policies(&mut self) {
+        let first = self.project.services().into_iter().filter(|name| self.joined(name).is_none());
+        let used: BTreeSet<&str> = first.flat_map(|name| self.networks(&name)).collect();
+        let has_internal = used.iter().any(|key| self.is_internal(key));
+        for key in used {
+            let network = &self.project.model["networks"][key];
+            if !matches!(network["driver"].text(), "" | "bridge" | "overlay") {
+                self.refuse(&format!("networks.{key}.driver"), "there is one pod network; try network_mode: host");
+            }
+            if network["external"] == true && network["name"].text().ends_with("_default") {
+                self.warn(&format!("networks.{key}"), "the other project must call it external too, to share it");
+            }
+            let members = json!({"matchLabels": {self.member_label(key): "true"}});
+            let peers = json!([{"podSelector": members, "namespaceSelector": self.shared(key).map(|_| json!({}))}]);
+            let mut policy = self.object("NetworkPolicy", &label(key), None);
+            policy["spec"] = json!({"podSelector": members, "policyTypes": ["Ingress"], "ingress": [{"from": peers}]});
+            if has_internal {
+                policy["spec"]["policyTypes"].push("Egress");
+                policy["spec"]["egress"].push(if self.is_internal(key) { json!({"to": peers}) } else { json!({}) });
+            }
+            self.objects.push(policy);
+        }
+    }
+
+    pub(super) fn connect(&mut self, pod: &mut Pod) {
+        let name = pod.services[0].clone();
+        let (service, networks) = (self.service(&name), self.networks(&name));
+        let mode = service["network_mode"].text();
+        if !matches!(mode, "" | "host" | "none" | "bridge" | "default") {
+            self.refuse(&at(&name, "network_mode"), "it takes host, none, bridge, or a service of this project");
+        }
+        for key in &networks {
+            pod.labels[self.member_label(key)] = "true".into();
+        }
+        self.resolve(pod, &networks);
+        let is_closed = networks.iter().all(|key| self.is_internal(key));
+        for one in pod.services.iter().filter(|one| **one != name || is_closed) {
+            if !self.project.service(one)["ports"].is_null() {
+                let why = if *one == name {
+                    "it has no network with a way out".to_owned()
+                } else {
+                    format!("publish them on {name}")
+                };
+                let why = if mode == "host" { "it has the machine's own network" } else { &why };
+                self.warn(&at(one, "ports"), format!("no effect: {why}"));
+            }
+        }
+        let mut policy = self.object("NetworkPolicy", &format!("{}--ports", pod.name), Some(pod));
+        policy["spec"] = json!({"podSelector": {"matchLabels": {WORKLOAD: pod.name}}, "policyTypes": ["Ingress"]});
+        if mode == "host" {
+            (pod.spec["hostNetwork"], pod.is_exclusive) = (true.into(), true);
+            pod.ties.insert("the machine's network".to_owned(), None);
+        } else if mode == "none" {
+            pod.labels["network.compose.skein.dev/none--at-all"] = "true".into();
+            policy["spec"]["podSelector"] = json!({"matchLabels": pod.labels});
+            policy["spec"]["policyTypes"].push("Egress");
+            self.objects.push(policy);
+        } else {
+            let mut open = if is_closed { BTreeSet::new() } else { self.publish(pod) };
+            let routed = self.ingresses(pod);
+            open.extend(routed.iter().map(|port| (*port, "TCP".to_owned())));
+            self.name(pod, &networks, open.clone());
+            if !open.is_empty() {
+                let ports =
+                    Vec::from_iter(open.iter().map(|(port, protocol)| json!({"port": port, "protocol": protocol})));
+                policy["spec"]["ingress"] = json!([{"ports": ports}]);
+                self.objects.push(policy);
+            }
+        }
+    }
+
+    /// How a pod finds others.
+    fn resolve(&mut self, pod: &mut Pod, networks: &[&str]) {
+        let name = pod.services[0].clone();
+        let service = self.service(&name);
+        let shared =
+            networks.iter().filter_map(|key| self.shared(key)).map(|name| format!("{name}.shared-net.cluster.local"));
+        for domain in shared.chain(service["dns_search"].texts().filter(|domain| *domain != ".").map(str::to_owned)) {
+            pod.spec["dnsConfig"]["searches"].push(domain);
+        }
+        for option in service["dns_opt"].texts() {
+            let mut parts = option.splitn(2, ':');
+            pod.spec["dnsConfig"]["options"].push(json!({"name": parts.next(), "value": parts.next()}));
+        }
+        let servers: Vec<&str> = service["dns"].texts().filter(|server| !server.is_empty()).collect();
+        if servers.len() > MAX_DNS_SERVERS || servers.iter().any(|server| server.parse::<IpAddr>().is_err()) {
+            self.refuse(&at(&name, "dns"), format!("it takes up to {MAX_DNS_SERVERS} IP addresses"));
+        } else if service["network_mode"] == "host" {
+            pod.spec["dnsPolicy"] = if servers.is_empty() { "Default" } else { "None" }.into();
+            servers.iter().for_each(|server| pod.spec["dnsConfig"]["nameservers"].push(*server));
+        } else if !servers.is_empty() {
+            pod.annotations["skein.dev/dns-upstreams"] = servers.join(",").into();
+        }
+        let home = self.setting.record.home.as_ref().and_then(|home| self.setting.cluster.address(home));
+        let hosts = pod.services.iter().flat_map(|one| self.project.service(one)["extra_hosts"].texts());
+        for (host, address) in hosts.filter_map(|entry| entry.split_once('=')) {
+            let address = if address == "host-gateway" { home.unwrap_or(OWN_MACHINE) } else { address };
+            match pod.spec["hostAliases"].items().iter().position(|known| known["ip"] == address) {
+                Some(known) => pod.spec["hostAliases"][known]["hostnames"].push(host.to_lowercase()),
+                None => pod.spec["hostAliases"].push(json!({"ip": address, "hostnames": [host.to_lowercase()]})),
+            }
+        }
+        if let Some(hostname) = service["hostname"].as_str().filter(|_| service["network_mode"] != "host") {
+            let own = crate::names::namespace(&hostname.split('.').next().unwrap_or(hostname).to_lowercase());
+            if own != hostname {
+                self.warn(&at(&name, "hostname"), format!("others reach it by this name, but it calls itself {own}"));
+            }
+            pod.spec["hostname"] = own.into();
+        }
+    }
+
+    /// The Service that has a pod's names.
+    fn name(&mut self, pod: &Pod, networks: &[&str], mut ports: BTreeSet<(u16, String)>) {
+        let name = &pod.services[0];
+        let service = self.service(name);
+        let mut names = BTreeSet::from([format!("{}-{name}-1", self.project.name)]);
+        let aliases = service["networks"].entries().flat_map(|(_, member)| member["aliases"].texts());
+        let links = self.project.model["services"].entries().flat_map(|(_, other)| other["links"].texts());
+        let linked = links.filter_map(|link| link.split_once(':')).filter(|link| link.0 == name).map(|link| link.1);
+        let own = [service["container_name"].as_str(), service["hostname"].as_str(), Some(name)];
+        names.extend(own.into_iter().flatten().chain(aliases).chain(linked).map(str::to_lowercase));
+        names.retain(|name| *name != pod.name && name.split('.').all(|part| (1..=63).contains(&part.len())));
+        for entry in service["expose"].texts() {
+            let (numbers, protocol) = entry.split_once('/').unwrap_or((entry, "tcp"));
+            let all = range(numbers).into_iter().flatten().take(MAX_PORTS).filter(|port| *port > 0);
+            ports.extend(all.map(|port| (port, protocol.to_uppercase())));
+        }
+        let shared: Vec<String> = networks.iter().filter_map(|key| self.shared(key)).collect();
+        let is_headless = service["deploy"]["endpoint_mode"] == "dnsrr";
+        let addresses = service["networks"].entries().filter_map(|(_, member)| member["ipv4_address"].as_str());
+        let mut object = self.object("Service", &pod.name, Some(pod));
+        object["metadata"]["annotations"] = json!({
+            "skein.dev/all-ports": "true", "skein.dev/names": Vec::from_iter(names).join(","),
+            "skein.dev/networks": (!shared.is_empty()).then(|| shared.join(",")),
+        });
+        object["spec"] = json!({
+            "selector": {WORKLOAD: pod.name}, "publishNotReadyAddresses": true, "clusterIP": is_headless.then_some("None"),
+            "externalIPs": Vec::from_iter(addresses),
+            "ports": Vec::from_iter(ports.iter().map(|(port, protocol)| service_port(*port, *port, protocol))),
+        });
+        self.objects.push(object);
+    }
+
+    /// Publishes a pod's ports, and returns those inside it.
+    fn publish(&mut self, pod: &mut Pod) -> BTreeSet<(u16, String)> {
+        let name = pod.services[0].clone();
+        let (ports, mut open) = (self.service(&name)["ports"].items(), BTreeSet::new());
+        if ports.len() > MAX_PORTS {
+            self.refuse(&at(&name, "ports"), format!("there are more than {MAX_PORTS}; use network_mode: host"));
+            return open;
+        }
+        let (mut fixed, mut chosen) = (Vec::<Value>::new(), Vec::<Value>::new());
+        for (index, entry) in ports.iter().enumerate() {
+            let (path, protocol) = (at(&name, format!("ports.{index}")), entry["protocol"].text().to_uppercase());
+            let target = entry["target"].as_u64().and_then(|port| u16::try_from(port).ok());
+            let (Some(target), Some(published)) = (target, range(entry["published"].as_str().unwrap_or("0"))) else {
+                self.error(&path, "a port is a number from 1 to 65535");
+                continue;
+            };
+            let port = *published.start();
+            let address = match entry["host_ip"].as_str().map(str::parse::<IpAddr>) {
+                None => None,
+                Some(Ok(address)) if address.is_unspecified() => None,
+                Some(Ok(IpAddr::V4(address))) => Some(address),
+                _ => {
+                    self.warn(&path, "no effect: ports are published on IPv4 addresses");
+                    continue;
+                }
+            };
+            if RESERVED.contains(&port) || (port == 0 && address.is_some()) {
+                let why = if port == 0 {
+                    "a port on one address needs its number"
+                } else {
+                    "the machines need this port themselves"
+                };
+                self.refuse(&path, format!("{why}; publish another"));
+                continue;
+            }
+            open.insert((target, protocol.clone()));
+            let mut item = service_port(if port == 0 { target } else { port }, target, &protocol);
+            item["appProtocol"] = entry["app_protocol"].clone();
+            if port != 0 && (address.is_some() || entry["mode"] == "host") {
+                self.tie_to(pod, address, port);
+                let own = json!({"containerPort": target, "hostPort": port, "hostIP": address, "protocol": protocol});
+                pod.spec["containers"][0]["ports"].push(own);
+            } else {
+                let list = if port == 0 { &mut chosen } else { &mut fixed };
+                if list.iter().any(|known| known["name"] == item["name"] && known["targetPort"] == target) {
+                    continue;
+                }
+                list.push(item);
+            }
+            if port != 0 {
+                let address = address.map(|address| address.to_string());
+                self.claim_port(Published { workload: pod.name.clone(), path, address, port, protocol });
+            }
+        }
+        for (suffix, kind, ports) in [("ports", "LoadBalancer", fixed), ("any-ports", "NodePort", chosen)] {
+            let mut object = self.object("Service", &format!("{}--{suffix}", pod.name), Some(pod));
+            // As in Docker, one container is reached also while it is unhealthy. Of several, the healthy ones are.
+            let is_single =
+                (self.replicas(&name) == 1 && self.service(&name)["deploy"]["update_config"].is_null()).then_some(true);
+            object["spec"] = json!({"type": kind, "selector": {WORKLOAD: pod.name}, "ports": ports, "publishNotReadyAddresses": is_single});
+            self.objects.extend((!ports.is_empty()).then_some(object));
+        }
+        open
+    }
+
+    fn tie_to(&self, pod: &mut Pod, address: Option<Ipv4Addr>, port: u16) {
+        pod.is_exclusive = true;
+        let Some(address) = address.map(|address| address.to_string()) else { return };
+        let has = |node: &&Value| node["status"]["addresses"].items().iter().any(|one| one["address"] == *address);
+        let machine = self.setting.cluster.all("Node").find(has).filter(|_| !address.starts_with("127."));
+        pod.ties.insert(format!("the port {address}:{port}"), machine.map(|node| name_of(node).to_owned()));
+    }
+
+    fn claim_port(&mut self, new: Published) {
+        let overlaps = |old: &&Published| {
+            let is_apart = old.address.is_some() && new.address.is_some() && old.address != new.address;
+            (old.port, &old.protocol) == (new.port, &new.protocol) && !is_apart
+        };
+        match self.published.iter().find(overlaps).map(|old| old.workload.clone()) {
+            Some(other) => self.error(&new.path, format!("{other} publishes the port {} too; change one", new.port)),
+            None => self.published.push(new),
+        }
+    }
+}
+
+fn service_port(port: u16, target: u16, protocol: &str) -> Value {
+    json!({"name": format!("{}-{port}", protocol.to_lowercase()), "port": port, "targetPort": target, "protocol": protocol})
+}

@@ -1,0 +1,170 @@
+//! A pod as a Deployment, a DaemonSet or a Job.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::container::patience_s;
+use super::{Pod, Translator, at};
+use crate::cluster::{Summary, annotation, fingerprint, is_workload, name_of};
+use crate::json::{Json as _, without_nulls};
+use crate::names::{self, ENGINE, HASH, PROJECT, START_AFTER, SUMMARY, WORKLOAD, label};
+use crate::short::seconds;
+
+/// The retries of a Job whose completion others wait for.
+const AWAITED_RETRIES: u64 = 2;
+/// What a dependency may wait for, the weakest first.
+const CONDITIONS: [(&str, &str); 3] =
+    [("service_started", "started"), ("service_healthy", "healthy"), ("service_completed_successfully", "completed")];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Deployment,
+    DaemonSet,
+    /// With so many retries.
+    Job(u64),
+}
+
+impl Translator<'_> {
+    pub(super) fn declared_replicas(&self, name: &str) -> u64 {
+        let service = self.service(name);
+        service["scale"].as_u64().or(service["deploy"]["replicas"].as_u64()).unwrap_or(1)
+    }
+
+    pub(super) fn replicas(&self, name: &str) -> u64 {
+        self.setting.scale.get(name).copied().unwrap_or_else(|| self.declared_replicas(name))
+    }
+
+    fn kind(&mut self, name: &str) -> Kind {
+        let service = self.service(name);
+        let (policy, mode) = (&service["deploy"]["restart_policy"], service["deploy"]["mode"].text());
+        let (word, count) = service["restart"].text().split_once(':').unwrap_or((service["restart"].text(), ""));
+        let word = if policy.is_null() { word } else { policy["condition"].as_str().unwrap_or("any") };
+        let mut others = self.project.model["services"].entries();
+        let is_awaited = others.any(|(_, other)| other["depends_on"][name]["condition"] == CONDITIONS[2].0);
+        let usual = if is_awaited { AWAITED_RETRIES } else { i32::MAX as u64 };
+        let retries =
+            policy["max_attempts"].as_u64().or(count.parse().ok()).filter(|count| *count > 0).unwrap_or(usual);
+        if !matches!(mode, "" | "replicated" | "global" | "replicated-job") {
+            self.refuse(&at(name, "deploy.mode"), "it takes replicated, global or replicated-job");
+        }
+        match word {
+            _ if mode == "global" => Kind::DaemonSet,
+            "no" | "none" | "false" => Kind::Job(0),
+            "always" | "unless-stopped" | "any" if !is_awaited && mode != "replicated-job" => Kind::Deployment,
+            "" | "on-failure" | "always" | "unless-stopped" | "any" => Kind::Job(retries),
+            _ => {
+                self.error(&at(name, "restart"), "must be no, always, unless-stopped or on-failure");
+                Kind::Deployment
+            }
+        }
+    }
+
+    pub(super) fn workload(&mut self, mut pod: Pod) {
+        let name = pod.services[0].clone();
+        let (kind, replicas, deploy) = (self.kind(&name), self.replicas(&name), &self.service(&name)["deploy"]);
+        self.check_members(&pod, kind);
+        self.order(&mut pod);
+        let word = match kind {
+            Kind::Deployment => "Deployment",
+            Kind::DaemonSet => "DaemonSet",
+            Kind::Job(_) => "Job",
+        };
+        let mut object = self.object(word, &pod.name, Some(&pod));
+        let selector = json!({"matchLabels": {WORKLOAD: pod.name}});
+        object["spec"] = match kind {
+            Kind::Deployment => json!({
+                "replicas": replicas, "selector": selector, "strategy": strategy(&pod, &deploy["update_config"], replicas),
+                "minReadySeconds": seconds(&deploy["update_config"]["delay"]),
+            }),
+            Kind::DaemonSet => json!({"selector": selector}),
+            Kind::Job(retries) => {
+                pod.spec["restartPolicy"] = if retries == 0 { "Never" } else { "OnFailure" }.into();
+                json!({"parallelism": replicas, "completions": replicas.max(1), "backoffLimit": retries})
+            }
+        };
+        object["spec"]["template"] = self.template(&mut pod);
+        let summary = Summary {
+            patience_s: pod.services.iter().map(|one| patience_s(self.service(one))).max().unwrap_or(0),
+            ties: pod.ties.into_keys().collect(),
+            fingerprint: fingerprint(&object),
+            services: pod.services,
+            replicas,
+        };
+        self.annotate(&mut object["metadata"]["annotations"], &deploy["labels"], &at(&name, "deploy.labels"));
+        object["metadata"]["annotations"][SUMMARY] = json!(summary).to_string().into();
+        self.objects.push(object);
+    }
+
+    fn check_members(&mut self, pod: &Pod, kind: Kind) {
+        let first = &pod.services[0];
+        for name in &pod.services[1..] {
+            if std::mem::discriminant(&self.kind(name)) != std::mem::discriminant(&kind) {
+                self.error(&at(name, "restart"), format!("it shares a pod with {first}; give both the same restart"));
+            }
+            for (other, how) in
+                self.service(name)["depends_on"].entries().filter(|(other, _)| pod.services.contains(other))
+            {
+                if how["condition"] != CONDITIONS[0].0 {
+                    self.warn(
+                        &at(name, format!("depends_on.{other}")),
+                        "no effect: the services of one pod start together",
+                    );
+                }
+            }
+        }
+        let service = self.service(first);
+        if !matches!(service["deploy"]["update_config"]["failure_action"].text(), "" | "pause") {
+            self.refuse(&at(first, "deploy.update_config.failure_action"), "a failed update stops, and waits for you");
+        }
+        if self.replicas(first) > 1 && !service["container_name"].is_null() {
+            self.error(&at(first, "container_name"), "several replicas cannot have one name; remove it");
+        }
+    }
+
+    /// What a pod starts after, and is replaced with.
+    fn order(&self, pod: &mut Pod) {
+        let (mut after, mut follows) = (BTreeMap::<&str, usize>::new(), String::new());
+        for (workload, service, how) in self.dependencies(pod) {
+            if self.setting.present.contains(service) && self.replicas(service) > 0 {
+                let condition = CONDITIONS.iter().position(|known| how["condition"] == known.0).unwrap_or(0);
+                after.entry(workload).and_modify(|known| *known = condition.max(*known)).or_insert(condition);
+            }
+            let made = self.objects.iter().find(|one| is_workload(one) && name_of(one) == workload);
+            follows.extend(
+                made.filter(|_| how["restart"] == true).and_then(|one| annotation(&one["spec"]["template"], HASH)),
+            );
+        }
+        let after =
+            Vec::from_iter(after.into_iter().map(|(name, condition)| format!("{name}={}", CONDITIONS[condition].1)));
+        pod.annotations[START_AFTER] = (!after.is_empty()).then(|| after.join(",")).into();
+        pod.annotations["compose.skein.dev/follows"] = (!follows.is_empty()).then(|| names::hash(&follows)).into();
+    }
+
+    fn template(&self, pod: &mut Pod) -> Value {
+        pod.labels[WORKLOAD] = pod.name.as_str().into();
+        pod.labels[PROJECT] = self.setting.cluster.namespace.as_str().into();
+        pod.annotations[ENGINE] = without_nulls(pod.engine.take()).to_string().into();
+        pod.annotations["kubectl.kubernetes.io/default-container"] = label(&pod.services[0]).into();
+        // Either would give containers variables or files that they do not have in Docker.
+        (pod.spec["enableServiceLinks"], pod.spec["automountServiceAccountToken"]) = (false.into(), false.into());
+        let mut template = without_nulls(
+            json!({"metadata": {"labels": pod.labels, "annotations": pod.annotations}, "spec": pod.spec}),
+        );
+        template["metadata"]["annotations"][HASH] = names::hash(&template.to_string()).into();
+        template
+    }
+}
+
+/// As in Docker, the old container stops first unless the file says otherwise: two databases must not share a folder.
+fn strategy(pod: &Pod, update: &Value, replicas: u64) -> Value {
+    let step =
+        update["parallelism"].as_u64().map_or(json!(1), |step| if step == 0 { json!("100%") } else { json!(step) });
+    if update["order"] == "start-first" && !pod.is_exclusive {
+        json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": step, "maxUnavailable": 0}})
+    } else if replicas > 1 && !pod.is_exclusive {
+        json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": step}})
+    } else {
+        json!({"type": "Recreate"})
+    }
+}

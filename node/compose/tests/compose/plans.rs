@@ -1,0 +1,222 @@
+//! What the verbs do to a cluster that has, or has had, the project.
+
+use serde_json::{Value, json};
+use skein_compose::plan::{self, DockerVolume, OldVolumes};
+use skein_compose::progress::{self, Stage};
+
+use crate::world::{TAKEN, merge_patch};
+use crate::{Folder, World, texts};
+
+const SHOP: &str = "
+services:
+  db: {image: d, restart: always, volumes: ['data:/data'], healthcheck: {test: [CMD, ok], interval: 1s, timeout: 1s}}
+  migrate: {image: m, depends_on: {db: {condition: service_healthy}}}
+  web:
+    image: w
+    restart: always
+    environment: [GREETING]
+    ports: ['8080:80']
+    depends_on: {migrate: {condition: service_completed_successfully}}
+volumes: {data: }";
+
+fn shop() -> Folder {
+    Folder::with(&[("compose.yaml", SHOP), (".env", "GREETING=hello")])
+}
+
+fn running() -> (Folder, World) {
+    let (folder, mut world) = (shop(), World::default());
+    world.up(&folder);
+    (folder, world)
+}
+
+fn condition(name: &str) -> Value {
+    json!({"conditions": [{"type": name, "status": "True"}]})
+}
+
+#[test]
+fn up_again_changes_nothing_and_a_variable_replaces_only_its_users() {
+    let (folder, mut world) = running();
+    world.request.random = "other".into();
+    world.get("Job", "migrate")["status"] = condition("Complete");
+    world.get("Deployment", "web")["spec"]["revisionHistoryLimit"] = 10.into();
+    assert_eq!(world.up(&folder), [""; 0]);
+    folder.write(".env", "GREETING=moin");
+    assert_eq!(world.up(&folder), ["apply Secret web", "apply Deployment web", "delete Secret web"]);
+    world.request.images.insert("d:latest".into(), "new".into());
+    assert_eq!(world.up(&folder), ["apply Secret compose", "apply Deployment db"]);
+}
+
+#[test]
+fn a_failed_job_runs_again_and_a_mix_of_two_ups_is_mended() {
+    let (folder, mut world) = running();
+    world.get("Job", "migrate")["status"] = condition("Failed");
+    world.get("Deployment", "web")["spec"]["template"]["spec"]["containers"][0]["image"] = "other".into();
+    let mixed = |world: &World| {
+        Vec::from_iter(progress::services(&world.cluster(), &[]).unwrap().iter().map(|one| one.is_mixed))
+    };
+    assert_eq!(mixed(&world), [false, false, true]);
+    assert_eq!(world.up(&folder), ["delete Job migrate", "await migrate", "apply Job migrate", "apply Deployment web"]);
+    assert_eq!(mixed(&world), [false; 3]);
+}
+
+#[test]
+fn a_service_of_another_kind_ends_before_its_successor_starts() {
+    let (folder, mut world) = running();
+    folder.write("compose.override.yaml", "services: {db: {restart: on-failure}}");
+    assert_eq!(world.up(&folder), ["delete Deployment db", "await db", "apply Job db"]);
+}
+
+#[test]
+fn a_removed_service_stays_with_its_network_until_it_is_asked_for() {
+    let (folder, mut world) = running();
+    folder.write("compose.yaml", "services: {solo: {image: s, network_mode: host}}");
+    assert!(
+        texts(&world.plan(&folder).unwrap().translation.warnings)[0].contains("db, web, migrate; add --remove-orphans")
+    );
+    assert_eq!(world.up(&folder), ["apply Job solo"]);
+    world.request.remove_orphans = true;
+    world.up(&folder);
+    let left = Vec::from_iter(world.objects[3..].iter().map(|one| one["metadata"]["name"].as_str().unwrap()));
+    assert_eq!(left, ["compose", "data", "solo"]);
+}
+
+#[test]
+fn the_same_name_from_another_folder_is_refused_until_it_is_adopted() {
+    let (_first, mut world) = running();
+    let other = shop();
+    assert!(world.plan(&other).unwrap_err()[0].starts_with("the project shop is anna's, from attic:/"));
+    world.request.adopt = true;
+    assert_eq!(world.up(&other), ["apply Secret compose"]);
+}
+
+#[test]
+fn paths_are_those_of_the_home_whoever_types() {
+    let text = [("compose.yaml", "services: {web: {image: w, volumes: ['./up:/up']}}")];
+    let (first, other, mut world) = (Folder::with(&text), Folder::with(&text), World::default());
+    world.request.machine = None;
+    assert!(world.plan(&first).unwrap_err()[0].ends_with("say which with --home MACHINE"));
+    world.request.machine = Some("attic".into());
+    world.up(&first);
+    (world.request.machine, world.request.adopt) = (Some("shed".into()), true);
+    assert_eq!(world.up(&other), ["apply Secret compose"]);
+    world.request.home = Some("shed".into());
+    assert!(texts(&world.plan(&other).unwrap().translation.warnings)[0].contains("/up does not follow from attic"));
+    world.up(&other);
+    assert_eq!(
+        world.template("web")["spec"]["volumes"][0]["hostPath"]["path"],
+        json!(other.options.current.join("up"))
+    );
+}
+
+#[test]
+fn a_port_that_another_has_is_refused_with_its_holder() {
+    let (_folder, world) = running();
+    let text = format!("name: blog\nservices: {{a: {{image: a, ports: ['8080:1', '{TAKEN}:2', '8080:3/udp']}}}}");
+    let mut world =
+        World { objects: world.objects.into_iter().filter(|one| one["kind"] != "Secret").collect(), ..world };
+    world.request.random = "other".into();
+    let errors = world.plan(&Folder::with(&[("compose.yaml", &text)])).unwrap_err();
+    assert!(
+        errors.len() == 2 && errors[0].contains("shop/web--ports has the port 8080") && errors[1].contains("a program"),
+        "{errors:?}"
+    );
+}
+
+#[test]
+fn dockers_volumes_are_never_passed_over_and_an_interrupted_import_is_no_data() {
+    let (folder, mut world) = (shop(), World::default());
+    world.request.docker_volumes = vec![DockerVolume { name: "shop_data".into(), users: vec!["shop-db-1".into()] }];
+    assert!(world.plan(&folder).unwrap_err()[0].contains("volumes.data: Docker has the volume shop_data"));
+    (world.request.old_volumes, world.request.replicated) = (OldVolumes::Import, true);
+    assert!(world.plan(&folder).unwrap_err()[0].contains("in use by shop-db-1"));
+    world.request.docker_volumes[0].users.clear();
+    let steps = world.plan(&folder).unwrap().steps;
+    assert_eq!(world.run(&steps[..4])[2..], ["apply PersistentVolumeClaim data", "import shop_data"]);
+    world.request.old_volumes = OldVolumes::Ask;
+    assert!(world.plan(&folder).is_err());
+    world.request.old_volumes = OldVolumes::Import;
+    assert_eq!(world.up(&folder)[..2], ["import shop_data", "patch PersistentVolumeClaim data"]);
+    assert_eq!(
+        (world.up(&folder).len(), &world.get("PersistentVolumeClaim", "data")["spec"]["storageClassName"]),
+        (0, &json!("copies"))
+    );
+    assert_eq!(progress::survival(&world.cluster()), ["Would survive the loss of a machine: db, migrate, web."]);
+}
+
+#[test]
+fn down_ends_dependents_first_and_keeps_data_unless_all_its_machines_are_there() {
+    let (_folder, mut world) = running();
+    let done = world.run(&plan::down(&world.cluster(), &[], false).unwrap());
+    assert_eq!(
+        done[..6],
+        [
+            "delete Deployment web",
+            "await web",
+            "delete Job migrate",
+            "await migrate",
+            "delete Deployment db",
+            "await db"
+        ]
+    );
+    assert_eq!(world.objects.len(), 3 + 2);
+    world.get("PersistentVolumeClaim", "data")["spec"]["volumeName"] = "pv".into();
+    world.objects.push(
+        json!({"kind": "PersistentVolume", "metadata": {"name": "pv"}, "spec": {"nodeAffinity": {"values": ["shed"]}}}),
+    );
+    world.get("Node", "shed")["status"] = json!({});
+    assert!(
+        plan::down(&world.cluster(), &[], true)
+            .unwrap_err()
+            .to_string()
+            .starts_with("shed has the volume data and is away")
+    );
+    world.get("Node", "shed")["status"] = condition("Ready");
+    assert_eq!(
+        world.run(&plan::down(&world.cluster(), &[], true).unwrap()),
+        ["delete PersistentVolumeClaim data", "delete Secret compose"]
+    );
+}
+
+#[test]
+fn what_is_stopped_comes_back_by_start_or_by_up() {
+    let (folder, mut world) = running();
+    let stages =
+        |world: &World| Vec::from_iter(progress::services(&world.cluster(), &[]).unwrap().iter().map(|one| one.state));
+    world.run(&plan::stop(&world.cluster(), &[]).unwrap());
+    assert_eq!(stages(&world), [Stage::Stopped; 3]);
+    assert_eq!(world.run(&plan::start(&world.cluster(), &["db".into()]).unwrap()), ["patch Deployment db"]);
+    assert_eq!(world.up(&folder), ["patch Job migrate", "apply Deployment web"]);
+    assert_eq!(stages(&world), [Stage::Waiting; 3]);
+    assert!(
+        plan::stop(&world.cluster(), &["wbe".into()]).unwrap_err().to_string().ends_with("it has: db, web, migrate")
+    );
+}
+
+#[test]
+fn up_waits_for_what_others_need_and_not_for_an_old_pod() {
+    let (_folder, mut world) = running();
+    let mut pod = world.template("db");
+    let status =
+        json!({"phase": "Running", "containerStatuses": [{"name": "db", "ready": false, "state": {"running": {}}}]});
+    merge_patch(
+        &mut pod,
+        &json!({"kind": "Pod", "metadata": {"name": "db-1"}, "spec": {"nodeName": "shed"}, "status": status}),
+    );
+    world.objects.push(pod);
+    let is_up = |world: &World, name: &str, since_s| {
+        progress::services(&world.cluster(), &[name.into()]).unwrap()[0].is_up(false, since_s)
+    };
+    assert_eq!(is_up(&world, "db", 4), Ok(false));
+    assert_eq!(is_up(&world, "db", 5), Err("db is unhealthy after 4 s: running, not healthy".into()));
+    world.get("Pod", "db-1")["status"]["containerStatuses"][0]["ready"] = true.into();
+    assert_eq!(is_up(&world, "db", 5), Ok(true));
+    world.get("Pod", "db-1")["metadata"]["annotations"]["compose.skein.dev/hash"] = "old".into();
+    assert_eq!(is_up(&world, "db", 5), Ok(false));
+    world.get("Job", "migrate")["status"] = condition("Failed");
+    assert!(is_up(&world, "migrate", 0).unwrap_err().starts_with("migrate has failed"));
+    assert_eq!(
+        progress::addresses(&world.cluster(), "attic"),
+        [["web", "http://192.168.1.1:8080 (or any other machine)"]]
+    );
+    assert_eq!(progress::survival(&world.cluster())[1], "db is tied to shed by the volume data, which has no copy.");
+}
