@@ -12,6 +12,7 @@ use crate::demo::page;
 use crate::units;
 
 pub(crate) mod backup;
+pub(crate) mod compose;
 pub(crate) mod image;
 pub(crate) mod look;
 pub(crate) mod notify;
@@ -45,6 +46,8 @@ pub(crate) enum Verb {
     Status(look::StatusFlags),
     /// Open the cluster's web page, signed in as you
     Ui(look::UiFlags),
+    /// Run a Compose project on the cluster: up, down, ps, logs and more, as with docker compose
+    Compose(Box<compose::ComposeFlags>),
     /// List workloads and how they are
     Ps(look::PsFlags),
     /// Print the output of a pod, or of all pods of a workload

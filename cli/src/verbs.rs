@@ -17,6 +17,7 @@ use crate::{demo, settings, ui};
 mod backup;
 mod ca;
 mod cluster;
+mod compose;
 mod daemon;
 mod doctor;
 mod exec;
@@ -79,6 +80,7 @@ pub(crate) fn run(args: Args) -> Result<(), Failure> {
     match args.verb {
         Verb::Status(flags) => run_single_threaded(status::status(of(&flags.source)?, flags)),
         Verb::Ui(flags) => run_single_threaded(ui::run(of(&flags.source)?, flags)),
+        Verb::Compose(flags) => run_single_threaded(Box::pin(compose::run(of(&flags.source), *flags))),
         Verb::Ps(flags) => run_single_threaded(status::ps(of(&flags.source)?, flags)),
         Verb::Logs(flags) => run_single_threaded(logs::logs(of(&flags.source)?, flags)),
         Verb::Exec(flags) => run_single_threaded(exec::exec(of(&flags.source)?, flags)),

@@ -41,7 +41,15 @@ pub(crate) async fn exec(client: Client, flags: ExecFlags) -> Result<(), Failure
     let command = if is_shell { SHELL.to_vec() } else { flags.command.iter().map(String::as_str).collect() };
     path.extend(command.into_iter().map(|word| format!("&command={}", encode(word))));
     path.push_str(&format!("&stdin={has_stdin}&stdout=true&stderr={}&tty={has_tty}", !has_tty));
-    let Session { input, mut output } = client.exec(&path).await?;
+    converse(client.exec(&path).await?, has_stdin, has_tty).await
+}
+
+/// Connects a session to this terminal until it ends.
+///
+/// # Errors
+/// As [`exec`].
+pub(super) async fn converse(session: Session, has_stdin: bool, has_tty: bool) -> Result<(), Failure> {
+    let Session { input, mut output } = session;
     let resized = signal(SignalKind::window_change()).map_err(Failure::new)?;
     let _raw = (has_tty && has_stdin && terminal::enable_raw_mode().is_ok()).then(|| RawMode);
     let shown = async {

@@ -54,7 +54,7 @@ fn path_of(name: &str) -> Result<String, Failure> {
     Ok(format!("{VERBS_PATH}/{name}"))
 }
 
-async fn overview(client: &Client) -> Result<Value, Failure> {
+pub(super) async fn overview(client: &Client) -> Result<Value, Failure> {
     match client.get(VERBS_PATH).await {
         Err(ClientError::Refused { code: 404, .. }) => {
             Err(Failure::new("that node's skein shares no images").next("upgrade it, and restart its daemon"))
@@ -63,7 +63,7 @@ async fn overview(client: &Client) -> Result<Value, Failure> {
     }
 }
 
-fn no_docker(error: &io::Error) -> Failure {
+pub(super) fn no_docker(error: &io::Error) -> Failure {
     Failure::new(format!("the program docker cannot be run: {error}")).next("install Docker's command line")
 }
 
@@ -80,7 +80,7 @@ fn upload_of(reader: impl AsyncRead + Send + Unpin + 'static) -> Upload {
     parts.boxed()
 }
 
-async fn push(client: &Client, name: &str, archive: Option<PathBuf>) -> Result<String, Failure> {
+pub(super) async fn push(client: &Client, name: &str, archive: Option<PathBuf>) -> Result<String, Failure> {
     let (path, patient) = (path_of(name)?, client.within(PUSH_LIMIT));
     // A refusal in the middle of an upload would look like a broken connection.
     overview(client).await?;
@@ -116,7 +116,7 @@ async fn push(client: &Client, name: &str, archive: Option<PathBuf>) -> Result<S
     Ok(format!("The cluster has {name} as {}.", answer["digest"].as_str().unwrap_or("?")))
 }
 
-async fn pull(client: &Client, name: &str) -> Result<String, Failure> {
+pub(super) async fn pull(client: &Client, name: &str) -> Result<String, Failure> {
     let (mut lines, spinner) = (client.post_for_lines(&path_of(name)?, &json!({})).await?, progress::spinner());
     while let Some(line) = lines.next().await? {
         if let Some(error) = line["error"].as_str() {

@@ -60,7 +60,7 @@ async fn print_one(
 }
 
 /// The lines that these bytes complete, each with its prefix. What follows the last is kept in `rest`.
-fn whole_lines(rest: &mut Vec<u8>, bytes: &[u8], prefix: &str) -> Vec<u8> {
+pub(super) fn whole_lines(rest: &mut Vec<u8>, bytes: &[u8], prefix: &str) -> Vec<u8> {
     let mut lines = Vec::new();
     for part in bytes.split_inclusive(|byte| *byte == b'\n') {
         rest.extend(part);

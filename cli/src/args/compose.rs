@@ -1,0 +1,339 @@
+//! The verbs of `compose`, with Docker Compose's flags.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::look::Source;
+use crate::units;
+
+/// Which project, and what to do with it.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ComposeFlags {
+    /// A Compose file; later ones override earlier ones [default: compose.yaml, here or above]
+    #[arg(short, long = "file", value_name = "FILE")]
+    pub(crate) files: Vec<PathBuf>,
+    /// The project's name [default: the file's `name`, or its folder's]
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) project_name: Option<String>,
+    /// Where relative paths begin [default: the first file's folder]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) project_directory: Option<PathBuf>,
+    /// Activate a profile
+    #[arg(long = "profile", value_name = "NAME")]
+    pub(crate) profiles: Vec<String>,
+    /// Take variables from this file in place of .env
+    #[arg(long = "env-file", value_name = "FILE")]
+    pub(crate) env_files: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) source: Source,
+    #[command(subcommand)]
+    pub(crate) verb: ComposeVerb,
+}
+
+/// The verbs of `compose`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ComposeVerb {
+    /// Create or update the services, and wait until they run
+    Up(UpFlags),
+    /// Remove the services, dependents first; volumes stay
+    Down {
+        /// Delete the volumes too, with their data
+        #[arg(short, long)]
+        volumes: bool,
+        /// Accepted; down always removes services that the files no longer have
+        #[arg(long)]
+        remove_orphans: bool,
+        #[command(flatten)]
+        which: Ending,
+    },
+    /// List the containers, and their machines
+    Ps(PsFlags),
+    /// Print the services' output, from all machines, in the order of time
+    Logs(LogsFlags),
+    /// Run a command in a service's container
+    Exec(ExecFlags),
+    /// Run a service once, with another command
+    Run(RunFlags),
+    /// Stop services, and start them again
+    Restart(Ending),
+    /// Stop services without removing them
+    Stop(Ending),
+    /// Start services that are stopped or have ended
+    Start {
+        /// The services [default: all]
+        services: Vec<String>,
+    },
+    /// Look for newer images, which the next `up` runs
+    Pull {
+        /// Go on if an image cannot be pulled
+        #[arg(long)]
+        ignore_pull_failures: bool,
+        /// Leave out images that can be built
+        #[arg(long)]
+        ignore_buildable: bool,
+        /// Print only errors
+        #[arg(short, long)]
+        quiet: bool,
+        /// The services [default: all]
+        services: Vec<String>,
+    },
+    /// Build images with this machine's Docker, and store them in the cluster
+    Build(BuildFlags),
+    /// Print the merged files, or the Kubernetes objects that they become
+    Config(ConfigFlags),
+}
+
+/// Which services end.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Ending {
+    /// Accepted without effect; each service has its stop_grace_period
+    #[arg(short, long, value_name = "SECONDS")]
+    pub(crate) timeout: Option<u64>,
+    /// The services [default: all]
+    pub(crate) services: Vec<String>,
+}
+
+/// What `up` and `run` share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Deploying {
+    /// Build images first
+    #[arg(long)]
+    pub(crate) build: bool,
+    /// Build no image, even a missing one
+    #[arg(long, conflicts_with = "build")]
+    pub(crate) no_build: bool,
+    /// Whether to look for newer images first
+    #[arg(long, value_parser = ["always", "missing", "policy"])]
+    pub(crate) pull: Option<String>,
+    /// Accepted; a pull prints one line
+    #[arg(long)]
+    pub(crate) quiet_pull: bool,
+    /// Leave alone the services that these depend on
+    #[arg(long)]
+    pub(crate) no_deps: bool,
+    /// Remove services that the files no longer have
+    #[arg(long)]
+    pub(crate) remove_orphans: bool,
+    /// The machine for services with host paths [default: the one on which `up` was first typed]
+    #[arg(long, value_name = "MACHINE")]
+    pub(crate) home: Option<String>,
+    /// Take over a project of this name that was brought up from another folder or machine
+    #[arg(long)]
+    pub(crate) adopt: bool,
+    /// Run without this refused attribute, from now on
+    #[arg(long, value_name = "ATTRIBUTE", value_delimiter = ',')]
+    pub(crate) ignore: Vec<String>,
+    /// Keep new volumes on two machines, from now on
+    #[arg(long)]
+    pub(crate) replicated: bool,
+    /// Copy the project's volumes from this machine's Docker, which keeps the originals
+    #[arg(long)]
+    pub(crate) import_volumes: bool,
+    /// Begin with empty volumes, although Docker has some of the project
+    #[arg(long, conflicts_with = "import_volumes")]
+    pub(crate) empty_volumes: bool,
+}
+
+/// Flags of `compose up`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct UpFlags {
+    /// Return once all runs, and show no logs
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Return once all is healthy
+    #[arg(long)]
+    pub(crate) wait: bool,
+    /// Wait for at most so long
+    #[arg(long, value_name = "SECONDS")]
+    pub(crate) wait_timeout: Option<u64>,
+    /// Replace the containers even if nothing has changed
+    #[arg(long)]
+    pub(crate) force_recreate: bool,
+    /// Leave the services that run as they are
+    #[arg(long, conflicts_with = "force_recreate")]
+    pub(crate) no_recreate: bool,
+    /// So many replicas, until the next `up`
+    #[arg(long, value_name = "SERVICE=COUNT", value_parser = scale)]
+    pub(crate) scale: Vec<(String, u64)>,
+    #[command(flatten)]
+    pub(crate) deploying: Deploying,
+    /// The services [default: all]
+    pub(crate) services: Vec<String>,
+}
+
+/// Flags of `compose ps`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PsFlags {
+    /// Also what is stopped or has completed
+    #[arg(short, long)]
+    pub(crate) all: bool,
+    /// Only the names of the pods
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    /// Only the names of the services
+    #[arg(long = "services")]
+    pub(crate) names: bool,
+    /// With json, one service a line
+    #[arg(long, default_value = "table", value_parser = ["table", "json"])]
+    pub(crate) format: String,
+    /// The services [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub(crate) named: Vec<String>,
+}
+
+/// Flags of `compose logs`.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct LogsFlags {
+    /// Keep printing, also from containers that start later
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Only so many of each container's last lines, or all
+    #[arg(short = 'n', long, value_name = "LINES", value_parser = tail)]
+    pub(crate) tail: Option<u64>,
+    /// Only lines newer than this, such as 10m
+    #[arg(long, value_name = "TIME", value_parser = units::duration)]
+    pub(crate) since: Option<Duration>,
+    /// Begin each line with its time
+    #[arg(short, long)]
+    pub(crate) timestamps: bool,
+    /// Leave out the services' names
+    #[arg(long)]
+    pub(crate) no_log_prefix: bool,
+    /// Accepted; there are no colours
+    #[arg(long)]
+    pub(crate) no_color: bool,
+    /// The services [default: all]
+    pub(crate) services: Vec<String>,
+}
+
+/// What `exec` and `run` share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Invocation {
+    /// Give the command no terminal
+    #[arg(short = 'T', long, alias = "no-TTY")]
+    pub(crate) no_tty: bool,
+    /// Accepted; the command gets a terminal if this program has one
+    #[arg(short, long)]
+    pub(crate) tty: bool,
+    /// Accepted; the command always gets the standard input
+    #[arg(short, long)]
+    pub(crate) interactive: bool,
+    /// Set a variable, or pass one of this shell
+    #[arg(short, long = "env", value_name = "NAME[=VALUE]")]
+    pub(crate) env: Vec<String>,
+    /// The user to run as (only `run` can)
+    #[arg(short, long)]
+    pub(crate) user: Option<String>,
+    /// The folder to run in
+    #[arg(short, long, value_name = "DIR")]
+    pub(crate) workdir: Option<String>,
+    /// The service, and then the command
+    #[arg(value_name = "SERVICE [COMMAND]", required = true, trailing_var_arg = true)]
+    pub(crate) words: Vec<String>,
+}
+
+/// Flags of `compose exec`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exits with the command's exit code.")]
+pub(crate) struct ExecFlags {
+    /// Which replica, from 1
+    #[arg(long, default_value_t = 1)]
+    pub(crate) index: usize,
+    #[command(flatten)]
+    pub(crate) invocation: Invocation,
+}
+
+/// Flags of `compose run`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exits with the command's exit code.")]
+pub(crate) struct RunFlags {
+    /// Delete the pod when it has ended
+    #[arg(long)]
+    pub(crate) rm: bool,
+    /// Print the pod's name, and return
+    #[arg(short, long, conflicts_with = "rm")]
+    pub(crate) detach: bool,
+    /// In place of the image's entry point
+    #[arg(long, value_name = "COMMAND")]
+    pub(crate) entrypoint: Option<String>,
+    #[command(flatten)]
+    pub(crate) deploying: Deploying,
+    #[command(flatten)]
+    pub(crate) invocation: Invocation,
+}
+
+/// Flags of `compose build`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct BuildFlags {
+    /// Use no cached layers
+    #[arg(long)]
+    pub(crate) no_cache: bool,
+    /// Look for newer base images
+    #[arg(long)]
+    pub(crate) pull: bool,
+    /// Print little
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    /// Set a build argument
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub(crate) build_arg: Vec<String>,
+    /// The services [default: all]
+    pub(crate) services: Vec<String>,
+}
+
+/// Flags of `compose config`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ConfigFlags {
+    /// How to print it
+    #[arg(long, default_value = "yaml", value_parser = ["yaml", "json"])]
+    pub(crate) format: String,
+    /// Print the Kubernetes objects, and what ties each service to a machine
+    #[arg(long, group = "part")]
+    pub(crate) objects: bool,
+    /// Only check the files
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    /// Print the names of the services
+    #[arg(long = "services", group = "part")]
+    pub(crate) names: bool,
+    /// Print the names of the volumes
+    #[arg(long, group = "part")]
+    pub(crate) volumes: bool,
+    /// Print the names of the images
+    #[arg(long, group = "part")]
+    pub(crate) images: bool,
+    /// Print the names of the profiles
+    #[arg(long, group = "part")]
+    pub(crate) profiles: bool,
+    /// The services [default: all]
+    #[arg(value_name = "SERVICE")]
+    pub(crate) named: Vec<String>,
+}
+
+fn scale(text: &str) -> Result<(String, u64), &'static str> {
+    let parts = text.split_once('=').and_then(|(name, count)| Some((name.to_owned(), count.parse().ok()?)));
+    parts.ok_or("write it as web=3")
+}
+
+/// `all` is more lines than a log has.
+fn tail(text: &str) -> Result<u64, &'static str> {
+    if text == "all" { Ok(i32::MAX as u64) } else { text.parse().map_err(|_| "write a number, or all") }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::args::{Args, Verb};
+
+    #[test]
+    fn flags_after_the_service_are_the_commands() {
+        let line = "skein compose -f a.yaml -p shop run --rm -e A=1 web ls -t --rm";
+        let Verb::Compose(flags) = Args::try_parse_from(line.split(' ')).unwrap().verb else { panic!("not compose") };
+        let ComposeVerb::Run(run) = &flags.verb else { panic!("not run") };
+        assert!(run.rm && !run.invocation.tty && flags.files == [PathBuf::from("a.yaml")]);
+        assert_eq!(run.invocation.words, ["web", "ls", "-t", "--rm"]);
+    }
+}

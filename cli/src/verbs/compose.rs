@@ -1,0 +1,185 @@
+//! `compose`: skein-compose reads the files and plans; this reads the disk and the cluster for it, and carries the plans out.
+
+mod images;
+mod logs;
+mod look;
+mod session;
+mod steps;
+mod up;
+
+use std::fmt::Display;
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use futures::future::join_all;
+use serde_json::Value;
+use skein_compose::{Cluster, Entry, Files, MAX_FILE_BYTES, Options, Problem, Project, plan};
+
+use crate::args::compose::{ComposeFlags, ComposeVerb, Ending};
+use crate::client::{Client, ClientError};
+use crate::failure::{FAILED, Failure};
+use crate::screen::printable;
+
+/// The kinds that change while services start and end.
+const CHANGING: [&str; 4] = ["Deployment", "DaemonSet", "Job", "Pod"];
+
+/// Runs a verb of `compose`. `config` needs no cluster, so a client's failure is its own only later.
+///
+/// # Errors
+/// When the files are wrong, the cluster refuses, or a service does not come up.
+pub(crate) async fn run(client: Result<Client, Failure>, flags: ComposeFlags) -> Result<(), Failure> {
+    let text = |text: std::ffi::OsString| text.into_string().ok();
+    let options = Options {
+        current: std::env::current_dir().map_err(|error| Failure::new(format!("the current folder: {error}")))?,
+        shell: std::env::vars_os().filter_map(|(name, value)| text(name).zip(text(value))).collect(),
+        files: flags.files,
+        env_files: flags.env_files,
+        folder: flags.project_directory,
+        name: flags.project_name,
+        profiles: flags.profiles,
+        services: Vec::new(),
+    };
+    match flags.verb {
+        ComposeVerb::Config(flags) => Box::pin(look::config(client.ok(), &load(&options, &flags.named)?, &flags)).await,
+        ComposeVerb::Up(flags) => Box::pin(up::up(&client?, &load(&options, &flags.services)?, &flags)).await,
+        ComposeVerb::Run(flags) => {
+            let project = load(&options, &flags.invocation.words[..1])?;
+            Box::pin(session::run(&client?, &project, &flags)).await
+        }
+        ComposeVerb::Build(flags) => Box::pin(images::build(&client?, &load(&options, &flags.services)?, &flags)).await,
+        ComposeVerb::Pull { ignore_pull_failures, ignore_buildable, quiet, services } => {
+            let how = images::Pulling { ignore_failures: ignore_pull_failures, ignore_buildable, quiet };
+            Box::pin(images::pull(&client?, &load(&options, &services)?, &services, how)).await
+        }
+        verb => Box::pin(without_files(&client?, &options, verb)).await,
+    }
+}
+
+/// The verbs for which the project's name is enough.
+async fn without_files(client: &Client, options: &Options, verb: ComposeVerb) -> Result<(), Failure> {
+    let name = skein_compose::name(options, &Disk).map_err(|problems| refusal(&problems))?;
+    let mut cluster = read(client, &name).await?;
+    if cluster.record(&name)?.is_none() {
+        note(format!("The cluster has no project {name}."));
+    }
+    let (named, stops, starts) = match verb {
+        ComposeVerb::Ps(flags) => return look::ps(client, &cluster, &flags).await,
+        ComposeVerb::Logs(flags) => return Box::pin(logs::logs(client, &mut cluster, &flags)).await,
+        ComposeVerb::Exec(flags) => return Box::pin(session::exec(client, &cluster, &flags)).await,
+        ComposeVerb::Down { volumes, which, .. } => {
+            let planned = plan::down(&cluster, &ending(which), volumes)?;
+            return steps::run(client, &mut cluster, &planned).await;
+        }
+        ComposeVerb::Stop(which) => (ending(which), true, false),
+        ComposeVerb::Restart(which) => (ending(which), true, true),
+        ComposeVerb::Start { services } => (services, false, true),
+        _ => return Err(Failure::usage("this verb needs the project's files")),
+    };
+    if stops {
+        let planned = plan::stop(&cluster, &named)?;
+        steps::run(client, &mut cluster, &planned).await?;
+    }
+    if starts {
+        let planned = plan::start(&cluster, &named)?;
+        steps::run(client, &mut cluster, &planned).await?;
+        up::wait(client, &mut cluster, &named, false, None).await?;
+    }
+    Ok(())
+}
+
+fn ending(which: Ending) -> Vec<String> {
+    if which.timeout.is_some() {
+        warn("--timeout has no effect: each service has its stop_grace_period");
+    }
+    which.services
+}
+
+/// Reads the project, with the profiles of these services active.
+fn load(options: &Options, services: &[String]) -> Result<Project, Failure> {
+    let options = Options { services: services.to_vec(), ..options.clone() };
+    let project = skein_compose::load(&options, &Disk).map_err(|problems| refusal(&problems))?;
+    project.warnings.iter().for_each(warn);
+    Ok(project)
+}
+
+/// Reads what the cluster has of a project.
+async fn read(client: &Client, project: &str) -> Result<Cluster, Failure> {
+    let mut cluster = Cluster::new(project);
+    let lists = cluster.lists();
+    read_lists(client, &mut cluster, &lists).await?;
+    for (kind, path) in Cluster::AROUND {
+        match client.get(path).await {
+            Err(ClientError::Refused { code: 403, .. }) => {}
+            answer => cluster.set(kind, &answer?),
+        }
+    }
+    Ok(cluster)
+}
+
+/// Reads the workloads and pods again.
+async fn refresh(client: &Client, cluster: &mut Cluster) -> Result<(), Failure> {
+    let mut lists = cluster.lists();
+    lists.retain(|list| CHANGING.contains(&list.0));
+    read_lists(client, cluster, &lists).await
+}
+
+async fn read_lists(client: &Client, cluster: &mut Cluster, lists: &[(&str, String)]) -> Result<(), Failure> {
+    let answers = join_all(lists.iter().map(|list| client.get(&list.1))).await;
+    for (list, answer) in lists.iter().zip(answers) {
+        match answer {
+            // The namespace does not exist yet.
+            Err(ClientError::Refused { code: 404, .. }) => cluster.set(list.0, &Value::Null),
+            answer => cluster.set(list.0, &answer?),
+        }
+    }
+    Ok(())
+}
+
+impl From<Problem> for Failure {
+    fn from(problem: Problem) -> Self {
+        Failure::new(printable(&problem.to_string()))
+    }
+}
+
+/// Prints all problems, and returns the failure that ends the command.
+fn refusal<T: Display>(problems: &[T]) -> Failure {
+    for problem in problems {
+        note(format!("skein: {problem}"));
+    }
+    Failure::exit(FAILED)
+}
+
+fn warn(what: impl Display) {
+    note(format!("warning: {what}"));
+}
+
+/// A line on stderr, which leaves stdout to what programs read.
+fn note(line: impl Display) {
+    // Without stderr there is nobody to tell.
+    let _ = writeln!(io::stderr(), "{}", printable(&line.to_string()));
+}
+
+/// This computer's files.
+struct Disk;
+
+impl Files for Disk {
+    fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        std::fs::File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn entry(&self, path: &Path) -> Option<Entry> {
+        match std::fs::metadata(path) {
+            Ok(found) if found.is_dir() => Some(Entry::Folder),
+            Ok(found) if found.is_file() => Some(Entry::File { mode: found.permissions().mode(), bytes: found.len() }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            _ => Some(Entry::Other),
+        }
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+        std::fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path())).collect()
+    }
+}

@@ -1,0 +1,205 @@
+//! `compose build` and `compose pull`, and all else for which Docker's own program is run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::process::Stdio;
+
+use skein_compose::plan::DockerVolume;
+use skein_compose::{Build, Image, Project, Record, familiar, hash, path_of, pulled};
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+
+use super::{note, read, warn};
+use crate::args::compose::{BuildFlags, Deploying};
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::verbs::image;
+
+/// For an image's name, what has arrived under it.
+type Arrived = BTreeMap<String, String>;
+
+/// The flags of `pull`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Pulling {
+    pub(super) ignore_failures: bool,
+    pub(super) ignore_buildable: bool,
+    pub(super) quiet: bool,
+}
+
+/// What `docker` prints.
+async fn docker(args: &[&str]) -> io::Result<String> {
+    let output = Command::new("docker").args(args).stdin(Stdio::null()).output().await?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
+}
+
+/// The project's volumes in this computer's Docker. A computer without Docker has none.
+pub(super) async fn docker_volumes(
+    project: &Project,
+    imports: bool,
+    is_new: bool,
+) -> Result<Vec<DockerVolume>, Failure> {
+    let config = project.config(&[]);
+    let all = config["volumes"].as_object().into_iter().flatten();
+    let wanted: Vec<&str> = all.filter_map(|(_, volume)| volume["name"].as_str()).collect();
+    if wanted.is_empty() {
+        return Ok(Vec::new());
+    }
+    let listed = match docker(&["volume", "ls", "--quiet"]).await {
+        Ok(listed) => listed,
+        Err(error) if imports => return Err(image::no_docker(&error).next("run this where docker volume ls works")),
+        Err(error) => {
+            if is_new && error.kind() != io::ErrorKind::NotFound {
+                warn(format!("Docker does not say whether it has volumes of this project: {error}"));
+            }
+            return Ok(Vec::new());
+        }
+    };
+    let mut volumes = Vec::new();
+    for name in listed.lines().filter(|name| wanted.contains(name)) {
+        let filter = format!("--filter=volume={name}");
+        let users = docker(&["ps", "--format={{.Names}}", filter.as_str()]).await;
+        let users = users.map_err(|error| image::no_docker(&error))?;
+        volumes.push(DockerVolume { name: name.to_owned(), users: users.lines().map(str::to_owned).collect() });
+    }
+    if imports && is_new && volumes.is_empty() {
+        return Err(Failure::new(format!("this machine's Docker has none of the volumes {}", wanted.join(", ")))
+            .next("docker volume ls lists them; if the project had another name, give it with -p"));
+    }
+    Ok(volumes)
+}
+
+/// The ids of the cluster's images of a name.
+async fn ids(client: &Client, name: &str) -> Result<BTreeSet<String>, Failure> {
+    let (overview, name) = (image::overview(client).await?, familiar(name));
+    let rows = overview["images"].as_array().into_iter().flatten();
+    Ok(rows.filter(|row| row["name"] == name.as_str()).map(|row| row["id"].to_string()).collect())
+}
+
+async fn pull_one(client: &Client, name: &str, arrived: &mut Arrived) -> Result<(), Failure> {
+    let before = ids(client, name).await?;
+    Box::pin(image::pull(client, name)).await?;
+    let after = ids(client, name).await?;
+    arrived.extend(pulled(&before, &after).map(|id| (familiar(name), id)));
+    Ok(())
+}
+
+/// Builds an image and pushes it, so that the cluster has it before a pod asks. Returns its name and what identifies it.
+async fn build_one(
+    client: &Client,
+    (name, build): (&str, &Build),
+    more: &[String],
+    record: Option<&Record>,
+) -> Result<(String, String), Failure> {
+    note(format!("Building {name}."));
+    let mut command = Command::new("docker");
+    // The context comes last.
+    let (flags, context) = build.args.split_at(build.args.len().saturating_sub(1));
+    command.args(flags).args(more).args(context).stdout(io::stderr()).kill_on_drop(true);
+    command.stdin(if build.input.is_some() { Stdio::piped() } else { Stdio::null() });
+    let mut building = command.spawn().map_err(|error| image::no_docker(&error))?;
+    if let (Some(mut input), Some(text)) = (building.stdin.take(), &build.input) {
+        input.write_all(text.as_bytes()).await.map_err(|error| image::no_docker(&error))?;
+    }
+    if !building.wait().await.map_err(|error| image::no_docker(&error))?.success() {
+        return Err(Failure::new(format!("Docker cannot build {name}")).next("its output above says why"));
+    }
+    // An image's own id may differ between builds that give the same files and settings.
+    let facts = docker(&["image", "inspect", "--format={{json .RootFS}}{{json .Config}}", name]).await;
+    let id = hash(&facts.map_err(|error| image::no_docker(&error))?);
+    let is_known = record.is_some_and(|record| record.images.get(&familiar(name)) == Some(&id));
+    if !is_known || ids(client, name).await?.is_empty() {
+        note(Box::pin(image::push(client, name, None)).await?);
+    }
+    Ok((familiar(name), id))
+}
+
+/// Builds and pulls what `up` needs first. The nodes pull what is merely missing.
+pub(super) async fn provide(
+    client: &Client,
+    images: &[Image],
+    flags: &Deploying,
+    record: Option<&Record>,
+) -> Result<Arrived, Failure> {
+    let (mut arrived, mut seen) = (Arrived::new(), BTreeSet::new());
+    let is_built = |name: &str| images.iter().any(|other| other.name == name && other.build.is_some());
+    for one in images {
+        let pulls = match flags.pull.as_deref() {
+            Some("always") => one.can_pull,
+            Some("missing") => false,
+            _ => one.can_pull && one.pulls_always,
+        };
+        if (one.build.is_none() && is_built(&one.name)) || !seen.insert(one.name.as_str()) {
+            continue;
+        }
+        let Some(build) = one.build.as_ref().filter(|_| !flags.no_build) else {
+            if pulls {
+                note(format!("Pulling {}.", one.name));
+                pull_one(client, &one.name, &mut arrived).await?;
+            }
+            continue;
+        };
+        let mut builds = flags.build || one.builds_always;
+        if !builds && (pulls || ids(client, &one.name).await?.is_empty()) {
+            // As in Docker, what no registry has is built.
+            builds = !one.can_pull || pull_one(client, &one.name, &mut arrived).await.is_err();
+        }
+        if builds {
+            let (name, id) = Box::pin(build_one(client, (one.name.as_str(), build), &[], record)).await?;
+            arrived.insert(name, id);
+        }
+    }
+    Ok(arrived)
+}
+
+/// Notes new images in the project's record, so that the next `up` replaces their pods.
+async fn remember(client: &Client, project: &Project, arrived: Arrived) -> Result<(), Failure> {
+    let cluster = read(client, &project.name).await?;
+    if let Some(mut record) = cluster.record(&project.name)?.filter(|_| !arrived.is_empty()) {
+        record.images.extend(arrived);
+        let secret = record.secret();
+        client.apply(&path_of(&secret), &secret, false).await?;
+    }
+    Ok(())
+}
+
+/// Runs `build`.
+pub(super) async fn build(client: &Client, project: &Project, flags: &BuildFlags) -> Result<(), Failure> {
+    let switches = [(flags.no_cache, "--no-cache"), (flags.pull, "--pull"), (flags.quiet, "--quiet")];
+    let mut more: Vec<String> = switches.iter().filter(|switch| switch.0).map(|switch| switch.1.to_owned()).collect();
+    more.extend(flags.build_arg.iter().map(|arg| format!("--build-arg={arg}")));
+    let images = project.images(&project.select(&flags.services, false));
+    if images.iter().all(|one| one.build.is_none()) {
+        warn("no service has a build");
+    }
+    for one in &images {
+        if let Some(build) = &one.build {
+            let built = Box::pin(build_one(client, (one.name.as_str(), build), &more, None)).await?;
+            remember(client, project, Arrived::from([built])).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Runs `pull`.
+pub(super) async fn pull(client: &Client, project: &Project, services: &[String], how: Pulling) -> Result<(), Failure> {
+    let (mut arrived, mut seen, mut outcome) = (Arrived::new(), BTreeSet::new(), Ok(()));
+    for one in project.images(&project.select(services, false)) {
+        if !one.can_pull || (how.ignore_buildable && one.build.is_some()) || !seen.insert(one.name.clone()) {
+            continue;
+        }
+        match pull_one(client, &one.name, &mut arrived).await {
+            Ok(()) if how.quiet => {}
+            Ok(()) => note(format!("The cluster has {}.", one.name)),
+            Err(failure) if how.ignore_failures || one.build.is_some() => warn(failure),
+            Err(failure) => {
+                outcome = Err(failure);
+                break;
+            }
+        }
+    }
+    remember(client, project, arrived).await?;
+    outcome
+}

@@ -1,0 +1,184 @@
+//! `compose logs`: first what the containers have printed, in the order of time, and then what they print.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use http_body_util::BodyExt as _;
+use skein_compose::Cluster;
+use skein_compose::progress::{self, Container, Stage};
+
+use super::{refresh, warn};
+use crate::args::compose::LogsFlags;
+use crate::client::{Client, ClientError, encode};
+use crate::failure::Failure;
+use crate::screen::print;
+use crate::verbs::logs::whole_lines;
+
+/// How often `--follow` looks for new containers.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The most that is sorted by time, in bytes. More is printed in parts, each in order.
+const MAX_SORTED_BYTES: usize = 64 << 20;
+
+/// One container's log.
+#[derive(Debug, Clone)]
+struct Log {
+    path: String,
+    prefix: String,
+    /// The time of the last line that was printed, as [`sortable`] has it.
+    last: Option<String>,
+    /// Its container's stage and restarts when it was last read to its end.
+    read_at: Option<(Stage, u64)>,
+    is_open: bool,
+}
+
+/// The path of a container's log, with the start of its query.
+pub(super) fn path(namespace: &str, pod: &str, container: &str) -> String {
+    format!("/api/v1/namespaces/{}/pods/{}/log?container={}", encode(namespace), encode(pod), encode(container))
+}
+
+/// A time with all nine digits of its fraction, so that later ones sort later.
+fn sortable(time: &str) -> String {
+    let time = time.trim_end_matches('Z');
+    let (seconds, fraction) = time.split_once('.').unwrap_or((time, ""));
+    format!("{seconds}.{fraction:0<9}Z")
+}
+
+impl Log {
+    fn query(&self, flags: &LogsFlags, follow: bool) -> String {
+        let mut path = format!("{}&timestamps=true&follow={follow}", self.path);
+        match self.last.as_ref().and_then(|last| last.split_once('.')) {
+            Some((seconds, _)) => path.push_str(&format!("&sinceTime={}Z", encode(seconds))),
+            None => {
+                path.extend(flags.tail.map(|lines| format!("&tailLines={lines}")));
+                path.extend(flags.since.map(|since| format!("&sinceSeconds={}", since.as_secs().max(1))));
+            }
+        }
+        path
+    }
+
+    /// The lines of a text that are newer than `after`, each with its time.
+    fn lines(&mut self, text: &str, after: Option<&str>, flags: &LogsFlags) -> Vec<(String, String)> {
+        let mut lines = Vec::new();
+        for line in text.lines() {
+            // The rest of a line that was too long has no time of its own.
+            let timed = line.split_once(' ').filter(|(time, _)| time.ends_with('Z') && time.contains('T'));
+            let time = timed.map(|(time, _)| sortable(time)).or_else(|| self.last.clone()).unwrap_or_default();
+            if after.is_none_or(|after| time.as_str() > after) {
+                let shown = timed.filter(|_| !flags.timestamps).map_or(line, |(_, rest)| rest);
+                lines.push((time.clone(), format!("{}{shown}\n", self.prefix)));
+                self.last = Some(time);
+            }
+        }
+        lines
+    }
+
+    /// Prints until the container ends. A broken connection is no error: the log is opened again.
+    async fn follow(mut self, client: &Client, flags: &LogsFlags) -> Result<Log, Failure> {
+        let (after, mut rest) = (self.last.clone(), Vec::new());
+        if let Ok(mut body) = client.stream(&self.query(flags, true)).await {
+            while let Some(Ok(frame)) = body.frame().await {
+                let whole = frame.data_ref().map(|bytes| whole_lines(&mut rest, bytes, "")).unwrap_or_default();
+                for (_, line) in self.lines(&String::from_utf8_lossy(&whole), after.as_deref(), flags) {
+                    print(&line)?;
+                }
+            }
+        }
+        self.is_open = false;
+        Ok(self)
+    }
+}
+
+/// The containers that have started, each with a log that is not read yet, and whether any service still runs.
+fn started(cluster: &Cluster, flags: &LogsFlags) -> Result<(Vec<(Container, Log)>, bool), Failure> {
+    let services = progress::services(cluster, &flags.services)?;
+    let width = services.iter().map(|service| service.service.len()).max().unwrap_or(0) + 2;
+    let mut all = Vec::new();
+    for service in &services {
+        for (index, one) in service.containers.iter().enumerate() {
+            let name = format!("{}-{}", service.service, index + 1);
+            let prefix = if flags.no_log_prefix { String::new() } else { format!("{name:width$} | ") };
+            let path = path(&cluster.namespace, &one.name, &one.container);
+            if !matches!(one.state, Stage::Waiting | Stage::Stuck) {
+                all.push((one.clone(), Log { path, prefix, last: None, read_at: None, is_open: false }));
+            }
+        }
+    }
+    let is_over = |stage: Stage| matches!(stage, Stage::Completed | Stage::Failed | Stage::Stopped);
+    Ok((all, services.iter().any(|service| !is_over(service.state))))
+}
+
+fn print_sorted(lines: &mut Vec<(String, String)>) -> Result<(), Failure> {
+    lines.sort_by(|one, other| one.0.cmp(&other.0));
+    print(&lines.drain(..).map(|line| line.1).collect::<String>())
+}
+
+/// Runs `logs`.
+pub(super) async fn logs(client: &Client, cluster: &mut Cluster, flags: &LogsFlags) -> Result<(), Failure> {
+    let (mut logs, mut lines, mut bytes) = (BTreeMap::<String, Log>::new(), Vec::new(), 0);
+    for (container, mut log) in started(cluster, flags)?.0 {
+        match client.text(&log.query(flags, false)).await {
+            Ok(text) => {
+                bytes += text.len();
+                lines.extend(log.lines(&text, None, flags));
+            }
+            Err(error @ ClientError::Refused { .. }) => warn(format!("{}: {error}", container.name)),
+            Err(error) => return Err(error.into()),
+        }
+        if bytes > MAX_SORTED_BYTES {
+            bytes = 0;
+            print_sorted(&mut lines)?;
+        }
+        logs.insert(log.path.clone(), log);
+    }
+    print_sorted(&mut lines)?;
+    if flags.follow { Box::pin(follow(client, cluster, flags, logs)).await } else { Ok(()) }
+}
+
+async fn follow(
+    client: &Client,
+    cluster: &mut Cluster,
+    flags: &LogsFlags,
+    mut logs: BTreeMap<String, Log>,
+) -> Result<(), Failure> {
+    let mut open = FuturesUnordered::new();
+    loop {
+        let (containers, is_running) = started(cluster, flags)?;
+        logs.retain(|path, log| log.is_open || containers.iter().any(|one| one.1.path == *path));
+        for (container, new) in containers {
+            let log = logs.entry(new.path.clone()).or_insert(new);
+            let now = Some((container.state, container.restarts));
+            if !log.is_open && (log.read_at != now || matches!(container.state, Stage::Started | Stage::Running)) {
+                (log.is_open, log.read_at) = (true, now);
+                open.push(log.clone().follow(client, flags));
+            }
+        }
+        if open.is_empty() && !is_running {
+            return Ok(());
+        }
+        let deadline = tokio::time::Instant::now() + LOOK_EVERY;
+        while let Ok(Some(ended)) = tokio::time::timeout_at(deadline, open.next()).await {
+            let log = ended?;
+            logs.insert(log.path.clone(), log);
+        }
+        tokio::time::sleep_until(deadline).await;
+        refresh(client, cluster).await?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_that_is_opened_again_repeats_no_line() {
+        let mut log = Log { path: String::new(), prefix: "a | ".into(), last: None, read_at: None, is_open: false };
+        let (flags, text) = (LogsFlags::default(), "2026-01-01T00:00:01Z one\n2026-01-01T00:00:01.5Z two\n");
+        assert_eq!(log.lines(text, None, &flags).len(), 2);
+        assert!(log.query(&flags, true).ends_with("&sinceTime=2026-01-01T00%3A00%3A01Z"));
+        let after = log.last.clone();
+        let lines = log.lines(&format!("{text}2026-01-01T00:00:01.51Z three\n"), after.as_deref(), &flags);
+        assert_eq!(lines.into_iter().map(|line| line.1).collect::<Vec<_>>(), ["a | three\n"]);
+    }
+}

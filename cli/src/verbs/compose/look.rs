@@ -1,0 +1,112 @@
+//! `compose config` and `compose ps`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use skein_compose::progress::{self, Stage};
+use skein_compose::{Cluster, Project, Setting, plan, translate};
+
+use super::{Disk, read, refusal, up, warn};
+use crate::args::compose::{ConfigFlags, PsFlags};
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::screen::{Screen, print, printable};
+use crate::table::Table;
+use crate::verbs::status;
+
+/// Runs `config`.
+pub(super) async fn config(client: Option<Client>, project: &Project, flags: &ConfigFlags) -> Result<(), Failure> {
+    let config = project.config(&flags.named);
+    let keys = |kind: &str| -> Vec<String> {
+        config[kind].as_object().into_iter().flatten().map(|(name, _)| format!("{name}\n")).collect()
+    };
+    let text = if flags.objects {
+        let objects = Box::pin(objects(client, project)).await?;
+        if flags.format == "json" {
+            format!("{:#}\n", json!({"apiVersion": "v1", "kind": "List", "items": objects}))
+        } else {
+            objects.iter().map(document).collect::<Result<String, Failure>>()?
+        }
+    } else if flags.names {
+        keys("services").concat()
+    } else if flags.volumes {
+        keys("volumes").concat()
+    } else if flags.images {
+        project.select(&flags.named, true).iter().map(|service| project.image(service) + "\n").collect()
+    } else if flags.profiles {
+        project.profiles.iter().map(|name| name.clone() + "\n").collect()
+    } else if flags.format == "json" {
+        format!("{config:#}\n")
+    } else {
+        serde_yaml_ng::to_string(&config).map_err(Failure::new)?
+    };
+    if flags.quiet { Ok(()) } else { print(&text) }
+}
+
+fn document(object: &Value) -> Result<String, Failure> {
+    let ties: String = progress::ties(object).iter().map(|tie| format!("# Tied by {}.\n", printable(tie))).collect();
+    Ok(format!("---\n{ties}{}", serde_yaml_ng::to_string(object).map_err(Failure::new)?))
+}
+
+/// The objects that `up` would make. Without a cluster, this computer stands for the project's home.
+async fn objects(client: Option<Client>, project: &Project) -> Result<Vec<Value>, Failure> {
+    let (mut cluster, mut machine) = (Cluster::new(&project.name), None);
+    if let Some(client) = &client {
+        match status::read(client).await {
+            Ok(status) => {
+                machine = up::machine(client, &status);
+                cluster = read(client, &project.name).await?;
+            }
+            Err(failure) => warn(format!("these are the objects for an empty cluster: {failure}")),
+        }
+    }
+    let mut request = up::request(machine)?;
+    request.adopt = true;
+    let mut record = plan::record(project, &Disk, &cluster, &request)?;
+    record.home.get_or_insert(request.hostname);
+    let (scale, present) = (BTreeMap::new(), BTreeSet::from_iter(project.services()));
+    let setting = Setting { record: &record, cluster: &cluster, is_at_home: false, scale: &scale, present: &present };
+    let translation = translate(project, &Disk, setting).map_err(|problems| refusal(&problems))?;
+    translation.warnings.iter().for_each(warn);
+    Ok(translation.objects)
+}
+
+/// Runs `ps`.
+pub(super) async fn ps(client: &Client, cluster: &Cluster, flags: &PsFlags) -> Result<(), Failure> {
+    let mut services = progress::services(cluster, &flags.named)?;
+    for service in services.iter().filter(|service| service.is_mixed) {
+        warn(format!("{} is a mix of two `up`s, or was edited; the next `up` mends it", service.service));
+    }
+    services.retain(|service| flags.all || !matches!(service.state, Stage::Completed | Stage::Stopped));
+    let lines: Vec<String> = if flags.names {
+        services.iter().map(|service| printable(&service.service)).collect()
+    } else if flags.quiet {
+        services.iter().flat_map(|service| &service.containers).map(|one| one.name.clone()).collect()
+    } else if flags.format == "json" {
+        services.iter().map(|service| json!(service).to_string()).collect()
+    } else {
+        let mut table = Table::new(&["NAME", "IMAGE", "SERVICE", "MACHINE", "STATUS", "PORTS"]);
+        for service in &services {
+            let ports = service.ports.join(", ");
+            let row = |name: &str, machine: &str, status: &str| {
+                let cells = [name, service.image.as_str(), service.service.as_str(), machine, status, ports.as_str()];
+                cells.map(str::to_owned).to_vec()
+            };
+            table.rows.extend(service.containers.iter().map(|one| row(&one.name, &one.machine, &one.status)));
+            table.rows.extend(service.containers.is_empty().then(|| row("-", "-", &service.status)));
+        }
+        table.lines()
+    };
+    Screen::stdout().print_lines(lines)?;
+    warn_of_troubles(client, cluster).await
+}
+
+/// Repeats what `skein status` says about the project, such as a machine on which a port is taken.
+pub(super) async fn warn_of_troubles(client: &Client, cluster: &Cluster) -> Result<(), Failure> {
+    for trouble in status::read(client).await?.troubles {
+        if trouble.about.as_ref().is_some_and(|about| about.namespace == cluster.namespace) {
+            warn(format!("{} {}", trouble.title, trouble.detail));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,221 @@
+//! `compose up`: plans, has the cluster try the objects, applies them, and waits.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use skein_compose::plan::{self, OldVolumes, Request, Up};
+use skein_compose::progress::{self, Service, Stage};
+use skein_compose::{Cluster, Project, path_of};
+use skein_web::status::Status;
+use tokio::time::{Instant, sleep};
+
+use super::steps::{self, ASK_EVERY};
+use super::{Disk, images, logs, look, note, read, refresh, refusal, warn};
+use crate::args::compose::{Deploying, LogsFlags, UpFlags};
+use crate::client::{Client, ClientError};
+use crate::failure::Failure;
+use crate::screen::Screen;
+use crate::table::Table;
+use crate::verbs::status;
+
+/// How long `up` waits while nothing at all changes, unless a Job that others need runs.
+pub(super) const STANDSTILL_LIMIT: Duration = Duration::from_secs(900);
+/// The exit code after Ctrl-C.
+pub(super) const INTERRUPTED: u8 = 130;
+
+/// Runs `up`.
+///
+/// # Errors
+/// When the project is refused, or a service does not come up.
+pub(super) async fn up(client: &Client, project: &Project, flags: &UpFlags) -> Result<(), Failure> {
+    let status = status::read(client).await?;
+    let request = Request {
+        services: flags.services.clone(),
+        scale: flags.scale.iter().cloned().collect(),
+        force_recreate: flags.force_recreate,
+        no_recreate: flags.no_recreate,
+        ..request(machine(client, &status))?
+    };
+    let (mut cluster, planned) = Box::pin(deploy(client, project, &flags.deploying, request)).await?;
+    let config = project.config(&[]);
+    let attached = planned.services.iter().filter(|name| config["services"][name.as_str()]["attach"] != false);
+    let following = LogsFlags { follow: true, services: attached.cloned().collect(), ..LogsFlags::default() };
+    let watch = async {
+        let limit = flags.wait_timeout.filter(|seconds| *seconds > 0).map(Duration::from_secs);
+        wait(client, &mut cluster, &planned.services, flags.wait, limit).await?;
+        cluster = read(client, &project.name).await?;
+        tell(&cluster, &status.machine)?;
+        look::warn_of_troubles(client, &cluster).await?;
+        if flags.detach || flags.wait || following.services.is_empty() {
+            return Ok(());
+        }
+        logs::logs(client, &mut cluster, &following).await
+    };
+    tokio::select! {
+        outcome = Box::pin(watch) => outcome,
+        _ = tokio::signal::ctrl_c() => {
+            note("The services go on. To end them: skein compose down");
+            Err(Failure::exit(INTERRUPTED))
+        }
+    }
+}
+
+/// This computer's name, in small letters and without its domain.
+pub(super) fn hostname() -> Result<String, Failure> {
+    let name = nix::unistd::gethostname().map_err(|error| Failure::new(format!("this computer's name: {error}")))?;
+    Ok(name.to_string_lossy().split('.').next().unwrap_or("").to_lowercase())
+}
+
+/// The node that this computer is. A kubeconfig does not tell, so then one must have both its name and its address.
+pub(super) fn machine(client: &Client, status: &Status) -> Option<String> {
+    if client.remote().is_none() {
+        return Some(status.machine.clone());
+    }
+    let name = hostname().ok()?;
+    let address: SocketAddr = status.machines.iter().find(|machine| machine.name == name)?.api.parse().ok()?;
+    UdpSocket::bind((address.ip(), 0)).is_ok().then_some(name)
+}
+
+/// Who asks, and where.
+pub(super) fn request(machine: Option<String>) -> Result<Request, Failure> {
+    let mut random = [0_u8; 16];
+    getrandom::fill(&mut random).map_err(|error| Failure::new(format!("there are no random numbers: {error}")))?;
+    Ok(Request {
+        machine,
+        hostname: hostname()?,
+        user: std::env::var("SUDO_USER").or_else(|_| std::env::var("USER")).unwrap_or_else(|_| "somebody".to_owned()),
+        now_s: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()),
+        random: format!("{:032x}", u128::from_le_bytes(random)),
+        ..Request::default()
+    })
+}
+
+/// Whether a program of this computer has a port.
+fn listens(address: &str, port: u16, protocol: &str) -> bool {
+    let error = match protocol {
+        "TCP" => TcpListener::bind((address, port)).err(),
+        "UDP" => UdpSocket::bind((address, port)).err(),
+        _ => None,
+    };
+    error.is_some_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+}
+
+/// Makes the cluster as the files say. All that can be refused is refused before the first service changes.
+pub(super) async fn deploy(
+    client: &Client,
+    project: &Project,
+    flags: &Deploying,
+    request: Request,
+) -> Result<(Cluster, Up), Failure> {
+    let mut cluster = read(client, &project.name).await?;
+    let record = cluster.record(&project.name)?;
+    let mut request = Request {
+        no_deps: flags.no_deps,
+        home: flags.home.clone(),
+        adopt: flags.adopt,
+        replicated: flags.replicated,
+        ignore: flags.ignore.clone(),
+        remove_orphans: flags.remove_orphans,
+        old_volumes: match (flags.import_volumes, flags.empty_volumes) {
+            (true, _) => OldVolumes::Import,
+            (_, true) => OldVolumes::Leave,
+            _ => OldVolumes::Ask,
+        },
+        docker_volumes: images::docker_volumes(project, flags.import_volumes, record.is_none()).await?,
+        ..request
+    };
+    let mut planned = plan::up(project, &Disk, &cluster, &request, &listens).map_err(|all| refusal(&all))?;
+    planned.translation.warnings.iter().for_each(warn);
+    let chosen = project.select(&request.services, !request.no_deps);
+    request.images = Box::pin(images::provide(client, &project.images(&chosen), flags, record.as_ref())).await?;
+    if !request.images.is_empty() {
+        // A build takes long enough for the cluster to have changed.
+        cluster = read(client, &project.name).await?;
+        planned = plan::up(project, &Disk, &cluster, &request, &listens).map_err(|all| refusal(&all))?;
+    }
+    try_out(client, &planned).await?;
+    steps::run(client, &mut cluster, &planned.steps).await?;
+    Ok((cluster, planned))
+}
+
+async fn try_out(client: &Client, planned: &Up) -> Result<(), Failure> {
+    if let Some(namespace) = &planned.namespace
+        && matches!(client.get(&path_of(namespace)).await, Err(ClientError::Refused { code: 404, .. }))
+    {
+        client.apply(&path_of(namespace), namespace, false).await?;
+    }
+    let mut refusals = Vec::new();
+    for object in &planned.trials {
+        match client.apply(&path_of(object), object, true).await {
+            Ok(_) => {}
+            Err(ClientError::Refused { code: 400 | 403 | 422, message, .. }) => refusals.push(message),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if refusals.is_empty() { Ok(()) } else { Err(refusal(&refusals)) }
+}
+
+/// Shows how far the services are, until all run, or with `healthy` until all are healthy.
+pub(super) async fn wait(
+    client: &Client,
+    cluster: &mut Cluster,
+    named: &[String],
+    healthy: bool,
+    limit: Option<Duration>,
+) -> Result<(), Failure> {
+    let (begun, mut changed, mut screen) = (Instant::now(), Instant::now(), Screen::stdout());
+    let mut known: BTreeMap<String, (String, Stage, Instant)> = BTreeMap::new();
+    loop {
+        refresh(client, cluster).await?;
+        let services = progress::services(cluster, named)?;
+        if screen.is_terminal() {
+            screen.draw(&lines(&services))?;
+        }
+        let mut open = Vec::new();
+        for service in &services {
+            let new = || (String::new(), service.state, Instant::now());
+            let (words, stage, since) = known.entry(service.service.clone()).or_insert_with(new);
+            if *stage != service.state {
+                (*stage, *since) = (service.state, Instant::now());
+            }
+            if *words != service.status {
+                words.clone_from(&service.status);
+                changed = Instant::now();
+                if !screen.is_terminal() {
+                    note(format!("{}: {}", service.service, service.status));
+                }
+            }
+            let next = format!("see: skein compose logs {}", service.service);
+            if !service.is_up(healthy, since.elapsed().as_secs()).map_err(|why| Failure::new(why).next(next))? {
+                open.push(service);
+            }
+        }
+        let Some(first) = open.first() else { return Ok(()) };
+        let is_stuck = changed.elapsed() > STANDSTILL_LIMIT && open.iter().all(|one| one.state != Stage::Running);
+        if limit.map_or(is_stuck, |limit| begun.elapsed() > limit) {
+            return Err(Failure::new(format!("{} is not up: {}", first.service, first.status))
+                .next("the cluster keeps trying; see: skein compose ps"));
+        }
+        sleep(ASK_EVERY).await;
+    }
+}
+
+fn lines(services: &[Service]) -> Vec<String> {
+    let mut table = Table::new(&["SERVICE", "MACHINE", "STATUS"]);
+    for service in services {
+        let machines: Vec<&str> = service.containers.iter().map(|one| one.machine.as_str()).collect();
+        table.rows.push(vec![service.service.clone(), machines.join(" "), service.status.clone()]);
+    }
+    table.lines()
+}
+
+/// The addresses to open, and what would survive.
+fn tell(cluster: &Cluster, machine: &str) -> Result<(), Failure> {
+    let mut table = Table::new(&["SERVICE", "ADDRESS"]);
+    table.rows = progress::addresses(cluster, machine).into_iter().map(Vec::from).collect();
+    let mut all = if table.rows.is_empty() { Vec::new() } else { table.lines() };
+    all.extend(progress::survival(cluster).iter().map(|line| crate::screen::printable(line)));
+    Screen::stdout().print_lines(all)
+}
