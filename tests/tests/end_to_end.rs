@@ -13,6 +13,7 @@ mod caught;
 mod claims;
 mod clients;
 mod cloned_disk;
+mod compose;
 mod copies;
 mod cuts;
 mod demo;

@@ -24,6 +24,9 @@ pub(crate) struct ComposeFlags {
     /// Take variables from this file in place of .env
     #[arg(long = "env-file", value_name = "FILE")]
     pub(crate) env_files: Vec<PathBuf>,
+    /// With quiet, do not show how services start
+    #[arg(long, default_value = "auto", value_parser = ["auto", "plain", "quiet"])]
+    pub(crate) progress: String,
     #[command(flatten)]
     pub(crate) source: Source,
     #[command(subcommand)]

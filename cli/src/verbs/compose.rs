@@ -8,7 +8,7 @@ mod steps;
 mod up;
 
 use std::fmt::Display;
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -16,6 +16,7 @@ use futures::future::join_all;
 use serde_json::Value;
 use skein_compose::{Cluster, Entry, Files, MAX_FILE_BYTES, Options, Problem, Project, plan};
 
+use self::up::Shown;
 use crate::args::compose::{ComposeFlags, ComposeVerb, Ending};
 use crate::client::{Client, ClientError};
 use crate::failure::{FAILED, Failure};
@@ -40,24 +41,29 @@ pub(crate) async fn run(client: Result<Client, Failure>, flags: ComposeFlags) ->
         profiles: flags.profiles,
         services: Vec::new(),
     };
+    let shown = match flags.progress.as_str() {
+        "quiet" => Shown::Nothing,
+        "auto" if io::stdout().is_terminal() => Shown::Table,
+        _ => Shown::Lines,
+    };
     match flags.verb {
         ComposeVerb::Config(flags) => Box::pin(look::config(client.ok(), &load(&options, &flags.named)?, &flags)).await,
-        ComposeVerb::Up(flags) => Box::pin(up::up(&client?, &load(&options, &flags.services)?, &flags)).await,
+        ComposeVerb::Up(flags) => Box::pin(up::up(&client?, &load(&options, &flags.services)?, &flags, shown)).await,
         ComposeVerb::Run(flags) => {
             let project = load(&options, &flags.invocation.words[..1])?;
-            Box::pin(session::run(&client?, &project, &flags)).await
+            Box::pin(session::run(&client?, &project, &flags, shown)).await
         }
         ComposeVerb::Build(flags) => Box::pin(images::build(&client?, &load(&options, &flags.services)?, &flags)).await,
         ComposeVerb::Pull { ignore_pull_failures, ignore_buildable, quiet, services } => {
             let how = images::Pulling { ignore_failures: ignore_pull_failures, ignore_buildable, quiet };
             Box::pin(images::pull(&client?, &load(&options, &services)?, &services, how)).await
         }
-        verb => Box::pin(without_files(&client?, &options, verb)).await,
+        verb => Box::pin(without_files(&client?, &options, verb, shown)).await,
     }
 }
 
 /// The verbs for which the project's name is enough.
-async fn without_files(client: &Client, options: &Options, verb: ComposeVerb) -> Result<(), Failure> {
+async fn without_files(client: &Client, options: &Options, verb: ComposeVerb, shown: Shown) -> Result<(), Failure> {
     let name = skein_compose::name(options, &Disk).map_err(|problems| refusal(&problems))?;
     let mut cluster = read(client, &name).await?;
     if cluster.record(&name)?.is_none() {
@@ -83,7 +89,7 @@ async fn without_files(client: &Client, options: &Options, verb: ComposeVerb) ->
     if starts {
         let planned = plan::start(&cluster, &named)?;
         steps::run(client, &mut cluster, &planned).await?;
-        up::wait(client, &mut cluster, &named, false, None).await?;
+        up::wait(client, &mut cluster, &named, false, None, shown).await?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use skein_compose::{Cluster, Project, path_of};
 use tokio::time::{Instant, sleep};
 
 use super::steps::{self, ASK_EVERY};
-use super::up::{self, INTERRUPTED, STANDSTILL_LIMIT};
+use super::up::{self, INTERRUPTED, STANDSTILL_LIMIT, Shown};
 use super::{logs, note};
 use crate::args::compose::{ExecFlags, Invocation, RunFlags};
 use crate::client::{Client, ClientError, encode};
@@ -76,7 +76,7 @@ pub(super) async fn exec(client: &Client, cluster: &Cluster, flags: &ExecFlags) 
 }
 
 /// Runs `run`.
-pub(super) async fn run(client: &Client, project: &Project, flags: &RunFlags) -> Result<(), Failure> {
+pub(super) async fn run(client: &Client, project: &Project, flags: &RunFlags, shown: Shown) -> Result<(), Failure> {
     let invocation = &flags.invocation;
     let (named, command) = invocation.words.split_at(1);
     let machine = up::machine(client, &status::read(client).await?);
@@ -96,7 +96,7 @@ pub(super) async fn run(client: &Client, project: &Project, flags: &RunFlags) ->
     let (mut cluster, planned) = Box::pin(up::deploy(client, project, &flags.deploying, request)).await?;
     let pod = one_off(&planned.translation, &how)?;
     if !planned.services.is_empty() {
-        up::wait(client, &mut cluster, &planned.services, false, None).await?;
+        up::wait(client, &mut cluster, &planned.services, false, None, shown).await?;
     }
     client.apply(&path_of(&pod), &pod, false).await?;
     let name = pod["metadata"]["name"].as_str().unwrap_or("");

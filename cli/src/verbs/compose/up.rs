@@ -25,11 +25,21 @@ pub(super) const STANDSTILL_LIMIT: Duration = Duration::from_secs(900);
 /// The exit code after Ctrl-C.
 pub(super) const INTERRUPTED: u8 = 130;
 
+/// How progress is shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shown {
+    /// Drawn in place, on stdout.
+    Table,
+    /// A line for each change, on stderr.
+    Lines,
+    Nothing,
+}
+
 /// Runs `up`.
 ///
 /// # Errors
 /// When the project is refused, or a service does not come up.
-pub(super) async fn up(client: &Client, project: &Project, flags: &UpFlags) -> Result<(), Failure> {
+pub(super) async fn up(client: &Client, project: &Project, flags: &UpFlags, shown: Shown) -> Result<(), Failure> {
     let status = status::read(client).await?;
     let request = Request {
         services: flags.services.clone(),
@@ -44,7 +54,7 @@ pub(super) async fn up(client: &Client, project: &Project, flags: &UpFlags) -> R
     let following = LogsFlags { follow: true, services: attached.cloned().collect(), ..LogsFlags::default() };
     let watch = async {
         let limit = flags.wait_timeout.filter(|seconds| *seconds > 0).map(Duration::from_secs);
-        wait(client, &mut cluster, &planned.services, flags.wait, limit).await?;
+        wait(client, &mut cluster, &planned.services, flags.wait, limit, shown).await?;
         cluster = read(client, &project.name).await?;
         tell(&cluster, &status.machine)?;
         look::warn_of_troubles(client, &cluster).await?;
@@ -164,13 +174,14 @@ pub(super) async fn wait(
     named: &[String],
     healthy: bool,
     limit: Option<Duration>,
+    shown: Shown,
 ) -> Result<(), Failure> {
     let (begun, mut changed, mut screen) = (Instant::now(), Instant::now(), Screen::stdout());
     let mut known: BTreeMap<String, (String, Stage, Instant)> = BTreeMap::new();
     loop {
         refresh(client, cluster).await?;
         let services = progress::services(cluster, named)?;
-        if screen.is_terminal() {
+        if shown == Shown::Table {
             screen.draw(&lines(&services))?;
         }
         let mut open = Vec::new();
@@ -183,7 +194,7 @@ pub(super) async fn wait(
             if *words != service.status {
                 words.clone_from(&service.status);
                 changed = Instant::now();
-                if !screen.is_terminal() {
+                if shown == Shown::Lines {
                     note(format!("{}: {}", service.service, service.status));
                 }
             }

@@ -76,7 +76,7 @@ impl Chance {
         for (name, ways) in ATTRIBUTES {
             let way = ways[self.below(ways.len())];
             // In a chain that says A, B and A again, Docker Compose drops the second A and keeps B. We keep the last.
-            if self.below(3) == 0 && (tags.len() > 1 || !self.1.contains(&way)) {
+            if self.below(3) == 0 && !self.1.contains(&way) {
                 self.1.push(way);
                 text += &format!("{indent}{name}: {}{}\n", self.pick(tags), self.pick(&[way]));
             }
@@ -124,8 +124,13 @@ pub(crate) fn project(seed: u64) -> Folder {
     }
     folder.write("compose.yaml", &chance.saved(&(main + RESOURCES)));
     if chance.below(3) > 0 {
-        let (web, worker) = (chance.attributes("    ", tagged), chance.attributes("    ", tagged));
         let start = chance.pick(&["x-a: 2", "extends: {file: lib/base.yaml, service: root}"]);
+        if !start.starts_with("extends") {
+            chance.1.clear();
+        }
+        let worker = chance.attributes("    ", tagged);
+        chance.1.clear();
+        let web = chance.attributes("    ", tagged);
         let text = format!("services:\n  web:\n{web}  worker:\n    {start}\n{worker}");
         folder.write("compose.override.yaml", &chance.saved(&text));
     }

@@ -1,4 +1,4 @@
-//! `config --format json` against Docker Compose's, which is `SKEIN_DOCKER_COMPOSE`, or else `docker-compose` 5 on the path.
+//! `config --format json` against Docker Compose's, which is `SKEIN_DOCKER_COMPOSE`, or else what `tests/install` has installed.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -8,15 +8,13 @@ use skein_compose::Options;
 
 use crate::{Disk, Folder, generator, options_in, public_files, texts};
 
+const INSTALLED: &str = "/usr/local/lib/skein/compose/bin/docker-compose";
+
 fn judge() -> Option<PathBuf> {
-    let on_path = || {
-        let version = Command::new("docker-compose").args(["version", "--short"]).output().ok()?.stdout;
-        let path = std::env::var_os("PATH").filter(|_| version.starts_with(b"5.") || version.starts_with(b"dev"))?;
-        std::env::split_paths(&path).map(|folder| folder.join("docker-compose")).find(|path| path.exists())
-    };
-    let found = std::env::var_os("SKEIN_DOCKER_COMPOSE").map(PathBuf::from).or_else(on_path);
+    let installed = || Some(PathBuf::from(INSTALLED)).filter(|path| path.exists());
+    let found = std::env::var_os("SKEIN_DOCKER_COMPOSE").map(PathBuf::from).or_else(installed);
     if found.is_none() {
-        println!("skipped: there is no Docker Compose 5; tests/install says how to get it");
+        println!("skipped: there is no Docker Compose 5; tests/install --compose gets it");
     }
     found
 }
