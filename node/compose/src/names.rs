@@ -21,6 +21,7 @@ pub(crate) const IMPORTING: &str = "compose.skein.dev/importing";
 /// A node label that no node has. A stopped DaemonSet selects it.
 pub(crate) const STOPPED: &str = "compose.skein.dev/stopped";
 pub(crate) const START_AFTER: &str = "skein.dev/start-after";
+pub(crate) const FIXED_ADDRESS: &str = "skein.dev/fixed-address";
 pub(crate) const ENGINE: &str = "skein.dev/engine";
 pub(crate) const HOSTNAME: &str = "kubernetes.io/hostname";
 

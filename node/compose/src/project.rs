@@ -54,6 +54,9 @@ impl Project {
         let mut project =
             Project { name, folder, warnings, variables, inactive, profiles, model, places, confidential };
         project.note_places(tree, "");
+        if project.places.contains_key("version") {
+            loader.report.warn(project.problem("version", "no effect: it is obsolete"));
+        }
         project.activate(&mut loader);
         for name in project.services() {
             project.read_files_of(&name, &mut loader);

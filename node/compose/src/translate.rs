@@ -173,6 +173,15 @@ impl<'a> Translator<'a> {
                 if paths.len() > 1 { format!(", here and in {} more", paths.len() - 1) } else { String::new() };
             self.warn(&paths[0], format!("no effect{others}: {note}"));
         }
+        let services = used["services"].entries().map(|(name, service)| (below("services", name), service));
+        for (path, holder) in services.chain([(String::new(), &used)]) {
+            for (key, _) in holder["x-skein"].entries().filter(|one| one.0 != "everywhere" || !one.1.is_array()) {
+                self.error(
+                    &below(&path, format!("x-skein.{key}")),
+                    "here x-skein takes everywhere, with a list of paths",
+                );
+            }
+        }
         for kind in ["services", "volumes", "networks"] {
             let mut taken = BTreeMap::new();
             for (name, _) in used[kind].entries() {

@@ -33,6 +33,8 @@ struct Log {
     is_open: bool,
 }
 
+type Logs = Vec<(Container, Log)>;
+
 /// The path of a container's log, with the start of its query.
 pub(super) fn path(namespace: &str, pod: &str, container: &str) -> String {
     format!("/api/v1/namespaces/{}/pods/{}/log?container={}", encode(namespace), encode(pod), encode(container))
@@ -91,7 +93,7 @@ impl Log {
 }
 
 /// The containers that have started, each with a log that is not read yet, and whether any service still runs.
-fn started(cluster: &Cluster, flags: &LogsFlags) -> Result<(Vec<(Container, Log)>, bool), Failure> {
+fn started(cluster: &Cluster, flags: &LogsFlags) -> Result<(Logs, bool), Failure> {
     let services = progress::services(cluster, &flags.services)?;
     let width = services.iter().map(|service| service.service.len()).max().unwrap_or(0) + 2;
     let mut all = Vec::new();

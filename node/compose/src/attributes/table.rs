@@ -202,7 +202,7 @@ const HEALTHCHECK: Shape = Object(&[
 #[rustfmt::skip]
 const MEMBERSHIP: Shape = Object(&[
     part("aliases", SET),
-    row("ipv4_address", Text, "leads to the service's `ports` and `expose`"),
+    row("ipv4_address", Text, "one for a service, and the whole cluster's: no other project may have it"),
     idle("ipv6_address", Text, "pods have IPv4 addresses"),
     idle("interface_name", Text, ONE_INTERFACE),
     idle("priority", Integer, ONE_INTERFACE),
@@ -214,7 +214,8 @@ const MEMBERSHIP: Shape = Object(&[
 
 #[rustfmt::skip]
 const PORT: Shape = Object(&[
-    part("name", Text), part("mode", Text), part("host_ip", Text), part("target", Integer), part("published", Text),
+    idle("name", Text, "a port is called by its protocol and number"),
+    part("mode", Text), part("host_ip", Text), part("target", Integer), part("published", Text),
     part("protocol", Text), part("app_protocol", Text),
 ]);
 

@@ -10,7 +10,7 @@ use crate::cluster::{
 };
 use crate::files::Files;
 use crate::json::Json as _;
-use crate::names::{ENGINE, EXTERNAL, HASH, HOSTNAME, IMPORTING, ONE_OFF, PROJECT, VOLUME};
+use crate::names::{ENGINE, EXTERNAL, FIXED_ADDRESS, HASH, HOSTNAME, IMPORTING, ONE_OFF, PROJECT, VOLUME};
 use crate::problem::{Problem, Report};
 use crate::project::Project;
 use crate::translate::{Setting, Translation, translate};
@@ -222,6 +222,24 @@ impl Planner<'_> {
             for path in &translation.home_paths {
                 self.report
                     .warn(Problem::plain(format!("{path} does not follow from {from}; copy what it holds yourself")));
+            }
+        }
+        for (own, address) in translation.objects.iter().filter_map(|one| Some((one, annotation(one, FIXED_ADDRESS)?)))
+        {
+            let others =
+                self.cluster.all("Service").filter(|one| one["metadata"]["namespace"] != *self.cluster.namespace);
+            let mut all = others.chain(translation.objects.iter().filter(|one| *one != own));
+            if let Some(other) = all.find(|one| annotation(one, FIXED_ADDRESS) == Some(address)) {
+                let holder = format!("{}/{}", other["metadata"]["namespace"].text(), name_of(other));
+                let what = format!("{holder} has the address {address}; choose another");
+                self.report.error(self.project.problem(&format!("services.{}.networks", name_of(own)), what));
+            }
+        }
+        let is_elsewhere = old.is_none() && record.home != self.request.machine;
+        if let Some(home) = record.home.as_ref().filter(|_| is_elsewhere) {
+            for path in &translation.home_paths {
+                self.report
+                    .warn(Problem::plain(format!("{path} means that path on {home}; nothing is copied from here")));
             }
         }
         for (kind, stored) in [("secrets", "Secret"), ("configs", "ConfigMap")] {

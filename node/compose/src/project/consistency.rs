@@ -83,6 +83,11 @@ fn check_service(project: &Project, service: &Value, wrong: &mut dyn FnMut(&str,
     } else if replicas > 1 && has("/container_name") {
         wrong("container_name", "several replicas cannot have one name; remove it".to_owned());
     }
+    let policies = ["", "always", "never", "missing", "build", "refresh", "daily", "weekly"];
+    let policy = service["pull_policy"].text();
+    if !policies.contains(&policy) && !policy.starts_with("every_") {
+        wrong("pull_policy", "must be always, never, missing, build, daily, weekly or such as every_12h".to_owned());
+    }
     let first = service["healthcheck"]["test"][0].as_str();
     if first.is_some_and(|first| !["CMD", "CMD-SHELL", "NONE"].contains(&first)) {
         wrong("healthcheck.test", "must begin with CMD, CMD-SHELL or NONE".to_owned());

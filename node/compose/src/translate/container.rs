@@ -192,6 +192,9 @@ impl Translator<'_> {
         for (attribute, requests) in [("gpus", &service["gpus"]), ("deploy.resources.reservations.devices", reserved)] {
             for request in requests.items() {
                 let count = request["count"].as_u64().unwrap_or(request["device_ids"].items().len().max(1) as u64);
+                if request["capabilities"].texts().any(|capability| capability != "gpu") {
+                    self.warn(&at(name, attribute), "its capabilities have no effect; set NVIDIA_DRIVER_CAPABILITIES");
+                }
                 match request["driver"].as_str() {
                     None | Some("nvidia") => wanted.push(("nvidia.com/gpu".to_owned(), count)),
                     Some(_) => self.refuse(

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Pod, Published, Translator, at};
 use crate::cluster::name_of;
 use crate::json::Json as _;
-use crate::names::{WORKLOAD, label};
+use crate::names::{FIXED_ADDRESS, WORKLOAD, label};
 use crate::short::range;
 
 /// The most ports that a service publishes.
@@ -102,6 +102,12 @@ impl<'a> Translator<'a> {
         if mode == "host" {
             (pod.spec["hostNetwork"], pod.is_exclusive) = (true.into(), true);
             pod.ties.insert("the machine's network".to_owned(), None);
+            if !service["hostname"].is_null() {
+                self.warn(&at(&name, "hostname"), "no effect: it has the machine's own network, and its name");
+            }
+            if service["labels"].entries().any(|(key, _)| key.starts_with("traefik.http.routers.")) {
+                self.warn(&at(&name, "labels"), "its routers get no Ingress: it has the machine's own network");
+            }
         } else if mode == "none" {
             pod.labels["network.compose.skein.dev/none--at-all"] = "true".into();
             policy["spec"]["podSelector"] = json!({"matchLabels": pod.labels});
@@ -179,15 +185,22 @@ impl<'a> Translator<'a> {
         }
         let shared: Vec<String> = networks.iter().filter_map(|key| self.shared(key)).collect();
         let is_headless = service["deploy"]["endpoint_mode"] == "dnsrr";
-        let addresses = service["networks"].entries().filter_map(|(_, member)| member["ipv4_address"].as_str());
+        let mut fixed = None;
+        for (key, member) in service["networks"].entries().filter(|one| !one.1["ipv4_address"].is_null()) {
+            if is_headless || fixed.is_some() {
+                let why = "a service has one fixed address, and none with dnsrr";
+                self.refuse(&at(name, format!("networks.{key}.ipv4_address")), why);
+            } else {
+                fixed = member["ipv4_address"].as_str();
+            }
+        }
         let mut object = self.object("Service", &pod.name, Some(pod));
         object["metadata"]["annotations"] = json!({
             "skein.dev/all-ports": "true", "skein.dev/names": Vec::from_iter(names).join(","),
-            "skein.dev/networks": (!shared.is_empty()).then(|| shared.join(",")),
+            FIXED_ADDRESS: fixed, "skein.dev/networks": (!shared.is_empty()).then(|| shared.join(",")),
         });
         object["spec"] = json!({
             "selector": {WORKLOAD: pod.name}, "publishNotReadyAddresses": true, "clusterIP": is_headless.then_some("None"),
-            "externalIPs": Vec::from_iter(addresses),
             "ports": Vec::from_iter(ports.iter().map(|(port, protocol)| service_port(*port, *port, protocol))),
         });
         self.objects.push(object);

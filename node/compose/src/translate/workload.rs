@@ -114,6 +114,20 @@ impl Translator<'_> {
             }
         }
         let service = self.service(first);
+        let of_pod = ["hostname", "dns", "dns_opt", "dns_search", "expose", "scale", "container_name"];
+        let of_workload = ["deploy.replicas", "deploy.update_config", "deploy.labels", "deploy.endpoint_mode"];
+        for name in &pod.services[1..] {
+            for path in of_pod.into_iter().chain(of_workload) {
+                if self.service(name).pointer(&format!("/{}", path.replace('.', "/"))).is_some() {
+                    self.warn(&at(name, path), format!("no effect: it shares a pod with {first}, whose settings hold"));
+                }
+            }
+        }
+        let update = &service["deploy"]["update_config"];
+        if !update.is_null() && (kind != Kind::Deployment || (pod.is_exclusive && update["order"] == "start-first")) {
+            let what = "no effect: it needs restart: always, and no port or device that only one container can have";
+            self.warn(&at(first, "deploy.update_config"), what);
+        }
         if !matches!(service["deploy"]["update_config"]["failure_action"].text(), "" | "pause") {
             self.refuse(&at(first, "deploy.update_config.failure_action"), "a failed update stops, and waits for you");
         }

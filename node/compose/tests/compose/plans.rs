@@ -123,6 +123,16 @@ fn a_port_that_another_has_is_refused_with_its_holder() {
 }
 
 #[test]
+fn a_fixed_address_is_one_services_alone() {
+    let text = "services: {a: {image: a, networks: {default: {ipv4_address: 172.22.1.254}}}}";
+    let (folder, mut world) = (Folder::with(&[("compose.yaml", text)]), World::default());
+    world.up(&folder);
+    assert_eq!(world.up(&folder), [""; 0]);
+    world.get("Service", "a")["metadata"]["namespace"] = "mail".into();
+    assert!(world.plan(&folder).unwrap_err()[0].ends_with("mail/a has the address 172.22.1.254; choose another"));
+}
+
+#[test]
 fn dockers_volumes_are_never_passed_over_and_an_interrupted_import_is_no_data() {
     let (folder, mut world) = (shop(), World::default());
     world.request.docker_volumes = vec![DockerVolume { name: "shop_data".into(), users: vec!["shop-db-1".into()] }];
