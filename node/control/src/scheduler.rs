@@ -311,6 +311,12 @@ impl<'a> Room<'a> {
         })
     }
 
+    /// A sentence for each device or other extended resource of a pod that no node has free.
+    pub fn scarce(&self, needs: &PodNeeds) -> Vec<String> {
+        let rooms: Vec<&NodeRoom<'_>> = self.nodes.iter().collect();
+        needs.other.keys().filter_map(|name| message::none_free(&rooms, name, needs)).collect()
+    }
+
     /// How many pods of a ReplicaSet each node has, the nodes that have none left out.
     pub fn spread_of(&self, set: &PodSetView) -> impl Iterator<Item = (&NodeView, u32)> {
         let counts = self.count([set], &[]);

@@ -286,6 +286,7 @@ fn waits(view: &View, needs: &PodNeeds, index: u32, home: &VolumeConstraint) -> 
             return sentences;
         }
     }
+    sentences.extend(room.scarce(needs));
     for (node, verdict) in room.verdicts(needs, index) {
         sentences.push(match verdict {
             Some(reason) => format!("{}: no, {reason}.", node.name),

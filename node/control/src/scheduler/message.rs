@@ -48,13 +48,14 @@ pub(super) fn explain<'a>(
     let summary = if reasons.is_empty() { String::new() } else { format!(": {}", reasons.join(", ")) };
     let details = if details.is_empty() { String::new() } else { format!(" [{}{rest}]", details.join("; ")) };
     let holders = lacking.and_then(|name| none_free(&rooms, name, needs));
-    format!("{fitting}/{all} nodes are available{summary}.{}{details}", holders.as_deref().unwrap_or(""))
+    let holders = holders.map_or_else(String::new, |sentence| format!(" {sentence}"));
+    format!("{fitting}/{all} nodes are available{summary}.{holders}{details}")
 }
 
 /// Says who has a resource, unless a node has enough of it free.
-fn none_free(rooms: &[&NodeRoom<'_>], name: &str, needs: &PodNeeds) -> Option<String> {
+pub(super) fn none_free(rooms: &[&NodeRoom<'_>], name: &str, needs: &PodNeeds) -> Option<String> {
     let wanted: Amounts = [(name.to_owned(), *needs.other.get(name)?)].into();
-    let mut sentence = format!(" Now no machine has a free {name}");
+    let mut sentence = format!("Now no machine has a free {name}");
     for (n, room) in rooms.iter().filter(|room| room.node.offer.total(name) > 0).enumerate() {
         if !room.node.lost {
             room.node.offer.lacks(&room.used.other(), &wanted)?;
