@@ -267,6 +267,9 @@ impl VolumeStore {
 
 /// Makes a directory for a pod, unless it is there.
 fn directory(dir: &Path, group: Option<u32>) -> Result<(), String> {
+    // Pods that share a claim start together. The slower one must neither use a folder without its mode, nor fail and remove it.
+    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+    let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     if dir.is_dir() {
         return Ok(());
     }
@@ -326,7 +329,7 @@ fn host(path: &Path, kind: &str) -> Result<(), String> {
             return DirBuilder::new().recursive(true).mode(0o755).create(path).map_err(failed);
         }
         "FileOrCreate" if !path.exists() => {
-            let created = OpenOptions::new().write(true).create_new(true).mode(0o644).open(path);
+            let created = OpenOptions::new().write(true).create(true).truncate(false).mode(0o644).open(path);
             return created.map(drop).map_err(failed);
         }
         _ => {}

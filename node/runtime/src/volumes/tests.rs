@@ -231,3 +231,20 @@ fn the_folder_of_a_claim_is_made_once_and_given_to_the_group_once_for_each_pod()
     assert!(store.write("third", &claims).unwrap_err().contains("is missing, and had data"));
     assert!(!data.path().join("claims").exists());
 }
+
+#[test]
+fn pods_that_make_one_folder_at_once_all_get_it() {
+    let data = tempfile::tempdir().unwrap();
+    for round in 0..2000 {
+        let (dir, start) = (data.path().join(round.to_string()), std::sync::Barrier::new(4));
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    start.wait();
+                    directory(&dir, None).unwrap();
+                    assert_eq!(dir.metadata().unwrap().mode() & 0o777, 0o777);
+                });
+            }
+        });
+    }
+}
