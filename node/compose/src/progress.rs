@@ -11,6 +11,9 @@ use crate::problem::Problem;
 
 /// Reasons for which a container waits, and which waiting longer does not mend.
 const HOPELESS: [&str; 4] = ["ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "ImportRefused"];
+/// Reasons that may pass by themselves, and for how many seconds `up` waits for that.
+const START_ERRORS: [&str; 3] = ["CreateContainerConfigError", "CreateContainerError", "RunContainerError"];
+const START_ERROR_TIMEOUT_S: u64 = 30;
 /// The fewest machines of which a majority remains when one is lost.
 const MACHINES_FOR_A_MAJORITY: usize = 3;
 
@@ -22,6 +25,8 @@ pub enum Stage {
     Stuck,
     /// It has ended with an error, and is not started again.
     Failed,
+    /// Its node could not start it, and tries again.
+    Retrying,
     /// It has not started yet.
     Waiting,
     /// It has started, and is not healthy or restarts.
@@ -101,7 +106,8 @@ impl Service {
             Stage::Started if awaited == Awaited::Health && since_s > self.patience_s => {
                 Err(format!("{service} is unhealthy after {} s: {status}", self.patience_s))
             }
-            Stage::Waiting => Ok(false),
+            Stage::Retrying if since_s > START_ERROR_TIMEOUT_S => Err(format!("{service} cannot start: {status}")),
+            Stage::Retrying | Stage::Waiting => Ok(false),
             Stage::Started => Ok(awaited == Awaited::Start),
             Stage::Running => Ok(awaited != Awaited::Completion),
             Stage::Failed | Stage::Completed | Stage::Stopped => Ok(true),
@@ -133,6 +139,7 @@ pub fn container(pod: &Value, service: &str) -> Container {
         ("Failed", Some(code)) => (Stage::Failed, format!("exited with {code}")),
         ("Failed", None) => (Stage::Failed, why.to_owned()),
         _ if HOPELESS.contains(&waiting["reason"].text()) => (Stage::Stuck, why.to_owned()),
+        _ if START_ERRORS.contains(&waiting["reason"].text()) => (Stage::Retrying, why.to_owned()),
         _ if status["state"]["running"].is_object() && status["ready"] == true => {
             (Stage::Running, "running".to_owned())
         }
@@ -339,4 +346,22 @@ pub fn survival(cluster: &Cluster) -> Vec<String> {
 #[must_use]
 pub fn ties(object: &Value) -> Vec<String> {
     summary_of(object).ties
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn up_gives_up_on_a_container_that_its_node_keeps_failing_to_start() {
+        let waiting = json!({"reason": "CreateContainerError", "message": "no such user"});
+        let pod = json!({"status": {"containerStatuses": [{"name": "web", "state": {"waiting": waiting}}]}});
+        let Container { service, state, status, .. } = container(&pod, "web");
+        let (image, containers, ports, awaited) = (String::new(), Vec::new(), Vec::new(), Awaited::Start);
+        let web = Service { service, image, state, status, containers, ports, is_mixed: false, awaited, patience_s: 0 };
+        assert_eq!(web.is_up(false, 1), Ok(false));
+        assert_eq!(web.is_up(false, 60), Err("web cannot start: no such user".to_owned()));
+    }
 }

@@ -102,7 +102,7 @@ fn started(cluster: &Cluster, flags: &LogsFlags) -> Result<(Logs, bool), Failure
             let name = format!("{}-{}", service.service, index + 1);
             let prefix = if flags.no_log_prefix { String::new() } else { format!("{name:width$} | ") };
             let path = path(&cluster.namespace, &one.name, &one.container);
-            if !matches!(one.state, Stage::Waiting | Stage::Stuck) {
+            if !matches!(one.state, Stage::Waiting | Stage::Retrying | Stage::Stuck) {
                 all.push((one.clone(), Log { path, prefix, last: None, read_at: None, is_open: false }));
             }
         }

@@ -91,8 +91,8 @@ pub(super) async fn await_start(
     loop {
         let container = progress::container(&client.get(&path).await?, service);
         match container.state {
-            Stage::Waiting if begun.elapsed() < limit => {}
-            Stage::Waiting | Stage::Stuck => {
+            Stage::Waiting | Stage::Retrying if begun.elapsed() < limit => {}
+            Stage::Waiting | Stage::Retrying | Stage::Stuck => {
                 return Err(Failure::new(format!("{} cannot start: {}", container.name, container.status)));
             }
             stage => return Ok(stage),

@@ -53,8 +53,11 @@ pub fn warning(kind: &str, workload: &Value) -> Option<&'static str> {
     let names_policy = |metadata: &str| {
         workload.pointer(metadata).and_then(|metadata| metadata.get("annotations")?.get(PARTITION_ANNOTATION)).is_some()
     };
-    // The pods of a DaemonSet stay on their machines anyway.
-    let stays = keeps_data(workload.pointer("/spec/template/spec")?)
+    let pod = workload.pointer("/spec/template/spec")?;
+    // The pods of a DaemonSet, and those that name their machine, stay there anyway.
+    let is_pinned = pod["nodeName"].is_string() || pod["nodeSelector"]["kubernetes.io/hostname"].is_string();
+    let stays = keeps_data(pod)
+        && !is_pinned
         && kind != super::DAEMON_SET_KIND
         && !names_policy("/metadata")
         && !names_policy("/spec/template/metadata");
@@ -123,6 +126,9 @@ mod tests {
         let workload = |metadata: Value| json!({"metadata": metadata, "spec": {"template": {"spec": pod(&json!({"path": "/srv/db"}), false)}}});
         assert!(warning("Deployment.apps", &workload(json!({}))).is_some());
         assert_eq!(warning("DaemonSet.apps", &workload(json!({}))), None);
+        let mut pinned = workload(json!({}));
+        pinned["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "attic"});
+        assert_eq!(warning("Deployment.apps", &pinned), None);
         assert_eq!(
             warning("Deployment.apps", &workload(json!({"annotations": {PARTITION_ANNOTATION: "alive"}}))),
             None
