@@ -122,7 +122,7 @@ fn a_client_sees_the_same_as_under_docker_compose() -> Outcome<()> {
         let mut command = host(number).netns.command("/bin/busybox");
         servers.push(Server(command.args(["httpd", "-f", "-p", "8099", "-h", PROJECTS]).spawn()?));
     }
-    for name in ["names", "isolation", "order", "volumes", "parts", "machine"] {
+    for name in ["machine", "names", "isolation", "order", "volumes", "parts"] {
         let docker = Project { name, program: DOCKER_COMPOSE, host: host(4), any: host(4), outside: host(1) };
         let skein = Project { name, program: SKEIN, host: host(1), any: host(3), outside: host(4) };
         for project in [docker, skein] {
