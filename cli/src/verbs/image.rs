@@ -46,7 +46,7 @@ pub(crate) async fn run(client: Client, verb: ImageVerb) -> Result<(), Failure> 
 }
 
 /// Only what can be a name reaches a path or Docker's command line.
-fn path_of(name: &str) -> Result<String, Failure> {
+pub(super) fn path_of(name: &str) -> Result<String, Failure> {
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte));
     if !is_plain || !name.starts_with(|first: char| first.is_ascii_alphanumeric()) {
         return Err(Failure::usage(format!("\"{}\" is no image's name", printable(name))).next("write it as web:1"));
@@ -117,13 +117,19 @@ pub(super) async fn push(client: &Client, name: &str, archive: Option<PathBuf>) 
 }
 
 pub(super) async fn pull(client: &Client, name: &str) -> Result<String, Failure> {
-    let (mut lines, spinner) = (client.post_for_lines(&path_of(name)?, &json!({})).await?, progress::spinner());
+    fetch(client, name, "Always").await.map(|_| format!("This node has {name}."))
+}
+
+/// Has the node get an image as for a pod of a pull policy. Returns what the node says of it.
+pub(super) async fn fetch(client: &Client, name: &str, policy: &str) -> Result<Value, Failure> {
+    let path = format!("{}?policy={policy}", path_of(name)?);
+    let (mut lines, spinner) = (client.post_for_lines(&path, &json!({})).await?, progress::spinner());
     while let Some(line) = lines.next().await? {
         if let Some(error) = line["error"].as_str() {
             return Err(Failure::new(format!("{name} cannot be pulled: {}", printable(error))));
         }
         if line["done"] == true {
-            return Ok(format!("This node has {name}."));
+            return Ok(line);
         }
         spinner.set_message(printable(line["progress"].as_str().unwrap_or("looking for it")));
     }

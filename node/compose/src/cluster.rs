@@ -56,6 +56,18 @@ pub struct Record {
     pub images: BTreeMap<String, String>,
     /// For a service, when `--force-recreate` last named it.
     pub recreated: BTreeMap<String, String>,
+    /// For a service, what its image declares. It outlasts an image that cannot be inspected, so that no claim is unmounted.
+    pub declared: BTreeMap<String, Declared>,
+}
+
+/// The `VOLUME`s of an image.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Declared {
+    /// The image's name, and what [`Record::images`] had for it.
+    pub image: String,
+    /// The paths.
+    pub volumes: BTreeSet<String>,
 }
 
 impl Record {

@@ -22,7 +22,7 @@ mod variables;
 mod yaml;
 
 pub use attributes::markdown;
-pub use cluster::{Cluster, Record, path_of};
+pub use cluster::{Cluster, Declared, Record, path_of};
 pub use files::{Entry, Files, MAX_FILE_BYTES};
 pub use images::{Build, Image, pulled};
 pub use load::{Options, load, name};

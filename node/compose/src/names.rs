@@ -12,7 +12,7 @@ pub(crate) const ONE_OFF: &str = "compose.skein.dev/one-off";
 pub(crate) const HASH: &str = "compose.skein.dev/hash";
 /// On a workload: [`Summary`](crate::cluster::Summary) as JSON.
 pub(crate) const SUMMARY: &str = "compose.skein.dev/summary";
-/// On a claim: its volume's name in Docker.
+/// On a claim: its volume's name in Docker, or `SERVICE:PATH` if it has none.
 pub(crate) const VOLUME: &str = "compose.skein.dev/volume";
 /// On a claim that `down -v` leaves.
 pub(crate) const EXTERNAL: &str = "compose.skein.dev/external";

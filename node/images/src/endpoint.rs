@@ -145,7 +145,7 @@ impl Images {
             let (method, headers) = (head.method.clone(), head.headers.clone());
             let call = Call { method, path: String::new(), repository: String::new(), query, headers };
             let (answer, subject) = match head.uri.path().strip_prefix(verbs::VERBS_PATH) {
-                Some(name) => (Box::pin(self.verb(&call.method, name.trim_matches('/'), body)).await, "NAME"),
+                Some(name) => (Box::pin(self.verb(&call, name.trim_matches('/'), body)).await, "NAME"),
                 None => Box::pin(self.route(call, path, body)).await,
             };
             answer.unwrap_or_else(|error| failure(&error, subject))

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::process::Stdio;
 
+use serde_json::Value;
 use skein_compose::plan::DockerVolume;
-use skein_compose::{Build, Image, Project, Record, familiar, hash, path_of, pulled};
+use skein_compose::{Build, Declared, Image, Project, Record, familiar, hash, path_of, pulled};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
@@ -44,9 +45,6 @@ pub(super) async fn docker_volumes(
     let config = project.config(&[]);
     let all = config["volumes"].as_object().into_iter().flatten();
     let wanted: Vec<&str> = all.filter_map(|(_, volume)| volume["name"].as_str()).collect();
-    if wanted.is_empty() {
-        return Ok(Vec::new());
-    }
     let listed = match docker(&["volume", "ls", "--quiet"]).await {
         Ok(listed) => listed,
         Err(error) if imports => return Err(image::no_docker(&error).next("run this where docker volume ls works")),
@@ -57,18 +55,84 @@ pub(super) async fn docker_volumes(
             return Ok(Vec::new());
         }
     };
+    let mut all = unnamed_volumes(&project.name).await.map_err(|error| image::no_docker(&error))?;
+    all.retain(|name, _| !wanted.contains(&name.as_str()));
+    all.extend(listed.lines().filter(|name| wanted.contains(name)).map(|name| (name.to_owned(), None)));
+    if imports && is_new && all.is_empty() {
+        return Err(Failure::new(format!("this machine's Docker has none of the volumes of {}", project.name))
+            .next("docker volume ls lists them; if the project had another name, give it with -p"));
+    }
     let mut volumes = Vec::new();
-    for name in listed.lines().filter(|name| wanted.contains(name)) {
+    for (name, place) in all {
         let filter = format!("--filter=volume={name}");
         let users = docker(&["ps", "--format={{.Names}}", filter.as_str()]).await;
         let users = users.map_err(|error| image::no_docker(&error))?;
-        volumes.push(DockerVolume { name: name.to_owned(), users: users.lines().map(str::to_owned).collect() });
-    }
-    if imports && is_new && volumes.is_empty() {
-        return Err(Failure::new(format!("this machine's Docker has none of the volumes {}", wanted.join(", ")))
-            .next("docker volume ls lists them; if the project had another name, give it with -p"));
+        volumes.push(DockerVolume { name, place, users: users.lines().map(str::to_owned).collect() });
     }
     Ok(volumes)
+}
+
+/// The volumes whose names Docker has chosen, each with its place. Only their containers tell whose they are.
+async fn unnamed_volumes(project: &str) -> io::Result<BTreeMap<String, Option<String>>> {
+    let (filter, mut all) = (format!("--filter=label=com.docker.compose.project={project}"), BTreeMap::new());
+    let services = "--filter=label=com.docker.compose.oneoff=False";
+    // The newest comes first, and a volume is shared only with containers that were made later.
+    for id in docker(&["ps", "--all", "--quiet", filter.as_str(), services]).await?.lines() {
+        let found: Value = serde_json::from_str(&docker(&["container", "inspect", id]).await?)?;
+        let service = found[0]["Config"]["Labels"]["com.docker.compose.service"].as_str().unwrap_or("");
+        for mount in found[0]["Mounts"].as_array().into_iter().flatten() {
+            let is_chosen = |name: &&str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+            if let (Some(name), Some(path)) = (mount["Name"].as_str().filter(is_chosen), mount["Destination"].as_str())
+            {
+                all.insert(name.to_owned(), Some(format!("{service}:{path}")));
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// An image's `VOLUME`s. The node has no login to a private registry, which this user's Docker may have.
+async fn inspect(client: &Client, one: &Image) -> Result<BTreeSet<String>, Failure> {
+    let (name, policy) = (one.name.as_str(), if one.can_pull { "IfNotPresent" } else { "Never" });
+    let told = image::fetch(client, name, policy).await;
+    let failure = match told.map(|mut told| serde_json::from_value(told["volumes"].take())) {
+        Ok(Ok(volumes)) => return Ok(volumes),
+        Ok(Err(_)) => Failure::new("this node has no engine that could tell"),
+        Err(failure) => failure,
+    };
+    let ask = ["image", "inspect", "--format={{json .Config}}", "--", name];
+    let mut config = docker(&ask).await;
+    if config.is_err() && one.can_pull && docker(&["pull", "--quiet", "--", name]).await.is_ok() {
+        config = docker(&ask).await;
+    }
+    let config: Value = config.ok().and_then(|text| serde_json::from_str(&text).ok()).ok_or(failure)?;
+    Ok(config["Volumes"].as_object().into_iter().flatten().map(|(path, _)| path.clone()).collect())
+}
+
+/// What the images declare of which the record does not know it, by service.
+pub(super) async fn declared(
+    client: &Client,
+    images: &[Image],
+    arrived: &Arrived,
+    record: Option<&Record>,
+) -> BTreeMap<String, Declared> {
+    let mut all = BTreeMap::<String, Declared>::new();
+    for one in images {
+        let name = familiar(&one.name);
+        let id = arrived.get(&name).or(record.and_then(|record| record.images.get(&name)));
+        let image = format!("{name} {}", id.map_or("", String::as_str));
+        if record.and_then(|record| record.declared.get(&one.service)).is_some_and(|known| known.image == image) {
+            continue;
+        }
+        match Box::pin(inspect(client, one)).await {
+            Ok(volumes) => drop(all.insert(one.service.clone(), Declared { image, volumes })),
+            Err(why) => warn(format!(
+                "{}: if {name} has a VOLUME that the file does not mount, stop and restart discard its files, since it cannot be inspected: {why}",
+                one.service
+            )),
+        }
+    }
+    all
 }
 
 /// The ids of the cluster's images of a name.

@@ -137,14 +137,15 @@ pub(super) async fn deploy(
         ..request
     };
     let mut planned = plan::up(project, &Disk, &cluster, &request, &listens).map_err(|all| refusal(&all))?;
-    planned.translation.warnings.iter().for_each(warn);
-    let chosen = project.select(&request.services, !request.no_deps);
-    request.images = Box::pin(images::provide(client, &project.images(&chosen), flags, record.as_ref())).await?;
-    if !request.images.is_empty() {
+    let chosen = project.images(&project.select(&request.services, !request.no_deps));
+    request.images = Box::pin(images::provide(client, &chosen, flags, record.as_ref())).await?;
+    request.declared = Box::pin(images::declared(client, &chosen, &request.images, record.as_ref())).await;
+    if !request.images.is_empty() || !request.declared.is_empty() {
         // A build takes long enough for the cluster to have changed.
         cluster = read(client, &project.name).await?;
         planned = plan::up(project, &Disk, &cluster, &request, &listens).map_err(|all| refusal(&all))?;
     }
+    planned.translation.warnings.iter().for_each(warn);
     try_out(client, &planned).await?;
     steps::run(client, &mut cluster, &planned.steps).await?;
     Ok((cluster, planned))

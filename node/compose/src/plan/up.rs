@@ -1,12 +1,13 @@
 //! `up`: whose project it is, what differs from the cluster, and what must be settled about data first.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use serde_json::{Value, json};
 
 use super::{Step, claims_of, is_stopped, remove, switch};
 use crate::cluster::{
-    self, CLAIM, Cluster, Record, annotation, fingerprint, is, is_workload, name_of, owner_of, summary_of,
+    self, CLAIM, Cluster, Declared, Record, annotation, fingerprint, is, is_workload, name_of, owner_of, summary_of,
 };
 use crate::files::Files;
 use crate::json::Json as _;
@@ -32,6 +33,8 @@ pub enum OldVolumes {
 pub struct DockerVolume {
     /// Its name.
     pub name: String,
+    /// If Docker has chosen the name: where a container of the project has it, as `SERVICE:PATH`.
+    pub place: Option<String>,
     /// The running containers that use it.
     pub users: Vec<String>,
 }
@@ -67,6 +70,8 @@ pub struct Request {
     pub docker_volumes: Vec<DockerVolume>,
     /// What `pull` and `build` have just brought, as in [`Record::images`].
     pub images: BTreeMap<String, String>,
+    /// The images that have just been inspected, as in [`Record::declared`].
+    pub declared: BTreeMap<String, Declared>,
     /// This computer's name in the cluster, if it is a node.
     pub machine: Option<String>,
     /// Its own name.
@@ -134,6 +139,7 @@ pub fn record(project: &Project, files: &dyn Files, cluster: &Cluster, request: 
     record.replicated |= request.replicated;
     record.ignore.extend(request.ignore.iter().cloned());
     record.images.extend(request.images.clone());
+    record.declared.extend(request.declared.clone());
     let recreated = project.select(&request.services, false).into_iter().filter(|_| request.force_recreate);
     record.recreated.extend(recreated.map(|service| (service, crate::names::hash(&request.random))));
     Ok(record)
@@ -176,6 +182,7 @@ pub fn up(
     planner.steps.extend((old.as_ref() != Some(&record)).then(|| Step::Apply(record.secret())));
     planner.check(&translation, &record, old.as_ref());
     planner.check_ports(&translation, &deployed, is_at_home.then_some(listens));
+    planner.check_unnamed(&translation, old.as_ref());
     planner.remove_old(&translation);
     let is_among = |all: &[&Value], object: &Value| {
         owner_of(object).is_none_or(|owner| all.iter().any(|one| name_of(one) == owner))
@@ -290,7 +297,7 @@ impl Planner<'_> {
                 }
                 _ if listens.is_some_and(|listens| listens(address, port, protocol)) => {
                     format!(
-                        "a program of this machine has the port {port}; stop it, as by docker compose down, or publish another"
+                        "a program of this machine has the port {port}; stop it, as by docker compose stop, or publish another"
                     )
                 }
                 _ => continue,
@@ -370,12 +377,39 @@ impl Planner<'_> {
         self.steps.push(Step::Apply(wanted.clone()));
     }
 
+    /// Files in volumes without a name must not be left behind without a word.
+    fn check_unnamed(&mut self, translation: &Translation, old: Option<&Record>) {
+        let is_new = |claim: &&Value| claim["kind"] == CLAIM && self.cluster.find(CLAIM, name_of(claim)).is_none();
+        let new = Vec::from_iter(translation.objects.iter().filter(is_new).filter_map(|one| annotation(one, VOLUME)));
+        for (service, path) in new.iter().filter_map(|place| place.split_once(':')) {
+            let now = self.request.declared.get(service).into_iter().flat_map(|image| &image.volumes);
+            let is_late = old.is_some_and(|old| !old.declared.contains_key(service))
+                && now.map(Path::new).any(|one| one == Path::new(path));
+            let runs = self.cluster.workloads().any(|one| summary_of(one).services.iter().any(|name| name == service));
+            if is_late && runs && self.request.old_volumes != OldVolumes::Leave {
+                let what = format!(
+                    "{path} gets a volume only now; save what the container has there, and add --empty-volumes"
+                );
+                self.report.error(self.project.problem(&format!("services.{service}"), what));
+            }
+        }
+        let is_first = old.is_none() && self.request.old_volumes != OldVolumes::Leave;
+        for one in self.request.docker_volumes.iter().filter(|_| is_first) {
+            if let Some(place) = one.place.as_deref().filter(|place| !new.contains(place)) {
+                let what =
+                    format!("Docker's volume {} of {place} has no counterpart here, and is not copied", one.name);
+                self.report.warn(Problem::plain(what));
+            }
+        }
+    }
+
     /// A claim is created once and never changed. It is marked until its import is done, so that an `up` that was
     /// interrupted does not leave one that passes for the data.
     fn claim(&mut self, wanted: &Value) {
         let (name, volume) = (name_of(wanted), annotation(wanted, VOLUME).unwrap_or(""));
         let key = self.project.model["volumes"].entries().find(|one| one.1["name"] == volume).map_or(name, |one| one.0);
-        let problem = |what: String| self.project.problem(&format!("volumes.{key}"), what);
+        let path = volume.split_once(':').map_or_else(|| format!("volumes.{key}"), |one| format!("services.{}", one.0));
+        let problem = |what: String| self.project.problem(&path, what);
         let (old, class) = (self.cluster.find(CLAIM, name), &wanted["spec"]["storageClassName"]);
         if old.is_some_and(|old| !old["metadata"]["deletionTimestamp"].is_null()) {
             return self.report.error(problem("is still being deleted; try again when it is gone".to_owned()));
@@ -391,12 +425,16 @@ impl Planner<'_> {
         let mut steps = Vec::from_iter(old.is_none().then(|| Step::Apply(wanted.clone())));
         let done = Step::Patch(wanted.clone(), json!({"metadata": {"annotations": {IMPORTING: null}}}));
         let choice = "copy it with --import-volumes, or begin without its data with --empty-volumes";
-        let found = self.request.docker_volumes.iter().find(|one| one.name == volume);
+        let found = self.request.docker_volumes.iter().find(|one| one.place.as_ref().unwrap_or(&one.name) == volume);
+        let volume = found.map_or(volume, |found| found.name.as_str());
         match (self.request.old_volumes, found, &self.request.machine) {
             (OldVolumes::Leave, ..) => steps.extend(old.map(|_| done)),
             (_, None, _) if old.is_some() || annotation(wanted, EXTERNAL).is_some() => {
                 self.report.error(problem(format!("needs the volume {volume}; where Docker has it, {choice}")));
             }
+            (OldVolumes::Import, None, _) if volume.contains(':') => self.report.warn(problem(format!(
+                "{volume} begins empty: no container of Docker has it; after docker compose down, its volume is among docker volume ls -f dangling=true"
+            ))),
             (_, None, _) => {}
             (OldVolumes::Ask, ..) => self.report.error(problem(format!("Docker has the volume {volume}; {choice}"))),
             (_, _, None) => {
@@ -405,7 +443,7 @@ impl Planner<'_> {
             (_, Some(found), _) if !found.users.is_empty() => {
                 let users = found.users.join(", ");
                 self.report.error(problem(format!(
-                    "{volume} is in use by {users}; stop that first, as by docker compose down"
+                    "{volume} is in use by {users}; stop that first, as by docker compose stop"
                 )));
             }
             (_, _, Some(machine)) => {

@@ -37,7 +37,7 @@ const EVERYWHERE: [&str; 10] = [
 type Copied = (PathBuf, u32, Vec<u8>);
 
 impl<'a> Translator<'a> {
-    /// A service's mounts and those of its `volumes_from`, each with the service that wrote it and its path.
+    /// A service's mounts, its image's and those of its `volumes_from`, each with the service that wrote it and its path.
     fn all_mounts(&mut self, name: &'a str) -> Vec<(&'a str, String, Value)> {
         let (mut all, mut open, mut seen) = (Vec::<(&str, String, Value)>::new(), vec![(name, false)], vec![name]);
         while let Some((owner, is_read_only)) = open.pop() {
@@ -54,6 +54,17 @@ impl<'a> Translator<'a> {
                 } else if !seen.contains(&other) {
                     seen.push(other);
                     open.push((other, is_read_only || mode == "ro"));
+                }
+            }
+        }
+        // As in Docker, a `VOLUME` of the image is a volume without a name, unless something is mounted at that very path.
+        let tmpfs: Vec<&str> = self.service(name)["tmpfs"].texts().filter_map(|one| one.split(':').next()).collect();
+        for owner in seen {
+            for path in self.setting.record.declared.get(owner).into_iter().flat_map(|image| &image.volumes) {
+                let target = format!("/{}", path.trim_matches('/'));
+                let is_here = |other: &str| Path::new(other) == Path::new(&target);
+                if !tmpfs.iter().any(|one| is_here(one)) && !all.iter().any(|one| is_here(one.2["target"].text())) {
+                    all.push((owner, at(owner, "image"), json!({"type": "volume", "target": target})));
                 }
             }
         }
@@ -132,13 +143,16 @@ impl<'a> Translator<'a> {
     fn volume(&mut self, pod: &mut Pod, owner: &str, mount: &Value) -> Value {
         let Some(key) = mount["source"].as_str() else {
             // Docker keeps a volume without a name when it replaces the container, but gives each replica its own.
-            let name = format!("{}--{}", label(owner), names::hash(mount["target"].text()));
-            let is_single = self.declared_replicas(owner) <= 1 && self.service(owner)["deploy"]["mode"] != "global";
-            return if is_single {
-                self.claim(pod, &name, &Value::Null, "")
-            } else {
-                json!({"name": name, "emptyDir": {}})
-            };
+            let target = mount["target"].text();
+            let name = format!("{}--{}", label(owner), names::hash(target));
+            let most = self.declared_replicas(owner).max(self.replicas(owner));
+            if most <= 1 && self.service(owner)["deploy"]["mode"] != "global" {
+                return self.claim(pod, &name, &json!({"name": format!("{owner}:{target}")}), "");
+            }
+            let what =
+                format!("each replica has a new {target} after stop, restart and changes; to keep it, name a volume");
+            self.warn(&at(owner, "volumes"), what);
+            return json!({"name": name, "emptyDir": {}});
         };
         let (volume, path) = (&self.project.model["volumes"][key], format!("volumes.{key}"));
         let (options, device) = (volume["driver_opts"]["o"].text().split(','), volume["driver_opts"]["device"].text());

@@ -1,6 +1,7 @@
 //! What the verbs do to a cluster that has, or has had, the project.
 
 use serde_json::{Value, json};
+use skein_compose::Declared;
 use skein_compose::plan::{self, DockerVolume, OldVolumes};
 use skein_compose::progress::{self, Stage};
 
@@ -135,7 +136,8 @@ fn a_fixed_address_is_one_services_alone() {
 #[test]
 fn dockers_volumes_are_never_passed_over_and_an_interrupted_import_is_no_data() {
     let (folder, mut world) = (shop(), World::default());
-    world.request.docker_volumes = vec![DockerVolume { name: "shop_data".into(), users: vec!["shop-db-1".into()] }];
+    world.request.docker_volumes =
+        vec![DockerVolume { name: "shop_data".into(), place: None, users: vec!["shop-db-1".into()] }];
     assert!(world.plan(&folder).unwrap_err()[0].contains("volumes.data: Docker has the volume shop_data"));
     (world.request.old_volumes, world.request.replicated) = (OldVolumes::Import, true);
     assert!(world.plan(&folder).unwrap_err()[0].contains("in use by shop-db-1"));
@@ -151,6 +153,27 @@ fn dockers_volumes_are_never_passed_over_and_an_interrupted_import_is_no_data() 
         (0, &json!("copies"))
     );
     assert_eq!(progress::survival(&world.cluster()), ["Would survive the loss of a machine: db, migrate, web."]);
+}
+
+#[test]
+fn an_images_volume_gets_a_claim_that_takes_dockers_files_and_stays_mounted() {
+    let declared = Declared { image: "d".into(), volumes: ["/data".to_owned(), "/more/".to_owned()].into() };
+    let (folder, mut late) = running();
+    late.request.declared.insert("db".into(), declared);
+    assert!(late.plan(&folder).unwrap_err()[0].contains("/more gets a volume only now"));
+
+    let mut world = World { request: late.request, ..World::default() };
+    world.request.docker_volumes =
+        vec![DockerVolume { name: "f00".into(), place: Some("db:/more".into()), users: vec![] }];
+    assert!(world.plan(&folder).unwrap_err()[0].contains("services.db: Docker has the volume f00"));
+    world.request.old_volumes = OldVolumes::Import;
+    assert!(world.up(&folder).contains(&"import f00".to_owned()));
+    assert_eq!(world.template("db")["spec"]["volumes"].as_array().unwrap().len(), 2);
+    world.request.declared.clear();
+    assert_eq!(world.up(&folder), [""; 0]);
+    world.request.scale.insert("db".into(), 2);
+    let warnings = texts(&world.plan(&folder).unwrap().translation.warnings);
+    assert!(warnings.iter().any(|one| one.contains("each replica has a new /more")), "{warnings:?}");
 }
 
 #[test]

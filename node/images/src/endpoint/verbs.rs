@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `GET` | `images`, a list of [`Row`]; `endpoint`, the port on loopback |
 //! | `PUT NAME` with an archive | `digest`, `warning` |
-//! | `POST NAME` | lines with `progress`, and last one with `done` or `error` |
+//! | `POST NAME` | lines with `progress`, and last one with `error`, or with `done` and the image's `volumes` |
+//! | `POST NAME?policy=IfNotPresent`, or `Never` | the same, for the image that a pod of that policy would get |
 //! | `DELETE NAME` | `removed` |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +21,7 @@ use serde_json::json;
 use skein_model::runtime::PullPolicy;
 use skein_model::runtime::reference::familiar;
 
-use super::{Answer, document, refusal, respond};
+use super::{Answer, Call, document, refusal, respond};
 use crate::ensure::Wish;
 use crate::oci::Digest;
 use crate::report::View;
@@ -75,8 +76,8 @@ fn rows(view: &View) -> Vec<Row> {
 }
 
 impl Images {
-    pub(super) async fn verb(self: &Arc<Self>, method: &Method, image: &str, body: Body) -> Result<Answer> {
-        let view = self.need_view().await?;
+    pub(super) async fn verb(self: &Arc<Self>, call: &Call, image: &str, body: Body) -> Result<Answer> {
+        let (view, method) = (self.need_view().await?, &call.method);
         if image.is_empty() && method == Method::GET {
             let port = self.address.get().map(|address| address.port());
             return Ok(document(200, &json!({"images": rows(&view), "endpoint": port}), &[]));
@@ -91,7 +92,15 @@ impl Images {
                 let (tag, warning) = Box::pin(self.set_tag(name, &root)).await?;
                 Ok(document(201, &json!({"digest": tag.digest, "warning": warning}), &[]))
             }
-            "POST" => Ok(respond(200, &[("content-type", "application/json".into())], self.pull_lines(image))),
+            "POST" => {
+                let policy = match call.query.get("policy").map(String::as_str) {
+                    None | Some("Always") => PullPolicy::Always,
+                    Some("IfNotPresent") => PullPolicy::IfNotPresent,
+                    Some("Never") => PullPolicy::Never,
+                    Some(_) => return Err(Error::Invalid("policy is Always, IfNotPresent or Never".to_owned())),
+                };
+                Ok(respond(200, &[("content-type", "application/json".into())], self.pull_lines(image, policy)))
+            }
             "DELETE" => {
                 let removed = self.remove_tags(&name).await?;
                 Ok(document(200, &json!({"removed": removed}), &[]))
@@ -100,10 +109,15 @@ impl Images {
         }
     }
 
+    /// The paths that an image of the engine declares as `VOLUME`.
+    fn volumes_of(&self, id: Option<&str>) -> Option<Vec<String>> {
+        let (image, _) = self.listed_as(id?)?;
+        Some(image.config["config"]["Volumes"].as_object().into_iter().flatten().map(|one| one.0.clone()).collect())
+    }
+
     /// The pull goes on if its reader leaves.
-    fn pull_lines(self: &Arc<Self>, image: &str) -> Body {
-        let wish =
-            Wish { image: image.to_owned(), policy: PullPolicy::Always, logins: vec![None], slot: String::new() };
+    fn pull_lines(self: &Arc<Self>, image: &str, policy: PullPolicy) -> Body {
+        let wish = Wish { image: image.to_owned(), policy, logins: vec![None], slot: String::new() };
         let images = self.clone();
         let pull = tokio::spawn(async move { images.ensure(&wish).await });
         let lines = stream::unfold(Some((self.clone(), image.to_owned(), pull)), |state| async move {
@@ -111,7 +125,7 @@ impl Images {
             let ended = tokio::time::timeout(TELL_EVERY, &mut pull).await;
             let line = match &ended {
                 Err(_) => json!({"progress": images.progress().get(&image)}),
-                Ok(Ok(Some(Ok(_)))) => json!({"done": true}),
+                Ok(Ok(Some(Ok(got)))) => json!({"done": true, "volumes": images.volumes_of(got.id.as_deref())}),
                 Ok(Ok(Some(Err(error)))) => json!({"error": error.to_string()}),
                 Ok(_) => json!({"error": "this node is stopping"}),
             };
