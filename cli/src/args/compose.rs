@@ -224,7 +224,7 @@ pub(crate) struct Invocation {
     /// Set a variable, or pass one of this shell
     #[arg(short, long = "env", value_name = "NAME[=VALUE]")]
     pub(crate) env: Vec<String>,
-    /// The user to run as (only `run` can)
+    /// The user to run as, by name or number
     #[arg(short, long)]
     pub(crate) user: Option<String>,
     /// The folder to run in
@@ -239,6 +239,9 @@ pub(crate) struct Invocation {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Exits with the command's exit code.")]
 pub(crate) struct ExecFlags {
+    /// Return once the command has started
+    #[arg(short, long)]
+    pub(crate) detach: bool,
     /// Which replica, from 1
     #[arg(long, default_value_t = 1)]
     pub(crate) index: usize,

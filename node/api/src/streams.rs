@@ -28,9 +28,11 @@ use axum::http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
+use skein_kube::authorize::Action;
 use skein_kube::resource::Subresource;
 use skein_kube::status::Status;
-use skein_runtime::{SessionError, StdStreams};
+use skein_model::release::THIRD_RELEASE;
+use skein_runtime::{ExecOptions, SessionError, StdStreams};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
@@ -78,6 +80,7 @@ pub async fn serve(
         if forwards { (&FORWARD_SOCKETS, FORWARD_STREAMS) } else { (&channels::PROTOCOLS, TERMINAL_STREAMS) };
     let upgrade = Upgrade::agree(asked.call, sockets, streams).await?;
     let request = session_request(&pod.value, &asked.query, part)?;
+    permit_extras(shell, asked, &pod.value, &request.wanted).await?;
     let busy = |_| too_many("too many sessions are open through this peer; try again later, or ask another one", 1);
     let permit = shell.sessions.clone().try_acquire_owned().map_err(busy)?;
     let node = pod.value["spec"]["nodeName"].as_str().unwrap_or_default();
@@ -92,6 +95,22 @@ pub async fn serve(
         Client::Terminal(session::open(&*shell.backend, node, &request).await?, expected)
     };
     Ok(upgrade.begin(shell, asked.call, client, permit))
+}
+
+/// Checks what skein adds to Kubernetes' sessions. Another user may be root, which only a new pod could otherwise give.
+async fn permit_extras(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, wanted: &Wanted) -> Result<(), Status> {
+    let Wanted::ExecWith { options, .. } = wanted else { return Ok(()) };
+    if shell.backend.release().await? < THIRD_RELEASE {
+        let why = "user, workdir, env and detach need all nodes upgraded; skein peers shows their versions";
+        return Err(Status::bad_request(why));
+    }
+    if options.user.is_none() {
+        return Ok(());
+    }
+    let namespace = pod["metadata"]["namespace"].as_str().unwrap_or("default");
+    let creates =
+        Action::Resource { verb: "create", group: "", resource: "pods", subresource: "", namespace, name: "" };
+    super::access::permit(shell, &asked.call.caller.user, &creates).await
 }
 
 /// The session that a client gets after the upgrade.
@@ -240,7 +259,7 @@ where
 
 fn expected(wanted: &Wanted, has_size: bool) -> Expected {
     let wires = match wanted {
-        Wanted::Exec { wires, .. } | Wanted::Attach { wires } => *wires,
+        Wanted::Exec { wires, .. } | Wanted::ExecWith { wires, .. } | Wanted::Attach { wires } => *wires,
         Wanted::Port { .. } => StdStreams::default(),
     };
     Expected { stdin: wires.stdin, stdout: wires.stdout, stderr: wires.stderr, resize: has_size }
@@ -310,7 +329,19 @@ fn wanted(pod: &Value, container: &str, query: &Query, part: Subresource) -> Res
     }
     // A terminal merges stdout and stderr.
     wires.stderr &= !wires.tty;
-    Ok(Wanted::Exec { command, wires })
+    let text = |name: &str| query.get(name).map(str::to_owned);
+    let env: Vec<String> = query.iter().filter(|(name, _)| *name == "env").map(|(_, one)| one.to_owned()).collect();
+    let options = ExecOptions { user: text("user"), workdir: text("workdir"), env, detach: flag("detach")? };
+    if options.env.iter().any(|one| one.split_once('=').is_none_or(|(name, _)| name.is_empty())) {
+        return Err(Status::bad_request("env must be NAME=VALUE"));
+    }
+    if options.workdir.as_ref().is_some_and(|folder| !folder.starts_with('/')) {
+        return Err(Status::bad_request("workdir must begin with /"));
+    }
+    if options == ExecOptions::default() {
+        return Ok(Wanted::Exec { command, wires });
+    }
+    Ok(Wanted::ExecWith { command, wires, options })
 }
 
 /// A container of a pod that runs: all of them share the pod's network.
@@ -360,6 +391,12 @@ mod tests {
         let both = ask(&running, "command=sh&stdout=1&stderr=1&tty=1", Subresource::Exec).unwrap();
         let Wanted::Exec { wires, .. } = both.wanted else { panic!("no command") };
         assert!(wires.tty && !wires.stderr, "a terminal has one stream");
+        let other = ask(&running, "command=id&stdout=1&user=www&env=A%3D1", Subresource::Exec).unwrap();
+        let Wanted::ExecWith { options, .. } = other.wanted else { panic!("no options") };
+        assert_eq!((options.user.as_deref(), options.env), (Some("www"), vec!["A=1".to_owned()]));
+        for wrong in ["env=A", "workdir=here"] {
+            assert_eq!(ask(&running, &format!("command=id&stdout=1&{wrong}"), Subresource::Exec).unwrap_err().0, 400);
+        }
     }
 
     #[test]

@@ -27,6 +27,20 @@ pub struct StdStreams {
     pub tty: bool,
 }
 
+/// How a command runs otherwise than its container's own. The default asks for nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ExecOptions {
+    /// `USER` or `USER:GROUP`, by name or number.
+    pub user: Option<String>,
+    /// The folder that it runs in.
+    pub workdir: Option<String>,
+    /// More variables, as `NAME=VALUE`.
+    pub env: Vec<String>,
+    /// Whether the session ends once it has started.
+    pub detach: bool,
+}
+
 /// A terminal's size, in characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]

@@ -40,7 +40,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-pub use self::attached::{Attached, Input, Output, Resizer, SessionError, Size, StdStreams};
+pub use self::attached::{Attached, ExecOptions, Input, Output, Resizer, SessionError, Size, StdStreams};
 pub use self::boot::since_boot;
 pub use self::dispatch::ACTION_QUEUE_LIMIT;
 pub use self::docker::{DockerClient, DockerHostError, ListedContainer};
@@ -312,9 +312,23 @@ impl RuntimeHandle {
         command: Vec<String>,
         wires: StdStreams,
     ) -> BoxFuture<'a, Result<Attached, SessionError>> {
+        self.exec_with(id, command, wires, ExecOptions::default())
+    }
+
+    /// Runs a command in a container, with options.
+    pub fn exec_with<'a>(
+        &'a self,
+        id: &'a ContainerRef,
+        command: Vec<String>,
+        wires: StdStreams,
+        options: ExecOptions,
+    ) -> BoxFuture<'a, Result<Attached, SessionError>> {
         Box::pin(async move {
             match &self.backend {
-                Backend::Docker(engine) => engine.open_exec(id, command, wires).await,
+                Backend::Docker(engine) => engine.open_exec(id, command, wires, options).await,
+                Backend::Process(_) if options != ExecOptions::default() => Err(SessionError::failed(
+                    "the process runtime takes no user, workdir, env or detach: leave them out, or run this node with Docker",
+                )),
                 Backend::Process(engine) => engine.open_exec(id, &command, wires).await,
             }
         })

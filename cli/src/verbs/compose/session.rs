@@ -46,10 +46,6 @@ pub(super) async fn exec(client: &Client, cluster: &Cluster, flags: &ExecFlags) 
             Failure::usage("exec needs a command").next(format!("for a shell: skein compose exec {service} sh"))
         );
     }
-    if let Some(user) = &invocation.user {
-        return Err(Failure::usage("exec runs a command as the container's own user")
-            .next(format!("use su in the container, or: skein compose run --rm --user {user} {service} ...")));
-    }
     let services = progress::services(cluster, named)?;
     let containers = services.iter().flat_map(|service| &service.containers);
     let mut running = containers.filter(|one| matches!(one.state, Stage::Started | Stage::Running));
@@ -58,21 +54,16 @@ pub(super) async fn exec(client: &Client, cluster: &Cluster, flags: &ExecFlags) 
             Failure::new(format!("{service} has no running container {}", flags.index)).next("see: skein compose ps")
         );
     };
-    let mut command: Vec<String> = Vec::new();
-    if let Some(folder) = &invocation.workdir {
-        command.extend(["sh", "-c", "cd \"$0\" && exec \"$@\"", folder.as_str()].map(str::to_owned));
-    }
-    if !invocation.env.is_empty() {
-        command.push("env".to_owned());
-        command.extend(variables(invocation).iter().map(|(name, value)| format!("{name}={value}")));
-    }
-    command.extend_from_slice(words);
-    let (tty, namespace, pod) = (has_tty(invocation), encode(&cluster.namespace), encode(&container.name));
+    let (namespace, pod) = (encode(&cluster.namespace), encode(&container.name));
     let mut path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/exec?container={}", encode(&container.container));
-    path.extend(command.iter().map(|word| format!("&command={}", encode(word))));
-    path.push_str(&format!("&stdin=true&stdout=true&stderr={}&tty={tty}", !tty));
+    path.extend(words.iter().map(|word| format!("&command={}", encode(word))));
+    path.extend(variables(invocation).iter().map(|(name, value)| format!("&env={}%3D{}", encode(name), encode(value))));
+    path.extend(invocation.user.iter().map(|user| format!("&user={}", encode(user))));
+    path.extend(invocation.workdir.iter().map(|folder| format!("&workdir={}", encode(folder))));
+    let (stdin, tty) = (!flags.detach, has_tty(invocation) && !flags.detach);
+    path.push_str(&format!("&stdin={stdin}&stdout=true&stderr={}&tty={tty}&detach={}", !tty, flags.detach));
     let session = Box::pin(client.exec(&path)).await?;
-    Box::pin(converse(session, true, tty)).await
+    Box::pin(converse(session, stdin, tty)).await
 }
 
 /// Runs `run`.

@@ -19,6 +19,7 @@ impl SessionSource for RuntimeHandle {
             let id = container(&request);
             match request.wanted {
                 Wanted::Exec { command, wires } => self.exec(&id, command, wires).await,
+                Wanted::ExecWith { command, wires, options } => self.exec_with(&id, command, wires, options).await,
                 Wanted::Attach { wires } => self.attach(&id, wires).await,
                 Wanted::Port { .. } => Err(SessionError::Failed("a port is no process".to_owned())),
             }

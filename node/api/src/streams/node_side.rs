@@ -83,7 +83,7 @@ impl SessionServer {
             }
             Ok(_permit) => match request.wanted {
                 Wanted::Port { port } => self.port(&request, port, &mut from, &mut to).await,
-                Wanted::Exec { .. } | Wanted::Attach { .. } => self.process(request, &mut from, &mut to).await,
+                _ => self.process(request, &mut from, &mut to).await,
             },
         };
         // An error means that the requester disconnected.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use skein_runtime::StdStreams;
+use skein_runtime::{ExecOptions, StdStreams};
 
 /// The longest text of a failure that travels, in characters.
 const MESSAGE_CHARS: usize = 2000;
@@ -17,6 +17,15 @@ pub enum Wanted {
         command: Vec<String>,
         /// The attached streams.
         wires: StdStreams,
+    },
+    /// The same with options. It is a kind of its own, so that a node that knows none cannot run the command without them.
+    ExecWith {
+        /// The command and its arguments.
+        command: Vec<String>,
+        /// The attached streams.
+        wires: StdStreams,
+        /// How it runs.
+        options: ExecOptions,
     },
     /// To be connected with a container's own process.
     Attach {

@@ -72,7 +72,7 @@ impl SessionSource for Host {
         Box::pin(async move {
             match request.wanted {
                 Wanted::Exec { wires, .. } if wires.tty => Ok(terminal()),
-                Wanted::Exec { command, wires } => run(&command, wires),
+                Wanted::Exec { command, wires } | Wanted::ExecWith { command, wires, .. } => run(&command, wires),
                 Wanted::Attach { wires } => run(&["cat".to_owned()], wires),
                 Wanted::Port { .. } => Err(SessionError::Failed("no process".to_owned())),
             }

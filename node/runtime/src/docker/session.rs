@@ -11,11 +11,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bollard::Docker;
-use bollard::exec::{CreateExecOptions, ResizeExecOptions};
+use bollard::exec::{CreateExecOptions, ResizeExecOptions, StartExecOptions};
 use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::ResizeContainerTTYOptions;
-use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use serde_json::json;
@@ -23,7 +23,7 @@ use skein_model::runtime::{ContainerRef, ContainerState};
 use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 
-use super::super::attached::{Attached, Input, Resizer, SessionError, Size, StdStreams};
+use super::super::attached::{Attached, ExecOptions, Input, Resizer, SessionError, Size, StdStreams};
 use super::super::dial::dial;
 use super::hijack::{hijack, output};
 use super::{DockerEngine, container, installed, messages};
@@ -51,12 +51,17 @@ impl DockerEngine {
         id: &ContainerRef,
         command: Vec<String>,
         wires: StdStreams,
+        asked: ExecOptions,
     ) -> Result<Attached, SessionError> {
+        let wires = if asked.detach { StdStreams::default() } else { wires };
         let (_, engine_id) = self.running(id).await?;
         let docker = self.connection.docker().await.map_err(SessionError::Failed)?;
         let failed = |error: bollard::errors::Error| SessionError::failed(messages::of(&error));
         let options = CreateExecOptions {
             cmd: Some(command),
+            user: asked.user,
+            working_dir: asked.workdir,
+            env: Some(asked.env).filter(|env| !env.is_empty()),
             tty: Some(wires.tty),
             attach_stdin: Some(wires.stdin),
             attach_stdout: Some(wires.stdout),
@@ -64,6 +69,12 @@ impl DockerEngine {
             ..CreateExecOptions::default()
         };
         let exec = docker.create_exec(&engine_id, options).await.map_err(failed)?.id;
+        if asked.detach {
+            let how = StartExecOptions { detach: true, ..StartExecOptions::default() };
+            docker.start_exec(&exec, Some(how)).await.map_err(failed)?;
+            let (output, outcome) = (futures::stream::empty().boxed(), futures::future::ready(Ok(0)).boxed());
+            return Ok(Attached { stdin: None, output, resize: None, outcome });
+        }
         let path = path(&docker, &format!("exec/{exec}/start"));
         let how = json!({"Detach": false, "Tty": wires.tty});
         let connection = hijack(self.connection.address(), &path, &how).await.map_err(SessionError::Failed)?;
