@@ -44,7 +44,8 @@ pub(super) fn environment(container: &Container, pod: &PodFields<'_>) -> Result<
     // The container's own variables come later and so take precedence.
     let links = pod.links.filter(|_| pod.template.spec.enable_service_links.unwrap_or(true));
     let mut env = links.map(|links| links.of(pod.namespace)).unwrap_or_default();
-    env.extend(pod.api.into_iter().flat_map(of_api));
+    let api = pod.api.filter(|_| container.engine.as_ref().is_none_or(|options| !options.no_api_variables));
+    env.extend(api.into_iter().flat_map(of_api));
     for from in &container.env_from {
         env.extend(all_keys(from, pod)?);
     }

@@ -57,6 +57,8 @@ pub struct EngineOptions {
     pub labels: BTreeMap<String, String>,
     /// Whether the image's HEALTHCHECK stands in for a missing readiness probe.
     pub image_healthcheck: bool,
+    /// Whether it goes without the variables `KUBERNETES_*`, by which programs tell that they run in a pod.
+    pub no_api_variables: bool,
     /// The mount paths whose volumes are filled from the image while they are empty.
     pub fill: Vec<String>,
     /// The engine's volumes that are copied into empty volumes, by mount path.

@@ -160,7 +160,7 @@ impl Translator<'_> {
                 "workingDir": or("working_dir", &main["workingDir"]), "volumeMounts": main["volumeMounts"],
                 "env": Vec::from_iter(inherited.chain(own.items())), "securityContext": {"privileged": hook["privileged"]},
             });
-            let mut engine = json!({"fill": main_engine["fill"]});
+            let mut engine = json!({"fill": main_engine["fill"], "noApiVariables": true});
             set_user(&or("user", &service["user"]), &mut container, &mut engine);
             pod.engine[container["name"].text()] = engine;
             pod.spec["initContainers"].push(container);
@@ -327,6 +327,7 @@ fn engine_options(service: &Value) -> Value {
         "shmSize": size(&service["shm_size"]), "memswapLimit": size(&service["memswap_limit"]), "init": service["init"],
         "pidsLimit": either(service, "pids_limit", "/limits/pids"), "oomScoreAdj": service["oom_score_adj"],
         "cpuset": service["cpuset"], "groupAdd": service["group_add"], "deviceCgroupRules": service["device_cgroup_rules"],
+        "noApiVariables": true,
     });
     for (name, limit) in service["ulimits"].entries() {
         engine["ulimits"][name] = if limit.is_object() { limit.clone() } else { json!({"soft": limit, "hard": limit}) };

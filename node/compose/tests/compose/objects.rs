@@ -28,7 +28,7 @@ fn a_service_gets_its_names_ports_order_and_home() {
     let (db, web) = (world.template("my-db"), world.template("web"));
     assert_eq!(
         engine(&db, "my-db"),
-        json!({"shmSize": 256 << 20, "fill": ["/var/lib/data"], "imageHealthcheck": true})
+        json!({"shmSize": 256 << 20, "fill": ["/var/lib/data"], "imageHealthcheck": true, "noApiVariables": true})
     );
     assert_eq!(
         [&db["spec"]["nodeSelector"], &web["spec"]["nodeSelector"]],
@@ -239,7 +239,10 @@ fn run_takes_the_services_pod_out_of_its_service() {
     let pod = one_off(&planned.translation, &run).unwrap();
     let container = &pod["spec"]["containers"][0];
     assert_eq!((&container["args"], &container["env"]), (&json!(["ls"]), &json!([{"name": "A", "value": "2"}])));
-    assert_eq!((&container["securityContext"], engine(&pod, "web")), (&json!({"runAsUser": 0}), json!({})));
+    assert_eq!(
+        (&container["securityContext"], engine(&pod, "web")),
+        (&json!({"runAsUser": 0}), json!({"noApiVariables": true}))
+    );
     assert!(pod["metadata"]["labels"]["compose.skein.dev/workload"].is_null());
 }
 
