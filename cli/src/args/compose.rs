@@ -46,6 +46,9 @@ pub(crate) enum ComposeVerb {
         /// Accepted; down always removes services that the files no longer have
         #[arg(long)]
         remove_orphans: bool,
+        /// Remove the services' images too: local means those without a name in the files
+        #[arg(long, value_parser = ["local", "all"])]
+        rmi: Option<String>,
         #[command(flatten)]
         which: Ending,
     },
@@ -89,9 +92,9 @@ pub(crate) enum ComposeVerb {
 /// Which services end.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Ending {
-    /// Accepted without effect; each service has its stop_grace_period
+    /// So long to end before a container is killed [default: its stop_grace_period]
     #[arg(short, long, value_name = "SECONDS")]
-    pub(crate) timeout: Option<u64>,
+    pub(crate) timeout: Option<u32>,
     /// The services [default: all]
     pub(crate) services: Vec<String>,
 }
@@ -155,6 +158,12 @@ pub(crate) struct UpFlags {
     /// Leave the services that run as they are
     #[arg(long, conflicts_with = "force_recreate")]
     pub(crate) no_recreate: bool,
+    /// Run the services anew, and stop all when one exits
+    #[arg(long, conflicts_with_all = ["detach", "wait", "no_recreate"])]
+    pub(crate) abort_on_container_exit: bool,
+    /// The same, and exit with this service's code
+    #[arg(long, value_name = "SERVICE", conflicts_with_all = ["detach", "wait", "no_recreate"])]
+    pub(crate) exit_code_from: Option<String>,
     /// So many replicas, until the next `up`
     #[arg(long, value_name = "SERVICE=COUNT", value_parser = scale)]
     pub(crate) scale: Vec<(String, u64)>,
@@ -259,6 +268,18 @@ pub(crate) struct RunFlags {
     /// Print the pod's name, and return
     #[arg(short, long, conflicts_with = "rm")]
     pub(crate) detach: bool,
+    /// The pod's name
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// Mount a path of this machine, or a volume of the project
+    #[arg(short, long, value_name = "SOURCE:TARGET")]
+    pub(crate) volume: Vec<String>,
+    /// Publish a port on the pod's machine
+    #[arg(short, long, value_name = "PORT:TARGET")]
+    pub(crate) publish: Vec<String>,
+    /// Publish the service's ports there
+    #[arg(short = 'P', long, conflicts_with = "publish")]
+    pub(crate) service_ports: bool,
     /// In place of the image's entry point
     #[arg(long, value_name = "COMMAND")]
     pub(crate) entrypoint: Option<String>,

@@ -17,7 +17,7 @@ use serde_json::Value;
 use skein_compose::{Cluster, Entry, Files, MAX_FILE_BYTES, Options, Problem, Project, plan};
 
 use self::up::Shown;
-use crate::args::compose::{ComposeFlags, ComposeVerb, Ending};
+use crate::args::compose::{ComposeFlags, ComposeVerb};
 use crate::client::{Client, ClientError};
 use crate::failure::{FAILED, Failure};
 use crate::screen::printable;
@@ -69,22 +69,26 @@ async fn without_files(client: &Client, options: &Options, verb: ComposeVerb, sh
     if cluster.record(&name)?.is_none() {
         note(format!("The cluster has no project {name}."));
     }
-    let (named, stops, starts) = match verb {
+    let (named, timeout, stops, starts) = match verb {
         ComposeVerb::Ps(flags) => return look::ps(client, &cluster, &flags).await,
         ComposeVerb::Logs(flags) => return Box::pin(logs::logs(client, &mut cluster, &flags)).await,
         ComposeVerb::Exec(flags) => return Box::pin(session::exec(client, &cluster, &flags)).await,
-        ComposeVerb::Down { volumes, which, .. } => {
-            let planned = plan::down(&cluster, &ending(which), volumes)?;
-            return steps::run(client, &mut cluster, &planned).await;
+        ComposeVerb::Down { volumes, rmi, which, .. } => {
+            // Only the files tell which images were built.
+            let project = rmi.as_ref().map(|_| load(options, &which.services)).transpose()?;
+            let planned = plan::down(&cluster, &which.services, volumes)?;
+            steps::end(client, &mut cluster, &planned, which.timeout).await?;
+            let Some(project) = project else { return Ok(()) };
+            return images::remove(client, &project, &which.services, rmi.as_deref() == Some("all")).await;
         }
-        ComposeVerb::Stop(which) => (ending(which), true, false),
-        ComposeVerb::Restart(which) => (ending(which), true, true),
-        ComposeVerb::Start { services } => (services, false, true),
+        ComposeVerb::Stop(which) => (which.services, which.timeout, true, false),
+        ComposeVerb::Restart(which) => (which.services, which.timeout, true, true),
+        ComposeVerb::Start { services } => (services, None, false, true),
         _ => return Err(Failure::usage("this verb needs the project's files")),
     };
     if stops {
         let planned = plan::stop(&cluster, &named)?;
-        steps::run(client, &mut cluster, &planned).await?;
+        steps::end(client, &mut cluster, &planned, timeout).await?;
     }
     if starts {
         let planned = plan::start(&cluster, &named)?;
@@ -92,13 +96,6 @@ async fn without_files(client: &Client, options: &Options, verb: ComposeVerb, sh
         up::wait(client, &mut cluster, &named, false, None, shown).await?;
     }
     Ok(())
-}
-
-fn ending(which: Ending) -> Vec<String> {
-    if which.timeout.is_some() {
-        warn("--timeout has no effect: each service has its stop_grace_period");
-    }
-    which.services
 }
 
 /// Reads the project, with the profiles of these services active.

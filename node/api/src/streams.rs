@@ -99,12 +99,16 @@ pub async fn serve(
 
 /// Checks what skein adds to Kubernetes' sessions. Another user may be root, which only a new pod could otherwise give.
 async fn permit_extras(shell: &Shell, asked: &ApiRequest<'_>, pod: &Value, wanted: &Wanted) -> Result<(), Status> {
-    let Wanted::ExecWith { options, .. } = wanted else { return Ok(()) };
+    let has_user = match wanted {
+        Wanted::ExecWith { options, .. } => options.user.is_some(),
+        Wanted::Held { .. } => false,
+        _ => return Ok(()),
+    };
     if shell.backend.release().await? < THIRD_RELEASE {
-        let why = "user, workdir, env and detach need all nodes upgraded; skein peers shows their versions";
+        let why = "user, workdir, env, detach and held need all nodes upgraded; skein peers shows their versions";
         return Err(Status::bad_request(why));
     }
-    if options.user.is_none() {
+    if !has_user {
         return Ok(());
     }
     let namespace = pod["metadata"]["namespace"].as_str().unwrap_or("default");
@@ -259,7 +263,8 @@ where
 
 fn expected(wanted: &Wanted, has_size: bool) -> Expected {
     let wires = match wanted {
-        Wanted::Exec { wires, .. } | Wanted::ExecWith { wires, .. } | Wanted::Attach { wires } => *wires,
+        Wanted::Exec { wires, .. } | Wanted::ExecWith { wires, .. } => *wires,
+        Wanted::Attach { wires } | Wanted::Held { wires } => *wires,
         Wanted::Port { .. } => StdStreams::default(),
     };
     Expected { stdin: wires.stdin, stdout: wires.stdout, stderr: wires.stderr, resize: has_size }
@@ -280,7 +285,9 @@ fn session_request(pod: &Value, query: &Query, part: Subresource) -> Result<Sess
             (container, wanted)
         }
     };
-    let status = status_of(pod, &container).filter(|status| status["state"]["running"].is_object());
+    let may_have_ended = matches!(wanted, Wanted::Held { .. });
+    let is_open = |state: &Value| state["running"].is_object() || (may_have_ended && state["terminated"].is_object());
+    let status = status_of(pod, &container).filter(|status| is_open(&status["state"]));
     let status = status.ok_or_else(|| not_running(pod, &container))?;
     let attempt = u32::try_from(status["restartCount"].as_u64().unwrap_or(0)).unwrap_or(u32::MAX);
     Ok(SessionRequest { uid, pod: name, container, attempt, wanted })
@@ -320,7 +327,7 @@ fn wanted(pod: &Value, container: &str, query: &Query, part: Subresource) -> Res
         // Whether there is a terminal was decided when the container was made.
         wires.tty = has("tty");
         wires.stderr &= !wires.tty;
-        return Ok(Wanted::Attach { wires });
+        return Ok(if flag("held")? { Wanted::Held { wires } } else { Wanted::Attach { wires } });
     }
     let command: Vec<String> =
         query.iter().filter(|(name, _)| *name == "command").map(|(_, word)| word.to_owned()).collect();

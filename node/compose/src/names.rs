@@ -8,6 +8,8 @@ pub(crate) const PROJECT: &str = "compose.skein.dev/project";
 pub(crate) const WORKLOAD: &str = "compose.skein.dev/workload";
 /// On a pod of `run`, in place of [`WORKLOAD`], so that no Service leads to it.
 pub(crate) const ONE_OFF: &str = "compose.skein.dev/one-off";
+/// On a pod of `run`: what the policy for its ports selects.
+pub(crate) const RUN: &str = "compose.skein.dev/run";
 /// On an object: a hash of what `up` wrote. On a pod: that of its template.
 pub(crate) const HASH: &str = "compose.skein.dev/hash";
 /// On a workload: [`Summary`](crate::cluster::Summary) as JSON.

@@ -5,7 +5,7 @@ mod up;
 
 use serde_json::{Value, json};
 
-pub use self::one_off::{OneOff, one_off};
+pub use self::one_off::{OneOff, one_off, opening};
 pub use self::up::{DockerVolume, Listens, OldVolumes, Request, Up, record, up};
 use crate::cluster::{CLAIM, Cluster, RECORD, annotation, is, is_workload, name_of, needs, owner_of, summary_of};
 use crate::json::Json as _;
@@ -183,6 +183,15 @@ fn again(job: &Value) -> Value {
         labels.retain(|key, _| key == PROJECT || key.contains("compose.skein.dev/"));
     }
     new
+}
+
+/// The pods that end by a step of `stop` or `down`.
+#[must_use]
+pub fn ended_by<'a>(cluster: &'a Cluster, step: &Step) -> Vec<&'a Value> {
+    match step {
+        Step::Patch(one, _) | Step::Delete(one) if is_workload(one) && !is_finished(one) => cluster.pods(name_of(one)),
+        _ => Vec::new(),
+    }
 }
 
 /// Whether any of these workloads has a pod that may still run on a machine that is up.

@@ -80,6 +80,8 @@ pub struct Service {
     /// Whether its workload differs from what any one `up` wrote.
     pub is_mixed: bool,
     #[serde(skip)]
+    exit_code: Option<u8>,
+    #[serde(skip)]
     awaited: Awaited,
     #[serde(skip)]
     patience_s: u64,
@@ -173,6 +175,22 @@ pub fn services(cluster: &Cluster, named: &[String]) -> Result<Vec<Service>, Pro
     Ok(all)
 }
 
+/// The named services of which a container has exited, each with its code. What others wait for is meant to complete,
+/// so that counts only for the `judge`.
+///
+/// # Errors
+/// When the cluster does not have one.
+pub fn exits(cluster: &Cluster, named: &[String], judge: Option<&str>) -> Result<Vec<(String, u8)>, Problem> {
+    let counts = |one: &Service| {
+        one.exit_code != Some(0) || one.awaited != Awaited::Completion || judge == Some(one.service.as_str())
+    };
+    Ok(services(cluster, named)?
+        .into_iter()
+        .filter(counts)
+        .filter_map(|one| Some((one.service, one.exit_code?)))
+        .collect())
+}
+
 fn service(cluster: &Cluster, workload: &Value, name: String) -> Service {
     let (summary, template, pods) =
         (summary_of(workload), &workload["spec"]["template"], cluster.pods(name_of(workload)));
@@ -218,6 +236,7 @@ fn service(cluster: &Cluster, workload: &Value, name: String) -> Service {
         is_mixed: summary.fingerprint != fingerprint(workload),
         awaited: awaited.max().unwrap_or(Awaited::Start),
         patience_s: summary.patience_s,
+        exit_code: current.iter().filter_map(|one| one.exit_code).max(),
         service: name,
         state,
         status,

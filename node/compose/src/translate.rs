@@ -19,6 +19,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 pub(crate) use self::container::{literal, set_user};
+pub(crate) use self::network::RESERVED;
 use crate::attributes::{self, FILE, Support};
 use crate::cluster::{self, Cluster, KINDS, Record};
 use crate::files::Files;

@@ -85,6 +85,7 @@ pub(super) struct DockerEngine {
     groups: Mutex<BTreeMap<ContainerRef, Option<Group>>>,
     images: Images,
     filler: fill::Filler,
+    held: session::Held,
     /// Set once the daemon shares images with its peers.
     pub(super) shared: OnceLock<Arc<skein_images::Images>>,
     /// The pids of the pod sandboxes.
@@ -111,6 +112,7 @@ impl DockerEngine {
             groups: Mutex::default(),
             images: Images::open(&config.data_dir),
             filler: fill::Filler::default(),
+            held: session::Held::default(),
             shared: OnceLock::new(),
             sandboxes: Mutex::default(),
             importing: tokio::sync::Mutex::default(),
@@ -287,14 +289,17 @@ impl DockerEngine {
         }
     }
 
-    async fn run(&self, docker: &Docker, engine_id: &str) -> Result<ContainerInfo, StartError> {
+    async fn run(&self, docker: &Docker, engine_id: &str, spec: &ContainerSpec) -> Result<ContainerInfo, StartError> {
         let vanished = || StartError::run("it was removed while starting");
         let mut found = self.inspect(docker, engine_id).await.map_err(StartError::run)?.ok_or_else(vanished)?;
         if container::state(found.state.as_ref()) == ContainerState::Created {
-            docker
-                .start_container(engine_id, None::<StartContainerOptions>)
-                .await
-                .map_err(|error| StartError::run(messages::of(&error)))?;
+            if spec.extras.engine.hold_streams {
+                Box::pin(self.hold(docker, engine_id, spec)).await.map_err(StartError::run)?;
+            }
+            if let Err(error) = docker.start_container(engine_id, None::<StartContainerOptions>).await {
+                self.held.take(&spec.id);
+                return Err(StartError::run(messages::of(&error)));
+            }
             found = self.inspect(docker, engine_id).await.map_err(StartError::run)?.ok_or_else(vanished)?;
         }
         self.info(docker, &found).await.ok_or_else(vanished)
@@ -398,7 +403,7 @@ impl Engine for DockerEngine {
     async fn start(&self, spec: &ContainerSpec) -> Result<ContainerInfo, StartError> {
         let docker = self.connection.docker().await.map_err(StartError::create)?;
         let engine_id = self.create(&docker, spec).await?;
-        let result = self.run(&docker, &engine_id).await;
+        let result = self.run(&docker, &engine_id, spec).await;
         match &result {
             Ok(info) => self.images.used(&info.image_id),
             // Should it stay behind, the next start adopts it.

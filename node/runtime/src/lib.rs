@@ -348,6 +348,20 @@ impl RuntimeHandle {
         })
     }
 
+    /// Takes the streams that were held from a container's start.
+    pub fn attach_held<'a>(
+        &'a self,
+        id: &'a ContainerRef,
+        wires: StdStreams,
+    ) -> BoxFuture<'a, Result<Attached, SessionError>> {
+        Box::pin(async move {
+            match &self.backend {
+                Backend::Docker(engine) => engine.open_held(id, wires).await,
+                Backend::Process(_) => Err(SessionError::failed("the process runtime holds no streams")),
+            }
+        })
+    }
+
     /// Connects to a TCP port of a container's pod, at the pod's address: what listens on loopback inside alone is not
     /// reached.
     pub fn dial<'a>(&'a self, id: &'a ContainerRef, port: u16) -> BoxFuture<'a, Result<TcpStream, SessionError>> {

@@ -59,6 +59,8 @@ pub struct EngineOptions {
     pub image_healthcheck: bool,
     /// Whether it goes without the variables `KUBERNETES_*`, by which programs tell that they run in a pod.
     pub no_api_variables: bool,
+    /// Whether its streams are kept from its start, for the first client that asks for them.
+    pub hold_streams: bool,
     /// The mount paths whose volumes are filled from the image while they are empty.
     pub fill: Vec<String>,
     /// The engine's volumes that are copied into empty volumes, by mount path.

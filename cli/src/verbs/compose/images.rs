@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 use super::{note, read, warn};
 use crate::args::compose::{BuildFlags, Deploying};
-use crate::client::Client;
+use crate::client::{Client, ClientError};
 use crate::failure::Failure;
 use crate::verbs::image;
 
@@ -266,4 +266,26 @@ pub(super) async fn pull(client: &Client, project: &Project, services: &[String]
     }
     remember(client, project, arrived).await?;
     outcome
+}
+
+/// `down --rmi`. A tag that the project has not built may be all that others have of an image, so the cluster keeps it.
+pub(super) async fn remove(client: &Client, project: &Project, services: &[String], all: bool) -> Result<(), Failure> {
+    let (chosen, mut seen) = (project.select(services, false), BTreeSet::new());
+    for one in project.images(&chosen) {
+        let is_local = one.name == format!("{}-{}", project.name, one.service).to_lowercase();
+        if !chosen.contains(&one.service) || !(all || is_local) || !seen.insert(one.name.clone()) {
+            continue;
+        }
+        if one.build.is_some() {
+            match client.delete(&image::path_of(&one.name)?).await {
+                Ok(()) | Err(ClientError::Refused { code: 404, .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        match docker(&["image", "rm", "--", one.name.as_str()]).await {
+            Ok(_) => note(format!("The image {} is removed.", one.name)),
+            Err(error) => warn(format!("this machine's Docker has not removed {}: {error}", one.name)),
+        }
+    }
+    Ok(())
 }

@@ -36,7 +36,7 @@ struct Log {
 type Logs = Vec<(Container, Log)>;
 
 /// The path of a container's log, with the start of its query.
-pub(super) fn path(namespace: &str, pod: &str, container: &str) -> String {
+fn path(namespace: &str, pod: &str, container: &str) -> String {
     format!("/api/v1/namespaces/{}/pods/{}/log?container={}", encode(namespace), encode(pod), encode(container))
 }
 

@@ -1,22 +1,21 @@
 //! `compose exec` and `compose run`: a command that is connected to this terminal.
 
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use http_body_util::BodyExt as _;
 use serde_json::Value;
-use skein_compose::plan::{OneOff, Request, one_off};
+use skein_compose::plan::{OneOff, Request, one_off, opening};
 use skein_compose::progress::{self, Stage};
 use skein_compose::{Cluster, Project, path_of};
 use tokio::time::{Instant, sleep};
 
 use super::steps::{self, ASK_EVERY};
 use super::up::{self, INTERRUPTED, STANDSTILL_LIMIT, Shown};
-use super::{logs, note};
+use super::{note, read};
 use crate::args::compose::{ExecFlags, Invocation, RunFlags};
-use crate::client::{Client, ClientError, encode};
+use crate::client::{Client, encode};
 use crate::failure::{FAILED, Failure};
-use crate::screen::{print, unread};
+use crate::screen::print;
 use crate::verbs::exec::converse;
 use crate::verbs::status;
 
@@ -79,17 +78,26 @@ pub(super) async fn run(client: &Client, project: &Project, flags: &RunFlags, sh
         variables: variables(invocation),
         user: invocation.user.clone(),
         workdir: invocation.workdir.clone(),
+        name: flags.name.clone(),
+        volumes: flags.volume.clone(),
+        ports: if flags.service_ports { ports_of(project, &named[0]) } else { flags.publish.clone() },
+        folder: std::env::current_dir().map_err(|error| Failure::new(format!("the current folder: {error}")))?,
+        machine: request.machine.clone(),
         no_deps: flags.deploying.no_deps,
         tty: has_tty(invocation) && !flags.detach,
         stdin: !flags.detach,
         random: request.random.clone(),
     };
-    let (mut cluster, planned) = Box::pin(up::deploy(client, project, &flags.deploying, request)).await?;
-    let pod = one_off(&planned.translation, &how)?;
+    let (_, planned) = Box::pin(up::deploy(client, project, &flags.deploying, request)).await?;
+    let mut cluster = read(client, &project.name).await?;
+    let pod = one_off(&planned.translation, &cluster, &how)?;
     if !planned.services.is_empty() {
         up::wait(client, &mut cluster, &planned.services, false, None, shown).await?;
     }
-    client.apply(&path_of(&pod), &pod, false).await?;
+    let objects = Vec::from_iter([pod.clone()].into_iter().chain(opening(&pod)));
+    for object in &objects {
+        client.apply(&path_of(object), object, false).await?.iter().for_each(super::warn);
+    }
     let name = pod["metadata"]["name"].as_str().unwrap_or("");
     if flags.detach {
         return print(&format!("{name}\n"));
@@ -99,74 +107,55 @@ pub(super) async fn run(client: &Client, project: &Project, flags: &RunFlags, sh
         _ = tokio::signal::ctrl_c() => Err(Failure::exit(INTERRUPTED)),
     };
     if flags.rm || outcome == Err(Failure::exit(INTERRUPTED)) {
-        steps::delete(client, &pod).await?;
+        for object in &objects {
+            steps::delete(client, object).await?;
+        }
     } else {
         note(format!("The pod {name} stays until skein compose down; --rm deletes it at once."));
     }
     outcome
 }
 
-/// Connects to a pod until it ends, and fails with its exit code.
+/// A service's ports as `--publish` takes them.
+fn ports_of(project: &Project, service: &str) -> Vec<String> {
+    let short = |port: &Value| {
+        let [address, published, protocol] =
+            ["host_ip", "published", "protocol"].map(|key| port[key].as_str().unwrap_or(""));
+        format!("{address}:{published}:{}/{protocol}", port["target"])
+    };
+    project.config(&[])["services"][service]["ports"].as_array().into_iter().flatten().map(short).collect()
+}
+
+/// Connects to a pod until it ends, and fails with its exit code. Its node has held its streams since it started.
 async fn attend(client: &Client, pod: &Value, how: &OneOff) -> Result<(), Failure> {
     steps::await_start(client, pod, &how.service, STANDSTILL_LIMIT).await?;
-    let (path, own) = (path_of(pod), progress::container(pod, &how.service));
-    let log = logs::path(pod["metadata"]["namespace"].as_str().unwrap_or(""), &own.name, &own.container);
-    let attach = format!("{path}/attach?container={}&stdin=true&stdout={tty}&tty={tty}", own.container, tty = how.tty);
-    // A short command has ended before anything can attach, so its log stands in for what it has printed.
+    let path = path_of(pod);
+    let own = progress::container(&client.get(&path).await?, &how.service);
+    if !how.ports.is_empty() {
+        note(format!("Its ports are those of {}.", own.machine));
+    }
+    let streams = format!("stdin=true&stdout=true&stderr={}&tty={}", !how.tty, how.tty);
+    let attach = format!("{path}/attach?container={}&held=true&{streams}", own.container);
     let session = Box::pin(client.exec(&attach)).await;
-    let input = async move { Box::pin(converse(session?, true, how.tty)).await };
-    if how.tty {
-        copy(client, &log).await?;
-        let outcome = input.await;
-        return exit_code(client, &path, &how.service, outcome).await;
+    // Output that broke off is a failure whatever the exit code: it may be a database's dump.
+    let outcome = match session {
+        Ok(session) => Box::pin(converse(session, true, how.tty)).await,
+        Err(error) => Err(error.into()),
+    };
+    if outcome.is_err() {
+        let stored = client.get(&path).await?;
+        let told = &stored["status"]["containerStatuses"][0]["state"]["terminated"]["message"];
+        told.as_str().into_iter().for_each(note);
+        return outcome;
     }
-    let following = format!("{log}&follow=true");
-    let mut output = Box::pin(copy(client, &following));
-    tokio::select! {
-        outcome = &mut output => {
-            outcome?;
-            exit_code(client, &path, &how.service, Ok(())).await
-        }
-        outcome = Box::pin(input) => {
-            // Without its input a command may wait for ever, and so would its log.
-            if outcome.is_err() {
-                ended(client, &path, &how.service).await?.map_or(outcome, |_| Ok(()))?;
-            }
-            output.await?;
-            exit_code(client, &path, &how.service, Ok(())).await
-        }
-    }
-}
-
-async fn copy(client: &Client, log: &str) -> Result<(), Failure> {
-    let mut body = client.stream(log).await?;
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| ClientError::Broken(error.to_string()))?;
-        if let Some(bytes) = frame.data_ref() {
-            io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()).map_err(unread)?;
-        }
-    }
-    Ok(())
-}
-
-/// A pod's exit code, if it reports one soon.
-async fn ended(client: &Client, path: &str, service: &str) -> Result<Option<u8>, Failure> {
     let begun = Instant::now();
     while begun.elapsed() < REPORT_LIMIT {
-        let container = progress::container(&client.get(path).await?, service);
-        if container.exit_code.is_some() || container.state == Stage::Failed {
-            return Ok(container.exit_code.or(Some(FAILED)));
+        let container = progress::container(&client.get(&path).await?, &how.service);
+        match container.exit_code.or((container.state == Stage::Failed).then_some(FAILED)) {
+            Some(0) => return Ok(()),
+            Some(code) => return Err(Failure::exit(code)),
+            None => sleep(ASK_EVERY).await,
         }
-        sleep(ASK_EVERY).await;
     }
-    Ok(None)
-}
-
-/// `connection` is how the connection to the pod has ended, which matters only if the pod has not.
-async fn exit_code(client: &Client, path: &str, service: &str, connection: Result<(), Failure>) -> Result<(), Failure> {
-    match ended(client, path, service).await? {
-        Some(0) => Ok(()),
-        Some(code) => Err(Failure::exit(code)),
-        None => connection.and(Err(Failure::new("the connection to the command has ended before it"))),
-    }
+    Err(Failure::new("the connection to the command has ended before it"))
 }

@@ -39,6 +39,29 @@ pub(super) async fn run(client: &Client, cluster: &mut Cluster, steps: &[Step]) 
     Ok(())
 }
 
+/// Does the steps of `stop` or `down`. Only the deletion of a pod itself can carry another grace period, so that comes first.
+pub(super) async fn end(
+    client: &Client,
+    cluster: &mut Cluster,
+    steps: &[Step],
+    timeout: Option<u32>,
+) -> Result<(), Failure> {
+    for step in steps {
+        if let Some(seconds) = timeout {
+            let paths: Vec<String> = plan::ended_by(cluster, step).into_iter().map(path_of).collect();
+            for path in paths {
+                // With 0 the pod would be shown as gone while it runs.
+                match client.delete(&format!("{path}?gracePeriodSeconds={}", seconds.max(1))).await {
+                    Ok(()) | Err(ClientError::Refused { code: 404, .. }) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        Box::pin(run(client, cluster, std::slice::from_ref(step))).await?;
+    }
+    Ok(())
+}
+
 /// Deletes an object, if it exists.
 pub(super) async fn delete(client: &Client, object: &Value) -> Result<(), Failure> {
     match client.delete(&format!("{}?propagationPolicy=Background", path_of(object))).await {

@@ -22,6 +22,8 @@ use crate::verbs::status;
 
 /// How long `up` waits while nothing at all changes, unless a Job that others need runs.
 pub(super) const STANDSTILL_LIMIT: Duration = Duration::from_secs(900);
+/// How long the log of a container that has exited may be read before its pod is stopped.
+const LAST_LINES: Duration = Duration::from_secs(2);
 /// The exit code after Ctrl-C.
 pub(super) const INTERRUPTED: u8 = 130;
 
@@ -41,10 +43,16 @@ pub(super) enum Shown {
 /// When the project is refused, or a service does not come up.
 pub(super) async fn up(client: &Client, project: &Project, flags: &UpFlags, shown: Shown) -> Result<(), Failure> {
     let status = status::read(client).await?;
+    let judge = flags.exit_code_from.as_deref();
+    if let Some(name) = judge.filter(|name| !project.select(&flags.services, false).contains(*name)) {
+        return Err(Failure::usage(format!("--exit-code-from: {name} is not among the services")).next("name it too"));
+    }
+    let aborts = flags.abort_on_container_exit || judge.is_some();
     let request = Request {
         services: flags.services.clone(),
         scale: flags.scale.iter().cloned().collect(),
-        force_recreate: flags.force_recreate,
+        // Else the code of an earlier run would pass for that of this one.
+        force_recreate: flags.force_recreate || aborts,
         no_recreate: flags.no_recreate,
         ..request(machine(client, &status))?
     };
@@ -58,6 +66,13 @@ pub(super) async fn up(client: &Client, project: &Project, flags: &UpFlags, show
         cluster = read(client, &project.name).await?;
         tell(&cluster, &status.machine)?;
         look::warn_of_troubles(client, &cluster).await?;
+        if aborts {
+            let (named, mut seen) = (Vec::from_iter(project.select(&flags.services, false)), cluster.clone());
+            let shown = Box::pin(logs::logs(client, &mut cluster, &following));
+            let ended = Box::pin(abort(client, &mut seen, &named, &planned.services, judge));
+            let ((), outcome) = futures::future::try_join(shown, ended).await?;
+            return outcome.map_or(Ok(()), Err);
+        }
         if flags.detach || flags.wait || following.services.is_empty() {
             return Ok(());
         }
@@ -70,6 +85,34 @@ pub(super) async fn up(client: &Client, project: &Project, flags: &UpFlags, show
             Err(Failure::exit(INTERRUPTED))
         }
     }
+}
+
+/// Stops `all` once one of `named` has exited. Returns how the command fails, after the logs have ended.
+async fn abort(
+    client: &Client,
+    cluster: &mut Cluster,
+    named: &[String],
+    all: &[String],
+    judge: Option<&str>,
+) -> Result<Option<Failure>, Failure> {
+    let (first, code) = loop {
+        let mut exits = progress::exits(cluster, named, judge)?;
+        exits.sort_by_key(|exit| (Some(exit.0.as_str()) != judge, exit.1 == 0));
+        if let Some(exit) = exits.into_iter().next() {
+            break exit;
+        }
+        sleep(ASK_EVERY).await;
+        refresh(client, cluster).await?;
+    };
+    sleep(LAST_LINES).await;
+    note(format!("{first} exited with {code}, so all services stop."));
+    refresh(client, cluster).await?;
+    let planned = plan::stop(cluster, all)?;
+    Box::pin(steps::run(client, cluster, &planned)).await?;
+    Ok(match judge.filter(|judge| *judge != first) {
+        Some(judge) => Some(Failure::new(format!("{judge} was stopped before it had an exit code"))),
+        None => (code != 0).then(|| Failure::exit(code)),
+    })
 }
 
 /// This computer's name, in small letters and without its domain.

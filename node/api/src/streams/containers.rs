@@ -11,7 +11,8 @@ use crate::backend::PeerStream;
 
 impl SessionSource for RuntimeHandle {
     fn check<'a>(&'a self, request: &'a SessionRequest) -> BoxFuture<'a, Result<(), SessionError>> {
-        async move { self.check_running(&container(request)).await }.boxed()
+        let may_have_ended = matches!(request.wanted, Wanted::Held { .. });
+        async move { if may_have_ended { Ok(()) } else { self.check_running(&container(request)).await } }.boxed()
     }
 
     fn begin(&self, request: SessionRequest) -> BoxFuture<'_, Result<Attached, SessionError>> {
@@ -21,6 +22,7 @@ impl SessionSource for RuntimeHandle {
                 Wanted::Exec { command, wires } => self.exec(&id, command, wires).await,
                 Wanted::ExecWith { command, wires, options } => self.exec_with(&id, command, wires, options).await,
                 Wanted::Attach { wires } => self.attach(&id, wires).await,
+                Wanted::Held { wires } => self.attach_held(&id, wires).await,
                 Wanted::Port { .. } => Err(SessionError::Failed("a port is no process".to_owned())),
             }
         }

@@ -103,7 +103,7 @@ impl SessionServer {
             _ => return Err(io::ErrorKind::TimedOut.into()),
         }
         let verb = match request.wanted {
-            Wanted::Attach { .. } => "error attaching to container",
+            Wanted::Attach { .. } | Wanted::Held { .. } => "error attaching to container",
             _ => "error executing command in container",
         };
         let attached = match self.source.begin(request).await {

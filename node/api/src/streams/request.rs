@@ -32,6 +32,11 @@ pub enum Wanted {
         /// The attached streams.
         wires: StdStreams,
     },
+    /// The same from the process's first byte, also if it has ended.
+    Held {
+        /// The attached streams.
+        wires: StdStreams,
+    },
     /// One connection to a TCP port.
     Port {
         /// The port.

@@ -73,7 +73,7 @@ impl SessionSource for Host {
             match request.wanted {
                 Wanted::Exec { wires, .. } if wires.tty => Ok(terminal()),
                 Wanted::Exec { command, wires } | Wanted::ExecWith { command, wires, .. } => run(&command, wires),
-                Wanted::Attach { wires } => run(&["cat".to_owned()], wires),
+                Wanted::Attach { wires } | Wanted::Held { wires } => run(&["cat".to_owned()], wires),
                 Wanted::Port { .. } => Err(SessionError::Failed("no process".to_owned())),
             }
         })

@@ -1,12 +1,15 @@
 //! `run`: a service's pod, once, with another command. It is a bare pod, so that a lost machine does not repeat it.
 
+use std::path::PathBuf;
+
 use serde_json::{Value, json};
 
-use crate::cluster::{self, is_workload, summary_of};
+use crate::cluster::{self, CLAIM, Cluster, annotation, is_workload, name_of, summary_of};
 use crate::json::{Json as _, without_nulls};
-use crate::names::{ENGINE, ONE_OFF, START_AFTER, WORKLOAD, hash, label};
+use crate::names::{ENGINE, HOSTNAME, ONE_OFF, RUN, START_AFTER, VOLUME, WORKLOAD, hash, label};
 use crate::problem::Problem;
-use crate::translate::{Translation, literal, set_user};
+use crate::short;
+use crate::translate::{RESERVED, Translation, literal, set_user};
 
 /// The flags of `run`.
 #[derive(Debug, Clone, Default)]
@@ -23,11 +26,21 @@ pub struct OneOff {
     pub user: Option<String>,
     /// `--workdir`.
     pub workdir: Option<String>,
+    /// `--name`.
+    pub name: Option<String>,
+    /// `--volume`.
+    pub volumes: Vec<String>,
+    /// `--publish`, or with `--service-ports` the service's own.
+    pub ports: Vec<String>,
+    /// Where relative paths begin.
+    pub folder: PathBuf,
+    /// This computer's name in the cluster, if it is a node.
+    pub machine: Option<String>,
     /// `--no-deps`.
     pub no_deps: bool,
     /// Whether it gets a terminal.
     pub tty: bool,
-    /// Whether it reads the standard input.
+    /// Whether it is connected to this program.
     pub stdin: bool,
     /// Random text for its name.
     pub random: String,
@@ -36,21 +49,22 @@ pub struct OneOff {
 /// The pod of `run`.
 ///
 /// # Errors
-/// When the service shares its pod with another, or the entry point cannot be split.
-pub fn one_off(translation: &Translation, run: &OneOff) -> Result<Value, Problem> {
+/// When the service shares its pod with another, or a flag is wrong.
+pub fn one_off(translation: &Translation, cluster: &Cluster, run: &OneOff) -> Result<Value, Problem> {
     let is_its = |one: &&Value| is_workload(one) && summary_of(one).services == [run.service.clone()];
     let shared =
         || Problem::plain(format!("{} shares its pod with another service; use skein compose exec", run.service));
     let workload = translation.objects.iter().find(is_its).ok_or_else(shared)?;
     let (name, template) = (label(&run.service), &workload["spec"]["template"]);
-    let mut pod = cluster::object(
-        "Pod",
-        workload["metadata"]["namespace"].text(),
-        &format!("{name}--run-{}", &hash(&run.random)[..6]),
-    );
+    let own = run.name.as_deref().map_or_else(|| format!("{name}--run-{}", &hash(&run.random)[..6]), label);
+    if cluster.find("Pod", &own).is_some() {
+        return Err(Problem::plain(format!("--name: there is a pod {own}; delete it, or choose another name")));
+    }
+    let mut pod = cluster::object("Pod", &cluster.namespace, &own);
     let (mut labels, mut annotations) =
         (template["metadata"]["labels"].clone(), template["metadata"]["annotations"].clone());
     labels[ONE_OFF] = labels.remove(WORKLOAD);
+    labels[RUN] = hash(&run.random).into();
     if run.no_deps {
         annotations.remove(START_AFTER);
     }
@@ -63,7 +77,7 @@ pub fn one_off(translation: &Translation, run: &OneOff) -> Result<Value, Problem
     }
     engine[&name].remove("imageHealthcheck");
     if let Some(entrypoint) = &run.entrypoint {
-        let (words, _) = crate::short::words(entrypoint).map_err(Problem::plain)?;
+        let (words, _) = short::words(entrypoint).map_err(Problem::plain)?;
         container["command"] =
             if words.is_empty() { json!([""]) } else { words.iter().map(|word| literal(word)).collect() };
         container.remove("args");
@@ -86,7 +100,108 @@ pub fn one_off(translation: &Translation, run: &OneOff) -> Result<Value, Problem
     }
     (container["tty"], container["stdin"], container["stdinOnce"]) =
         (run.tty.into(), run.stdin.into(), run.stdin.into());
-    annotations[ENGINE] = engine.to_string().into();
+    engine[&name]["holdStreams"] = run.stdin.then_some(true).into();
+    mount(&mut pod["spec"], &mut engine[&name], cluster, run)?;
+    publish(&mut pod["spec"], cluster, run)?;
+    annotations[ENGINE] = without_nulls(engine).to_string().into();
     (pod["metadata"]["labels"], pod["metadata"]["annotations"]) = (labels, annotations);
     Ok(without_nulls(pod))
+}
+
+/// Puts a pod on this machine, for a path or an address of it.
+fn run_here(spec: &mut Value, run: &OneOff) -> Result<(), String> {
+    let machine = run.machine.as_deref().ok_or("this computer is no node; type this on one")?;
+    if let Some(other) = spec["nodeSelector"][HOSTNAME].as_str().filter(|other| *other != machine) {
+        return Err(format!("{} runs on {other}; type this there", run.service));
+    }
+    spec["nodeSelector"][HOSTNAME] = machine.into();
+    Ok(())
+}
+
+fn mount(spec: &mut Value, engine: &mut Value, cluster: &Cluster, run: &OneOff) -> Result<(), Problem> {
+    // As in Docker, volumes without a name are new: the service may be running on its own.
+    let unnamed = format!("{}--", label(&run.service));
+    for volume in spec.items_mut("volumes") {
+        if volume["persistentVolumeClaim"]["claimName"].text().starts_with(&unnamed) {
+            *volume = json!({"name": volume["name"], "emptyDir": {}});
+        }
+    }
+    for (index, text) in run.volumes.iter().enumerate() {
+        let wrong = |what: String| Problem::plain(format!("--volume {text}: {what}"));
+        let long = short::mount(text).map_err(wrong)?;
+        let (source, target) = (long["source"].text(), long["target"].text());
+        let is_meant = |one: &&Value| {
+            one["kind"] == CLAIM && (name_of(one) == label(source) || annotation(one, VOLUME) == Some(source))
+        };
+        let mut volume = if !target.starts_with('/') || source.starts_with('~') {
+            return Err(wrong("write whole paths, as in /srv/backup:/backup".to_owned()));
+        } else if long["type"] == "bind" {
+            run_here(spec, run).map_err(wrong)?;
+            json!({"hostPath": {"path": crate::files::join(&run.folder, source)}})
+        } else if source.is_empty() {
+            json!({"emptyDir": {}})
+        } else {
+            let missing = || wrong(format!("the project has no volume {source}; name one that is up, or a path"));
+            json!({"persistentVolumeClaim": {"claimName": name_of(cluster.own().find(is_meant).ok_or_else(missing)?)}})
+        };
+        let known = spec["volumes"].items().iter().find(|one| {
+            volume["persistentVolumeClaim"].is_object()
+                && one["persistentVolumeClaim"] == volume["persistentVolumeClaim"]
+        });
+        let name = known.map_or_else(|| json!(format!("run--{index}")), |one| one["name"].clone());
+        if known.is_none() {
+            volume["name"] = name.clone();
+            spec["volumes"].push(volume);
+        }
+        let mounts = &mut spec["containers"][0]["volumeMounts"];
+        *mounts = mounts.items().iter().filter(|one| one["mountPath"] != target).cloned().collect();
+        mounts.push(json!({"name": name, "mountPath": target, "readOnly": long["read_only"]}));
+        engine["fill"] = engine["fill"].texts().filter(|path| *path != target).collect();
+        if long["type"] == "volume" && long["volume"]["nocopy"] != true {
+            engine["fill"].push(target);
+        }
+    }
+    Ok(())
+}
+
+/// The ports are those of the pod's machine: this one, unless the pod's data or home is elsewhere.
+fn publish(spec: &mut Value, cluster: &Cluster, run: &OneOff) -> Result<(), Problem> {
+    let has_claim = spec["volumes"].items().iter().any(|one| one["persistentVolumeClaim"].is_object());
+    for text in &run.ports {
+        let wrong = |what: String| Problem::plain(format!("the port {text}: {what}"));
+        for one in short::ports(text).map_err(wrong)?.items() {
+            let port = short::range(one["published"].text()).map_or(one["target"].clone(), |all| json!(all.start()));
+            let (protocol, address) = (one["protocol"].text().to_uppercase(), one["host_ip"].text());
+            let has = |entry: &Value| entry["port"] == port && entry["protocol"] == *protocol;
+            let mut all = cluster.all("Service").filter(|service| service["spec"]["type"] == "LoadBalancer");
+            if let Some(other) = all.find(|service| service["spec"]["ports"].items().iter().any(has)) {
+                return Err(wrong(format!("{} has it; take that down, or publish another", name_of(other))));
+            }
+            if RESERVED.iter().any(|reserved| port == *reserved) {
+                return Err(wrong("the machines need it themselves; publish another".to_owned()));
+            }
+            let address = Some(address).filter(|address| !matches!(*address, "" | "0.0.0.0"));
+            if address.is_some() || (run.machine.is_some() && !has_claim && spec["nodeSelector"].is_null()) {
+                run_here(spec, run).map_err(wrong)?;
+            }
+            let own =
+                json!({"containerPort": one["target"], "hostPort": port, "hostIP": address, "protocol": protocol});
+            spec["containers"][0]["ports"].push(own);
+        }
+    }
+    Ok(())
+}
+
+/// The policy that opens the published ports of `run`'s pod to all, if it has any.
+#[must_use]
+pub fn opening(pod: &Value) -> Option<Value> {
+    let own = pod["spec"]["containers"][0]["ports"].as_array()?;
+    let ports =
+        Vec::from_iter(own.iter().map(|one| json!({"port": one["containerPort"], "protocol": one["protocol"]})));
+    let (labels, name) = (&pod["metadata"]["labels"], format!("{}--open", name_of(pod)));
+    let mut policy = cluster::object("NetworkPolicy", pod["metadata"]["namespace"].text(), &name);
+    policy["metadata"]["labels"][ONE_OFF] = labels[ONE_OFF].clone();
+    let selector = json!({"matchLabels": {RUN: labels[RUN]}});
+    policy["spec"] = json!({"podSelector": selector, "policyTypes": ["Ingress"], "ingress": [{"ports": ports}]});
+    Some(policy)
 }

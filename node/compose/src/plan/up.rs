@@ -341,6 +341,7 @@ impl Planner<'_> {
             _ if is_workload(one) || matches!(one["kind"].text(), CLAIM | "Pod") || is_wanted(translation, one) => {
                 false
             }
+            _ if one["metadata"]["labels"][ONE_OFF].is_string() => false,
             Some(owner) => !is_old(owner) && !is_deleted(one),
             None => !self.cluster.workloads().any(|workload| is_old(name_of(workload))),
         };

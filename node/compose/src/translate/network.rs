@@ -18,7 +18,7 @@ use crate::short::range;
 const MAX_PORTS: usize = 100;
 const MAX_DNS_SERVERS: usize = 3;
 /// SSH, mDNS and skein's own.
-const RESERVED: [u16; 6] = [22, 5353, 7311, 7312, 7443, 7500];
+pub(crate) const RESERVED: [u16; 6] = [22, 5353, 7311, 7312, 7443, 7500];
 /// A pod's own machine.
 const OWN_MACHINE: &str = "169.254.1.1";
 

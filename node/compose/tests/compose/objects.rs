@@ -1,7 +1,7 @@
 //! What attributes become.
 
 use serde_json::{Value, json};
-use skein_compose::plan::{OldVolumes, OneOff, one_off};
+use skein_compose::plan::{OldVolumes, OneOff, one_off, opening};
 
 use crate::{Folder, World, options_in, public_files, texts};
 
@@ -236,7 +236,7 @@ fn run_takes_the_services_pod_out_of_its_service() {
         variables: vec![("A".into(), "2".into())],
         ..OneOff::default()
     };
-    let pod = one_off(&planned.translation, &run).unwrap();
+    let pod = one_off(&planned.translation, &world.cluster(), &run).unwrap();
     let container = &pod["spec"]["containers"][0];
     assert_eq!((&container["args"], &container["env"]), (&json!(["ls"]), &json!([{"name": "A", "value": "2"}])));
     assert_eq!(
@@ -244,6 +244,34 @@ fn run_takes_the_services_pod_out_of_its_service() {
         (&json!({"runAsUser": 0}), json!({"noApiVariables": true}))
     );
     assert!(pod["metadata"]["labels"]["compose.skein.dev/workload"].is_null());
+}
+
+#[test]
+fn run_takes_paths_and_ports_of_this_machine_and_leaves_the_services_unnamed_volume_alone() {
+    let text = "services: {db: {image: d, ports: ['80:80'], volumes: [/own, 'data:/data']}}\nvolumes: {data: }";
+    let (folder, mut world) = (Folder::with(&[("compose.yaml", text)]), World::default());
+    world.up(&folder);
+    let pod_of = |volume: &str, port: &str| {
+        let (volumes, ports) = (vec![volume.to_owned()], vec![port.to_owned()]);
+        let (service, machine) = ("db".to_owned(), Some("shed".to_owned()));
+        let run = OneOff { service, volumes, ports, machine, folder: "/srv".into(), ..OneOff::default() };
+        one_off(&world.plan(&folder).unwrap().translation, &world.cluster(), &run).map_err(|error| error.to_string())
+    };
+    let pod = pod_of("./backup:/data:ro", "81:80").unwrap();
+    let (spec, volumes) = (&pod["spec"], &pod["spec"]["volumes"]);
+    assert!(volumes[0]["emptyDir"].is_object() && volumes[2]["hostPath"]["path"] == "/srv/backup", "{volumes}");
+    assert_eq!(
+        spec["containers"][0]["volumeMounts"][1],
+        json!({"name": "run--0", "mountPath": "/data", "readOnly": true})
+    );
+    assert_eq!(
+        (&spec["nodeSelector"]["kubernetes.io/hostname"], &engine(&pod, "db")["fill"]),
+        (&json!("shed"), &json!(["/own"]))
+    );
+    assert_eq!(opening(&pod).unwrap()["spec"]["ingress"], json!([{"ports": [{"port": 80, "protocol": "TCP"}]}]));
+    assert!(pod_of("shop_data:/again", "80:80").unwrap_err().contains("db--ports has it"));
+    assert!(pod_of("dta:/data", "81:80").unwrap_err().contains("no volume dta"));
+    assert!(pod_of("/new", "22:22").unwrap_err().contains("need it themselves"));
 }
 
 #[test]

@@ -4,9 +4,11 @@
 //! command's input ends and nobody reads its output any more, which ends most commands; the rest end with the
 //! container. Kubernetes does no better.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -19,7 +21,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use serde_json::json;
-use skein_model::runtime::{ContainerRef, ContainerState};
+use skein_model::runtime::{ContainerRef, ContainerSpec, ContainerState};
 use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 
@@ -31,8 +33,50 @@ use super::{DockerEngine, container, installed, messages};
 /// How often and how many times it is asked how a command ended whose output is over: the engine learns it a moment later.
 const OUTCOME_EVERY: Duration = Duration::from_millis(50);
 const OUTCOME_TRIES: u32 = 100;
+/// How long held streams wait for their client. Meanwhile a container that prints much stands still.
+const HOLD_LIMIT: Duration = Duration::from_secs(60);
+
+/// The engine's id of a container, and an attachment that was made before it started.
+type Streams = (String, TokioIo<Upgraded>);
+
+/// The streams that no client has taken yet. A log would mix stdout with stderr, and keeps only text and only the end.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Held(Arc<Mutex<BTreeMap<ContainerRef, Streams>>>);
+
+impl Held {
+    pub(super) fn take(&self, id: &ContainerRef) -> Option<Streams> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(id)
+    }
+}
 
 impl DockerEngine {
+    /// Attaches to a container that is about to start.
+    pub(super) async fn hold(&self, docker: &Docker, engine_id: &str, spec: &ContainerSpec) -> Result<(), String> {
+        let query = format!("stream=1&stdin={}&stdout=true&stderr={}", spec.stdin, !spec.tty);
+        let path = path(docker, &format!("containers/{engine_id}/attach?{query}"));
+        let connection = hijack(self.connection.address(), &path, &json!({})).await?;
+        let (held, id) = (self.held.clone(), spec.id.clone());
+        held.0.lock().unwrap_or_else(PoisonError::into_inner).insert(id.clone(), (engine_id.to_owned(), connection));
+        tokio::spawn(async move {
+            tokio::time::sleep(HOLD_LIMIT).await;
+            held.take(&id);
+        });
+        Ok(())
+    }
+
+    /// Hands over the held streams of a container, which may have ended.
+    pub(in super::super) async fn open_held(
+        &self,
+        id: &ContainerRef,
+        wires: StdStreams,
+    ) -> Result<Attached, SessionError> {
+        let docker = self.connection.docker().await.map_err(SessionError::Failed)?;
+        let why = "its streams are not held: it could not start, lacks holdStreams, or they were taken or have expired";
+        let (engine_id, connection) = self.held.take(id).ok_or_else(|| SessionError::failed(why))?;
+        let resize = wires.tty.then(|| container_resizer(&docker, &engine_id));
+        Ok(attached(wires.stdin, wires.tty, connection, resize, futures::future::ready(Ok(0)).boxed()))
+    }
+
     /// A container of ours that runs, and the engine's id of it.
     pub(in super::super) async fn running(
         &self,
@@ -106,15 +150,7 @@ impl DockerEngine {
         let query = format!("stream=1&stdin={}&stdout={}&stderr={}", wires.stdin, wires.stdout, wires.stderr && !tty);
         let path = path(&docker, &format!("containers/{engine_id}/attach?{query}"));
         let connection = hijack(self.connection.address(), &path, &json!({})).await.map_err(SessionError::Failed)?;
-        let resize = tty.then(|| {
-            resizer(&docker, &engine_id, |docker, engine_id, size| {
-                async move {
-                    let options = ResizeContainerTTYOptions { h: size.height.into(), w: size.width.into() };
-                    let _ = docker.resize_container_tty(&engine_id, options).await;
-                }
-                .boxed()
-            })
-        });
+        let resize = tty.then(|| container_resizer(&docker, &engine_id));
         // The container's exit code belongs in the pod's status, not this session's.
         let outcome = futures::future::ready(Ok(0)).boxed();
         let mut attached = attached(wires.stdin, tty, connection, resize, outcome);
@@ -178,6 +214,16 @@ fn resizer(
 ) -> Resizer {
     let (docker, id) = (docker.clone(), id.to_owned());
     Box::new(move |size| tell(docker.clone(), id.clone(), size))
+}
+
+fn container_resizer(docker: &Docker, engine_id: &str) -> Resizer {
+    resizer(docker, engine_id, |docker, engine_id, size| {
+        async move {
+            let options = ResizeContainerTTYOptions { h: size.height.into(), w: size.width.into() };
+            let _ = docker.resize_container_tty(&engine_id, options).await;
+        }
+        .boxed()
+    })
 }
 
 async fn exit_code(docker: &Docker, exec: &str) -> Result<i32, String> {
