@@ -23,10 +23,10 @@ pub(crate) struct Canonical<'a> {
 impl Canonical<'_> {
     /// The long form of a value. One that is wrong is reported and left out.
     pub(crate) fn node(&mut self, node: Node, shape: &Shape, path: &str) -> Option<Node> {
-        let Node { data, place, tag, has_variable } = node;
+        let Node { data, place, tag, has_variable, is_short, hidden } = node;
         let data = if tag == Tag::Reset { Ok(Data::Scalar(Value::Null)) } else { self.data(data, shape, &place, path) };
         let data = data.map_err(|what| self.report.error(Problem::new(&place, path, what))).ok()?;
-        Some(Node { data, place, tag, has_variable })
+        Some(Node { data, place, tag, has_variable, is_short, hidden })
     }
 
     fn data(&mut self, data: Data, shape: &Shape, place: &Place, path: &str) -> Result<Data, String> {
@@ -77,11 +77,12 @@ impl Canonical<'_> {
         for (index, item) in items.into_iter().enumerate().filter(|(_, item)| item.tag != Tag::Reset) {
             let path = below(path, index);
             // One short entry may stand for several, as a range of ports does.
+            let written = |long| Node { is_short: true, ..Node::from_json(long, &item.place) };
             let several = match (shape, &item.data) {
                 (_, Data::Scalar(Value::Null)) => Err("is empty; fill it in or remove it".to_owned()),
                 (Shape::Short(expand, _), Data::Scalar(value)) => expand(&text_of(value)).map(|long| match long {
-                    Value::Array(all) => all.into_iter().map(|one| Node::from_json(one, &item.place)).collect(),
-                    one => vec![Node::from_json(one, &item.place)],
+                    Value::Array(all) => all.into_iter().map(written).collect(),
+                    one => vec![written(one)],
                 }),
                 _ => Ok(vec![item.clone()]),
             };

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::attributes::{FILE, SERVICE};
 use crate::canonical::Canonical;
 use crate::files::{Files, folder_of, join, read_text};
-use crate::merge::{merge, settle};
+use crate::merge::{Settled, merge, settle};
 use crate::problem::{Place, Problem, Report, below};
 use crate::project::Project;
 use crate::variables::{Expander, Variables};
@@ -281,7 +281,7 @@ impl<'a> Loader<'a> {
                 }
             }
             merge(&mut model, document, &FILE);
-            settle(&mut model, &FILE);
+            settle(&mut model, &FILE, Settled::File);
         }
         let is_included = !self.including.is_empty();
         model.entries_mut("services").for_each(|(_, service)| complete(service, folder, variables, is_included));
@@ -338,7 +338,7 @@ impl<'a> Loader<'a> {
             );
         }
         let mut base = self.extend(other, wanted, variables, chain).filter(|base| self.fits(base))?;
-        settle(&mut base, &SERVICE);
+        settle(&mut base, &SERVICE, if extends.get("file").is_some() { Settled::ForeignBase } else { Settled::Base });
         base.place = service.place.clone();
         merge(&mut base, service, &SERVICE);
         Some(base)

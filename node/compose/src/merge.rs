@@ -3,6 +3,9 @@
 //! Mappings merge by key and lists are appended, unless the table of attributes says otherwise. A value tagged `!reset` or
 //! `!override` replaces the earlier one and keeps its tag, since it must also replace what `extends`, `include` and earlier
 //! files bring. [`settle`] ends that.
+//!
+//! Docker Compose appends only what a list does not have yet, letter for letter, and keeps the last entry of a key once a
+//! file is merged. Variables and labels are such lists to it. So where `extends` says A, B and A again, B wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,6 +33,7 @@ pub(crate) fn merge(earlier: &mut Node, later: Node, shape: &Shape) {
             for (key, node) in others {
                 match map.get_mut(&key) {
                     Some(old) if !matches!(shape, Shape::Pairs(_)) => merge(old, node, shape.child(&key)),
+                    Some(old) if (old.tag, node.tag) == (Tag::Merge, Tag::Merge) => replace(old, node),
                     _ => drop(map.insert(key, node)),
                 }
             }
@@ -38,27 +42,54 @@ pub(crate) fn merge(earlier: &mut Node, later: Node, shape: &Shape) {
             bare.for_each(|node| node.has_variable = true);
         }
         (Data::List(items), Data::List(others)) => {
-            let mut known: BTreeSet<String> = items.iter().map(|item| item.to_json().to_string()).collect();
-            items.extend(others.into_iter().filter(|item| known.insert(item.to_json().to_string())));
+            let written = |item: &Node| (item.is_short && identity(item, shape).is_some(), item.to_json().to_string());
+            let mut known: BTreeSet<(bool, String)> = items.iter().map(written).collect();
+            items.extend(others.into_iter().filter(|item| known.insert(written(item))));
         }
         (_, Data::Scalar(serde_json::Value::Null)) => {}
         (_, data) => *earlier = Node { data, ..later },
     }
 }
 
-/// Removes what was reset, forgets the tags, and keeps the last of the entries of a list that mean the same.
-pub(crate) fn settle(node: &mut Node, shape: &Shape) {
+/// Gives a variable or a label a later value, unless it has had that before.
+fn replace(old: &mut Node, mut later: Node) {
+    for mut one in std::mem::take(&mut later.hidden).into_iter().chain([later]) {
+        if !old.hidden.iter().chain([&*old]).any(|known| known.to_json() == one.to_json()) {
+            one.hidden = std::mem::take(&mut old.hidden);
+            let before = std::mem::replace(old, one);
+            old.hidden.push(before);
+        }
+    }
+}
+
+/// What is settled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Settled {
+    /// A service that another of its file extends.
+    Base,
+    /// One of another file, which Docker Compose has brought into its long form by then.
+    ForeignBase,
+    /// All up to the end of a file.
+    File,
+}
+
+/// Removes what was reset, and forgets the tags. After a file, keeps the last of the entries that mean the same.
+pub(crate) fn settle(node: &mut Node, shape: &Shape, what: Settled) {
     node.tag = Tag::Merge;
+    node.is_short &= what == Settled::Base;
+    node.hidden.retain(|_| what != Settled::File);
     match &mut node.data {
         Data::Map(map) => {
             map.retain(|_, node| node.tag != Tag::Reset);
-            map.iter_mut().for_each(|(key, node)| settle(node, shape.child(key)));
+            map.iter_mut().for_each(|(key, node)| settle(node, shape.child(key), what));
         }
         Data::List(items) => {
             let mut positions = BTreeMap::new();
             for mut item in std::mem::take(items) {
-                settle(&mut item, shape.child(""));
-                let position = identity(&item, shape).map(|key| *positions.entry(key).or_insert(items.len()));
+                settle(&mut item, shape.child(""), what);
+                let position = identity(&item, shape)
+                    .filter(|_| what == Settled::File)
+                    .map(|key| *positions.entry(key).or_insert(items.len()));
                 match position.and_then(|position| items.get_mut(position)) {
                     Some(same) => *same = item,
                     None => items.push(item),

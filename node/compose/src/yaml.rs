@@ -36,11 +36,15 @@ pub(crate) struct Node {
     pub(crate) tag: Tag,
     /// Whether a variable has gone into it. It may then be a password.
     pub(crate) has_variable: bool,
+    /// Whether this entry of a list was written in its short form.
+    pub(crate) is_short: bool,
+    /// The values that this variable or label has replaced since a file was last merged, the oldest first.
+    pub(crate) hidden: Vec<Node>,
 }
 
 impl Node {
     pub(crate) fn new(data: Data, place: &Place) -> Self {
-        Node { data, place: place.clone(), tag: Tag::Merge, has_variable: false }
+        Node { data, place: place.clone(), tag: Tag::Merge, has_variable: false, is_short: false, hidden: Vec::new() }
     }
 
     /// A tree, all of which is at one place.

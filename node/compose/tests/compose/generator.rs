@@ -53,8 +53,7 @@ const LINES: &[&str] = &[
 const RESOURCES: &str = "networks: {front: , back: {internal: true}}\nvolumes: {data: , logs: {name: all-logs}}\n\
                          secrets: {key: {file: ./key}, token: {environment: ONE}}\n";
 
-/// The state of chance, and the ways to write an attribute that a chain of `extends` has used.
-struct Chance(u64, Vec<&'static str>);
+struct Chance(u64);
 
 impl Chance {
     /// SplitMix64.
@@ -75,9 +74,7 @@ impl Chance {
         let mut text = format!("{indent}image: \"app:${{TAG:-{}}}\"\n", self.below(9));
         for (name, ways) in ATTRIBUTES {
             let way = ways[self.below(ways.len())];
-            // In a chain that says A, B and A again, Docker Compose drops the second A and keeps B. We keep the last.
-            if self.below(3) == 0 && !self.1.contains(&way) {
-                self.1.push(way);
+            if self.below(3) == 0 {
                 text += &format!("{indent}{name}: {}{}\n", self.pick(tags), self.pick(&[way]));
             }
         }
@@ -96,7 +93,7 @@ impl Chance {
 }
 
 pub(crate) fn project(seed: u64) -> Folder {
-    let (mut chance, mut folder) = (Chance(seed, Vec::new()), Folder::with(&[]));
+    let (mut chance, mut folder) = (Chance(seed), Folder::with(&[]));
     let (plain, tagged) = (&[""][..], &["", "", "", "!override ", "!reset "][..]);
     for place in ["", "lib/", "part/"] {
         for name in [".env", "a.env", "b.env"] {
@@ -125,11 +122,7 @@ pub(crate) fn project(seed: u64) -> Folder {
     folder.write("compose.yaml", &chance.saved(&(main + RESOURCES)));
     if chance.below(3) > 0 {
         let start = chance.pick(&["x-a: 2", "extends: {file: lib/base.yaml, service: root}"]);
-        if !start.starts_with("extends") {
-            chance.1.clear();
-        }
         let worker = chance.attributes("    ", tagged);
-        chance.1.clear();
         let web = chance.attributes("    ", tagged);
         let text = format!("services:\n  web:\n{web}  worker:\n    {start}\n{worker}");
         folder.write("compose.override.yaml", &chance.saved(&text));

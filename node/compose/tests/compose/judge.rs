@@ -10,13 +10,10 @@ use crate::{Disk, Folder, generator, options_in, public_files, texts};
 
 const INSTALLED: &str = "/usr/local/lib/skein/compose/bin/docker-compose";
 
-fn judge() -> Option<PathBuf> {
-    let installed = || Some(PathBuf::from(INSTALLED)).filter(|path| path.exists());
-    let found = std::env::var_os("SKEIN_DOCKER_COMPOSE").map(PathBuf::from).or_else(installed);
-    if found.is_none() {
-        println!("skipped: there is no Docker Compose 5; tests/install --compose gets it");
-    }
-    found
+fn judge() -> PathBuf {
+    let path = std::env::var_os("SKEIN_DOCKER_COMPOSE").map_or_else(|| INSTALLED.into(), PathBuf::from);
+    assert!(path.is_file(), "{} is missing; run tests/install --compose, or set SKEIN_DOCKER_COMPOSE", path.display());
+    path
 }
 
 fn differences(ours: &Value, theirs: &Value, path: &str) -> Vec<String> {
@@ -52,8 +49,9 @@ fn compare(judge: &PathBuf, options: &Options) -> Result<bool, String> {
 }
 
 #[test]
+#[ignore = "needs Docker Compose and SKEIN_COMPOSE_FILES; tests/long runs it"]
 fn public_files_read_as_docker_compose_reads_them() {
-    let Some(judge) = judge() else { return };
+    let judge = judge();
     let mut wrong = Vec::new();
     for file in public_files() {
         let options = Options { files: vec![file.clone()], ..options_in(file.parent().unwrap()) };
@@ -67,8 +65,9 @@ fn public_files_read_as_docker_compose_reads_them() {
 }
 
 #[test]
+#[ignore = "needs Docker Compose; tests/long runs it"]
 fn generated_projects_read_as_docker_compose_reads_them() {
-    let Some(judge) = judge() else { return };
+    let judge = judge();
     let seeds: u64 = std::env::var("SKEIN_COMPOSE_SEEDS").map_or(60, |count| count.parse().unwrap());
     let (mut accepted, mut wrong) = (0, Vec::new());
     for seed in 0..seeds {

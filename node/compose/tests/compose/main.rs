@@ -75,7 +75,7 @@ fn texts(problems: &[skein_compose::Problem]) -> Vec<String> {
     problems.iter().map(ToString::to_string).collect()
 }
 
-/// The main files of public projects, if `SKEIN_COMPOSE_FILES` names their folder.
+/// The main files of public projects, in the folder that `SKEIN_COMPOSE_FILES` names.
 fn public_files() -> Vec<PathBuf> {
     fn find(folder: &Path, depth: usize) -> Vec<PathBuf> {
         let names = ["compose.yaml", "compose.yml", "docker-compose.yml", "pwd.yml"];
@@ -85,10 +85,8 @@ fn public_files() -> Vec<PathBuf> {
         }
         found
     }
-    let Some(folder) = std::env::var_os("SKEIN_COMPOSE_FILES") else {
-        println!("skipped: SKEIN_COMPOSE_FILES names no folder of Compose projects");
-        return Vec::new();
-    };
+    let folder =
+        std::env::var_os("SKEIN_COMPOSE_FILES").expect("SKEIN_COMPOSE_FILES must name a folder of Compose projects");
     let found = find(Path::new(&folder), 2);
     assert!(!found.is_empty(), "SKEIN_COMPOSE_FILES has no projects");
     found

@@ -131,3 +131,20 @@ fn the_support_of_each_attribute_is_documented() {
     }
     assert!(page == wanted, "docs/compose-attributes.md differs from the table; run this test with SKEIN_WRITE_DOCS=1");
 }
+
+#[test]
+fn of_a_b_and_a_again_b_stays_within_a_file_and_a_across_files() {
+    let [a, b] = ["a", "b"].map(|word| format!("image: i, environment: [X={word}], volumes: ['/{word}:/t']"));
+    let said = |folder: &Folder| {
+        let service = folder.load().unwrap().config(&[])["services"]["s"].take();
+        format!("{} {}", service["environment"]["X"], service["volumes"][0]["source"]).replace('"', "")
+    };
+    let chain = format!("services: {{r: {{{a}}}, m: {{extends: r, {b}}}, s: {{extends: m, {a}}}}}");
+    let folder = Folder::with(&[("compose.yaml", &chain), ("lib.yaml", &chain)]);
+    assert_eq!(said(&folder), "b /b");
+    folder.write("compose.override.yaml", &format!("services: {{s: {{{a}}}}}"));
+    assert_eq!(said(&folder), "a /a");
+    folder.write("compose.override.yaml", "services: {s: {image: i}}");
+    folder.write("compose.yaml", &format!("services: {{s: {{extends: {{file: lib.yaml, service: m}}, {a}}}}}"));
+    assert_eq!(said(&folder), "b /a");
+}
