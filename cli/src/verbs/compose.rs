@@ -74,6 +74,7 @@ async fn without_files(client: &Client, options: &Options, verb: ComposeVerb, sh
         ComposeVerb::Logs(flags) => return Box::pin(logs::logs(client, &mut cluster, &flags)).await,
         ComposeVerb::Exec(flags) => return Box::pin(session::exec(client, &cluster, &flags)).await,
         ComposeVerb::Down { volumes, rmi, which, .. } => {
+            Box::pin(check_owner(client, options, &cluster)).await?;
             // Only the files tell which images were built.
             let project = rmi.as_ref().map(|_| load(options, &which.services)).transpose()?;
             let planned = plan::down(&cluster, &which.services, volumes)?;
@@ -96,6 +97,22 @@ async fn without_files(client: &Client, options: &Options, verb: ComposeVerb, sh
         up::wait(client, &mut cluster, &named, false, None, shown).await?;
     }
     Ok(())
+}
+
+/// Folders of one name are everywhere, so `down` in one must not remove the project of another. `-p` says that it is meant.
+async fn check_owner(client: &Client, options: &Options, cluster: &Cluster) -> Result<(), Failure> {
+    let Some(project) = skein_compose::load(options, &Disk).ok().filter(|_| options.name.is_none()) else {
+        return Ok(());
+    };
+    let request = up::request(up::machine(client, &super::status::read(client).await?))?;
+    match cluster.record(&project.name)? {
+        Some(record) if plan::record(&project, &Disk, cluster, &request).is_err() => {
+            let (name, places) = (&project.name, printable(&record.places.join(" and ")));
+            Err(Failure::new(format!("the project {name} is {}'s, from {places}", printable(&record.owner)))
+                .next(format!("type this there, or if you mean it: skein compose -p {name} down")))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Reads the project, with the profiles of these services active.

@@ -404,24 +404,46 @@ impl Planner<'_> {
         }
     }
 
-    /// A claim is created once and never changed. It is marked until its import is done, so that an `up` that was
+    /// A claim that exists keeps its data, whatever the files now say. Only whether `down -v` spares it follows them.
+    fn keep(&mut self, old: &Value, wanted: &Value, path: &str) {
+        let mut warn = |what: String| self.report.warn(self.project.problem(path, what));
+        let [has, class] = [old, wanted].map(|claim| &claim["spec"]["storageClassName"]);
+        if !class.is_null() && class != has {
+            warn(format!("stays in the class {has}; to move its data, back it up and restore it"));
+        }
+        let volume = annotation(wanted, VOLUME);
+        if let Some(was) = annotation(old, VOLUME).filter(|was| Some(*was) != volume) {
+            warn(format!("still has the data of {was}; for another volume, change its key too"));
+        }
+        let mut of_docker = self.request.docker_volumes.iter().map(|one| one.place.as_ref().unwrap_or(&one.name));
+        if self.request.old_volumes == OldVolumes::Import && of_docker.any(|one| Some(one.as_str()) == volume) {
+            warn("exists already, so nothing is copied into it; down -v deletes it".to_owned());
+        }
+        let external = annotation(wanted, EXTERNAL);
+        if annotation(old, EXTERNAL) != external {
+            self.steps.push(Step::Patch(wanted.clone(), json!({"metadata": {"annotations": {EXTERNAL: external}}})));
+        }
+    }
+
+    /// A claim is created once. It is marked until its import is done, so that an `up` that was
     /// interrupted does not leave one that passes for the data.
     fn claim(&mut self, wanted: &Value) {
         let (name, volume) = (name_of(wanted), annotation(wanted, VOLUME).unwrap_or(""));
         let key = self.project.model["volumes"].entries().find(|one| one.1["name"] == volume).map_or(name, |one| one.0);
         let path = volume.split_once(':').map_or_else(|| format!("volumes.{key}"), |one| format!("services.{}", one.0));
         let problem = |what: String| self.project.problem(&path, what);
-        let (old, class) = (self.cluster.find(CLAIM, name), &wanted["spec"]["storageClassName"]);
+        let old = self.cluster.find(CLAIM, name);
         if old.is_some_and(|old| !old["metadata"]["deletionTimestamp"].is_null()) {
             return self.report.error(problem("is still being deleted; try again when it is gone".to_owned()));
         }
         if let Some(old) = old.filter(|old| annotation(old, IMPORTING).is_none()) {
-            let has = &old["spec"]["storageClassName"];
-            if !class.is_null() && class != has {
-                self.report
-                    .warn(problem(format!("stays in the class {has}; to move its data, back it up and restore it")));
-            }
-            return;
+            return self.keep(old, wanted, &path);
+        }
+        let mut claims = self.cluster.own().filter(|one| one["kind"] == CLAIM && name_of(one) != name);
+        if let Some(other) = claims.find(|one| annotation(one, VOLUME) == Some(volume)).filter(|_| old.is_none()) {
+            let what =
+                format!("would be empty: the data of {volume} is under the key {}; use that key", name_of(other));
+            return self.report.error(problem(what));
         }
         let mut steps = Vec::from_iter(old.is_none().then(|| Step::Apply(wanted.clone())));
         let done = Step::Patch(wanted.clone(), json!({"metadata": {"annotations": {IMPORTING: null}}}));

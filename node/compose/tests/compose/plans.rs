@@ -177,6 +177,17 @@ fn an_images_volume_gets_a_claim_that_takes_dockers_files_and_stays_mounted() {
 }
 
 #[test]
+fn a_volume_that_becomes_external_is_spared_and_one_under_a_new_key_is_not_begun_empty() {
+    let (folder, mut world) = running();
+    folder.write("compose.yaml", &SHOP.replace("{data: }", "{data: {name: shop_data, external: true}}"));
+    assert_eq!(world.up(&folder), ["patch PersistentVolumeClaim data"]);
+    folder.write("compose.yaml", &SHOP.replace("{data: }", "{rows: {name: shop_data}}").replace("data:/", "rows:/"));
+    assert!(world.plan(&folder).unwrap_err()[0].contains("the data of shop_data is under the key data"));
+    world.run(&plan::down(&world.cluster(), &[], true).unwrap());
+    assert!(world.objects.iter().any(|one| one["kind"] == "PersistentVolumeClaim"));
+}
+
+#[test]
 fn down_ends_dependents_first_and_keeps_data_unless_all_its_machines_are_there() {
     let (_folder, mut world) = running();
     let done = world.run(&plan::down(&world.cluster(), &[], false).unwrap());
