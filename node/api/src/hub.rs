@@ -365,7 +365,8 @@ mod tests {
 
     fn rendered(stamp: u64) -> Arc<Rendered> {
         let value = Arc::new(json!({"metadata": {"name": "x", "generation": stamp}}));
-        Arc::new(Rendered { value, key: None, heads: vec![WriteId([stamp as u8; 32])], stamp, filled: None })
+        let managers = skein_model::rendered::Managers::default();
+        Arc::new(Rendered { value, key: None, heads: vec![WriteId([stamp as u8; 32])], stamp, filled: None, managers })
     }
 
     fn change(namespace: &str, old: Option<u64>, new: Option<u64>) -> ProjectedChange {

@@ -23,6 +23,7 @@ pub mod hub;
 pub mod invitation;
 mod limits;
 pub mod logs;
+pub mod managers;
 pub mod metrics;
 mod overview;
 mod page;

@@ -1,5 +1,6 @@
 //! Get, list and watch: objects in the form that a client wants, with this peer's resourceVersions.
 
+use std::borrow::Cow;
 use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +15,11 @@ use skein_kube::resource::Resource;
 use skein_kube::selector::LabelSelector;
 use skein_kube::status::Status;
 use skein_kube::table::{self, IncludeObject};
+use skein_model::rendered::Managers;
 
 use super::answer::{Answer, Versioned, bytes_answer, json_answer, set_version};
 use super::backend::{ApiRef, Authored, Rendered};
+use super::managers;
 use super::routes::{ApiRequest, Target};
 use super::shell::{Shell, now_ms};
 use super::watch::{self, Begin, Selects, Shape, WatchRequest};
@@ -58,8 +61,7 @@ pub async fn object(shell: &Shell, target: &Target) -> Result<Arc<Rendered>, Sta
     found.ok_or_else(|| Status::not_found(target.resource, target.name()))
 }
 
-/// One object with its `managedFields` and their sources, or 404. Lists omit them: they would triple the size of a list of ten
-/// thousand pods.
+/// One object with its `managedFields` and their sources, or 404.
 ///
 /// # Errors
 /// As [`object`].
@@ -220,7 +222,14 @@ fn selects(selector: Selector) -> Selects {
 }
 
 fn shape(resource: &'static Resource, form: Form) -> Shape {
-    Box::new(move |object, version, first, bytes| write_object(resource, form, object, version, first, bytes))
+    Box::new(move |object, managers, version, first, bytes| {
+        write_object(resource, form, &listed(form, object, managers), version, first, bytes);
+    })
+}
+
+/// An object as lists and watches show it. Tables are for people, and omit `managedFields`.
+fn listed<'a>(form: Form, object: &'a Value, managers: &Managers) -> Cow<'a, Value> {
+    if matches!(form, Form::Table(..)) { Cow::Borrowed(object) } else { managers::added(object, managers) }
 }
 
 fn form(asked: &ApiRequest<'_>) -> Result<Form, Status> {
@@ -303,7 +312,7 @@ fn items(shell: &Shell, resource: &Resource, objects: &[Arc<Rendered>], form: Fo
             bytes.push(b',');
         }
         let version = shell.hub.version_of(object.stamp);
-        write_object(resource, form, &object.value, version, false, &mut bytes);
+        write_object(resource, form, &listed(form, &object.value, &object.managers), version, false, &mut bytes);
     }
     bytes.extend(b"]}");
     bytes

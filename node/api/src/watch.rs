@@ -13,6 +13,7 @@ use futures::{FutureExt as _, stream};
 use serde_json::{Value, json};
 use skein_crdt_state::Kind;
 use skein_kube::status::Status;
+use skein_model::rendered::Managers;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
@@ -43,7 +44,7 @@ const INITIAL_END: &str = "k8s.io/initial-events-end";
 pub type Selects = Box<dyn Fn(&Value) -> bool + Send + Sync>;
 /// Writes an object in the form that the client asked for (as it is, or as a Table of one row), with its
 /// resourceVersion. The flag says whether it is the first of the watch.
-pub type Shape = Box<dyn Fn(&Value, u64, bool, &mut Vec<u8>) + Send + Sync>;
+pub type Shape = Box<dyn Fn(&Value, &Managers, u64, bool, &mut Vec<u8>) + Send + Sync>;
 
 /// A watch request.
 pub struct WatchRequest {
@@ -211,7 +212,7 @@ impl Watch {
         if !self.initial.is_empty() {
             for object in self.initial.drain(..self.initial.len().min(BATCH_LIMIT)).collect::<Vec<_>>() {
                 let version = self.shell.hub.version_of(object.stamp);
-                self.write_event("ADDED", &object.value, version, piece);
+                self.write_event("ADDED", &object.value, &object.managers, version, piece);
             }
             return true;
         }
@@ -247,22 +248,24 @@ impl Watch {
 
     fn write_entry(&mut self, entry: &Entry, piece: &mut Vec<u8>) {
         let selected = |object: &Option<Snapshot>| {
-            object.as_ref().map(Snapshot::value).filter(|value| (self.request.selects)(value))
+            let object = object.as_ref()?;
+            let value = object.value();
+            (self.request.selects)(&value).then(|| (value, object.managers().clone()))
         };
-        let (event, object) = match (selected(&entry.old), selected(&entry.new)) {
+        let (event, (object, managers)) = match (selected(&entry.old), selected(&entry.new)) {
             (None, Some(new)) => ("ADDED", new),
             (Some(_), Some(new)) => ("MODIFIED", new),
             // Deleted or no longer selected: send DELETED at that position.
             (Some(old), None) => ("DELETED", old),
             (None, None) => return,
         };
-        self.write_event(event, &object, entry.version, piece);
+        self.write_event(event, &object, &managers, entry.version, piece);
     }
 
-    fn write_event(&mut self, event: &str, object: &Value, version: u64, piece: &mut Vec<u8>) {
+    fn write_event(&mut self, event: &str, object: &Value, managers: &Managers, version: u64, piece: &mut Vec<u8>) {
         self.shell.metrics.watch_events.increment();
         piece.extend(format!("{{\"type\":\"{event}\",\"object\":").bytes());
-        (self.request.shape)(object, version, self.first, piece);
+        (self.request.shape)(object, managers, version, self.first, piece);
         piece.extend(b"}\n");
         self.first = false;
     }

@@ -13,7 +13,7 @@ use skein_crdt_state::{Kind, ObjectKey, Store, StoreChange, WriteId};
 use skein_gossip::NodeId;
 use skein_model::network::endpoints::NameIn;
 use skein_model::objects::quota::Quota;
-use skein_model::rendered::{self, ApiRef, ProjectedChange, Rendered};
+use skein_model::rendered::{self, ApiRef, Managers, ProjectedChange, Rendered};
 
 mod autoscaling;
 mod budgets;
@@ -221,6 +221,7 @@ impl Projection {
         }
         self.show_network(sources, &mut before);
         self.show_quotas(sources, &mut before);
+        self.note_managers(sources.store, &before);
         self.changes_since(before)
     }
 
@@ -279,7 +280,8 @@ impl Projection {
             let stamp = rendered::stamp(newest_ms, common.as_ref().unwrap_or(&value));
             let filled = at.as_ref().filter(|_| over).map(|at| at.slot.clone());
             let emitted_ms = if matches!(unit, Unit::Events(_)) { newest_ms } else { 0 };
-            let rendered = Arc::new(Rendered { value: Arc::new(value), key, heads, stamp, filled });
+            let managers = Managers::default();
+            let rendered = Arc::new(Rendered { value: Arc::new(value), key, heads, stamp, filled, managers });
             let offers = self.shown.entry(object).or_default();
             offers.retain(|offer| offer.unit != unit);
             offers.push(Offer { over, emitted_ms, unit: unit.clone(), rendered, at });
@@ -287,6 +289,19 @@ impl Projection {
         }
         if !now.is_empty() {
             self.made.insert(unit, now);
+        }
+    }
+
+    /// Gives the objects that were rendered anew their field managers. A change of status keeps those that may be rendered already.
+    fn note_managers(&mut self, store: &Store, before: &BTreeMap<ApiRef, Option<Arc<Rendered>>>) {
+        for (object, old) in before {
+            let Some(offer) = self.shown.get_mut(object).and_then(|offers| offers.first_mut()) else { continue };
+            let Some(key) = &offer.rendered.key else { continue };
+            let managers = match old {
+                Some(old) if old.key == offer.rendered.key && old.heads == offer.rendered.heads => old.managers.clone(),
+                _ => Managers::of(store.object(key).cloned()),
+            };
+            Arc::make_mut(&mut offer.rendered).managers = managers;
         }
     }
 

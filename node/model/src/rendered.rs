@@ -1,10 +1,10 @@
 //! Objects as clients see them: the result of the projection, and what the API serves.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use skein_crdt_state::{ClusterId, Kind, ObjectKey, WriteId};
+use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, WriteId};
 pub use skein_values::time::rfc3339;
 
 /// The leaf with the visible name of a client's event, which is stored under another name.
@@ -41,6 +41,47 @@ pub struct Rendered {
     pub stamp: u64,
     /// Of a pod that is not wanted any more, the slot that it filled.
     pub filled: Option<ObjectKey>,
+    /// Its `managedFields`, which `value` lacks.
+    pub managers: Managers,
+}
+
+/// The `managedFields` of one version of an object. Few objects are ever asked for them, so they are rendered at the first request, and
+/// clones share the result. They follow from the object's heads, so they take no part in comparisons.
+#[derive(Clone, Default)]
+pub struct Managers {
+    stored: Option<Arc<ObjectState>>,
+    json: Arc<OnceLock<Box<str>>>,
+}
+
+impl Managers {
+    /// Those of a stored object; a derived one has none.
+    #[must_use]
+    pub fn of(stored: Option<Arc<ObjectState>>) -> Self {
+        Managers { stored, json: Arc::default() }
+    }
+
+    /// Those that were rendered already. They do not keep the stored object in memory.
+    #[must_use]
+    pub fn rendered(json: &str) -> Self {
+        Managers { stored: None, json: Arc::new(OnceLock::from(Box::<str>::from(json))) }
+    }
+
+    /// The list as JSON, or nothing if there are no managers. `render` is called at most once.
+    pub fn json(&self, render: impl FnOnce(&ObjectState) -> String) -> &str {
+        self.json.get_or_init(|| self.stored.as_deref().map_or_else(String::new, render).into_boxed_str())
+    }
+}
+
+impl PartialEq for Managers {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl std::fmt::Debug for Managers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Managers")
+    }
 }
 
 impl Rendered {

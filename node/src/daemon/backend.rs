@@ -13,6 +13,7 @@ use skein_api::backend::{
     PeerInfo, PeerStream, ProjectedChange, Removal, Rendered, Rotated, Stopped, TokenInfo, TokenOptions, UsageSource,
 };
 use skein_api::invitation::InvitationStatus;
+use skein_api::managers::authored;
 use skein_api::metrics::Metrics;
 use skein_api::shell::Shell;
 use skein_api::stream_kind::{Requested, StreamKind};
@@ -46,7 +47,7 @@ mod overview;
 mod peers;
 mod places;
 
-use fields::{authored, edits};
+use fields::edits;
 #[cfg(test)]
 pub(super) use membership::{NamedMember, find_member};
 pub(super) use peers::{addresses_of, reported_addresses, status_of, token_peers};
@@ -127,7 +128,7 @@ impl Backend for Daemon {
                 Some((rendered, stored))
             });
             // The stored object is immutable, so the rest runs outside the core's task.
-            Ok(found.await?.map(|(rendered, stored)| (rendered, stored.as_ref().map(authored).unwrap_or_default())))
+            Ok(found.await?.map(|(rendered, stored)| (rendered, stored.as_deref().map(authored).unwrap_or_default())))
         }
         .boxed()
     }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use skein_crdt_state::WriteId;
+use skein_model::rendered::Managers;
 
 use crate::backend::Rendered;
+use crate::managers;
 
 /// An object as clients saw it. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -21,6 +23,7 @@ pub struct Packed {
     json: Box<[u8]>,
     heads: Box<[WriteId]>,
     stamp: u64,
+    managers: Managers,
 }
 
 impl Snapshot {
@@ -31,6 +34,15 @@ impl Snapshot {
             Snapshot::Parsed(rendered) => rendered.value.clone(),
             // It was written from a value, within the depth that the API accepts.
             Snapshot::Packed(packed) => Arc::new(serde_json::from_slice(&packed.json).unwrap_or_default()),
+        }
+    }
+
+    /// Its field managers.
+    #[must_use]
+    pub fn managers(&self) -> &Managers {
+        match self {
+            Snapshot::Parsed(rendered) => &rendered.managers,
+            Snapshot::Packed(packed) => &packed.managers,
         }
     }
 
@@ -50,6 +62,8 @@ impl Snapshot {
             json: json[..].into(),
             heads: rendered.heads[..].into(),
             stamp: rendered.stamp,
+            // Their text is much smaller than the document that they follow from.
+            managers: Managers::rendered(managers::json(&rendered.managers)),
         }))
     }
 }

@@ -339,7 +339,8 @@ impl Inner {
         let generation = generation + u64::from(touches_spec);
         let value = render(key, &leaves, stamp, generation);
         let (value, key_of) = (Arc::new(value), Some(key.clone()));
-        let rendered = Arc::new(Rendered { value, key: key_of, heads: vec![write], stamp, filled: None });
+        let managers = self.managers(key, &leaves);
+        let rendered = Arc::new(Rendered { value, key: key_of, heads: vec![write], stamp, filled: None, managers });
         Stored { key: key.clone(), leaves, rendered, generation }
     }
 }

@@ -372,9 +372,8 @@ async fn lists_select_and_come_as_tables() {
     assert_eq!(list["items"].as_array().unwrap().len(), 2);
     assert!(version(&list) > 0 && version(&list) < 1 << 63);
     assert!(list["metadata"].get("continue").is_none());
-    let mut read = world.request("GET", &format!("{MAPS}/a")).send().await.json();
-    let owners = read["metadata"].as_object_mut().unwrap().remove("managedFields").unwrap();
-    assert_eq!(owners[0]["operation"], "Update");
+    let read = world.request("GET", &format!("{MAPS}/a")).send().await.json();
+    assert_eq!(read["metadata"]["managedFields"][0]["operation"], "Update");
     assert_eq!(list["items"][0], read);
     let one = world.request("GET", "/api/v1/configmaps?labelSelector=name%3Db&resourceVersion=0").send().await.json();
     assert_eq!(one["items"].as_array().unwrap().len(), 1);

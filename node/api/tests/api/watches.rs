@@ -175,3 +175,20 @@ async fn a_watch_ends_when_its_time_is_over_and_when_the_daemon_stops() {
     world.server.shutdown().await;
     assert_eq!(open.next().await, None);
 }
+
+#[tokio::test]
+async fn events_have_the_field_managers_of_their_version_also_when_they_are_old() {
+    let world = World::new().await;
+    let version = listed(&world).await;
+    let map = json!({"metadata": {"name": "a"}, "data": {"colour": "red"}});
+    let made = world.request("POST", &format!("{MAPS}?fieldManager=one")).json(&map).send().await.json();
+    let patch = json!({"data": {"colour": "blue"}});
+    world.request("PATCH", &format!("{MAPS}/a?fieldManager=two")).patch("merge-patch+json", &patch).send().await;
+    // The log packs all but its newest changes.
+    (0..20).for_each(|n| put(&world, &format!("later-{n}"), "web"));
+    settle().await;
+    let mut lines = watch(&world, &format!("&resourceVersion={version}")).await;
+    assert_eq!(made["metadata"]["managedFields"][0]["manager"], "one");
+    assert_eq!(next(&mut lines).await.1, made);
+    assert_eq!(next(&mut lines).await.1["metadata"]["managedFields"][0]["manager"], "two");
+}

@@ -1,14 +1,10 @@
-//! Converts between API objects and stored leaves: an update's edits, and the author of each field.
+//! The edits of stored leaves that an update of an API object comes to.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use serde_json::Value;
-use skein_api::backend::Authored;
 use skein_core::node::Node;
-use skein_crdt_state::{Edit, Kind, Leaf, ObjectKey, ObjectState, WriteId, layout, snapshot};
-use skein_model::ephemeral::EPHEMERAL_FIELD;
-use skein_model::slot::SLOT_KIND;
+use skein_crdt_state::{Edit, Kind, ObjectKey, layout};
 
 pub(super) fn edits(
     node: &Node,
@@ -25,30 +21,4 @@ pub(super) fn edits(
     let mut changed = layout::changes(&before, &after);
     changed.extend(layout::hidden_lists(leaves, &changed));
     Ok(changed)
-}
-
-/// An object's fields with their authors. For a slot, only the fields that its pod shows.
-pub(super) fn authored(object: &Arc<ObjectState>) -> Authored {
-    let is_slot = object.key().kind().as_str() == SLOT_KIND;
-    let of_pod = |path: &str| ["metadata", EPHEMERAL_FIELD].iter().any(|part| path.starts_with(part));
-    let shown = |path: &str| !is_slot || of_pod(path) || path.starts_with(layout::NOTE_PREFIX);
-    let mut leaves: BTreeMap<_, _> = object
-        .leaves()
-        .iter()
-        .filter(|(path, _)| shown(path))
-        .map(|(path, leaf)| (path.clone(), leaf.clone()))
-        .collect();
-    let message = |leaf: &Leaf| Some((leaf.write, object.changes().get(&leaf.write)?.message.as_str().into()));
-    let mut messages: BTreeMap<_, Arc<str>> = leaves.values().filter_map(message).collect();
-    if object.key().kind().as_str() == snapshot::KIND {
-        // A snapshot repeats earlier writes. Each field gets its original timestamp and a synthetic write id.
-        for (number, (path, (stamp, message))) in (0u64..).zip(snapshot::origins(object)) {
-            let Some(leaf) = leaves.get_mut(&path) else { continue };
-            let mut write = WriteId([0; 32]);
-            write.0[..8].copy_from_slice(&number.to_be_bytes());
-            (leaf.stamp, leaf.write) = (stamp, write);
-            messages.insert(write, message);
-        }
-    }
-    Authored { leaves, messages }
 }

@@ -1,6 +1,7 @@
 //! The fake node's workloads: short logs, containers with given usage, slotted and terminating pods, and Service
 //! address allocation.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -8,11 +9,13 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use skein_api::backend::{
-    ContainerUsage, LogError, LogRequest, LogSource, LogStream, NodeUsage, Refusal, UsageSource, Used,
+    Authored, ContainerUsage, LogError, LogRequest, LogSource, LogStream, NodeUsage, Refusal, UsageSource, Used,
 };
-use skein_crdt_state::{Hlc, ObjectKey};
+use skein_api::managers;
+use skein_crdt_state::{Hlc, Leaf, LeafPath, ObjectKey};
 use skein_model::network::address::ServiceAllocator;
 use skein_model::network::subnet::ClusterRange;
+use skein_model::rendered::Managers;
 
 use super::{ApiRef, BORN_MS, Fake, Inner, Rendered, kind};
 
@@ -106,5 +109,14 @@ impl UsageSource for Busy {
             }
         }
         Box::pin(async move { answer })
+    }
+}
+
+impl Inner {
+    /// The field managers of an object with these leaves.
+    pub(super) fn managers(&self, key: &ObjectKey, leaves: &BTreeMap<LeafPath, Leaf>) -> Managers {
+        let Some(resource) = skein_kube::resource::of_kind(key.kind()) else { return Managers::default() };
+        let messages = leaves.values().map(|leaf| (leaf.write, self.messages[&leaf.write].clone())).collect();
+        Managers::rendered(&managers::to_json(resource, &Authored { leaves: leaves.clone(), messages }))
     }
 }

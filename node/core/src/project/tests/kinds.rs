@@ -228,3 +228,18 @@ fn a_quota_shows_what_is_used_of_it() {
     rig.delete(0, &slot(&set, 0));
     expect(&mut rig, "0");
 }
+
+#[test]
+fn each_version_of_an_object_knows_the_document_that_its_managers_follow_from() {
+    let mut rig = Rig::new(1);
+    let key = namespace().child(&Kind::new("ConfigMap"), "c", 1);
+    let versions = ["1", "2"].map(|text| {
+        rig.put(&key, &json!({"data": {"a": text}}));
+        rig.see(&api("ConfigMap", "c")).unwrap();
+        rig.projections[0].get(&api("ConfigMap", "c")).unwrap().clone()
+    });
+    for (version, text) in versions.iter().zip(["1", "2"]) {
+        assert_eq!(version.managers.json(|stored| stored.get("data.a").unwrap().as_str().unwrap().to_owned()), text);
+        assert_eq!(version.managers.json(|_| "again".to_owned()), text);
+    }
+}

@@ -1,0 +1,64 @@
+//! Who wrote the fields of a stored object, and its `managedFields` in lists and watches.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::Value;
+use skein_crdt_state::{Leaf, ObjectState, WriteId, layout, snapshot};
+use skein_kube::apply::{Authored, owners};
+use skein_kube::resource::{self, PODS, Resource};
+use skein_model::ephemeral::EPHEMERAL_FIELD;
+use skein_model::rendered::Managers;
+use skein_model::slot::SLOT_KIND;
+
+/// An object's fields with their authors. For a slot, only the fields that its pod shows.
+#[must_use]
+pub fn authored(object: &ObjectState) -> Authored {
+    let is_slot = object.key().kind().as_str() == SLOT_KIND;
+    let of_pod = |path: &str| ["metadata", EPHEMERAL_FIELD].iter().any(|part| path.starts_with(part));
+    let shown = |path: &str| !is_slot || of_pod(path) || path.starts_with(layout::NOTE_PREFIX);
+    let mut leaves: BTreeMap<_, _> = object
+        .leaves()
+        .iter()
+        .filter(|(path, _)| shown(path))
+        .map(|(path, leaf)| (path.clone(), leaf.clone()))
+        .collect();
+    let message = |leaf: &Leaf| Some((leaf.write, object.changes().get(&leaf.write)?.message.as_str().into()));
+    let mut messages: BTreeMap<_, Arc<str>> = leaves.values().filter_map(message).collect();
+    if object.key().kind().as_str() == snapshot::KIND {
+        // A snapshot repeats earlier writes. Each field gets its original timestamp and a synthetic write id.
+        for (number, (path, (stamp, message))) in (0u64..).zip(snapshot::origins(object)) {
+            let Some(leaf) = leaves.get_mut(&path) else { continue };
+            let mut write = WriteId([0; 32]);
+            write.0[..8].copy_from_slice(&number.to_be_bytes());
+            (leaf.stamp, leaf.write) = (stamp, write);
+            messages.insert(write, message);
+        }
+    }
+    Authored { leaves, messages }
+}
+
+/// `managedFields` as JSON; empty if nobody manages a field.
+#[must_use]
+pub fn to_json(resource: &Resource, authored: &Authored) -> String {
+    let owners = owners::owners(resource, authored);
+    if owners.is_empty() { String::new() } else { owners::managed_fields(resource, &owners).to_string() }
+}
+
+/// The `managedFields` of a version as JSON, in the kind's storage version.
+pub(crate) fn json(managers: &Managers) -> &str {
+    managers.json(|stored| {
+        let kind = stored.key().kind();
+        let resource = if kind.as_str() == SLOT_KIND { Some(&PODS) } else { resource::of_kind(kind) };
+        resource.map_or_else(String::new, |resource| to_json(resource, &authored(stored)))
+    })
+}
+
+/// An object with its `managedFields`. Most pods have none, and are not copied.
+pub(crate) fn added<'a>(object: &'a Value, managers: &Managers) -> Cow<'a, Value> {
+    let Ok(fields) = serde_json::from_str::<Value>(json(managers)) else { return Cow::Borrowed(object) };
+    let mut object = object.clone();
+    object["metadata"]["managedFields"] = fields;
+    Cow::Owned(object)
+}
