@@ -23,6 +23,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
+use skein_values::json::elements;
 
 use crate::patch::Patch;
 use crate::resource::{self, Resource};
@@ -239,7 +240,9 @@ pub fn check_update(
         // A manifest that names no class stays valid after its claim has got the default one.
         spec.entry("storageClassName").or_insert_with(|| class.clone());
     }
-    let ignored = warnings_or_refusal(resource, &new, validate::update(resource, &shown, &new))?;
+    let mut problems = validate::update(resource, &shown, &new);
+    problems.extend(late_finalizers(old, &new));
+    let ignored = warnings_or_refusal(resource, &new, problems)?;
     // Do not repeat warnings when only metadata changes.
     if shown.get("spec") == new.get("spec") {
         let heard: BTreeSet<String> = heard.into_iter().collect();
@@ -248,6 +251,21 @@ pub fn check_update(
         warnings.extend(ignored);
     }
     Ok(Checked { object: convert::to_stored(resource, Some(old), stored(resource, new)), warnings })
+}
+
+/// Whoever requested a deletion may rely on it waiting only for the finalizers of that moment.
+fn late_finalizers(old: &Value, new: &Map<String, Value>) -> Option<Problem> {
+    old["metadata"]["deletionTimestamp"].as_str()?;
+    let is_new = |finalizer: &&Value| !elements(&old["metadata"]["finalizers"]).any(|known| known == *finalizer);
+    let late: Vec<Value> = elements(&new.get("metadata")?["finalizers"]).filter(is_new).cloned().collect();
+    if late.is_empty() {
+        return None;
+    }
+    let why = format!(
+        "no new finalizers can be added if the object is being deleted, found new finalizers {}",
+        Value::from(late)
+    );
+    Some(Problem::forbidden("metadata.finalizers", &why))
 }
 
 /// The client-settable fields of an object rendered in its storage version. Comparable to the result of [`check_update`].

@@ -125,6 +125,12 @@ pub fn controller(owner: &ObjectKey, cluster: &ClusterId) -> Value {
     })
 }
 
+/// `metadata.generation`. The request to delete an object counts too, since many controllers look only at new generations.
+#[must_use]
+pub fn generation(object: &ObjectState) -> u64 {
+    object.generation() + u64::from(object.get("metadata.deletionTimestamp").is_some())
+}
+
 /// A Kubernetes timestamp in whole seconds; `null` for zero, meaning "never".
 pub fn time(ms: u64) -> Value {
     if ms == 0 { Value::Null } else { Value::String(rfc3339(ms)) }

@@ -80,6 +80,9 @@ pub async fn update(
         only_metadata(target, &mut old, &mut new)?;
     }
     if dry_run {
+        if let Some(generation) = current.value["metadata"]["generation"].as_u64() {
+            new["metadata"]["generation"] = json!(generation + u64::from(old["spec"] != new["spec"]));
+        }
         return Ok(After { object: dry_update(current, new), warnings });
     }
     let finished = current.value["metadata"]["deletionTimestamp"].is_string()

@@ -19,6 +19,7 @@ mod lasting;
 mod limits;
 mod matrix;
 mod named;
+mod operators;
 mod page;
 mod parts;
 mod pods;

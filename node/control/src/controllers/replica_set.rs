@@ -3,6 +3,7 @@
 use skein_model::objects::REPLICA_SET_KIND;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::workload::PodSetSpec;
+use skein_model::rendered::generation;
 
 use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
@@ -59,7 +60,7 @@ pub fn status(input: &StatusInput<'_>) -> Status {
     let count = input.observed.count(object.key(), PodSetSpec::of(object).min_ready_seconds);
     let mut fields = count.fields();
     fields.insert("replicas".into(), count.replicas.into());
-    fields.insert("observedGeneration".into(), object.generation().into());
+    fields.insert("observedGeneration".into(), generation(object).into());
     if count.replicas > 0 {
         fields.insert("fullyLabeledReplicas".into(), count.replicas.into());
     }

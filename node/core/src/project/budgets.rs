@@ -7,7 +7,7 @@ use skein_control::controllers::WorkloadKind;
 use skein_crdt_state::{Kind, ObjectKey, ObjectState, Store};
 use skein_model::objects::budget::{self, Budget, Counted};
 use skein_model::objects::needs::text_map;
-use skein_model::rendered::time;
+use skein_model::rendered::{generation, time};
 use skein_model::slot::{SLOT_KIND, WORKLOAD_DEPTH};
 
 use super::facts::{Facts, POD_KIND};
@@ -151,12 +151,12 @@ impl Facts {
             "status": status,
             "reason": reason,
             "message": "",
-            "observedGeneration": object.generation(),
+            "observedGeneration": generation(object),
             "lastTransitionTime": time(made.newest_ms),
         });
         if let Some(fields) = made.value.as_object_mut() {
             let status: Value = json!({
-                "observedGeneration": object.generation(),
+                "observedGeneration": generation(object),
                 "expectedPods": allows.expected,
                 "desiredHealthy": allows.desired,
                 "currentHealthy": counted.serving,

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, Scalar};
 use skein_model::objects::account::{ACCOUNT_KIND, DEFAULT_ACCOUNT};
 use skein_model::objects::{JOB_KIND, ROOT_CA_KEY, ROOT_CA_NAME};
-use skein_model::rendered::{SHOWN_NAME_LEAF, api_names, time};
+use skein_model::rendered::{SHOWN_NAME_LEAF, api_names, generation, time};
 
 use super::facts::Facts;
 use super::node::NODE_KIND;
@@ -42,8 +42,8 @@ impl Facts {
             named.name = name.into();
             metadata.insert("name".into(), name.into());
         }
-        if value.get("spec").is_some() {
-            metadata.insert("generation".into(), object.generation().into());
+        if value.get("spec").is_some() && key.kind().as_str() != skein_crdt_state::snapshot::KIND {
+            metadata.insert("generation".into(), generation(object).into());
         }
         let (api_version, kind) = api_names(key.kind());
         if let Some(fields) = value.as_object_mut() {

@@ -417,3 +417,15 @@ fn an_autoscaler_of_the_first_version_is_stored_in_the_second() {
         prepare_patch(v1, &stored, b"{}", Some("application/merge-patch+json"), &WriteOptions::default()).unwrap();
     assert_eq!(same.object, storable(v1, &stored));
 }
+
+#[test]
+fn an_object_that_is_being_deleted_takes_no_new_finalizer() {
+    let mut old = json!({"metadata": {"name": "m", "namespace": "shop", "finalizers": ["a.example/a", "a.example/b"]}});
+    let refusal = |old: &Value, finalizer: &str| {
+        let new = json!({"metadata": {"name": "m", "finalizers": [finalizer]}});
+        check_update(&resource::CONFIG_MAPS, old, new, FieldValidation::Strict).err().map(|status| status.code)
+    };
+    assert_eq!(refusal(&old, "a.example/c"), None);
+    old["metadata"]["deletionTimestamp"] = json!("2026-01-31T12:00:00Z");
+    assert_eq!((refusal(&old, "a.example/b"), refusal(&old, "a.example/c")), (None, Some(422)));
+}

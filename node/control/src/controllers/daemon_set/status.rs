@@ -2,6 +2,7 @@
 
 use serde_json::Map;
 use skein_model::objects::daemon::DaemonSetSpec;
+use skein_model::rendered::generation;
 
 use crate::controllers::status::{Count, Status, StatusInput};
 
@@ -28,7 +29,7 @@ pub(super) fn status(input: &StatusInput<'_>) -> Status {
         ("updatedNumberScheduled", updated.replicas.min(desired)),
         ("numberAvailable", available),
         ("numberUnavailable", desired - available),
-        ("observedGeneration", object.generation()),
+        ("observedGeneration", generation(object)),
     ];
     fields.extend(numbers.map(|(field, number)| (field.to_owned(), number.into())));
     Status { fields, newest_ms: all.progress_ms, due_ms: all.due_ms, ..Status::default() }

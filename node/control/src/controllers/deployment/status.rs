@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 use skein_crdt_state::{ObjectKey, ObjectState, Scalar};
 use skein_model::cause::PORTS_ARE_HELD;
 use skein_model::objects::workload::{DeploymentSpec, PodSetSpec, REVISION_ANNOTATION};
-use skein_model::rendered::time;
+use skein_model::rendered::{generation, time};
 
 use crate::controllers::status::{Count, Status, StatusInput, earlier};
 
@@ -43,7 +43,7 @@ pub(super) fn status(input: &StatusInput<'_>) -> Status {
     };
     // The leader has seen the newest template once there is a ReplicaSet of it.
     let seen = current.is_some() || spec.paused;
-    let observed = if seen { object.generation() } else { object.generation().saturating_sub(1) };
+    let observed = if seen { generation(object) } else { generation(object).saturating_sub(1) };
     let mut fields = rollout.fields();
     fields.insert("observedGeneration".into(), observed.into());
     let revision = current.map(|set| PodSetSpec::of(set).revision).filter(|revision| *revision > 0);

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value};
 use skein_model::objects::stateful::StatefulSetSpec;
 use skein_model::objects::workload::PodSetSpec;
+use skein_model::rendered::generation;
 
 use crate::controllers::status::{Count, Status, StatusInput};
 
@@ -35,7 +36,7 @@ pub(super) fn status(input: &StatusInput<'_>) -> Status {
         ("availableReplicas", all.available),
         ("currentReplicas", current_replicas),
         ("updatedReplicas", updated.replicas),
-        ("observedGeneration", object.generation()),
+        ("observedGeneration", generation(object)),
         ("collisionCount", 0),
     ];
     fields.extend(numbers.map(|(field, number)| (field.to_owned(), number.into())));

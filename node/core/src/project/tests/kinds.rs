@@ -243,3 +243,21 @@ fn each_version_of_an_object_knows_the_document_that_its_managers_follow_from() 
         assert_eq!(version.managers.json(|_| "again".to_owned()), text);
     }
 }
+
+#[test]
+fn a_request_to_delete_raises_the_generation_and_the_status_follows() {
+    let mut rig = Rig::new(1);
+    let key = namespace().child(&Kind::new("ReplicaSet.apps"), "web", 1);
+    rig.put(&key, &json!({"metadata": {"finalizers": ["example.com/hold"]}, "spec": {"replicas": 0}}));
+    assert_eq!(rig.see(&api("ReplicaSet.apps", "web")).unwrap()["metadata"]["generation"], 1);
+    rig.edit(0, &key, &skein_model::request::grace::of_pod(0, 1_750_000_000_000));
+    let shown = rig.see(&api("ReplicaSet.apps", "web")).unwrap();
+    assert_eq!((&shown["metadata"]["generation"], &shown["status"]["observedGeneration"]), (&json!(2), &json!(2)));
+}
+
+#[test]
+fn a_lease_has_no_generation() {
+    let (mut rig, kind) = (Rig::new(1), "Lease.coordination.k8s.io");
+    rig.put(&namespace().child(&Kind::new(kind), "a", 1), &json!({"spec": {"holderIdentity": "one"}}));
+    assert_eq!(rig.see(&api(kind, "a")).unwrap()["metadata"].get("generation"), None);
+}
