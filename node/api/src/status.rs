@@ -9,6 +9,7 @@ use axum::http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use skein_crdt_state::WriteId;
 use skein_kube::admission::{WrittenStatus, gate_changes, patched_status, replaced_status};
+use skein_kube::apply::status::prune;
 use skein_kube::apply::{ApplyOptions, is_apply, only_for_apply};
 use skein_kube::check::label_key;
 use skein_kube::effect::derives_status;
@@ -75,7 +76,12 @@ async fn keep(
     written: WrittenStatus,
     if_heads: Option<Vec<WriteId>>,
 ) -> Result<Answer, Status> {
-    let WrittenStatus { status, mut warnings, .. } = written;
+    let WrittenStatus { mut status, applied, mut warnings, .. } = written;
+    let mut notes = Vec::new();
+    if let Some(applied) = applied.filter(|_| !derives_status(target.resource)) {
+        let manager = ApplyOptions::of_query(asked.query.iter())?.manager;
+        notes = prune(target.resource, authored, &manager, &applied, &mut status)?;
+    }
     let mut after = current.clone();
     let is_node = target.resource.kind_name == "Node";
     let stored = |status: &Value| if is_node { written_resources(status) } else { form(status) };
@@ -111,6 +117,7 @@ async fn keep(
         let mut edits = edits(shell, target, Some(key.clone()), target.resource.kind(), old, new).await?;
         // Fields derived for every object of the kind are not stored, so they cannot be unset.
         edits.retain(|edit| edit.value.is_some() || authored.leaves.contains_key(&edit.path));
+        edits.extend(notes);
         if !edits.is_empty() {
             let reply = send(shell, asked, target, WriteOp::Edit { key, edits, if_heads }).await?;
             warnings.extend(reply.warnings);

@@ -86,3 +86,17 @@ async fn of_a_pod_the_conditions_of_its_readiness_gates_are_written() {
         assert_eq!((response.status.as_u16(), world.fake.writes().len()), (200, writes), "{}", response.text);
     }
 }
+
+#[tokio::test]
+async fn an_applied_status_loses_what_its_manager_omits_and_keeps_what_others_apply() {
+    let world = with_service().await;
+    for (manager, kind, left) in [("one", "A", "A"), ("two", "B", "AB"), ("one", "B", "B"), ("two", "C", "BC")] {
+        let status = json!({"status": {"conditions": [{"type": kind, "status": "True"}]}});
+        let path = format!("{SERVICES}/web/status?fieldManager={manager}");
+        let shown = world.request("PATCH", &path).patch("apply-patch+yaml", &status).send().await.json();
+        let conditions = shown["status"]["conditions"].as_array().unwrap();
+        let mut kinds: Vec<&str> = conditions.iter().map(|condition| condition["type"].as_str().unwrap()).collect();
+        kinds.sort_unstable();
+        assert_eq!(kinds.concat(), left, "after {manager} applied {kind}");
+    }
+}

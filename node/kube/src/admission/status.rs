@@ -20,6 +20,8 @@ pub struct WrittenStatus {
     pub resource_version: Option<String>,
     /// Whether it is valid only for the version read, as with a patch that uses list indexes.
     pub depends_on_old: bool,
+    /// Of an apply, the status in its body, which is null if it has none.
+    pub applied: Option<Value>,
     /// Warnings for the client.
     pub warnings: Vec<String>,
 }
@@ -38,11 +40,11 @@ pub fn replaced_status(
     let (new, warnings) = body::read_with_status(content_type, bytes, options.field_validation)?;
     let resource_version =
         Some(text(new["metadata"].get("resourceVersion")).to_owned()).filter(|text| !text.is_empty());
-    let written = WrittenStatus { status: json!({}), resource_version, depends_on_old: false, warnings };
+    let written = WrittenStatus { status: json!({}), resource_version, depends_on_old: false, applied: None, warnings };
     checked(resource, old, new, written, options.field_validation)
 }
 
-/// Decodes a patch of `old`, which is rendered in its storage version. Status fields have no managers, so an apply is a plain merge.
+/// Decodes a patch of `old`, which is rendered in its storage version. An apply is merged; [`crate::apply::status`] then prunes it.
 ///
 /// # Errors
 /// As [`replaced_status`], and 415 or 422 when the patch cannot be read or applied.
@@ -65,7 +67,11 @@ pub fn patched_status(
     let shown = convert::from_stored(resource, old);
     let new = patch.apply_to(for_status(resource.schema), shown.as_ref().unwrap_or(old))?;
     let (resource_version, depends_on_old) = (patch.resource_version(), matches!(patch, Patch::Json(_)));
-    let written = WrittenStatus { status: json!({}), resource_version, depends_on_old, warnings };
+    let applied = match &patch {
+        Patch::Strategic(body) if is_apply(content_type) => Some(body["status"].clone()),
+        _ => None,
+    };
+    let written = WrittenStatus { status: json!({}), resource_version, depends_on_old, applied, warnings };
     checked(resource, old, new, written, options.field_validation)
 }
 

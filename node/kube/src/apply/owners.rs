@@ -24,6 +24,8 @@ use crate::time::rfc3339;
 const APPLIED: &str = "$applied";
 /// The note with a manager's released fields.
 const RELEASED: &str = "$released";
+/// The note with the fields of the status that a manager applied.
+pub(super) const APPLIED_STATUS: &str = "$status";
 /// The suffix for a manager that applied through the scale subresource. It cannot occur in a real name.
 pub(super) const BY_SCALE: &str = "\u{1f}scale";
 /// Maximum entries of `managedFields` that are taken from a client.
@@ -168,8 +170,8 @@ pub fn note_applied(
 }
 
 /// Rejects edits that would exceed the limit on notes.
-fn within_limit(resource: &Resource, authored: &Authored, edits: &[Edit]) -> Result<(), Status> {
-    for sort in [APPLIED, RELEASED] {
+pub(super) fn within_limit(resource: &Resource, authored: &Authored, edits: &[Edit]) -> Result<(), Status> {
+    for sort in [APPLIED, RELEASED, APPLIED_STATUS] {
         let is_note = |path: &str| matches!(path::parse(path).as_deref(), Some([Step::Field(root), _]) if root == sort);
         let mut now: BTreeSet<&LeafPath> = authored.leaves.keys().filter(|path| is_note(path)).collect();
         let before = now.len();
@@ -333,7 +335,7 @@ fn fields_of<'a>(
 }
 
 /// The notes of one type: each manager's field sets with timestamps. Concurrent writes leave several.
-fn notes(authored: &Authored, sort: &str) -> BTreeMap<String, Vec<(Hlc, FieldSet)>> {
+pub(super) fn notes(authored: &Authored, sort: &str) -> BTreeMap<String, Vec<(Hlc, FieldSet)>> {
     let mut found: BTreeMap<String, Vec<(Hlc, FieldSet)>> = BTreeMap::new();
     let from = authored
         .leaves
@@ -360,7 +362,7 @@ fn read_note(value: &Scalar) -> Option<(FieldSet, u64)> {
 }
 
 /// Writes a note that always differs from the previous one, so that its timestamp advances.
-fn note(authored: &Authored, sort: &str, manager: &str, fields: &FieldSet) -> Edit {
+pub(super) fn note(authored: &Authored, sort: &str, manager: &str, fields: &FieldSet) -> Edit {
     let mut at = String::new();
     path::push_field(&mut at, sort);
     path::push_field(&mut at, manager);
