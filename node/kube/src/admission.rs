@@ -139,7 +139,7 @@ pub fn prepare_create(
         }
     }
     let (name, uid) = (text(metadata.get("name")).to_owned(), text(metadata.get("uid")).to_owned());
-    if !text(metadata.get("resourceVersion")).is_empty() {
+    if text(metadata.get("resourceVersion")).parse::<u64>().is_ok_and(|version| version > 0) {
         return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));
     }
     let checked = check_new(resource, object, options.field_validation)?;

@@ -43,6 +43,7 @@ pub(crate) fn fields(of: &'static TypeSchema, object: &mut Map<String, Value>) {
         "io.k8s.api.core.v1.Container" | "io.k8s.api.core.v1.EphemeralContainer" => container(object),
         "io.k8s.api.core.v1.PodSpec" => pod_spec(object),
         "io.k8s.api.core.v1.Volume" => volume(object),
+        "io.k8s.api.apps.v1.StatefulSetSpec" => stored::claim_templates(object),
         "io.k8s.api.core.v1.ServiceSpec" => service::spec(object),
         "io.k8s.api.core.v1.ServicePort" => service::port(object),
         "io.k8s.api.apps.v1.DeploymentStrategy" => {

@@ -8,6 +8,9 @@ use crate::resource::Resource;
 /// Maximum conditions of one selector.
 pub const MAX_CONDITIONS: usize = 64;
 
+/// The sources of skein's events that are also selected by their names in Kubernetes.
+const SOURCES: [(&str, &str); 2] = [("agent", "kubelet"), ("scheduler", "default-scheduler")];
+
 /// Conditions on fields that must all hold; none selects everything.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FieldSelector {
@@ -25,7 +28,7 @@ struct Condition {
 #[derive(Debug, PartialEq, Eq)]
 struct SelectableField {
     name: &'static str,
-    /// JSON pointers to the field; the first that exists is used.
+    /// JSON pointers to the field; the first that is not empty is used.
     pointers: &'static [&'static str],
     /// The value when the field is absent.
     absent: &'static str,
@@ -88,9 +91,11 @@ impl FieldSelector {
 
 impl SelectableField {
     fn equals(&self, object: &Value, wanted: &str) -> bool {
-        match self.pointers.iter().find_map(|pointer| object.pointer(pointer)) {
+        match self.pointers.iter().find_map(|pointer| object.pointer(pointer).filter(|value| **value != "")) {
             None | Some(Value::Null) => wanted == self.absent,
-            Some(Value::String(text)) => text == wanted,
+            Some(Value::String(text)) => {
+                text == wanted || (self.name == "source" && SOURCES.contains(&(text.as_str(), wanted)))
+            }
             // Numbers and booleans are compared as strings.
             Some(other) => {
                 let text = other.to_string();
@@ -174,7 +179,10 @@ static EVENT_FIELDS: [SelectableField; 18] = [
     field("reason", &["/reason"]),
     field("reportingComponent", &["/reportingComponent", "/reportingController"]),
     field("reportingController", &["/reportingComponent", "/reportingController"]),
-    field("source", &["/source/component", "/deprecatedSource/component"]),
+    field(
+        "source",
+        &["/source/component", "/deprecatedSource/component", "/reportingComponent", "/reportingController"],
+    ),
     field("type", &["/type"]),
     field("action", &["/action"]),
 ];
@@ -186,6 +194,8 @@ static REPLICA_SET_FIELDS: [SelectableField; 1] =
     [SelectableField { name: "status.replicas", pointers: &["/status/replicas"], absent: "0" }];
 static SERVICE_FIELDS: [SelectableField; 2] =
     [field("spec.clusterIP", &["/spec/clusterIP"]), field("spec.type", &["/spec/type"])];
+static SECRET_FIELDS: [SelectableField; 1] = [field("type", &["/type"])];
+
 static JOB_FIELDS: [SelectableField; 1] =
     [SelectableField { name: "status.successful", pointers: &["/status/succeeded"], absent: "0" }];
 
@@ -198,6 +208,7 @@ fn own_fields(kind: &str) -> &'static [SelectableField] {
         kind::REPLICA_SET_KIND => &REPLICA_SET_FIELDS,
         kind::SERVICE_KIND => &SERVICE_FIELDS,
         kind::JOB_KIND => &JOB_FIELDS,
+        "Secret" => &SECRET_FIELDS,
         _ => &[],
     }
 }
@@ -247,6 +258,23 @@ mod tests {
     fn a_value_may_hold_what_parts_conditions_when_it_is_escaped() {
         let map = json!({"metadata": {"name": "a,b=c"}});
         assert!(FieldSelector::parse(&resource::CONFIG_MAPS, "metadata.name=a\\,b\\=c").unwrap().matches(&map));
+    }
+
+    #[test]
+    fn secrets_are_selected_by_their_type() {
+        let selector = FieldSelector::parse(&resource::SECRETS, "type!=helm.sh/release.v1").unwrap();
+        assert!(
+            selector.matches(&json!({"type": "Opaque"})) && !selector.matches(&json!({"type": "helm.sh/release.v1"}))
+        );
+    }
+
+    #[test]
+    fn the_source_of_an_event_is_found_as_in_kubernetes() {
+        let selects = |text: &str, event: &Value| FieldSelector::parse(&resource::EVENTS, text).unwrap().matches(event);
+        let scheduled = json!({"source": {"component": "scheduler"}});
+        assert!(selects("source=default-scheduler", &scheduled) && selects("source=scheduler", &scheduled));
+        assert!(!selects("source=kubelet", &scheduled));
+        assert!(selects("source=mine", &json!({"source": {"component": ""}, "reportingComponent": "mine"})));
     }
 
     proptest! {

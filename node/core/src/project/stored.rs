@@ -4,7 +4,7 @@
 use serde_json::{Map, Value, json};
 use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, Scalar};
 use skein_model::objects::account::{ACCOUNT_KIND, DEFAULT_ACCOUNT};
-use skein_model::objects::{JOB_KIND, ROOT_CA_KEY, ROOT_CA_NAME};
+use skein_model::objects::{JOB_KIND, ROOT_CA_KEY, ROOT_CA_NAME, STATEFUL_SET_KIND};
 use skein_model::rendered::{SHOWN_NAME_LEAF, api_names, generation, time};
 
 use super::facts::Facts;
@@ -81,6 +81,7 @@ pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &Obj
             "lastTransitionTime": time(object.born().millis()),
         }]}),
         JOB_KIND => return select_own_pods(fields),
+        STATEFUL_SET_KIND => return show_claim_templates(fields),
         _ => return,
     };
     // A third-party controller's status takes precedence over the not-implemented condition.
@@ -106,6 +107,14 @@ fn not_implemented(object: &ObjectState, kind: &str) -> Value {
         "message": why_idle(kind).map(|(_, message)| message),
         "lastTransitionTime": time(object.born().millis()),
     })
+}
+
+/// Kubernetes gives the templates of claims the status of a new claim.
+fn show_claim_templates(fields: &mut Map<String, Value>) {
+    let templates = fields.get_mut("spec").and_then(|spec| spec.get_mut("volumeClaimTemplates")?.as_array_mut());
+    for template in templates.into_iter().flatten().filter_map(Value::as_object_mut) {
+        template.insert("status".into(), json!({"phase": "Pending"}));
+    }
 }
 
 /// By default a Job selects its pods by its uid, so no two Jobs overlap.

@@ -429,3 +429,32 @@ fn an_object_that_is_being_deleted_takes_no_new_finalizer() {
     old["metadata"]["deletionTimestamp"] = json!("2026-01-31T12:00:00Z");
     assert_eq!((refusal(&old, "a.example/b"), refusal(&old, "a.example/c")), (None, Some(422)));
 }
+
+#[test]
+fn a_version_that_is_zero_or_no_number_does_not_stop_a_create() {
+    for version in ["0", "v1"] {
+        create(&resource::CONFIG_MAPS, &json!({"metadata": {"name": "m", "resourceVersion": version}})).unwrap();
+    }
+}
+
+#[test]
+fn only_one_spelling_of_sys_admin_contradicts_a_ban_on_escalation() {
+    for (capability, is_taken) in [("SYS_ADMIN", true), ("CAP_SYS_ADMIN", false)] {
+        let mut body = web();
+        body["spec"]["template"]["spec"]["containers"][0]["securityContext"] =
+            json!({"allowPrivilegeEscalation": false, "capabilities": {"add": [capability]}});
+        assert_eq!(create(&resource::DEPLOYMENTS, &body).is_ok(), is_taken, "{capability}");
+    }
+}
+
+#[test]
+fn the_status_that_a_template_of_claims_shows_is_no_change() {
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let mut body = web();
+    body["kind"] = json!("StatefulSet");
+    body["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
+    let mut shown = seen(&resource::STATEFUL_SETS, &create(&resource::STATEFUL_SETS, &body).unwrap());
+    shown["spec"]["volumeClaimTemplates"][0]["status"] = json!({"phase": "Pending"});
+    let checked = check_update(&resource::STATEFUL_SETS, &shown, body, FieldValidation::Strict).unwrap();
+    assert_eq!(checked.object, storable(&resource::STATEFUL_SETS, &shown));
+}

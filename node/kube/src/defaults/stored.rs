@@ -46,6 +46,14 @@ pub(super) fn replication_controller(object: &mut Map<String, Value>) {
     }
 }
 
+/// The status of a template of claims is shown and never stored, so that manifests with and without one are equal.
+pub(super) fn claim_templates(spec: &mut Map<String, Value>) {
+    let templates = spec.get_mut("volumeClaimTemplates").and_then(Value::as_array_mut);
+    for template in templates.into_iter().flatten().filter_map(Value::as_object_mut) {
+        template.remove("status");
+    }
+}
+
 /// An autoscaler without metrics scales by CPU.
 pub(super) fn autoscaler(object: &mut Map<String, Value>) {
     let Some(Value::Object(spec)) = object.get_mut("spec") else { return };

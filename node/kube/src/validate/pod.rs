@@ -286,7 +286,8 @@ fn security_context(context: &Value, path: &str, problems: &mut Vec<Problem>) {
         let why = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
         problems.push(Problem::invalid(path, context, why));
     }
-    if elements(&context["capabilities"]["add"]).any(|name| name == "CAP_SYS_ADMIN" || name == "SYS_ADMIN") {
+    // Kubernetes lets the usual spelling `SYS_ADMIN` pass, and charts rely on that.
+    if elements(&context["capabilities"]["add"]).any(|name| name == "CAP_SYS_ADMIN") {
         let why = "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
         problems.push(Problem::invalid(path, context, why));
     }

@@ -261,3 +261,11 @@ fn a_lease_has_no_generation() {
     rig.put(&namespace().child(&Kind::new(kind), "a", 1), &json!({"spec": {"holderIdentity": "one"}}));
     assert_eq!(rig.see(&api(kind, "a")).unwrap()["metadata"].get("generation"), None);
 }
+
+#[test]
+fn a_template_of_claims_is_shown_as_pending() {
+    let (mut rig, kind) = (Rig::new(1), "StatefulSet.apps");
+    let spec = json!({"volumeClaimTemplates": [{"metadata": {"name": "data"}}]});
+    rig.put(&namespace().child(&Kind::new(kind), "db", 1), &json!({"spec": spec}));
+    assert_eq!(rig.see(&api(kind, "db")).unwrap()["spec"]["volumeClaimTemplates"][0]["status"]["phase"], "Pending");
+}
