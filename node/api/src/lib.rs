@@ -27,6 +27,7 @@ pub mod managers;
 pub mod metrics;
 mod overview;
 mod page;
+mod paging;
 pub mod paths;
 pub mod query;
 mod quotas;

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::{Body, to_bytes};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 use skein_kube::apply::owners;
@@ -20,6 +21,7 @@ use skein_model::rendered::Managers;
 use super::answer::{Answer, Versioned, bytes_answer, json_answer, set_version};
 use super::backend::{ApiRef, Authored, Rendered};
 use super::managers;
+use super::paging::Paging;
 use super::routes::{ApiRequest, Target};
 use super::shell::{Shell, now_ms};
 use super::watch::{self, Begin, Selects, Shape, WatchRequest};
@@ -108,7 +110,32 @@ pub fn object_answer(shell: &Shell, resource: &Resource, code: StatusCode, objec
     json_answer(code, &Versioned { value: converted.as_ref().unwrap_or(&object.value), version })
 }
 
-/// Answers a list. A limit is not applied, so that no list is ever continued.
+/// Reduces the answer of a write to the object's metadata, if the client asked for that.
+///
+/// # Errors
+/// When the answer cannot be read again, which is a defect.
+pub async fn in_asked_form(asked: &ApiRequest<'_>, answer: Answer) -> Result<Answer, Status> {
+    if negotiate::form(&parse_accept(asked.accept)) != Some(negotiate::Form::Metadata) {
+        return Ok(answer);
+    }
+    let (head, body) = answer.into_parts();
+    let bytes = to_bytes(body, usize::MAX).await.map_err(|error| Status::internal(&error.to_string()))?;
+    let object: Value = serde_json::from_slice(&bytes).map_err(|error| Status::internal(&error.to_string()))?;
+    let body = if object["kind"] == "Status" { Body::from(bytes) } else { Body::from(partial(&object).to_string()) };
+    Ok(Answer::from_parts(head, body))
+}
+
+/// Refuses a client that takes only tables or metadata, where there is no stored object to make them of.
+///
+/// # Errors
+/// 406 then.
+pub fn accepts_object(asked: &ApiRequest<'_>) -> Result<(), Status> {
+    let accepted = parse_accept(asked.accept);
+    let wants_other = !accepted.is_empty() && accepted.iter().all(|entry| entry.parameter("as").is_some());
+    if wants_other { Err(Status::not_acceptable()) } else { Ok(()) }
+}
+
+/// Answers a list, or a page of one.
 ///
 /// # Errors
 /// When the selector, the form or the version cannot be had.
@@ -129,15 +156,12 @@ pub async fn list(
     {
         return Err(Status::expired("The resourceVersion for the provided list is too old."));
     }
-    if asked.query.get("continue").is_some_and(|token| !token.is_empty()) {
-        return Err(Status::expired("this peer does not paginate lists, so it accepts no continue token; list again"));
-    }
-    // The whole list is returned, which `limit` permits, but an invalid value is still an error.
-    asked.query.number("limit")?;
+    let paging = Paging::of(&asked.query)?;
     let objects = selection(shell, resource, namespace, &selector).await?;
+    let (objects, metadata) = paging.page(&objects, version);
     let mut bytes = match form {
-        Form::Table(kind, include) => rows(shell, resource, &objects, (kind, include), version),
-        Form::Object | Form::Metadata => items(shell, resource, &objects, form, version),
+        Form::Table(kind, include) => rows(shell, resource, objects, (kind, include), metadata),
+        Form::Object | Form::Metadata => items(shell, resource, objects, form, &metadata),
     };
     bytes.push(b'\n');
     Ok(bytes_answer(StatusCode::OK, "application/json", bytes))
@@ -265,7 +289,8 @@ fn write_object(resource: &Resource, form: Form, object: &Value, version: u64, c
         Form::Metadata => serde_json::to_writer(bytes, &Versioned { value: &partial(object), version }),
         Form::Table(kind, include) => {
             let mut table = table::render(resource, &[object], include, columns, kind, now_ms());
-            set_table_versions(&mut table, version, std::iter::once(version));
+            table["metadata"] = json!({"resourceVersion": version.to_string()});
+            set_row_versions(&mut table, std::iter::once(version));
             serde_json::to_writer(bytes, &table)
         }
     };
@@ -276,19 +301,16 @@ fn rows(
     resource: &Resource,
     objects: &[Arc<Rendered>],
     (kind, include): (negotiate::TableVersion, IncludeObject),
-    version: u64,
+    metadata: Value,
 ) -> Vec<u8> {
     let values: Vec<&Value> = objects.iter().map(|object| &*object.value).collect();
     let mut table = table::render(resource, &values, include, true, kind, now_ms());
-    set_table_versions(&mut table, version, objects.iter().map(|object| shell.hub.version_of(object.stamp)));
+    table["metadata"] = metadata;
+    set_row_versions(&mut table, objects.iter().map(|object| shell.hub.version_of(object.stamp)));
     serde_json::to_vec(&table).unwrap_or_default()
 }
 
-fn set_table_versions(table: &mut Value, version: u64, rows: impl Iterator<Item = u64>) {
-    if !table["metadata"].is_object() {
-        table["metadata"] = json!({});
-    }
-    set_version(table, version);
+fn set_row_versions(table: &mut Value, rows: impl Iterator<Item = u64>) {
     let Some(all) = table["rows"].as_array_mut() else { return };
     for (row, version) in all.iter_mut().zip(rows) {
         set_version(&mut row["object"], version);
@@ -296,17 +318,15 @@ fn set_table_versions(table: &mut Value, version: u64, rows: impl Iterator<Item 
 }
 
 /// A list, written object by object: a copy of ten thousand pods would cost more than reading them.
-fn items(shell: &Shell, resource: &Resource, objects: &[Arc<Rendered>], form: Form, version: u64) -> Vec<u8> {
+fn items(shell: &Shell, resource: &Resource, objects: &[Arc<Rendered>], form: Form, metadata: &Value) -> Vec<u8> {
     let (kind, api_version) = match form {
         Form::Metadata => ("PartialObjectMetadata".to_owned(), "meta.k8s.io/v1".to_owned()),
         _ => (resource.kind_name.to_owned(), resource.api_version()),
     };
     let mut bytes = Vec::new();
     // Writing into memory does not fail.
-    let _ = write!(
-        bytes,
-        "{{\"kind\":\"{kind}List\",\"apiVersion\":\"{api_version}\",\"metadata\":{{\"resourceVersion\":\"{version}\"}},\"items\":["
-    );
+    let _ =
+        write!(bytes, "{{\"kind\":\"{kind}List\",\"apiVersion\":\"{api_version}\",\"metadata\":{metadata},\"items\":[");
     for (i, object) in objects.iter().enumerate() {
         if i > 0 {
             bytes.push(b',');

@@ -81,6 +81,7 @@ pub async fn serve(shell: &Arc<Shell>, call: Call) -> Result<Answer, Status> {
     match route {
         Route::Document(content_type, text) if reads(&call) => Ok(bytes_answer(StatusCode::OK, &content_type, text)),
         Route::Review { resource, namespace } if call.method == Method::POST => {
+            read::accepts_object(&asked)?;
             let body = body::decode(asked.content_type(), &call.body)?;
             let answer = answer_review(shell, &call, resource, namespace.as_deref().unwrap_or_default(), body).await?;
             Ok(json_answer(StatusCode::CREATED, &answer))
@@ -123,7 +124,7 @@ async fn collection(
         _ if MEASURED.contains(&resource) => Err(not_allowed(asked.call)),
         _ if reads(asked.call) && asked.query.flag("watch")? => read::watch(shell, asked, resource, namespace).await,
         _ if reads(asked.call) => read::list(shell, asked, resource, namespace).await,
-        Method::POST => write::create(shell, asked, resource, namespace).await,
+        Method::POST => read::in_asked_form(asked, write::create(shell, asked, resource, namespace).await?).await,
         Method::DELETE => remove::collection(shell, asked, resource, namespace).await,
         _ => Err(not_allowed(asked.call)),
     }
@@ -134,9 +135,9 @@ async fn object_verb(shell: &Arc<Shell>, asked: &ApiRequest<'_>, target: &Target
         _ if reads(asked.call) && MEASURED.contains(&target.resource) => usage::get(shell, asked, target).await,
         _ if MEASURED.contains(&target.resource) => Err(not_allowed(asked.call)),
         _ if reads(asked.call) => read::get(shell, asked, target).await,
-        Method::PUT => write::replace(shell, asked, target).await,
-        Method::PATCH => write::patch(shell, asked, target).await,
-        Method::DELETE => remove::one(shell, asked, target).await,
+        Method::PUT => read::in_asked_form(asked, write::replace(shell, asked, target).await?).await,
+        Method::PATCH => read::in_asked_form(asked, write::patch(shell, asked, target).await?).await,
+        Method::DELETE => read::in_asked_form(asked, remove::one(shell, asked, target).await?).await,
         _ => Err(not_allowed(asked.call)),
     }
 }
@@ -149,7 +150,9 @@ async fn part_verb(
 ) -> Result<Answer, Status> {
     match (part, &asked.call.method) {
         (Subresource::Status, _) if reads(asked.call) => read::get(shell, asked, target).await,
-        (Subresource::Status, &Method::PUT | &Method::PATCH) => status::write(shell, asked, target).await,
+        (Subresource::Status, &Method::PUT | &Method::PATCH) => {
+            read::in_asked_form(asked, status::write(shell, asked, target).await?).await
+        }
         (Subresource::Scale, _) if reads(asked.call) => scale::get(shell, target).await,
         (Subresource::Scale, &Method::PUT) => scale::replace(shell, asked, target).await,
         (Subresource::Scale, &Method::PATCH) => scale::patch(shell, asked, target).await,

@@ -367,7 +367,7 @@ async fn lists_select_and_come_as_tables() {
         object["metadata"]["labels"] = json!({"name": name});
         world.request("POST", MAPS).json(&object).send().await;
     }
-    let list = world.request("GET", &format!("{MAPS}?limit=1")).send().await.json();
+    let list = world.request("GET", &format!("{MAPS}?limit=2")).send().await.json();
     assert_eq!(list["kind"], "ConfigMapList");
     assert_eq!(list["items"].as_array().unwrap().len(), 2);
     assert!(version(&list) > 0 && version(&list) < 1 << 63);
@@ -385,7 +385,7 @@ async fn lists_select_and_come_as_tables() {
     // A version of another peer is answered with what is here.
     assert_eq!(world.request("GET", &format!("{MAPS}?resourceVersion=12345")).send().await.status.as_u16(), 200);
     refused(&world.request("GET", &format!("{MAPS}?resourceVersion=abc")).send().await, 400, "BadRequest", "abc");
-    refused(&world.request("GET", &format!("{MAPS}?continue=abc")).send().await, 410, "Expired", "list again");
+    refused(&world.request("GET", &format!("{MAPS}?continue=abc")).send().await, 400, "BadRequest", "list again");
 }
 
 #[tokio::test]
