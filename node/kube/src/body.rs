@@ -1,20 +1,16 @@
 //! Decodes JSON, YAML and protobuf request bodies into JSON objects, without validation.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::fmt;
 
-use libyaml_safer::{Scanner, TokenData};
-use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
 use crate::protobuf;
 use crate::status::{MAX_CAUSES, Status};
 use crate::structure::FieldValidation;
 
-/// The base budget for a YAML body with expanded aliases, in values and string bytes. Twice the body's length is added.
-const BASE_BUDGET: usize = 64 << 10;
-/// The deepest nesting of YAML, as of JSON.
-const MAX_DEPTH: usize = 128;
+mod yaml;
 
 /// A body's encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,7 +94,7 @@ pub fn decode_json(body: &[u8]) -> Result<Value, Status> {
     read_json(body, FieldValidation::Strict).map(|(value, _)| value)
 }
 
-/// Decodes one YAML document, rejecting duplicate fields.
+/// Decodes the first YAML document, rejecting duplicate fields.
 ///
 /// # Errors
 /// 400 when it cannot be read.
@@ -112,55 +108,26 @@ pub fn decode_yaml(body: &[u8]) -> Result<Value, Status> {
 /// As [`read`].
 pub fn read_json(body: &[u8], fields: FieldValidation) -> Result<(Value, Vec<String>), Status> {
     let mut deserializer = serde_json::Deserializer::from_slice(body);
-    let reading = Reading::of(body, fields);
+    let reading = Reading::of(fields);
     let value = Unique::of(&reading).deserialize(&mut deserializer);
     let value = value.and_then(|value| deserializer.end().map(|()| value));
     let value = value.map_err(|error| Status::bad_request(format!("the body is not JSON: {error}")))?;
     Ok((value, reading.warnings()))
 }
 
-/// Decodes one YAML document, with warnings.
+/// Decodes the first YAML document as kubectl would, with warnings.
 ///
 /// # Errors
 /// As [`read`].
 pub fn read_yaml(body: &[u8], fields: FieldValidation) -> Result<(Value, Vec<String>), Status> {
-    check_yaml_depth(body).map_err(|error| Status::bad_request(format!("the body cannot be read: {error}")))?;
-    let wrong =
-        |error: serde_yaml_ng::Error| Status::bad_request(format!("the body is not one YAML document: {error}"));
-    let reading = Reading::of(body, fields);
-    let value = Unique::of(&reading).deserialize(serde_yaml_ng::Deserializer::from_slice(body)).map_err(wrong)?;
-    Ok((value, reading.warnings()))
-}
-
-/// YAML that is nested too deeply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("at line {line} it is nested more than {MAX_DEPTH} levels deep, which is the limit")]
-pub struct TooDeep {
-    line: u64,
-}
-
-/// Checks YAML before it is decoded. The decoder finds deep nesting only after it has scanned everything, which takes time in proportion
-/// to the square of the depth. This uses a port of the same scanner, token by token.
-///
-/// # Errors
-/// When brackets are nested too deeply. Other mistakes are left to the decoder.
-pub fn check_yaml_depth(mut text: &[u8]) -> Result<(), TooDeep> {
-    if text.iter().filter(|byte| matches!(byte, b'[' | b'{')).count() <= MAX_DEPTH {
-        return Ok(());
-    }
-    let (mut scanner, mut depth) = (Scanner::new(), 0_usize);
-    scanner.set_input_string(&mut text);
-    for token in scanner.map_while(Result::ok) {
-        match token.data {
-            TokenData::FlowSequenceStart | TokenData::FlowMappingStart => depth += 1,
-            TokenData::FlowSequenceEnd | TokenData::FlowMappingEnd => depth = depth.saturating_sub(1),
-            _ => {}
-        }
-        if depth > MAX_DEPTH {
-            return Err(TooDeep { line: token.start_mark.line + 1 });
-        }
-    }
-    Ok(())
+    let reading = Reading::of(fields);
+    let (value, has_more) = yaml::decode(body, &reading)
+        .map_err(|error| Status::bad_request(format!("the body cannot be read as YAML: {error}")))?;
+    let mut warnings = reading.warnings();
+    warnings.extend(
+        has_more.then(|| "only the first YAML document was read; send each in a request of its own".to_owned()),
+    );
+    Ok((value, warnings))
 }
 
 /// The name of a JSON value's type.
@@ -176,32 +143,26 @@ pub fn kind_of(value: &Value) -> String {
     }
 }
 
+/// A field that is given twice, under strict validation.
+#[derive(Debug, thiserror::Error)]
+#[error("strict decoding error: duplicate field \"{0}\"")]
+struct Duplicate(String);
+
 /// The decoder's state.
 struct Reading {
-    /// The remaining budget, in values and bytes of strings and keys. Only YAML aliases can expand a body beyond its size, and nested ones
-    /// do so exponentially.
-    room: Cell<usize>,
     fields: FieldValidation,
     /// The paths of the first duplicate fields.
     repeated: RefCell<Vec<String>>,
 }
 
 impl Reading {
-    fn of(body: &[u8], fields: FieldValidation) -> Self {
-        // Each value and string byte takes at least one byte of the body; allow for some aliases.
-        let room = Cell::new(body.len().saturating_mul(2).saturating_add(BASE_BUDGET));
-        Reading { room, fields, repeated: RefCell::default() }
+    fn of(fields: FieldValidation) -> Self {
+        Reading { fields, repeated: RefCell::default() }
     }
 
-    fn take<E: Error>(&self, much: usize) -> Result<(), E> {
-        let left = self.room.get().checked_sub(much);
-        self.room.set(left.unwrap_or(0));
-        left.map(|_| ()).ok_or_else(|| E::custom("its aliases repeat too much; write out what they stand for"))
-    }
-
-    fn record_duplicate<E: Error>(&self, place: &JsonPath<'_>) -> Result<(), E> {
+    fn record_duplicate(&self, place: &JsonPath<'_>) -> Result<(), Duplicate> {
         if self.fields == FieldValidation::Strict {
-            return Err(E::custom(format!("strict decoding error: duplicate field \"{place}\"")));
+            return Err(Duplicate(place.to_string()));
         }
         let mut repeated = self.repeated.borrow_mut();
         if self.fields == FieldValidation::Warn && repeated.len() < MAX_CAUSES {
@@ -249,7 +210,6 @@ impl<'de> DeserializeSeed<'de> for Unique<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        self.reading.take(1)?;
         deserializer.deserialize_any(self)
     }
 }
@@ -278,12 +238,10 @@ impl<'de> Visitor<'de> for Unique<'_> {
     }
 
     fn visit_str<E: Error>(self, value: &str) -> Result<Value, E> {
-        self.reading.take(value.len())?;
         Ok(value.into())
     }
 
     fn visit_string<E: Error>(self, value: String) -> Result<Value, E> {
-        self.reading.take(value.len())?;
         Ok(value.into())
     }
 
@@ -311,49 +269,15 @@ impl<'de> Visitor<'de> for Unique<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
-        while let Some(MapKey(field)) = entries.next_key()? {
-            self.reading.take(field.len())?;
+        while let Some(field) = entries.next_key::<String>()? {
             let place = JsonPath::Field(&self.place, &field);
             if map.contains_key(&field) {
-                self.reading.record_duplicate(&place)?;
+                self.reading.record_duplicate(&place).map_err(<A::Error as Error>::custom)?;
             }
             let value = entries.next_value_seed(Unique { reading: self.reading, place })?;
             map.insert(field, value);
         }
         Ok(Value::Object(map))
-    }
-}
-
-/// A map key. YAML numbers and booleans are converted to strings.
-struct MapKey(String);
-
-impl<'de> Deserialize<'de> for MapKey {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Key;
-        impl Visitor<'_> for Key {
-            type Value = MapKey;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a field's name")
-            }
-
-            fn visit_str<E: Error>(self, value: &str) -> Result<MapKey, E> {
-                Ok(MapKey(value.to_owned()))
-            }
-
-            fn visit_i64<E: Error>(self, value: i64) -> Result<MapKey, E> {
-                Ok(MapKey(value.to_string()))
-            }
-
-            fn visit_u64<E: Error>(self, value: u64) -> Result<MapKey, E> {
-                Ok(MapKey(value.to_string()))
-            }
-
-            fn visit_bool<E: Error>(self, value: bool) -> Result<MapKey, E> {
-                Ok(MapKey(value.to_string()))
-            }
-        }
-        deserializer.deserialize_any(Key)
     }
 }
 
@@ -368,7 +292,7 @@ mod tests {
     fn json_and_yaml_give_the_same_object() {
         let object = json!({"a": {"b": [1, "x", null, true, 1.5]}, "80": "y"});
         assert_eq!(decode(None, object.to_string().as_bytes()).unwrap(), object);
-        let yaml = "a:\n  b: [1, x, null, true, 1.5]\n80: y\n";
+        let yaml = "a:\n  b: [1, x, null, true, 1.5]\n80: 'y'\n";
         assert_eq!(decode(Some("application/yaml; charset=utf-8"), yaml.as_bytes()).unwrap(), object);
     }
 
@@ -384,11 +308,7 @@ mod tests {
             .fold("a0: &a0 [1, 1]\n".to_owned(), |text, n| format!("{text}a{}: &a{} [*a{n}, *a{n}]\n", n + 1, n + 1));
         for bomb in [of_values, of_text, of_names, of_aliases] {
             let error_text = decode(Some("application/yaml"), bomb.as_bytes()).unwrap_err().to_string();
-            // The library has a limit of its own, on aliases of aliases.
-            assert!(
-                error_text.contains("aliases repeat too much") || error_text.contains("repetition limit"),
-                "{error_text}"
-            );
+            assert!(error_text.contains("aliases repeat too much"), "{error_text}");
         }
     }
 
