@@ -9,7 +9,7 @@ use serde_json::Value;
 use skein_kube::authorize::{Policy, User};
 use skein_kube::resource::{
     self, CRON_JOBS, DAEMON_SETS, DEPLOYMENTS, ENDPOINT_SLICES, EVENTS, INGRESSES, JOBS, NAMESPACES, NODES,
-    PERSISTENT_VOLUME_CLAIMS, PODS, REPLICA_SETS, Resource, SERVICES, STATEFUL_SETS,
+    PERSISTENT_VOLUME_CLAIMS, PODS, REPLICA_SETS, REPLICATION_CONTROLLERS, Resource, SERVICES, STATEFUL_SETS,
 };
 use skein_kube::status::Status;
 use skein_web::status::{self, About, Facts, Leader, Merge};
@@ -20,9 +20,10 @@ use super::backend::{ApiRef, Backend, Overview, Stopped};
 use super::query::Query;
 use super::shell::{Call, Shell, now_ms};
 
-const LISTED: [&Resource; 10] = [
+const LISTED: [&Resource; 11] = [
     &PODS,
     &REPLICA_SETS,
+    &REPLICATION_CONTROLLERS,
     &DEPLOYMENTS,
     &STATEFUL_SETS,
     &DAEMON_SETS,

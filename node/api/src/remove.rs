@@ -32,9 +32,10 @@ const DEFAULT_GRACE_S: u64 = 30;
 const ALREADY_STOPPING: &str = "the pod is being stopped already, and as long as its node does not answer nobody can end it sooner; \
                               if the node never comes back, skein remove takes it and its pods out of the cluster";
 /// Kinds whose pods are keyed under them, and so cannot be orphaned.
-const OWNS_PODS: [&Resource; 5] = [
+const OWNS_PODS: [&Resource; 6] = [
     &resource::DEPLOYMENTS,
     &resource::REPLICA_SETS,
+    &resource::REPLICATION_CONTROLLERS,
     &resource::STATEFUL_SETS,
     &resource::DAEMON_SETS,
     &resource::JOBS,

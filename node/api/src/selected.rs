@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use skein_kube::admission::selector_of;
 use skein_kube::resource::{self, Resource};
-use skein_kube::selector::LabelSelector;
 use skein_kube::status::{Problem, Status};
 
 use super::backend::{ApiRef, Rendered};
@@ -22,8 +22,8 @@ pub(super) async fn check(shell: &Arc<Shell>, target: &Target, pod: &Rendered, n
     };
     let workload = ApiRef { kind: resource.kind(), namespace: target.object.namespace.clone(), name: name.into() };
     let Some(workload) = shell.backend.get(workload).await? else { return Ok(()) };
-    let selects = LabelSelector::of(&workload.value["spec"]["selector"])
-        .is_ok_and(|selector| selector.matches(&new["metadata"]["labels"]));
+    let selects =
+        selector_of(resource, &workload.value).is_some_and(|selector| selector.matches(&new["metadata"]["labels"]));
     if selects {
         return Ok(());
     }

@@ -1,6 +1,7 @@
 //! Refuses pods and Services that a node of an earlier release would run wrongly. Such a node may lead, and then places any pod anywhere.
 
 use serde_json::Value;
+use skein_kube::resource::REPLICATION_CONTROLLERS;
 use skein_kube::status::{Problem, Status};
 use skein_model::objects::needs::third_feature;
 use skein_model::release::THIRD_RELEASE;
@@ -17,6 +18,18 @@ pub(super) async fn check(shell: &Shell, target: &Target, current: Option<&Value
     }
     let problem = Problem::forbidden(feature, "it needs all nodes upgraded; skein peers shows their versions");
     Err(Status::invalid(target.resource.group, target.resource.kind_name, target.name(), &[problem]))
+}
+
+/// The warning for creating an object of a kind that not all nodes can run.
+///
+/// # Errors
+/// When the daemon stops.
+pub(super) async fn warning(shell: &Shell, target: &Target) -> Result<Option<String>, Status> {
+    let is_early = *target.resource == REPLICATION_CONTROLLERS && shell.backend.release().await? < THIRD_RELEASE;
+    Ok(is_early.then(|| {
+        "skein stores this ReplicationController and runs nothing; create it again once all nodes are upgraded"
+            .to_owned()
+    }))
 }
 
 fn feature_of(object: &Value) -> Option<&'static str> {

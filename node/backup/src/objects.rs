@@ -16,7 +16,8 @@ pub(crate) const SERVICE: &str = "Service";
 /// Kinds that describe machines or moments, or whose data no backup holds.
 const LEFT_OUT: [&str; 6] = ["ControllerRevision", "Event", "Lease", "Node", "VolumeSnapshot", "VolumeSnapshotContent"];
 /// Kinds that start pods.
-const WORKLOADS: [&str; 7] = ["CronJob", "DaemonSet", "Deployment", "Job", "Pod", "ReplicaSet", "StatefulSet"];
+const WORKLOADS: [&str; 8] =
+    ["CronJob", "DaemonSet", "Deployment", "Job", "Pod", "ReplicaSet", "ReplicationController", "StatefulSet"];
 
 /// One object.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]

@@ -27,6 +27,7 @@ mod preempted;
 mod rebalance;
 mod refill;
 mod replica_set;
+mod replication_controller;
 mod revision;
 mod stateful_set;
 pub mod status;

@@ -41,7 +41,7 @@ mod status;
 pub use delete::{DeleteOptions, Propagation, delete_options, read_delete_options};
 pub use ephemeral::ephemeral_containers;
 pub use readiness::{GateChanges, gate_changes};
-pub use scale::{applied_scale, scale_of, with_scale};
+pub use scale::{applied_scale, scale_of, selector_of, with_scale};
 pub use status::{WrittenStatus, patched_status, replaced_status};
 
 /// Metadata that clients may set and that is stored; the rest is part of the name or kept by the system.

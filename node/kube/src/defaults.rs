@@ -22,7 +22,7 @@ pub fn fill(resource: &Resource, object: &mut Map<String, Value>) {
         kind::NAMESPACE_KIND => namespace(object),
         "Secret" => secret(object),
         kind::JOB_KIND => stored::job(object),
-        "ReplicationController" => stored::replication_controller(object),
+        kind::REPLICATION_CONTROLLER_KIND => stored::replication_controller(object),
         kind::AUTOSCALER_KIND if resource.version == "v2" => stored::autoscaler(object),
         _ => {}
     }

@@ -1,4 +1,4 @@
-//! Warnings for kinds that are stored but not acted on. The matching workload status is produced when objects are rendered.
+//! Warnings for kinds that are stored but not acted on.
 
 use serde_json::{Map, Value};
 use skein_values::copies::PROVISIONER;
@@ -12,7 +12,6 @@ use crate::resource::Resource;
 pub fn warning_of_create(resource: &Resource) -> Option<String> {
     let kind = resource.kind_name;
     let nothing = match kind {
-        "ReplicationController" => "has no controller for it yet; nothing is run",
         "CSIDriver" | "CSIStorageCapacity" => "has no CSI drivers",
         "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" => {
             "does not ask webhooks; what they would refuse or change is written as it is"
@@ -71,8 +70,8 @@ mod tests {
 
     #[test]
     fn creating_a_stored_only_kind_warns() {
-        let warning = warning_of_create(&resource::REPLICATION_CONTROLLERS).unwrap_or_default();
-        assert_eq!(warning, "skein stores this ReplicationController but has no controller for it yet; nothing is run");
+        let warning = warning_of_create(&resource::CSI_DRIVERS).unwrap_or_default();
+        assert_eq!(warning, "skein stores this CSIDriver but has no CSI drivers");
         let plain = [
             &resource::DEPLOYMENTS,
             &resource::CONFIG_MAPS,
@@ -92,7 +91,7 @@ mod tests {
         let mut kinds: Vec<_> = with_status.filter(|it| !derives_status(it)).map(|it| it.kind_name).collect();
         kinds.sort_unstable();
         kinds.dedup();
-        assert_eq!(kinds, ["APIService", "Ingress", "ReplicationController", "Service"]);
+        assert_eq!(kinds, ["APIService", "Ingress", "Service"]);
         assert!(derives_status(&resource::PODS) && !derives_status(&resource::CONFIG_MAPS));
     }
 

@@ -205,7 +205,7 @@ fn own_fields(kind: &str) -> &'static [SelectableField] {
         kind::EVENT_KIND => &EVENT_FIELDS,
         kind::NODE_KIND => &NODE_FIELDS,
         kind::NAMESPACE_KIND => &NAMESPACE_FIELDS,
-        kind::REPLICA_SET_KIND => &REPLICA_SET_FIELDS,
+        kind::REPLICA_SET_KIND | kind::REPLICATION_CONTROLLER_KIND => &REPLICA_SET_FIELDS,
         kind::SERVICE_KIND => &SERVICE_FIELDS,
         kind::JOB_KIND => &JOB_FIELDS,
         "Secret" => &SECRET_FIELDS,

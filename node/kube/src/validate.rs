@@ -38,9 +38,9 @@ pub fn create(resource: &Resource, object: &Map<String, Value>) -> Vec<Problem> 
     if let Some(validate) = resource.validate {
         validate(&object, &mut problems);
     }
-    // Unsupported fields do not matter on kinds that are only stored. A volume of an unsupported type is stored too, and its status shows
-    // that it cannot be bound.
-    if !effect::is_acted_on(resource) || resource.stored_kind == "PersistentVolume" {
+    // Unsupported fields do not matter on kinds that are only stored, or in a PodTemplate. A volume of an unsupported type is stored too, and
+    // its status shows that it cannot be bound.
+    if !effect::is_acted_on(resource) || matches!(resource.stored_kind, "PersistentVolume" | "PodTemplate") {
         problems.retain(|problem| !matches!(problem.fault, Fault::NotYet | Fault::Ignored));
     }
     problems

@@ -219,6 +219,7 @@ fn upstream(group: &str, kind: &str, version: &str) -> Option<Shape> {
         ("", "ReplicationController") => shape_of::<core::v1::ReplicationController>(),
         ("", "PersistentVolumeClaim") => shape_of::<core::v1::PersistentVolumeClaim>(),
         ("", "Pod") => shape_of::<core::v1::Pod>(),
+        ("", "PodTemplate") => shape_of::<core::v1::PodTemplate>(),
         ("", "ResourceQuota") => shape_of::<core::v1::ResourceQuota>(),
         ("", "Secret") => shape_of::<core::v1::Secret>(),
         ("", "Service") => shape_of::<core::v1::Service>(),

@@ -33,7 +33,7 @@ pub mod workload;
 
 pub use skein_values::kind::{
     CRON_JOB_KIND, DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND, NAMESPACE_KIND, NODE_KIND, POD_KIND, REPLICA_SET_KIND,
-    REVISION_KIND, STATEFUL_SET_KIND,
+    REPLICATION_CONTROLLER_KIND, REVISION_KIND, STATEFUL_SET_KIND,
 };
 pub use skein_values::quantity::unsigned as quantity;
 pub use skein_values::schedule;

@@ -19,7 +19,10 @@ use serde::{Deserialize, Serialize};
 use skein_crdt_state::{ClusterId, Edit, Hlc, ObjectKey, ObjectState, Scalar, WriteId};
 use skein_gossip::NodeId;
 
-use crate::objects::{CRON_JOB_KIND, DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND, REPLICA_SET_KIND, STATEFUL_SET_KIND};
+use crate::objects::{
+    CRON_JOB_KIND, DAEMON_SET_KIND, DEPLOYMENT_KIND, JOB_KIND, REPLICA_SET_KIND, REPLICATION_CONTROLLER_KIND,
+    STATEFUL_SET_KIND,
+};
 use crate::status::Bid;
 
 pub mod past;
@@ -75,13 +78,14 @@ pub enum PodName {
 }
 
 /// The kinds of workloads, and how each names its pods.
-pub const POD_NAMES: [(&str, PodName); 6] = [
+pub const POD_NAMES: [(&str, PodName); 7] = [
     (DEPLOYMENT_KIND, PodName::Letters),
     (REPLICA_SET_KIND, PodName::Letters),
     (STATEFUL_SET_KIND, PodName::Number),
     (DAEMON_SET_KIND, PodName::Node),
     (JOB_KIND, PodName::NumberAndLetters),
     (CRON_JOB_KIND, PodName::NumberAndLetters),
+    (REPLICATION_CONTROLLER_KIND, PodName::Letters),
 ];
 
 impl PodName {

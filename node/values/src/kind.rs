@@ -37,6 +37,8 @@ pub const BUDGET_KIND: &str = "PodDisruptionBudget.policy";
 pub const PRIORITY_CLASS_KIND: &str = "PriorityClass.scheduling.k8s.io";
 /// The stored name of `ReplicaSet`.
 pub const REPLICA_SET_KIND: &str = "ReplicaSet.apps";
+/// The stored name of `ReplicationController`.
+pub const REPLICATION_CONTROLLER_KIND: &str = "ReplicationController";
 /// The stored name of `ResourceQuota`.
 pub const QUOTA_KIND: &str = "ResourceQuota";
 /// The stored name of `Service`.

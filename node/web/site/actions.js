@@ -7,7 +7,7 @@ import { pathOf, resourceOf, sub } from './resources.js';
 import { link } from './routes.js';
 import { count } from './words.js';
 
-const SCALABLE = new Set(['Deployment', 'StatefulSet', 'ReplicaSet']);
+const SCALABLE = new Set(['Deployment', 'StatefulSet', 'ReplicaSet', 'ReplicationController']);
 const RESTARTABLE = new Set(['Deployment', 'StatefulSet', 'DaemonSet']);
 
 /** Patches an object. `type` is 'merge', 'strategic-merge' or 'json'; `options` are those of `request`. */

@@ -1,6 +1,6 @@
 // Maps objects to the addresses of their pages, and back.
 
-const WORKLOAD_KINDS = new Set(['Deployment', 'StatefulSet', 'DaemonSet', 'Job', 'CronJob', 'ReplicaSet']);
+const WORKLOAD_KINDS = new Set(['Deployment', 'StatefulSet', 'DaemonSet', 'Job', 'CronJob', 'ReplicaSet', 'ReplicationController']);
 
 export const link = (...steps) => `#/${steps.map(encodeURIComponent).join('/')}`;
 

@@ -23,7 +23,7 @@ use crate::backend::{ApiRef, ProjectedChange, Rendered};
 use crate::read::{self, object_answer};
 use crate::routes::{ApiRequest, Target};
 use crate::shell::{Shell, now_ms};
-use crate::{claims, copies, derived, events, limits, quotas, services};
+use crate::{claims, copies, derived, events, limits, quotas, services, too_early};
 
 /// A subscription to changes of API objects.
 type Changes = broadcast::Receiver<Arc<Vec<ProjectedChange>>>;
@@ -92,6 +92,7 @@ pub async fn create_prepared(
     let _turn = quotas::admit(shell, &target, None, &prepared.object).await?;
     prepared.warnings.extend(services::admit(shell, &target, None, &mut prepared.object).await?);
     prepared.warnings.extend(services::without_network(shell, resource).await?);
+    prepared.warnings.extend(too_early::warning(shell, &target).await?);
     if prepared.dry_run {
         return match shell.backend.get(target.object.clone()).await? {
             Some(_) => Err(Status::already_exists(resource, target.name())),

@@ -11,13 +11,20 @@ use skein_model::slot::WORKLOAD_DEPTH;
 
 use super::announced::ReportedConditions;
 use super::builder::PlanBuilder;
-use super::{cron_job, daemon_set, deployment, job, replica_set, stateful_set};
+use super::{cron_job, daemon_set, deployment, job, replica_set, replication_controller, stateful_set};
 use crate::controllers::status::{Status, StatusInput};
 use crate::view::{View, WorkloadView};
 
 /// All kinds, in the order in which their workloads are planned.
-static KINDS: &[&WorkloadKind] =
-    &[&deployment::KIND, &replica_set::KIND, &stateful_set::KIND, &daemon_set::KIND, &job::KIND, &cron_job::KIND];
+static KINDS: &[&WorkloadKind] = &[
+    &deployment::KIND,
+    &replica_set::KIND,
+    &stateful_set::KIND,
+    &daemon_set::KIND,
+    &job::KIND,
+    &cron_job::KIND,
+    &replication_controller::KIND,
+];
 
 /// A kind of workload.
 pub struct WorkloadKind {

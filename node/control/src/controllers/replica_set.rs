@@ -14,14 +14,12 @@ use super::refill;
 use crate::controllers::status::{Count, Status, StatusInput};
 use crate::view::WorkloadView;
 
-const SOURCE: &str = "replicaset-controller";
-
 /// ReplicaSets that nothing owns.
 pub(super) static KIND: WorkloadKind = WorkloadKind {
     name: REPLICA_SET_KIND,
     set_kind: None,
     since: 1,
-    controller: SOURCE,
+    controller: "replicaset-controller",
     is_one_at_a_time: false,
     read: |object| Spec::new(PodSetSpec::of(object)),
     awaits_ends: |_| false,
@@ -31,7 +29,11 @@ pub(super) static KIND: WorkloadKind = WorkloadKind {
     status,
 };
 
-fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditions, workload: &'v WorkloadView) {
+pub(super) fn reconcile<'v>(
+    builder: &mut PlanBuilder<'v>,
+    announced: &mut ReportedConditions,
+    workload: &'v WorkloadView,
+) {
     let Some(set) = workload.sets.first() else { return };
     if set.spec.terminating {
         // `garbage` deletes it once its pods are gone.
@@ -42,7 +44,7 @@ fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditio
     }
     let valid = set.spec.selector.matches(&set.spec.template.labels);
     let complaint = if valid { "" } else { "the selector does not match the template's labels: no pods are made" };
-    announced.warn_once(builder, &set.key, "InvalidTemplate", complaint, SOURCE);
+    announced.warn_once(builder, &set.key, "InvalidTemplate", complaint, workload.kind.controller);
     let wanted = set.spec.replicas as usize;
     for slot in set.slots.iter().rev().take(set.slots.len().saturating_sub(wanted)) {
         builder.end_slot(slot, set, &set.key);

@@ -16,6 +16,7 @@ mod pod_network;
 mod preemption;
 mod properties;
 mod quotas;
+mod replication_controllers;
 mod rollouts;
 mod shutdown;
 mod snapshots;

@@ -1,5 +1,4 @@
-//! Renders kinds without a controller: their Kubernetes status, and for some a condition that nothing acts on them yet. None of that is
-//! stored.
+//! Renders kinds without a controller: their Kubernetes status, which is not stored.
 
 use serde_json::{Map, Value, json};
 use skein_crdt_state::{ClusterId, Kind, ObjectKey, ObjectState, Scalar};
@@ -67,14 +66,12 @@ impl Facts {
 
 /// Adds to a rendered object its kind's derived fields. `fields` has apiVersion, kind and metadata.
 pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &ObjectState) {
-    let unserved = || not_implemented(object, kind);
     let mut status = match kind {
         "Namespace" if object.get("metadata.deletionTimestamp").is_some() => json!({"phase": "Terminating"}),
         "Namespace" => json!({"phase": "Active"}),
         NODE_KIND => json!({}),
         "Service" | "Ingress.networking.k8s.io" => json!({"loadBalancer": {}}),
         "PersistentVolumeClaim" => json!({"phase": "Pending"}),
-        "ReplicationController" => json!({"replicas": 0, "conditions": [unserved()]}),
         "APIService.apiregistration.k8s.io" => json!({"conditions": [{
             "type": "Available", "status": "False", "reason": NOT_IMPLEMENTED,
             "message": "skein serves only its own API groups and never calls that server",
@@ -90,23 +87,6 @@ pub(super) fn complete(kind: &str, fields: &mut Map<String, Value>, object: &Obj
         status.extend(own_status);
     }
     fields.insert("status".into(), status);
-}
-
-/// The event reason and message for a kind that users expect to have an effect but is only stored. Otherwise `None`.
-pub(super) fn why_idle(kind: &str) -> Option<(&'static str, String)> {
-    let message = "skein stores this ReplicationController but has no controller for it yet; nothing is run";
-    (kind == "ReplicationController").then(|| (NOT_IMPLEMENTED, message.to_owned()))
-}
-
-/// The condition for an object that nothing acts on.
-fn not_implemented(object: &ObjectState, kind: &str) -> Value {
-    json!({
-        "type": "Supported",
-        "status": "False",
-        "reason": NOT_IMPLEMENTED,
-        "message": why_idle(kind).map(|(_, message)| message),
-        "lastTransitionTime": time(object.born().millis()),
-    })
 }
 
 /// Kubernetes gives the templates of claims the status of a new claim.

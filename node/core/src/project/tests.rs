@@ -329,35 +329,12 @@ fn other_kinds_are_shown_as_they_are_stored() {
 }
 
 #[test]
-fn a_workload_without_a_controller_reports_it() {
-    let mut rig = Rig::new(1);
-    let kind = "ReplicationController";
-    rig.put(&namespace().child(&Kind::new(kind), "w", 1), &json!({"spec": {"a": "b"}}));
-    let shown = rig.see(&api(kind, "w")).unwrap();
-    let condition = &shown["status"]["conditions"][0];
-    assert_eq!(
-        (&condition["type"], &condition["status"], &condition["reason"]),
-        (&json!("Supported"), &json!("False"), &json!("NotImplemented"))
-    );
-    let message = "skein stores this ReplicationController but has no controller for it yet; nothing is run";
-    assert_eq!((&condition["message"], &shown["kind"]), (&json!(message), &json!(kind)));
-    assert_eq!((&shown["spec"]["a"], &shown["metadata"]["generation"]), (&json!("b"), &json!(1)));
-}
-
-#[test]
 fn status_from_an_external_controller_is_shown() {
     let mut rig = Rig::new(1);
     let service = namespace().child(&Kind::new("Service"), "web", 1);
     rig.put(&service, &json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}}));
     let shown = rig.see(&api("Service", "web")).unwrap();
     assert_eq!(shown["status"]["loadBalancer"]["ingress"][0]["ip"], "10.0.0.1");
-    let set = namespace().child(&Kind::new("ReplicationController"), "db", 1);
-    rig.put(&set, &json!({"status": {"replicas": 3}}));
-    let shown = rig.see(&api("ReplicationController", "db")).unwrap();
-    assert_eq!(
-        (&shown["status"]["replicas"], &shown["status"]["conditions"][0]["type"]),
-        (&json!(3), &json!("Supported"))
-    );
 }
 
 #[test]

@@ -12,7 +12,6 @@ use skein_model::status::{Event, Phase};
 
 use super::event::{name, name_of_standing, render};
 use super::facts::{Facts, POD_KIND, Reported};
-use super::stored::why_idle;
 use super::{ApiRef, Made, Sources, Unit};
 
 /// How long a pod may run unready before its workload reports that, in milliseconds.
@@ -241,12 +240,6 @@ impl Troubles {
         };
         Some(made(name_of_standing(&event), "", &event, reported_ms))
     }
-}
-
-/// The event for an object that users expect to have an effect and that has none: kubectl describe omits the condition.
-pub(super) fn of_idle(sources: &Sources<'_>, object: &ObjectState) -> Option<Made> {
-    let (reason, message) = why_idle(object.key().kind().as_str())?;
-    Some(standing(sources, object, true, reason, message))
 }
 
 /// The event that an object is as it is since it was made.

@@ -19,7 +19,7 @@ use skein_model::slot::past::Past;
 use super::facts::Facts;
 use super::node::NODE_KIND;
 use super::trouble::Troubles;
-use super::{Made, Sources, trouble};
+use super::{Made, Sources};
 
 /// One workload in the projection's indexes.
 struct Indexed<'a> {
@@ -188,11 +188,10 @@ impl Facts {
             AUTOSCALER_KIND => (vec![self.autoscaler(sources, object)], None),
             NODE_KIND if !self.stands_alone(sources, key) => (Vec::new(), None),
             _ => {
-                let idle_event = trouble::of_idle(sources, object);
                 let mut made = self.render_plain(sources, object);
                 let addresses = self.addresses_of_balancer(sources, key);
                 super::network::show_addresses(sources.store, &mut made, &addresses);
-                (std::iter::once(made).chain(idle_event).collect(), None)
+                (vec![made], None)
             }
         }
     }

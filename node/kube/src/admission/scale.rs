@@ -1,6 +1,7 @@
 //! The Scale subresource: a workload's current and desired replicas.
 
 use serde_json::{Value, json};
+use skein_values::kind::REPLICATION_CONTROLLER_KIND;
 
 use super::check_type_of;
 use crate::body;
@@ -23,13 +24,7 @@ pub fn scale_of(resource: &Resource, object: &Value) -> Result<Value, Status> {
         .iter()
         .filter_map(|field| Some(((*field).to_owned(), object["metadata"].get(*field)?.clone())))
         .collect();
-    let selector = &object["spec"]["selector"];
-    // The selector of a ReplicationController is a map of labels and nothing else.
-    let selector = match resource.stored_kind {
-        "ReplicationController" => LabelSelector::of(&json!({ "matchLabels": selector })),
-        _ => LabelSelector::of(selector),
-    };
-    let selector = selector.map(|selector| selector.to_string());
+    let selector = selector_of(resource, object).map(|selector| selector.to_string());
     Ok(json!({
         "kind": "Scale", "apiVersion": "autoscaling/v1",
         "metadata": metadata,
@@ -39,6 +34,17 @@ pub fn scale_of(resource: &Resource, object: &Value) -> Result<Value, Status> {
             "selector": selector.unwrap_or_default(),
         },
     }))
+}
+
+/// The selector of a workload's pods; `None` if it is invalid.
+#[must_use]
+pub fn selector_of(resource: &Resource, object: &Value) -> Option<LabelSelector> {
+    let selector = &object["spec"]["selector"];
+    // The selector of a ReplicationController is a map of labels and nothing else.
+    match resource.stored_kind {
+        REPLICATION_CONTROLLER_KIND => LabelSelector::of(&json!({ "matchLabels": selector })).ok(),
+        _ => LabelSelector::of(selector).ok(),
+    }
 }
 
 /// Converts an applied Scale into an apply of its object.

@@ -96,6 +96,18 @@ pub static PODS: Resource = Resource {
     columns: table::pod::COLUMNS,
 };
 
+/// PodTemplates.
+pub static POD_TEMPLATES: Resource = Resource {
+    stored_kind: "PodTemplate",
+    plural: "podtemplates",
+    singular: "podtemplate",
+    kind_name: "PodTemplate",
+    schema: &schema::pod::POD_TEMPLATE,
+    validate: Some(validate::pod::template),
+    columns: table::workload::POD_TEMPLATE,
+    ..NAMESPACED
+};
+
 /// ConfigMaps.
 pub static CONFIG_MAPS: Resource = Resource {
     stored_kind: "ConfigMap",

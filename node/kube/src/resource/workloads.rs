@@ -43,9 +43,9 @@ pub static REPLICA_SETS: Resource = Resource {
     columns: table::workload::REPLICA_SET,
 };
 
-/// ReplicationControllers; they are stored only.
+/// ReplicationControllers.
 pub static REPLICATION_CONTROLLERS: Resource = Resource {
-    stored_kind: "ReplicationController",
+    stored_kind: kind::REPLICATION_CONTROLLER_KIND,
     plural: "replicationcontrollers",
     singular: "replicationcontroller",
     kind_name: "ReplicationController",

@@ -23,6 +23,15 @@ pub static POD: TypeSchema = TypeSchema {
     ],
 };
 
+/// A PodTemplate, which other programs read. No pod is made of it.
+pub static POD_TEMPLATE: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.PodTemplate",
+    fields: &[
+        Field::new("metadata", 1, Ty::Object(&OBJECT_META)),
+        Field::new("template", 2, Ty::Object(&POD_TEMPLATE_SPEC)).required(),
+    ],
+};
+
 /// Kubernetes' `PodTemplateSpec`.
 pub static POD_TEMPLATE_SPEC: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PodTemplateSpec",

@@ -40,6 +40,13 @@ pub(crate) const REPLICATION_CONTROLLER: &[Column] = &[
     Column::text("Selector", |object, _| labels(&object["spec"]["selector"])).wide(),
 ];
 
+pub(crate) const POD_TEMPLATE: &[Column] = &[
+    NAME,
+    Column::text("Containers", |object, _| joined(&object["template"]["spec"]["containers"], "name")),
+    Column::text("Images", |object, _| joined(&object["template"]["spec"]["containers"], "image")),
+    Column::text("Pod Labels", |object, _| labels(&object["template"]["metadata"]["labels"])),
+];
+
 pub(crate) const STATEFUL_SET: &[Column] = &[
     NAME,
     Column::text("Ready", |object, _| {

@@ -38,6 +38,14 @@ pub(crate) fn pod(object: &Value, problems: &mut Vec<Problem>) {
     annotations::check(object, "", problems);
 }
 
+pub(crate) fn template(object: &Value, problems: &mut Vec<Problem>) {
+    let template = &object["template"];
+    metadata::annotations(&template["metadata"], "template.metadata", problems);
+    if template["spec"].is_object() {
+        spec(&template["spec"], &Value::Null, "template.spec", problems);
+    }
+}
+
 /// Checks the spec of a pod, or a template's. `claims` are templates of claims, which containers mount by
 /// their names.
 pub(super) fn spec(spec: &Value, claims: &Value, path: &str, problems: &mut Vec<Problem>) {

@@ -6,6 +6,7 @@ use serde_json::Value;
 use skein_crdt_state::{Hlc, LeafPath, ObjectState, Scalar};
 use skein_gossip::NodeId;
 
+use super::REPLICATION_CONTROLLER_KIND;
 use super::data::nodes_with_data;
 use super::needs::text_map;
 use super::partition::{PARTITION_ANNOTATION, PartitionPolicy};
@@ -241,10 +242,16 @@ impl PodSetSpec {
         let json = state.to_json();
         let template = PodTemplate::of(json.pointer("/spec/template").unwrap_or(&Value::Null), state.key());
         let annotations = text_map(json.pointer("/metadata/annotations"));
+        let selector = json.pointer("/spec/selector");
+        let selector = if state.key().kind().as_str() == REPLICATION_CONTROLLER_KIND {
+            Selector { labels: text_map(selector), expressions: Vec::new() }
+        } else {
+            selector.map(Selector::of).unwrap_or_default()
+        };
         PodSetSpec {
             replicas: replicas(state),
             min_ready_seconds: min_ready_seconds(state),
-            selector: json.pointer("/spec/selector").map(Selector::of).unwrap_or_default(),
+            selector,
             revision: annotations.get(REVISION_ANNOTATION).and_then(|text| text.parse().ok()).unwrap_or(0),
             born: state.born(),
             partition: policy(state, &annotations, &template),

@@ -87,7 +87,7 @@ fn labelled(facts: &Facts) -> Labelled<'_> {
         let object: &Value = object;
         let pod = match about.kind.as_str() {
             "Pod" if !["Succeeded", "Failed"].contains(&text(&object["status"]["phase"])) => object,
-            "Deployment" | "StatefulSet" | "DaemonSet" => &object["spec"]["template"],
+            "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicationController" => &object["spec"]["template"],
             "CronJob" => &object["spec"]["jobTemplate"]["spec"]["template"],
             // A Deployment keeps the ReplicaSets of its earlier templates.
             "ReplicaSet" | "Job" if object["metadata"]["ownerReferences"][0].is_null() => &object["spec"]["template"],

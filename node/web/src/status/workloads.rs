@@ -9,7 +9,8 @@ use super::pod::{self, Health};
 use super::words::{condition, text};
 use super::{About, Facts, Level, Pod, State, Trouble, Workload};
 
-const KINDS: [&str; 7] = ["CronJob", "DaemonSet", "Deployment", "Job", "Pod", "ReplicaSet", "StatefulSet"];
+const KINDS: [&str; 8] =
+    ["CronJob", "DaemonSet", "Deployment", "Job", "Pod", "ReplicaSet", "ReplicationController", "StatefulSet"];
 /// How many owners are followed, since references may form a circle. A CronJob's pod has two.
 const MAX_OWNERS: usize = 3;
 

@@ -8,7 +8,7 @@ use skein_crdt_state::{Edit, Kind, ObjectKey, ObjectState, Scalar, Store};
 use skein_gossip::NodeId;
 use skein_model::objects::autoscaler::{AUTOSCALER_KIND, Autoscaler};
 use skein_model::objects::needs::{is_sidecar, requests};
-use skein_model::objects::{DEPLOYMENT_KIND, REPLICA_SET_KIND, STATEFUL_SET_KIND};
+use skein_model::objects::{DEPLOYMENT_KIND, REPLICA_SET_KIND, REPLICATION_CONTROLLER_KIND, STATEFUL_SET_KIND};
 use skein_model::status::Event;
 
 use super::{Pod, Requests, ScalingHistory, Uses, decide};
@@ -16,7 +16,7 @@ use crate::controllers::ControllerState;
 use crate::view::{PodView, View, WorkloadView};
 
 /// The scalable kinds.
-const SCALED: [&str; 3] = [DEPLOYMENT_KIND, REPLICA_SET_KIND, STATEFUL_SET_KIND];
+const SCALED: [&str; 4] = [DEPLOYMENT_KIND, REPLICA_SET_KIND, REPLICATION_CONTROLLER_KIND, STATEFUL_SET_KIND];
 /// The first release that supports autoscaling.
 const SINCE: u32 = 2;
 /// Maximum bytes of all autoscaler statuses, since they share one report. Further autoscalers work but show no status.

@@ -175,18 +175,6 @@ fn a_workload_reports_that_a_pod_does_not_get_ready_once_that_takes_long() {
 }
 
 #[test]
-fn an_object_on_which_nothing_acts_reports_it_in_an_event() {
-    let mut rig = Rig::new(1);
-    let kind = "ReplicationController";
-    let key = namespace().child(&Kind::new(kind), "one", 1);
-    rig.put(&key, &json!({"spec": {"a": "b"}}));
-    let events = about(&mut rig, kind, "one");
-    assert_eq!((events.len(), &events[0]["reason"]), (1, &json!("NotImplemented")));
-    rig.delete(0, &key);
-    assert_eq!(about(&mut rig, kind, "one"), Vec::<Value>::new());
-}
-
-#[test]
 fn an_event_that_is_counted_up_keeps_its_name() {
     let mut rig = Rig::new(1);
     let mut event = Event {

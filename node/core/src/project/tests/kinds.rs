@@ -269,3 +269,16 @@ fn a_template_of_claims_is_shown_as_pending() {
     rig.put(&namespace().child(&Kind::new(kind), "db", 1), &json!({"spec": spec}));
     assert_eq!(rig.see(&api(kind, "db")).unwrap()["spec"]["volumeClaimTemplates"][0]["status"]["phase"], "Pending");
 }
+
+#[test]
+fn a_replication_controller_owns_and_counts_its_pods() {
+    let (mut rig, kind) = (Rig::new(1), "ReplicationController");
+    rig.report_node(0);
+    let key = namespace().child(&Kind::new(kind), "web", 1);
+    rig.put(&key, &json!({"spec": {"replicas": 1, "selector": {"app": "web"}, "template": template("web:1")}}));
+    let write = rig.place(0, &slot(&key, 0), Some(0));
+    rig.report_pod(0, &slot(&key, 0), &write, true);
+    assert_eq!(rig.see(&api(kind, "web")).unwrap()["status"]["readyReplicas"], 1);
+    let pod = rig.pod(&slot(&key, 0), &write);
+    assert_eq!(rig.see(&pod).unwrap()["metadata"]["ownerReferences"][0]["kind"], kind);
+}

@@ -179,7 +179,7 @@ fn sets_keep_what_their_pods_are_called_by() {
 }
 
 #[test]
-fn stored_only_kinds_may_use_unsupported_fields() {
+fn only_a_pod_template_may_use_unsupported_fields() {
     let beside = json!([{"name": "b", "image": "b:1", "restartPolicy": "Never"}]);
     let asked = [
         ("/spec/template/spec/initContainers", beside),
@@ -187,16 +187,20 @@ fn stored_only_kinds_may_use_unsupported_fields() {
     ];
     let controller = json!({"metadata": {"name": "a"}, "spec": {"template": template("Always")}});
     for (pointer, value) in asked {
-        for (resource, sound, is_run) in [
-            (&resource::REPLICATION_CONTROLLERS, &controller, false),
-            (&resource::STATEFUL_SETS, &workload(), true),
-            (&resource::DAEMON_SETS, &workload(), true),
-            (&resource::DEPLOYMENTS, &workload(), true),
+        let mut unused = controller.clone();
+        set(&mut unused, pointer, value.clone());
+        let unused = json!({"metadata": {"name": "a"}, "template": unused["spec"]["template"]});
+        assert!(wrong(&resource::POD_TEMPLATES, unused).is_empty(), "{pointer}");
+        for (resource, sound) in [
+            (&resource::REPLICATION_CONTROLLERS, &controller),
+            (&resource::STATEFUL_SETS, &workload()),
+            (&resource::DAEMON_SETS, &workload()),
+            (&resource::DEPLOYMENTS, &workload()),
         ] {
             let mut object = sound.clone();
             set(&mut object, pointer, value.clone());
             let found = wrong(resource, object);
-            assert_eq!(found.len(), usize::from(is_run), "{pointer} of {}: {found:?}", resource.plural);
+            assert_eq!(found.len(), 1, "{pointer} of {}: {found:?}", resource.plural);
         }
     }
 }

@@ -1,0 +1,51 @@
+//! ReplicationControllers: ReplicaSets whose selector is a plain map.
+
+use skein_model::objects::REPLICATION_CONTROLLER_KIND;
+use skein_model::objects::spec::Spec;
+use skein_model::objects::workload::PodSetSpec;
+use skein_model::release::THIRD_RELEASE;
+
+use super::announced::ReportedConditions;
+use super::builder::PlanBuilder;
+use super::explain::readiness;
+use super::kind::WorkloadKind;
+use super::replica_set;
+use crate::view::{View, WorkloadView};
+
+const ONLY_STORED: &str = "it runs no pods, because it was created while not all nodes could run its kind; once they are upgraded, delete it \
+                           and create it again";
+
+/// ReplicationControllers.
+pub(super) static KIND: WorkloadKind = WorkloadKind {
+    name: REPLICATION_CONTROLLER_KIND,
+    set_kind: None,
+    since: THIRD_RELEASE,
+    controller: "replication-controller",
+    is_one_at_a_time: false,
+    read: |object| Spec::new(PodSetSpec::of(object)),
+    awaits_ends: |_| false,
+    given: None,
+    reconcile,
+    explain,
+    status: replica_set::status,
+};
+
+/// Earlier releases stored these with any fields and ran none, and an upgrade must not start what nobody expects.
+fn is_only_stored(view: &View, workload: &WorkloadView) -> bool {
+    let is_old = |spec: &PodSetSpec| spec.born.millis() < view.release.third_since_ms;
+    // One that has pods is run, whatever the clocks say.
+    let has_slots = workload.sets.iter().any(|set| !set.slots.is_empty());
+    view.release.number < THIRD_RELEASE || (!has_slots && workload.spec.of_kind::<PodSetSpec>().is_some_and(is_old))
+}
+
+fn reconcile<'v>(builder: &mut PlanBuilder<'v>, announced: &mut ReportedConditions, workload: &'v WorkloadView) {
+    if is_only_stored(builder.view, workload) {
+        announced.warn_once(builder, &workload.key, "NotImplemented", ONLY_STORED, workload.kind.controller);
+    } else {
+        replica_set::reconcile(builder, announced, workload);
+    }
+}
+
+fn explain(view: &View, workload: &WorkloadView) -> Vec<String> {
+    vec![if is_only_stored(view, workload) { ONLY_STORED.to_owned() } else { readiness(view, workload) }]
+}
