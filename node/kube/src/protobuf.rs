@@ -250,20 +250,20 @@ fn int_or_string(name: &str, bytes: &[u8]) -> Result<Value, ProtobufError> {
 }
 
 fn timestamp(bytes: &[u8], micro: bool) -> Result<Option<Value>, ProtobufError> {
-    let (mut seconds, mut nanos) = (0, 0);
+    let (mut seconds, mut nanos) = (0_i64, 0_u64);
     for piece in Wire::new(bytes) {
         match piece? {
-            (1, Piece::Number(value)) => seconds = value,
+            (1, Piece::Number(value)) => seconds = value.cast_signed(),
             (2, Piece::Number(value)) => nanos = value,
             _ => {}
         }
     }
-    // A time before 1970 (Go's zero time is one) is a time that is not set; the last year has four digits.
-    if seconds == 0 || seconds > 253_402_300_799 || nanos > MAX_NANOS {
+    // The first second of the year 1 is Go's zero, a time that is not set. The last year has four digits.
+    if seconds == 0 || !(-62_135_596_799..=253_402_300_799).contains(&seconds) || nanos > MAX_NANOS {
         return Ok(None);
     }
-    let ms = seconds * 1000 + nanos / 1_000_000;
-    Ok(Some(if micro { time::rfc3339_micro(ms) } else { time::rfc3339(ms) }.into()))
+    let ms = seconds * 1000 + (nanos / 1_000_000).cast_signed();
+    Ok(Some(time::rfc3339_signed(ms, if micro { 6 } else { 0 }).into()))
 }
 
 fn zero(ty: &Ty) -> Value {

@@ -105,7 +105,7 @@ impl Walk {
             (Ty::IntOrString, Value::String(_)) => true,
             (Ty::IntOrString, Value::Number(number)) => number.as_i64().is_some_and(|n| i32::try_from(n).is_ok()),
             (Ty::Quantity, Value::String(_) | Value::Number(_)) => canonical_amount(value),
-            (Ty::Time | Ty::MicroTime, Value::String(text)) => time::parse_rfc3339(text).is_some(),
+            (Ty::Time | Ty::MicroTime, Value::String(text)) => time::parse_rfc3339_signed(text).is_some(),
             (Ty::Bytes, Value::String(text)) => canonical_bytes(text),
             (Ty::Object(of), Value::Object(fields)) => {
                 self.fields(of, fields, path, false);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use jiff::SignedDuration;
 use jiff::civil::{DateTime, datetime};
 use jiff::fmt::temporal::Pieces;
 
@@ -20,6 +21,12 @@ pub fn rfc3339_micro(ms: u64) -> String {
     format!("{:.6}Z", EPOCH.saturating_add(Duration::from_millis(ms)))
 }
 
+/// A time that may be before the epoch, with this many digits of a fraction.
+#[must_use]
+pub fn rfc3339_signed(ms: i64, digits: usize) -> String {
+    format!("{:.digits$}Z", EPOCH.saturating_add(SignedDuration::from_millis(ms)))
+}
+
 /// A time as `2026-01-31T12:00:00.000000000Z`, as in logs.
 #[must_use]
 pub fn rfc3339_nano(since_epoch: Duration) -> String {
@@ -30,6 +37,12 @@ pub fn rfc3339_nano(since_epoch: Duration) -> String {
 /// engines write for "never".
 #[must_use]
 pub fn parse_rfc3339(text: &str) -> Option<u64> {
+    u64::try_from(parse_rfc3339_signed(text)?).ok()
+}
+
+/// The same for a time that may be before the epoch.
+#[must_use]
+pub fn parse_rfc3339_signed(text: &str) -> Option<i64> {
     let (to_second, rest) = text.split_at_checked("2026-01-31T12:00:00".len())?;
     let zone = rest.strip_prefix('.').map_or(rest, |digits| digits.trim_start_matches(|c: char| c.is_ascii_digit()));
     // jiff reads all of ISO 8601, but what is stored must be a time to Kubernetes' clients too.
@@ -42,7 +55,7 @@ pub fn parse_rfc3339(text: &str) -> Option<u64> {
     let text = [to_second, fraction, zone].concat();
     let pieces = Pieces::parse(&text).ok()?;
     let local = pieces.date().to_datetime(pieces.time()?).duration_since(EPOCH);
-    u64::try_from(local.as_millis() - i128::from(pieces.to_numeric_offset()?.seconds()) * 1000).ok()
+    i64::try_from(local.as_millis() - i128::from(pieces.to_numeric_offset()?.seconds()) * 1000).ok()
 }
 
 /// A span as kubectl shows ages: `5s`, `3m20s`, `15m`, `2h5m`, `26h`, `3d4h`, `12d`, `2y40d`.
@@ -90,6 +103,7 @@ mod tests {
         ] {
             assert_eq!(rfc3339(ms), text);
         }
+        assert_eq!(rfc3339_signed(-62_135_596_798_000, 6), "0001-01-01T00:00:02.000000Z");
         assert_eq!(rfc3339_micro(1_250), "1970-01-01T00:00:01.250000Z");
         assert_eq!(parse_rfc3339("1970-01-01T02:00:00.25+02:00"), Some(250));
         assert_eq!(rfc3339_nano(Duration::new(951_782_400, 7)), "2000-02-29T00:00:00.000000007Z");

@@ -10,6 +10,7 @@ use skein_crdt_state::{ObjectKey, ObjectState};
 use skein_model::objects::autoscaler::AUTOSCALER_KIND;
 use skein_model::objects::budget::BUDGET_KIND;
 use skein_model::objects::needs::PodNeeds;
+use skein_model::objects::template::REVISION_LABEL;
 use skein_model::objects::volume_claim::{VOLUME_CLAIM_KIND, VOLUME_KIND};
 use skein_model::objects::workload::PodSetSpec;
 use skein_model::objects::{REPLICA_SET_KIND, REVISION_KIND};
@@ -204,7 +205,7 @@ impl Facts {
         let mut made = self.render_plain(sources, object);
         made.newest_ms = made.newest_ms.max(own_status.newest_ms);
         for (name, text) in &own_status.annotations {
-            annotate(&mut made.value, name, text);
+            add_to_metadata(&mut made.value, "annotations", name, text);
         }
         set_status(&mut made.value, own_status.fields);
         let all = std::iter::once(made).chain(troubles.events(sources, key, kind)).collect();
@@ -214,6 +215,8 @@ impl Facts {
     /// A current or past template in Kubernetes' form: the patch that restores it.
     fn revision(&self, sources: &Sources<'_>, object: &ObjectState) -> Made {
         let mut made = self.render_plain(sources, object);
+        // Clients find the pods of a revision by the label that both have.
+        add_to_metadata(&mut made.value, "labels", REVISION_LABEL, object.key().name());
         let Some(fields) = made.value.as_object_mut() else { return made };
         let spec = fields.remove("spec").unwrap_or_default();
         let mut template = spec.get("template").cloned().unwrap_or_default();
@@ -246,10 +249,9 @@ fn set_status(value: &mut Value, status: Map<String, Value>) {
     }
 }
 
-fn annotate(value: &mut Value, name: &str, text: &str) {
+fn add_to_metadata(value: &mut Value, map: &str, name: &str, text: &str) {
     let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut) else { return };
-    let annotations = metadata.entry("annotations").or_insert_with(|| json!({}));
-    if let Some(annotations) = annotations.as_object_mut() {
-        annotations.insert(name.into(), text.into());
+    if let Some(entries) = metadata.entry(map).or_insert_with(|| json!({})).as_object_mut() {
+        entries.insert(name.into(), text.into());
     }
 }

@@ -25,10 +25,11 @@ pub fn scale_of(resource: &Resource, object: &Value) -> Result<Value, Status> {
         .filter_map(|field| Some(((*field).to_owned(), object["metadata"].get(*field)?.clone())))
         .collect();
     let selector = selector_of(resource, object).map(|selector| selector.to_string());
+    let replicas = object["spec"]["replicas"].as_i64().filter(|replicas| *replicas != 0);
     Ok(json!({
         "kind": "Scale", "apiVersion": "autoscaling/v1",
         "metadata": metadata,
-        "spec": {"replicas": object["spec"]["replicas"].as_i64().unwrap_or(0)},
+        "spec": replicas.map_or_else(|| json!({}), |replicas| json!({ "replicas": replicas })),
         "status": {
             "replicas": object["status"]["replicas"].as_i64().unwrap_or(0),
             "selector": selector.unwrap_or_default(),

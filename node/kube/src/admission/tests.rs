@@ -458,3 +458,25 @@ fn the_status_that_a_template_of_claims_shows_is_no_change() {
     let checked = check_update(&resource::STATEFUL_SETS, &shown, body, FieldValidation::Strict).unwrap();
     assert_eq!(checked.object, storable(&resource::STATEFUL_SETS, &shown));
 }
+
+#[test]
+fn selinux_options_are_taken_with_a_warning() {
+    let (mut body, context) = (web(), json!({"seLinuxOptions": {"level": "s0"}}));
+    body["spec"]["template"]["spec"]["containers"][0]["securityContext"] = context.clone();
+    body["spec"]["template"]["spec"]["securityContext"] = context;
+    let warnings = create(&resource::DEPLOYMENTS, &body).unwrap().warnings;
+    assert_eq!(warnings.iter().filter(|warning| warning.contains("no SELinux labels")).count(), 2, "{warnings:?}");
+}
+
+#[test]
+fn a_scale_of_none_omits_its_replicas() {
+    let scale = scale_of(&resource::DEPLOYMENTS, &json!({"spec": {"replicas": 0}})).unwrap();
+    assert_eq!(scale["spec"], json!({}));
+    assert_eq!(with_scale(&resource::DEPLOYMENTS, &web(), scale).unwrap()["spec"]["replicas"], 0);
+}
+
+#[test]
+fn a_time_may_be_before_1970() {
+    let lease = json!({"metadata": {"name": "a"}, "spec": {"acquireTime": "0001-01-01T00:00:02.000000Z"}});
+    assert_eq!(create(&resource::LEASES, &lease).unwrap().object["spec"]["acquireTime"], lease["spec"]["acquireTime"]);
+}

@@ -5,13 +5,14 @@ use super::{Check, Field, Ty, TypeSchema};
 const ID: Check = Check::Range(0, 2_147_483_647);
 /// The profile that engines give to each container.
 const RUNTIME_DEFAULT: &str = r#"{"type":"RuntimeDefault"}"#;
+const NO_SE_LINUX: &str = "skein sets no SELinux labels, so the engine's defaults apply";
 const SECCOMP_TYPES: &[&str] = &["RuntimeDefault", "Unconfined"];
 
 /// For all containers of a pod.
 pub static POD_SECURITY_CONTEXT: TypeSchema = TypeSchema {
     name: "io.k8s.api.core.v1.PodSecurityContext",
     fields: &[
-        Field::new("seLinuxOptions", 1, Ty::Any).not_yet(),
+        Field::new("seLinuxOptions", 1, Ty::Object(&SE_LINUX_OPTIONS)).ignored(NO_SE_LINUX),
         Field::new("windowsOptions", 8, Ty::Any).not_yet(),
         Field::new("runAsUser", 2, Ty::Int64).explicit().check(ID),
         Field::new("runAsGroup", 6, Ty::Int64).explicit().check(ID),
@@ -23,7 +24,7 @@ pub static POD_SECURITY_CONTEXT: TypeSchema = TypeSchema {
         Field::new("fsGroupChangePolicy", 9, Ty::Str).explicit().check(Check::OneOf(&["Always", "OnRootMismatch"])),
         Field::new("seccompProfile", 10, Ty::Object(&SECCOMP_PROFILE)),
         Field::new("appArmorProfile", 11, Ty::Object(&APP_ARMOR_PROFILE)).unsupported_except(RUNTIME_DEFAULT),
-        Field::new("seLinuxChangePolicy", 13, Ty::Str).explicit().not_yet(),
+        Field::new("seLinuxChangePolicy", 13, Ty::Str).explicit().ignored(NO_SE_LINUX),
     ],
 };
 
@@ -33,7 +34,7 @@ pub static SECURITY_CONTEXT: TypeSchema = TypeSchema {
     fields: &[
         Field::new("capabilities", 1, Ty::Object(&CAPABILITIES)),
         Field::new("privileged", 2, Ty::Bool).explicit(),
-        Field::new("seLinuxOptions", 3, Ty::Any).not_yet(),
+        Field::new("seLinuxOptions", 3, Ty::Object(&SE_LINUX_OPTIONS)).ignored(NO_SE_LINUX),
         Field::new("windowsOptions", 10, Ty::Any).not_yet(),
         Field::new("runAsUser", 4, Ty::Int64).explicit().check(ID),
         Field::new("runAsGroup", 8, Ty::Int64).explicit().check(ID),
@@ -43,6 +44,17 @@ pub static SECURITY_CONTEXT: TypeSchema = TypeSchema {
         Field::new("procMount", 9, Ty::Str).explicit().unsupported_except("\"Default\""),
         Field::new("seccompProfile", 11, Ty::Object(&SECCOMP_PROFILE)),
         Field::new("appArmorProfile", 12, Ty::Object(&APP_ARMOR_PROFILE)).unsupported_except(RUNTIME_DEFAULT),
+    ],
+};
+
+/// Kubernetes' `SELinuxOptions`.
+pub static SE_LINUX_OPTIONS: TypeSchema = TypeSchema {
+    name: "io.k8s.api.core.v1.SELinuxOptions",
+    fields: &[
+        Field::new("user", 1, Ty::Str),
+        Field::new("role", 2, Ty::Str),
+        Field::new("type", 3, Ty::Str),
+        Field::new("level", 4, Ty::Str),
     ],
 };
 

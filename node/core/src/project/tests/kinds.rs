@@ -70,6 +70,7 @@ fn the_pods_of_a_stateful_set_are_its_own_and_its_templates_are_shown_as_kuberne
     let shown = rig.see(&api("ControllerRevision.apps", revision.name())).unwrap();
     assert_eq!((at(&shown, "/revision"), shown.get("spec")), (&json!(3), None));
     assert_eq!(at(&shown, "/data/spec/template/$patch"), "replace");
+    assert_eq!(at(&shown, "/metadata/labels/controller-revision-hash"), revision.name());
 }
 
 #[test]
