@@ -219,7 +219,8 @@ pub(super) fn resource_value(
         (None, "limits") => all,
         (None, _) => 0,
     };
-    let divisor = selector.divisor.map_or(1000, Quantity::millis).max(1);
+    // Go clients send zero for none.
+    let divisor = selector.divisor.map(Quantity::millis).filter(|millis| *millis > 0).unwrap_or(1000);
     Ok(amount.div_ceil(divisor).to_string())
 }
 
@@ -397,5 +398,13 @@ mod tests {
         let sources: Sources = [(SourceName::new(SourceKind::ConfigMap, "c"), big)].into_iter().collect();
         let from = json!({"envFrom": [{"configMapRef": {"name": "c"}}]});
         assert!(env_with(&from, &sources).unwrap_err().contains("more than"));
+    }
+
+    #[test]
+    fn a_divisor_of_zero_is_none() {
+        let of = |resource: &str| json!({"name": resource, "valueFrom": {"resourceFieldRef": {"resource": resource, "divisor": "0"}}});
+        let resources = json!({"limits": {"cpu": "1250m", "memory": "64Mi"}});
+        let env = env_of(&json!({"name": "a", "resources": resources, "env": [of("limits.cpu"), of("limits.memory")]}));
+        assert_eq!(pairs(&env.unwrap()), [("limits.cpu", "2"), ("limits.memory", "67108864")]);
     }
 }

@@ -76,9 +76,10 @@ pub(super) fn container_spec(wish: SpecInput<'_>, pod: &PodFields<'_>) -> Result
     })
 }
 
-fn host_aliases(spec: &PodSpec) -> Vec<(String, String)> {
-    let pairs = spec.host_aliases.iter().flat_map(|alias| alias.hostnames.iter().map(|name| (name, &alias.ip)));
-    pairs.map(|(name, ip)| (name.clone(), ip.clone())).collect()
+/// One line of `/etc/hosts` for each alias, with tabs between its names as the kubelet writes it.
+pub(super) fn host_aliases(spec: &PodSpec) -> Vec<(String, String)> {
+    let named = spec.host_aliases.iter().filter(|alias| !alias.hostnames.is_empty());
+    named.map(|alias| (alias.hostnames.join("\t"), alias.ip.clone())).collect()
 }
 
 /// An engine publishes ports of a network where it is made: with the container that the others join.

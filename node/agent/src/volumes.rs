@@ -50,6 +50,11 @@ impl Volumes {
         self.were_used = true;
     }
 
+    /// Has them rendered again, and written if they differ.
+    pub(super) fn outdate(&mut self) {
+        self.seen = None;
+    }
+
     /// Issues any due action. Returns whether containers may start.
     pub(super) fn prepare(&mut self, uid: &Arc<str>, pod: &PodFields<'_>, ctx: &mut Context<'_>) -> Ready {
         if pod.template.spec.mounted_volumes().next().is_none() {

@@ -89,9 +89,18 @@ impl Pod {
         };
         let is_untouched = !self.has_own_containers() && self.volumes.are_gone();
         if !is_untouched || before.needs != template.needs || runs(&before) != runs(template) {
-            return self.change_images(&before, template);
+            let images_changed = self.change_images(&before, template);
+            return self.change_metadata(template) || images_changed;
         }
         self.template = Some(template.clone());
+        true
+    }
+
+    /// Follows labels and annotations, for the downward API. What was parsed from the annotations stays. Returns whether any changed.
+    fn change_metadata(&mut self, template: &PodTemplateSpec) -> bool {
+        let Some(own) = self.template.as_mut().filter(|own| own.metadata != template.metadata) else { return false };
+        Arc::make_mut(own).metadata.clone_from(&template.metadata);
+        self.volumes.outdate();
         true
     }
 

@@ -132,9 +132,7 @@ impl Pod {
         let (hostname, names) = spec.own_names(&self.identity.namespace, &self.identity.name);
         // One line, starting with the full name that `hostname -f` prints.
         let own = std::iter::once((names.join(" "), address.to_string()));
-        let aliases =
-            spec.host_aliases.iter().flat_map(|alias| alias.hostnames.iter().map(move |name| (name, &alias.ip)));
-        let hosts = own.chain(aliases.map(|(name, ip)| (name.clone(), ip.clone()))).collect();
+        let hosts = own.chain(crate::spec::host_aliases(spec)).collect();
         if self.network.sandbox.is_none() {
             self.network.sandbox = Some(Instance::starting(id.clone(), None, ctx));
         }

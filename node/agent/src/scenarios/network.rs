@@ -214,3 +214,13 @@ fn a_restart_touches_no_container_that_started_after_the_clock_was_set_back() {
     world.pass(1000);
     assert_eq!(world.running(), [(SANDBOX.into(), 0), ("web".into(), 0)]);
 }
+
+#[test]
+fn the_names_of_a_host_alias_are_one_line() {
+    let mut world = World::ready();
+    world.give(on("10.160.7.0/24"));
+    let aliases = json!([{"ip": "10.0.0.9", "hostnames": ["db", "data"]}]);
+    let spec = json!({"hostAliases": aliases, "containers": [{"name": "web", "image": "web:1"}]});
+    world.learn(SlotFacts { template: PodTemplateSpec::of(&json!({ "spec": spec })).map(Arc::new), ..mine(0) });
+    assert_eq!(world.runtime.networks.front().unwrap().hosts[1..], [("db\tdata".to_owned(), "10.0.0.9".to_owned())]);
+}

@@ -100,6 +100,11 @@ fn sub_path(mount: &VolumeMount, env: &[(String, String)]) -> Result<String, Str
     }
     let path = expand(&mount.sub_path_expr, env);
     let (asked, of) = (&mount.sub_path_expr, &mount.name);
+    if path.starts_with('/') || path.split('/').any(|part| part == "..") {
+        return Err(format!(
+            "subPathExpr \"{asked}\" of volume \"{of}\" gives \"{path}\", which leads out of the volume"
+        ));
+    }
     match path.contains("$(") {
         true => Err(format!("subPathExpr \"{asked}\" of volume \"{of}\" names a variable that the container lacks")),
         false => Ok(path),

@@ -10,6 +10,7 @@ use skein_crdt_state::{Kind, NameKey, ObjectKey, ObjectState, StoreChange, Write
 use skein_gossip::{NodeId, Now};
 use skein_model::ephemeral;
 use skein_model::objects::account::{self, DEFAULT_ACCOUNT};
+use skein_model::objects::needs::text_map;
 use skein_model::objects::partition::PartitionPolicy;
 use skein_model::objects::pod::{EphemeralContainer, PodSpecError, PodTemplateSpec, RestartPolicy, readiness};
 use skein_model::objects::source::{SourceData, SourceKind, SourceName, Sources};
@@ -198,7 +199,8 @@ impl Node {
         let policy = self.policy_of(slot);
         let is_quorum = policy == Ok(PartitionPolicy::Quorum);
         // A template is completed from the workload and then cached, so it is not read before the workload is here.
-        let template = policy.and_then(|_| self.template_of(&object));
+        let template =
+            policy.and_then(|_| self.template_of(&object)).map(|template| self.with_own_metadata(&object, template));
         let gates_passed = self.gates_passed(&object, &template, &values, &uids);
         let has_finished = self.has_finished(slot, &template, &pods);
         self.pods.note(slot, uids);
@@ -370,6 +372,16 @@ impl Node {
             self.pods.templates.insert(name, Parsed { account, account_data, template: template.clone() });
         }
         template
+    }
+
+    /// Adds the labels and annotations that clients gave to the pod of a slot.
+    fn with_own_metadata(&self, slot: &ObjectState, template: Arc<PodTemplateSpec>) -> Arc<PodTemplateSpec> {
+        if slot.key().kind().as_str() != SLOT_KIND || !slot.leaves().keys().any(|path| path.starts_with("metadata")) {
+            return template;
+        }
+        let json = self.store.json_of(slot);
+        let [labels, annotations] = ["/metadata/labels", "/metadata/annotations"].map(|at| text_map(json.pointer(at)));
+        Arc::new(Arc::unwrap_or_clone(template).with(labels, annotations))
     }
 
     /// A service account's data, if pods can reach an API.

@@ -59,6 +59,9 @@ fn holds(pid: i64, uid: &str) -> bool {
     items.split(|byte| *byte == 0).any(|word| word == uid.as_bytes())
 }
 
+/// The first line of a pod's `/etc/hosts`, by which scripts tell that they run in a pod.
+const HOSTS_HEADER: &str = "# Kubernetes-managed hosts file.";
+
 /// A pod's `/etc/hosts` with its current address. Lines written by its containers are kept.
 fn renewed(text: &str, network: &PodNetwork) -> String {
     let address = network.address.to_string();
@@ -70,7 +73,7 @@ fn renewed(text: &str, network: &PodNetwork) -> String {
         }
         _ => format!("{line}\n"),
     };
-    text.lines().map(line).collect()
+    std::iter::once(HOSTS_HEADER).chain(text.lines().filter(|known| *known != HOSTS_HEADER)).map(line).collect()
 }
 
 /// Writes through the sandbox's file system, which the pod's programs cannot change.
@@ -293,7 +296,7 @@ mod tests {
         let after = renewed(before, &network());
         assert_eq!(
             after,
-            "127.0.0.1\tlocalhost\n10.160.7.2\tweb-0.web.shop.svc.cluster.local web-0\n10.160.7.2\tweb-0 me\n10.0.0.9\tdb\n# web-0 is here\n"
+            "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n10.160.7.2\tweb-0.web.shop.svc.cluster.local web-0\n10.160.7.2\tweb-0 me\n10.0.0.9\tdb\n# web-0 is here\n"
         );
         assert_eq!(renewed(&after, &network()), after);
     }
