@@ -116,6 +116,7 @@ pub fn reconcile(view: &View, notes: &mut ControllerState) -> Plan {
     garbage::collect(&mut builder);
     garbage::node_objects(&mut builder);
     workloads(&mut builder, notes);
+    garbage::evict_solo_pods(&mut builder);
     garbage::solo_pods(&mut builder);
     volumes::reclaim::plan(&mut builder);
     let announced = &mut notes.announced;

@@ -12,7 +12,7 @@ use skein_model::devices::Offer;
 use skein_model::objects::needs::PodNeeds;
 use skein_model::objects::spec::Spec;
 use skein_model::objects::taint::Taint;
-use skein_model::objects::terminating::DeletionStep;
+use skein_model::objects::terminating::{Deletion, DeletionStep};
 use skein_model::objects::workload::PodSetSpec;
 use skein_model::runtime::Capacity;
 use skein_model::slot::past::Past;
@@ -263,6 +263,10 @@ pub struct OwnerlessPodView {
     pub needs: Arc<PodNeeds>,
     /// Whether it has finalizers.
     pub has_finalizers: bool,
+    /// How far its deletion is.
+    pub deletion: Deletion,
+    /// When it was created, in milliseconds since the Unix epoch.
+    pub born_ms: u64,
     /// Where it was placed.
     pub pod: Option<PodView>,
 }

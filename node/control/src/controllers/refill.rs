@@ -113,7 +113,7 @@ fn lost(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition {
     when(view, due(node.last_contact, grace(needs, UNREACHABLE, usual)), Condition::Lost)
 }
 
-fn evicted_by_taint(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition {
+pub(super) fn evicted_by_taint(view: &View, node: &NodeView, needs: &PodNeeds) -> Condition {
     let mut result = Condition::Held;
     for (taint, since) in node.taints.iter().filter(|(taint, _)| taint.effect == Effect::NoExecute) {
         let at = match tolerance(&needs.tolerations, &taint.key, &taint.value) {

@@ -9,7 +9,7 @@ use skein_model::copies::has_copied_claims;
 use skein_model::objects::POD_KIND;
 use skein_model::objects::inter_pod::INDEX_MARK;
 use skein_model::objects::needs::{PodNeeds, text_map};
-use skein_model::objects::terminating::has_finalizers;
+use skein_model::objects::terminating::{Deletion, has_finalizers};
 use skein_model::objects::volume_claim::has_network_claims;
 use skein_model::objects::workload::PodSetSpec;
 use skein_model::slot::past::Past;
@@ -206,7 +206,14 @@ impl WorkloadRefresh<'_> {
         };
         let Parsed::Pod(needs, values) = self.parsed(object, parse) else { return None };
         let pod = self.pod(object.key(), &values);
-        Some(OwnerlessPodView { key: object.key().clone(), needs, has_finalizers: has_finalizers(object), pod })
+        Some(OwnerlessPodView {
+            key: object.key().clone(),
+            needs,
+            has_finalizers: has_finalizers(object),
+            deletion: Deletion::of(object),
+            born_ms: object.born().millis(),
+            pod,
+        })
     }
 
     /// The parsed object.

@@ -308,3 +308,30 @@ fn node_readiness_changes_are_reported_once() {
     let reasons: Vec<&str> = world.events.iter().filter(|e| e.kind == "Node").map(|e| e.reason.as_str()).collect();
     assert_eq!(reasons, ["NodeNotReady", "NodeReady"]);
 }
+
+#[test]
+fn a_taint_deletes_pods_without_an_owner_when_their_toleration_ends() {
+    let mut world = World::new(1);
+    let tolerations = [
+        json!([]),
+        json!([{"key": "a", "operator": "Exists", "tolerationSeconds": 5}]),
+        json!([{"operator": "Exists"}]),
+    ];
+    let mut pods = Vec::new();
+    for (n, tolerations) in tolerations.iter().enumerate() {
+        let spec = json!({"containers": [{"name": "web", "image": "web:1"}], "tolerations": tolerations});
+        pods.push(world.create_in("Pod", &format!("p{n}"), &json!({ "spec": spec })));
+    }
+    world.settle();
+    let node = world.store.current_incarnation(&NameKey::root(&Kind::new("Node"), "n0")).unwrap();
+    let taints = json!([{"key": "a", "effect": "NoExecute"}]);
+    world.edit(&node, &[Edit::set("spec.taints", Scalar::Json(taints.to_string().into()))]);
+    let mut upgraded = world.view();
+    upgraded.release.third_since_ms = world.now.wall_ms + 1000;
+    assert!(crate::controllers::reconcile(&upgraded, &mut Default::default()).writes_nothing(), "older pods stay");
+    for (seconds, left) in [(4, [false, true, true]), (2, [false, false, true])] {
+        world.pass(Duration::from_secs(seconds));
+        world.settle();
+        assert_eq!(pods.iter().map(|pod| world.store.is_live(pod)).collect::<Vec<_>>(), left);
+    }
+}

@@ -103,7 +103,15 @@ fn view_of(nodes: &[NodeView], pods: &[On]) -> View {
     for (n, On { key, needs, node }) in pods.iter().cloned().enumerate() {
         view.nodes.get_mut(&node.id).unwrap().used.add(&needs);
         view.pods.push(
-            OwnerlessPodView { key, needs, has_finalizers: false, pod: Some(pod_view(n, node.id, false)) }.into(),
+            OwnerlessPodView {
+                key,
+                needs,
+                has_finalizers: false,
+                deletion: Default::default(),
+                born_ms: 0,
+                pod: Some(pod_view(n, node.id, false)),
+            }
+            .into(),
         );
     }
     view
