@@ -16,8 +16,8 @@ pub struct Document {
 
 /// The emulated Kubernetes version, which clients use for skew checks.
 pub const KUBERNETES_MAJOR: &str = "1";
-/// Its minor version.
-pub const KUBERNETES_MINOR: &str = "32";
+/// Its minor version: that of the server with which `tests/oracle` compares skein.
+pub const KUBERNETES_MINOR: &str = "34";
 
 /// `/version`. `build` is skein's own version.
 #[must_use]

@@ -105,7 +105,7 @@ fn web(replicas: u32, image: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn kubectl_discovers_what_is_served() {
     let kubectl = Kubectl::new().await;
-    holds(&kubectl.output_of("version").await, &["Client Version", "Server Version: v1.32"]);
+    holds(&kubectl.output_of("version").await, &["Client Version", "Server Version: v1.34"]);
     let kinds = ["namespaces", "nodes", "pods", "deployments", "replicasets", "configmaps", "events", "services"];
     holds(&kubectl.output_of("api-resources").await, &kinds);
     holds(&kubectl.output_of("api-versions").await, &["apps/v1", "v1"]);
